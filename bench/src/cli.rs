@@ -17,6 +17,7 @@ pub use self::watch::WatchOptions;
 use crate::error::{Error, usage};
 use crate::harness::compare::CompareOptions;
 use crate::harness::cost::CostOptions;
+use crate::harness::degraded::{self, DegradedOptions};
 use crate::harness::kubernetes::{self, KubernetesOptions};
 use crate::harness::scale::ScaleOptions;
 use crate::harness::tail::TailOptions;
@@ -53,6 +54,14 @@ pub enum Command {
     Scale(ScaleOptions),
     /// Start holdfast and measure tail latency during background work and failures
     Tail(TailOptions),
+    /// Run holdfast, etcd and ZooKeeper with slow disks, bad networks and failing nodes
+    ///
+    /// Needs root. Exits with 1 if holdfast missed a target or a run could not be completed.
+    #[command(after_help = degraded::HELP)]
+    Degraded(DegradedOptions),
+    /// Serve one disk of `degraded`
+    #[command(hide = true)]
+    DegradedDisk,
     /// Find the largest simulated Kubernetes cluster that holdfast and etcd support
     ///
     /// Exits with 1 if a store returned a wrong result.

@@ -1,5 +1,5 @@
-//! Starts temporary clusters and runs experiments on them: `compare`, `cost`, `kubernetes`, `scale`
-//! and `tail`.
+//! Starts temporary clusters and runs experiments on them: `compare`, `cost`, `degraded`,
+//! `kubernetes`, `scale` and `tail`.
 //!
 //! The servers and their files are removed when the load generator exits.
 
@@ -10,6 +10,7 @@ use std::{env, thread};
 use clap::Args;
 use client::Tls;
 
+use self::placement::Placement;
 use self::sandbox::Sandbox;
 use crate::args::{check_value_bytes, parse_number, seconds_to_ns};
 use crate::error::Error;
@@ -23,9 +24,11 @@ use crate::targets::{self, Connected, Target};
 
 pub mod compare;
 pub mod cost;
+pub mod degraded;
 pub mod holdfast;
 pub mod kubernetes;
 pub mod machine;
+pub mod placement;
 pub mod rivals;
 pub mod sandbox;
 pub mod scale;
@@ -84,6 +87,10 @@ pub struct Harness {
     /// Print one JSON line instead of a table
     #[arg(long)]
     pub json: bool,
+
+    /// The hosts and disks of the nodes.
+    #[arg(skip)]
+    pub placement: Placement,
 }
 
 impl Harness {
@@ -101,6 +108,7 @@ impl Harness {
             settle: 1.0,
             threads: 1,
             json: false,
+            placement: Placement::default(),
         }
     }
 
@@ -198,6 +206,11 @@ impl Servers {
     /// The system that these nodes run.
     pub fn target(&self) -> Target {
         self.common.target
+    }
+
+    /// The nodes' addresses for the API of [`Servers::target`].
+    pub fn endpoints(&self) -> &[String] {
+        &self.common.endpoints
     }
 
     /// Waits for a leader and returns its node number.

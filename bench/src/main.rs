@@ -13,6 +13,7 @@ use bench::cli::{
 use bench::error::Error;
 use bench::harness::compare::{self, CompareOptions};
 use bench::harness::cost::{self, CostOptions};
+use bench::harness::degraded::{self, DegradedOptions};
 use bench::harness::kubernetes::{self, KubernetesOptions};
 use bench::harness::scale::{self, ScaleOptions};
 use bench::harness::tail::{self, TailOptions};
@@ -37,6 +38,8 @@ fn main() -> ExitCode {
         Command::Cost(options) => cost_and_report(&options),
         Command::Scale(options) => scale_and_report(&options),
         Command::Tail(options) => tail_and_report(&options),
+        Command::Degraded(options) => degraded_and_report(&options),
+        Command::DegradedDisk => degraded::serve_disk().map(|()| ExitCode::SUCCESS),
         Command::Kubernetes(options) => kubernetes_and_report(&options),
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
@@ -106,6 +109,12 @@ fn scale_and_report(options: &ScaleOptions) -> Result<ExitCode, Error> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn degraded_and_report(options: &DegradedOptions) -> Result<ExitCode, Error> {
+    let Some(report) = degraded::run(options)? else { return Ok(ExitCode::SUCCESS) };
+    print_report(&report, options.json)?;
+    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn kubernetes_and_report(options: &KubernetesOptions) -> Result<ExitCode, Error> {

@@ -19,6 +19,7 @@ mod grpc;
 mod holdfast;
 mod pipeline;
 mod redis;
+pub(crate) mod resilient;
 mod zookeeper;
 
 /// A system that the load generator can drive.
@@ -103,6 +104,14 @@ pub enum Connected {
     Leader(Box<dyn Link>),
     /// The node is not the leader. Holds the leader's address if the node reported one.
     Follower(Option<String>),
+}
+
+/// A node's own view of its place in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Role {
+    pub(crate) is_leader: bool,
+    /// The Raft term, or ZooKeeper's epoch.
+    pub(crate) term: u64,
 }
 
 /// Connects to `addr` and checks whether that node is the leader. `tls` applies only to holdfast.

@@ -111,6 +111,8 @@ fn invalid_options_are_rejected_before_servers_start() {
         ("compare --svg missing/a.svg", "an existing directory"),
         ("cost --seconds 0", "--seconds 0"),
         ("cost --threads 2", "--threads 2"),
+        ("degraded --systems etcd --etcd ./missing", "cannot find `./missing`"),
+        ("degraded --conditions latency --trial latency-holdfast-round1 --trial-dir .", "internal"),
         ("scale --settle NaN", "--settle NaN"),
         ("tail --work d:1x1", "adds keys"),
     ] {
@@ -204,4 +206,35 @@ fn kubernetes_load_reaches_the_watch_caches_and_matches_the_lists() {
     let run = &report["systems"][0]["runs"][0];
     assert_eq!(run["errors"], serde_json::json!([]));
     assert!(run["events"].as_u64() > Some(0) && run["lists"].as_u64() > Some(0), "{run}");
+}
+
+/// Runs `degraded` on a single node whose disk stalls for 4 s. Returns the exit code and the runs.
+fn long_stall(flags: &[&str]) -> (Option<i32>, Vec<Value>) {
+    let (workdir, node) = (Workdir::new(), Path::new(BENCH).with_file_name("holdfast-node"));
+    let words =
+        "degraded --conditions long-stall-one-node --systems holdfast --rounds 1 --jobs 2 --json";
+    let output = workdir.command(words).args(flags).arg("--holdfast").arg(node).output();
+    let output = output.expect("the load generator starts");
+    eprintln!("{}", String::from_utf8_lossy(&output.stderr));
+    workdir.assert_cleaned_up();
+    let report: Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
+    (output.status.code(), report["runs"].as_array().expect("the runs are an array").clone())
+}
+
+#[test]
+#[ignore = "needs root, FUSE and loop devices: scripts/soak runs it"]
+fn stalled_disk_pauses_every_api_with_both_backends() {
+    let (_, runs) = long_stall(&[]);
+    let apis = runs.iter().flat_map(|run| run["apis"].as_array().unwrap());
+    let paused = apis.filter(|api| api["pause_ms"].as_u64() >= Some(3000));
+    assert_eq!(paused.count(), 2 * 3, "{runs:?}");
+}
+
+#[test]
+#[ignore = "needs root, FUSE and loop devices: scripts/soak runs it"]
+fn exit_status_of_the_command_decides_a_degraded_run() {
+    let command = r#"--command=[ "$ETCD_ENDPOINTS" ] && echo ready && cat; exit 3"#;
+    let (code, runs) = long_stall(&["--backends=syscall", command]);
+    assert_eq!(code, Some(1));
+    assert_eq!(runs[0]["missed"], serde_json::json!(["the command exited, exit status: 3"]));
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use client::{Client, ClientOptions, Tls};
 
-use super::sandbox::{Sandbox, free_addresses, own_host};
+use super::sandbox::{Sandbox, own_host};
 use super::{Harness, Servers};
 use crate::error::{Error, usage};
 use crate::targets::Target;
@@ -33,8 +33,10 @@ struct Launcher {
     metrics: Vec<SocketAddrV4>,
     /// The API that gets the load.
     target: Target,
-    /// The addresses of that API; empty for the native protocol.
-    api: Vec<SocketAddrV4>,
+    /// The addresses of the etcd API; empty if it is off.
+    etcd: Vec<SocketAddrV4>,
+    /// The addresses of the ZooKeeper API; empty if it is off.
+    zookeeper: Vec<SocketAddrV4>,
 }
 
 impl Holdfast {
@@ -46,7 +48,7 @@ impl Holdfast {
         nodes: usize,
         flags: &[&str],
     ) -> Result<Holdfast, Error> {
-        Holdfast::launch(harness, program, nodes, flags, Target::Holdfast)
+        Holdfast::launch(harness, program, nodes, flags, &[Target::Holdfast])
     }
 
     /// Like [`Holdfast::start`], but all load goes to the nodes' ports for the API of `target`.
@@ -57,33 +59,47 @@ impl Holdfast {
         nodes: usize,
         target: Target,
     ) -> Result<Servers, Error> {
-        Ok(Holdfast::launch(harness, program, nodes, &[], target)?.servers)
+        Ok(Holdfast::launch(harness, program, nodes, &[], &[target])?.servers)
     }
 
+    /// Like [`Holdfast::start`], but the nodes also serve the etcd and ZooKeeper APIs.
+    /// Requires: `harness` does not enable TLS.
+    pub fn start_with_all_apis(
+        harness: &Harness,
+        program: Option<&Path>,
+        nodes: usize,
+        flags: &[&str],
+    ) -> Result<Holdfast, Error> {
+        let apis = [Target::Holdfast, Target::Etcd, Target::Zookeeper];
+        Holdfast::launch(harness, program, nodes, flags, &apis)
+    }
+
+    /// Starts nodes that serve the native protocol and `apis`. The first of `apis` gets the load.
     fn launch(
         harness: &Harness,
         program: Option<&Path>,
         nodes: usize,
         flags: &[&str],
-        target: Target,
+        apis: &[Target],
     ) -> Result<Holdfast, Error> {
         let program = program.map_or_else(default_program, |path| Ok(path.to_owned()))?;
         let mut sandbox = Sandbox::create(&harness.dir, &program.display().to_string())?;
         let version = sandbox.first_line(Command::new(&program).arg("--version"))?;
         let tls = harness.tls.then(|| make_certificates(&mut sandbox, &program)).transpose()?;
+        let (target, placement) = (apis[0], &harness.placement);
+        let addresses_of = |api| placement.addresses(if apis.contains(&api) { nodes } else { 0 });
         let launcher = Launcher {
             program,
             harness: harness.clone(),
-            clients: free_addresses(nodes)?,
-            peers: free_addresses(nodes)?,
-            metrics: free_addresses(nodes)?,
+            clients: placement.addresses(nodes)?,
+            peers: placement.addresses(nodes)?,
+            metrics: placement.addresses(nodes)?,
             target,
-            api: free_addresses(if target == Target::Holdfast { 0 } else { nodes })?,
+            etcd: addresses_of(Target::Etcd)?,
+            zookeeper: addresses_of(Target::Zookeeper)?,
         };
         (0..nodes).try_for_each(|node| launcher.start(&mut sandbox, node, flags))?;
-        let endpoints = if launcher.api.is_empty() { &launcher.clients } else { &launcher.api };
-        let plan =
-            harness.plan(target, endpoints.iter().map(ToString::to_string).collect(), tls)?;
+        let plan = harness.plan(target, launcher.endpoints(target), tls)?;
         Ok(Holdfast {
             servers: Servers::fill(sandbox, launcher.describe(&version, flags), plan)?
                 .aged(harness)?,
@@ -99,6 +115,11 @@ impl Holdfast {
     /// The client address of a node.
     pub fn endpoint(&self, node: usize) -> String {
         self.launcher.clients[node].to_string()
+    }
+
+    /// The nodes' addresses for the API of `target`; empty if that API is off.
+    pub fn endpoints(&self, target: Target) -> Vec<String> {
+        self.launcher.endpoints(target)
     }
 
     /// Creates a client for the cluster. Requires: the caller runs within a Tokio runtime.
@@ -124,18 +145,29 @@ impl Holdfast {
 }
 
 impl Launcher {
+    fn endpoints(&self, target: Target) -> Vec<String> {
+        let addresses: &[SocketAddrV4] = match target {
+            Target::Holdfast => &self.clients,
+            Target::Etcd => &self.etcd,
+            Target::Zookeeper => &self.zookeeper,
+            Target::Redis => &[],
+        };
+        addresses.iter().map(ToString::to_string).collect()
+    }
+
     fn start(&self, sandbox: &mut Sandbox, node: usize, flags: &[&str]) -> Result<(), Error> {
         let peers: Vec<String> =
             (1..).zip(&self.peers).map(|(id, addr)| format!("{id}={addr}")).collect();
-        let mut command = Command::new(&self.program);
-        command.args(["serve", "--data"]).arg(sandbox.data(node)).args([
+        let placement = &self.harness.placement;
+        let mut command = placement.command(node, &self.program);
+        command.args(["serve", "--data"]).arg(placement.data(sandbox, node)).args([
             format!("--id={}", node + 1),
             format!("--listen={}", self.clients[node]),
             format!("--metrics-listen={}", self.metrics[node]),
             format!("--peers={}", peers.join(",")),
         ]);
-        let flag = if self.target == Target::Etcd { "--etcd-listen" } else { "--zookeeper-listen" };
-        command.args(self.api.get(node).map(|addr| format!("{flag}={addr}")));
+        command.args(self.etcd.get(node).map(|addr| format!("--etcd-listen={addr}")));
+        command.args(self.zookeeper.get(node).map(|addr| format!("--zookeeper-listen={addr}")));
         if self.harness.tls {
             command.arg("--tls-ca").arg(sandbox.dir().join("ca.crt"));
             command.arg("--tls-cert").arg(sandbox.dir().join(format!("{}.crt", own_host())));
@@ -159,7 +191,8 @@ impl Launcher {
     }
 }
 
-fn default_program() -> Result<PathBuf, Error> {
+/// The `holdfast` binary next to this executable.
+pub(super) fn default_program() -> Result<PathBuf, Error> {
     let beside = std::env::current_exe().ok().map(|this| this.with_file_name("holdfast"));
     let missing =
         || usage("cannot find `holdfast` next to this binary; build it, or pass --holdfast");

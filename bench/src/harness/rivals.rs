@@ -8,7 +8,8 @@ use std::{fmt, fs};
 
 use clap::{Args, ValueEnum};
 
-use super::sandbox::{Sandbox, free_addresses};
+use super::placement::Placement;
+use super::sandbox::Sandbox;
 use super::{Harness, Servers, locate};
 use crate::args::write_name;
 use crate::error::Error;
@@ -16,6 +17,7 @@ use crate::targets::Target;
 
 /// Raises etcd's storage quota, because a long comparison would exceed the default of 2 GiB.
 const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];
+const JAVA: &str = "java";
 const ZOOKEEPER_JAR: &str = "/usr/share/java/zookeeper.jar";
 const ZOOKEEPER_HEAP: &str = "-Xmx2g";
 /// ZooKeeper's configuration. `snapCount` is raised because ZooKeeper's guide advises fewer
@@ -112,7 +114,7 @@ impl Programs {
             Rival::Zookeeper if !self.zookeeper.exists() => {
                 return Some(lacks(&self.zookeeper, "zookeeper"));
             }
-            Rival::Zookeeper => (Path::new("java"), "default-jre-headless"),
+            Rival::Zookeeper => (Path::new(JAVA), "default-jre-headless"),
             Rival::Redis => (&*self.redis, "redis-server"),
             Rival::Valkey => (&*self.valkey, "valkey-server"),
         };
@@ -122,10 +124,11 @@ impl Programs {
     /// Starts the nodes of `rival` and writes the benchmark's keys.
     pub fn start(&self, rival: Rival, harness: &Harness, nodes: usize) -> Result<Servers, Error> {
         let mut sandbox = Sandbox::create(&harness.dir, &rival.to_string())?;
-        let clients = free_addresses(if rival.is_single_node() { 1 } else { nodes })?;
+        let placement = &harness.placement;
+        let clients = placement.addresses(if rival.is_single_node() { 1 } else { nodes })?;
         let setup = match rival {
-            Rival::Etcd => self.start_etcd(&mut sandbox, &clients)?,
-            Rival::Zookeeper => self.start_zookeeper(&mut sandbox, &clients)?,
+            Rival::Etcd => self.start_etcd(&mut sandbox, placement, &clients)?,
+            Rival::Zookeeper => self.start_zookeeper(&mut sandbox, placement, &clients)?,
             Rival::Redis => Self::start_redis(&self.redis, &mut sandbox, clients[0])?,
             Rival::Valkey => Self::start_redis(&self.valkey, &mut sandbox, clients[0])?,
         };
@@ -135,14 +138,19 @@ impl Programs {
         Servers { compacted: (rival == Rival::Etcd).then_some(0), ..servers }.aged(harness)
     }
 
-    fn start_etcd(&self, sandbox: &mut Sandbox, clients: &[SocketAddrV4]) -> Result<String, Error> {
+    fn start_etcd(
+        &self,
+        sandbox: &mut Sandbox,
+        placement: &Placement,
+        clients: &[SocketAddrV4],
+    ) -> Result<String, Error> {
         let version = sandbox.first_line(Command::new(&self.etcd).arg("--version"))?;
-        let peers = free_addresses(clients.len())?;
+        let peers = placement.addresses(clients.len())?;
         let members: Vec<String> =
             (0..).zip(&peers).map(|(node, peer)| format!("n{node}=http://{peer}")).collect();
         for (node, (client, peer)) in clients.iter().zip(&peers).enumerate() {
-            let mut command = Command::new(&self.etcd);
-            command.arg("--data-dir").arg(sandbox.data(node)).args([
+            let mut command = placement.command(node, &self.etcd);
+            command.arg("--data-dir").arg(placement.data(sandbox, node)).args([
                 format!("--name=n{node}"),
                 format!("--listen-client-urls=http://{client}"),
                 format!("--advertise-client-urls=http://{client}"),
@@ -169,25 +177,30 @@ impl Programs {
     fn start_zookeeper(
         &self,
         sandbox: &mut Sandbox,
+        placement: &Placement,
         clients: &[SocketAddrV4],
     ) -> Result<String, Error> {
-        let version = sandbox.first_line(&mut self.java("version.VersionInfoMain"))?;
+        let version =
+            sandbox.first_line(&mut self.java(Command::new(JAVA), "version.VersionInfoMain"))?;
         let mut common = ZOOKEEPER_SETTINGS.map(String::from).to_vec();
-        for (id, ports) in (1..).zip(free_addresses(2 * clients.len())?.chunks(2)) {
-            common.push(format!("server.{id}={}:{}", ports[0], ports[1].port()));
+        let (peers, elections) =
+            (placement.addresses(clients.len())?, placement.addresses(clients.len())?);
+        for (id, (peer, election)) in (1..).zip(peers.iter().zip(elections)) {
+            common.push(format!("server.{id}={peer}:{}", election.port()));
         }
         for (node, client) in clients.iter().enumerate() {
-            let (data, common) = (sandbox.data(node), common.join("\n"));
+            let (data, common) = (placement.data(sandbox, node), common.join("\n"));
             let (host, port) = (client.ip(), client.port());
-            let settings = format!(
-                "{common}\ndataDir=./{node}\nclientPortAddress={host}\nclientPort={port}\n"
-            );
+            // ZooKeeper rejects a relative path that does not start with `./`.
+            let settings =
+                format!("{common}\ndataDir=./.\nclientPortAddress={host}\nclientPort={port}\n");
             fs::create_dir(&data)
                 .and_then(|()| fs::write(data.join("myid"), (node + 1).to_string()))
                 .and_then(|()| fs::write(data.join("zoo.cfg"), settings))
                 .map_err(Error::file(&data))?;
-            let mut command = self.java("server.quorum.QuorumPeerMain");
-            command.arg(data.join("zoo.cfg")).current_dir(sandbox.dir());
+            let mut command =
+                self.java(placement.command(node, Path::new(JAVA)), "server.quorum.QuorumPeerMain");
+            command.arg(data.join("zoo.cfg")).current_dir(&data);
             sandbox.start(node, &mut command)?;
         }
         Ok(format!(
@@ -198,7 +211,8 @@ impl Programs {
         ))
     }
 
-    fn java(&self, class: &str) -> Command {
+    /// Appends the arguments that run a ZooKeeper class to the command that starts a JVM.
+    fn java(&self, mut command: Command, class: &str) -> Command {
         let jars = self.zookeeper.canonicalize().unwrap_or_else(|_| self.zookeeper.clone());
         let class_path = if jars.is_dir() {
             jars.join("*").into_os_string()
@@ -208,10 +222,11 @@ impl Programs {
             [jars.as_os_str(), jars.with_file_name("slf4j-simple.jar").as_os_str()]
                 .join(":".as_ref())
         };
-        let mut command = Command::new("java");
         // Without `-XX:-UsePerfData`, a killed JVM would leave its performance counter file behind.
         command.args([ZOOKEEPER_HEAP, "-XX:-UsePerfData", "-cp"]).arg(class_path);
         command.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=error");
+        // ZooKeeper looks up the names of its peers' addresses, which must not wait for DNS.
+        command.arg("-Djdk.net.hosts.file=/etc/hosts");
         command.arg(format!("org.apache.zookeeper.{class}"));
         command
     }

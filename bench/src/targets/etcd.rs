@@ -23,16 +23,16 @@ use super::{Connected, Link, get_response, item, txn_response};
 pub(crate) mod kubernetes;
 pub(crate) mod watch;
 
-const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-const PUT: &str = "/etcdserverpb.KV/Put";
+pub(super) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
-const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(super) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
-const LOCK: &str = "/v3lockpb.Lock/Lock";
-const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
+pub(super) const LOCK: &str = "/v3lockpb.Lock/Lock";
+pub(super) const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
 
 struct Etcd {
     channel: Channel,
@@ -146,7 +146,7 @@ impl Link for Etcd {
     }
 }
 
-fn put_request(key: &[u8], value: &[u8]) -> PutRequest {
+pub(super) fn put_request(key: &[u8], value: &[u8]) -> PutRequest {
     let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
     PutRequest { key, value, ..PutRequest::default() }
 }

@@ -17,13 +17,17 @@ use protocol::{ErrorCode, Item, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::pipeline::{Codec, Pipeline, Step, round_trip};
-use super::{Connected, dial, get_response, item, malformed, session_response, txn_response};
+use super::{Connected, Role, dial, get_response, item, malformed, session_response, txn_response};
+
+pub(super) mod session;
 
 const OP_CREATE: i32 = 1;
 const OP_DELETE: i32 = 2;
 const OP_EXISTS: i32 = 3;
 const OP_GET_DATA: i32 = 4;
 const OP_SET_DATA: i32 = 5;
+const OP_GET_CHILDREN: i32 = 8;
+const OP_PING: i32 = 11;
 const OP_CHECK: i32 = 13;
 const OP_MULTI: i32 = 14;
 /// The opcode in the header that ends a `multi`.
@@ -37,9 +41,11 @@ const NODE_EXISTS: i32 = -110;
 
 const PERSISTENT: i32 = 0;
 const EPHEMERAL: i32 = 1;
+const EPHEMERAL_SEQUENTIAL: i32 = 3;
 const ANY_VERSION: i32 = -1;
 const ALL_PERMISSIONS: i32 = 31;
 const NO_WATCH: u8 = 0;
+const WATCH: u8 = 1;
 
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 const LENGTH_BYTES: usize = 4;
@@ -50,6 +56,14 @@ const PARENT: &[u8] = b"bench";
 #[derive(Default)]
 struct Zookeeper {
     last_xid: i32,
+}
+
+/// The state that resumes a session on a new connection. The default opens a new session.
+#[derive(Default)]
+struct Credentials {
+    last_zxid_seen: i64,
+    session: i64,
+    password: [u8; 16],
 }
 
 /// The encoded path and value of a znode: the common prefix of `setData` and `create` requests.
@@ -73,11 +87,12 @@ enum Pending {
 }
 
 pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
-    if !is_leader(addr).await? {
+    if !role(addr).await?.is_leader {
         return Ok(Connected::Follower(None));
     }
     let (mut stream, mut zookeeper) = (dial(addr).await?, Zookeeper::default());
-    round_trip::<Zookeeper>(&mut stream, open_session).await?;
+    let open = |out: &mut BytesMut| open_session(&Credentials::default(), SESSION_TIMEOUT_MS, out);
+    round_trip::<Zookeeper>(&mut stream, open).await?;
     let parent = Znode::new(PARENT, b"");
     let created =
         round_trip::<Zookeeper>(&mut stream, |out| zookeeper.create(&parent, PERSISTENT, out));
@@ -87,14 +102,20 @@ pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
     }
 }
 
-/// Whether the ZooKeeper server at `addr` is the leader. Queries the role with the `srvr` command,
-/// which needs a separate connection.
-async fn is_leader(addr: &str) -> io::Result<bool> {
+/// Queries the role and the epoch of the ZooKeeper server at `addr` with the `srvr` command, which
+/// needs a separate connection.
+pub(super) async fn role(addr: &str) -> io::Result<Role> {
     let (mut stream, mut text) = (dial(addr).await?, String::new());
     stream.write_all(b"srvr").await?;
     stream.read_to_string(&mut text).await?;
-    match text.lines().find_map(|line| line.strip_prefix("Mode: ")) {
-        Some(mode) => Ok(matches!(mode, "leader" | "standalone")),
+    let field = |name| text.lines().find_map(|line| line.strip_prefix(name));
+    let zxid = field("Zxid: 0x").and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    match field("Mode: ") {
+        // The epoch is the upper half of a zxid.
+        Some(mode) => Ok(Role {
+            is_leader: matches!(mode, "leader" | "standalone"),
+            term: zxid.unwrap_or(0) >> 32,
+        }),
         None => Err(io::Error::other(format!("unexpected response to `srvr`: {:?}", text.trim()))),
     }
 }
@@ -119,14 +140,7 @@ impl Zookeeper {
     }
 
     fn create(&mut self, znode: &Znode, mode: i32, out: &mut BytesMut) {
-        self.request(OP_CREATE, out, |out| {
-            out.put_slice(&znode.0);
-            out.put_i32(1); // Number of ACL entries.
-            out.put_i32(ALL_PERMISSIONS);
-            put_buffer(b"world", out);
-            put_buffer(b"anyone", out);
-            out.put_i32(mode);
-        });
+        self.request(OP_CREATE, out, |out| put_create(znode, mode, out));
     }
 
     fn set(&mut self, znode: Znode, out: &mut BytesMut) -> Pending {
@@ -252,12 +266,23 @@ impl Znode {
     }
 }
 
-fn open_session(out: &mut BytesMut) {
-    let (protocol_version, last_zxid_seen, session, password, read_only) = (0, 0, 0, [0; 16], 0);
+/// Writes the body of a `create` request.
+fn put_create(znode: &Znode, mode: i32, out: &mut BytesMut) {
+    out.put_slice(&znode.0);
+    out.put_i32(1); // Number of ACL entries.
+    out.put_i32(ALL_PERMISSIONS);
+    put_buffer(b"world", out);
+    put_buffer(b"anyone", out);
+    out.put_i32(mode);
+}
+
+fn open_session(credentials: &Credentials, timeout_ms: i32, out: &mut BytesMut) {
+    let (protocol_version, read_only) = (0, 0);
+    let Credentials { last_zxid_seen, session, password } = *credentials;
     put_length_prefixed(out, |out| {
         out.put_i32(protocol_version);
         out.put_i64(last_zxid_seen);
-        out.put_i32(SESSION_TIMEOUT_MS);
+        out.put_i32(timeout_ms);
         out.put_i64(session);
         put_buffer(&password, out);
         out.put_u8(read_only);

@@ -1,0 +1,174 @@
+//! etcd's API. The client moves to the next endpoint when a call fails or times out.
+
+use std::cell::Cell;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use etcd_api::watch_request::RequestUnion;
+use etcd_api::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LockRequest, LockResponse, StatusResponse, UnlockRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
+use prost::Message;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    LOCK_HOLD, LOCK_NAME, Observation, Observer, REQUEST_TIMEOUT, RETRY_PAUSE, Resilient,
+    SESSION_TIMEOUT, STATUS_INTERVAL, WATCHED_KEY,
+};
+use crate::targets::Role;
+use crate::targets::etcd::{GRANT, KEEP_ALIVE, LOCK, PUT, STATUS, UNLOCK, WATCH, put_request};
+use crate::targets::grpc::Channel;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct Etcd {
+    endpoints: Vec<String>,
+    observer: Observer,
+    /// The number of connection attempts, which selects the next endpoint.
+    attempts: Cell<usize>,
+    channel: Mutex<Option<Rc<Channel>>>,
+    /// The revision at which the watch resumes; 0 before its first event.
+    next_revision: Cell<i64>,
+}
+
+impl Etcd {
+    /// Returns the current connection, or connects to the next endpoint that accepts.
+    async fn channel(&self) -> Rc<Channel> {
+        let mut current = self.channel.lock().await;
+        loop {
+            if let Some(channel) = &*current {
+                return Rc::clone(channel);
+            }
+            let attempt = self.attempts.replace(self.attempts.get() + 1);
+            let endpoint = &self.endpoints[attempt % self.endpoints.len()];
+            match timeout(CONNECT_TIMEOUT, Channel::connect(endpoint)).await {
+                Ok(Ok(channel)) => *current = Some(Rc::new(channel)),
+                Ok(Err(_)) | Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Sends later calls to another endpoint. Calls in flight on `channel` continue.
+    fn leave(&self, channel: &Rc<Channel>, is_broken: bool) {
+        // The mutex stays locked only while the client connects, so it has left `channel` already.
+        let Ok(mut current) = self.channel.try_lock() else { return };
+        if current.take_if(|current| Rc::ptr_eq(current, channel)).is_some() && is_broken {
+            (self.observer)(Observation::Disconnected);
+        }
+    }
+
+    async fn call<R: Message + Default>(
+        &self,
+        method: &'static str,
+        request: &impl Message,
+        limit: Duration,
+    ) -> io::Result<R> {
+        let channel = timeout(limit, self.channel()).await?;
+        let (error, is_broken) = match timeout(limit, channel.call(method, request)).await {
+            Ok(Ok(Ok(response))) => return Ok(response),
+            Ok(Ok(Err(status))) => (io::Error::other(status), false),
+            Ok(Err(error)) => (error, true),
+            Err(elapsed) => (elapsed.into(), false),
+        };
+        self.leave(&channel, is_broken);
+        Err(error)
+    }
+
+    /// Repeats an idempotent call until it succeeds.
+    async fn retry<R: Message + Default>(
+        &self,
+        method: &'static str,
+        request: &impl Message,
+        limit: Duration,
+    ) -> R {
+        loop {
+            match self.call(method, request, limit).await {
+                Ok(response) => return response,
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Renews a lease until the server reports that it has ended.
+    async fn keep_alive(&self, id: i64) {
+        let (request, interval) = (LeaseKeepAliveRequest { id }, SESSION_TIMEOUT / 3);
+        while self.retry::<LeaseKeepAliveResponse>(KEEP_ALIVE, &request, interval).await.ttl > 0 {
+            sleep(interval).await;
+        }
+    }
+
+    async fn take_turns(&self, lease: i64) {
+        let request = LockRequest { name: LOCK_NAME.into(), lease };
+        loop {
+            let LockResponse { key, .. } = self.retry(LOCK, &request, Duration::MAX).await;
+            (self.observer)(Observation::Acquired);
+            sleep(LOCK_HOLD).await;
+            self.retry::<()>(UNLOCK, &UnlockRequest { key }, REQUEST_TIMEOUT).await;
+        }
+    }
+
+    /// Reports the events of one watch stream. Returns without an error if the server cancels it.
+    async fn follow(&self, channel: &Channel) -> io::Result<()> {
+        let create = WatchCreateRequest {
+            key: WATCHED_KEY.into(),
+            start_revision: self.next_revision.get(),
+            ..WatchCreateRequest::default()
+        };
+        let mut stream = channel.stream(WATCH).await?;
+        stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })?;
+        loop {
+            let WatchResponse { canceled, mut events, .. } = stream.next().await?;
+            if let Some(last) = events.pop().and_then(|event| event.kv) {
+                self.next_revision.set(last.mod_revision + 1);
+                (self.observer)(Observation::Changed);
+            }
+            if canceled {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl Resilient for Etcd {
+    fn new(endpoints: Vec<String>, observer: Observer) -> io::Result<Etcd> {
+        let (attempts, channel, next_revision) = Default::default();
+        Ok(Etcd { endpoints, observer, attempts, channel, next_revision })
+    }
+
+    async fn put(&self, key: &'static str, value: Bytes) -> io::Result<()> {
+        self.call(PUT, &put_request(key.as_bytes(), &value), REQUEST_TIMEOUT).await
+    }
+
+    async fn contend(&self) -> io::Result<()> {
+        let grant = LeaseGrantRequest { ttl: SESSION_TIMEOUT.as_secs().cast_signed(), id: 0 };
+        let lease: LeaseGrantResponse = self.call(GRANT, &grant, REQUEST_TIMEOUT).await?;
+        tokio::select! {
+            () = self.keep_alive(lease.id) => (self.observer)(Observation::SessionLost),
+            () = self.take_turns(lease.id) => {}
+        }
+        Ok(())
+    }
+
+    async fn watch(&self) -> io::Result<()> {
+        let channel = self.channel().await;
+        let result = self.follow(&channel).await;
+        self.leave(&channel, true);
+        result
+    }
+
+    async fn monitor(endpoint: &str, observer: &Observer) -> io::Result<()> {
+        let channel = Channel::connect(endpoint).await?;
+        loop {
+            let status: StatusResponse =
+                channel.call(STATUS, &()).await?.map_err(io::Error::other)?;
+            let is_leader = status.leader == status.header.unwrap_or_default().member_id;
+            observer(Observation::Role(Role { is_leader, term: status.raft_term }));
+            sleep(STATUS_INTERVAL).await;
+        }
+    }
+}
