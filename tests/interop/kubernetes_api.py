@@ -23,7 +23,7 @@ PAGE = 500
 
 
 class Store(Protocol):
-    """A cluster that serves the etcd API with mutual TLS."""
+    """A cluster that serves the etcd API, with mutual TLS if its URLs start with https."""
 
     urls: list[str]
 
@@ -31,8 +31,9 @@ class Store(Protocol):
 class ControlPlane:
     """kube-apiserver, kube-controller-manager and kube-scheduler. They use the certificates of `make_certificates`."""
 
-    def __init__(self, prefix: Path, store: Store, compaction_s: int, event_ttl_s: int) -> None:
+    def __init__(self, prefix: Path, store: Store, compaction_s: int, event_ttl_s: int, has_controllers: bool = True) -> None:
         self.programs, self.compaction_s, self.event_ttl_s = prefix / "bin", compaction_s, event_ttl_s
+        self.has_controllers = has_controllers
         self.tls = ssl.create_default_context(cafile=WORK / "ca.crt")
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
         self.tls.load_cert_chain(WORK / "client.crt", WORK / "client.key")
@@ -51,10 +52,11 @@ class ControlPlane:
         self.start(store)
 
     def start(self, store: Store) -> None:
+        store_tls = ["--etcd-cafile=ca.crt", "--etcd-certfile=client.crt", "--etcd-keyfile=client.key"]
         self.spawn(
             "kube-apiserver",
             f"--etcd-servers={','.join(store.urls)}",
-            *("--etcd-cafile=ca.crt", "--etcd-certfile=client.crt", "--etcd-keyfile=client.key"),
+            *(store_tls if store.urls[0].startswith("https:") else []),
             *("--client-ca-file=ca.crt", "--tls-cert-file=server.crt", "--tls-private-key-file=server.key"),
             *("--bind-address=127.0.0.1", f"--secure-port={PORT}", f"--advertise-address={ADVERTISED}"),
             *("--service-account-key-file=server.crt", "--service-account-signing-key-file=server.key"),
@@ -64,6 +66,8 @@ class ControlPlane:
             "--watch-cache-sizes=secrets#0",
         )
         wait_until("kube-apiserver is ready", lambda: self.send("GET", "/readyz")[0] == 200)
+        if not self.has_controllers:
+            return
         # The nodes have no kubelet, so the node lifecycle controller would evict their pods.
         self.spawn("kube-controller-manager", "--kubeconfig=kubeconfig", "--secure-port=0", "--controllers=*,-node-lifecycle-controller")
         self.spawn("kube-scheduler", "--kubeconfig=kubeconfig", "--secure-port=0")
