@@ -58,9 +58,9 @@ pub enum Condition {
     SlowFollowerDisk,
     /// All nodes run for only 50 ms of every 400 ms
     CpuThrottle,
-    /// The leader's disk is full, and clients write 10 MB/s
+    /// The leader's disk is full, and clients write 4 MB/s
     FullLeaderDisk,
-    /// A follower's disk is full, and clients write 10 MB/s
+    /// A follower's disk is full, and clients write 4 MB/s
     FullFollowerDisk,
 }
 
@@ -153,7 +153,7 @@ impl Condition {
         match self.fault() {
             Fault::Failover { .. } => Load::Busy,
             Fault::Network(NetworkFault::Narrow) => Load::Bulk { value_bytes: 16_000 },
-            Fault::Disk(DiskFault::Full(_)) => Load::Bulk { value_bytes: 1_000_000 },
+            Fault::Disk(DiskFault::Full(_)) => Load::Bulk { value_bytes: 400_000 },
             Fault::Disk(_) | Fault::Network(_) | Fault::PausesInTurn | Fault::CpuThrottle => {
                 Load::Light
             }

@@ -264,8 +264,8 @@ impl Blocks {
     }
 }
 
-/// Returns the number of the block at `offset`, the position in it, and how many of `length` bytes
-/// lie in that block.
+/// Returns the number of the block at `offset`, the position within the block, and the number of
+/// bytes up to `length` or the end of the block.
 fn locate(offset: u64, length: usize) -> (u64, usize, usize) {
     let start = usize::try_from(offset % BLOCK_BYTES as u64).expect("a block is small");
     (offset / BLOCK_BYTES as u64, start, length.min(BLOCK_BYTES - start))
