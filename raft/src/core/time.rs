@@ -77,6 +77,10 @@ impl Core {
         self.timeout.expect(peer, self.ticks);
     }
 
+    pub(crate) fn is_overdue(&self, peer: NodeId) -> bool {
+        self.timeout.is_overdue(peer, self.ticks)
+    }
+
     /// Updates the timers for a transition to the role `next`.
     pub(crate) fn time_role_change(&mut self, next: &Next) {
         self.timeout.keep_overdue(self.ticks);

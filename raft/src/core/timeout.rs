@@ -85,6 +85,11 @@ impl ElectionTimeout {
         Some(self.expected.swap_remove(at).1)
     }
 
+    /// Whether `peer` was due to send, and has been silent for at least the timeout.
+    pub(crate) fn is_overdue(&self, peer: NodeId, now: u64) -> bool {
+        self.expected.iter().any(|&(id, since)| id == peer && now - since >= self.current)
+    }
+
     /// Keeps only the overdue peers. After a role change the other peers have no reason to send,
     /// whereas a message from an overdue peer still reveals a false alarm.
     pub(crate) fn keep_overdue(&mut self, now: u64) {

@@ -111,6 +111,14 @@ impl Raft {
         self.core.duration(self.as_leader().map_or(0, silence))
     }
 
+    /// Whether the former leader `peer` fell silent and still is, and its successor has committed an
+    /// entry. Responses that `peer` still owes are then unlikely to arrive.
+    pub fn has_replaced_silent(&self, peer: NodeId) -> bool {
+        self.leader().is_some_and(|leader| leader != peer)
+            && self.core.log.term(self.commit_index()) == Some(self.term())
+            && self.core.is_overdue(peer)
+    }
+
     /// Extends `timeout`, which suits a healthy cluster, by the delays that this node observes: the
     /// rise of the election timeout, and three durable writes up to a limit of 40 configured
     /// election timeouts.

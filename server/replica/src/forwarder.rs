@@ -326,7 +326,9 @@ impl Forwarder {
         let committed = cx.raft.commit_index();
         let last = cx.raft.last_index();
         let timeout = |leader| cx.raft.adapt(Micros(timeout_us(leader, current_leader)));
-        let is_over = |since: Micros, leader| now >= since.0 + timeout(leader).0;
+        let is_over = |since: Micros, leader| {
+            now >= since.0 + timeout(leader).0 || cx.raft.has_replaced_silent(leader)
+        };
         let mut late = self.late(|in_flight| is_over(in_flight.since, in_flight.leader));
         self.awaited.retain(|Awaited { entry, leader, since }| {
             // The highest log index that is exempt from the timeout: the commit index, or the end
@@ -485,6 +487,24 @@ mod tests {
             forwarder.tick(&mut node.cx(), LogIndex(0), &mut Waiters::default());
         }
         assert!(forwarder.has_pending());
+    }
+
+    /// Regression: the clients of a follower waited a second for a hung leader that had long been
+    /// replaced.
+    #[test]
+    fn request_fails_once_a_silent_leader_is_replaced_but_waits_for_a_live_one() {
+        for (silent_ticks, is_pending) in [(0, true), (25, false)] {
+            let (mut node, mut forwarder) = with_request();
+            (0..silent_ticks).for_each(|_| node.raft.tick(node.now));
+            let (term, first) = (raft::Term(2), LogIndex(1));
+            let batches =
+                vec![raft::Batch::new(term, first, raft::Kind::Noop, &[bytes::Bytes::new()])];
+            let append =
+                raft::Message::Append { term, prev: LogId::default(), commit: first, batches };
+            node.raft.step(NodeId(3), LINK, append).unwrap();
+            forwarder.tick(&mut node.cx(), LogIndex(0), &mut Waiters::default());
+            assert_eq!(forwarder.has_pending(), is_pending);
+        }
     }
 
     #[test]
