@@ -21,6 +21,8 @@ pub(super) struct Renewals {
     /// The session of each unanswered keep-alive, by request ID.
     requested: BTreeMap<u64, u64>,
     checked_ms: u64,
+    /// Whether the node has been ready to read at any time since the last check.
+    has_read: bool,
 }
 
 #[derive(Debug)]
@@ -58,12 +60,19 @@ impl Renewals {
         }
     }
 
+    /// Records that the node is ready to read from the client.
+    pub(super) fn record_reading(&mut self) {
+        self.has_read = true;
+    }
+
     /// Returns the sessions to renew. `is_alive` states whether the client is reading its replies,
     /// or has none to read.
     pub(super) fn take_due(&mut self, now_ms: u64, is_alive: bool) -> Vec<u64> {
-        // The checks pause while the node reads, so any delay of this one was time spent reading.
+        // Only an interval without any reading is excused. A busy connection loses and regains its
+        // capacity many times per interval, and must not keep an abandoned session alive.
         let since_ms = std::mem::replace(&mut self.checked_ms, now_ms);
-        let reading_ms = now_ms.saturating_sub(since_ms + CHECK_MS);
+        let reading_ms =
+            if std::mem::take(&mut self.has_read) { now_ms.saturating_sub(since_ms) } else { 0 };
         let mut due = Vec::new();
         self.sessions.retain(|id, session| {
             let silent_ms = session.silent_ms.map_or(0, |silent_ms| silent_ms + reading_ms);
@@ -103,7 +112,19 @@ mod tests {
         for check in 100..200 {
             assert_eq!(renewals.take_due(check * CHECK_MS, true), [1]);
         }
+        renewals.record_reading();
         assert!(renewals.take_due(200 * CHECK_MS + 1_000, true).is_empty());
         assert!(renewals.is_empty());
+    }
+
+    #[test]
+    fn busy_connection_stops_renewing_an_abandoned_session() {
+        let mut renewals = Renewals::default();
+        renewals.insert(1, 1_000);
+        let is_renewed = |check: &u64| {
+            renewals.record_reading();
+            renewals.take_due(check * CHECK_MS, true) == [1]
+        };
+        assert_eq!((0..100).filter(is_renewed).count(), 4);
     }
 }

@@ -108,6 +108,9 @@ async fn serve(
             return Ok(next);
         }
         let has_capacity = connection.dispatcher.has_capacity();
+        if has_capacity {
+            connection.dispatcher.sink_mut().renewals.record_reading();
+        }
         let must_renew = !has_capacity && connection.holds_back_keep_alives();
         let is_unfinished = connection.dispatcher.is_unfinished();
         let (has_output, is_awaited) =
