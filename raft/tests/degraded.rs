@@ -175,6 +175,24 @@ fn leader_with_a_hung_disk_hands_over_within_a_second() {
     }
 }
 
+/// A lagging follower cannot store the probe, because it waits for entries from the hung disk.
+#[test]
+fn leader_with_a_hung_disk_resigns_although_a_follower_cannot_catch_up() {
+    let mut cluster = Timed::serving(3, 7, &|config| config.cache_bytes_max = 0);
+    let leader = cluster.leader();
+    let lagging = leader % 3 + 1;
+    cluster.world.crash(lagging, 0, 0);
+    cluster.run(SECOND);
+    // Without this, the harness would complete the leader's disk reads.
+    cluster.world.applies_immediately = false;
+    cluster.host(leader).stalled_until = u64::MAX;
+    cluster.world.start(lagging);
+    cluster.world.connect_all();
+    cluster.run(2 * SECOND);
+    assert!(!cluster.world.node(leader).loads.is_empty());
+    assert_ne!(cluster.leader(), leader);
+}
+
 #[test]
 fn leader_with_a_slow_disk_stays_if_the_others_need_its_vote() {
     let mut cluster = Timed::serving(3, 7, &|_| {});

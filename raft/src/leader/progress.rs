@@ -124,6 +124,15 @@ impl Progress {
         self.ack_latency.at(core.ticks()).max(oldest.map_or(0, |sent_at| core.ticks() - sent_at))
     }
 
+    /// Whether the peer needs entries or a snapshot that the leader must read from its disk.
+    pub(super) fn awaits_leader_disk(&self) -> bool {
+        match &self.state {
+            State::Probe { .. } => false,
+            State::Replicate(replicate) => replicate.load.is_some(),
+            State::Snapshot { .. } => true,
+        }
+    }
+
     /// Whether the peer is recovering from possible data loss. Its replies then count towards no
     /// quorum.
     pub(super) fn is_recovering(&self) -> bool {

@@ -5,7 +5,8 @@
 //!
 //! Earlier acknowledgements do not prove that a peer's disk still works, because its stall may have
 //! begun a moment later. The leader therefore appends a no-op as a probe, and resigns only when the
-//! healthier voters have made that entry durable.
+//! healthier voters have made that entry durable. A voter that waits for entries from the stalled
+//! disk cannot store the probe, and counts as healthier without it.
 
 use crate::core::Core;
 use crate::leader::progress::Progress;
@@ -35,12 +36,16 @@ impl Leader {
     /// Whether an election quorum has stored the entry at `index`, and acknowledges entries much
     /// faster than this node's disk has been stalled for.
     fn healthier_voters_elect(&self, core: &Core, index: LogIndex) -> bool {
-        let is_healthier = |peer: &&Progress| {
+        let stall = core.disk_stall_ticks();
+        let is_faster = |peer: &Progress| {
             peer.confirmed_index() >= index
-                && self.can_take_over(core, peer.id)
-                && core.disk_stall_ticks() >= core.disk_stall_ticks_min() + 2 * peer.latency(core)
+                && stall >= core.disk_stall_ticks_min() + 2 * peer.latency(core)
         };
-        let healthier = self.progress.iter().filter(is_healthier);
-        core.log.membership().elects(&healthier.map(|peer| peer.id).collect::<Vec<NodeId>>())
+        let able = self.progress.iter().filter(|peer| self.can_take_over(core, peer.id));
+        // If all voters wait for this disk, only the length of the stall speaks against it.
+        let has_evidence = able.clone().any(is_faster) || stall >= core.allowance_max();
+        let healthier = able.filter(|peer| is_faster(peer) || peer.awaits_leader_disk());
+        let ids: Vec<NodeId> = healthier.map(|peer| peer.id).collect();
+        has_evidence && core.log.membership().elects(&ids)
     }
 }
