@@ -325,6 +325,7 @@ impl OptimisticTxn {
         // Record the commit as failed before sending it, because the caller may drop this future.
         self.attempt.failed_commit.clone_from(&operations);
         self.attempt.may_be_stored = true;
+        let sent = Instant::now();
         let is_stored = match self.client.transaction(operations).await {
             Ok(_) => true,
             Err(error) if may_be_stored && error.code() == ErrorCode::ConditionFailed => {
@@ -334,7 +335,7 @@ impl OptimisticTxn {
             Err(error)
                 if error.code() == ErrorCode::ConditionFailed
                     && error.certainty() == Certainty::NotDone
-                    && began.elapsed() + backoff <= self.client.call_timeout().limit() =>
+                    && began.elapsed() + backoff <= self.conflict_limit(sent.elapsed()) =>
             {
                 (self.began, self.backoff) = (Some(began), BACKOFF_MAX.min(backoff * 2));
                 sleep(backoff.mul_f64(1.0 + jitter()?)).await;
@@ -350,6 +351,12 @@ impl OptimisticTxn {
         };
         self.attempt = Attempt::default();
         Ok(is_stored)
+    }
+
+    /// For how long conflicts are retried, given that the last commit took `commit_time`. The
+    /// default timeout grows, so that a slow cluster still allows a few attempts.
+    fn conflict_limit(&self, commit_time: Duration) -> Duration {
+        (self.client.timeout() + 4 * commit_time).min(self.client.call_timeout().limit())
     }
 
     /// Runs a read at the same revision as the transaction's earlier reads. If the read fails or is
