@@ -74,9 +74,11 @@ impl Target {
         Node::start().run(&over_grpc).expect(5, &[REASON]);
         assert!(Session::try_open(self.zookeeper, 0).is_none());
 
-        for (address, path) in [(self.admin, "/readyz"), (self.etcd, "/health")] {
-            assert_eq!(get(address, path).0, 503, "{path}");
-        }
+        let mut health = TcpStream::connect(self.etcd).unwrap();
+        health.write_all(b"GET /health HTTP/1.1\r\nHost: node\r\n\r\n").unwrap();
+        let status_line = BufReader::new(health).lines().next().unwrap().unwrap();
+        assert!(status_line.contains("503"), "{status_line}");
+        assert_eq!(get(self.admin, "/readyz").0, 503);
         assert_eq!(get(self.admin, "/livez").0, 200);
     }
 }
