@@ -3,6 +3,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::Stdio;
 
 use client::{Client, ClientOptions, KeyRange};
@@ -13,7 +14,7 @@ use crate::admin::get;
 use crate::follow::{Archive, put};
 use crate::machines::Machines;
 use crate::migrate::{SNAPSHOT, follow, start_source};
-use crate::support::{Node, Process, Run, dead_endpoint, free_port, holdfast, run, run_with_input};
+use crate::support::{Node, Process, Run, dead_endpoint, free_port, run_with_input};
 use crate::znodes::session::Session;
 
 const REASON: &str = "unfinished restore or import";
@@ -136,7 +137,7 @@ fn interrupted_restore_is_not_served_and_restarts_with_one_command() {
     target.node.start_without_waiting();
     target.node.run(&["import", "status", "--timeout", "60s"]).expect(4, &[]);
     target.node.run(&["get", "city", "--timeout", "2s"]).expect(5, &[REASON]);
-    run(&mut holdfast(&["backup", "verify", &archive.url()])).expect(1, &["holds no archive"]);
+    assert!(!Path::new(&archive.url()).exists(), "the follower has archived the fragment");
 
     restore(&target.node, &[], &backup).expect(4, &["--restart"]);
     restore(&target.node, &["--restart"], &backup).expect(0, &[]);
