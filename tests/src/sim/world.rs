@@ -7,12 +7,11 @@
 //! credentials and the disk contents are checked.
 
 use engine::disk::simulated::SimFaults;
-use raft::{NodeId, Raft, RoleKind};
+use raft::NodeId;
 
-use super::access::{self, Access};
+use super::access::Access;
 use super::client::{Client, ClientPhase};
 use super::context::{Context, Event};
-use super::disk_reader;
 use super::fault_budget::{Guarantee, StartAction};
 use super::healing::Healing;
 use super::links::host_of;
@@ -28,6 +27,9 @@ use super::recorder::Recorder;
 use super::report::Report;
 use super::script::Script;
 use super::trace::Trace;
+
+mod outcome;
+mod partition;
 
 /// Time limit of each phase that follows the end of fault injection, in simulated microseconds.
 const PHASE_TIMEOUT_US: u64 = 20_000_000;
@@ -575,63 +577,6 @@ impl World {
         self.keep_partition();
     }
 
-    /// Sometimes partitions the network from the end of fault injection until the final reads are
-    /// done. This checks that a majority makes progress on its own. It applies to half of the
-    /// eligible seeds.
-    fn keep_partition(&mut self) {
-        let minority = (self.plan.nodes as u64 - 1) / 2;
-        // Do not partition a cluster that has not bootstrapped yet, because bootstrapping requires
-        // all initial members.
-        let is_founded = self.ctx.oracle.members().committed().is_some();
-        let needs_all =
-            !self.plan.preserves_durable_data() || self.plan.changes_members() || !is_founded;
-        if minority == 0 || needs_all || self.random.chance(500_000) {
-            return;
-        }
-        // Either split the nodes other than node 1 into two groups, or cut off a minority. Both
-        // partitions keep node 1 connected to a majority, because some clients know only its
-        // address.
-        if self.random.chance(300_000) { self.split() } else { self.isolate(minority) }
-    }
-
-    /// Cuts off a minority of the nodes, in one or both directions. Node 1 stays in the majority,
-    /// because some clients know no other node.
-    fn isolate(&mut self, minority: u64) {
-        let nodes = self.plan.nodes as u64;
-        let start = self.random.below(nodes - 1);
-        let absent: Vec<u64> = (0..minority).map(|at| 1 + (start + at) % (nodes - 1)).collect();
-        let (talks, listens) = *self.random.pick(&[(false, false), (true, false), (false, true)]);
-        let present = (0..nodes).filter(|at| !absent.contains(at)).collect::<Vec<_>>();
-        self.cut(&absent, &present, talks, listens);
-        self.ctx.counters.count_fault("left-out");
-    }
-
-    /// Partitions all nodes except node 1 into two groups. Both groups can still reach node 1.
-    fn split(&mut self) {
-        let others: Vec<u64> = (1..self.plan.nodes as u64).collect();
-        let (some, rest) = others.split_at(others.len() / 2);
-        self.cut(some, rest, false, false);
-        self.ctx.counters.count_fault("split");
-    }
-
-    /// Blocks traffic between the node groups `some` and `rest`. With `talks`, the nodes in `some`
-    /// can still send; with `listens`, they can still receive.
-    fn cut(&mut self, some: &[u64], rest: &[u64], talks: bool, listens: bool) {
-        let host = |at: &u64| host_of(NodeId(at + 1));
-        for (one, other) in some.iter().flat_map(|one| rest.iter().map(move |other| (one, other))) {
-            let out = [(host(one), host(other))];
-            let back = [(host(other), host(one))];
-            self.ctx.network.block(if talks { &[] } else { &out });
-            self.ctx.network.block(if listens { &[] } else { &back });
-        }
-        self.ctx.note(some, || {
-            format!(
-                "isolated: {some:?} (zero-based), can send {talks}, can receive {listens}, peers \
-                 {rest:?}"
-            )
-        });
-    }
-
     /// The current disk fault parameters. Stalls stop when fault injection stops.
     fn disk_faults(&self) -> SimFaults {
         let stall_ppm = if self.ctx.faults_stopped { 0 } else { self.plan.disk.stall_ppm };
@@ -751,112 +696,6 @@ impl World {
         for client in &mut self.clients {
             client.set_phase(phase, &mut self.ctx);
         }
-    }
-
-    /// Whether the cluster has converged: there is one leader, all members have applied their
-    /// committed entries and have the same state, the operator is done, and no membership change is
-    /// in progress.
-    ///
-    /// Removed nodes must have exited. The exception is a node that knows none of the current
-    /// members, because it cannot learn of its removal.
-    fn has_converged(&self) -> bool {
-        let mut views = Vec::new();
-        let mut leaders = 0;
-        let members = self.ctx.oracle.members();
-        let Some(membership) = members.committed().filter(|_| members.is_settled()) else {
-            return false;
-        };
-        let is_done = self.operator.as_ref().is_none_or(Operator::is_done)
-            && self.healing.as_ref().is_none_or(Healing::is_done);
-        for (id, node) in (1..).map(NodeId).zip(&self.nodes) {
-            let is_member = membership.contains(id);
-            let is_lost =
-                |raft: &Raft| raft.role() != RoleKind::Leader && !node.has_heard_of(membership);
-            let replica = match node.replica() {
-                Some(replica) if is_member => replica,
-                None if !is_member => continue,
-                Some(replica) if !is_member && is_lost(replica.raft()) => continue,
-                Some(_) | None => return false,
-            };
-            let state = replica.state();
-            let state = state.read();
-            let hashes = (state.hash(), state.hash_history());
-            views.push((state.applied_index(), hashes, state.recompute_hash()));
-            leaders += u64::from(replica.raft().role() == RoleKind::Leader);
-            if replica.raft().commit_index().0 != state.applied_index() {
-                return false;
-            }
-        }
-        let first = views.first().copied();
-        is_done
-            && leaders == 1
-            && views.iter().all(|view| Some(*view) == first && view.1.0 == view.2)
-    }
-
-    fn describe_pending(&self) -> String {
-        let outstanding = |client: &Client| client.outstanding(&self.ctx.watch_checker);
-        let mut text: Vec<String> = self.clients.iter().flat_map(outstanding).collect();
-        text.extend(self.operator.as_ref().map(Operator::state));
-        text.extend(self.healing.as_ref().map(Healing::state));
-        text.push(format!("members: {:?}", self.ctx.oracle.members().committed()));
-        for (at, node) in self.nodes.iter().enumerate() {
-            let requests = node.requests();
-            let state = match node.replica() {
-                Some(replica) => {
-                    let raft = replica.raft();
-                    let state = replica.state();
-                    let state = state.read();
-                    format!(
-                        "{:?} of term {}, last {}, commit {}, applied {}, state {:032x}",
-                        raft.role(),
-                        raft.term(),
-                        raft.last_index(),
-                        raft.commit_index(),
-                        state.applied_index(),
-                        state.hash()
-                    )
-                }
-                None => "no replica".to_owned(),
-            };
-            text.push(format!("node {}: {requests} requests unanswered, {state}", at + 1));
-        }
-        text.join("; ")
-    }
-
-    // Final checks.
-
-    fn check_results(&mut self) -> Result<(), String> {
-        self.recorder.check(self.ctx.fault_budget.guarantee() == Guarantee::Survival)?;
-        self.recorder.check_changes(&self.ctx.watch_checker)?;
-        self.ctx.watch_checker.end()?;
-        access::check(self.ctx.watch_checker.keys())?;
-        if self.plan.preserves_durable_data() { self.check_disks() } else { Ok(()) }
-    }
-
-    /// Checks every member's disk with the independent reader. The disk must hold the member's
-    /// votes and acknowledged entries. Each committed entry after the newest checkpoint must match
-    /// what the leader sent.
-    fn check_disks(&mut self) -> Result<(), String> {
-        let oracle = &mut self.ctx.oracle;
-        let members = oracle.members().committed().cloned();
-        for node in &self.nodes {
-            let (id, Some(replica)) = (node.id(), node.replica()) else { continue };
-            if !members.as_ref().is_some_and(|members| members.contains(id)) {
-                continue;
-            }
-            let (durable, durable_seq) = replica.engine().durable();
-            let found = disk_reader::read(node.disk(), durable_seq);
-            let found = found.map_err(|error| format!("the disk of node {id}: {error}"))?;
-            oracle.started(id, (found.term, found.vote), found.last_index);
-            // Check only up to this node's durable index: the node may have applied a committed
-            // entry that is not yet on its own disk.
-            let upto = durable.index.min(oracle.committed());
-            for index in found.checkpoint + 1..=upto {
-                let held = found.entries.get(&index);
-                oracle.holds(id, index, held.copied());
-            }
-        }
-        oracle.failure().map_or(Ok(()), |reason| Err(reason.to_owned()))
     }
 
     fn report(&self, options: Options) -> Report {
