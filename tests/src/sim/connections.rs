@@ -11,10 +11,11 @@ use protocol::{
     Error, ErrorCode, HANDSHAKE_BODY_BYTES_MAX, Limits, Login, Request, Response, frame, kind,
 };
 use raft::Micros;
-use replica::{Answer, ClientId, ReplyTo};
+use replica::{Answer, ClientId, Outbox, ReplyTo};
 use service::Service;
 use service::authenticator::{Caller, Proof};
 use service::native::{Connection, answer_hello};
+use service::outbox::ClientOutbox;
 use state::{Record, State};
 
 use super::network::{ConnId, Host, Network};
@@ -122,8 +123,14 @@ impl Connections {
     /// Queues a reply from the replica. Returns the connection if it must be woken to send the
     /// reply.
     pub fn answer(&mut self, to: ReplyTo, answer: Answer, serving: &Service) -> Option<ConnId> {
-        let is_first = serving.clients().answer(to, answer);
-        self.by_client.get(&to.client).copied().filter(|_| is_first)
+        let Some(conn) = self.by_client.get(&to.client) else {
+            // A client inside the process waits for the signal of its queue, as in production.
+            let mut outbox = ClientOutbox::new(Arc::clone(serving.clients()));
+            outbox.answer(to, answer);
+            outbox.flush();
+            return None;
+        };
+        serving.clients().answer(to, answer).then_some(*conn)
     }
 
     /// Matches the open watches against new changes, and returns the connections that must be woken
