@@ -109,6 +109,14 @@ fn early_expiry_and_revoked_credentials_are_caught() {
     }
 }
 
+/// Regression: no schedule delayed a granted vote until the same candidate's next election.
+#[test]
+fn candidate_that_counts_votes_of_an_earlier_term_is_caught() {
+    let catch = tests::sim::catches::of("CountsStaleVotes").expect("the mutant is listed");
+    let found = failure(catch.profile, (1, catch.seeds), Some(catch.mutant)).unwrap_or_default();
+    assert!(found.contains("with only the votes of"), "{found}");
+}
+
 #[test]
 fn every_listed_mutant_exists_and_is_listed_once() {
     let mut names: Vec<&str> = ALL.iter().map(|catch| catch.mutant).collect();

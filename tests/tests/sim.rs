@@ -5,6 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tests::sim::{Options, Profile, Report, Summary, run, run_script};
 
+#[path = "sim/degraded.rs"]
+mod degraded;
 #[path = "sim/healing.rs"]
 mod healing;
 #[path = "sim/regressions.rs"]
@@ -25,11 +27,15 @@ fn run_seed(profile: Profile, seed: u64) -> Report {
 const SEEDS: u64 = 5;
 
 fn run_seeds(profile: Profile) -> Summary {
+    run_some_seeds(profile, SEEDS)
+}
+
+fn run_some_seeds(profile: Profile, seeds: u64) -> Summary {
     let mut summary = Summary::default();
-    for seed in 0..SEEDS {
+    for seed in 0..seeds {
         summary.add(&run_seed(profile, seed), true);
     }
-    assert!(summary.number("acknowledged") > 100 * SEEDS, "{summary}");
+    assert!(summary.number("acknowledged") > 100 * seeds, "{summary}");
     assert_eq!(tests::sim::coverage::missed(&summary, profile), Vec::<String>::new(), "{summary}");
     summary
 }
@@ -112,6 +118,23 @@ fn revoked_credentials_write_nothing_and_acknowledged_grants_hold() {
 fn imports_keep_whole_batches_with_their_revisions_under_faults() {
     let summary = run_seeds(Profile::Import);
     assert!(summary.number("import batches") > 20 * SEEDS, "{summary}");
+}
+
+#[test]
+fn messages_from_earlier_terms_change_nothing() {
+    let summary = run_some_seeds(Profile::Terms, 2);
+    assert!(summary.number("old-term-at-candidate") > 0, "{summary}");
+}
+
+/// Regression: a restarted or replaced node served values to clients without a login, until it had
+/// applied the entry that enables authentication.
+#[test]
+fn clients_without_permission_get_no_value_from_a_restarted_or_replaced_node() {
+    let summary = run_some_seeds(Profile::Outsider, 4);
+    assert!(summary.requests("outsider-attempt", "outdated") > 0, "{summary}");
+    for outcome in ["served", "refused"] {
+        assert!(summary.requests("outsider-read", outcome) > 0, "none was {outcome}: {summary}");
+    }
 }
 
 #[test]

@@ -36,8 +36,9 @@ struct Args {
     /// Fault profile: calm, slow (slow links between nodes), crash, partition, disk, rot, ruin,
     /// chaos, churn, mixed (each seed picks one of the preceding except slow and ruin), state
     /// (mixed, with more request types), access (chaos, with users and revoked credentials),
-    /// import (chaos, during an import), or heal (chaos, with lost disks and automatic
-    /// replacement).
+    /// import (chaos, during an import), heal (chaos, with lost disks and automatic replacement),
+    /// terms (messages from earlier terms), degraded (bounds on the service during lasting faults),
+    /// or outsider (clients without permissions, with crashes and lost disks).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.

@@ -25,7 +25,8 @@ use super::random::Random;
 /// with the rotated credentials.
 pub const CLIENTS: usize = 3;
 
-const USER: &str = "app";
+/// The user whose credentials are rotated.
+pub const USER: &str = "app";
 const DEADLINE_US: u64 = 2_000_000;
 const STEP_PAUSE_US_MAX: u64 = 1_500_000;
 const WRITE_PAUSE_US_MAX: u64 = 120_000;
@@ -67,7 +68,8 @@ impl Access {
         clients.extend((first + 1..first + CLIENTS).map(tenant));
         let idle = Activity::IdleUntil(0);
         let tenants = std::array::from_fn(|_| Tenant { activity: idle, credential: None });
-        (Access { random, steps: 0, administrator: idle, tenants }, clients)
+        let administrator = Activity::IdleUntil(plan.users_from_us);
+        (Access { random, steps: 0, administrator, tenants }, clients)
     }
 
     /// Processes responses and sends the requests that are due.

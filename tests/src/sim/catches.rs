@@ -106,6 +106,8 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Heal, "ReplacedWithoutDelay"),
     within(20, Profile::Access, "CredentialNotChecked"),
     within(20, Profile::Access, "DenialNotConfirmed"),
+    within(5, Profile::Terms, "CountsStaleVotes"),
+    within(5, Profile::Degraded, "FixedTimeouts"),
 ];
 
 const fn within(seeds: u64, profile: Profile, mutant: &'static str) -> Catch {

@@ -18,11 +18,13 @@ use super::random::Random;
 use super::recorder::Recorder;
 use super::watch_checker::WatchChecker;
 
+mod driven;
 mod names;
 mod requests;
 mod watcher;
 mod worker;
 
+pub use driven::CoreEvent;
 use names::{BALLAST_KEYS, ballast, key_of};
 use watcher::Watcher;
 use worker::{RequestKind, Session, Worker, outcome_of};
@@ -65,6 +67,8 @@ pub struct Client {
     /// request is in flight.
     external_ticket: Option<Ticket>,
     external_result: Option<Result<Response, Error>>,
+    /// The outputs for the application, if the process is [driven](Client::driven) from outside.
+    events: Option<Vec<CoreEvent>>,
     plan: Plan,
     /// The only node that this client can reach, if a firewall blocks the others.
     pin: Option<NodePin>,
@@ -109,6 +113,7 @@ impl Client {
             to_audit: Vec::new(),
             external_ticket: None,
             external_result: None,
+            events: None,
             plan: plan.clone(),
             pin,
         };
@@ -171,7 +176,8 @@ impl Client {
         self.core.log_in(login, true);
     }
 
-    fn replace_core(&mut self, ctx: &mut Context) {
+    /// Drops all connections, calls, sessions and watches.
+    pub fn replace_core(&mut self, ctx: &mut Context) {
         ctx.network.set_power(self.host(), Power::NoProcess);
         ctx.network.set_power(self.host(), Power::Up);
         self.core = new_core(&self.plan, self.pin, &mut self.random);
@@ -336,6 +342,14 @@ impl Client {
 
     fn process_outputs(&mut self, ctx: &mut Context, recorder: &mut Recorder) {
         while let Some(output) = self.core.poll_output() {
+            let is_io = matches!(
+                output,
+                Output::Connect { .. } | Output::Close { .. } | Output::Send { .. }
+            );
+            if let Some(events) = self.events.as_mut().filter(|_| !is_io) {
+                events.push(CoreEvent::Call(output));
+                continue;
+            }
             match output {
                 Output::Connect { conn, addr } => self.connect(conn, &addr, ctx),
                 Output::Close { conn } => {
@@ -367,6 +381,10 @@ impl Client {
             }
         }
         while let Some((id, output)) = self.core.poll_watch_output() {
+            if let Some(events) = &mut self.events {
+                events.push(CoreEvent::Watch(output));
+                continue;
+            }
             let watcher = self.watchers.iter_mut().find(|watcher| watcher.id() == id);
             watcher.expect("only watchers open watches").handle_output(output, ctx);
         }

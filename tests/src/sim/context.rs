@@ -5,18 +5,21 @@ use std::collections::BTreeMap;
 
 use engine::Recovered;
 use protocol::ErrorCode;
-use raft::{Message, NodeId, Raft};
+use raft::{Message, NodeId, Raft, RoleKind};
 use replica::Answer;
 use replica::peer_message::PeerMessage;
 
 use super::cluster_time::ClusterTime;
+use super::elections::ElectionChecker;
 use super::fault_budget::FaultBudget;
 use super::import::ImportChecker;
 use super::kv::KvChecker;
 use super::leases::LeaseChecker;
 use super::links::LinkEvent;
 use super::network::{ConnId, NetEvent, Network};
+use super::old_terms::OldTerms;
 use super::oracle::{NodeView, Oracle};
+use super::outsiders::Enforcement;
 use super::profile::Plan;
 use super::schedule::Schedule;
 use super::trace::{Trace, digest};
@@ -72,6 +75,8 @@ pub enum Event {
     /// The clients of the credential rotation workload (the `access` profile) process their
     /// responses and send the requests that are due.
     Access,
+    /// The clients of the `degraded` profile act, and its bounds are checked.
+    Degraded,
     /// The next fault is injected.
     Fault,
     /// A paused process resumes.
@@ -245,6 +250,12 @@ pub struct Context {
     pub watch_checker: WatchChecker,
     /// Records the changes to the znode tree.
     pub znode_checker: ZnodeChecker,
+    /// Checks that each leader has a quorum of votes.
+    election_checker: ElectionChecker,
+    /// Records which nodes must refuse clients without permissions.
+    pub enforcement: Enforcement,
+    /// Delays messages into later terms, in the `terms` profile.
+    pub old_terms: Option<OldTerms>,
     /// Limits which disks may be corrupted.
     pub fault_budget: FaultBudget,
     /// The event trace.
@@ -273,6 +284,9 @@ impl Context {
             cluster_time: ClusterTime::new(plan.drift_ppm),
             watch_checker: WatchChecker::new(plan.has_import),
             znode_checker: ZnodeChecker::default(),
+            election_checker: ElectionChecker::default(),
+            enforcement: Enforcement::default(),
+            old_terms: None,
             fault_budget: FaultBudget::new(guarantee, voters),
             trace,
             counters: Counters::default(),
@@ -304,7 +318,13 @@ impl Context {
     /// Checks and counts a peer message that `node` sends.
     pub fn sent(&mut self, node: NodeId, to: NodeId, message: &PeerMessage) {
         match message {
-            PeerMessage::Raft(message) => self.oracle.sent(node, to, message),
+            PeerMessage::Raft(message) => {
+                self.oracle.sent(node, to, message);
+                self.election_checker.sent(node, to, message);
+                if let Some(old_terms) = &mut self.old_terms {
+                    old_terms.sent((node, to), message, &mut self.network, &mut self.counters);
+                }
+            }
             PeerMessage::ValuePull { .. } => self.report_missing_data(node, "a value"),
             PeerMessage::EntriesPull { .. } => self.report_missing_data(node, "entries"),
             PeerMessage::Hello(_)
@@ -381,6 +401,15 @@ impl Context {
             )
         });
         self.counters.turns_under_lease += u64::from(raft.has_lease());
+        if raft.role() == RoleKind::Leader
+            && let Err(reason) =
+                self.election_checker.check(view.node, view.term, raft.membership())
+        {
+            self.oracle.fail(|| reason);
+        }
+        if let Some(old_terms) = &mut self.old_terms {
+            old_terms.observe(raft, &mut self.network, &mut self.counters);
+        }
         self.oracle.check_members(raft);
         self.oracle.observe(view);
         if view.leads {

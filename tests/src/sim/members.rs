@@ -127,6 +127,12 @@ impl Members {
         Some(agrees(&in_force.now) || in_force.before.as_ref().is_some_and(agrees))
     }
 
+    /// Whether the nodes for which `holds` is true form an election quorum, according to `node`'s
+    /// membership. `None` if `node` has not been observed.
+    pub fn elects(&self, node: NodeId, holds: impl Fn(NodeId) -> bool) -> Option<bool> {
+        Some(is_election_quorum(&self.in_force.get(&node)?.now, holds))
+    }
+
     /// Checks the membership changes that are committed when the cluster's commit index advances
     /// from `from` to `upto`. `raft` is the first node whose commit index reached `upto`.
     pub fn committing(&mut self, raft: &Raft, from: u64, upto: u64) -> Result<(), String> {
@@ -183,6 +189,13 @@ fn follows(known: &Membership, next: &Membership) -> bool {
         (None | Some(_), None) => known.voters == next.voters,
         (Some(_), Some(_)) => false,
     }
+}
+
+/// Whether the nodes for which `holds` is true form an election quorum of `members`.
+pub fn is_election_quorum(members: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
+    std::iter::once(&members.voters).chain(&members.outgoing).all(|half| {
+        half.ids.iter().filter(|id| holds(**id)).count() >= usize::from(half.quorums.election)
+    })
 }
 
 fn is_commit_quorum(voters: &Voters, holds: &impl Fn(NodeId) -> bool) -> bool {

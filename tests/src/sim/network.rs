@@ -14,6 +14,8 @@
 //! - When a process dies, its connections close after the bytes that it had sent. A machine without
 //!   power is silent: the other end finds out only through its own timeout, or through a reset
 //!   after the machine is back.
+//! - Either direction between two machines may stall, as after a lost segment. Bytes in flight
+//!   arrive, and later ones wait until the stall ends.
 //! - A paused process reads nothing.
 //!
 //! Duplicates arise when a sender retries on a new connection while bytes of the old one are still
@@ -156,6 +158,9 @@ enum Packet {
     Reset,
 }
 
+/// A packet that waits for the end of a stall, with its connection and its sending end.
+type Stalled = (ConnId, Side, Packet);
+
 /// One direction of a connection.
 #[derive(Debug, Default)]
 struct Channel {
@@ -216,6 +221,8 @@ pub struct Network {
     /// For each bandwidth-limited `(from, to)` direction, the time at which all queued bytes will
     /// have been sent.
     busy_us: BTreeMap<(Host, Host), u64>,
+    /// The packets that wait in each stalled `(from, to)` direction.
+    stalled: BTreeMap<(Host, Host), Vec<Stalled>>,
     counters: NetCounters,
     now_us: u64,
     scheduled: Vec<(u64, NetEvent)>,
@@ -233,6 +240,7 @@ impl Network {
             blocked: BTreeMap::new(),
             clogged: BTreeMap::new(),
             busy_us: BTreeMap::new(),
+            stalled: BTreeMap::new(),
             counters: NetCounters::default(),
             now_us: 0,
             scheduled: Vec::new(),
@@ -337,6 +345,9 @@ impl Network {
         for channel in &mut conn.channels {
             channel.queue.clear();
         }
+        for packets in self.stalled.values_mut() {
+            packets.retain(|(conn, ..)| *conn != id);
+        }
         self.push(id, Side::Dialler, Packet::Reset);
         self.push(id, Side::Acceptor, Packet::Reset);
     }
@@ -378,8 +389,23 @@ impl Network {
         self.clogged.insert((from, to), (self.now_us + for_us, extra_us));
     }
 
-    /// Removes all partitions and all congestion.
+    /// Holds back the packets that `from` sends to `to` from now on, until [`Network::resume`].
+    pub fn stall(&mut self, from: Host, to: Host) {
+        self.stalled.entry((from, to)).or_default();
+    }
+
+    /// Ends a stall, and sends the packets that it has held back.
+    pub fn resume(&mut self, from: Host, to: Host) {
+        for (id, side, packet) in self.stalled.remove(&(from, to)).unwrap_or_default() {
+            self.push(id, side, packet);
+        }
+    }
+
+    /// Removes all partitions, stalls and congestion.
     pub fn heal(&mut self) {
+        while let Some(&(from, to)) = self.stalled.keys().next() {
+            self.resume(from, to);
+        }
         self.blocked.clear();
         self.clogged.clear();
         self.release();
@@ -511,6 +537,9 @@ impl Network {
     fn push(&mut self, id: ConnId, side: Side, packet: Packet) {
         let Some(conn) = self.conns.get(&id) else { return };
         let (from, to) = (conn.host(side), conn.host(side.other()));
+        if let Some(packets) = self.stalled.get_mut(&(from, to)) {
+            return packets.push((id, side, packet));
+        }
         let due_us = self.leaves_us(id, (from, to), &packet) + self.delay_us(from, to);
         let conn = self.conns.get_mut(&id).expect("the connection was just looked up");
         let channel = &mut conn.channels[side as usize];

@@ -40,11 +40,13 @@ use super::local_watches::LocalWatchClient;
 use super::mutant::Mutant;
 use super::network::{ConnId, Host, NetOutput, Port, Power as NetPower};
 use super::oracle::NodeView;
+use super::outsiders::Outsiders;
 use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::random::Random;
 use super::znodes::ZnodeClient;
 
+mod front_end;
 mod healing;
 mod import;
 mod kv;
@@ -174,6 +176,7 @@ struct Process {
     phase: Phase,
     local_watch_client: Option<LocalWatchClient>,
     znode_client: Option<ZnodeClient>,
+    outsiders: Option<Outsiders>,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
     new_requests: Vec<Input>,
@@ -487,6 +490,7 @@ impl Node {
             },
             local_watch_client: None,
             znode_client: None,
+            outsiders: None,
             links,
             connections: Connections::new(host, self.plan.has_users),
             lease_client: None,
@@ -528,6 +532,11 @@ impl Node {
             ..engine::Options::default()
         };
         options.caches_segments = options.seed[0].is_multiple_of(2);
+        if self.plan.scenario.is_some() {
+            let engine::Options { slot_bytes, marked_kind, on_damage, seed, .. } = options;
+            let defaults = engine::Options::default();
+            options = engine::Options { slot_bytes, marked_kind, on_damage, seed, ..defaults };
+        }
         self.bounds = Bounds::of(&options);
         let identity = Identity {
             node: self.id.0,
@@ -592,6 +601,13 @@ impl Node {
         raft.uncommitted_bytes_max = 512 << 10;
         raft.append_bytes_max = *self.random.pick(&[8 << 10, 64 << 10, 1 << 20]);
         raft.window_bytes_max = u64::from(raft.append_bytes_max) * (1 + self.random.below(8));
+        let mut history = history_limits(&mut self.random);
+        if self.plan.scenario.is_some() {
+            // The entry cache stays small, because debug assertions visit all of it in every turn.
+            let (entry_bytes_max, cache_bytes_max) = (raft.entry_bytes_max, 16 << 10);
+            raft = raft::Config { entry_bytes_max, cache_bytes_max, ..raft::Config::new(self.id) };
+            history = Some(HistoryLimits::default());
+        }
         raft.lease = self.plan.has_leases().then(|| raft.lease_max());
         if let Some(mutant) = self.mutant {
             mutant.arm(&mut raft);
@@ -599,7 +615,7 @@ impl Node {
         let options = ReplicaOptions {
             raft,
             checkpoint_interval_bytes: self.plan.checkpoint_interval_bytes,
-            history: history_limits(&mut self.random),
+            history,
             advertise: address_of(self.id),
             cluster_id: membership.founding.cluster_id(),
             seed: self.random.number(),
@@ -725,7 +741,7 @@ impl Node {
             if let Input::PeerLost { peer, .. } = input
                 && !self.plan.has_leases()
             {
-                ctx.oracle.unlinked(id, *peer);
+                ctx.oracle.leader_gone(id, *peer);
             }
         }
         process.inbox.append(&mut process.links.inputs);
@@ -839,6 +855,7 @@ impl Node {
         self.check_memory(ctx);
         self.run_local_watch_workload(ctx);
         self.run_znode_workload(ctx);
+        self.run_outsiders(ctx);
         self.close_links(ctx)?;
         self.plan_next_turn(ctx);
         Ok(())
@@ -958,12 +975,7 @@ impl Node {
         }
         process.connections.wake(conn, &mut ctx.network);
         self.check_session_events(ctx);
-        self.take_requests(ctx.now_us());
-        let Some(process) = &mut self.process else { return };
-        if !process.inbox.is_empty() {
-            let soon_us = ctx.now_us() + self.random.below(20);
-            self.wake_at(soon_us, ctx);
-        }
+        self.submit_requests(ctx);
     }
 
     fn observe(&self, ctx: &mut Context) {

@@ -11,8 +11,9 @@
 //! - Committed entries are durable on a quorum, which need not include the committing node.
 //! - All disks hold the same entry at a committed index.
 //! - Voters change only by joint consensus.
-//! - A leader steps down if it loses contact with a quorum or its disk hangs.
-//! - A node that has recently heard from a leader does not vote.
+//! - A leader steps down if it loses contact with a quorum, or if its disk hangs while healthy
+//!   voters could replace it.
+//! - A node that has recently heard from a leader does not vote, unless that leader is gone.
 //! - The term, the commit index and the applied index never decrease within a process, and a
 //!   restart reproduces the same state hash.
 //! - Queues stay within their bounds.
@@ -29,6 +30,10 @@ use super::trace::digest;
 /// A leader must step down within this time after losing its quorum or after its disk hangs, in
 /// microseconds. Several election timeouts, to allow for clock drift and scheduling delays.
 const STEP_DOWN_US_MAX: u64 = 3_000_000;
+
+/// A voter is healthy if it has answered its leader within this time, and if its disk has made
+/// progress or was idle within this time, in microseconds.
+const HEALTHY_US_MAX: u64 = 250_000;
 
 /// A node must not vote within this time of hearing from a leader, in microseconds. Less than an
 /// election timeout, to allow for fast clocks.
@@ -112,9 +117,11 @@ pub struct Oracle {
     /// Vote requests that must be rejected, because the voter had just heard from a leader. Maps
     /// `(voter, candidate, term)` to the microseconds since that contact.
     sticky: BTreeMap<(NodeId, NodeId, u64), u64>,
-    /// Detects hung disks. For each leader with pending writes, holds its durable index and the
-    /// time at which that index last advanced.
+    /// Detects hung disks. For each node, holds its durable index and the time at which that index
+    /// last advanced or no write was pending.
     stalled: BTreeMap<NodeId, (u64, u64)>,
+    /// For each leader, its durable index and since when healthy voters have been ahead of it.
+    replaceable: BTreeMap<NodeId, (u64, u64)>,
     now_us: u64,
     failure: Option<String>,
 }
@@ -426,6 +433,10 @@ impl Oracle {
             // On `TimeoutNow`, the receiver campaigns immediately. From then on it may vote, even
             // if more messages from its old leader arrive.
             Message::TimeoutNow { .. } => self.record_term_seen(to, term + 1, None),
+            // A leader that asks for pre-votes for a later term has stepped down.
+            Message::PreVote { .. } if self.led.get(&to).is_some_and(|(of, _)| *of < term) => {
+                self.leader_gone(to, from);
+            }
             Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. } => {}
             // Any other message with a higher term ends the previous leader's term for the
             // receiver. The receiver may then vote despite recent contact with that leader.
@@ -439,9 +450,9 @@ impl Oracle {
         }
     }
 
-    /// Records that `node` has lost its link to `peer`. If `peer` is its leader, the node may vote
-    /// immediately. Call this only if leader leases are disabled.
-    pub fn unlinked(&mut self, node: NodeId, peer: NodeId) {
+    /// Records that `node` has learned that `peer` does not lead. If `peer` was its leader, the node
+    /// may vote immediately. A lost link is such evidence only if leader leases are disabled.
+    pub fn leader_gone(&mut self, node: NodeId, peer: NodeId) {
         if let Some((term, led_us)) = self.led.get_mut(&node)
             && self.leaders.get(term).is_some_and(|leader| leader.0 == peer)
         {
@@ -491,25 +502,35 @@ impl Oracle {
         });
     }
 
-    /// Checks that a leader whose disk hangs steps down.
+    /// Checks that a leader whose disk hangs steps down, if healthy voters can elect a successor.
     fn check_stall(&mut self, view: &NodeView) {
-        if !view.leads || view.last_index == view.durable_index {
-            self.stalled.remove(&view.node);
-            return;
+        let (node, now) = (view.node, (view.durable_index, self.now_us));
+        let since = self.stalled.entry(node).or_insert(now);
+        if since.0 != view.durable_index || view.last_index == view.durable_index {
+            *since = now;
         }
-        let now = (view.durable_index, self.now_us);
-        let since = self.stalled.entry(view.node).or_insert(now);
-        if since.0 != view.durable_index {
+        let is_recent = |at_us: u64| self.now_us - at_us <= HEALTHY_US_MAX;
+        let is_healthy = |id| {
+            self.views.get(&id).is_some_and(|peer| peer.durable_index > view.durable_index)
+                && self.stalled.get(&id).is_some_and(|(_, at_us)| is_recent(*at_us))
+                && self.heard.get(&(node, id)).is_some_and(|at_us| is_recent(*at_us))
+        };
+        let is_replaceable = view.leads && {
+            let healthy = self.views.keys().filter(|id| is_healthy(**id)).count();
+            self.members.elects(node, is_healthy).unwrap_or(2 * healthy > self.voters)
+        };
+        let since = self.replaceable.entry(node).or_insert(now);
+        if since.0 != view.durable_index || !is_replaceable {
             *since = now;
         }
         // Count the disk stall only from the end of the node's last exemption. A leader that was
         // paused or whose clock was frozen cannot notice the stall.
-        let begun_us = self.begun.get(&view.node).copied().unwrap_or(0);
+        let begun_us = self.begun.get(&node).copied().unwrap_or(0);
         let for_us = now.1.saturating_sub(since.1.max(begun_us));
         self.expect(for_us <= STEP_DOWN_US_MAX, || {
             format!(
-                "node {} is still the leader although its disk has been stalled for {for_us} us",
-                view.node
+                "node {node} is still the leader although its disk has been stalled for {for_us} \
+                 us, and healthy voters could replace it"
             )
         });
     }
@@ -587,246 +608,4 @@ impl Oracle {
 }
 
 #[cfg(test)]
-mod tests {
-    use raft::{LogId, LogIndex, Micros, PeerReport, Round, Term};
-
-    use super::*;
-
-    fn view(node: u64, term: u64, leads: bool, applied_index: u64, state_hash: u128) -> NodeView {
-        let node = NodeId(node);
-        NodeView {
-            node,
-            start: 1,
-            term,
-            leads,
-            commit_index: applied_index,
-            applied_index,
-            last_index: applied_index,
-            durable_index: applied_index,
-            durable_term: term,
-            state_hash: Some(state_hash),
-            revision: 1,
-        }
-    }
-
-    fn failure(act: impl FnOnce(&mut Oracle)) -> String {
-        let mut oracle = Oracle::default();
-        act(&mut oracle);
-        oracle.failure().expect("the oracle must report a violation").to_owned()
-    }
-
-    #[test]
-    fn two_leaders_in_one_term_are_detected() {
-        let reason = failure(|oracle| {
-            oracle.observe(view(1, 3, true, 1, 1));
-            oracle.observe(view(2, 3, true, 1, 1));
-        });
-        assert!(reason.contains("both led term 3"), "{reason}");
-    }
-
-    #[test]
-    fn divergent_states_at_one_index_are_detected() {
-        let reason = failure(|oracle| {
-            oracle.observe(view(1, 3, false, 5, 1));
-            oracle.observe(view(2, 3, false, 5, 2));
-        });
-        assert!(reason.contains("at index 5"), "{reason}");
-    }
-
-    #[test]
-    fn decreasing_applied_index_is_detected() {
-        let reason = failure(|oracle| {
-            oracle.observe(view(1, 3, false, 5, 1));
-            oracle.observe(view(1, 3, false, 4, 2));
-        });
-        assert!(reason.contains("went backwards"), "{reason}");
-    }
-
-    #[test]
-    fn commit_without_a_durable_majority_is_detected() {
-        let mut oracle = Oracle::new(3);
-        oracle.observe(view(1, 3, true, 0, 1));
-        oracle.observe(view(2, 3, false, 0, 1));
-        oracle.observe(view(1, 3, true, 5, 1));
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on only 1")));
-    }
-
-    /// Node 2's log is long enough to cover the commit index, but its entries are from an older
-    /// term, as in a deposed leader's log.
-    #[test]
-    fn commit_that_counts_entries_of_an_older_term_is_detected() {
-        let mut oracle = Oracle::new(3);
-        oracle.observe(view(1, 4, true, 0, 1));
-        oracle.observe(NodeView { durable_index: 7, durable_term: 3, ..view(2, 3, false, 0, 1) });
-        oracle.observe(view(1, 4, true, 5, 1));
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on only 1")));
-    }
-
-    /// A leader counts itself towards the commit quorum without sending an acknowledgement, so the
-    /// checker must also track what the leader has stored.
-    #[test]
-    fn leader_that_loses_committed_entries_is_detected_at_restart() {
-        let reason = failure(|oracle| {
-            oracle.observe(NodeView { durable_index: 5, ..view(2, 3, false, 0, 1) });
-            oracle.observe(view(1, 3, true, 5, 1));
-            oracle.started(NodeId(1), (9, 0), 4);
-        });
-        assert!(reason.contains("held 5, which is committed"), "{reason}");
-    }
-
-    fn heartbeat(term: u64) -> PeerMessage {
-        let (term, commit, match_index) = (Term(term), LogIndex(0), LogIndex(0));
-        let (round, sent_at) = (Round(1), Micros(0));
-        PeerMessage::Raft(Message::Heartbeat { term, commit, match_index, round, sent_at })
-    }
-
-    #[test]
-    fn leader_without_quorum_contact_is_detected() {
-        let mut oracle = Oracle::new(3);
-        oracle.advance(1_000_000);
-        oracle.received(NodeId(1), NodeId(2), &heartbeat(3));
-        oracle.advance(2_000_000);
-        oracle.observe(view(1, 3, true, 0, 1));
-        assert_eq!(oracle.failure(), None);
-        oracle.advance(1_000_001 + STEP_DOWN_US_MAX);
-        oracle.observe(view(1, 3, true, 0, 1));
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
-    }
-
-    /// A leader with a frozen clock cannot notice that its peers are silent, so it is exempt from
-    /// the step-down check. A second, shorter exemption must not end the first one early.
-    #[test]
-    fn leader_with_a_frozen_clock_is_exempt_until_it_resumes() {
-        let mut oracle = Oracle::new(3);
-        oracle.record_running(NodeId(1), 2 * STEP_DOWN_US_MAX);
-        oracle.record_running(NodeId(1), 1_000);
-        oracle.advance(3 * STEP_DOWN_US_MAX);
-        oracle.observe(view(1, 3, true, 0, 1));
-        assert_eq!(oracle.failure(), None);
-        oracle.advance(3 * STEP_DOWN_US_MAX + 1);
-        oracle.observe(view(1, 3, true, 0, 1));
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
-    }
-
-    #[test]
-    fn leader_with_a_hung_disk_is_detected() {
-        let mut oracle = Oracle::new(1);
-        for at_us in [0, STEP_DOWN_US_MAX + 1] {
-            oracle.advance(at_us);
-            oracle.observe(NodeView { last_index: 9, ..view(1, 3, true, 0, 1) });
-        }
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("has been stalled")));
-    }
-
-    #[test]
-    fn vote_despite_recent_leader_contact_is_detected() {
-        let granted = Message::VoteReply { term: Term(4), granted: true };
-        let reason = failure(|oracle| {
-            oracle.observe(view(1, 3, false, 0, 1));
-            oracle.received(NodeId(1), NodeId(2), &heartbeat(3));
-            oracle.advance(1_000);
-            let (term, last, transfer) = (Term(4), LogId::default(), false);
-            let ask = PeerMessage::Raft(Message::Vote { term, last, transfer });
-            oracle.received(NodeId(1), NodeId(3), &ask);
-            oracle.sent(NodeId(1), NodeId(3), &granted);
-        });
-        assert!(reason.contains("requested 1000 us after"), "{reason}");
-    }
-
-    /// The old leader's heartbeat arrives together with its `TimeoutNow`, when the node is already
-    /// a candidate. That heartbeat must not count as leader contact that forbids a vote.
-    #[test]
-    fn transfer_target_may_vote_despite_recent_leader_contact() {
-        let mut oracle = Oracle::new(3);
-        oracle.advance(1_000);
-        oracle.observe(view(1, 3, false, 0, 1));
-        let (term, last, transfer) = (Term(5), LogId::default(), false);
-        let ask = PeerMessage::Raft(Message::Vote { term, last, transfer });
-        let offer = PeerMessage::Raft(Message::TimeoutNow { term: Term(3) });
-        for message in [heartbeat(3), offer, heartbeat(3), ask] {
-            oracle.received(NodeId(1), NodeId(2), &message);
-        }
-        oracle.sent(NodeId(1), NodeId(2), &Message::VoteReply { term, granted: true });
-        assert_eq!(oracle.failure(), None);
-    }
-
-    #[test]
-    fn second_vote_in_a_term_is_detected() {
-        let granted = Message::VoteReply { term: Term(4), granted: true };
-        let reason = failure(|oracle| {
-            oracle.sent(NodeId(1), NodeId(2), &granted);
-            oracle.sent(NodeId(1), NodeId(3), &granted);
-        });
-        assert!(reason.contains("voted for 2 and for 3"), "{reason}");
-    }
-
-    #[test]
-    fn lost_term_is_detected_at_restart() {
-        let granted = Message::VoteReply { term: Term(4), granted: true };
-        let reason = failure(|oracle| {
-            oracle.sent(NodeId(1), NodeId(2), &granted);
-            oracle.started(NodeId(1), (3, 0), 0);
-        });
-        assert!(reason.contains("starts in term 3"), "{reason}");
-    }
-
-    #[test]
-    fn lost_vote_is_detected_at_restart() {
-        let granted = Message::VoteReply { term: Term(4), granted: true };
-        let reason = failure(|oracle| {
-            oracle.sent(NodeId(1), NodeId(2), &granted);
-            oracle.started(NodeId(1), (4, 0), 0);
-        });
-        assert!(reason.contains("vote for 0 in term 4"), "{reason}");
-    }
-
-    /// Covers three cases. A committed entry is missing from a disk, differs between two disks, or
-    /// has a different payload than the leader sent.
-    #[test]
-    fn missing_or_wrong_committed_entry_on_disk_is_detected() {
-        let reason = failure(|oracle| oracle.holds(NodeId(1), 5, None));
-        assert!(reason.contains("holds None as committed entry 5"), "{reason}");
-        let reason = failure(|oracle| {
-            oracle.holds(NodeId(1), 5, Some((3, 7)));
-            assert_eq!(oracle.failure(), None);
-            oracle.holds(NodeId(2), 5, Some((4, 7)));
-        });
-        assert!(reason.contains("another disk holds Some((3, 7))"), "{reason}");
-        let reason = failure(|oracle| {
-            oracle.entry(3, 5, 8, NodeId(2));
-            oracle.holds(NodeId(1), 5, Some((3, 7)));
-        });
-        assert!(reason.contains("Some(8) was sent"), "{reason}");
-    }
-
-    #[test]
-    fn lost_entries_are_detected_at_restart_unless_the_term_changed() {
-        let outcome = AppendOutcome::Accepted { match_index: LogIndex(9) };
-        let report = PeerReport { last_index: LogIndex(9), credit_bytes: 0, doubt: None };
-        let accepted = Message::AppendReply { term: Term(4), outcome, report };
-        let reason = failure(|oracle| {
-            oracle.sent(NodeId(1), NodeId(2), &accepted);
-            oracle.started(NodeId(1), (5, 0), 8);
-            assert_eq!(oracle.failure(), None);
-            oracle.started(NodeId(1), (4, 0), 8);
-        });
-        assert!(reason.contains("entries up to 8"), "{reason}");
-    }
-
-    /// A node that returns with an empty disk is not bound by its earlier votes. The checker must
-    /// also treat it as a second leader if it leads the same term again.
-    #[test]
-    fn node_with_a_new_disk_is_a_new_incarnation() {
-        let mut oracle = Oracle::new(3);
-        let granted = Message::VoteReply { term: Term(4), granted: true };
-        oracle.sent(NodeId(1), NodeId(2), &granted);
-        oracle.observe(view(2, 4, true, 0, 1));
-        oracle.lost(NodeId(1));
-        oracle.started(NodeId(1), (0, 0), 0);
-        oracle.sent(NodeId(1), NodeId(3), &granted);
-        assert_eq!(oracle.failure(), None);
-        oracle.lost(NodeId(2));
-        oracle.observe(view(2, 4, true, 0, 1));
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("nodes 2 and 2 both led")));
-    }
-}
+mod tests;

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use engine::disk::simulated::SimFaults;
 
 use self::corruption::Corruption;
+use self::degraded::{Condition, Scenario};
 use self::fault::{CRASH_FAULTS, DISK_FAULTS, PARTITION_FAULTS};
 pub use self::fault::{Cut, Down, Fault, FaultAction, Machine};
 use self::healing::{Episode, HealingPlan};
@@ -16,6 +17,7 @@ use super::network::NetFaults;
 use super::random::Random;
 
 pub mod corruption;
+pub mod degraded;
 mod fault;
 pub mod healing;
 pub mod operator;
@@ -59,11 +61,18 @@ pub enum Profile {
     /// The faults of `Chaos`, in a cluster that [replaces lost disks](super::healing) and grows
     /// without an operator.
     Heal,
+    /// Raft messages arrive [in later terms](super::old_terms). Processes crash too.
+    Terms,
+    /// Each seed runs one [lasting fault](super::degraded), during which the cluster must serve.
+    Degraded,
+    /// Authentication is enabled during the run, after which nodes crash and lose their disks.
+    /// [Clients without permissions](super::outsiders) keep trying to read.
+    Outsider,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 14] = [
+    pub const ALL: [(&'static str, Profile); 17] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -78,6 +87,9 @@ impl Profile {
         ("access", Profile::Access),
         ("import", Profile::Import),
         ("heal", Profile::Heal),
+        ("terms", Profile::Terms),
+        ("degraded", Profile::Degraded),
+        ("outsider", Profile::Outsider),
     ];
 
     /// Looks up a profile by name.
@@ -93,8 +105,8 @@ impl Profile {
 
     fn faults(self) -> Vec<(Fault, u32)> {
         match self {
-            Profile::Calm | Profile::Slow => Vec::new(),
-            Profile::Crash => CRASH_FAULTS.to_vec(),
+            Profile::Calm | Profile::Slow | Profile::Degraded => Vec::new(),
+            Profile::Crash | Profile::Terms | Profile::Outsider => CRASH_FAULTS.to_vec(),
             Profile::Partition => PARTITION_FAULTS.to_vec(),
             Profile::Disk => DISK_FAULTS.to_vec(),
             Profile::Rot | Profile::Ruin => {
@@ -325,6 +337,12 @@ pub struct Plan {
     pub pinned_ppm: u32,
     /// Whether the cluster authenticates clients and runs the credential rotation workload.
     pub has_users: bool,
+    /// When that workload creates the first users and so enables authentication, in microseconds.
+    pub users_from_us: u64,
+    /// Whether the nodes run [clients without permissions](super::outsiders).
+    pub has_outsiders: bool,
+    /// The scenario of the `degraded` profile. With one, the nodes have their default settings.
+    pub scenario: Option<Scenario>,
     /// Whether the nodes run the [import workload](super::import).
     pub has_import: bool,
 }
@@ -343,6 +361,12 @@ impl Plan {
         }
         if profile == Profile::Heal {
             return Plan::new(Profile::Chaos, seed).with_healing(seed);
+        }
+        if profile == Profile::Degraded {
+            return Plan::of_scenario(Scenario::of_seed(seed), seed);
+        }
+        if profile == Profile::Outsider {
+            return Plan::new(Profile::Crash, seed).with_outsiders(seed);
         }
         let mut random = Random::new(seed ^ 0x0070_6c61_6e00);
         let profile = profile.resolve(&mut random);
@@ -388,6 +412,9 @@ impl Plan {
             pinned_ppm: pinned_ppm(profile, &mut random),
             lease_pause_us_max: seed.is_multiple_of(3).then_some(400_000),
             has_users: false,
+            users_from_us: 0,
+            has_outsiders: false,
+            scenario: None,
             has_import: false,
             has_local_watch_workload: seed % 3 == 1,
             has_znode_workload: seed % 3 == 2,
@@ -422,6 +449,73 @@ impl Plan {
     fn with_healing(self, seed: u64) -> Plan {
         let healing_plan = Some(HealingPlan::draw(&mut Random::new(seed ^ 0x6865_616c)));
         Plan { healing_plan, nodes: self.nodes.max(3), pinned_ppm: 0, ..self }
+    }
+
+    /// Adds clients without permissions, and disks that are lost once authentication is enabled.
+    fn with_outsiders(self, seed: u64) -> Plan {
+        let mut random = Random::new(seed ^ 0x6f75_7473);
+        let mut plan = self.with_healing(seed);
+        plan.healing_plan.iter_mut().for_each(|healing| healing.grows_at_bootstrap = false);
+        Plan {
+            profile: Profile::Outsider,
+            has_users: true,
+            users_from_us: random.within(&(2_000_000..=6_000_000)),
+            has_outsiders: true,
+            // The log soon outgrows its states without authentication, so the run is short.
+            duration_us: plan.duration_us / 3,
+            requests: plan.requests / 3,
+            // Rare checkpoints keep the states without authentication on disk for longer.
+            checkpoint_interval_bytes: random.skewed(&(256 << 10..=8 << 20)),
+            ..plan
+        }
+    }
+
+    /// A run whose only fault is `scenario`, on healthy machines in one data center. One ordinary
+    /// client adds a history whose linearizability is checked.
+    fn of_scenario(scenario: Scenario, seed: u64) -> Plan {
+        let plan = Plan::new(Profile::Calm, seed);
+        let phase_us = Random::new(seed ^ 0x6465_6772).below(1_000_000);
+        let duration_us = Scenario::WARM_UP_US + phase_us + scenario.duration_us();
+        let requests = duration_us / 200_000;
+        let shape = Shape {
+            net_us: 200,
+            is_lossy: false,
+            disk_us: 1_000,
+            is_stalling: false,
+            crash_style: 0,
+        };
+        Plan {
+            profile: Profile::Degraded,
+            scenario: Some(scenario),
+            nodes: scenario.nodes,
+            duration_us,
+            requests,
+            clients: 1,
+            workers: 2,
+            think_us: think_us(2, duration_us, requests),
+            ops: vec![(OpKind::Put, 1), (OpKind::Get, 2), (OpKind::Cas, 1)],
+            value_bytes: 8..=64,
+            net: NetFaults { loss_ppm: 0, ..shape.net(Profile::Calm) },
+            disk: shape.disk(Profile::Calm),
+            drift_ppm: 200,
+            hiccup_ppm: 0,
+            late_read_ppm: 0,
+            pinned_ppm: 0,
+            // A full disk has no effect until the node needs a new slot.
+            slot_bytes: if matches!(scenario.condition, Condition::FullDisk(_)) {
+                512 << 10
+            } else {
+                1 << 20
+            },
+            checkpoint_interval_bytes: 8 << 20,
+            quiet_period: None,
+            // Lease reads are not the default, and they delay a failover.
+            leases: plan.leases && scenario.bounds().pause_us_max > 1_000_000,
+            lease_pause_us_max: None,
+            has_local_watch_workload: false,
+            has_znode_workload: false,
+            ..plan
+        }
     }
 
     /// A short run without faults, in which a cluster of `nodes` goes through one `episode`.
@@ -490,7 +584,8 @@ fn value_bytes_max(profile: Profile, random: &mut Random) -> u64 {
 /// Picks the cluster size. Corruption, partitions and slow links need at least three nodes.
 fn nodes(profile: Profile, random: &mut Random) -> usize {
     let nodes = random.weighted(&[(3, 17), (5, 2), (1, 1)]);
-    let needs_peers = matches!(profile, Profile::Rot | Profile::Partition | Profile::Slow);
+    let needs_peers =
+        matches!(profile, Profile::Rot | Profile::Partition | Profile::Slow | Profile::Terms);
     if needs_peers { nodes.max(3) } else { nodes }
 }
 
@@ -509,7 +604,10 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::State
         | Profile::Access
         | Profile::Import
-        | Profile::Heal => 0,
+        | Profile::Heal
+        | Profile::Terms
+        | Profile::Degraded
+        | Profile::Outsider => 0,
     }
 }
 
@@ -642,7 +740,14 @@ impl Plan {
 
     /// The minimum numbers of successful requests and injected faults for this run.
     pub fn minimum(&self) -> MinimumActivity {
-        MinimumActivity { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }
+        if self.scenario.is_some() {
+            // A scenario has its own bounds on progress.
+            MinimumActivity { ops: 0, faults: 0 }
+        } else if self.has_outsiders {
+            MinimumActivity { ops: 300, faults: 3 }
+        } else {
+            MinimumActivity { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }
+        }
     }
 }
 

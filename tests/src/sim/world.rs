@@ -12,6 +12,7 @@ use raft::NodeId;
 use super::access::Access;
 use super::client::{Client, ClientPhase};
 use super::context::{Context, Event};
+use super::degraded::Degraded;
 use super::fault_budget::{Guarantee, StartAction};
 use super::healing::Healing;
 use super::links::host_of;
@@ -19,6 +20,7 @@ use super::mutant::Mutant;
 use super::nemesis::Nemesis;
 use super::network::{Host, NetEvent, NetFaults, NetOutput, Network, Power};
 use super::node::{Exit, Node};
+use super::old_terms::OldTerms;
 use super::operator::{MachineAction, Operator};
 use super::profile::healing::Episode;
 use super::profile::{FaultAction, Plan, Profile};
@@ -28,6 +30,7 @@ use super::report::Report;
 use super::script::Script;
 use super::trace::Trace;
 
+mod drivers;
 mod outcome;
 mod partition;
 
@@ -37,8 +40,6 @@ const PHASE_TIMEOUT_US: u64 = 20_000_000;
 const POLL_US: u64 = 100_000;
 /// Interval between the operator's steps, in microseconds.
 const OPERATOR_US: u64 = 20_000;
-/// Interval at which the clients of the credential rotation workload act, in microseconds.
-const ACCESS_US: u64 = 5_000;
 /// Number of failures tolerated on a node with a corrupt disk before it is rebuilt.
 const FAILURES_MAX: u32 = 1;
 /// Restart delay for a corrupt node in the `ruin` profile, which allows unlimited disk corruption,
@@ -102,6 +103,12 @@ struct World {
     /// The credential rotation workload of the `access` profile. Its clients are the last elements
     /// of `clients`. A run with this workload has no operator.
     access: Option<Access>,
+    /// Whether some node of the `outsider` profile has yet to enforce authentication. No disk is
+    /// replaced until then.
+    awaits_enforcement: bool,
+    /// The scenario of the `degraded` profile, while it lasts. Its clients are the last elements of
+    /// `clients`.
+    degraded: Option<Degraded>,
     nemesis: Nemesis,
     random: Random,
     recorder: Recorder,
@@ -178,6 +185,13 @@ impl World {
             ctx.schedule.at(0, Event::Access);
             access
         });
+        let degraded = plan.scenario.map(|scenario| {
+            let (degraded, own_clients) = Degraded::new(scenario, &plan, random.split());
+            clients.extend(own_clients);
+            ctx.schedule.at(0, Event::Degraded);
+            degraded
+        });
+        ctx.old_terms = (plan.profile == Profile::Terms).then(|| OldTerms::new(random.split()));
         let is_script = script.is_some();
         let mut nemesis = Nemesis::new(&plan, random.split(), script);
         if let Some(pause_us) = nemesis.pause_us() {
@@ -194,6 +208,7 @@ impl World {
             faults_left: options.faults_max.unwrap_or(u64::MAX),
             quiet_ends_us: 0,
             has_rebuilt_unhealed: false,
+            awaits_enforcement: plan.has_outsiders,
             plan,
             ctx,
             nodes,
@@ -201,6 +216,7 @@ impl World {
             operator,
             healing,
             access,
+            degraded,
             nemesis,
             random,
             recorder: Recorder::default(),
@@ -269,10 +285,11 @@ impl World {
                 Ok(())
             }
             Event::Access => {
-                if let Some(access) = &mut self.access {
-                    access.tick(&mut self.clients[self.plan.clients..], &mut self.ctx);
-                    self.ctx.schedule.after(ACCESS_US, Event::Access);
-                }
+                self.run_access();
+                Ok(())
+            }
+            Event::Degraded => {
+                self.run_degraded();
                 Ok(())
             }
             Event::Fault => {
@@ -458,7 +475,9 @@ impl World {
 
     fn operate(&mut self) {
         if let Some(healing) = &mut self.healing {
-            healing.tick(&mut self.nodes, &mut self.ctx);
+            if !self.awaits_enforcement {
+                healing.tick(&mut self.nodes, &mut self.ctx);
+            }
             self.ctx.schedule.after(OPERATOR_US, Event::Operator);
         }
         let Some(operator) = &mut self.operator else { return };
@@ -502,21 +521,22 @@ impl World {
         }
         self.faults_left -= 1;
         for action in self.nemesis.inject(&mut self.nodes, &mut self.ctx) {
-            match action {
-                FaultAction::Down { node, is_power, for_us } => {
-                    if self.node(node).is_up() {
-                        self.down(node, (is_power, false), for_us);
-                    }
+            self.carry_out(action);
+        }
+    }
+
+    fn carry_out(&mut self, action: FaultAction) {
+        match action {
+            FaultAction::Down { node, is_power, for_us } => {
+                if self.node(node).is_up() {
+                    self.down(node, (is_power, false), for_us);
                 }
-                FaultAction::Client(at) => {
-                    let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
-                    self.clients
-                        .get_mut(at)
-                        .expect("the index is within bounds")
-                        .crash(ctx, recorder);
-                }
-                FaultAction::Rebuild { node } => self.schedule_rebuild(node),
             }
+            FaultAction::Client(at) => {
+                let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
+                self.clients.get_mut(at).expect("the index is within bounds").crash(ctx, recorder);
+            }
+            FaultAction::Rebuild { node } => self.schedule_rebuild(node),
         }
     }
 
@@ -565,6 +585,7 @@ impl World {
 
     fn stop_faults(&mut self) {
         self.ctx.faults_stopped = true;
+        self.ctx.old_terms = None;
         let faults = NetFaults { loss_ppm: 0, reset_ppm: 0, ..self.plan.net.clone() };
         self.ctx.network.set_faults(faults);
         let faults = self.disk_faults();

@@ -151,3 +151,23 @@ fn slow_link_delivers_in_pieces_and_in_order() {
     let rest = bytes_to(&net.run(510_000), B);
     assert_eq!((half.len() + rest.len(), rest.last()), (10_010, Some(&2)));
 }
+
+#[test]
+fn stall_delays_only_later_bytes_and_a_reset_drops_them() {
+    let mut net = Net::new();
+    let conn = net.connect();
+    net.network.send(conn, A, Bytes::from_static(b"a"));
+    net.network.stall(A, B);
+    net.network.send(conn, A, Bytes::from_static(b"b"));
+    net.network.send(conn, A, Bytes::from_static(b"c"));
+    assert_eq!(bytes_to(&net.run(1_000_000), B), b"a");
+    net.network.resume(A, B);
+    assert_eq!(bytes_to(&net.run(1_000_000), B), b"bc");
+
+    net.network.stall(A, B);
+    net.network.send(conn, A, Bytes::from_static(b"d"));
+    net.network.reset(conn);
+    net.network.heal();
+    let out = net.run(1_000_000);
+    assert!(bytes_to(&out, B).is_empty() && is_closed(&out, B));
+}
