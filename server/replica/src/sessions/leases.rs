@@ -151,7 +151,8 @@ impl LeaseTimers {
             }
             lease.ttl_ms()
         } else {
-            timer.due_us.saturating_sub(clock_us) / 1_000
+            // The clock steps back by part of a tick if that tick turns out to be stalled.
+            (timer.due_us.saturating_sub(clock_us) / 1_000).min(lease.ttl_ms())
         };
         Some(LeaseTimer { session, ttl_s: lease.ttl_s, remaining_ms, revision: state.revision() })
     }
@@ -271,6 +272,14 @@ mod tests {
         assert_eq!(leader.due(20), due, "an expiry is proposed until it is applied");
         leader.apply(20, &due[0]);
         assert_eq!((leader.state.lease(7), leader.due(30)), (None, vec![]));
+    }
+
+    /// Regression: a lease of 2 s reported 2,010 ms after a renewal during a stalled tick.
+    #[test]
+    fn remaining_time_never_exceeds_the_ttl() {
+        let mut leader = Leader::with_lease(7, 10);
+        leader.remaining_ms(2, 7, true);
+        assert_eq!(leader.remaining_ms(1, 7, false), Some(10_000));
     }
 
     #[test]
