@@ -101,7 +101,7 @@ impl Degraded {
         }
         self.etcd.iter_mut().for_each(|client| client.tick(nodes, liveness, ctx));
         self.zookeeper.iter_mut().for_each(|client| client.tick(nodes, liveness, ctx));
-        // A sole node serves nobody while it opens its log, however its timeouts are set.
+        // A sole node serves no client while it opens its log, however its timeouts are set.
         if let [node] = nodes
             && node.service(now_us).is_none()
         {
