@@ -139,6 +139,14 @@ impl Candidate {
 }
 
 #[cfg(feature = "explore")]
+impl PreCandidate {
+    /// Withdraws a yield. It depends on node IDs, which the model checker treats as interchangeable.
+    pub(crate) fn normalize(&mut self) {
+        self.has_yielded = false;
+    }
+}
+
+#[cfg(feature = "explore")]
 impl Candidate {
     /// Resets the request time, so that equivalent states compare equal in the model checker
     /// (`raft/src/raft/explore.rs`).

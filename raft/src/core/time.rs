@@ -142,9 +142,11 @@ impl Core {
 
     /// Starts a pre-vote if the leader has been silent for too long or the last election failed.
     pub(crate) fn maybe_campaign(&mut self) -> Option<Next> {
-        // The timer stands still while a term or vote is being written; see `time_write`.
-        let is_writing = !self.is_hard_state_durable() && !self.bugs().fixed_timeouts();
-        if self.ticks < self.election_at || is_writing {
+        if !self.is_hard_state_durable() && !self.bugs().fixed_timeouts() {
+            // The timer stands still while a term or vote is being written.
+            self.election_at = self.election_at.saturating_add(1);
+        }
+        if self.ticks < self.election_at {
             return None;
         }
         match self.failover.filter(|failover| self.is_recent(failover.since)) {
@@ -173,16 +175,14 @@ impl Core {
 
     /// Records that the write issued at tick `issued` is durable.
     ///
-    /// If it stored a term or a vote, an election is in progress. The election timer is postponed by
-    /// the duration of the write, and once more for the same write on the other nodes.
+    /// If it stored a term or a vote, an election is in progress. The election timer is postponed
+    /// by the duration of the write, because the other nodes must make the same write.
     pub(super) fn time_write(&mut self, issued: u64, has_hard_state: bool) {
         self.disk_progressed();
         self.disk_latency.record(issued, self.ticks);
         if has_hard_state && !self.bugs().fixed_timeouts() {
-            let took = self.ticks - issued;
-            let remaining = self.election_at.saturating_sub(issued).min(2 * self.timeout.max());
-            let postponed = self.ticks + remaining + took.min(self.timeout.max());
-            self.election_at = self.election_at.max(postponed);
+            let took = (self.ticks - issued).min(self.timeout.max());
+            self.election_at = self.election_at.saturating_add(took);
         }
     }
 

@@ -54,7 +54,8 @@ impl Raft {
         match &mut self.role {
             Role::Follower(follower) => follower.normalize(&self.core),
             Role::Leader(leader) => leader.normalize(&self.core),
-            Role::PreCandidate(_) | Role::Candidate(_) => {}
+            Role::PreCandidate(candidate) => candidate.normalize(),
+            Role::Candidate(_) => {}
         }
         if let Some(candidate) = self.role.election() {
             candidate.normalize(&self.core);

@@ -309,10 +309,13 @@ impl Space {
 fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
     let term = message.term().0;
     let is_news = term > to.term;
-    let leads_or_may = matches!(to.role, RoleKind::Leader | RoleKind::Candidate);
+    // A candidate whose timer has expired is a pre-candidate, and still counts votes.
+    let may_win =
+        to.role == RoleKind::Candidate || (to.role == RoleKind::PreCandidate && to.vote.is_some());
+    let leads_or_may = to.role == RoleKind::Leader || may_win;
     match message {
         Message::HeartbeatReply { .. } | Message::PreVoteReply { .. } => is_news,
-        Message::VoteReply { .. } => is_news || (term == to.term && to.role == RoleKind::Candidate),
+        Message::VoteReply { .. } => is_news || (term == to.term && may_win),
         Message::AppendReply { .. } => is_news || (term == to.term && leads_or_may),
         // A request matters even if its term is stale, as long as its sender can still use the
         // reply, which carries the newer term.
