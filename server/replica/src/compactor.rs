@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::memory::MemoryBudget;
 use crate::peer_message::{Forward, PeerMessage};
-use crate::space::cluster_space_level;
+use crate::space::{cluster_space_level, successor_with_space};
 
 mod purge_limiter;
 mod revision_pins;
@@ -158,7 +158,8 @@ impl Compactor {
             self.pins.set_not_leading(cx.now);
             return None;
         }
-        if cx.now < self.next_check {
+        // A full leader that is about to hand over must not discard the whole cluster's history.
+        if cx.now < self.next_check || successor_with_space(cx.raft, cx.engine).is_some() {
             return None;
         }
         self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);

@@ -23,7 +23,7 @@
 use engine::disk::Disk;
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
-use raft::{LogIndex, Micros, Raft};
+use raft::{LogIndex, Micros, NodeId, Raft};
 use state::State;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
@@ -105,7 +105,7 @@ impl DiskMonitor {
         }
         let due = self.hand_over_at.get_or_insert(Micros(cx.now.0 + HAND_OVER_AFTER_US));
         if cx.now >= *due
-            && let Some(successor) = cx.raft.successor_with_credit(CREDIT_LOW_BYTES)
+            && let Some(successor) = successor_with_space(cx.raft, cx.engine)
             && cx.raft.transfer(Some(successor)).is_ok()
         {
             *due = Micros(cx.now.0 + HAND_OVER_RETRY_US);
@@ -122,6 +122,12 @@ impl DiskMonitor {
             engine.expect_checkpoint(state.view_bytes_estimate());
         }
     }
+}
+
+/// If this leader's disk is full but a majority of other voters has space, returns one of those.
+pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> Option<NodeId> {
+    let is_full = engine.space_level() != SpaceLevel::Plenty;
+    is_full.then(|| raft.successor_with_credit(CREDIT_LOW_BYTES)).flatten()
 }
 
 /// Returns the disk space level that limits writes to the cluster. This is the worse of two levels:
