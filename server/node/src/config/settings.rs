@@ -571,9 +571,10 @@ const GENERAL: &[Setting] = &[
     Setting {
         flag: "election-timeout-ms",
         value_name: "MS",
-        help: "Election timeout in milliseconds. A follower starts an election after 1 to 1.5 \
-               times this period without a message from the leader. Without --lease-reads, it also \
-               starts one when its connection to the leader breaks [default: 250]",
+        help: "Minimum election timeout in milliseconds; it rises up to eightfold while nodes \
+               pause or links drop packets. A follower starts an election after 1 to 1.5 timeouts \
+               without a message from the leader. Without --lease-reads, it also starts one when \
+               its connection to the leader breaks [default: 250]",
         set: |draft, text| {
             number(text, 1..=600_000).map(|ms| draft.config.election_timeout_ms = ms)
         },

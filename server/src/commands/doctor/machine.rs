@@ -289,7 +289,7 @@ mod tests {
         assert_eq!((fast.grade, &fast.metrics["p99_us"]), (Grade::Ok, &1_234.into()));
         assert_eq!(writes(&config(&[]), &measured(12_000, 20_000)).grade, Grade::Warning);
         let stalls = writes(&config(&[]), &measured(52, 300_000));
-        assert!(stalls.advice.unwrap().contains("--election-timeout-ms"));
+        assert!(stalls.advice.unwrap().contains("provision more IOPS"));
         let refused = Measurement { fallback: Some("EPERM".to_owned()), ..measured(1, 1) };
         assert_eq!(ring(&config(&[]), &refused).grade, Grade::Warning);
     }

@@ -5,7 +5,7 @@
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ctl::connect::Cluster;
 use node::config::NodeConfig;
@@ -48,9 +48,14 @@ fn peer(id: u64, address: &str) -> Finding {
     };
     let mut last = io::Error::other("the host name resolves to no address");
     for address in found {
-        let began = Instant::now();
+        let began = Clock::start();
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
-            Ok(_) => return reachable(&format!("node {id} at {address}"), began.elapsed()),
+            Ok(_) => {
+                return reachable(
+                    &format!("node {id} at {address}"),
+                    Duration::from_micros(began.now().0),
+                );
+            }
             Err(error) => last = error,
         }
     }
