@@ -42,9 +42,6 @@ mod checkpoints;
 mod space;
 mod values;
 
-/// A log write that takes at least this long is reported as [`Event::SlowWrite`].
-const SLOW_WRITE_US: u64 = 100_000;
-
 /// The log and checkpoints of one data directory.
 pub struct Engine<D: Disk> {
     disk: Limited<D>,
@@ -491,7 +488,7 @@ impl<D: Disk> Engine<D> {
             let faulty = self.log.index().unrepaired(self.log.durable_seq());
             events.push(Event::Repaired { faulty });
         }
-        if acknowledged.slowest_us >= SLOW_WRITE_US {
+        if acknowledged.slowest_us >= crate::log::SLOW_WRITE_US {
             events.push(Event::SlowWrite { latency_us: acknowledged.slowest_us });
         }
     }

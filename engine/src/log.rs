@@ -45,6 +45,9 @@ pub(crate) mod index;
 pub(crate) mod locations;
 pub(crate) mod recovery;
 
+/// A log write that takes at least this long marks the disk as slow.
+pub(crate) const SLOW_WRITE_US: u64 = 100_000;
+
 /// A change to the log that is queued but not yet part of a disk write.
 #[derive(Debug)]
 enum Queued {
@@ -191,6 +194,8 @@ pub(crate) struct Log {
     data_seq: u64,
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
+    /// Whether the most recently completed frame took at least [`SLOW_WRITE_US`].
+    is_disk_slow: bool,
 
     /// The finished (sealed) segments that contain records, oldest first.
     chain: VecDeque<Segment>,
@@ -249,6 +254,7 @@ impl Log {
             data_seq,
             in_flight: VecDeque::new(),
             idle_since_us: 0,
+            is_disk_slow: false,
             chain,
             retired,
             sealed,
@@ -485,6 +491,7 @@ impl Log {
                 frame.is_done = true;
                 let took_us = now_us.saturating_sub(frame.submitted_us);
                 acknowledged.slowest_us = took_us;
+                self.is_disk_slow = took_us >= SLOW_WRITE_US;
                 self.counters.writes.record(took_us);
             }
             None => assert!(acknowledges_early(), "a frame completes once"),
@@ -540,7 +547,7 @@ impl Log {
                 let may_start = !self.queue.is_empty()
                     && self.in_flight.len() < self.frames_max()
                     && self.has_room(self.first_frame_bytes() + BLOCK_BYTES);
-                may_start.then(|| oldest.submitted_us.saturating_add(self.options.overdue_us))
+                self.overdue_at_us(oldest).filter(|_| may_start)
             }
             None => {
                 (self.needs_note() && self.can_note(has_ready_slot)).then(|| self.note_due_us())
@@ -561,8 +568,14 @@ impl Log {
         }
         self.in_flight.front().is_none_or(|oldest| {
             self.queued_bytes >= self.options.further_frame_bytes
-                || now_us >= oldest.submitted_us.saturating_add(self.options.overdue_us)
+                || self.overdue_at_us(oldest).is_some_and(|due_us| now_us >= due_us)
         })
+    }
+
+    /// When a small write may start beside `oldest`. Never on a slow disk: a throttled device flushes
+    /// one write at a time, so each additional frame would delay all later ones by a whole flush.
+    fn overdue_at_us(&self, oldest: &InFlight) -> Option<u64> {
+        (!self.is_disk_slow).then(|| oldest.submitted_us.saturating_add(self.options.overdue_us))
     }
 
     fn needs_note(&self) -> bool {

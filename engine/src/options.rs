@@ -36,7 +36,7 @@ pub struct Options {
     /// write of up to a quarter of `slot_bytes`.
     pub frame_bytes_max: usize,
     /// If the oldest log write has been in flight for this long, another write starts even if
-    /// little data is queued.
+    /// little data is queued. This does not apply after a write that took 100 ms or more.
     pub overdue_us: u64,
     /// After the log has been idle for this long, it writes an empty NOTE frame that records the
     /// earlier writes as durable.

@@ -104,6 +104,26 @@ fn in_flight_frames_are_truncated_at_first_torn_frame() {
     }
 }
 
+/// Regression: on a throttled disk, four small frames were in flight, so each write waited for four
+/// or five flushes.
+#[test]
+fn small_frames_overlap_unless_the_previous_write_was_slow() {
+    for (stall_us, expected) in [(50_000, 4), (150_000, 1)] {
+        image_after(|world| {
+            world.disk.stall(stall_us);
+            world.append_entries(2, 1, 50);
+            world.turn_until("the write", |world| world.engine().durable().0.index == 4);
+            world.disk.stall(stall_us);
+            for _ in 0..4 {
+                world.append_entries(2, 1, 50);
+                world.turn_now().unwrap();
+                world.disk.advance(world.disk.now_us() + 1_000);
+            }
+            assert_eq!(world.engine().status().in_flight, expected);
+        });
+    }
+}
+
 /// A segment header records where the previous segment ends, so no write to the previous segment
 /// may be in flight when the header is written.
 #[test]
