@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use raft::{Message, NodeId, Raft, RoleKind};
 use replica::link::SILENCE_US_MAX;
 
-use super::context::Counters;
+use super::counters::Counters;
 use super::links::host_of;
 use super::network::Network;
 use super::random::Random;

@@ -12,7 +12,6 @@
 //! - every request, if it joined with an empty disk after authentication was enabled;
 //! - on an older watch, every change that follows the start of authentication.
 
-use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll, Waker};
@@ -24,7 +23,6 @@ use service::authenticator::{Caller, Proof};
 use service::kv::{Keys, KvOp, Range, Transaction};
 use service::local_watch::LocalWatch;
 use service::{Dispatcher, Op, Order, Output, OutputQueue, Service, Value};
-use state::State;
 use zookeeper::Options;
 use zookeeper::simulated::{self, Packet, Session, peer};
 
@@ -40,17 +38,6 @@ const PAUSE_US_MAX: u64 = 400_000;
 const CONNECTIONS_MAX: usize = 24;
 /// The revision of the first change.
 const FIRST_REVISION: u64 = 2;
-
-/// Records which nodes know that authentication is enabled.
-#[derive(Debug, Default)]
-pub struct Enforcement {
-    /// A revision at which authentication is enabled: the first one at which a node showed that.
-    revision: Option<u64>,
-    /// The incarnations that have run.
-    seen: BTreeSet<u128>,
-    /// The incarnations that must refuse every request.
-    enforcing: BTreeSet<u128>,
-}
 
 /// The clients of one process.
 pub struct Outsiders {
@@ -78,26 +65,6 @@ enum Connection {
     ZooKeeper(Box<simulated::Client>),
     /// The etcd API's check before an administrative call, which yields whether it has passed.
     Admin(Pin<Box<dyn Future<Output = bool>>>),
-}
-
-impl Enforcement {
-    /// The number of incarnations that must refuse every request.
-    pub fn enforcing(&self) -> usize {
-        self.enforcing.len()
-    }
-
-    /// Records a node's state. Returns whether the node must refuse every request.
-    fn observe(&mut self, member: Member, state: &State) -> bool {
-        let is_enforced = state.access_control().is_enforced();
-        if is_enforced {
-            self.revision.get_or_insert(state.revision());
-        }
-        let is_new = self.seen.insert(member.incarnation);
-        if is_enforced || (is_new && self.revision.is_some()) {
-            self.enforcing.insert(member.incarnation);
-        }
-        self.enforcing.contains(&member.incarnation)
-    }
 }
 
 impl Outsiders {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::context::{Context, Counters};
+use super::context::Context;
+use super::counters::Counters;
 use super::members::Changes;
 use super::network::NetCounters;
 use super::node::Node;
