@@ -18,6 +18,7 @@ use support::password::token_hash;
 
 use super::client::Client;
 use super::context::Context;
+use super::enforcement::USER;
 use super::profile::Plan;
 use super::random::Random;
 
@@ -25,8 +26,6 @@ use super::random::Random;
 /// with the rotated credentials.
 pub const CLIENTS: usize = 3;
 
-/// The user whose credentials are rotated.
-pub const USER: &str = "app";
 const DEADLINE_US: u64 = 2_000_000;
 const STEP_PAUSE_US_MAX: u64 = 1_500_000;
 const WRITE_PAUSE_US_MAX: u64 = 120_000;

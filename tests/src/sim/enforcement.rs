@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use replica::membership::Member;
 use state::State;
 
+/// The user whose credentials the access workload rotates, and who may not read the ordinary keys.
+pub const USER: &str = "app";
+
 /// Records which nodes know that authentication is enabled.
 #[derive(Debug, Default)]
 pub struct Enforcement {

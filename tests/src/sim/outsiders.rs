@@ -26,8 +26,8 @@ use service::{Dispatcher, Op, Order, Output, OutputQueue, Service, Value};
 use zookeeper::Options;
 use zookeeper::simulated::{self, Packet, Session, peer};
 
-use super::access;
 use super::context::Context;
+use super::enforcement::USER;
 use super::random::Random;
 
 /// The prefix of the ordinary workload's keys, on which no user has a permission.
@@ -119,14 +119,14 @@ impl Outsiders {
         }
         if self.random.chance(100_000) {
             let service = Arc::clone(&self.service);
-            let common_name = self.random.chance(500_000).then_some(access::USER);
+            let common_name = self.random.chance(500_000).then_some(USER);
             return Connection::Admin(Box::pin(async move {
                 let claims = Claims { token: None, common_name };
                 let Ok(identity) = Identity::verify(&service, claims).await else { return false };
                 identity.require_admin(&service).await.is_ok()
             }));
         }
-        let name = access::USER.to_owned();
+        let name = USER.to_owned();
         let user = Caller::User { proof: Proof::Certificate { names: vec![name.clone()] }, name };
         let caller = self.random.pick(&[Caller::Nobody, user]).clone();
         let mut dispatcher = self.service.open(caller.clone(), Order::Any, OutputQueue::default());
