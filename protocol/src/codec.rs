@@ -71,14 +71,21 @@ pub enum DecodeError {
     },
 }
 
-/// A cursor that decodes fields from a message body. Byte strings share the body's buffer.
+/// A cursor that decodes fields from a message body. Byte strings share the body's buffer, unless
+/// the reader [copies](Reader::copying) them.
 pub(crate) struct Reader {
     body: Bytes,
+    copies: bool,
 }
 
 impl Reader {
     pub(crate) fn new(body: Bytes) -> Reader {
-        Reader { body }
+        Reader { body, copies: false }
+    }
+
+    /// Creates a reader that gives each byte string its own allocation.
+    pub(crate) fn copying(body: Bytes) -> Reader {
+        Reader { body, copies: true }
     }
 
     /// Finishes decoding. Trailing bytes are an error.
@@ -139,7 +146,13 @@ impl Reader {
 
     pub(crate) fn bytes(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
         let length = self.length(field)?;
-        Ok(self.body.split_to(length))
+        if !self.copies {
+            return Ok(self.body.split_to(length));
+        }
+        let bytes = self.body.get(..length).expect("`length` checked the remaining size");
+        let copy = Bytes::copy_from_slice(bytes);
+        self.body.advance(length);
+        Ok(copy)
     }
 
     pub(crate) fn text(&mut self, field: &'static str) -> Result<String, DecodeError> {

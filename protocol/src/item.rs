@@ -52,6 +52,14 @@ impl Item {
         Expiry::from_word(self.session)
     }
 
+    /// Returns the value as a counter, in the decimal form that [`Operation::Add`] stores. Returns
+    /// `None` if the value is not such a number.
+    ///
+    /// [`Operation::Add`]: crate::Operation::Add
+    pub fn number(&self) -> Option<i64> {
+        str::from_utf8(&self.value).ok()?.parse().ok()
+    }
+
     /// Returns a borrowed view of the item.
     pub fn as_ref(&self) -> ItemRef<'_> {
         ItemRef {

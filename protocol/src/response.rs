@@ -378,10 +378,19 @@ impl Response {
     /// Decodes a response from the body of a frame of type `kind`. Keys and values share the body's
     /// buffer.
     pub fn decode(kind: u8, body: Bytes) -> Result<Response, DecodeError> {
+        Response::read_all(kind, Reader::new(body))
+    }
+
+    /// Like [`Response::decode`], but copies each key and value, so that keeping one does not keep
+    /// the body's buffer allocated.
+    pub fn decode_copied(kind: u8, body: Bytes) -> Result<Response, DecodeError> {
+        Response::read_all(kind, Reader::copying(body))
+    }
+
+    fn read_all(kind: u8, mut reader: Reader) -> Result<Response, DecodeError> {
         if kind == kind::ERROR {
-            return Error::decode(body).map(Response::Error);
+            return Error::decode(reader.into_rest()).map(Response::Error);
         }
-        let mut reader = Reader::new(body);
         let response = Response::read(kind, &mut reader)?;
         reader.finish()?;
         Ok(response)

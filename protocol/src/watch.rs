@@ -209,10 +209,24 @@ impl EventBatch {
     /// Appends the events to `events`. Their keys and values share the batch's buffer. After an
     /// error, `events` may contain some of them.
     pub fn decode_events(self, events: &mut Vec<Event>) -> Result<(), DecodeError> {
+        self.read_events(Reader::new, events)
+    }
+
+    /// Like [`EventBatch::decode_events`], but copies each key and value, so that keeping one does
+    /// not keep the batch's buffer allocated.
+    pub fn decode_events_copied(self, events: &mut Vec<Event>) -> Result<(), DecodeError> {
+        self.read_events(Reader::copying, events)
+    }
+
+    fn read_events(
+        self,
+        reader: fn(Bytes) -> Reader,
+        events: &mut Vec<Event>,
+    ) -> Result<(), DecodeError> {
         // The count is untrusted, so reserve space only for as many events as the encoded bytes can
         // hold.
         events.reserve((self.count as usize).min(self.events.len() / EVENT_BYTES_MIN));
-        let mut reader = Reader::new(self.events);
+        let mut reader = reader(self.events);
         for _ in 0..self.count {
             events.push(Event::read(&mut reader)?);
         }
