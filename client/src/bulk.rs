@@ -1,5 +1,6 @@
 //! A client for the requests of backup and import tools.
 
+use std::fmt;
 use std::time::Duration;
 
 use protocol::{BulkRequest, BulkResponse, Certainty, ErrorCode, Hello, LeaseStatus};
@@ -15,12 +16,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// whole timeout. Each attempt that times out doubles the time for the next one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends [`BulkRequest`]s to a cluster. Applications should use [`Client`](crate::Client).
+/// Sends [`BulkRequest`]s to a cluster. Applications should use [`Client`](crate::Client), and
+/// [`Client::pipeline`](crate::Client::pipeline) for bulk loading.
 ///
 /// The client talks to one node at a time, which relays writes to the leader. All bulk requests are
 /// idempotent, so the client repeats them on other nodes until the timeout of its options.
 pub struct BulkClient {
+    /// The `configured` endpoints, followed by the last leader that was not among them.
     endpoints: Vec<String>,
+    configured: usize,
     options: ClientOptions,
     connection: Option<Connection>,
     /// The number of connection attempts, which selects the next endpoint.
@@ -30,7 +34,8 @@ pub struct BulkClient {
 impl BulkClient {
     /// Creates a client for the nodes at `endpoints` (`host:port`). It connects lazily.
     pub fn new(endpoints: &[String], options: ClientOptions) -> BulkClient {
-        BulkClient { endpoints: endpoints.to_vec(), options, connection: None, attempts: 0 }
+        let (configured, endpoints) = (endpoints.len(), endpoints.to_vec());
+        BulkClient { endpoints, configured, options, connection: None, attempts: 0 }
     }
 
     /// Returns the cluster's size limit for values, in bytes.
@@ -128,6 +133,7 @@ impl BulkClient {
         if let Some(leader) = &welcome.leader
             && !self.endpoints.contains(&leader.addr)
         {
+            self.endpoints.truncate(self.configured);
             self.endpoints.push(leader.addr.clone());
         }
         Ok(connection)
@@ -141,6 +147,12 @@ impl BulkClient {
         {
             *login = Some(reloaded);
         }
+    }
+}
+
+impl fmt::Debug for BulkClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BulkClient").field("endpoints", &self.endpoints).finish_non_exhaustive()
     }
 }
 

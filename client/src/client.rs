@@ -5,75 +5,26 @@
     reason = "any other response, including future variants, is unexpected"
 )]
 
-use std::path::PathBuf;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe};
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Consistency, Expect, Hello, Item, KeyRange, LockHolder, LockStatus, Login,
+    Certainty, Consistency, ErrorCode, Expect, Hello, Item, KeyRange, LockHolder, LockStatus,
     MemberChange, Members, NodeStatus, Origin, RangeItem, Request, Response,
 };
-use tokio::sync::{mpsc, oneshot};
 
+use crate::clock::{Clock, within};
 use crate::core::{Core, SessionKey, Target};
-use crate::driver::{self, Command, Timeout};
+use crate::driver::Driver;
 use crate::login::ReloadableLogin;
+use crate::options::ClientOptions;
+use crate::shared::{Reply, Shared, Submission, Timeout, closed};
 use crate::tls::Tls;
 use crate::{Error, Result};
-
-/// Options for [`Client::connect`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct ClientOptions {
-    /// A name that identifies this client's connections to operators; at most 255 bytes.
-    pub name: String,
-    /// The expected cluster ID. With `None`, the client adopts the ID of the first node that
-    /// responds and rejects other clusters from then on.
-    pub cluster_id: Option<u128>,
-    /// The timeout of each call, including its retries. The default is 5 s, and adapts to a slow
-    /// cluster; any other value is fixed.
-    pub timeout: Duration,
-    /// Whether the default timeout grows to at most 30 s while the cluster is slow but not down: a
-    /// call then waits while a responsive node works on it, and retries for longer after slow
-    /// responses. The default is `true`.
-    pub adapts_default_timeout: bool,
-    /// The TLS configuration. With `None`, connections are not encrypted.
-    pub tls: Option<Tls>,
-    /// A password or token for authentication, as an alternative to a client certificate. Without
-    /// TLS, the client sends it only to loopback addresses.
-    pub login: Option<Login>,
-    /// A file whose first line is the password or token for `login`. The client rereads it for each
-    /// new connection, so the secret can be rotated without a restart. If the read fails, the
-    /// client uses the previous secret.
-    pub login_file: Option<PathBuf>,
-    /// The seed for backoff jitter and session nonces; `None` uses a random seed. Set it only in
-    /// tests: clients with the same seed choose the same nonces and would share sessions.
-    pub seed: Option<u64>,
-}
-
-impl ClientOptions {
-    const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-
-    pub(crate) fn call_timeout(&self) -> Timeout {
-        let adapts = self.adapts_default_timeout && self.timeout == ClientOptions::TIMEOUT_DEFAULT;
-        Timeout { duration: self.timeout, adapts }
-    }
-}
-
-impl Default for ClientOptions {
-    fn default() -> ClientOptions {
-        ClientOptions {
-            name: "holdfast-client".to_owned(),
-            cluster_id: None,
-            timeout: ClientOptions::TIMEOUT_DEFAULT,
-            adapts_default_timeout: true,
-            tls: None,
-            login: None,
-            login_file: None,
-            seed: None,
-        }
-    }
-}
 
 /// A client for one cluster. Clones share connections, which close when the last clone and the last
 /// [`Session`] are dropped.
@@ -90,14 +41,50 @@ impl Default for ClientOptions {
 /// A write outside a session is never retried after a lost response: [`Error::certainty`] is then
 /// [`Certainty::Unknown`]. A write in a [`Session`] is retried and takes effect exactly once.
 ///
+/// # Load
+///
+/// The client sends reads and writes as fast as the link carries them, and queues the rest. The time
+/// in the queue counts towards the timeout. Under overload, the excess calls fail unsent, with an
+/// [`Error::Timeout`] that names the queue. Sessions, locks and elections have their own connection,
+/// so the client's load does not delay them.
+///
+/// # Cancellation
+///
+/// Any future may be dropped at any time. A call that has not been sent is discarded. A write that
+/// has been sent may still take effect, and is not retried.
+///
+/// # Runtime
+///
+/// A task in the tokio runtime that created the client does all of its I/O. While that runtime does
+/// not run, calls wait and sessions are not renewed. Once it has shut down, all sessions are lost and
+/// all calls fail with [`Error::Closed`]. A client in a `static` therefore cannot serve several
+/// `#[tokio::test]` functions.
+///
 /// [`Session`]: crate::Session
 #[derive(Clone)]
 pub struct Client {
-    commands: mpsc::UnboundedSender<Command>,
+    handle: Arc<Handle>,
     timeout: Timeout,
     /// The session in which this client sends its writes, if any.
     session: Option<SessionKey>,
 }
+
+/// The reference that all clones of a client share. Dropping it lets the driver finish.
+struct Handle(Arc<Shared>);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.0.finish();
+    }
+}
+
+// A panic while the shared state is locked stops the client, so no broken invariant is visible.
+impl UnwindSafe for Handle {}
+impl RefUnwindSafe for Handle {}
+
+/// A call that a cancel-safe method keeps between its invocations.
+pub(crate) type KeptCall =
+    AssertUnwindSafe<Pin<Box<dyn Future<Output = Result<Response>> + Send + Sync>>>;
 
 /// The result of reading one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,6 +93,13 @@ pub struct GetReply {
     pub revision: u64,
     /// The key's value and metadata; `None` if the key does not exist.
     pub item: Option<Item>,
+}
+
+impl GetReply {
+    /// Returns the key's value, or `None` if the key does not exist.
+    pub fn value(&self) -> Option<&[u8]> {
+        self.item.as_ref().map(|item| &item.value[..])
+    }
 }
 
 /// One page of a range read or scan.
@@ -130,6 +124,7 @@ pub struct DeleteReply {
 
 /// The result of a compare-and-set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use = "a mismatch is not an error, so check `swapped`"]
 pub struct CompareAndSetReply {
     /// The revision of the write, or the current revision if nothing changed.
     pub revision: u64,
@@ -180,21 +175,37 @@ impl Client {
         let hello = Hello { cluster_id: options.cluster_id, ..Hello::new(options.name) };
         let seed = options.seed.map_or_else(random_seed, Ok)?;
         let mut core = Core::new(hello, endpoints, seed)?;
+        core.set_waits_max(options.waits_max);
         let login = options.login.clone().zip(options.login_file);
         let reloadable = login.map(|(login, file)| ReloadableLogin { login, file });
         if let Some(login) = options.login {
             core.log_in(login, options.tls.is_some());
         }
         let tls = options.tls.as_ref().map(Tls::connector).transpose()?;
-        let (commands, queue) = mpsc::unbounded_channel();
-        tokio::spawn(driver::run(core, (tls, reloadable), queue));
-        Ok(Client::new(commands, timeout))
+        let shared = Arc::new(Shared::new(core, Clock::new(), options.queue_bytes_max));
+        Driver::spawn(Arc::clone(&shared), tls, reloadable);
+        Ok(Client { handle: Arc::new(Handle(shared)), timeout, session: None })
     }
 
-    /// Creates a client handle. `commands` is the channel to the driver task, which owns the
-    /// connections.
-    pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, timeout: Timeout) -> Client {
-        Client { commands, timeout, session: None }
+    /// Like [`Client::connect`], with endpoints of any string type.
+    ///
+    /// ```no_run
+    /// # fn example() -> holdfast_client::Result<()> {
+    /// use holdfast_client::{Client, ClientOptions};
+    ///
+    /// let client = Client::connect_to(["db1:7400", "db2:7400"], ClientOptions::default())?;
+    /// # Ok(()) }
+    /// ```
+    pub fn connect_to(
+        endpoints: impl IntoIterator<Item = impl AsRef<str>>,
+        options: ClientOptions,
+    ) -> Result<Client> {
+        let endpoints = endpoints.into_iter().map(|endpoint| endpoint.as_ref().to_owned());
+        Client::connect(&endpoints.collect::<Vec<String>>(), options)
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.handle.0
     }
 
     /// Returns a clone of this client that sends its writes in `session`.
@@ -229,7 +240,8 @@ impl Client {
 
     /// Reads a key. The read is linearizable: it sees every write acknowledged before it began.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<GetReply> {
-        self.get_with(Consistency::Linearizable, key).await
+        let consistency = Consistency::Linearizable;
+        got(self.call_in(None, Request::Get { consistency, key: key.into() }, self.timeout).await?)
     }
 
     /// Reads a key with the given consistency level.
@@ -238,10 +250,19 @@ impl Client {
         consistency: Consistency,
         key: impl Into<Bytes>,
     ) -> Result<GetReply> {
-        match self.call(Request::Get { consistency, key: key.into() }).await? {
-            Response::Get { revision, item } => Ok(GetReply { revision, item }),
-            other => Err(unexpected(&other)),
-        }
+        got(self.call_in(None, Request::Get { consistency, key: key.into() }, self.timeout).await?)
+    }
+
+    /// Reads a counter, as [`Client::add`] stores it. Returns `None` if the key does not exist.
+    ///
+    /// Fails with [`ErrorCode::NotACounter`] if the key's value is not a decimal integer.
+    pub async fn get_number(&self, key: impl AsRef<[u8]>) -> Result<Option<i64>> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        let Some(item) = self.get(key.clone()).await?.item else { return Ok(None) };
+        item.number().map(Some).ok_or_else(|| {
+            let message = format!("the value of `{}` is not a 64-bit integer", key.escape_ascii());
+            protocol::Error::not_done(ErrorCode::NotACounter, message).into()
+        })
     }
 
     /// Deletes a key. A missing key is not an error.
@@ -376,66 +397,80 @@ impl Client {
     ///
     /// Fails with [`Error::Timeout`] if requests are still in flight after the client's timeout.
     pub async fn settle(&self) -> Result<()> {
-        let (reply_to, reply) = oneshot::channel();
-        self.send(Command::Settle { reply_to })?;
-        let timed_out = |_| Error::Timeout {
+        let settled = within(self.timeout.limit(), self.shared().settled()?).await;
+        let timed_out = || Error::Timeout {
             certainty: Certainty::Unknown,
             problem: "requests are still in flight".to_owned(),
         };
-        let settled = tokio::time::timeout(self.timeout.limit(), reply).await.map_err(timed_out)?;
-        settled.map_err(|_| closed())
+        settled.ok_or_else(timed_out)?.map_err(|_| closed())
     }
 
     /// Sends a raw protocol request to the leader, with the client's timeout and retry rules.
     pub async fn call(&self, request: Request) -> Result<Response> {
-        self.call_in(None, request, Some(self.timeout)).await
+        self.call_in(None, request, self.timeout).await
     }
 
     /// Sends a raw protocol request to the node at `endpoint` (`host:port`), without retries.
     pub async fn call_endpoint(&self, endpoint: &str, request: Request) -> Result<Response> {
         let target = Target::Endpoint(endpoint.to_owned());
-        let timeout = Some(self.timeout);
-        let (reply_to, reply) = oneshot::channel();
-        self.send(Command::Call { request, session: None, target, timeout, reply_to })?;
-        reply.await.map_err(|_| closed())?
+        let (session, timeout) = (None, self.timeout);
+        self.shared().call(Submission { request, session, target, timeout, is_urgent: false }).await
     }
 
-    pub(crate) async fn call_in(
+    #[inline]
+    pub(crate) fn call_in(
         &self,
         session: Option<SessionKey>,
         request: Request,
-        timeout: Option<Timeout>,
-    ) -> Result<Response> {
-        self.start_call(session, request, timeout)?.await.map_err(|_| closed())?
-    }
-
-    pub(crate) fn start_call(
-        &self,
-        session: Option<SessionKey>,
-        request: Request,
-        timeout: Option<Timeout>,
-    ) -> Result<oneshot::Receiver<Result<Response>>> {
-        let (reply_to, reply) = oneshot::channel();
+        timeout: Timeout,
+    ) -> Reply<'_> {
         let target = Target::Leader;
-        self.send(Command::Call { request, session, target, timeout, reply_to })?;
-        Ok(reply)
+        self.shared().call(Submission { request, session, target, timeout, is_urgent: false })
     }
 
-    pub(crate) fn send(&self, command: Command) -> Result<()> {
-        let not_done = |_| Error::Closed { certainty: Certainty::NotDone };
-        self.commands.send(command).map_err(not_done)
+    /// Runs independent calls, with the writes in this client's session if it has one.
+    pub(crate) async fn call_all(
+        &self,
+        requests: Vec<Request>,
+    ) -> impl Iterator<Item = Result<Response>> + use<> {
+        self.shared().call_all(requests, self.session, self.timeout).await
+    }
+
+    /// Returns a read that does not borrow this client.
+    pub(crate) fn keep_call(&self, request: Request) -> KeptCall {
+        let client = self.clone();
+        AssertUnwindSafe(Box::pin(async move { client.call(request).await }))
     }
 
     pub(crate) async fn range_with(&self, request: Request) -> Result<RangePage> {
-        match self.call(request).await? {
-            Response::Range { revision, items, more } => Ok(RangePage { revision, items, more }),
-            other => Err(unexpected(&other)),
-        }
+        range_page(self.call(request).await?)
     }
 
     /// Sends a write request, in this client's session if it has one.
-    pub(crate) async fn write(&self, request: Request) -> Result<Response> {
-        self.call_in(self.session, request, Some(self.timeout)).await
+    #[inline]
+    pub(crate) fn write(&self, request: Request) -> Reply<'_> {
+        self.call_in(self.session, request, self.timeout)
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("timeout", &self.timeout()).finish_non_exhaustive()
+    }
+}
+
+#[inline]
+pub(crate) fn got(response: Response) -> Result<GetReply> {
+    match response {
+        Response::Get { revision, item } => Ok(GetReply { revision, item }),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub(crate) fn range_page(response: Response) -> Result<RangePage> {
+    match response {
+        Response::Range { revision, items, more } => Ok(RangePage { revision, items, more }),
+        other => Err(unexpected(&other)),
     }
 }
 
@@ -448,12 +483,6 @@ fn deleted(response: Response) -> Result<DeleteReply> {
 
 pub(crate) fn unexpected(response: &Response) -> Error {
     Error::UnexpectedReply { problem: format!("{response:?}") }
-}
-
-/// Returns the error to report when the client's background task exits before a call completes. The
-/// call's outcome is unknown.
-pub(crate) fn closed() -> Error {
-    Error::Closed { certainty: Certainty::Unknown }
 }
 
 fn random_seed() -> Result<u64> {

@@ -26,14 +26,13 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use ::tls::Stream;
 use bytes::{Buf, BytesMut};
 use protocol::{
     BulkRequest, BulkResponse, Certainty, Consistency, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX,
@@ -45,7 +44,7 @@ use tokio::net::TcpStream;
 
 use crate::Error;
 use crate::resolver::{self, NodeAddr};
-use crate::tls::{Tls, wrap_stream};
+use crate::tls::{Stream, Tls, refusal, wrap_stream};
 
 /// How much space the input buffer reserves for socket reads, in bytes.
 const READ_BYTES: usize = 64 * 1024;
@@ -63,6 +62,8 @@ pub struct Reply {
 ///
 /// Queue requests with [`Connection::submit`], then call [`Connection::exchange`] to send them and
 /// collect the responses. Applications should use [`Client`](crate::Client).
+///
+/// The keys and values of responses share a read buffer of 64 KiB or more. Copy those that you keep.
 pub struct Connection {
     stream: Stream,
     addr: String,
@@ -249,6 +250,12 @@ impl Connection {
     }
 }
 
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("addr", &self.addr).finish_non_exhaustive()
+    }
+}
+
 /// A connection that has not completed the handshake yet.
 struct Handshake {
     stream: Stream,
@@ -291,10 +298,10 @@ pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
 pub(crate) fn poll_write_all(
     stream: &mut Stream,
     cx: &mut Context<'_>,
-    out: &mut BytesMut,
+    out: &mut impl Buf,
 ) -> Poll<io::Result<()>> {
-    while !out.is_empty() {
-        match ready!(Pin::new(&mut *stream).poll_write(cx, out))? {
+    while out.has_remaining() {
+        match ready!(Pin::new(&mut *stream).poll_write(cx, out.chunk()))? {
             0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
             written => out.advance(written),
         }
@@ -326,7 +333,7 @@ fn malformed(error: impl Display) -> Error {
 }
 
 fn unreachable(addr: &str, error: &io::Error) -> Error {
-    if let Some(why) = ::tls::refusal(error) {
+    if let Some(why) = refusal(error) {
         let refusal = format!("{addr}: {why}");
         return Error::Refused(protocol::Error::not_done(ErrorCode::Unauthenticated, refusal));
     }

@@ -14,22 +14,36 @@
 //!   *unknown*, unless that response comes from the replicated log.
 //! - A session's TTL is measured from the time its last acknowledged renewal was sent. After the
 //!   TTL, the session is permanently lost, even if the server still has it.
+//! - Requests for sessions and locks have their own connection, so they never wait behind data.
+//! - Reads and writes wait in the client while the link is full, and are not sent once they can no
+//!   longer meet their deadline.
 //! - A lock granted to an abandoned call is released immediately.
 //! - A watch delivers each event exactly once and in order, across connections and protocol
 //!   versions.
 
 mod backoff;
 mod calls;
+mod class;
 mod conn;
+mod connections;
+mod deadlines;
+mod dispatch;
 mod endpoints;
+mod id_map;
 mod last_errors;
 mod latency;
 mod leader;
 mod leader_probe;
+mod link_estimate;
+mod orphans;
+mod pending;
+mod queue;
 mod replies;
+mod sequences;
 mod session;
 mod sessions;
 mod watches;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -38,11 +52,16 @@ use bytes::Bytes;
 use protocol::{Hello, IfNotLeader, Login, Request, Response};
 
 use self::backoff::Jitter;
-pub(crate) use self::calls::EXTENSION_US_MAX;
-use self::conn::{Class, Conn};
+pub(crate) use self::calls::{CallOptions, is_control};
+use self::class::Class;
+use self::conn::Conn;
+use self::deadlines::Deadlines;
+pub(crate) use self::deadlines::EXTENSION_US_MAX;
 use self::endpoints::Endpoints;
+pub(crate) use self::id_map::IdMap;
 use self::last_errors::LastErrors;
 use self::latency::Latency;
+use self::queue::SendQueue;
 use self::session::Session;
 use self::watches::Watches;
 pub use self::watches::{WatchId, WatchOutput, WatchSpec};
@@ -63,7 +82,7 @@ impl Micros {
     }
 
     /// Returns the microseconds elapsed since `earlier`, or 0 if `earlier` is in the future.
-    fn since(self, earlier: Micros) -> u64 {
+    pub(crate) fn since(self, earlier: Micros) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
@@ -115,7 +134,8 @@ impl Call {
 /// owns the sockets, must handle each output.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Open a connection, then call [`Core::connected`] or [`Core::disconnected`].
+    /// Open a connection, then call [`Core::connected`] or [`Core::disconnected`]. The core may
+    /// have several connections to one address.
     Connect {
         /// The ID of the new connection.
         conn: ConnId,
@@ -178,12 +198,15 @@ pub enum Output {
 struct Pending {
     request: Request,
     role: Role,
+    class: Class,
     /// The call's session, if any. The second element is the call's sequence number in that
     /// session, once the number has been assigned.
     session: Option<(SessionKey, Option<u64>)>,
     /// The index of the only endpoint that may receive this call. With `None`, the call goes to the
     /// leader.
     endpoint: Option<usize>,
+    /// When the timeout of an application's call started.
+    submitted_at: Micros,
     deadline: Micros,
     /// How far the deadline has been postponed because the cluster is slow, in microseconds. `None`
     /// if the deadline is fixed.
@@ -245,21 +268,28 @@ pub struct Core {
     /// the client was given only one endpoint, because failover requires more.
     needs_discovery: bool,
     conns: BTreeMap<ConnId, Conn>,
-    pending: BTreeMap<Ticket, Pending>,
-    /// The unsent calls that go to the leader, ordered by priority class and then by age.
-    waiting: BTreeSet<(Class, Ticket)>,
-    /// The unsent calls that must go to a specific endpoint instead of the leader.
-    pinned: BTreeSet<Ticket>,
-    deadlines: BTreeSet<(Micros, Ticket)>,
+    /// The incomplete calls, by ticket.
+    pending: IdMap<Pending>,
+    /// The number of calls in `pending`, by class.
+    class_calls: [usize; Class::ALL.len()],
+    /// The limit on blocking lock acquisitions, and the separate limit on watches.
+    waits_max: usize,
+    /// The unsent calls that go to the leader.
+    queue: SendQueue,
+    /// The unsent calls that must go to a specific endpoint, with the index of that endpoint.
+    pinned: BTreeSet<(usize, Ticket)>,
+    deadlines: Deadlines,
+    /// The sessions that are not lost.
     sessions: BTreeMap<SessionKey, Session>,
+    /// The server's ID of each session whose end the cluster has not confirmed.
+    session_ids: BTreeMap<SessionKey, u64>,
     /// The next timer of each open session, in time order. With this index, the core need not scan
     /// idle sessions on every call.
     session_timers: BTreeSet<(Micros, SessionKey)>,
     watches: Watches,
     /// The number of calls in `pending` that belong to a watch.
     watch_calls: usize,
-    /// No request is sent to the leader before this time. Set when no leader was found or a node
-    /// asked the client to back off.
+    /// No request is sent to the leader before this time. Set when no leader was found.
     leader_retry_at: Micros,
     /// The number of redirects and temporary errors since the leader's last successful response. It
     /// determines the backoff before the next request to the leader.
@@ -274,11 +304,15 @@ pub struct Core {
     /// accepts the credentials.
     login_rejection: Option<protocol::Error>,
     outputs: VecDeque<Output>,
-    dirty: BTreeSet<ConnId>,
+    next_ticket: u64,
+    /// The next ID for a connection or a session.
     next_id: u64,
 }
 
 impl Core {
+    /// The default of [`Core::set_waits_max`].
+    pub const WAITS_MAX_DEFAULT: usize = 65_536;
+
     /// Creates a core from a list of `host:port` endpoints. `seed` seeds its random number
     /// generator. The core opens no connection before the first call.
     ///
@@ -300,11 +334,14 @@ impl Core {
             needs_discovery: !endpoints.has_alternatives(),
             endpoints,
             conns: BTreeMap::new(),
-            pending: BTreeMap::new(),
-            waiting: BTreeSet::new(),
+            pending: IdMap::default(),
+            class_calls: [0; Class::ALL.len()],
+            waits_max: Core::WAITS_MAX_DEFAULT,
+            queue: SendQueue::default(),
             pinned: BTreeSet::new(),
-            deadlines: BTreeSet::new(),
+            deadlines: Deadlines::default(),
             sessions: BTreeMap::new(),
+            session_ids: BTreeMap::new(),
             session_timers: BTreeSet::new(),
             watches: Watches::default(),
             watch_calls: 0,
@@ -315,7 +352,7 @@ impl Core {
             latency: Latency::default(),
             login_rejection: None,
             outputs: VecDeque::new(),
-            dirty: BTreeSet::new(),
+            next_ticket: 1,
             next_id: 1,
         })
     }
@@ -326,26 +363,34 @@ impl Core {
         self.login = Some((login, is_private));
     }
 
+    /// Limits the number of blocking lock acquisitions, and separately the number of watches. One
+    /// more fails immediately with [`ErrorCode::TooManyRequests`](crate::ErrorCode::TooManyRequests).
+    pub fn set_waits_max(&mut self, waits_max: usize) {
+        self.waits_max = waits_max;
+    }
+
     /// Returns the next output, if any. After every input, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
-        if let Some(output) = self.outputs.pop_front() {
-            return Some(output);
-        }
-        let conn = self.dirty.pop_first()?;
-        let bytes = self.conns.get_mut(&conn)?.out.split().freeze();
-        Some(Output::Send { conn, bytes })
+        self.poll_event().or_else(|| {
+            let (conn, link) = self.conns.iter_mut().find(|(_, link)| !link.out.is_empty())?;
+            Some(Output::Send { conn: *conn, bytes: link.out.split().freeze() })
+        })
+    }
+
+    /// Like [`Core::poll_output`], but lets the bytes to send accumulate.
+    #[inline]
+    pub(crate) fn poll_event(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
     }
 
     /// Returns the latest time at which [`Core::tick`] must be called, or [`Micros::NEVER`] if no
     /// timer is pending.
     pub fn wake_at(&self) -> Micros {
-        let deadline = self.deadlines.first().map_or(Micros::NEVER, |(deadline, _)| *deadline);
+        let deadline = self.deadlines.first().map_or(Micros::NEVER, |(deadline, _)| deadline);
         let conns = self.conns.values().map(Conn::wake_at);
         let sessions = self.session_timers.first().map(|(at, _)| *at);
         let earliest = conns.chain(sessions).fold(deadline, Micros::min);
-        let earliest = earliest.min(self.pinned_wake_at()).min(self.probe_wake_at());
-        let earliest = earliest.min(self.watches.wake_at());
-        if self.waiting.is_empty() { earliest } else { earliest.min(self.leader_wake_at()) }
+        earliest.min(self.dispatch_wake_at()).min(self.probe_wake_at()).min(self.watches.wake_at())
     }
 
     /// Advances the time to `now`, and handles expired deadlines and timers.
@@ -361,6 +406,25 @@ impl Core {
     /// Returns the number of incomplete calls, including abandoned ones. Open watches do not count.
     pub fn pending_calls(&self) -> usize {
         self.pending.len() - self.watch_calls
+    }
+
+    /// Returns whether no call is pending, and no abandoned write is in flight.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.pending_calls() == 0 && !self.conns.values().any(Conn::has_abandoned_writes)
+    }
+
+    fn take_ticket(&mut self) -> Ticket {
+        self.next_ticket += 1;
+        Ticket(self.next_ticket - 1)
+    }
+
+    #[inline]
+    fn call(&self, ticket: Ticket) -> &Pending {
+        self.pending.get(ticket.0).expect("a call stays in `pending` until it is removed")
+    }
+
+    fn call_mut(&mut self, ticket: Ticket) -> &mut Pending {
+        self.pending.get_mut(ticket.0).expect("a call stays in `pending` until it is removed")
     }
 
     fn take_id(&mut self) -> u64 {

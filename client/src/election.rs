@@ -9,16 +9,20 @@
 )]
 
 use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_core::Stream;
 use protocol::{
     Certainty, Condition, ErrorCode, Event, Expiry, KeyRange, Lifetime, Operation, Origin, Request,
     Response, Wait,
 };
-use tokio::sync::oneshot;
 
-use crate::client::{Client, closed, unexpected};
-use crate::driver::Command;
+use crate::client::{Client, KeptCall, unexpected};
 use crate::session::Session;
 use crate::session::lock::LockGuard;
 use crate::watch::Watcher;
@@ -48,6 +52,7 @@ pub struct Leader {
 /// leader-only writes with a [transaction](Session::transaction) that requires [`Condition::holds`]
 /// for the election's name and [`Leadership::token`]. For an external resource, pass the token and
 /// have the resource reject lower tokens.
+#[must_use = "dropping the leadership resigns"]
 pub struct Leadership {
     /// The election's lock, and the state of the key that holds the leader's published value.
     /// `None` after resignation.
@@ -56,9 +61,8 @@ pub struct Leadership {
 
 struct Tenure {
     lock: LockGuard,
-    /// The channel for the response to the in-flight update of the election key, if any. The next
-    /// update waits for this response.
-    pending: Option<oneshot::Receiver<Result<Response>>>,
+    /// The in-flight update of the election key, if any. The next update waits for its response.
+    pending: Option<KeptCall>,
     /// The revision of the last successful update of the election key; 0 before the first.
     revision: u64,
 }
@@ -105,6 +109,11 @@ impl Leadership {
     /// election.
     pub fn token(&self) -> u64 {
         self.tenure().lock.token()
+    }
+
+    /// Returns whether the session, and therefore the leadership, has been lost.
+    pub fn is_lost(&self) -> bool {
+        self.tenure().lock.is_lost()
     }
 
     /// Waits until the session, and therefore the leadership, is lost, and returns the reason. The
@@ -154,22 +163,27 @@ impl Leadership {
 
 const HAS_TENURE: &str = "the lock is only taken when the `Leadership` is consumed";
 
+impl fmt::Debug for Leadership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leadership").field("lock", &self.tenure().lock).finish_non_exhaustive()
+    }
+}
+
 impl Drop for Leadership {
     fn drop(&mut self) {
         let Some(mut tenure) = self.tenure.take().filter(|tenure| !tenure.lock.is_lost()) else {
             return;
         };
-        let client = tenure.lock.session().client().clone();
-        let resign = async move {
+        let shared = Arc::clone(tenure.lock.session().client().shared());
+        shared.spawn_cleanup(async move {
             // Delete the election key before the lock is released, so that the key cannot outlive
             // the lock.
             if let Err(error) = tenure.update(Tenure::resignation).await {
                 tracing::debug!(%error, "leadership was already lost at resignation");
             }
-        };
-        if let Err(error) = client.send(Command::Cleanup(Box::pin(resign))) {
-            tracing::debug!(%error, "cannot resign; the leadership expires with its session");
-        }
+            // Start the release before the cleanup counts as complete.
+            drop(tenure);
+        });
     }
 }
 
@@ -228,7 +242,7 @@ impl Tenure {
             self.finish_update().await.ok();
         }
         let request = Request::Transaction { origin: Origin::NONE, operations: operations(self) };
-        self.pending = Some(self.lock.session().start_call(request)?);
+        self.pending = Some(self.lock.session().keep_urgent_call(request));
         self.finish_update().await
     }
 
@@ -237,7 +251,7 @@ impl Tenure {
         let pending = self.pending.as_mut().expect("an update is pending");
         let response = pending.await;
         self.pending = None;
-        match response.map_err(|_| closed())?? {
+        match response? {
             Response::Transaction { revision, .. } => {
                 self.revision = revision;
                 Ok(revision)
@@ -269,7 +283,10 @@ impl Client {
     }
 }
 
-/// A stream of an election's leader changes, created by [`Client::observe`].
+/// A stream of an election's leader changes, created by [`Client::observe`]. As a [`Stream`], it
+/// yields the results of [`Observer::next`] and never ends.
+#[derive(Debug)]
+#[must_use = "an observer does nothing until it is read"]
 pub struct Observer {
     client: Client,
     key: KeyRange,
@@ -286,18 +303,30 @@ impl Observer {
     /// If the observer falls so far behind that the changes have been compacted, it restarts from
     /// the current leader.
     pub async fn next(&mut self) -> Result<Option<Leader>> {
+        poll_fn(|cx| self.poll_leader(cx)).await
+    }
+
+    fn poll_leader(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Leader>>> {
         while self.events.is_empty() {
-            match self.watcher.next().await {
+            match ready!(self.watcher.poll_batch(cx)) {
                 // An empty batch means that the election had no leader when the watch began.
-                Ok(events) if events.is_empty() => return Ok(None),
+                Ok(events) if events.is_empty() => return Poll::Ready(Ok(None)),
                 Ok(events) => self.events.extend(events),
                 Err(error) if error.code() == ErrorCode::Compacted => {
                     self.watcher = self.client.mirror(self.key.clone());
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Poll::Ready(Err(error)),
             }
         }
-        Ok(self.events.pop_front().and_then(leader))
+        Poll::Ready(Ok(self.events.pop_front().and_then(leader)))
+    }
+}
+
+impl Stream for Observer {
+    type Item = Result<Option<Leader>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_leader(cx).map(Some)
     }
 }
 
@@ -307,67 +336,4 @@ fn leader(event: Event) -> Option<Leader> {
     let item = event.item?;
     let Expiry::Session(session) = item.end() else { return None };
     Some(Leader { value: item.value, session, revision: event.revision })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use tokio::sync::{mpsc, watch};
-
-    use super::*;
-    use crate::core::SessionKey;
-    use crate::driver::ReplyTo;
-    use crate::session_state::SessionState;
-
-    /// Takes the next update of the election key from the command queue. Returns the new value
-    /// (`None` for a delete) and the channel for the update's response.
-    fn next_update(
-        commands: &mut mpsc::UnboundedReceiver<Command>,
-    ) -> Option<(Option<Bytes>, ReplyTo)> {
-        let Command::Call { request, timeout: None, reply_to, .. } = commands.try_recv().ok()?
-        else {
-            panic!("expected a call without a deadline");
-        };
-        let Request::Transaction { mut operations, .. } = request else { panic!("{request:?}") };
-        let Some(Operation::Put { value, .. }) = operations.pop() else {
-            return Some((None, reply_to));
-        };
-        Some((Some(value), reply_to))
-    }
-
-    fn done(revision: u64) -> Response {
-        Response::Transaction { revision, results: Vec::new() }
-    }
-
-    /// Regression: a call to `proclaim` timed out and was retried concurrently with a later call.
-    /// The retry could overwrite the newer value.
-    #[tokio::test(start_paused = true)]
-    async fn timed_out_proclamation_completes_before_next_one() {
-        let (commands, mut queue) = mpsc::unbounded_channel();
-        let timeout = crate::driver::Timeout { duration: Duration::from_secs(5), adapts: false };
-        let client = Client::new(commands, timeout);
-        let (_state, state) = watch::channel(SessionState::Safe);
-        let session = Session::new(client, SessionKey(1), 9, Duration::from_secs(10), state);
-        let lock = LockGuard::new(session, vec![Bytes::from_static(b"chief")], 41);
-        let mut leads = Leadership { tenure: Some(Tenure { lock, pending: None, revision: 0 }) };
-
-        let late = leads.proclaim("first").await.unwrap_err();
-        assert_eq!((late.code(), late.certainty()), (ErrorCode::Timeout, Certainty::Unknown));
-        let (value, first) = next_update(&mut queue).unwrap();
-        assert_eq!(value.as_deref(), Some(&b"first"[..]));
-
-        let unsent = leads.proclaim("second").await.unwrap_err();
-        assert_eq!((unsent.code(), unsent.certainty()), (ErrorCode::Timeout, Certainty::NotDone));
-        assert!(next_update(&mut queue).is_none(), "the second update waits for the first");
-
-        first.send(Ok(done(7))).unwrap();
-        let response = async {
-            let (value, third) = next_update(&mut queue).unwrap();
-            assert_eq!(value.as_deref(), Some(&b"third"[..]));
-            third.send(Ok(done(8))).unwrap();
-        };
-        let (revision, ()) = tokio::join!(leads.proclaim("third"), response);
-        assert_eq!(revision, Ok(8));
-    }
 }

@@ -1,5 +1,6 @@
 //! The client's error type.
 
+use bytes::Bytes;
 use protocol::{Certainty, ErrorCode};
 
 /// The error returned by a client call. [`Error::certainty`] reports whether the request may have
@@ -31,12 +32,12 @@ pub enum Error {
     /// The request was rejected, by the server or by the client's own validation.
     #[error(transparent)]
     Refused(#[from] protocol::Error),
-    /// The call timed out.
+    /// The call timed out, or it waited so long in the client's queue that it was not sent.
     #[error("request timed out ({certainty}); last errors: {problem}")]
     Timeout {
         /// Whether the request took effect.
         certainty: Certainty,
-        /// The most recent error for each node, where known.
+        /// The most recent error for each node, where known, or the state of the queue.
         problem: String,
     },
     /// The connection failed or was lost, and the client does not retry this request.
@@ -62,11 +63,19 @@ pub enum Error {
         /// A description of the unexpected response.
         problem: String,
     },
-    /// The client was closed.
-    #[error("the client is closed ({certainty})")]
+    /// The client's background task has ended with the tokio runtime in which the client was
+    /// created.
+    #[error("the client is closed, because its tokio runtime has shut down ({certainty})")]
     Closed {
         /// Whether the request took effect.
         certainty: Certainty,
+    },
+    /// A lock did not become available within the wait of
+    /// [`Session::acquire`](crate::Session::acquire) or [`Client::acquire`](crate::Client::acquire).
+    #[error("lock `{}` did not become available within the wait", name.escape_ascii())]
+    LockUnavailable {
+        /// The lock's name.
+        name: Bytes,
     },
 }
 
@@ -78,7 +87,8 @@ impl Error {
             Error::NoEndpoints
             | Error::BadEndpoint { .. }
             | Error::BadCertificate { .. }
-            | Error::NoRandomNumber { .. } => Certainty::NotDone,
+            | Error::NoRandomNumber { .. }
+            | Error::LockUnavailable { .. } => Certainty::NotDone,
             Error::Refused(error) => error.certainty,
             Error::Timeout { certainty, .. }
             | Error::Disconnected { certainty, .. }
@@ -100,6 +110,13 @@ impl Error {
             Error::SessionLost { .. } => ErrorCode::SessionExpired,
             Error::UnexpectedReply { .. } | Error::NoRandomNumber { .. } => ErrorCode::Internal,
             Error::Closed { .. } => ErrorCode::ShuttingDown,
+            Error::LockUnavailable { .. } => ErrorCode::ConditionFailed,
         }
+    }
+
+    /// Returns the error for a call that ran out of time behind other calls. `cause` describes the
+    /// queue.
+    pub(crate) fn expired_in_queue(certainty: Certainty, cause: &str) -> Error {
+        Error::Timeout { certainty, problem: format!("expired in the client's queue, {cause}") }
     }
 }

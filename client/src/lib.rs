@@ -12,12 +12,10 @@
 //! use holdfast_client::{Client, ClientOptions, Wait};
 //!
 //! # async fn example() -> holdfast_client::Result<()> {
-//! let endpoints = ["127.0.0.1:7400".to_owned()];
-//! let client = Client::connect(&endpoints, ClientOptions::default())?;
+//! let client = Client::connect_to(["127.0.0.1:7400"], ClientOptions::default())?;
 //!
 //! client.put("city", "Berlin").await?;
-//! let city = client.get("city").await?.item.map(|item| item.value);
-//! assert_eq!(city.as_deref(), Some(&b"Berlin"[..]));
+//! assert_eq!(client.get("city").await?.value(), Some(&b"Berlin"[..]));
 //!
 //! // In a session a write takes effect exactly once, and locks can be held.
 //! let session = client.session(Duration::from_secs(10), "quick start").await?;
@@ -41,6 +39,12 @@
 //! until [`ClientOptions::timeout`] elapses. It retries a write outside a session only when the
 //! write is known not to have been applied.
 //!
+//! # Bulk work
+//!
+//! Calls from any number of tasks share one connection. [`Client::pipeline`] runs many calls from
+//! one task, and [`Client::get_many`] reads many keys at one revision. See [`Client`] for its
+//! behavior under load, on cancellation, and when its runtime ends.
+//!
 //! # Size limits
 //!
 //! Keys and lock names are 1 to 4,096 bytes long. Values are at most 1 MiB by default; a server can
@@ -54,8 +58,10 @@
 
 #![forbid(unsafe_code)]
 
+mod borrowed;
 mod bulk;
 mod client;
+mod clock;
 mod connection;
 pub mod core;
 mod driver;
@@ -63,19 +69,24 @@ mod election;
 mod error;
 mod login;
 mod mutant;
+mod options;
+mod pipeline;
 mod resolver;
 mod revisions;
 mod session;
 mod session_state;
+mod shared;
 mod tls;
 mod transaction;
 mod watch;
 
 pub use self::tls::Tls;
+pub use borrowed::copy;
 pub use bulk::BulkClient;
+/// The byte string of keys and values, from the `bytes` crate.
+pub use bytes::Bytes;
 pub use client::{
-    Client, ClientOptions, CompareAndSetReply, DeleteReply, GetReply, LockReply, LocksPage,
-    RangePage,
+    Client, CompareAndSetReply, DeleteReply, GetReply, LockReply, LocksPage, RangePage,
 };
 pub use connection::{Connection, Reply};
 pub use election::{Leader, Leadership, Observer};
@@ -83,6 +94,8 @@ pub use error::Error;
 pub use login::{secret_in, secret_of};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
+pub use options::ClientOptions;
+pub use pipeline::{GetManyReply, Pipeline, PipelineReply};
 /// The wire protocol types, as sent and received on a [`Connection`].
 pub use protocol;
 pub use protocol::{
@@ -95,7 +108,7 @@ pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::Session;
 pub use session::lock::{LockGuard, LockOptions};
 pub use session_state::SessionState;
-pub use transaction::{OptimisticTxn, TransactionReply};
+pub use transaction::{CommitOutcome, OptimisticTxn, TransactionReply};
 pub use watch::Watcher;
 
 /// The former name of [`ChangePosition`], kept for compatibility.

@@ -20,12 +20,21 @@ pub enum Mutant {
     /// Gives the retry of a session's write a new sequence number, which defeats deduplication. See
     /// P45 in `docs/internals/pitfalls.md`.
     RepeatedUnderNewSequence,
+    /// Sends keep-alives and lock requests on the connection that carries reads and writes.
+    ControlBehindData,
+    /// Sends a queued call although its response will arrive after its deadline.
+    LateCallsSent,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// Every deliberate bug that this crate can enable.
-    pub const ALL: [Mutant; 2] = [Mutant::RepeatedWithoutSession, Mutant::RepeatedUnderNewSequence];
+    pub const ALL: [Mutant; 4] = [
+        Mutant::RepeatedWithoutSession,
+        Mutant::RepeatedUnderNewSequence,
+        Mutant::ControlBehindData,
+        Mutant::LateCallsSent,
+    ];
 
     /// Enables this bug for the rest of the process's lifetime.
     ///

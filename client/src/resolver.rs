@@ -19,6 +19,9 @@ const CACHE_FALLBACK_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a connection attempt runs before the node's next address is tried in parallel.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// The number of cached lookups at which the completed ones are forgotten.
+const LOOKUPS_MAX: usize = 1_024;
+
 /// The latest DNS lookup for each `host:port` endpoint.
 #[derive(Default)]
 pub(crate) struct Resolver(BTreeMap<String, Lookup>);
@@ -49,6 +52,9 @@ impl Resolver {
     pub(crate) fn resolve(&mut self, addr: &str) -> NodeAddr {
         if let Ok(addr) = addr.parse() {
             return NodeAddr::Ip(addr);
+        }
+        if self.0.len() >= LOOKUPS_MAX {
+            self.0.retain(|name, Lookup(last)| name == addr || last.borrow().ended.is_none());
         }
         let cached = match self.0.get(addr) {
             None => Some(Vec::new()),

@@ -10,11 +10,16 @@
 )]
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_core::Stream;
 use protocol::{Consistency, KeyChange, KeyRange, Request, Response, Scan};
 
-use crate::client::{Client, GetReply, RangePage, unexpected};
+use crate::client::{Client, GetReply, KeptCall, RangePage, got, range_page, unexpected};
 use crate::{Error, Result};
 
 /// The result of counting the keys in a range.
@@ -56,10 +61,7 @@ impl Client {
     /// ```
     pub async fn get_at(&self, revision: u64, key: impl Into<Bytes>) -> Result<GetReply> {
         let consistency = Consistency::Linearizable;
-        match self.call(Request::GetAt { consistency, revision, key: key.into() }).await? {
-            Response::Get { revision, item } => Ok(GetReply { revision, item }),
-            other => Err(unexpected(&other)),
-        }
+        got(self.call(Request::GetAt { consistency, revision, key: key.into() }).await?)
     }
 
     /// Reads one page of a scan. Use [`Client::pages`] to read all pages.
@@ -81,7 +83,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn pages(&self, scan: Scan) -> Pages {
-        Pages { client: self.clone(), rest: Some(scan) }
+        Pages { client: self.clone(), rest: Some(scan), pending: None }
     }
 
     /// Counts the keys in a range at a revision; 0 means the latest revision.
@@ -154,10 +156,14 @@ impl Client {
     }
 }
 
-/// A paginator over a scan, created by [`Client::pages`].
+/// A paginator over a scan, created by [`Client::pages`]. As a [`Stream`], it yields the pages and
+/// errors of [`Pages::next`].
+#[must_use = "a paginator does nothing until it is read"]
 pub struct Pages {
     client: Client,
     rest: Option<Scan>,
+    /// The request for the next page. It survives a cancelled [`Pages::next`].
+    pending: Option<KeptCall>,
 }
 
 impl Pages {
@@ -166,18 +172,39 @@ impl Pages {
     ///
     /// This method is cancel safe and can be called again after an error without skipping a page.
     pub async fn next(&mut self) -> Result<Option<RangePage>> {
+        poll_fn(|cx| self.poll_page(cx)).await
+    }
+
+    pub(crate) fn poll_page(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<RangePage>>> {
         let Some(scan) = &self.rest else {
-            return Ok(None);
+            return Poll::Ready(Ok(None));
         };
-        let page = self.client.scan(scan.clone()).await?;
+        let request = || self.client.keep_call(Request::Scan(scan.clone()));
+        let response = ready!(Pin::new(self.pending.get_or_insert_with(request)).poll(cx));
+        self.pending = None;
+        let page = range_page(response?)?;
         self.rest = match page.items.last() {
             Some(last) if page.more => Some(scan.after_page(page.revision, &last.key)),
             None if page.more => {
                 let problem = "an empty page reports that more keys follow".to_owned();
-                return Err(Error::UnexpectedReply { problem });
+                return Poll::Ready(Err(Error::UnexpectedReply { problem }));
             }
             _ => None,
         };
-        Ok(Some(page))
+        Poll::Ready(Ok(Some(page)))
+    }
+}
+
+impl Stream for Pages {
+    type Item = Result<RangePage>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_page(cx).map(Result::transpose)
+    }
+}
+
+impl fmt::Debug for Pages {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pages").field("rest", &self.rest).finish_non_exhaustive()
     }
 }

@@ -5,19 +5,21 @@
     reason = "any other response, including future variants, is unexpected"
 )]
 
-use std::mem;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, mem};
 
 use bytes::Bytes;
 use protocol::{Expect, KeyRange, Origin, Request, Response, Wait};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use self::lock::{LockGuard, LockOptions, acquire_timeout};
-use crate::client::{Client, CompareAndSetReply, DeleteReply, closed, unexpected};
-use crate::core::SessionKey;
-use crate::driver::{Command, Opened, Timeout};
+use crate::client::{Client, CompareAndSetReply, DeleteReply, KeptCall, unexpected};
+use crate::clock::within;
+use crate::core::{SessionKey, Target};
 use crate::session_state::SessionState;
+use crate::shared::{Reply, Submission, Timeout};
 use crate::{Error, Result};
 
 pub(crate) mod lock;
@@ -33,8 +35,8 @@ pub(crate) mod lock;
 ///
 /// A session has a window of 1,024 requests, which starts at its oldest unanswered request. A
 /// waiting lock acquisition is such a request. After 959 further writes, the session accepts only
-/// lock releases, resignations and delete-only transactions until the wait ends. Use a dedicated
-/// session for long lock waits.
+/// a few more lock requests, resignations and delete-only transactions until the wait ends. Use a
+/// dedicated session for long lock waits.
 #[derive(Clone)]
 pub struct Session {
     inner: Arc<Inner>,
@@ -63,25 +65,21 @@ impl Client {
     /// client's timeout.
     async fn open_session(&self, ttl: Duration, label: Bytes, timeout: Timeout) -> Result<Session> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let (reply_to, reply) = oneshot::channel();
-        self.send(Command::OpenSession { ttl_ms, label, timeout, reply_to })?;
-        let Opened { session, id, ttl_ms, state } = reply.await.map_err(|_| closed())??;
-        Ok(Session::new(self.clone(), session, id, Duration::from_millis(ttl_ms), state))
+        let (key, state, reply) = self.shared().open_session(ttl_ms, label, timeout)?;
+        // `inner` owns the session from the start, and closes it if this future is dropped.
+        let (client, writes) = (self.clone(), self.in_session(key));
+        let mut inner = Inner { client, writes, key, id: 0, ttl, state };
+        match reply.await? {
+            Response::SessionOpened { session, ttl_ms, .. } => {
+                (inner.id, inner.ttl) = (session, Duration::from_millis(ttl_ms));
+                Ok(Session { inner: Arc::new(inner) })
+            }
+            other => Err(unexpected(&other)),
+        }
     }
 }
 
 impl Session {
-    pub(crate) fn new(
-        client: Client,
-        key: SessionKey,
-        id: u64,
-        ttl: Duration,
-        state: watch::Receiver<SessionState>,
-    ) -> Session {
-        let writes = client.in_session(key);
-        Session { inner: Arc::new(Inner { client, writes, key, id, ttl, state }) }
-    }
-
     /// Returns the session ID. The cluster never reuses an ID.
     pub fn id(&self) -> u64 {
         self.inner.id
@@ -138,10 +136,20 @@ impl Session {
     /// Locks are not reentrant: two acquisitions in the same session exclude each other. Dropping
     /// the returned future cancels the acquisition, and releases the lock if it was already
     /// granted.
+    ///
+    /// The compiler cannot warn about an ignored `Option`. Prefer [`Session::acquire`] unless you
+    /// handle `None`.
     pub async fn lock(&self, name: impl Into<Bytes>, wait: Wait) -> Result<Option<LockGuard>> {
         let (origin, name) = (Origin::NONE, name.into());
         let request = Request::LockAcquire { origin, name: name.clone(), wait };
-        self.acquire(vec![name], request, wait).await
+        self.request_locks(vec![name], request, wait).await
+    }
+
+    /// Like [`Session::lock`], but fails with [`Error::LockUnavailable`] if the lock did not become
+    /// available within `wait`. Code that continues after `?` therefore holds the lock.
+    pub async fn acquire(&self, name: impl Into<Bytes>, wait: Wait) -> Result<LockGuard> {
+        let name = name.into();
+        self.lock(name.clone(), wait).await?.ok_or(Error::LockUnavailable { name })
     }
 
     /// Atomically acquires up to 100 locks. `options` selects exclusive, shared or semaphore mode
@@ -175,21 +183,19 @@ impl Session {
         let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
         let (origin, names_asked) = (Origin::NONE, names.clone());
         let request = Request::LockClaim { origin, names: names_asked, mode, delay_ms, wait };
-        self.acquire(names, request, wait).await
+        self.request_locks(names, request, wait).await
     }
 
-    async fn acquire(
+    async fn request_locks(
         &self,
         names: Vec<Bytes>,
         request: Request,
         wait: Wait,
     ) -> Result<Option<LockGuard>> {
         let timeout = acquire_timeout(wait, self.inner.client.call_timeout());
-        let reply = self.inner.client.start_call(Some(self.inner.key), request, timeout)?;
-        let mut acquire = Acquire { session: self, names, reply, is_answered: false };
-        let answer = (&mut acquire.reply).await;
-        acquire.is_answered = true;
-        match answer.map_err(|_| closed())?? {
+        let reply = self.inner.client.call_in(Some(self.inner.key), request, timeout);
+        let mut acquire = Acquire { session: self, names, reply };
+        match (&mut acquire.reply).await? {
             Response::LockGranted { token } => Ok(Some(acquire.into_guard(token))),
             Response::LockNotAcquired => Ok(None),
             other => Err(unexpected(&other)),
@@ -198,12 +204,16 @@ impl Session {
 
     /// Returns whether the session was closed, has expired, or must be assumed to have expired.
     pub fn is_lost(&self) -> bool {
-        self.inner.state.borrow().is_lost()
+        self.state().is_lost()
     }
 
-    /// Returns the session's last known state. A background task updates it, so it can be briefly
-    /// out of date after the process has been paused.
+    /// Returns the session's state at this moment.
+    ///
+    /// The state follows from the clock and from the time at which the last acknowledged keep-alive
+    /// was sent. It is therefore correct even if the process was paused, the machine was suspended,
+    /// or the client's runtime is blocked.
     pub fn state(&self) -> SessionState {
+        self.inner.client.shared().refresh_sessions(self.inner.key);
         self.inner.state.borrow().clone()
     }
 
@@ -229,13 +239,16 @@ impl Session {
     /// # }
     /// ```
     pub async fn changed(&self, from: &SessionState) -> SessionState {
-        let mut state = self.inner.state.clone();
-        if let Ok(changed) = state.wait_for(|state| state != from).await {
-            return changed.clone();
+        let mut published = self.inner.state.clone();
+        loop {
+            let lasts = self.inner.client.shared().refresh_sessions(self.inner.key);
+            let state = published.borrow_and_update().clone();
+            if state != *from || state.is_lost() {
+                return state;
+            }
+            // The client's runtime may not be running, so this future needs its own timer.
+            within(lasts, published.changed()).await;
         }
-        let last = self.state();
-        let closed = SessionState::Lost { reason: "the client is closed".to_owned() };
-        if last.is_lost() { last } else { closed }
     }
 
     /// Waits until the session is [lost](SessionState::Lost), and returns the reason.
@@ -251,63 +264,53 @@ impl Session {
 
     /// Closes the session, which releases its locks and deletes its ephemeral keys. When this call
     /// succeeds, other clients can acquire the locks.
+    ///
+    /// Close a lost session too: the cluster may keep it for another TTL after a leader change.
     pub async fn close(self) -> Result<()> {
-        let (reply_to, reply) = oneshot::channel();
         let Inner { client, key, .. } = &*self.inner;
-        let timeout = client.call_timeout();
-        client.send(Command::CloseSession { session: *key, timeout, reply_to: Some(reply_to) })?;
-        match reply.await.map_err(|_| closed())?? {
+        match client.shared().close_session(*key, client.call_timeout())?.await? {
             Response::SessionClosed { .. } => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Starts a call in this session without a timeout. The call is retried until the session ends.
-    pub(crate) fn start_call(
-        &self,
-        request: Request,
-    ) -> Result<oneshot::Receiver<Result<Response>>> {
-        self.inner.client.start_call(Some(self.inner.key), request, None)
+    /// Returns a write that overtakes ordinary calls, and is retried until the session ends.
+    pub(crate) fn keep_urgent_call(&self, request: Request) -> KeptCall {
+        let (client, session) = (self.inner.client.clone(), Some(self.inner.key));
+        let (target, timeout) = (Target::Leader, Timeout::NONE);
+        let call = Submission { request, session, target, timeout, is_urgent: true };
+        AssertUnwindSafe(Box::pin(async move { client.shared().call(call).await }))
     }
 
     pub(crate) async fn release(&self, name: Bytes, token: u64) -> Result<()> {
         let request = Request::LockRelease { origin: Origin::NONE, name, token };
         let Inner { client, key, .. } = &*self.inner;
-        match client.call_in(Some(*key), request, Some(client.call_timeout())).await? {
+        match client.call_in(Some(*key), request, client.call_timeout()).await? {
             Response::LockReleased => Ok(()),
             other => Err(unexpected(&other)),
-        }
-    }
-
-    /// Tells the client's background task to cancel each lock acquisition whose caller has stopped
-    /// waiting.
-    fn withdraw_acquires(&self) {
-        if let Err(error) = self.inner.client.send(Command::AbandonWaits) {
-            tracing::debug!(%error, "cannot cancel a lock acquisition; it ends with its session");
         }
     }
 
     /// Releases a lock in the background.
     pub(crate) fn release_unwatched(&self, name: Bytes, token: u64) {
         let Inner { client, key, .. } = &*self.inner;
-        if let Err(error) = client.send(Command::Release { session: *key, name, token }) {
-            tracing::debug!(%error, "cannot release a lock; it expires with its session");
-        }
+        client.shared().with_core(|core, now| core.release_unwatched(now, *key, name, token));
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (f.debug_struct("Session"))
+            .field("id", &self.id())
+            .field("ttl", &self.ttl())
+            .field("state", &self.state())
+            .finish()
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // Always send the close command. It has no effect on a session that is already closed or
-        // lost.
-        let close = Command::CloseSession {
-            session: self.key,
-            timeout: self.client.call_timeout(),
-            reply_to: None,
-        };
-        if let Err(Error::Closed { .. }) = self.client.send(close) {
-            tracing::debug!(session = self.id, "cannot close a session; it expires after its TTL");
-        }
+        self.client.shared().drop_session(self.key, self.client.call_timeout());
     }
 }
 
@@ -316,8 +319,7 @@ impl Drop for Inner {
 struct Acquire<'a> {
     session: &'a Session,
     names: Vec<Bytes>,
-    reply: oneshot::Receiver<Result<Response>>,
-    is_answered: bool,
+    reply: Reply<'a>,
 }
 
 impl Acquire<'_> {
@@ -328,18 +330,9 @@ impl Acquire<'_> {
 
 impl Drop for Acquire<'_> {
     fn drop(&mut self) {
-        if self.is_answered {
-            return;
-        }
-        self.reply.close();
-        match self.reply.try_recv() {
-            Ok(Ok(Response::LockGranted { token })) => {
-                let name =
-                    self.names.first().expect("a granted acquire names at least one lock").clone();
-                self.session.release_unwatched(name, token);
-            }
-            Ok(_) => {}
-            Err(_) => self.session.withdraw_acquires(),
+        if let Some(Ok(Response::LockGranted { token })) = self.reply.cancel() {
+            let name = self.names.first().expect("a granted acquire names at least one lock");
+            self.session.release_unwatched(name.clone(), token);
         }
     }
 }

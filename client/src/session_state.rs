@@ -1,5 +1,4 @@
-//! The session state that the client's background task publishes to [`Session`](crate::Session)
-//! handles.
+//! The state that [`Session`](crate::Session) handles report.
 
 /// The state of a session, as seen by the client.
 #[derive(Clone, PartialEq, Eq, Debug)]

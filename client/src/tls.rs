@@ -3,7 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use tls::{Connector, IdentityFiles, Stream};
+use tls::IdentityFiles;
+pub(crate) use tls::{Connector, Stream, refusal};
 use tokio::net::TcpStream;
 
 use crate::Error;

@@ -9,8 +9,8 @@
 )]
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::time::Duration;
+use std::{fmt, mem};
 
 use bytes::Bytes;
 use protocol::{
@@ -34,6 +34,24 @@ pub struct TransactionReply {
     pub revision: u64,
     /// The result of each operation, in order.
     pub results: Vec<OperationResult>,
+}
+
+/// The result of [`OptimisticTxn::try_commit`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use = "a conflict is not an error, and stores nothing"]
+pub enum CommitOutcome {
+    /// The writes were applied.
+    Committed,
+    /// Nothing was written. Start again from the first read.
+    Conflict,
+}
+
+impl CommitOutcome {
+    /// Returns whether the writes were applied.
+    #[must_use]
+    pub fn is_committed(self) -> bool {
+        self == CommitOutcome::Committed
+    }
 }
 
 impl Client {
@@ -131,7 +149,7 @@ impl Client {
     /// loop {
     ///     let seats = draft.get("seats").await?.unwrap_or_default();
     ///     draft.put("seats", [&seats[..], b"alice;"].concat());
-    ///     if draft.commit().await? {
+    ///     if draft.try_commit().await?.is_committed() {
     ///         break;
     ///     }
     /// }
@@ -206,6 +224,7 @@ impl Session {
 /// After an error, start again from the first read. If a read fails or is cancelled, the
 /// transaction discards its writes, and the next [commit](Self::commit) returns false. A retry
 /// therefore neither builds on values that were never stored nor commits half of a change.
+#[must_use = "a transaction stores nothing until it is committed"]
 pub struct OptimisticTxn {
     client: Client,
     /// The time at which the transaction's first attempt began. Conflicts are retried until the
@@ -292,6 +311,12 @@ impl OptimisticTxn {
     /// Buffers a delete until the commit. A missing key is not an error.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         self.attempt.write_set.insert(key.into(), None);
+    }
+
+    /// Like [`OptimisticTxn::commit`], but with a result that the compiler warns about if it is
+    /// ignored.
+    pub async fn try_commit(&mut self) -> Result<CommitOutcome> {
+        Ok(if self.commit().await? { CommitOutcome::Committed } else { CommitOutcome::Conflict })
     }
 
     /// Atomically applies the buffered writes and returns true.
@@ -385,6 +410,16 @@ impl OptimisticTxn {
             _ => {}
         }
         result
+    }
+}
+
+impl fmt::Debug for OptimisticTxn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (f.debug_struct("OptimisticTxn"))
+            .field("revision", &self.attempt.revision)
+            .field("reads", &self.attempt.read_set.len())
+            .field("writes", &self.attempt.write_set.len())
+            .finish_non_exhaustive()
     }
 }
 

@@ -10,26 +10,29 @@
 
 mod subscription;
 
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
 use bytes::Bytes;
+use futures_core::Stream;
 use protocol::{
     ChangePosition, Consistency, ConsumerOffset, Event, KeyRange, RangeItem, Request, Response,
     Scan, Watch,
 };
-use tokio::sync::oneshot;
 
 use self::subscription::{Delivery, Subscription};
 use crate::Result;
-use crate::client::{Client, closed, unexpected};
-use crate::driver::Command;
+use crate::client::{Client, KeptCall, unexpected};
 use crate::revisions::Pages;
 
 impl Client {
     /// Watches a key range for changes, starting now or from the position in `watch`.
     ///
     /// Fails if the cluster is unreachable or the start revision is unavailable, for example
-    /// because it has been compacted. One client supports about 4,000 waiting watches, or
-    /// 2,000 with nodes before protocol version 4; create another client for more. Requires protocol
-    /// version 3.
+    /// because it has been compacted. [`waits_max`](crate::ClientOptions::waits_max) limits the
+    /// number of waiting watches. Requires protocol version 3.
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -97,6 +100,9 @@ impl Client {
 /// From the first wait in [`Watcher::next`], the client receives events in the background. It pauses
 /// the watch while about 4 MiB of events are unread, so a slow consumer delays no other call.
 /// Dropping the watcher cancels the watch.
+///
+/// As a [`Stream`], a watcher yields the results of [`Watcher::next`] and never ends.
+#[must_use = "a watcher does nothing until it is read"]
 pub struct Watcher {
     client: Client,
     /// The watch parameters. `after` is the position up to which events have been delivered.
@@ -108,7 +114,7 @@ pub struct Watcher {
     /// response reaches, and its events.
     first: Option<(ChangePosition, Vec<Event>)>,
     /// The pending request of a non-waiting watch. It survives a cancelled [`Watcher::next`].
-    pending: Option<oneshot::Receiver<Result<Response>>>,
+    pending: Option<KeptCall>,
     /// The background watch that delivers the events of a waiting watch, once it is needed.
     subscription: Option<Subscription>,
     progress: Progress,
@@ -150,24 +156,7 @@ impl Watcher {
     /// Fails if the cluster stays unreachable for the client's timeout, or with
     /// [`Compacted`](crate::ErrorCode::Compacted) if the next events have been compacted.
     pub async fn next(&mut self) -> Result<Vec<Event>> {
-        if let Some(pages) = &mut self.initial_pages
-            && let Some(page) = pages.next().await?
-        {
-            self.watch.after = Some(page.revision.into());
-            if !page.more {
-                self.initial_pages = None;
-            }
-            // Skip an empty page after a progress request: the caller would take the empty batch to
-            // mean that the watcher has caught up.
-            if !page.items.is_empty() || self.progress == Progress::Idle {
-                return Ok(page.items.into_iter().map(put_event).collect());
-            }
-        }
-        if let Some((upto, events)) = self.first.take() {
-            self.watch.after = Some(upto);
-            return Ok(events);
-        }
-        if self.watch.wait { self.wait_for_events().await } else { self.poll_events().await }
+        poll_fn(|cx| self.poll_batch(cx)).await
     }
 
     /// Requests that the watcher report when it has caught up. [`Watcher::next`] then returns an
@@ -194,7 +183,7 @@ impl Watcher {
     pub fn request_progress(&mut self) {
         self.progress = Progress::Wanted;
         // Discard a poll that is already in flight, because its response may predate this call.
-        self.abandon_poll();
+        self.pending = None;
     }
 
     /// Returns the position up to which all events have been delivered. A new watch, on any client,
@@ -204,35 +193,56 @@ impl Watcher {
         self.watch.after.filter(|_| self.initial_pages.is_none())
     }
 
+    pub(crate) fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Event>>> {
+        if let Some(pages) = &mut self.initial_pages
+            && let Some(page) = ready!(pages.poll_page(cx))?
+        {
+            self.watch.after = Some(page.revision.into());
+            if !page.more {
+                self.initial_pages = None;
+            }
+            // Skip an empty page after a progress request: the caller would take the empty batch to
+            // mean that the watcher has caught up.
+            if !page.items.is_empty() || self.progress == Progress::Idle {
+                return Poll::Ready(Ok(page.items.into_iter().map(put_event).collect()));
+            }
+        }
+        if let Some((upto, events)) = self.first.take() {
+            self.watch.after = Some(upto);
+            return Poll::Ready(Ok(events));
+        }
+        if self.watch.wait { self.poll_subscription(cx) } else { self.poll_request(cx) }
+    }
+
     /// Returns the next events or progress result of a waiting watch.
-    async fn wait_for_events(&mut self) -> Result<Vec<Event>> {
+    fn poll_subscription(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Event>>> {
         loop {
             let subscription = if let Some(subscription) = &mut self.subscription {
                 subscription
             } else {
                 self.subscription.insert(Subscription::open(&self.client, &self.watch)?)
             };
-            if self.progress == Progress::Wanted && subscription.request_progress()? {
+            if self.progress == Progress::Wanted && subscription.request_progress() {
                 self.progress = Progress::Requested;
             }
-            match subscription.next().await {
+            match ready!(subscription.poll_next(cx)) {
                 Ok(Delivery::Events { upto, events }) => {
                     self.watch.after = Some(upto);
                     if !events.is_empty() {
-                        return Ok(events);
+                        return Poll::Ready(Ok(events));
                     }
                 }
                 Ok(Delivery::Progress { upto }) => {
                     self.watch.after = Some(upto);
                     if self.progress == Progress::Requested {
                         self.progress = Progress::Idle;
-                        return Ok(Vec::new());
+                        return Poll::Ready(Ok(Vec::new()));
                     }
                 }
                 Ok(Delivery::Interrupted) => self.unsubscribe(),
                 Err(error) => {
                     self.unsubscribe();
-                    return Err(error);
+                    return Poll::Ready(Err(error));
                 }
             }
         }
@@ -247,35 +257,27 @@ impl Watcher {
     }
 
     /// Returns the next events of a non-waiting watch.
-    async fn poll_events(&mut self) -> Result<Vec<Event>> {
-        let reply = if let Some(reply) = &mut self.pending {
-            reply
-        } else {
-            let timeout = self.client.call_timeout();
-            let request = Request::Watch(self.watch.clone());
-            self.pending.insert(self.client.start_call(None, request, Some(timeout))?)
-        };
-        let response = reply.await.map_err(|_| closed());
+    fn poll_request(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Event>>> {
+        let request = || self.client.keep_call(Request::Watch(self.watch.clone()));
+        let response = ready!(Pin::new(self.pending.get_or_insert_with(request)).poll(cx));
         self.pending = None;
-        let (upto, events) = events(response??)?;
+        let (upto, events) = events(response?)?;
         self.watch.after = Some(upto);
-        Ok(events)
-    }
-
-    /// Abandons the poll in flight, if any. Otherwise `Client::settle` would wait for the node's
-    /// response.
-    fn abandon_poll(&mut self) {
-        if self.pending.take().is_some()
-            && let Err(error) = self.client.send(Command::AbandonWaits)
-        {
-            tracing::debug!(%error, "a watcher outlived its client");
-        }
+        Poll::Ready(Ok(events))
     }
 }
 
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        self.abandon_poll();
+impl Stream for Watcher {
+    type Item = Result<Vec<Event>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_batch(cx).map(Some)
+    }
+}
+
+impl fmt::Debug for Watcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watcher").field("watch", &self.watch).finish_non_exhaustive()
     }
 }
 

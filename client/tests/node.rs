@@ -1,9 +1,18 @@
 //! Tests the client against in-process fake nodes, with fault injection.
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 // Use the same crate name as the rest of the workspace.
 extern crate holdfast_client as client;
 
+#[path = "node/batches.rs"]
+mod batches;
+#[path = "node/cancellation.rs"]
+mod cancellation;
+#[path = "node/ergonomics.rs"]
+mod ergonomics;
 mod fake;
+#[path = "node/lifetimes.rs"]
+mod lifetimes;
 
 use std::time::Duration;
 

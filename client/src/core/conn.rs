@@ -1,13 +1,14 @@
 //! The core's state for one connection: its phase, in-flight requests and liveness timers.
 
-use std::collections::BTreeMap;
-
 use bytes::BytesMut;
 use protocol::{
     Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSION_MIN, Request, StreamRequest,
 };
 
-use super::latency::Latency;
+use super::class::{Class, Lane};
+use super::id_map::IdMap;
+use super::link_estimate::LinkEstimate;
+use super::window::{Charge, Window};
 use super::{Micros, Ticket};
 
 /// The DNS resolution timeout, in microseconds. A resolver may query several servers, for a few
@@ -25,11 +26,6 @@ const PING_AFTER_US: u64 = 400_000;
 /// doubles the interval up to this limit. The value balances fast failure detection against the
 /// ping rate of an idle client.
 const WATCH_PING_AFTER_US_MAX: u64 = 1_500_000;
-/// The minimum ping timeout, in microseconds. The client adds the estimated time to transfer the
-/// in-flight requests.
-const PING_TIMEOUT_US: u64 = 600_000;
-/// The limit on the ping timeout that repeated timeouts can cause, in microseconds.
-const BACKED_OFF_PING_TIMEOUT_US_MAX: u64 = 4_800_000;
 /// The minimum ping timeout of a former leader, in microseconds. It is short, because a node that is
 /// silent and has been replaced has almost certainly failed.
 const REPLACED_PING_TIMEOUT_US: u64 = 100_000;
@@ -49,86 +45,14 @@ const RELAYING_US: u64 = 5_000_000;
 /// The first protocol version in which followers forward requests to the leader.
 const RELAYING_VERSION: u16 = 3;
 
-/// The number of in-flight requests per connection that are reserved for keep-alives, pings and
-/// other urgent requests. Without a reserve, these could queue behind blocking lock acquisitions,
-/// and the connection and its sessions would time out. `RESERVED_BYTES` is the matching reserve in
-/// bytes.
+/// The number of in-flight requests per connection that are reserved for keep-alives and pings.
+/// Without a reserve, the connection and its sessions could time out. `RESERVED_BYTES` is the
+/// matching reserve in bytes.
 const RESERVED_REQUESTS: usize = 8;
 const RESERVED_BYTES: usize = 64 << 10;
 
-/// The maximum amount of data that the client expects in network buffers on the way to a node, in
-/// bytes. A ping must wait behind this data.
-const BUFFERED_BYTES_MAX: u64 = 256 << 10;
-
-/// The estimated latency and bandwidth of the link to a node, based on earlier connections.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct LinkEstimate {
-    /// The timeout for establishing a connection, in microseconds. The handshake then gets the same
-    /// amount of time.
-    handshake_us_max: u64,
-    /// A conservative estimate of the link's bandwidth.
-    bytes_per_second: u64,
-    /// The round-trip time of handshakes and pings. A ping that has timed out counts as a sample.
-    round_trip: Latency,
-}
-
-impl LinkEstimate {
-    const HANDSHAKE_US_MIN: u64 = 3_000_000;
-    const HANDSHAKE_US_MAX: u64 = 12_000_000;
-    const BYTES_PER_SECOND_MAX: u64 = 128 << 10;
-    const BYTES_PER_SECOND_MIN: u64 = 4 << 10;
-
-    pub(super) fn new() -> LinkEstimate {
-        LinkEstimate {
-            handshake_us_max: LinkEstimate::HANDSHAKE_US_MIN,
-            bytes_per_second: LinkEstimate::BYTES_PER_SECOND_MAX,
-            round_trip: Latency::default(),
-        }
-    }
-
-    /// Sets the handshake timeout to twice `took_us`, the duration of the last handshake, within
-    /// the timeout's bounds.
-    fn record_handshake(&mut self, took_us: u64) {
-        let twice = took_us.saturating_mul(2);
-        self.handshake_us_max =
-            twice.clamp(LinkEstimate::HANDSHAKE_US_MIN, LinkEstimate::HANDSHAKE_US_MAX);
-    }
-
-    /// Updates the bandwidth estimate after a request of `bytes` bytes completed in `took_us`.
-    fn record_transfer(&mut self, bytes: u64, took_us: u64) {
-        // Update the estimate only for a large request. A small request's duration is mostly
-        // latency, so it says nothing about bandwidth.
-        if bytes >= BUFFERED_BYTES_MAX / 4 {
-            let rate = bytes.saturating_mul(1_000_000) / took_us.max(1) / 2;
-            self.bytes_per_second =
-                rate.clamp(LinkEstimate::BYTES_PER_SECOND_MIN, LinkEstimate::BYTES_PER_SECOND_MAX);
-        }
-    }
-
-    /// Makes the link estimate more pessimistic after a connection timed out in `phase`. Halves the
-    /// estimated bandwidth and doubles the ping timeout if the connection was ready, and otherwise
-    /// doubles the handshake timeout.
-    fn record_timeout(&mut self, now: Micros, phase: Phase) {
-        if phase == Phase::Ready {
-            let sample_us = self.ping_timeout_us().min(BACKED_OFF_PING_TIMEOUT_US_MAX / 2);
-            self.round_trip.record(now, sample_us);
-            let rate = self.bytes_per_second / 2;
-            self.bytes_per_second = rate.max(LinkEstimate::BYTES_PER_SECOND_MIN);
-        } else {
-            let twice = self.handshake_us_max * 2;
-            self.handshake_us_max = twice.min(LinkEstimate::HANDSHAKE_US_MAX);
-        }
-    }
-
-    fn ping_timeout_us(self) -> u64 {
-        PING_TIMEOUT_US.max(self.round_trip.us().saturating_mul(2))
-    }
-
-    /// Returns how long `bytes` of sent data may take to reach the node, in microseconds.
-    fn transit_us(self, bytes: usize) -> u64 {
-        (bytes as u64).min(BUFFERED_BYTES_MAX) * 1_000_000 / self.bytes_per_second
-    }
-}
+/// The request ID of a connection's first message.
+pub(super) const HELLO_REQUEST_ID: u64 = 1;
 
 /// The lifecycle phase of a connection. Once a connection reaches `Handshaking`, its phase only
 /// advances.
@@ -161,6 +85,18 @@ struct Sent {
     kind: SentKind,
     bytes: usize,
     at: Micros,
+    /// Whether the response may contain keys and values.
+    is_read: bool,
+    /// Whether the request is a write whose caller has stopped waiting.
+    is_abandoned_write: bool,
+}
+
+impl Sent {
+    /// Returns what the request occupies of the window, if flow control applies to it.
+    fn charge(self) -> Option<Charge> {
+        let charge = Charge { request_bytes: self.bytes as u64, is_read: self.is_read };
+        (self.kind.class() == Some(Class::Ordinary)).then_some(charge)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -169,7 +105,10 @@ pub(super) enum SentKind {
     /// An earlier attempt of a call that has since been resent. An error response to this attempt
     /// is ignored.
     Superseded(Ticket, Class),
+    /// A ping to a silent node.
     Ping,
+    /// A ping that measures the queueing delay for the [`Window`].
+    WindowCheck,
     /// An open watch stream. The ticket identifies the call that receives the stream's events. It
     /// is `None` once the stream is being canceled.
     Stream(Option<Ticket>),
@@ -194,9 +133,14 @@ impl SentKind {
             SentKind::Stream(ticket) => ticket,
             SentKind::Superseded(..)
             | SentKind::Ping
+            | SentKind::WindowCheck
             | SentKind::Cancel { .. }
             | SentKind::Progress { .. } => None,
         }
+    }
+
+    fn is_ping(self) -> bool {
+        matches!(self, SentKind::Ping | SentKind::WindowCheck)
     }
 
     fn is_stream(self) -> bool {
@@ -208,35 +152,18 @@ impl SentKind {
         match self {
             SentKind::Request(_, class) | SentKind::Superseded(_, class) => Some(class),
             SentKind::Stream(_) => Some(Class::Watch),
-            SentKind::Ping | SentKind::Cancel { .. } | SentKind::Progress { .. } => None,
+            SentKind::Ping
+            | SentKind::WindowCheck
+            | SentKind::Cancel { .. }
+            | SentKind::Progress { .. } => None,
         }
     }
 
     /// Returns true if the request is a blocking lock acquisition or a watch. The node may delay
     /// the response to these indefinitely.
     fn may_wait(self) -> bool {
-        matches!(self.class(), Some(Class::Acquire | Class::Watch))
+        self.class().is_some_and(Class::may_wait)
     }
-}
-
-/// The priority class of a request. Classes are sent in declaration order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Class {
-    /// Keep-alives, lock releases, requests to close a session, and the withdrawal of abandoned
-    /// lock acquisitions. They are sent first, because a delay could expire a session or block
-    /// other clients.
-    Urgent,
-    /// Requests that complete promptly and are not urgent, such as reads and writes.
-    Ordinary,
-    /// A blocking lock acquisition, which may wait indefinitely.
-    Acquire,
-    /// A watch stream or a long poll.
-    Watch,
-}
-
-impl Class {
-    pub(super) const ALL: [Class; 4] =
-        [Class::Urgent, Class::Ordinary, Class::Acquire, Class::Watch];
 }
 
 /// The state of one connection.
@@ -247,13 +174,19 @@ impl Class {
 #[derive(Clone, Debug)]
 pub(super) struct Conn {
     pub(super) endpoint: usize,
+    pub(super) lane: Lane,
     pub(super) phase: Phase,
     pub(super) node: u64,
     /// The negotiated protocol version.
     pub(super) version: u16,
     pub(super) limits: Limits,
     pub(super) out: BytesMut,
-    sent: BTreeMap<u64, Sent>,
+    pub(super) window: Window,
+    /// The size of the responses that no caller wanted, since the last one that a caller did.
+    pub(super) unwanted_bytes: usize,
+    next_request_id: u64,
+    sent: IdMap<Sent>,
+    abandoned_writes: usize,
     sent_bytes: usize,
     waiting: usize,
     watches: usize,
@@ -294,19 +227,24 @@ pub(super) struct Conn {
 
 impl Conn {
     pub(super) fn new(
-        endpoint: usize,
-        estimate: LinkEstimate,
+        (endpoint, lane): (usize, Lane),
+        (estimate, window): (LinkEstimate, Window),
         now: Micros,
         slow_after_us: u64,
     ) -> Conn {
         Conn {
             endpoint,
+            lane,
             phase: Phase::Connecting,
             node: 0,
             version: PROTOCOL_VERSION_MIN,
             limits: Limits::default(),
             out: BytesMut::new(),
-            sent: BTreeMap::new(),
+            window,
+            unwanted_bytes: 0,
+            next_request_id: HELLO_REQUEST_ID + 1,
+            sent: IdMap::default(),
+            abandoned_writes: 0,
             sent_bytes: 0,
             waiting: 0,
             watches: 0,
@@ -349,6 +287,7 @@ impl Conn {
         if phase == Phase::Ready {
             self.round_trip_us = now.since(self.phase_began_at);
             self.estimate.record_handshake(self.round_trip_us);
+            self.window.record_handshake(self.round_trip_us);
             self.estimate.round_trip.record(now, self.round_trip_us);
         }
         self.phase = phase;
@@ -361,21 +300,37 @@ impl Conn {
         self.round_trip_us
     }
 
-    /// Returns how long the request `id` has been in flight, in microseconds. Returns `None` for a
-    /// request that may wait indefinitely, and for one that belongs to no call.
-    pub(super) fn latency_us(&self, now: Micros, id: u64) -> Option<u64> {
-        let sent = self.sent.get(&id)?;
-        (sent.kind.class().is_some() && !sent.kind.may_wait()).then(|| now.since(sent.at))
-    }
-
     /// Returns true if the connection has no requests in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.sent.is_empty()
     }
 
-    /// Consumes the connection and returns its unanswered requests.
-    pub(super) fn into_sent(self) -> impl Iterator<Item = SentKind> {
-        self.sent.into_values().map(|sent| sent.kind)
+    /// Returns whether the connection carries enough data to delay others on the same link.
+    pub(super) fn is_loaded(&self, now: Micros) -> bool {
+        self.window.is_loaded() || self.watches > 0 && self.silent_us(now) < PING_AFTER_US
+    }
+
+    /// Returns for how long the node has been silent, in microseconds.
+    pub(super) fn silent_us(&self, now: Micros) -> u64 {
+        now.since(self.quiet_since)
+    }
+
+    /// Returns the tickets of the calls whose latest attempt is in flight here. Some of these calls
+    /// may have timed out or been abandoned.
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.sent.iter().filter_map(|(_, sent)| sent.kind.current_attempt())
+    }
+
+    pub(super) fn has_abandoned_writes(&self) -> bool {
+        self.abandoned_writes > 0
+    }
+
+    /// Records that the caller of the in-flight write `id` has stopped waiting.
+    pub(super) fn mark_abandoned_write(&mut self, id: u64) {
+        if let Some(sent) = self.sent.get_mut(id) {
+            sent.is_abandoned_write = true;
+            self.abandoned_writes += 1;
+        }
     }
 
     /// Returns the latency and bandwidth estimate to use for the next connection to this node. If
@@ -384,32 +339,38 @@ impl Conn {
     pub(super) fn estimate(&self, now: Micros, reason: CloseReason) -> LinkEstimate {
         let mut estimate = self.estimate;
         if reason == CloseReason::Unresponsive {
-            estimate.record_timeout(now, self.phase);
+            estimate.record_timeout(now, self.phase == Phase::Ready);
         }
         estimate
     }
 
-    /// Returns whether the server's in-flight limits allow another request of `class`.
+    /// Returns whether the window and the server's in-flight limits allow another request of
+    /// `class`.
     pub(super) fn has_room(&self, class: Class) -> bool {
+        if class == Class::Ordinary && !self.window.has_room() {
+            return false;
+        }
         let requests_max = self.limits.inflight_requests_max as usize;
         let bytes_max = self.limits.inflight_bytes_max as usize;
-        // Exclude watch streams from the counts, because `accepts_stream` limits them separately.
-        let (sent, waiting) = (self.sent.len() - self.streams, self.waiting - self.streams);
-        let (requests, bytes) = match class {
-            // Leave room for one more request, so that a ping can always be sent.
-            Class::Urgent => (1, 0),
-            // Limit blocking requests to half of the in-flight limit. The rest must stay free for
-            // other requests, such as the lock release that a waiter needs.
-            Class::Acquire | Class::Watch if waiting >= requests_max / 2 => return false,
-            Class::Ordinary | Class::Acquire | Class::Watch => (RESERVED_REQUESTS, RESERVED_BYTES),
-        };
+        // Exclude watch streams from the count, because `accepts_stream` limits them separately.
+        let sent = self.sent.len() - self.streams;
+        // A keep-alive leaves room for one more request, so that a ping can always be sent.
+        let (requests, bytes) =
+            if class == Class::KeepAlive { (1, 0) } else { (RESERVED_REQUESTS, RESERVED_BYTES) };
         sent == 0 || sent + requests < requests_max && self.sent_bytes + bytes < bytes_max
+    }
+
+    /// Returns whether the connection may take another blocking acquire or watch. These may use half
+    /// of the in-flight limit. The rest stays free for other requests, such as the lock release that
+    /// a waiter needs.
+    pub(super) fn accepts_waits(&self) -> bool {
+        self.waiting - self.streams < (self.limits.inflight_requests_max as usize / 2).max(1)
     }
 
     /// Returns whether a watch may open a stream instead of a long poll.
     ///
     /// A stream counts against the node's limit on waiting requests for as long as it is open, so
-    /// streams may use only half of that limit. [`Conn::has_room`] gives the other half to blocking
+    /// streams may use only half of that limit. [`Conn::accepts_waits`] gives the other half to blocking
     /// acquires and long polls.
     pub(super) fn accepts_stream(&self) -> bool {
         let streams_max = self.limits.inflight_requests_max as usize / 2;
@@ -425,7 +386,7 @@ impl Conn {
     /// Detaches the watch stream `id` from its call, so that later events are ignored. Returns
     /// `false` if `id` is not a stream or is already detached.
     pub(super) fn detach_stream(&mut self, id: u64) -> bool {
-        let sent = self.sent.get_mut(&id);
+        let sent = self.sent.get_mut(id);
         let stream = sent.filter(|sent| matches!(sent.kind, SentKind::Stream(Some(_))));
         stream.map(|sent| sent.kind = SentKind::Stream(None)).is_some()
     }
@@ -435,14 +396,14 @@ impl Conn {
         self.watch_ping_after_us = PING_AFTER_US;
         // The node has evidently read the request that opened the stream. Stop counting that
         // request's bytes as in flight.
-        if let Some(sent) = self.sent.get_mut(&id) {
+        if let Some(sent) = self.sent.get_mut(id) {
             self.sent_bytes -= std::mem::take(&mut sent.bytes);
         }
     }
 
     /// Returns the kind of the in-flight request `id`.
     pub(super) fn sent_kind(&self, id: u64) -> Option<SentKind> {
-        self.sent.get(&id).map(|sent| sent.kind)
+        self.sent.get(id).map(|sent| sent.kind)
     }
 
     /// Checks that the node's protocol version and limits allow `request`.
@@ -459,16 +420,38 @@ impl Conn {
         request.validate(&self.limits)
     }
 
-    /// Records that the request `id` was appended to `out`.
-    pub(super) fn record_sent(&mut self, now: Micros, id: u64, kind: SentKind, bytes: usize) {
+    /// Appends a request to `out` with `encode`, and returns the request's ID. `is_read` says whether
+    /// the response may contain keys and values.
+    pub(super) fn send(
+        &mut self,
+        now: Micros,
+        kind: SentKind,
+        is_read: bool,
+        encode: impl FnOnce(u64, &mut BytesMut),
+    ) -> u64 {
+        let (id, before) = (self.next_request_id, self.out.len());
+        self.next_request_id += 1;
+        encode(id, &mut self.out);
+        let bytes = self.out.len() - before;
+        self.record_sent(
+            now,
+            id,
+            Sent { kind, bytes, at: now, is_read, is_abandoned_write: false },
+        );
+        id
+    }
+
+    fn record_sent(&mut self, now: Micros, id: u64, sent: Sent) {
+        let kind = sent.kind;
         if self.sent.is_empty() {
             self.quiet_since = now;
         }
         if !self.expects_response() {
             self.response_due_since = now;
         }
-        if kind == SentKind::Ping {
+        if kind.is_ping() {
             self.has_ping = true;
+            self.window.record_ping();
             self.watch_ping_after_us = WATCH_PING_AFTER_US_MAX.min(self.watch_ping_after_us * 2);
         } else {
             self.watch_ping_after_us = PING_AFTER_US;
@@ -476,8 +459,11 @@ impl Conn {
         self.waiting += usize::from(kind.may_wait());
         self.watches += usize::from(kind.class() == Some(Class::Watch));
         self.streams += usize::from(kind.is_stream());
-        self.sent.insert(id, Sent { kind, bytes, at: now });
-        self.sent_bytes += bytes;
+        if let Some(charge) = sent.charge() {
+            self.window.record_request(now, charge);
+        }
+        self.sent.insert(id, sent);
+        self.sent_bytes += sent.bytes;
     }
 
     /// Records activity by the node: data arrived, or a blocked write made progress.
@@ -492,6 +478,10 @@ impl Conn {
     /// node responds. Returns false if that was already known.
     pub(super) fn mark_replaced(&mut self) -> bool {
         !std::mem::replace(&mut self.is_replaced, true)
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        self.is_replaced
     }
 
     fn expects_response(&self) -> bool {
@@ -520,19 +510,36 @@ impl Conn {
 
     /// Removes and returns all in-flight requests. Call it when no more responses will arrive.
     pub(super) fn take_unanswered(&mut self, now: Micros) -> Vec<SentKind> {
-        let ids: Vec<u64> = self.sent.keys().copied().collect();
+        let ids: Vec<u64> = self.sent.iter().map(|(id, _)| id).collect();
         ids.into_iter().filter_map(|id| self.take_sent(now, id)).collect()
     }
 
     /// Removes and returns the in-flight request `id` when its response arrives.
     pub(super) fn take_sent(&mut self, now: Micros, id: u64) -> Option<SentKind> {
-        let sent = self.sent.remove(&id)?;
+        self.take_answered(now, id, None).map(|(kind, _)| kind)
+    }
+
+    /// Like [`Conn::take_sent`], with the size of the response if it is a success. Also returns the
+    /// latency of a call that cannot wait indefinitely, in microseconds.
+    pub(super) fn take_answered(
+        &mut self,
+        now: Micros,
+        id: u64,
+        reply_bytes: Option<u64>,
+    ) -> Option<(SentKind, Option<u64>)> {
+        let sent = self.sent.remove(id)?;
+        self.abandoned_writes -= usize::from(sent.is_abandoned_write);
         self.sent_bytes -= sent.bytes;
         self.waiting -= usize::from(sent.kind.may_wait());
         self.watches -= usize::from(sent.kind.class() == Some(Class::Watch));
         self.streams -= usize::from(sent.kind.is_stream());
-        self.has_ping &= sent.kind != SentKind::Ping;
         let took_us = now.since(sent.at);
+        if let Some(charge) = sent.charge() {
+            self.window.record_response(now, sent.at, charge, reply_bytes);
+        } else if sent.kind.is_ping() {
+            self.has_ping = false;
+            self.window.record_pong(now, took_us);
+        }
         self.estimate.record_transfer(sent.bytes as u64, took_us);
         if sent.kind == SentKind::Ping {
             self.round_trip_us = took_us;
@@ -542,12 +549,13 @@ impl Conn {
             self.round_trip_us = self.round_trip_us.min(took_us);
             self.estimate.round_trip.record_bound(now, took_us);
         }
-        Some(sent.kind)
+        let is_prompt = sent.kind.class().is_some_and(|class| !class.may_wait());
+        Some((sent.kind, is_prompt.then_some(took_us)))
     }
 
     /// Marks the in-flight request `id` as superseded by a resend.
     pub(super) fn supersede(&mut self, id: u64) {
-        if let Some(sent) = self.sent.get_mut(&id)
+        if let Some(sent) = self.sent.get_mut(id)
             && let SentKind::Request(ticket, class) = sent.kind
         {
             sent.kind = SentKind::Superseded(ticket, class);
@@ -563,8 +571,9 @@ impl Conn {
 
     /// Returns the action that the connection's timers require at `now`.
     pub(super) fn due(&mut self, now: Micros) -> TimerAction {
-        if now < self.wake_at() {
-            return TimerAction::Nothing;
+        if now < self.liveness_wake_at() {
+            let is_check_due = self.window_wake_at() <= now;
+            return if is_check_due { TimerAction::CheckWindow } else { TimerAction::Nothing };
         }
         match (self.phase, self.pinged_at) {
             (Phase::Resolving | Phase::Connecting | Phase::Handshaking, _) => {
@@ -582,6 +591,14 @@ impl Conn {
 
     /// Returns the earliest time at which [`Conn::due`] returns an action.
     pub(super) fn wake_at(&self) -> Micros {
+        self.liveness_wake_at().min(self.window_wake_at())
+    }
+
+    fn window_wake_at(&self) -> Micros {
+        if self.has_ping { Micros::NEVER } else { self.window.check_at() }
+    }
+
+    fn liveness_wake_at(&self) -> Micros {
         match (self.phase, self.pinged_at) {
             (Phase::Ready, None) if self.sent.is_empty() => self.quiet_since.plus(IDLE_US_MAX),
             (Phase::Ready, None) if self.watches == self.sent.len() => {
@@ -628,6 +645,8 @@ pub(super) enum TimerAction {
     Nothing,
     /// Ping the node.
     Ping,
+    /// Ping the node, to measure the queueing delay.
+    CheckWindow,
     /// The connection is slow to establish: try other nodes in parallel.
     Slow,
     /// The connection has had no request in flight for `IDLE_US_MAX`.

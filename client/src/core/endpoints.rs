@@ -3,11 +3,11 @@
 use protocol::Error as Refusal;
 
 use super::backoff::Jitter;
-use super::conn::LinkEstimate;
-use super::{ConnId, Micros};
+use super::class::Lane;
+use super::link_estimate::LinkEstimate;
+use super::{ConnId, Micros, Ticket};
 
-/// The maximum number of known endpoints. Once the list is full, the client ignores leader hints
-/// that name a new address.
+/// The number of known endpoints from which a new address replaces the least recently used one.
 const ENDPOINTS_MAX: usize = 64;
 /// How long the cluster is expected to need to replace a failed leader, in microseconds.
 const FAILOVER_US: u64 = 2_000_000;
@@ -18,7 +18,17 @@ const AVOIDED_US: u64 = 2_000_000;
 #[derive(Clone, Debug)]
 pub(super) struct Endpoint {
     pub(super) addr: String,
-    pub(super) conn: Option<ConnId>,
+    /// The node that advertised this address, if any did.
+    node: Option<u64>,
+    /// When the address was last mentioned, as a value of `Endpoints::mentions`. `None` for an
+    /// address that the application has configured, which is never replaced.
+    mentioned_at: Option<u64>,
+    /// The connections of each lane, oldest first.
+    conns: [Vec<ConnId>; 2],
+    /// The number of pending calls that only this endpoint may receive.
+    pub(super) pinned_calls: usize,
+    /// The last request that asked this node whether it has become the leader.
+    pub(super) probe: Option<Ticket>,
     /// The number of connection failures since the last successful handshake.
     pub(super) failures: u32,
     /// The earliest time for the next connection attempt.
@@ -32,9 +42,46 @@ pub(super) struct Endpoint {
     /// The error from the last connection attempt, if the node rejected this client permanently.
     pub(super) refusal: Option<Refusal>,
     pub(super) estimate: LinkEstimate,
+    /// The average size of a response to a read on earlier connections.
+    pub(super) reply_bytes: Option<u64>,
 }
 
 impl Endpoint {
+    fn new(addr: &str) -> Endpoint {
+        Endpoint {
+            addr: addr.to_owned(),
+            node: None,
+            mentioned_at: None,
+            conns: [Vec::new(), Vec::new()],
+            pinned_calls: 0,
+            probe: None,
+            failures: 0,
+            retry_at: Micros(0),
+            avoided_until: Micros(0),
+            is_slow: false,
+            disconnected_at: None,
+            refusal: None,
+            estimate: LinkEstimate::new(),
+            reply_bytes: None,
+        }
+    }
+
+    pub(super) fn conns(&self, lane: Lane) -> &[ConnId] {
+        &self.conns[lane as usize]
+    }
+
+    pub(super) fn all_conns(&self) -> impl Iterator<Item = ConnId> {
+        self.conns.iter().flatten().copied()
+    }
+
+    pub(super) fn add_conn(&mut self, lane: Lane, conn: ConnId) {
+        self.conns[lane as usize].push(conn);
+    }
+
+    pub(super) fn remove_conn(&mut self, lane: Lane, conn: ConnId) {
+        self.conns[lane as usize].retain(|other| *other != conn);
+    }
+
     /// Records that the node has declined to serve, because it is behind, starting or stopping.
     pub(super) fn avoid(&mut self, now: Micros) {
         self.avoided_until = now.plus(AVOIDED_US);
@@ -53,11 +100,15 @@ impl Endpoint {
 /// The list of known endpoints.
 ///
 /// Invariants: `all` is never empty and has no duplicate addresses; `leader` is an index into
-/// `all`.
+/// `all`. An index keeps its address while a connection or a call refers to it.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoints {
     all: Vec<Endpoint>,
     leader: usize,
+    /// How often the client has been told an address.
+    mentions: u64,
+    /// Whether a node has changed its address since the last [`Endpoints::take_moved`].
+    has_moved: bool,
 }
 
 impl Endpoints {
@@ -65,9 +116,11 @@ impl Endpoints {
     ///
     /// Requires: `addrs` is not empty.
     pub(super) fn new(addrs: &[String], jitter: &mut Jitter) -> Endpoints {
-        let mut endpoints = Endpoints { all: Vec::new(), leader: 0 };
+        let mut endpoints = Endpoints { all: Vec::new(), leader: 0, mentions: 0, has_moved: false };
         for addr in addrs {
-            endpoints.learn(addr);
+            if endpoints.find(addr).is_none() {
+                endpoints.all.push(Endpoint::new(addr));
+            }
         }
         let count = endpoints.all.len();
         assert!(count > 0);
@@ -79,27 +132,20 @@ impl Endpoints {
         endpoints
     }
 
-    /// Returns the index of the endpoint `addr`, adding it if necessary. Returns `None` if the list
-    /// is full.
-    pub(super) fn learn(&mut self, addr: &str) -> Option<usize> {
-        if let Some(known) = self.all.iter().position(|endpoint| endpoint.addr == addr) {
-            return Some(known);
-        }
-        if self.all.len() == ENDPOINTS_MAX {
-            return None;
-        }
-        self.all.push(Endpoint {
-            addr: addr.to_owned(),
-            conn: None,
-            failures: 0,
-            retry_at: Micros(0),
-            avoided_until: Micros(0),
-            is_slow: false,
-            disconnected_at: None,
-            refusal: None,
-            estimate: LinkEstimate::new(),
-        });
-        Some(self.all.len() - 1)
+    /// Returns the index of the endpoint `addr`, adding it if necessary. `node` is the node that
+    /// advertises the address, if known.
+    pub(super) fn learn(&mut self, addr: &str, node: Option<u64>) -> usize {
+        self.mentions += 1;
+        let index = self.find(addr).unwrap_or_else(|| self.add(addr, node));
+        let endpoint = &mut self.all[index];
+        endpoint.node = node.or(endpoint.node);
+        endpoint.mentioned_at = endpoint.mentioned_at.and(Some(self.mentions));
+        index
+    }
+
+    /// Returns whether a node has changed its address since the last call.
+    pub(super) fn take_moved(&mut self) -> bool {
+        std::mem::take(&mut self.has_moved)
     }
 
     /// Returns the index of the presumed leader.
@@ -154,6 +200,32 @@ impl Endpoints {
     pub(super) fn has_alternatives(&self) -> bool {
         self.all.len() > 1
     }
+
+    fn find(&self, addr: &str) -> Option<usize> {
+        self.all.iter().position(|endpoint| endpoint.addr == addr)
+    }
+
+    /// Adds an address and returns its index. It replaces the node's former address, which would
+    /// otherwise slow down every search for a leader, or the least recently used one of a full list.
+    fn add(&mut self, addr: &str, node: Option<u64>) -> usize {
+        let is_former = |endpoint: &Endpoint| node.is_some() && endpoint.node == node;
+        self.has_moved |= self.all.iter().any(is_former);
+        let is_full = self.all.len() >= ENDPOINTS_MAX;
+        let replaceable = self.others().filter(|other| {
+            let endpoint = self.get(*other);
+            let is_used = endpoint.pinned_calls > 0 || endpoint.all_conns().next().is_some();
+            !is_used && endpoint.mentioned_at.is_some() && (is_full || is_former(endpoint))
+        });
+        let replaced = replaceable
+            .min_by_key(|other| (!is_former(self.get(*other)), self.get(*other).mentioned_at));
+        let endpoint = Endpoint { mentioned_at: Some(self.mentions), ..Endpoint::new(addr) };
+        if let Some(index) = replaced {
+            self.all[index] = endpoint;
+            return index;
+        }
+        self.all.push(endpoint);
+        self.all.len() - 1
+    }
 }
 
 #[cfg(test)]
@@ -192,8 +264,22 @@ mod tests {
         let mut endpoints = endpoints(&["a", "a", "b"]);
         assert_eq!(endpoints.all.len(), 2);
         for hint in 0..1000 {
-            endpoints.learn(&format!("host:{hint}"));
+            let addr = format!("host:{hint}");
+            let index = endpoints.learn(&addr, None);
+            assert_eq!(endpoints.get(index).addr, addr);
         }
         assert_eq!(endpoints.all.len(), ENDPOINTS_MAX);
+        assert_eq!([endpoints.find("a"), endpoints.find("b")], [Some(0), Some(1)]);
+    }
+
+    #[test]
+    fn new_address_of_a_node_replaces_its_unused_former_one() {
+        let mut endpoints = endpoints(&["a"]);
+        let first = endpoints.learn("first", Some(2));
+        assert!(!endpoints.take_moved());
+        assert_eq!(endpoints.learn("second", Some(2)), first);
+        assert!(endpoints.take_moved());
+        endpoints.get_mut(first).pinned_calls = 1;
+        assert_ne!(endpoints.learn("third", Some(2)), first);
     }
 }

@@ -20,9 +20,15 @@ impl LastErrors {
         self.0.entry(addr.to_owned()).or_insert_with(|| redirect.to_owned());
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Clears the recorded errors, once the leader responds again.
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        if !self.is_empty() {
+            self.0.clear();
+        }
     }
 }
 

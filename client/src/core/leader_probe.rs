@@ -6,16 +6,18 @@
 
 use protocol::{NodeStatus, Request};
 
+use super::class::Class;
 use super::{ConnId, Core, Micros, Pending, Role};
 
 /// The timeout of a leader probe, in microseconds.
 const PROBE_TIMEOUT_US: u64 = 1_000_000;
 
 impl Core {
-    /// Returns the connection to the presumed leader, so that the caller can check it for silence.
+    /// Returns the connection to the presumed leader on which a response is the most overdue.
     /// Returns `None` if the client knows no other node to fail over to.
     fn monitored_leader_conn(&self) -> Option<ConnId> {
-        let conn = self.endpoints.get(self.endpoints.leader()).conn;
+        let conns = self.endpoints.get(self.endpoints.leader()).all_conns();
+        let conn = conns.min_by_key(|conn| self.conn(*conn).suspected_at());
         conn.filter(|_| self.endpoints.has_alternatives())
     }
 
@@ -31,16 +33,16 @@ impl Core {
             return;
         };
         self.conn_mut(conn).record_probe(now);
-        let open = self.pending.values().filter(|pending| pending.role == Role::LeaderProbe);
-        let probed: Vec<usize> = open.filter_map(|pending| pending.endpoint).collect();
-        for other in self.endpoints.others().filter(|other| !probed.contains(other)) {
-            self.enqueue(
-                Request::Status,
-                Role::LeaderProbe,
-                None,
-                Some(other),
-                now.plus(PROBE_TIMEOUT_US),
-            );
+        // Use the lane of the overdue request, which then has a connection to the successor.
+        let class = Class::prompt_in(self.conn(conn).lane);
+        for other in self.endpoints.others() {
+            let probe = self.endpoints.get(other).probe;
+            if probe.is_none_or(|probe| self.pending.get(probe.0).is_none()) {
+                let deadline = now.plus(PROBE_TIMEOUT_US);
+                let probe = Pending::new(Request::Status, Role::LeaderProbe, deadline);
+                let ticket = self.enqueue(Pending { class, endpoint: Some(other), ..probe });
+                self.endpoints.get_mut(other).probe = Some(ticket);
+            }
         }
     }
 
@@ -51,20 +53,24 @@ impl Core {
         let Some(silent) = self.monitored_leader_conn() else { return };
         let link = self.conn(silent);
         let is_successor = status.role == protocol::Role::Leader && status.node != link.node;
-        if !is_successor || now < link.suspected_at() {
+        let is_other = self.conn(conn).endpoint != link.endpoint;
+        if !is_successor || !is_other || now < link.suspected_at() {
             return;
         }
+        let replaced = link.endpoint;
         self.endpoints.set_leader(self.conn(conn).endpoint);
-        // If the connection to the old leader carries a call that cannot be retried, keep it as
-        // long as the node answers a ping promptly. The node may only be waiting for its disk.
-        let cannot_retry = |pending: &Pending| {
-            pending.sent_on.is_some_and(|(on, _)| on == silent)
-                && (pending.endpoint.is_some() || !pending.request.is_idempotent())
-        };
-        if !self.pending.values().any(cannot_retry) {
-            self.close_conn(now, silent, "not responding, and another node is the leader");
-        } else if self.conn_mut(silent).mark_replaced() {
-            self.ping(now, silent);
+        for old in self.endpoints.get(replaced).all_conns().collect::<Vec<ConnId>>() {
+            // Closing one connection closes the idle ones too.
+            if !self.conns.contains_key(&old) {
+                continue;
+            }
+            // If a connection to the old leader carries a call that cannot be retried, keep it as
+            // long as the node answers a ping promptly. The node may only be waiting for its disk.
+            if !self.has_unrepeatable_call(old) {
+                self.close_conn(now, old, "not responding, and another node is the leader");
+            } else if self.conn_mut(old).mark_replaced() {
+                self.ping(now, old);
+            }
         }
     }
 }

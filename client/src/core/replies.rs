@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use protocol::{
     Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Frame, IfNotLeader, Request,
-    Response, StreamResponse, Welcome, kind,
+    Response, StreamResponse, Welcome, frame, kind,
 };
 
+use super::class::Class;
 use super::conn::{Phase, SentKind};
 use super::{ConnId, Core, Micros, Pending, Role, Ticket};
 use crate::Error;
@@ -50,7 +51,7 @@ impl Core {
         let (endpoint, round_trip_us) = (link.endpoint, link.round_trip_us());
         self.latency.record(now, round_trip_us);
         let known = self.endpoints.get_mut(endpoint);
-        (known.failures, known.is_slow) = (0, false);
+        (known.failures, known.is_slow, known.refusal) = (0, false, None);
         if std::mem::take(&mut self.adopts_next_ready) {
             self.endpoints.set_leader(endpoint);
         }
@@ -75,9 +76,9 @@ impl Core {
         self.close_conn(now, conn, &why);
         self.endpoints.get_mut(endpoint).refusal = Some(refusal.clone());
         if self.endpoints.take_refusals() {
-            for (_, ticket) in self.waiting.clone() {
+            for ticket in self.queue.tickets().collect::<Vec<Ticket>>() {
                 // Completing one call can complete others, so this call may already be gone.
-                if let Some(pending) = self.pending.get(&ticket) {
+                if let Some(pending) = self.pending.get(ticket.0) {
                     let error = pending.final_error(refusal.clone());
                     self.finish(ticket, Err(error));
                 }
@@ -94,8 +95,7 @@ impl Core {
             StreamResponse::decode(kind, frame.body)
                 .map(|response| self.handle_stream_response(now, conn, request_id, response))
         } else {
-            Response::decode(kind, frame.body)
-                .map(|response| self.route_response(now, conn, request_id, response))
+            self.handle_response_frame(now, conn, (kind, request_id), frame.body)
         };
         if let Err(error) = handled {
             self.close_conn(now, conn, &error.to_string());
@@ -114,7 +114,7 @@ impl Core {
         let sent = self.conn(conn).sent_kind(request_id);
         let is_stream = matches!(sent, Some(SentKind::Stream(_)));
         let ticket = sent.and_then(SentKind::current_attempt);
-        match ticket.and_then(|ticket| self.pending.get(&ticket)).map(|pending| pending.role) {
+        match ticket.and_then(|ticket| self.pending.get(ticket.0)).map(|pending| pending.role) {
             Some(Role::Watch(id)) => {
                 // Copy the message body. Otherwise a small batch of buffered events would keep a
                 // whole socket read buffer allocated.
@@ -136,7 +136,7 @@ impl Core {
             // The stream is being canceled, and the node sent this batch before it read the cancel
             // request.
             None if is_stream => {}
-            _ => self.route_response(now, conn, request_id, Response::decode(kind::EVENTS, body)?),
+            _ => self.handle_response_frame(now, conn, (kind::EVENTS, request_id), body)?,
         }
         Ok(())
     }
@@ -167,31 +167,69 @@ impl Core {
         self.conn_mut(conn).take_sent(now, request_id);
     }
 
-    /// Passes a response to the handler of the request that it answers.
-    fn route_response(&mut self, now: Micros, conn: ConnId, request_id: u64, response: Response) {
+    /// Decodes a response, and passes it to the handler of the request that it answers.
+    fn handle_response_frame(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        (kind, request_id): (u8, u64),
+        body: Bytes,
+    ) -> Result<(), DecodeError> {
+        let bytes = frame::HEADER_BYTES + body.len();
+        // Copy the keys and values. Otherwise each one that the application keeps would keep a
+        // whole socket read buffer allocated.
+        let response = Response::decode_copied(kind, body)?;
         if request_id == 0 {
-            let why = if let Response::Error(refusal) = response {
-                self.avoid_if_declining(now, conn, &refusal);
-                if is_graceful_shutdown(&refusal) {
-                    self.requeue_unanswered(now, conn);
-                }
-                refusal.to_string()
-            } else {
-                "received a response without a request ID".to_owned()
-            };
-            return self.close_conn(now, conn, &why);
+            self.handle_connection_error(now, conn, response);
+            return Ok(());
         }
-        if let Some(latency_us) = self.conn(conn).latency_us(now, request_id) {
+        let reply_bytes = (kind != kind::ERROR).then_some(bytes as u64);
+        let answered = self.conn_mut(conn).take_answered(now, request_id, reply_bytes);
+        if let Some((sent, Some(latency_us))) = answered {
             self.latency.record(now, latency_us);
+            if let SentKind::Request(ticket, Class::Ordinary) = sent {
+                if self.pending.get(ticket.0).is_none() && kind != kind::ERROR {
+                    self.record_success(now, conn);
+                    self.record_unwanted(now, conn, bytes, latency_us);
+                    return Ok(());
+                }
+                self.conn_mut(conn).unwanted_bytes = 0;
+            }
         }
-        match self.conn_mut(conn).take_sent(now, request_id) {
+        self.route_response(now, conn, answered.map(|(sent, _)| sent), response);
+        Ok(())
+    }
+
+    /// Handles a response without a request ID, with which a node closes the connection.
+    fn handle_connection_error(&mut self, now: Micros, conn: ConnId, response: Response) {
+        let why = if let Response::Error(refusal) = response {
+            self.avoid_if_declining(now, conn, &refusal);
+            if is_graceful_shutdown(&refusal) {
+                self.requeue_unanswered(now, conn);
+            }
+            refusal.to_string()
+        } else {
+            "received a response without a request ID".to_owned()
+        };
+        self.close_conn(now, conn, &why);
+    }
+
+    /// Passes a response to the handler of the request `sent`.
+    fn route_response(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        sent: Option<SentKind>,
+        response: Response,
+    ) {
+        match sent {
             Some(SentKind::Request(ticket, _)) => self.handle_response(now, conn, ticket, response),
             Some(SentKind::Superseded(ticket, _)) => {
                 if !matches!(response, Response::Error(_)) {
                     self.handle_response(now, conn, ticket, response);
                 }
             }
-            Some(SentKind::Ping | SentKind::Stream(None)) => {}
+            Some(SentKind::Ping | SentKind::WindowCheck | SentKind::Stream(None)) => {}
             Some(SentKind::Stream(Some(ticket))) => {
                 if let Response::Error(refusal) = response {
                     return self.handle_error(now, conn, ticket, refusal);
@@ -235,24 +273,24 @@ impl Core {
             self.check_for_new_leader(now, conn, status);
         }
         self.record_success(now, conn);
-        if let Some(response) = self.confirm_late_open(now, ticket, response) {
+        if !matches!(response, Response::SessionOpened { .. } | Response::SessionAlive { .. }) {
+            self.finish(ticket, Ok(response));
+        } else if let Some(response) = self.confirm_late_open(now, ticket, response) {
             self.finish(ticket, Ok(response));
         }
     }
 
     /// Resets the backoff after a successful response on `conn`, and requests the other nodes'
-    /// addresses if the client still needs them.
+    /// addresses if the client does not have them, or if a node has moved.
     fn record_success(&mut self, now: Micros, conn: ConnId) {
         self.leader_answered(conn);
+        self.needs_discovery |= self.endpoints.take_moved();
         if std::mem::take(&mut self.needs_discovery) {
-            let endpoint = Some(self.conn(conn).endpoint);
-            self.enqueue(
-                Request::Status,
-                Role::Discovery,
-                None,
-                endpoint,
-                now.plus(DISCOVERY_TIMEOUT_US),
-            );
+            let link = self.conn(conn);
+            let (class, endpoint) = (Class::prompt_in(link.lane), Some(link.endpoint));
+            let status =
+                Pending::new(Request::Status, Role::Discovery, now.plus(DISCOVERY_TIMEOUT_US));
+            self.enqueue(Pending { class, endpoint, ..status });
         }
     }
 
@@ -266,7 +304,7 @@ impl Core {
         };
         self.needs_discovery = !status.peers.is_empty();
         for peer in status.peers.iter().filter(|peer| !peer.addr.is_empty()) {
-            self.endpoints.learn(&peer.addr);
+            self.endpoints.learn(&peer.addr, Some(peer.node));
             self.needs_discovery = false;
         }
     }
@@ -275,8 +313,8 @@ impl Core {
     /// to the caller.
     fn handle_error(&mut self, now: Micros, conn: ConnId, ticket: Ticket, refusal: Refusal) {
         let is_retryable = self.predates_relaying(now, conn, ticket, &refusal)
-            || self.handle_retryable_error(now, conn, &refusal);
-        let Some(pending) = self.pending.get(&ticket) else {
+            || self.handle_retryable_error(now, conn, ticket, &refusal);
+        let Some(pending) = self.pending.get(ticket.0) else {
             return;
         };
         let to_one_endpoint = pending.endpoint.is_some();
@@ -294,7 +332,7 @@ impl Core {
         let error = pending.final_error(refusal);
         self.finish(ticket, Err(error));
         if let (true, Some((session, _))) = (ended, session) {
-            self.lose_session(session, &reason);
+            self.end_session(session, &reason);
         }
     }
 
@@ -310,17 +348,24 @@ impl Core {
     ) -> bool {
         let relays = self.conn(conn).if_not_leader(now) == IfNotLeader::Relay;
         let was_relayed = |pending: &Pending| pending.if_not_leader == IfNotLeader::Relay;
-        let is_new = self.pending.get(&ticket).is_some_and(was_relayed);
+        let is_new = self.pending.get(ticket.0).is_some_and(was_relayed);
         relays && !is_new && refusal.code == ErrorCode::NotLeader
     }
 
     /// Updates the presumed leader and the backoff from an error response. Returns whether the
     /// request may be retried on another node or later.
-    fn handle_retryable_error(&mut self, now: Micros, conn: ConnId, refusal: &Refusal) -> bool {
+    fn handle_retryable_error(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        ticket: Ticket,
+        refusal: &Refusal,
+    ) -> bool {
         self.avoid_if_declining(now, conn, refusal);
         match (refusal.code, &refusal.leader) {
             (ErrorCode::TooManyRequests, _) => {
-                self.leader_busy(now, conn, refusal.retry_after_ms);
+                let class = self.pending.get(ticket.0).map_or(Class::Ordinary, |call| call.class);
+                self.leader_busy(now, conn, class, refusal.retry_after_ms);
             }
             (ErrorCode::NotLeader, hint) => self.not_leader(now, conn, hint.as_ref()),
             (code, Some(hint)) if is_node_failure(code) => self.not_leader(now, conn, Some(hint)),

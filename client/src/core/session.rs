@@ -1,34 +1,36 @@
 //! The client-side state of one session: its TTL, and the sequence numbers that let the server
 //! deduplicate its writes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use protocol::{Origin, Response, SESSION_WINDOW};
 
+use super::id_map::IdMap;
 use super::{Micros, Ticket};
 
 /// The number of keep-alives sent per TTL.
 const KEEP_ALIVES_PER_TTL: u64 = 3;
 
-/// How many of a session's sequence numbers are reserved for lock releases and for transactions
-/// that store no value. A session can run out of numbers while it waits for a lock. It must still
+/// How many of a session's sequence numbers its writes leave free. Locks must not wait for the
+/// session's writes. A session can also run out of numbers while it waits for a lock, and must still
 /// be able to release its other locks, because other clients may be waiting for them.
 pub(super) const RESERVED_SEQUENCES: u64 = 64;
 
-/// Whether a call may use its session's reserved sequence numbers. A session has a limited window
-/// of numbers, and reserves some of them for lock releases and for transactions that store no
-/// value.
+/// How many of its session's reserved sequence numbers a call may use. The calls that wait for a
+/// number get one in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum WindowShare {
-    /// The call may use all of the session's sequence numbers, including the reserved ones. This
-    /// applies to lock releases and to transactions that store no value.
-    Whole,
-    /// The call must not use the sequence numbers that its session reserves for lock releases and
-    /// for transactions that store no value.
-    Unreserved,
+    /// A lock release or a resignation may use all of them.
+    Release,
+    /// A lock acquisition may use three quarters.
+    Acquire,
+    /// A transaction that stores no value may use half.
+    Delete,
+    /// Any other call may use none.
+    Write,
 }
 
-/// The lifecycle phase of a session. Phases only advance, in declaration order.
+/// The lifecycle phase of a session that is not lost. Phases only advance, in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Phase {
     /// The server has not responded to the open request yet.
@@ -37,8 +39,6 @@ pub(super) enum Phase {
     Open,
     /// A close request is pending.
     Closing,
-    /// The session was closed, has expired, or must be assumed to have expired.
-    Lost,
 }
 
 /// The state of one session.
@@ -64,8 +64,14 @@ pub(super) struct Session {
     pub(super) timer_at: Micros,
     /// Calls that are waiting for the session to open or for a free sequence number.
     pub(super) held_back: BTreeSet<(WindowShare, Ticket)>,
+    /// When to check whether `held_back` waits behind a lock acquisition.
+    pub(super) check_at: Micros,
+    /// The last lock acquisition that was found to be waiting for its lock.
+    pub(super) waiting_acquire: Option<Ticket>,
+    /// The tickets of all pending calls in the session.
+    pub(super) calls: IdMap<()>,
     next_sequence: u64,
-    unanswered: BTreeMap<u64, Ticket>,
+    unanswered: IdMap<Ticket>,
 }
 
 impl Session {
@@ -81,8 +87,11 @@ impl Session {
             keep_alive: None,
             timer_at: Micros::NEVER,
             held_back: BTreeSet::new(),
+            check_at: Micros::NEVER,
+            waiting_acquire: None,
+            calls: IdMap::default(),
             next_sequence: 1,
-            unanswered: BTreeMap::new(),
+            unanswered: IdMap::default(),
         }
     }
 
@@ -116,34 +125,41 @@ impl Session {
         self.keep_alive.is_none() && self.keep_alive_at <= now
     }
 
-    /// Returns when the session's next timer expires: keep-alive, jeopardy or expiry.
-    pub(super) fn wake_at(&self) -> Micros {
-        let changes_at = self.safe_until.unwrap_or(self.alive_until);
-        match (self.phase, self.keep_alive) {
-            (Phase::Open, None) => self.keep_alive_at.min(changes_at),
-            (Phase::Open, Some(_)) => changes_at,
-            (Phase::Closing, _) => self.alive_until,
-            (Phase::Opening | Phase::Lost, _) => Micros::NEVER,
+    /// Returns when the session's state changes unless it is renewed.
+    pub(super) fn changes_at(&self) -> Micros {
+        match self.phase {
+            Phase::Open => self.safe_until.unwrap_or(self.alive_until),
+            Phase::Opening | Phase::Closing => self.alive_until,
         }
     }
 
-    /// Returns the number of free sequence numbers in the session. `share` determines whether the
-    /// numbers reserved for lock releases are included.
+    /// Returns when the session's next timer expires.
+    pub(super) fn wake_at(&self) -> Micros {
+        match (self.phase, self.keep_alive) {
+            (Phase::Open, None) => self.changes_at().min(self.check_at).min(self.keep_alive_at),
+            (Phase::Open, Some(_)) => self.changes_at().min(self.check_at),
+            (Phase::Opening | Phase::Closing, _) => self.changes_at(),
+        }
+    }
+
+    /// Returns the number of free sequence numbers for a call with this `share`.
     pub(super) fn room(&self, share: WindowShare) -> u64 {
         let used = self.next_sequence - self.lowest_unanswered(self.next_sequence);
         let room = SESSION_WINDOW.checked_sub(used);
         let room = room.expect("sequence numbers never exceed the window");
-        match share {
-            WindowShare::Whole => room,
-            WindowShare::Unreserved => room.saturating_sub(RESERVED_SEQUENCES),
-        }
+        room.saturating_sub(match share {
+            WindowShare::Release => 0,
+            WindowShare::Acquire => RESERVED_SEQUENCES / 4,
+            WindowShare::Delete => RESERVED_SEQUENCES / 2,
+            WindowShare::Write => RESERVED_SEQUENCES,
+        })
     }
 
     /// Assigns the next sequence number to `ticket` and marks it as unanswered.
     ///
     /// Requires: [`Session::room`] is not 0.
     pub(super) fn take_sequence(&mut self, ticket: Ticket) -> u64 {
-        assert!(self.room(WindowShare::Whole) > 0);
+        assert!(self.room(WindowShare::Release) > 0);
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         self.unanswered.insert(sequence, ticket);
@@ -152,7 +168,7 @@ impl Session {
 
     /// Marks `sequence` as complete: it will never be resent.
     pub(super) fn complete(&mut self, sequence: u64) {
-        self.unanswered.remove(&sequence);
+        self.unanswered.remove(sequence);
     }
 
     /// Returns the fields that the server uses to deduplicate the request `sequence`. They include
@@ -165,11 +181,21 @@ impl Session {
     /// Returns the session's oldest unanswered call. No further sequence numbers become available
     /// until this call completes.
     pub(super) fn oldest_unanswered(&self) -> Option<Ticket> {
-        self.unanswered.first_key_value().map(|(_, ticket)| *ticket)
+        self.unanswered.first().map(|(_, ticket)| *ticket)
+    }
+
+    /// Returns the calls that have a sequence number.
+    pub(super) fn unanswered(&self) -> impl Iterator<Item = Ticket> {
+        self.unanswered.iter().map(|(_, ticket)| *ticket)
+    }
+
+    /// Returns the oldest unanswered call if it was found to be waiting for a lock.
+    pub(super) fn blocking_acquire(&self) -> Option<Ticket> {
+        self.waiting_acquire.filter(|acquire| self.oldest_unanswered() == Some(*acquire))
     }
 
     fn lowest_unanswered(&self, sequence: u64) -> u64 {
-        self.unanswered.first_key_value().map_or(sequence, |(lowest, _)| sequence.min(*lowest))
+        self.unanswered.first().map_or(sequence, |(lowest, _)| sequence.min(lowest))
     }
 }
 
@@ -184,15 +210,12 @@ mod tests {
         let sequences: Vec<u64> =
             (0..SESSION_WINDOW).map(|call| session.take_sequence(Ticket(call))).collect();
         assert_eq!(sequences.first(), Some(&1));
-        assert_eq!(session.room(WindowShare::Whole), 0);
+        assert_eq!(session.room(WindowShare::Release), 0);
         session.complete(2);
-        assert_eq!(session.room(WindowShare::Whole), 0);
+        assert_eq!(session.room(WindowShare::Release), 0);
         assert_eq!(session.oldest_unanswered(), Some(Ticket(0)));
         session.complete(1);
-        assert_eq!(
-            (session.room(WindowShare::Whole), session.room(WindowShare::Unreserved)),
-            (2, 0)
-        );
+        assert_eq!((session.room(WindowShare::Release), session.room(WindowShare::Write)), (2, 0));
         assert_eq!(session.origin(5).lowest_unanswered, 3);
     }
 

@@ -1,10 +1,10 @@
 //! Opens, renews and closes sessions, and handles their loss.
 
 use bytes::Bytes;
-use protocol::{Certainty, ErrorCode, Request, Response};
+use protocol::{ErrorCode, Request, Response};
 
 use super::session::{Phase, Session};
-use super::{Core, Micros, Output, Role, SessionKey, Ticket};
+use super::{Core, Micros, Output, Pending, Role, SessionKey, Ticket};
 use crate::Error;
 
 /// The delay before a failed keep-alive is retried, in microseconds. There is no retry if the
@@ -27,7 +27,7 @@ impl Core {
         self.sessions.insert(session, Session::new());
         let nonce = self.jitter.next_u128();
         let open = Request::SessionOpen { nonce, ttl_ms, label };
-        let ticket = self.enqueue(open, Role::Open(session), None, None, deadline);
+        let ticket = self.enqueue(Pending::new(open, Role::Open(session), deadline));
         self.send_waiting(now);
         (session, ticket)
     }
@@ -35,24 +35,45 @@ impl Core {
     /// Closes a session, which releases its locks and deletes its ephemeral keys. New calls in the
     /// session fail immediately. The core reports the session as lost when the server responds or
     /// the deadline passes.
+    ///
+    /// A session that is lost may still exist in the cluster, because a new leader restarts its TTL.
+    /// The core therefore remembers its ID, and sends the request unless the cluster has confirmed
+    /// the session's end.
     pub fn close_session(&mut self, now: Micros, session: SessionKey, deadline: Micros) -> Ticket {
-        let open = self.sessions.get_mut(&session).filter(|state| state.phase == Phase::Open);
-        let Some(state) = open else {
-            let ticket = Ticket(self.take_id());
+        let Some(id) = self.session_ids.get(&session).copied() else {
+            let ticket = self.take_ticket();
             let result = Ok(Response::SessionClosed { existed: false });
             self.outputs.push_back(Output::Done { ticket, result });
             self.lose_session(session, "it was closed");
             return ticket;
         };
-        state.phase = Phase::Closing;
-        let close = Request::SessionClose { session: state.id };
-        self.update_timer(session);
-        let ticket = self.enqueue(close, Role::Close(session), None, None, deadline);
+        if let Some(state) = self.sessions.get_mut(&session) {
+            state.phase = Phase::Closing;
+            self.update_timer(session);
+        }
+        let close = Request::SessionClose { session: id };
+        let ticket = self.enqueue(Pending::new(close, Role::Close(session), deadline));
         self.send_waiting(now);
         ticket
     }
 
-    pub(super) fn tick_sessions(&mut self, now: Micros) {
+    /// Returns whether a session has neither ended nor been asked to close.
+    pub(crate) fn is_session_open(&self, session: SessionKey) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.phase == Phase::Open)
+    }
+
+    /// Forgets the ID of a session that the application has closed for the last time.
+    pub(crate) fn forget_session(&mut self, session: SessionKey) {
+        self.session_ids.remove(&session);
+    }
+
+    /// Returns when a session enters jeopardy or expires, unless it is renewed.
+    pub(crate) fn session_changes_at(&self, session: SessionKey) -> Micros {
+        self.sessions.get(&session).map_or(Micros::NEVER, Session::changes_at)
+    }
+
+    /// Handles the expired timers of all sessions.
+    pub(crate) fn tick_sessions(&mut self, now: Micros) {
         let due = self.session_timers.iter().take_while(|(at, _)| *at <= now);
         let mut due: Vec<SessionKey> = due.map(|(_, key)| *key).collect();
         due.sort_unstable();
@@ -65,12 +86,16 @@ impl Core {
             if session.enters_jeopardy(now) {
                 self.outputs.push_back(Output::SessionInJeopardy { session: key });
             }
+            let is_check_due = session.check_at <= now;
             if session.is_keep_alive_due(now) {
-                let keep_alive = Request::SessionKeepAlive { session: session.id };
-                let role = Role::KeepAlive(key);
-                let ticket = self.enqueue(keep_alive, role, None, None, Micros::NEVER);
+                let request = Request::SessionKeepAlive { session: session.id };
+                let keep_alive = Pending::new(request, Role::KeepAlive(key), Micros::NEVER);
+                let ticket = self.enqueue(keep_alive);
                 self.sessions.get_mut(&key).expect("a session with a timer exists").keep_alive =
                     Some(ticket);
+            }
+            if is_check_due {
+                self.check_held_back(now, key);
             }
             self.update_timer(key);
         }
@@ -78,7 +103,7 @@ impl Core {
 
     /// Reschedules a session's timer. Call it after every change that can affect
     /// [`Session::wake_at`].
-    fn update_timer(&mut self, key: SessionKey) {
+    pub(super) fn update_timer(&mut self, key: SessionKey) {
         let session = self.sessions.get_mut(&key).expect("the caller has just updated the session");
         self.session_timers.remove(&(session.timer_at, key));
         session.timer_at = session.wake_at();
@@ -94,7 +119,7 @@ impl Core {
         ticket: Ticket,
         response: Response,
     ) -> Option<Response> {
-        let Some(pending) = self.pending.get_mut(&ticket) else { return Some(response) };
+        let Some(pending) = self.pending.get_mut(ticket.0) else { return Some(response) };
         let Role::Open(key) = pending.role else { return Some(response) };
         let Some(state) = self.sessions.get_mut(&key) else { return Some(response) };
         if let Response::SessionOpened { session, ttl_ms, .. } = response
@@ -131,6 +156,7 @@ impl Core {
     fn mark_opened(&mut self, key: SessionKey, id: u64, ttl_ms: u64, sent_at: Micros) {
         if let Some(session) = self.sessions.get_mut(&key) {
             session.opened(id, ttl_ms, sent_at);
+            self.session_ids.insert(key, id);
             self.update_timer(key);
             self.outputs.push_back(Output::SessionOpened { session: key, id, ttl_ms });
             self.release_held_back(key);
@@ -139,7 +165,7 @@ impl Core {
             // it does not linger until its TTL elapses.
             let close = Request::SessionClose { session: id };
             let deadline = sent_at.plus(ttl_ms.saturating_mul(1000));
-            self.enqueue(close, Role::Orphan, None, None, deadline);
+            self.enqueue(Pending::new(close, Role::Orphan, deadline));
         }
     }
 
@@ -160,7 +186,7 @@ impl Core {
                 }
             }
             Err(error) if error.code() == ErrorCode::SessionUnknown => {
-                return self.lose_session(key, &error.to_string());
+                return self.end_session(key, &error.to_string());
             }
             // A keep-alive that was never sent has no `sent_at`, so fall back to the time it was
             // due.
@@ -172,26 +198,38 @@ impl Core {
         self.update_timer(key);
     }
 
+    /// Handles the result of a request to close a session.
+    pub(super) fn finish_close(
+        &mut self,
+        ticket: Ticket,
+        key: SessionKey,
+        result: Result<Response, Error>,
+    ) {
+        if result.is_ok() {
+            self.forget_session(key);
+        }
+        self.outputs.push_back(Output::Done { ticket, result });
+        self.lose_session(key, "it was closed");
+    }
+
+    /// Handles the cluster's report that a session has ended.
+    pub(super) fn end_session(&mut self, key: SessionKey, reason: &str) {
+        self.forget_session(key);
+        self.lose_session(key, reason);
+    }
+
     /// Marks a session as permanently lost, reports the loss, and fails the session's pending
     /// calls.
     pub(super) fn lose_session(&mut self, key: SessionKey, reason: &str) {
         let Some(session) = self.sessions.remove(&key) else {
             return;
         };
-        assert!(session.phase < Phase::Lost);
         self.session_timers.remove(&(session.timer_at, key));
         let reason = reason.to_owned();
         self.outputs.push_back(Output::SessionLost { session: key, reason: reason.clone() });
-        let of_session = self.pending.iter().filter(|(_, pending)| {
-            pending.session.is_some_and(|(session, _)| session == key)
-                || pending.role == Role::KeepAlive(key)
-        });
-        let tickets: Vec<Ticket> = of_session.map(|(ticket, _)| *ticket).collect();
-        for ticket in tickets {
-            let certainty = self
-                .pending
-                .get(&ticket)
-                .map_or(Certainty::NotDone, super::Pending::certainty_without_response);
+        let calls = session.calls.iter().map(|(id, ())| Ticket(id));
+        for ticket in calls.chain(session.keep_alive) {
+            let certainty = self.call(ticket).certainty_without_response();
             self.finish(ticket, Err(Error::SessionLost { certainty, reason: reason.clone() }));
         }
     }

@@ -10,12 +10,14 @@ use protocol::{
     Welcome, frame,
 };
 
+use super::conn::Phase;
 use super::session::RESERVED_SEQUENCES;
 use super::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
 use crate::Error;
 
 mod discovery;
 mod forwarding;
+mod lanes;
 mod leader_probe;
 mod locks;
 mod revisions;
@@ -38,8 +40,11 @@ struct ReceivedRequest {
 struct World {
     core: Core,
     now: Micros,
-    /// The open or opening connections, by node address.
+    /// The oldest open or opening connection to each node, by address.
     links: BTreeMap<String, ConnId>,
+    /// The address of every connection. A node that has completed one handshake completes the
+    /// others by itself, and lists all of its requests under the connection in `links`.
+    addrs: BTreeMap<ConnId, String>,
     arrived: BTreeMap<ConnId, Vec<ReceivedRequest>>,
     /// The requests to open, cancel or query a watch stream that the nodes have received, with
     /// their request IDs.
@@ -64,6 +69,7 @@ impl World {
             core,
             now: Micros(1_000_000),
             links: BTreeMap::new(),
+            addrs: BTreeMap::new(),
             arrived: BTreeMap::new(),
             stream_requests: BTreeMap::new(),
             done: BTreeMap::new(),
@@ -117,10 +123,13 @@ impl World {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Connect { conn, addr } => {
-                    self.connects.push(addr.clone());
-                    assert!(self.links.insert(addr, conn).is_none(), "one connection per address");
+                    self.addrs.insert(conn, addr.clone());
+                    if !self.links.contains_key(&addr) {
+                        self.connects.push(addr.clone());
+                        self.links.insert(addr, conn);
+                    }
                 }
-                Output::Close { conn } => self.links.retain(|_, open| *open != conn),
+                Output::Close { conn } => self.forget(conn),
                 Output::Send { conn, bytes } => self.receive(conn, bytes),
                 Output::Done { ticket, result } => {
                     assert!(self.done.insert(ticket, result).is_none(), "one result per call");
@@ -132,22 +141,47 @@ impl World {
                 Output::SessionLost { session, .. } => self.lost.push(session),
             }
         }
+        self.welcome_further_connection();
+    }
+
+    /// Completes a pending handshake with a node that has already completed one.
+    fn welcome_further_connection(&mut self) {
+        let further = self.addrs.iter().find_map(|(conn, addr)| {
+            let first = self.core.conn(self.links[addr]);
+            let is_due = first.phase == Phase::Ready && self.core.conn(*conn).phase != Phase::Ready;
+            is_due.then_some((*conn, first.node))
+        });
+        if let Some((conn, node)) = further {
+            self.core.connected(self.now, conn);
+            self.deliver_on(conn, self.encoded_welcome(node, None));
+        }
+    }
+
+    /// Forgets a closed connection and its requests.
+    fn forget(&mut self, conn: ConnId) {
+        let addr = self.addrs.remove(&conn).expect("the connection is open");
+        let first = self.links.remove(&addr).expect("the connection is open");
+        if let Some((next, _)) = self.addrs.iter().find(|(_, other)| **other == addr) {
+            let mut arrived = self.arrived.remove(&first).unwrap_or_default();
+            arrived.retain(|arrived| conn_of(arrived.id) != Some(conn));
+            self.arrived.insert(*next, arrived);
+            self.links.insert(addr, *next);
+        }
     }
 
     fn receive(&mut self, conn: ConnId, bytes: Bytes) {
+        let (tag, conn) = (conn.0 << 32, self.links[&self.addrs[&conn]]);
         let mut bytes = BytesMut::from(bytes);
         while let Some(frame) = frame::decode(&mut bytes, u32::MAX).unwrap() {
             let kind = frame.header.kind;
             if StreamRequest::has_kind(kind) {
                 let request = StreamRequest::decode(kind, frame.body).unwrap();
-                self.stream_requests
-                    .entry(conn)
-                    .or_default()
-                    .push((frame.header.request_id, request));
+                let id = tag | frame.header.request_id;
+                self.stream_requests.entry(conn).or_default().push((id, tag_stream(request, tag)));
             } else if Hello::decode(kind, frame.body.clone()).is_err() {
                 let request = Request::decode(kind, frame.body).unwrap();
                 let Header { request_id: id, if_not_leader, .. } = frame.header;
-                let arrived = ReceivedRequest { id, if_not_leader, request };
+                let arrived = ReceivedRequest { id: tag | id, if_not_leader, request };
                 self.arrived.entry(conn).or_default().push(arrived);
             }
         }
@@ -170,12 +204,16 @@ impl World {
 
     /// Responds to the client's hello with a welcome.
     fn send_welcome(&mut self, addr: &str, node: u64, leader: Option<(u64, &str)>) {
+        self.deliver(addr, self.encoded_welcome(node, leader));
+    }
+
+    fn encoded_welcome(&self, node: u64, leader: Option<(u64, &str)>) -> BytesMut {
         let leader = leader.map(|(node, addr)| LeaderHint { node, addr: addr.to_owned() });
         let (version, limits) = (self.version, Limits::default());
         let welcome = Welcome { version, cluster_id: CLUSTER, node, leader, limits };
         let mut wire = BytesMut::new();
         welcome.encode_into(1, &mut wire);
-        self.deliver(addr, wire);
+        wire
     }
 
     /// Advances the clock until the core has a connection, and returns that connection's address.
@@ -194,9 +232,15 @@ impl World {
         self.deliver(addr, wire);
     }
 
-    fn deliver(&mut self, addr: &str, mut wire: BytesMut) {
-        let conn = self.link(addr);
-        let frame = frame::decode(&mut wire, self.core.body_bytes_max(conn)).unwrap().unwrap();
+    fn deliver(&mut self, addr: &str, wire: BytesMut) {
+        self.deliver_on(self.link(addr), wire);
+    }
+
+    /// Delivers a frame on `conn`, or on the connection that the frame's request ID is tagged with.
+    fn deliver_on(&mut self, conn: ConnId, mut wire: BytesMut) {
+        let mut frame = frame::decode(&mut wire, self.core.body_bytes_max(conn)).unwrap().unwrap();
+        let conn = conn_of(frame.header.request_id).unwrap_or(conn);
+        frame.header.request_id &= u64::from(u32::MAX);
         self.core.received(self.now, conn, frame);
         self.drain_outputs();
     }
@@ -231,8 +275,18 @@ impl World {
     }
 
     fn break_link(&mut self, addr: &str) {
-        let conn = self.links.remove(addr).unwrap_or_else(|| panic!("no connection to {addr}"));
-        self.core.disconnected(self.now, conn, "connection reset");
+        self.link(addr);
+        let conns = self.addrs.iter().filter(|(_, other)| *other == addr).map(|(conn, _)| *conn);
+        let conns: Vec<ConnId> = conns.collect();
+        for conn in &conns {
+            self.core.disconnected(self.now, *conn, "connection reset");
+        }
+        // The core itself closes the idle connections to a node that has failed.
+        for conn in conns {
+            if !self.core.outputs.contains(&Output::Close { conn }) {
+                self.forget(conn);
+            }
+        }
         self.drain_outputs();
     }
 
@@ -258,6 +312,17 @@ impl World {
     fn certainty(&mut self, ticket: Ticket) -> Certainty {
         self.result(ticket).expect_err("the call failed").certainty()
     }
+}
+
+/// Returns the connection of a request. The scripted nodes keep it in the high half of the ID.
+fn conn_of(id: u64) -> Option<ConnId> {
+    Some(ConnId(id >> 32)).filter(|conn| conn.0 != 0)
+}
+
+/// Adds the connection to the ID of the stream that `request` refers to.
+fn tag_stream(request: StreamRequest, tag: u64) -> StreamRequest {
+    let StreamRequest::Cancel { stream } = request else { return request };
+    StreamRequest::Cancel { stream: tag | stream }
 }
 
 fn put() -> Request {
@@ -738,14 +803,14 @@ fn pinned_call_connects_when_backoff_expires() {
 fn server_in_flight_limit_is_respected() {
     let mut world = World::with_leader();
     let limit = Limits::default().inflight_requests_max;
-    let tickets: Vec<Ticket> = (0..limit + 10).map(|_| world.call(get(), 5_000 * MS)).collect();
+    let tickets: Vec<Ticket> = (0..limit + 10).map(|_| world.call(put(), 5_000 * MS)).collect();
     let sent = limit as usize - 8;
     assert_eq!(
         world.requests_at("a:1").len(),
         sent,
         "slots are reserved for pings and keep-alives"
     );
-    world.answer("a:1", Response::Get { revision: 1, item: None });
+    world.answer("a:1", PUT_DONE);
     assert_eq!(world.requests_at("a:1").len(), sent, "one answered, one sent");
     assert!(world.result(tickets[0]).is_ok());
 }
@@ -772,7 +837,10 @@ fn blocking_acquires_leave_slots_for_pings_and_keep_alives() {
     for _ in 0..300 {
         world.advance(100 * MS);
         let arrived = world.requests_at("a:1");
-        assert!(arrived.len() <= Limits::default().inflight_requests_max as usize);
+        for conn in world.addrs.keys() {
+            let sent = arrived.iter().filter(|arrived| conn_of(arrived.id) == Some(*conn));
+            assert!(sent.count() <= Limits::default().inflight_requests_max as usize);
+        }
         let is_acquire =
             |arrived: &ReceivedRequest| matches!(arrived.request, Request::LockAcquire { .. });
         for ReceivedRequest { id, request, .. } in
@@ -879,14 +947,21 @@ fn full_window_holds_calls_back_until_the_oldest_is_answered() {
 fn full_window_behind_blocking_acquire_rejects_writes() {
     let (mut world, session) = World::with_session();
     world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
+    world.take("a:1");
     for _ in 1..SESSION_WINDOW - RESERVED_SEQUENCES {
         world.call_in(session, put(), 5_000 * MS);
+        world.answer("a:1", PUT_DONE);
     }
-    assert!(world.done.is_empty());
-    let ticket = world.call_in(session, put(), 5_000 * MS);
-    let error = world.result(ticket).expect_err("the window is full");
-    assert_eq!(error.code(), ErrorCode::SequenceTooFar);
-    assert_eq!(error.certainty(), Certainty::NotDone);
+    let early = world.call_in(session, put(), 5_000 * MS);
+    slow::answer_pings(&mut world, 900);
+    assert!(!world.done.contains_key(&early), "the lock may be free");
+    slow::answer_pings(&mut world, 100);
+    let late = world.call_in(session, put(), 5_000 * MS);
+    for ticket in [early, late] {
+        let error = world.result(ticket).expect_err("the window is full");
+        assert_eq!(error.code(), ErrorCode::SequenceTooFar);
+        assert_eq!(error.certainty(), Certainty::NotDone);
+    }
 }
 
 #[test]

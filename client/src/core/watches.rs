@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use protocol::{ChangePosition, EventBatch, Request, Response, StreamRequest, Watch};
 
+use super::class::Class;
 use super::conn::SentKind;
-use super::{ConnId, Core, Micros, Role, Target, Ticket};
+use super::{ConnId, Core, Micros, Pending, Role, Target, Ticket};
 use crate::Error;
 
 /// The longest time for which a node leaves a waiting watch without a response, in microseconds.
@@ -102,8 +103,6 @@ pub(super) struct Watches {
 struct OpenWatch {
     /// The watch's parameters. `spec.after` advances to the position of the latest output.
     spec: WatchSpec,
-    /// The index of the endpoint that the watch is pinned to, if any.
-    endpoint: Option<usize>,
     /// The stream or poll that delivers events; `None` while the watch is paused.
     call: Option<Ticket>,
     /// Whether an attempt of `call` has failed since the last batch.
@@ -163,13 +162,12 @@ impl Core {
     /// Panics if a watch with this ID is open.
     pub fn open_watch(&mut self, now: Micros, id: WatchId, spec: WatchSpec) {
         assert!(!self.watches.open.contains_key(&id), "{id:?} is already open");
-        let endpoint = match self.endpoint_of(&spec.target) {
-            Ok(endpoint) => endpoint,
-            Err(error) => return self.watches.outputs.push_back((id, WatchOutput::Failed(error))),
-        };
+        if self.watches.open.len() >= self.waits_max {
+            let error = self.too_many_waits(Class::Watch);
+            return self.watches.outputs.push_back((id, WatchOutput::Failed(error)));
+        }
         let watch = OpenWatch {
             spec,
-            endpoint,
             call: None,
             is_retrying: false,
             call_answers_progress: false,
@@ -204,7 +202,7 @@ impl Core {
         let Some(ticket) = watch.call else { return };
         let deadline = watch.deadline(now);
         self.set_deadline(ticket, deadline);
-        match self.pending.get(&ticket).and_then(|pending| pending.sent_on) {
+        match self.pending.get(ticket.0).and_then(|pending| pending.sent_on) {
             Some((conn, stream)) if self.conn(conn).stream_call(stream).is_some() => {
                 self.send_progress_request(now, conn, stream);
             }
@@ -242,18 +240,26 @@ impl Core {
             if let Some(watch) = self.watches.open.get(&id)
                 && let Some(ticket) = watch.call
             {
-                let pending = self.pending.get(&ticket).expect("a watch's call is pending");
+                let pending = self.pending.get(ticket.0).expect("a watch's call is pending");
                 self.set_deadline(ticket, pending.deadline.min(watch.deadline(now)));
             }
         }
     }
 
+    /// Returns the ID of a watch if the call `ticket` is that watch's stream or long poll. Returns
+    /// `None` for any other call.
+    pub(super) fn watch_of(&self, ticket: Ticket) -> Option<WatchId> {
+        if let Role::Watch(id) = self.pending.get(ticket.0)?.role { Some(id) } else { None }
+    }
+
     fn start_watch_call(&mut self, now: Micros, id: WatchId) {
         let watch = self.watches.get_mut(id);
         let request = Request::Watch(watch.request(true));
-        let (endpoint, deadline) = (watch.endpoint, now.plus(watch.spec.timeout_us));
+        let (target, deadline) = (watch.spec.target.clone(), now.plus(watch.spec.timeout_us));
         let adapts_timeout = watch.spec.adapts_timeout;
-        let ticket = self.enqueue(request, Role::Watch(id), None, endpoint, deadline);
+        let (endpoint, call) =
+            (self.endpoint_of(&target), Pending::new(request, Role::Watch(id), deadline));
+        let ticket = self.enqueue(Pending { endpoint, ..call });
         if adapts_timeout {
             self.adapt_deadline(ticket);
         }
@@ -266,8 +272,10 @@ impl Core {
     fn start_progress_poll(&mut self, id: WatchId) {
         let watch = self.watches.get_mut(id);
         let request = Request::Watch(Watch { keys_only: true, ..watch.request(false) });
-        let endpoint = watch.endpoint;
-        let ticket = self.enqueue(request, Role::ProgressPoll(id), None, endpoint, Micros::NEVER);
+        let target = watch.spec.target.clone();
+        let endpoint = self.endpoint_of(&target);
+        let poll = Pending::new(request, Role::ProgressPoll(id), Micros::NEVER);
+        let ticket = self.enqueue(Pending { endpoint, ..poll });
         self.watches.get_mut(id).progress_poll = Some(ticket);
     }
 
@@ -304,7 +312,7 @@ impl Core {
             let deadline = watch.deadline(now);
             self.set_deadline(ticket, deadline);
         }
-        let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
+        let pending = self.pending.get_mut(ticket.0).expect("a waiting call is pending");
         pending.request = Request::Watch(request.clone());
         if !is_stream {
             return self.send_request(now, conn, ticket);
@@ -316,7 +324,7 @@ impl Core {
         pending.if_not_leader = link.if_not_leader(now);
         let open = StreamRequest::Open(request);
         let stream = self.send_stream_request(now, conn, &open, SentKind::Stream(Some(ticket)));
-        let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
+        let pending = self.pending.get_mut(ticket.0).expect("a waiting call is pending");
         (pending.sent_on, pending.sent_at) = (Some((conn, stream)), now);
         if wants_progress {
             self.send_progress_request(now, conn, stream);
@@ -334,7 +342,7 @@ impl Core {
 
     /// Cancels the stream of a call, if it has one. The stream's remaining frames are ignored.
     pub(super) fn cancel_stream(&mut self, now: Micros, ticket: Ticket) {
-        let sent_on = self.pending.get(&ticket).and_then(|pending| pending.sent_on);
+        let sent_on = self.pending.get(ticket.0).and_then(|pending| pending.sent_on);
         if let Some((conn, stream)) = sent_on
             && self.conn_mut(conn).detach_stream(stream)
         {
@@ -352,14 +360,7 @@ impl Core {
         request: &StreamRequest,
         kind: SentKind,
     ) -> u64 {
-        let id = self.take_id();
-        let link = self.conn_mut(conn);
-        let before = link.out.len();
-        request.encode_into(id, &mut link.out);
-        let bytes = link.out.len() - before;
-        link.record_sent(now, id, kind, bytes);
-        self.dirty.insert(conn);
-        id
+        self.conn_mut(conn).send(now, kind, false, |id, out| request.encode_into(id, out))
     }
 
     /// Handles a batch from a watch's stream or, if `is_stream` is false, the response to its poll.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Session;
 use crate::client::Client;
-use crate::driver::Timeout;
+use crate::shared::Timeout;
 use crate::{Error, Result};
 
 /// The extra time that the client allows for the node's response after a timed lock wait has
@@ -16,15 +16,14 @@ use crate::{Error, Result};
 const REPLY_GRACE: Duration = Duration::from_secs(2);
 
 /// Returns the total timeout of a lock acquisition, given its `wait` and the client's `timeout`.
-/// `None` means no timeout.
-pub(crate) fn acquire_timeout(wait: Wait, timeout: Timeout) -> Option<Timeout> {
+pub(crate) fn acquire_timeout(wait: Wait, timeout: Timeout) -> Timeout {
     match wait {
-        Wait::Try => Some(timeout),
+        Wait::Try => timeout,
         Wait::Millis(millis) => {
             let duration = Duration::from_millis(millis) + timeout.duration.min(REPLY_GRACE);
-            Some(Timeout { duration, ..timeout })
+            Timeout { duration, ..timeout }
         }
-        Wait::Forever => None,
+        Wait::Forever => Timeout::NONE,
     }
 }
 
@@ -68,12 +67,15 @@ impl LockOptions {
 }
 
 /// A lock, or a set of locks acquired together, held by a [`Session`]. Dropping the guard releases
-/// the locks in the background.
+/// the locks in the background. If the process is about to exit, call [`LockGuard::release`] or
+/// [`Client::settle`]; otherwise the locks stay held until the session expires.
 ///
 /// A guard does not prove that the lock is still held: the session may have expired, for example
 /// while this process was paused. For strict mutual exclusion, send [`LockGuard::token`] with every
 /// request to the protected resource, and have the resource reject tokens lower than the highest it
 /// has seen.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     session: Session,
     names: Vec<Bytes>,
@@ -133,7 +135,7 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        if self.held && !self.is_lost() {
+        if self.held {
             self.session.release_unwatched(self.name().clone(), self.token);
         }
     }
@@ -151,6 +153,9 @@ impl Client {
     ///
     /// Dropping the returned future cancels the acquisition in the background. [`Client::settle`]
     /// waits for the cancellation.
+    ///
+    /// The compiler cannot warn about an ignored `Option`. Prefer [`Client::acquire`] unless you
+    /// handle `None`.
     pub async fn lock(
         &self,
         name: impl Into<Bytes>,
@@ -159,6 +164,37 @@ impl Client {
         label: impl Into<Bytes>,
     ) -> Result<Option<LockGuard>> {
         self.lock_with([name], LockOptions::default(), wait, ttl, label).await
+    }
+
+    /// Like [`Client::lock`], but fails with [`Error::LockUnavailable`] if the lock did not become
+    /// available within `wait`. Code that continues after `?` therefore holds the lock.
+    ///
+    /// ```no_run
+    /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
+    /// # use {std::time::Duration, holdfast_client::Wait};
+    /// let guard = client.acquire("job", Wait::Millis(100), Duration::from_secs(10), "worker").await?;
+    /// guard.release().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The compiler warns if the guard is dropped at once:
+    ///
+    /// ```compile_fail
+    /// # #![deny(unused_must_use)]
+    /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
+    /// # use {std::time::Duration, holdfast_client::Wait};
+    /// client.acquire("job", Wait::Millis(100), Duration::from_secs(10), "worker").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn acquire(
+        &self,
+        name: impl Into<Bytes>,
+        wait: Wait,
+        ttl: Duration,
+        label: impl Into<Bytes>,
+    ) -> Result<LockGuard> {
+        let name = name.into();
+        self.lock(name.clone(), wait, ttl, label).await?.ok_or(Error::LockUnavailable { name })
     }
 
     /// Acquires one or more locks with [`LockOptions`], in a dedicated session. Returns `None` if
@@ -220,7 +256,7 @@ impl WaitBudget {
     /// shortened if the lock acquisition would time out sooner.
     fn open_timeout(&self, timeout: Timeout) -> Timeout {
         let limit = acquire_timeout(self.remaining(), timeout);
-        limit.filter(|limit| limit.duration < timeout.duration).unwrap_or(timeout)
+        if limit.duration < timeout.duration { limit } else { timeout }
     }
 
     fn is_over(&self) -> bool {

@@ -3,22 +3,21 @@
 //! Events arrive encoded and are decoded here, in the consumer's task. The driver's cost is
 //! therefore per batch and not per event, and buffered events take no more memory than on the wire.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 
 use protocol::{ChangePosition, Event, EventBatch, RANGE_PAGE_BYTES_MAX, Watch};
 use tokio::sync::mpsc;
 
-use crate::client::{Client, closed};
+use crate::client::Client;
+use crate::clock::micros_of;
 use crate::core::{WatchId, WatchOutput, WatchSpec};
-use crate::driver::Command;
+use crate::shared::closed;
 use crate::{Error, Result};
 
 /// How many bytes of events the consumer reads before it reports the freed buffer space to the
 /// client's background task. This must be at most half of the watch's buffer. Otherwise a watch
 /// that was paused by a full buffer might never resume.
 const REPORT_BYTES: usize = WatchSpec::BUFFER_BYTES_DEFAULT / 4;
-
-static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// An open watch. Dropping it closes the watch.
 pub(super) struct Subscription {
@@ -33,13 +32,13 @@ pub(super) struct Subscription {
     unreported_bytes: usize,
     /// Whether the consumer has requested the watch's progress and is still waiting for the result.
     awaits_progress: bool,
-    /// Whether the consumer has had to wait in `next` since it last received events or progress. If
+    /// Whether the consumer has had to wait since it last received events or progress. If
     /// so, a failure of the watch is returned as an error. Otherwise it is returned as
     /// `Delivery::Interrupted`.
     is_awaited: bool,
 }
 
-/// A result of [`Subscription::next`].
+/// A result of [`Subscription::poll_next`].
 pub(super) enum Delivery {
     /// The next events, possibly none. The watch has delivered everything up to `upto`.
     Events { upto: ChangePosition, events: Vec<Event> },
@@ -56,12 +55,9 @@ impl Subscription {
     /// Requires: `watch.after` is set.
     pub(super) fn open(client: &Client, watch: &Watch) -> Result<Subscription> {
         let after = watch.after.expect("the first response has set the position");
-        let timeout_us = u64::try_from(client.timeout().as_micros()).unwrap_or(u64::MAX);
-        let mut spec = Box::new(WatchSpec::new(watch.clone(), after, timeout_us));
+        let mut spec = WatchSpec::new(watch.clone(), after, micros_of(client.timeout()));
         spec.adapts_timeout = client.call_timeout().adapts;
-        let id = WatchId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
-        let (sender, outputs) = mpsc::unbounded_channel();
-        client.send(Command::OpenWatch { id, spec, outputs: sender })?;
+        let (id, outputs) = client.shared().open_watch(spec)?;
         Ok(Subscription {
             client: client.clone(),
             id,
@@ -75,25 +71,23 @@ impl Subscription {
 
     /// Asks the watch to deliver a [`Delivery::Progress`] once it has caught up. Returns `false`
     /// and does nothing if an earlier progress request is still pending.
-    pub(super) fn request_progress(&mut self) -> Result<bool> {
-        if self.awaits_progress {
-            return Ok(false);
+    pub(super) fn request_progress(&mut self) -> bool {
+        let is_new = !std::mem::replace(&mut self.awaits_progress, true);
+        if is_new {
+            self.client.shared().with_core(|core, now| core.request_progress(now, self.id));
         }
-        self.client.send(Command::RequestProgress(self.id))?;
-        self.awaits_progress = true;
-        Ok(true)
+        is_new
     }
 
-    /// Waits for the next events or progress result. This method is cancel safe. An error ends the
-    /// subscription.
-    pub(super) async fn next(&mut self) -> Result<Delivery> {
+    /// Returns the next events or progress result. An error ends the subscription.
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Delivery>> {
         let output = if let Some(output) = self.try_recv() {
             output
         } else {
             self.is_awaited = true;
-            self.outputs.recv().await.ok_or_else(closed)?
+            ready!(self.outputs.poll_recv(cx)).ok_or_else(closed)?
         };
-        match output {
+        Poll::Ready(match output {
             WatchOutput::Events { batch, buffer_bytes } => self.merge_batches(batch, buffer_bytes),
             WatchOutput::Progress { upto } => {
                 (self.awaits_progress, self.is_awaited) = (false, false);
@@ -101,7 +95,7 @@ impl Subscription {
             }
             WatchOutput::Failed(error) if self.is_awaited => Err(error),
             WatchOutput::Failed(_) => Ok(Delivery::Interrupted),
-        }
+        })
     }
 
     fn try_recv(&mut self) -> Option<WatchOutput> {
@@ -114,7 +108,7 @@ impl Subscription {
         let mut events = Vec::new();
         loop {
             let upto = batch.upto;
-            let decoded = batch.decode_events(&mut events);
+            let decoded = batch.decode_events_copied(&mut events);
             decoded.map_err(|error| Error::UnexpectedReply { problem: error.to_string() })?;
             match self.try_recv() {
                 Some(WatchOutput::Events { batch: next, buffer_bytes })
@@ -126,27 +120,24 @@ impl Subscription {
                 other => {
                     self.held = other;
                     self.is_awaited &= events.is_empty();
-                    self.report_consumed(bytes)?;
+                    self.report_consumed(bytes);
                     return Ok(Delivery::Events { upto, events });
                 }
             }
         }
     }
 
-    fn report_consumed(&mut self, bytes: usize) -> Result<()> {
+    fn report_consumed(&mut self, bytes: usize) {
         self.unreported_bytes += bytes;
-        if self.unreported_bytes < REPORT_BYTES {
-            return Ok(());
+        if self.unreported_bytes >= REPORT_BYTES {
+            let bytes = std::mem::take(&mut self.unreported_bytes);
+            self.client.shared().with_core(|core, now| core.watch_consumed(now, self.id, bytes));
         }
-        let buffer_bytes = std::mem::take(&mut self.unreported_bytes);
-        self.client.send(Command::WatchConsumed { id: self.id, buffer_bytes })
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Err(error) = self.client.send(Command::CloseWatch(self.id)) {
-            tracing::debug!(%error, "a watcher outlived its client");
-        }
+        self.client.shared().close_watch(self.id);
     }
 }

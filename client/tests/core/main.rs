@@ -7,6 +7,8 @@
 extern crate holdfast_client as client;
 
 mod fuzzing;
+mod link;
+mod load;
 mod public_names;
 
 use std::fs;

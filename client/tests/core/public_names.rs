@@ -18,6 +18,10 @@ mod crate_root {
     };
 }
 
+mod batches_and_conveniences {
+    use holdfast_client::{Bytes, CommitOutcome, GetManyReply, Pipeline, PipelineReply, copy};
+}
+
 mod core_module {
     use holdfast_client::core::{
         Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput,

@@ -1,7 +1,5 @@
 //! A fake node that keeps its state in memory and responds immediately.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,6 +17,7 @@ use tokio::task::JoinHandle;
 pub(crate) mod bulk;
 mod history;
 pub(crate) mod proxy;
+mod transactions;
 mod watches;
 
 const CLUSTER: u128 = 7;
@@ -53,7 +52,9 @@ pub(crate) struct State {
     connections: u64,
     executed: u64,
     revision: u64,
-    keys: BTreeMap<Bytes, Item>,
+    pub(crate) keys: BTreeMap<Bytes, Item>,
+    /// The reads and writes that wait for [`Fake::resume`], while the node is paused.
+    paused: Option<Vec<(u64, Request, mpsc::UnboundedSender<BytesMut>)>>,
     history: history::History,
     pub(crate) watches: watches::Watches,
     /// The highest protocol version that the fake node accepts on new connections; `None` for no
@@ -129,6 +130,17 @@ impl Fake {
         self.shared.state().version_max = Some(version);
     }
 
+    /// Postpones all puts, transactions and scans.
+    pub(crate) fn pause(&self) {
+        self.shared.state().paused = Some(Vec::new());
+    }
+
+    /// Executes the postponed requests, and returns their number.
+    pub(crate) fn resume(&self) -> usize {
+        let paused = self.shared.state().paused.take().unwrap();
+        paused.into_iter().map(|(id, request, to)| self.shared.answer(id, request, &to)).count()
+    }
+
     /// Ends all waiting watches with an error.
     pub(crate) fn fail_watches(&self, code: ErrorCode) {
         self.shared.state().watches.fail_all(&refusal(code, "injected"));
@@ -151,18 +163,9 @@ impl Fake {
         self.shared.state().sessions.clear();
     }
 
-    /// Expires one session and removes it from all lock queues.
+    /// Expires one session.
     pub(crate) fn end_session(&self, session: u64) {
-        let mut state = self.shared.state();
-        state.sessions.remove(&session);
-        let queues = state.locks.values_mut().map(|lock| &mut lock.queue);
-        let left = queues.map(|queue| {
-            let before = queue.len();
-            queue.retain(|waiter| waiter.origin.session != session);
-            before - queue.len()
-        });
-        let left: usize = left.sum();
-        state.waiters -= left;
+        self.shared.state().close(session);
     }
 
     /// Waits until the node's state satisfies `condition`.
@@ -181,6 +184,7 @@ impl Shared {
 }
 
 async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
+    stream.set_nodelay(true).unwrap();
     let mut input = BytesMut::new();
     let (reply_to, mut replies) = mpsc::unbounded_channel::<BytesMut>();
     let Some(version) = handshake(&shared, &mut stream, &mut input).await else {
@@ -260,6 +264,16 @@ impl Shared {
     fn answer(&self, id: u64, request: Request, to: &mpsc::UnboundedSender<BytesMut>) -> Next {
         let mut out = BytesMut::new();
         let mut state = self.state();
+        if let Some(paused) = &mut state.paused
+            && matches!(
+                request,
+                Request::Put { .. } | Request::Transaction { .. } | Request::Scan(_)
+            )
+        {
+            paused.push((id, request, to.clone()));
+            self.changed.send_modify(|version| *version += 1);
+            return Next::Continue;
+        }
         let executed_before = state.executed;
         let response = match (&self.leader, &request) {
             (_, Request::Status) => Some(self.status(&state)),
@@ -323,6 +337,11 @@ fn refusal(code: ErrorCode, message: &str) -> Response {
 }
 
 impl State {
+    /// Returns the number of postponed requests.
+    pub(crate) fn postponed(&self) -> usize {
+        self.paused.as_ref().map_or(0, Vec::len)
+    }
+
     fn notify_watches(&mut self) {
         self.watches.notify(&self.history, self.revision);
     }
@@ -360,7 +379,7 @@ impl State {
         match request {
             Request::Ping => Some(Response::Pong),
             Request::Put { key, value, .. } => {
-                self.put(key, value);
+                self.put(key, value, 0);
                 Some(Response::Put { revision: self.revision })
             }
             Request::Get { key, .. } => {
@@ -406,10 +425,7 @@ impl State {
             Request::KeepPlace { .. } | Request::Readers { .. } => {
                 Some(refusal(ErrorCode::UpgradePending, "the fake node has no change feed"))
             }
-            Request::Transaction { .. } => Some(refusal(
-                ErrorCode::UpgradePending,
-                "the fake node does not support transactions",
-            )),
+            Request::Transaction { operations, .. } => Some(self.transaction(operations)),
             Request::LockClaim { .. } | Request::Locks { .. } => Some(refusal(
                 ErrorCode::UpgradePending,
                 "the fake node supports only exclusive locks",
@@ -434,7 +450,7 @@ impl State {
         }
     }
 
-    fn put(&mut self, key: Bytes, value: Bytes) {
+    fn put(&mut self, key: Bytes, value: Bytes, session: u64) {
         self.executed += 1;
         self.revision += 1;
         let revision = self.revision;
@@ -446,7 +462,7 @@ impl State {
             session: 0,
         };
         let known = self.keys.entry(key.clone()).or_insert(new);
-        known.value = value;
+        (known.value, known.session) = (value, session);
         known.mod_revision = revision;
         known.version += 1;
         self.history.record(key, revision, Some(known.clone()));
@@ -472,7 +488,7 @@ impl State {
             Expect::Revision(revision) => known.map_or(0, |known| known.mod_revision) == *revision,
         };
         match value {
-            Some(value) if swapped => self.put(key.clone(), value),
+            Some(value) if swapped => self.put(key.clone(), value, 0),
             None if swapped => {
                 self.delete(|known| known == key);
             }
@@ -505,6 +521,11 @@ impl State {
 
     fn close(&mut self, session: u64) -> Response {
         let existed = self.sessions.remove(&session).is_some();
+        for lock in self.locks.values_mut() {
+            let before = lock.queue.len();
+            lock.queue.retain(|waiter| waiter.origin.session != session);
+            self.waiters -= before - lock.queue.len();
+        }
         let names: Vec<Bytes> = self.locks.keys().cloned().collect();
         for name in names {
             let lock = self.locks.get(&name);
@@ -536,9 +557,9 @@ impl State {
         if let Some(place) = lock.queue.iter().position(is_again) {
             lock.queue.remove(place);
             self.waiters -= 1;
-            if wait == Wait::Millis(1) {
-                return Some(Response::LockNotAcquired);
-            }
+        }
+        if wait == Wait::Millis(1) {
+            return Some(Response::LockNotAcquired);
         }
         lock.queue.push_back(waiter);
         self.waiters += 1;
@@ -557,8 +578,11 @@ impl State {
             self.waiters -= 1;
             let token = self.grants;
             lock.holder = Some(LockHolder { session: origin.session, token });
-            let mut out = BytesMut::new();
-            Response::LockGranted { token }.encode_into(request_id, &mut out);
+            let (granted, mut out) = (Response::LockGranted { token }, BytesMut::new());
+            granted.encode_into(request_id, &mut out);
+            if let Some(answers) = self.sessions.get_mut(&origin.session) {
+                answers.insert(origin.sequence, granted);
+            }
             assert!(reply_to.send(out).is_ok(), "the waiter is still connected");
         }
         Response::LockReleased

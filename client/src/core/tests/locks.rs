@@ -44,7 +44,7 @@ fn releases_are_sent_when_window_is_full_behind_blocking_acquire() {
     }
     let waiting = world.take("a:1");
     let sent = world.requests_at("a:1").len();
-    assert_eq!(sent as u64, SESSION_WINDOW - RESERVED_SEQUENCES - 1, "the other puts are rejected");
+    assert_eq!(sent as u64, SESSION_WINDOW - RESERVED_SEQUENCES - 1, "the other puts wait");
 
     let operations = vec![protocol::Operation::delete("chief")];
     let resign = Request::Transaction { origin: Origin::NONE, operations };

@@ -136,7 +136,7 @@ fn call_times_out_if_dns_never_resolves() {
 }
 
 /// Lets `ms` pass, while the node answers pings but nothing else.
-fn answer_pings(world: &mut World, ms: u64) {
+pub(super) fn answer_pings(world: &mut World, ms: u64) {
     for _ in 0..ms / 100 {
         world.advance(100 * MS);
         let (conn, is_ping) =

@@ -3,7 +3,6 @@
 use protocol::{ChangePosition, Event, KeyRange, StreamResponse, Watch};
 
 use super::*;
-use crate::core::conn::Phase;
 use crate::core::{WatchId, WatchOutput, WatchSpec};
 
 const ID: WatchId = WatchId(1);
@@ -400,13 +399,18 @@ fn active_stream_notices_a_silent_node_within_about_a_second() {
 fn streams_leave_room_for_polls_and_other_calls() {
     let mut world = World::with_leader();
     let half = Limits::default().inflight_requests_max as usize / 2;
-    for id in 0..=2 * half as u64 {
+    for id in 0..2 * half as u64 {
         world.core.open_watch(world.now, WatchId(id), spec());
     }
     world.call(get(), 5_000 * MS);
     assert_eq!(world.stream_requests[&world.link("a:1")].len(), half);
     let requests = world.requests_at("a:1");
     assert_eq!((requests.len(), &requests[half].request), (half + 1, &get()));
+
+    world.core.open_watch(world.now, WatchId(u64::MAX), spec());
+    world.drain_outputs();
+    let streams = &world.stream_requests[&world.link("a:1")];
+    assert_ne!(conn_of(streams[half].0), conn_of(streams[0].0), "it has another connection");
 }
 
 #[test]

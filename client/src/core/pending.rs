@@ -1,0 +1,134 @@
+//! The properties of a pending call that follow from its request and its earlier attempts.
+
+use protocol::{Certainty, Error as Refusal, ErrorCode, IfNotLeader, Operation, Request, Wait};
+
+use super::class::Class;
+use super::session::WindowShare;
+use super::{Micros, Pending, Role};
+use crate::Error;
+
+impl Pending {
+    /// Creates an unsent call to the leader, outside any session.
+    #[inline]
+    pub(super) fn new(request: Request, role: Role, deadline: Micros) -> Pending {
+        Pending {
+            class: Class::of(&request),
+            request,
+            role,
+            session: None,
+            endpoint: None,
+            submitted_at: Micros(0),
+            deadline,
+            extended_us: None,
+            sent_at: Micros(0),
+            wait_until: None,
+            sent_on: None,
+            if_not_leader: IfNotLeader::Refuse,
+            maybe_done: false,
+        }
+    }
+
+    /// Returns which of its session's sequence numbers the call may use.
+    pub(super) fn share(&self) -> WindowShare {
+        let only_deletes = matches!(&self.request, Request::Transaction { operations, .. }
+            if !operations.iter().any(Operation::stores));
+        match self.class {
+            Class::Release => WindowShare::Release,
+            Class::Control if only_deletes => WindowShare::Release,
+            Class::Control | Class::Acquire if self.request.acquire().is_some() => {
+                WindowShare::Acquire
+            }
+            Class::Ordinary if only_deletes => WindowShare::Delete,
+            Class::KeepAlive | Class::Control | Class::Acquire | Class::Ordinary | Class::Watch => {
+                WindowShare::Write
+            }
+        }
+    }
+
+    /// Returns whether the response may contain keys and values.
+    pub(super) fn is_read(&self) -> bool {
+        let may_read = |it: &Operation| matches!(it, Operation::Read(_) | Operation::If { .. });
+        !self.changes_state()
+            || matches!(&self.request, Request::Transaction { operations, .. }
+                if operations.iter().any(may_read))
+    }
+
+    /// Returns whether the call may be sent again after an attempt with an unknown outcome.
+    pub(super) fn can_retry(&self) -> bool {
+        self.endpoint.is_none() && self.request.is_idempotent()
+    }
+
+    /// Sets the wait of a timed lock acquisition to the time remaining, so that a retry does not
+    /// restart the wait.
+    pub(super) fn update_remaining_wait(&mut self, now: Micros) {
+        if let Some(Wait::Millis(millis)) = self.request.wait_mut() {
+            let until = now.plus(millis.saturating_mul(1000));
+            let until = *self.wait_until.get_or_insert(until);
+            *millis = until.since(now).div_ceil(1000).max(1);
+        }
+    }
+
+    /// Returns whether the request can change state, so that a lost response leaves its outcome
+    /// unknown. This is independent of whether the request is safe to retry.
+    pub(super) fn changes_state(&self) -> bool {
+        match &self.request {
+            Request::Ping
+            | Request::Status
+            | Request::Members
+            | Request::Get { .. }
+            | Request::Range { .. }
+            | Request::Figures
+            | Request::GetAt { .. }
+            | Request::Scan(_)
+            | Request::Count { .. }
+            | Request::History { .. }
+            | Request::Watch(_)
+            | Request::Readers { .. }
+            | Request::Locks { .. }
+            | Request::LockQuery { .. } => false,
+            Request::ChangeMembers(_)
+            | Request::Transfer { .. }
+            | Request::Put { .. }
+            | Request::Delete { .. }
+            | Request::DeleteRange { .. }
+            | Request::CompareAndSet { .. }
+            | Request::Transaction { .. }
+            | Request::Compact { .. }
+            | Request::JumpAhead { .. }
+            | Request::KeepPlace { .. }
+            | Request::SessionOpen { .. }
+            | Request::SessionKeepAlive { .. }
+            | Request::SessionClose { .. }
+            | Request::LockAcquire { .. }
+            | Request::LockClaim { .. }
+            | Request::LockRelease { .. } => true,
+        }
+    }
+
+    /// Returns the outcome to report if the call fails now without a response. The outcome is
+    /// unknown if the call may have changed state, and "not done" otherwise.
+    pub(super) fn certainty_without_response(&self) -> Certainty {
+        let may_be_done = self.changes_state() && (self.maybe_done || self.sent_on.is_some());
+        if may_be_done { Certainty::Unknown } else { Certainty::NotDone }
+    }
+
+    /// Converts a rejection that ends a call into the error for the caller. If an earlier attempt
+    /// may have been applied, the outcome is reported as unknown. The exception is a rejection that
+    /// comes from the replicated log, which holds for all attempts.
+    pub(super) fn final_error(&self, refusal: Refusal) -> Error {
+        let is_from_log = matches!(
+            refusal.code,
+            ErrorCode::NotHolder
+                | ErrorCode::TokenPassed
+                | ErrorCode::LimitDiffers
+                | ErrorCode::ConditionFailed
+                | ErrorCode::NotACounter
+        );
+        if self.maybe_done && !is_from_log && refusal.certainty == Certainty::NotDone {
+            let message = format!("{} (an earlier attempt got no response)", refusal.message);
+            let certainty = Certainty::Unknown;
+            return Error::Refused(Refusal { certainty, message, ..refusal });
+        }
+        Error::Refused(refusal)
+    }
+}

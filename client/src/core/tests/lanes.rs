@@ -1,0 +1,58 @@
+//! Tests of the separate connections for control and data, and of the limits on waiting requests.
+
+use protocol::{KeyRange, Watch};
+
+use super::*;
+use crate::core::{WatchId, WatchOutput, WatchSpec};
+
+#[test]
+fn write_rejected_as_overload_does_not_delay_keep_alives() {
+    let (mut world, _) = World::with_session();
+    world.call(put(), 60_000 * MS);
+    let busy = Refusal::not_done(ErrorCode::TooManyRequests, "busy").with_retry_after_ms(20_000);
+    world.answer("a:1", Response::Error(busy));
+    world.advance(3_400 * MS);
+    assert_eq!(world.take("a:1").request, Request::SessionKeepAlive { session: 9 });
+    assert!(!world.has_request("a:1"));
+}
+
+#[test]
+fn idle_control_connection_is_closed_when_the_data_connection_times_out() {
+    let (mut world, _) = World::with_session();
+    world.call(put(), 5_000 * MS);
+    assert_eq!(world.addrs.len(), 2);
+    world.advance(1_010 * MS);
+    assert!(world.addrs.is_empty());
+}
+
+#[test]
+fn wait_beyond_the_limit_fails_at_once_and_names_the_limit() {
+    let (mut world, session) = World::with_session();
+    world.core.set_waits_max(1);
+    let first = world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
+    let second = world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
+    let spec = WatchSpec::new(Watch::new(KeyRange::all()), 1.into(), 5_000 * MS);
+    world.core.open_watch(world.now, WatchId(1), spec.clone());
+    world.core.open_watch(world.now, WatchId(2), spec);
+    let Some((WatchId(2), WatchOutput::Failed(watch))) = world.core.poll_watch_output() else {
+        panic!("the second watch fails");
+    };
+    for error in [world.result(second).unwrap_err(), watch] {
+        assert_eq!(error.code(), ErrorCode::TooManyRequests);
+        assert!(error.to_string().contains("`waits_max`"), "{error}");
+    }
+    world.core.abandon(world.now, first);
+    world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
+    assert!(world.done.is_empty(), "an abandoned acquisition does not count");
+}
+
+#[test]
+fn lock_is_requested_while_writes_fill_the_session_window() {
+    let (mut world, session) = World::with_session();
+    for _ in 0..2 * SESSION_WINDOW {
+        world.call_in(session, put(), 5_000 * MS);
+    }
+    world.call_in(session, acquire(Wait::Forever), 5_000 * MS);
+    let last = world.requests_at("a:1").pop().unwrap().request;
+    assert!(matches!(last, Request::LockAcquire { .. }), "{last:?}");
+}
