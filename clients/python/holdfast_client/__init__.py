@@ -14,9 +14,10 @@ Timeouts, TTLs and delays are in seconds. A failed request raises `HoldfastError
 states whether the request took effect.
 """
 
-from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Session, Watcher
+from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Session, Watcher
 from ._elections import Leader
 from ._messages import Certainty, Compared, Deleted, LockClaimant, LockHolder, LockReply, LockStatus, TransactionDone
+from ._pipelines import Snapshot
 from ._sessions import State
 from ._transactions import (
     Add,
@@ -69,6 +70,7 @@ from .errors import (
     NotACounter,
     NotHolder,
     OutcomeUnknown,
+    PipelineFailed,
     SessionLost,
     TokenPassed,
     Unavailable,
@@ -125,6 +127,8 @@ __all__ = [
     "OptimisticTxn",
     "Order",
     "OutcomeUnknown",
+    "Pipeline",
+    "PipelineFailed",
     "Put",
     "PutSequential",
     "RangeItem",
@@ -134,6 +138,7 @@ __all__ = [
     "Result",
     "Session",
     "SessionLost",
+    "Snapshot",
     "State",
     "TokenPassed",
     "TransactionDone",

@@ -7,14 +7,18 @@ from collections.abc import Sequence
 from typing import Any, Callable, Generic, Optional, TypeVar, Union, cast
 
 from . import _messages as messages
+from ._batches import Part
 from ._codec import Text
 from ._core import Core
+from ._layouts import new_record
 from ._messages import NO_SESSION, Compared, Deleted, Expect, LockReply, Origin, TransactionDone
+from ._resumable import Resumable
 from ._steps import Flow
 from ._transactions import Add, Added, Advance, Condition, ModRevision, Operation, Put, Require, Value
 from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, Order, RangeItem, range_of
 from .errors import ConditionFailed, check
 
+S = TypeVar("S")
 T = TypeVar("T")
 
 Expected = Union[None, int, str, bytes]
@@ -28,9 +32,8 @@ class Reads:
         self._core = core
 
     def get(self, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Flow[Optional[Item]]:
-        # Nodes of release 0.1.0 lack `GetAt`, so send a plain `Get` unless the caller asked for a past revision.
-        get = messages.GetAt(consistency, revision, key) if revision else messages.Get(consistency, key)
-        got = yield from self._core.call(lambda: get, self._core.until(timeout), messages.Got)
+        get = get_request(key, revision, consistency)
+        got, _ = yield from self._core.exchange(lambda: get, self._core.until(timeout), messages.Got)
         return got.item
 
     def count(self, keys: Keys, revision: int, consistency: Consistency, timeout: Optional[float]) -> Flow[int]:
@@ -66,7 +69,12 @@ class Writes:
 
     def write(self, build: Callable[[Origin], Any], timeout: Optional[float], expected: type[T]) -> Flow[T]:
         write = build(NO_SESSION)
-        return (yield from self._core.call(lambda: write, self._core.until(timeout), expected))
+        answer, _ = yield from self._core.exchange(lambda: write, self._core.until(timeout), expected)
+        return answer
+
+    def send_part(self, part: Part, until: float) -> Flow[None]:
+        """Sends a part of a pipeline, until each request has a result. Raises if the requests that remain have failed."""
+        yield from self._core.exchange(lambda: part, until, Part)
 
     def put(self, key: Text, value: Text, timeout: Optional[float], life: int = 0) -> Flow[int]:
         if life:
@@ -85,7 +93,7 @@ class Writes:
         if life:
             check(value is not None, "compare_and_set cannot set a ttl when it deletes the key; pass a value or omit ttl")
             return (yield from self._compare_and_put(expected, Put(key, cast(Text, value), life), timeout))
-        expect = _expect(expected)
+        expect = expect_of(expected)
         return (yield from self.write(lambda origin: messages.CompareAndSet(origin, key, expect, value), timeout, Compared))
 
     def _compare_and_put(self, expected: Expected, put: Put, timeout: Optional[float]) -> Flow[Compared]:
@@ -109,7 +117,12 @@ class Writes:
         yield from self.transaction([Advance(register, token)], timeout)
 
 
-def _expect(expected: Expected) -> Expect:
+def get_request(key: Text, revision: int, consistency: Consistency) -> Any:
+    # Nodes of release 0.1.0 lack `GetAt`, so send a plain `Get` unless the caller asked for a past revision.
+    return messages.GetAt(consistency, revision, key) if revision else new_record(messages.Get, (consistency, key))
+
+
+def expect_of(expected: Expected) -> Expect:
     if expected is None:
         return messages.Absent()
     return messages.ChangedAt(expected) if isinstance(expected, int) else messages.HasValue(expected)
@@ -130,6 +143,7 @@ class Stream(Generic[T]):
         """The revision being read; 0 before the first page if the caller specified none."""
         self._core = core
         self._timeout = timeout
+        self._resumable = Resumable(core)
 
     def pop(self) -> list[T]:
         """Removes the next fetched item and returns it in a one-element list. Returns an empty list if no item is ready."""
@@ -141,6 +155,11 @@ class Stream(Generic[T]):
         After an error, calling it again resumes without skipping an item.
         """
         raise NotImplementedError
+
+    def _page(self, request: Any, expected: type[S]) -> Flow[S]:
+        """Requests a page. If the caller is cancelled, the next call for the same page continues the request."""
+        core, timeout = self._core, self._timeout
+        return self._resumable.run(request, lambda: core.call(lambda: request, core.until(timeout), expected))
 
 
 class RangeStream(Stream[RangeItem]):
@@ -159,7 +178,7 @@ class RangeStream(Stream[RangeItem]):
         if not self.more:
             return False
         scan = self._scan._replace(revision=self.revision, keys=self._keys, limit=self._left)
-        page = yield from self._core.call(lambda: scan, self._core.until(self._timeout), messages.RangePage)
+        page = yield from self._page(scan, messages.RangePage)
         if not self.more or self._keys is not scan.keys:
             return True  # A concurrent call has fetched this page.
         self.revision = page.revision
@@ -185,7 +204,7 @@ class HistoryStream(Stream[KeyChange]):
         if not self._more:
             return False
         history = self._history._replace(limit=self._left)
-        page = yield from self._core.call(lambda: history, self._core.until(self._timeout), messages.HistoryPage)
+        page = yield from self._page(history, messages.HistoryPage)
         if not self._more or self._history.before != history.before:
             return True  # A concurrent call has fetched this page.
         self.revision = page.revision

@@ -8,7 +8,7 @@ runner's result unchanged.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
@@ -23,6 +23,7 @@ from ._handles import (
     ItemsHandle,
     LockHandle,
     OptimisticTxnHandle,
+    PipelineHandle,
     SessionHandle,
     WatcherHandle,
     encode_ttl,
@@ -31,6 +32,7 @@ from ._handles import (
 from ._locks import Claim, LocksStream, LockState
 from ._messages import Compared, Deleted, LockReply, LockStatus, TransactionDone
 from ._optimistic import OptimisticTxnState
+from ._pipelines import PipelineState, Snapshot, get_many
 from ._sessions import SessionState, State
 from ._threads import Runner
 from ._transactions import Operation
@@ -114,6 +116,12 @@ class Watcher(WatcherHandle, Items[Event]):
         """
         return self._runner.run(immediately(self._state.close))
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        self.close()
+
 
 class OptimisticTxn(OptimisticTxnHandle):
     """An optimistic transaction, returned by `Client.draft` and `Session.draft`. Not thread-safe.
@@ -155,6 +163,27 @@ class OptimisticTxn(OptimisticTxnHandle):
         conflict.
         """
         return self._runner.run(self._state.commit())
+
+
+class Pipeline(PipelineHandle):
+    """A batch of independent calls, returned by `Client.pipeline` and `Session.pipeline`. Not thread-safe.
+
+    Add calls with `get`, `put` and the other methods, then send them with `run`. A pipeline is not atomic, and its calls
+    can take effect in any order. It can have any length, because the client sends it in parts that fit the link.
+    """
+
+    _runner: Runner
+
+    def run(self, *, timeout: Optional[float] = None, raise_on_error: bool = True) -> list[Any]:
+        """Sends the calls and empties the pipeline. Returns one result per call, in the order in which they were added.
+
+        Each call is retried like a single call. If any call fails, raises `PipelineFailed`, whose `results` has a
+        `HoldfastError` in the place of each failed call. With `raise_on_error=False`, returns that list instead.
+
+        `timeout` is in seconds (default: the client's timeout), and applies to each part. After a timeout, the loss of
+        the session or a rejected login, the remaining calls fail without being sent.
+        """
+        return self._runner.run(self._state.run(timeout, raise_on_error))
 
 
 class LockContext(LockHandle):
@@ -261,6 +290,7 @@ class Writer(Handle[Writes]):
     """The write operations that `Client` and `Session` share."""
 
     _txn_class = OptimisticTxn
+    _pipeline = Pipeline
     _lock = Lock
 
     _runner: Runner
@@ -344,6 +374,13 @@ class Writer(Handle[Writes]):
         """
         return self._txn_class(self._runner, OptimisticTxnState(self._runner.core, self._state, timeout))
 
+    def pipeline(self) -> Pipeline:
+        """Creates a `Pipeline`, which sends many independent calls in few round trips.
+
+        The pipeline of a `Session` also resends writes whose responses were lost, and each takes effect at most once.
+        """
+        return self._pipeline(self._runner, PipelineState(self._runner.core, self._state))
+
 
 class Session(SessionHandle, Writer):
     """A session, which owns locks and ephemeral keys like an etcd lease. Returned by `Client.session`.
@@ -407,10 +444,10 @@ class Session(SessionHandle, Writer):
         return self._leadership(self._runner, LeadershipState(self._runner.core, to_bytes(name), value, self._state, timeout))
 
     def close(self, *, timeout: Optional[float] = None) -> None:
-        """Closes the session, which releases its locks and deletes its ephemeral keys. Does nothing if it has already ended.
+        """Closes the session, which releases its locks and deletes its ephemeral keys. Also closes a session in the state `LOST`.
 
-        After `timeout` seconds (default: the client's timeout), raises `Unavailable` or `OutcomeUnknown` and keeps
-        trying in the background until the session's TTL expires.
+        Does nothing if the cluster has confirmed that the session has ended. After `timeout` seconds (default: the client's
+        timeout), raises `Unavailable` or `OutcomeUnknown` and keeps trying in the background for one TTL.
         """
         return self._runner.run(self._state.close(timeout))
 
@@ -447,7 +484,18 @@ class Client(ClientHandle, Writer):
 
         Raises `Unavailable` if the cluster does not respond within `timeout` seconds (default: the client's timeout).
         """
-        return self._runner.run(self._reads.get(key, revision, consistency, timeout))
+        return self._runner.get(self._reads, key, revision, consistency, timeout)
+
+    def get_many(self, keys: Iterable[Text], *, revision: int = 0, timeout: Optional[float] = None) -> Snapshot:
+        """Reads any number of keys at one revision. Returns that revision, and the `Item` or `None` of each key in order.
+
+        The read is linearizable. A nonzero `revision` reads that past revision, and raises `Compacted` if it is no longer
+        retained. Without keys, no request is sent and `revision` is returned unchanged.
+
+        The client reads the keys in parts. Raises `Unavailable` if a part takes more than `timeout` seconds (default: the
+        client's timeout).
+        """
+        return self._runner.run(get_many(self._runner.core, keys, revision, timeout))
 
     def range(
         self,

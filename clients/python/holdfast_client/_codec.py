@@ -69,6 +69,8 @@ i64 = Annotated[int, _integer(8, signed=True)]
 
 def to_bytes(given: Union[str, bytes]) -> bytes:
     """Converts a key, value or name to bytes. A `str` is encoded as UTF-8."""
+    if type(given) is bytes:
+        return given
     if isinstance(given, str):
         return given.encode()
     if isinstance(given, (bytes, bytearray, memoryview)):

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import functools
 import logging
+import weakref
 from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
 
 from . import _messages as messages
-from ._frames import Body, encode_body
+from ._batches import Part
+from ._frames import HEADER_BYTES, Body, encode_body
 from ._links import AdaptiveDeadline, Latency, Link
 from ._messages import Certainty, Error, NodeStatus, Welcome
-from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
+from ._queue import PERIOD_SECONDS, Queues, Ticket
+from ._retries import NO_ATTEMPTS, RETRYABLE, Attempts, failure, is_refusal, is_safe_to_retry
+from ._steps import Flow, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
+from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, Lane
 from .errors import Code, HoldfastError, error_of
 
 if TYPE_CHECKING:
@@ -42,41 +47,18 @@ SEARCH_SECONDS = 0.05
 """The limit on the backoff at the start of a failover. The limit later grows to a tenth of the time that the call has taken."""
 AVOIDED_SECONDS = 2.0
 """How long the search for a leader prefers other nodes after a node was unavailable."""
+ADDRESSES_MAX = 64
+"""How many addresses the client remembers from redirects. It forgets the oldest first."""
 
-RETRYABLE = range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1)
-"""The error codes after which the client may retry a request, provided that a retry is safe."""
-TRY_ELSEWHERE = (Code.UNSUPPORTED_VERSION, Code.WRONG_CLUSTER, Code.UNAUTHENTICATED)
-"""Errors that may be specific to one node. A call fails with them only after every known node has returned one."""
-EXECUTION_ERRORS = (Code.NOT_HOLDER, Code.TOKEN_PASSED, Code.LIMIT_DIFFERS, Code.CONDITION_FAILED, Code.NOT_A_COUNTER)
-"""Errors that a node returns only after executing a request. They prove that earlier attempts also had no effect."""
 FORWARDING_SECONDS = 60.0
 """How long requests are forwarded through a follower before the client tries the leader's address again."""
 UNREACHABLE_SECONDS = 10.0
 """How long the client avoids a leader's address after an attempt to connect there timed out."""
 SLOW_CONNECT_SECONDS = 1.0
+SAMPLE_SECONDS = 0.1
 CLOSED = Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
-WITHOUT_EFFECT = (
-    messages.Status,
-    messages.Members,
-    messages.Figures,
-    messages.Get,
-    messages.GetAt,
-    messages.Scan,
-    messages.Count,
-    messages.History,
-    messages.Watch,
-    messages.Readers,
-    messages.LockQuery,
-    messages.Locks,
-    messages.SessionOpen,
-    messages.SessionKeepAlive,
-    messages.LockAcquire,
-    messages.LockClaim,
-)
-"""Requests that are always reported as not done when they fail, never as unknown.
-
-Most are reads. The client withdraws a failed lock acquire, and a session that was opened unnoticed expires by its TTL.
-"""
+NOT_SENT = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
+MAY_WAIT = (messages.Watch, messages.LockAcquire, messages.LockClaim)
 
 
 def then(flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
@@ -88,49 +70,6 @@ def immediately(function: Callable[[], T]) -> Flow[T]:
     """Wraps `function` in a generator, the form in which the client executes calls. The generator does no I/O and never waits."""
     yield from ()
     return function()
-
-
-class Attempts:
-    """The history of one call's failed attempts, which determines where to retry and which error to report."""
-
-    def __init__(self) -> None:
-        self.failures = 0
-        self.tried: set[str] = set()
-        self.may_have_applied = False
-        """Whether an attempt may have taken effect."""
-        self.was_answered = False
-        """Whether a node has responded to an attempt."""
-        self.refusing: set[str] = set()
-        """The addresses that have rejected this call permanently, so that a retry there is pointless."""
-        self.unusable: set[str] = set()
-        """Addresses that refused the client or did not answer."""
-        self.redirects: set[tuple[str, int]] = set()
-        """The redirects received so far. Each is the address of a follower and the node ID of the leader that it reported."""
-        self.login_rejection: Optional[Error] = None
-        """The error with which a node last rejected the client's credentials. Cleared when any node accepts the credentials."""
-
-    def note(self, address: str, answer: Error) -> None:
-        if isinstance(answer, Rejected) and answer.code == Code.UNAUTHENTICATED:
-            self.login_rejection = answer
-        elif not isinstance(answer, Unreachable) and answer.code != Code.UNAUTHENTICATED:
-            self.login_rejection = None
-        self.failures += 1
-        self.tried.add(address)
-        self.was_answered |= not isinstance(answer, Unreachable) and answer.certainty is Certainty.NOT_DONE
-        self.may_have_applied |= answer.certainty is Certainty.UNKNOWN
-        if _is_refusal(answer):
-            self.refusing.add(address)
-        if _is_refusal(answer) or answer.code == Code.UNAVAILABLE:
-            self.unusable.add(address)
-        if answer.code == Code.NOT_LEADER and answer.leader:
-            self.redirects.add((address, answer.leader.node))
-
-    def rules_out(self, leader: messages.Leader) -> bool:
-        """Whether the client should avoid the leader's advertised address.
-
-        This is true if the address was unusable, or if a follower responded there, as can happen behind a load balancer.
-        """
-        return leader.address in self.unusable or (leader.address, leader.node) in self.redirects
 
 
 class Core:
@@ -148,6 +87,9 @@ class Core:
         """A function that returns the identity of the current thread or asyncio task. The runner sets it."""
         self.on_silence: Callable[[str], object] = lambda _: None
         """A function that runs `look_for_leader` on behalf of a connection. The runner sets it."""
+        self.has_cancellation = False
+        """Whether applications routinely cancel calls, as they do with asyncio. The runner sets it."""
+        self.queues = Queues()
         self.closed = False
         """Set when the client starts to close. From then on it sends nothing except requests that close sessions."""
         self.stopped = False
@@ -156,6 +98,8 @@ class Core:
         """Wakes every waiting call when the client closes."""
         self.sessions: dict[SessionState, None] = {}
         """The sessions that may still exist in the cluster, oldest first."""
+        self.lost_sessions: weakref.WeakSet[SessionState] = weakref.WeakSet()
+        """The sessions that the client has given up, but whose end the cluster has not confirmed. A new leader restarts their TTL."""
         self.guards: dict[object, object] = {}
         """Weak references to lock objects. Each callback releases a lock that the application has dropped.
 
@@ -173,6 +117,12 @@ class Core:
         self._latency = Latency()
         """How long the cluster takes to respond to a request that does not wait."""
         self._connect_latency = Latency()
+        self._sample_at = 0.0
+        """Until this time, only a latency above the estimate is recorded."""
+        self._extension_seconds = 0.0
+        """How long a call is retried beyond an `AdaptiveDeadline`."""
+        self._connect_seconds = 0.0
+        """The connect timeout that the observed latency calls for."""
         self._probed: set[str] = set()
         """The addresses that are being asked whether they have replaced a silent leader."""
         self._term: Optional[int] = None
@@ -189,7 +139,22 @@ class Core:
 
     def until(self, timeout: Optional[float]) -> float:
         """The deadline of a call that starts now. Without a `timeout`, the client's default timeout applies."""
-        return self.adapt(self.now + self.timeout) if timeout is None else self.now + timeout
+        if timeout is not None:
+            return self.now + timeout
+        return AdaptiveDeadline(self.now + self.timeout) if self._adapts_timeout else self.now + self.timeout
+
+    def latency(self) -> float:
+        """The recent peak of the time that the cluster takes for a request that does not wait."""
+        return self._latency.seconds
+
+    def quick_target(self) -> Optional[str]:
+        """The node for a read that bypasses routing and the queue. `None` unless the client is settled, and its reads are idle and fast."""
+        is_settled = self._target == self._discovered_from and not self.closed
+        return self._target if is_settled and self.queues.reads.is_idle_and_fast() else None
+
+    def remaining(self, timeout: Optional[float], elapsed: float) -> Optional[float]:
+        """What is left of a call's timeout. The default timeout stays `None` if it is adaptive."""
+        return None if timeout is None and self._adapts_timeout else (self.timeout if timeout is None else timeout) - elapsed
 
     def adapt(self, until: float) -> float:
         """Lets a deadline adapt to a slow cluster, unless the application has set the client's timeout."""
@@ -210,7 +175,7 @@ class Core:
     def reset_after_fork(self) -> None:
         """Forgets the parent's sessions and background work in a forked child. Keeps the node addresses and the cluster ID."""
         self.closing, self.sessions, self.guards, self.spawned = Signal(), {}, {}, []
-        self._probed = set()
+        self._probed, self.queues, self.lost_sessions = set(), Queues(), weakref.WeakSet()
 
     def check_open(self) -> None:
         if self.closed:
@@ -224,6 +189,7 @@ class Core:
         self.closed = True
         self.closing.notify()
         if not self.stopped:
+            self.sessions.update(dict.fromkeys(self.lost_sessions))
             yield from self.close_sessions("the client was closed", self.close_timeout() if timeout is None else timeout)
         self.stopped = True
         self.closing.notify()
@@ -253,9 +219,9 @@ class Core:
             message = "could not close %d sessions; their locks stay held until their TTL expires: %s"
             logging.getLogger(__package__).warning(message, len(self.sessions), failures[0])
 
-    def call(self, build: Callable[[], Any], until: float, *expected: type[T]) -> Flow[T]:
+    def call(self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None) -> Flow[T]:
         """Sends a request with retries and returns its response. `build` creates the request for each attempt."""
-        answer, _ = yield from self.exchange(build, until, *expected)
+        answer, _ = yield from self.exchange(build, until, *expected, lane=lane)
         return answer
 
     def exchange(
@@ -263,11 +229,14 @@ class Core:
         build: Callable[[], Any],
         until: float,
         *expected: type[T],
+        lane: Optional[Lane] = None,
         cancel: Optional[Signal] = None,
         as_stream: bool = False,
         hold_seconds: float = 0.0,
     ) -> Flow[tuple[T, float]]:
         """Like `call`, but also returns the time at which the successful attempt was sent.
+
+        `lane` overrides the lane of the request's type. The request can be a `Part` of a batch, which is then also the response.
 
         With `as_stream`, the request is a `Watch` that opens a stream if the connection supports streams. The result is then a
         `Subscription` whose first `Events` have arrived.
@@ -275,35 +244,60 @@ class Core:
         `hold_seconds` is the longest time for which a node may hold the first attempt as a long poll. The deadline is postponed by
         the time that the poll was actually held, so the retries after a failed poll get the caller's timeout and no more.
         """
-        began, attempts, adapts = self.now, Attempts(), isinstance(until, AdaptiveDeadline)
-        answer: Any = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
+        began, attempts, adapts = self.now, NO_ATTEMPTS, type(until) is AdaptiveDeadline
+        answer: Any = NOT_SENT
         while True:
-            message, address, sent, is_forwardable = build(), self._target, self.now, self.now < self._forwarding_until
-            self._check_allowed(message, attempts)
-            retry_until = until + self._extension(message, attempts) if adapts else until
+            message = build()
+            if self.closed:
+                self._check_allowed(message, attempts)
+            # A watch has no latency to learn from, and waits if any node responds.
+            extension = EXTENSION_SECONDS_MAX if attempts.was_answered and type(message) is messages.Watch else self._extension_seconds
+            retry_until = until + extension if adapts else until
             if self.now >= retry_until:
                 if attempts.login_rejection:
                     # A node rejected the credentials, and no other node served the call. Report the rejection, because a timeout
                     # error would hide the cause.
-                    raise _failure(message, attempts.login_rejection, attempts.may_have_applied)
+                    raise failure(type(message), attempts.login_rejection, attempts.may_have_applied)
                 problem = f"request timed out after {(self.now if adapts else until) - began:.3g} s; last error: {answer.message}"
-                raise _failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
+                raise failure(type(message), answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
 
-            # An attempt may use the whole extension, because unanswered pings end it if the node has failed.
-            attempt_until = until + EXTENSION_SECONDS_MAX if adapts else self._attempt_deadline(message, attempts, until)
-            stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
-            send = self._send(address, encode_body(message, is_forwardable), attempt_until + hold_seconds)
-            answer = yield send._replace(cancel=cancel, stream=stream, connect_until=retry_until + hold_seconds)
-            self._record_latency(address, message, answer, sent)
-            if isinstance(answer, Subscription):
+            ticket = None
+            try:
+                requests, used_lane, ticket = self._prepare(message, lane, retry_until, until - began)
+                if ticket and not ticket.queue.enter(ticket, self.now):
+                    del requests
+                    ticket.until_max = until + EXTENSION_SECONDS_MAX if adapts else until
+                    yield from self._wait_for_room(ticket, message, attempts, began, cancel)
+                    retry_until = max(retry_until, min(ticket.until_max, self.now + SLOW_CONNECT_SECONDS))
+                    requests, _, _ = self._prepare(message, lane, retry_until, 0.0)
+                address, sent, is_forwardable = self._target, self.now, requests[0].is_forwardable
+                # An attempt may use the whole extension, because unanswered pings end it if the node has failed.
+                attempt_until = until + EXTENSION_SECONDS_MAX if adapts else self._attempt_deadline(message, attempts, until)
+                stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
+                link, batch = self._link(address), requests if type(message) is Part else ()
+                connect = (link, retry_until + hold_seconds, self._connect_seconds)
+                answer = yield Send(address, requests[0], attempt_until + hold_seconds, cancel, stream, *connect, used_lane, ticket, batch)
+                if ticket:
+                    ticket.queue.leave(ticket, self.now)
+            except BaseException as error:
+                if ticket:
+                    (ticket.queue.leave if isinstance(error, HoldfastError) else ticket.queue.cancel)(ticket, self.now)
+                raise
+            if batch and type(answer) is list:
+                answer = message.absorb(answer)
+            if self.now - sent >= self._latency.seconds or self.now >= self._sample_at:
+                self._record_latency(link, message, answer, sent)
+            if as_stream and isinstance(answer, Subscription):
                 answer = yield from self._confirm(answer, attempt_until, cancel)
-            elif not isinstance(answer, Unreachable):
+            elif hold_seconds and not isinstance(answer, Unreachable):
                 held = min(self.now - sent, hold_seconds)
                 began, until = began + held, until + held
             hold_seconds = 0.0
             if isinstance(answer, expected):
-                self._unreachable.pop(address, None)
-                yield from self._learn_nodes(address, attempt_until if adapts else until)
+                if self._unreachable:
+                    self._unreachable.pop(address, None)
+                if self._discovered_from != address and not self.closed:
+                    yield from self._learn_nodes(address, attempt_until if adapts else until, used_lane)
                 return answer, sent
             if not isinstance(answer, Error):
                 problem = f"{address}: protocol error: unexpected response {type(answer).__name__} to request {type(message).__name__}"
@@ -311,15 +305,17 @@ class Core:
             if cancel and cancel.was_notified:
                 raise HoldfastError("the request was cancelled", Code.SHUTTING_DOWN)
 
+            if attempts is NO_ATTEMPTS:
+                attempts = Attempts()
             attempts.note(address, answer)
             # Avoid an address only if connecting was slow. A quick failure, such as a node restart, is cheap to repeat.
             if isinstance(answer, Unreachable) and self.now >= min(attempt_until, retry_until, sent + SLOW_CONNECT_SECONDS):
                 self._unreachable[address] = self.now + UNREACHABLE_SECONDS
                 # One slow node has probably failed. If all are slow, the network is the likely cause.
                 if all(map(self._is_avoided, self._nodes)):
-                    self._connect_latency.record(self.now, self.now - sent)
+                    self._record_connect_latency(self.now - sent)
             if self._is_final(message, answer, attempts):
-                raise _failure(message, answer, attempts.may_have_applied)
+                raise failure(type(message), answer, attempts.may_have_applied)
             self._check_allowed(message, attempts)
             self._choose_next_node(address, answer, attempts, is_forwardable)
             yield Wait(min(retry_until, self.now + self._backoff(attempts.failures, answer, self.now - began)))
@@ -332,19 +328,61 @@ class Core:
             self._choose_next_node(address, error, attempts, self.now < self._forwarding_until)
         yield Wait(self.now + self._backoff(failures, error, float("inf")))
 
-    def _send(self, address: str, request: Body, until: float) -> Send:
-        connect_seconds = min(2 * self._connect_latency.seconds, CONNECT_SECONDS_MAX)
-        return Send(address, request, until, link=self._link(address), connect_seconds=connect_seconds)
+    def _prepare(self, message: Any, lane: Optional[Lane], until: float, timeout: float) -> tuple[Sequence[Body], Lane, Optional[Ticket]]:
+        """Encodes a request or a part of a batch. Also returns its lane, and a ticket if it must pass through a queue."""
+        record, is_forwardable = type(message), self.now < self._forwarding_until
+        if record is Part:
+            requests = message.unfinished(is_forwardable)
+            size = sum([HEADER_BYTES + len(request.data) for request in requests])
+            return requests, DATA, Ticket(message.queue, len(requests), size, until, timeout)
+        request = encode_body(message, is_forwardable)
+        size = HEADER_BYTES + len(request.data)
+        if lane or record in LANES:
+            lane = lane or LANES[record]
+            if lane is not Lane.CONTROL or size <= CONTROL_BYTES_MAX:
+                return (request,), lane, None
+        queue = self.queues.writes
+        if record in READS:
+            queue = self.queues.stale_reads if getattr(message, "consistency", 0) else self.queues.reads
+        return (request,), DATA, Ticket(queue, 1, size, until, timeout)
+
+    def _wait_for_room(self, ticket: Ticket, message: Any, attempts: Attempts, began: float, cancel: Optional[Signal]) -> Flow[None]:
+        """Waits until the queue admits the ticket. Raises if the call can no longer meet its deadline."""
+        queue, woken = ticket.queue, Signal()
+        queue.wait(ticket, woken.notify, self.now)
+        while ticket.admitted_at is None and not ticket.is_shed and self.now < queue.deadline(ticket, self.now):
+            recheck_at = ticket.until if self.now < ticket.until else min(ticket.until_max, self.now + PERIOD_SECONDS)
+            yield Wait(recheck_at, woken, (cancel,) if cancel else ())
+            self._check_allowed(message, attempts)
+            if cancel and cancel.was_notified:
+                raise HoldfastError("the request was cancelled", Code.SHUTTING_DOWN)
+        if ticket.admitted_at is None or self.now >= ticket.until_max:
+            problem = (
+                f"request expired in the client's queue after {self.now - began:.3g} s, because the client makes more calls than the "
+                f"link or the cluster can serve ({queue.describe()}); reduce the load or raise the timeout"
+            )
+            raise failure(type(message), Error(Code.TIMEOUT, Certainty.NOT_DONE, problem), attempts.may_have_applied)
+
+    def _request_status(self, address: str, until: float, lane: Lane) -> Send:
+        request = encode_body(messages.Status())
+        return Send(address, request, until, link=self._link(address), connect_seconds=self._connect_seconds, lane=lane)
 
     def _link(self, address: str) -> Link:
         if address not in self._links:
+            self._forget_former_nodes()
             self._links[address] = Link(functools.partial(self.on_silence, address))
         return self._links[address]
+
+    def _forget_former_nodes(self) -> None:
+        """Keeps the tables small although nodes change their addresses."""
+        self._links = {address: link for address, link in self._links.items() if address in self._nodes}
+        self._unreachable = {address: until for address, until in self._unreachable.items() if until > self.now}
+        self._unavailable = {address: until for address, until in self._unavailable.items() if until > self.now}
 
     def _probe(self, address: str, silent: str) -> Flow[None]:
         """Switches to the node at `address` if it reports itself as the leader. A follower's information may be stale."""
         try:
-            status = yield self._send(address, encode_body(messages.Status()), self.now + DISCOVERY_SECONDS + self._latency.seconds)
+            status = yield self._request_status(address, self.now + DISCOVERY_SECONDS + self._latency.seconds, Lane.CONTROL)
         finally:
             self._probed.discard(address)
         link = self._link(silent)
@@ -355,18 +393,18 @@ class Core:
             if status.term >= known_term:
                 link.bypassed_at, self._target, self._term = self.now, address, status.term
 
-    def _record_latency(self, address: str, message: Any, answer: Any, sent: float) -> None:
+    def _record_latency(self, link: Link, message: Any, answer: Any, sent: float) -> None:
         if not isinstance(answer, Error) or answer.code == Code.NOT_LEADER:
             # Connecting takes two round trips with TLS.
-            self._connect_latency.record(self.now, min(self.now - sent, 2 * self._link(address).round_trip.seconds))
-            if not isinstance(message, (messages.Watch, messages.LockAcquire, messages.LockClaim)):
+            self._record_connect_latency(min(self.now - sent, 2 * link.round_trip.seconds))
+            if type(message) not in MAY_WAIT:
                 self._latency.record(self.now, self.now - sent)
+                self._extension_seconds = min(FAILOVER_LATENCIES * self._latency.seconds, EXTENSION_SECONDS_MAX)
+                self._sample_at = self.now + SAMPLE_SECONDS
 
-    def _extension(self, message: Any, attempts: Attempts) -> float:
-        """How long a call is retried beyond an `AdaptiveDeadline`. A watch has no latency to learn from, and waits if any node responds."""
-        if isinstance(message, messages.Watch) and attempts.was_answered:
-            return EXTENSION_SECONDS_MAX
-        return min(FAILOVER_LATENCIES * self._latency.seconds, EXTENSION_SECONDS_MAX)
+    def _record_connect_latency(self, seconds: float) -> None:
+        self._connect_latency.record(self.now, seconds)
+        self._connect_seconds = min(2 * self._connect_latency.seconds, CONNECT_SECONDS_MAX)
 
     def _confirm(self, subscription: Subscription, until: float, cancel: Optional[Signal]) -> Flow[Any]:
         """Waits for the first reply on a watch stream. Returns the subscription if the node accepted the stream, or else the error."""
@@ -394,12 +432,12 @@ class Core:
 
     def _check_allowed(self, message: Any, attempts: Attempts) -> None:
         if self.stopped or (self.closed and not isinstance(message, messages.SessionClose)):
-            raise _failure(message, CLOSED, attempts.may_have_applied)
+            raise failure(type(message), CLOSED, attempts.may_have_applied)
 
     def _is_final(self, message: Any, answer: Error, attempts: Attempts) -> bool:
-        if _is_refusal(answer):
+        if is_refusal(answer):
             return attempts.refusing.issuperset(self._nodes)
-        return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not _is_safe_to_retry(message))
+        return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not is_safe_to_retry(message))
 
     def _is_avoided(self, address: str) -> bool:
         return self.now < self._unreachable.get(address, 0.0)
@@ -415,7 +453,8 @@ class Core:
         elif leader and leader.address != address and not attempts.rules_out(leader):
             self._target = leader.address
             if self._target not in self._nodes:
-                self._nodes.append(self._target)
+                learned = [node for node in self._nodes if node not in self._endpoints]
+                self._nodes = [*self._endpoints, *learned[1 - ADDRESSES_MAX :], self._target]
         elif self._target == address and answer.code != Code.TOO_MANY_REQUESTS:
             self._forwarding_until = 0.0
             index = self._nodes.index(address) + 1 if address in self._nodes else 0
@@ -430,14 +469,16 @@ class Core:
             pause = min(pause, max(SEARCH_SECONDS, elapsed / 10))
         return max(pause * (1 + self.random.random()) / 2, (answer.retry_after_ms or 0) / 1000)
 
-    def _learn_nodes(self, address: str, until: float) -> Flow[None]:
+    def _learn_nodes(self, address: str, until: float, lane: Lane) -> Flow[None]:
         """Asks the node that responded for the leader and for the other nodes' addresses, which failover needs."""
-        if self._discovered_from == address or self.closed:
-            return
-        self._discovered_from = address
-        # Use at most half of the remaining time for this status request. The caller's own reply has already arrived, and must be
-        # returned before the deadline.
-        status = yield self._send(address, encode_body(messages.Status()), self.now + min((until - self.now) / 2, DISCOVERY_SECONDS))
+        try:
+            self._discovered_from = address
+            # Use at most half of the remaining time for this status request. The caller's own reply has already arrived, and must be
+            # returned before the deadline. The caller's lane already has a connection.
+            status = yield self._request_status(address, self.now + min((until - self.now) / 2, DISCOVERY_SECONDS), lane)
+        except BaseException:
+            self._discovered_from = None
+            raise
         if isinstance(status, Error) and status.code in RETRYABLE:
             self._discovered_from = None  # The next call asks again: without the other addresses there is no failover.
         if isinstance(status, NodeStatus):
@@ -447,23 +488,3 @@ class Core:
             leader = status.leader and status.leader.address
             if leader and self.now >= self._forwarding_until and not self._is_avoided(leader):
                 self._target = leader
-
-
-def _is_refusal(answer: Error) -> bool:
-    """Whether the error means that one node will not serve this client, although another node may."""
-    return answer.code in TRY_ELSEWHERE or (isinstance(answer, Unreachable) and answer.code not in RETRYABLE)
-
-
-def _is_safe_to_retry(message: Any) -> bool:
-    """Whether the request is safe to resend: it is idempotent, or its session deduplicates it."""
-    origin: Optional[messages.Origin] = getattr(message, "origin", None)
-    return origin is None or origin.session != 0
-
-
-def _failure(message: Any, answer: Error, may_have_applied: bool) -> HoldfastError:
-    """Returns the exception for a failed call. `may_have_applied` states whether an earlier attempt may have taken effect."""
-    if isinstance(message, WITHOUT_EFFECT):
-        return error_of(answer._replace(certainty=Certainty.NOT_DONE))
-    if may_have_applied and answer.certainty is Certainty.NOT_DONE and answer.code not in EXECUTION_ERRORS:
-        return error_of(answer._replace(certainty=Certainty.UNKNOWN))
-    return error_of(answer)

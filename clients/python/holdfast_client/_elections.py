@@ -15,6 +15,7 @@ from ._locks import Claim, Guard, LockState
 from ._messages import Certainty, Error, Origin
 from ._sessions import SessionState, State, quietly
 from ._steps import Flow, Signal, Wait
+from ._traffic import Lane
 from ._transactions import Delete, If, ModRevision, Operation, Put, Require, holds
 from ._types import TIMED, Event, EventKind
 from ._watches import WatchStream
@@ -60,7 +61,7 @@ class LeadershipState(LockState):
 
     def resign(self, timeout: Optional[float]) -> Flow[None]:
         self.held()
-        self._resigned.add(self._holds[0].owner)
+        self._resigned.add(self._user().owner)
         yield from self.release(timeout)
 
     def exit(self) -> Flow[None]:
@@ -115,7 +116,7 @@ class LeadershipState(LockState):
             return messages.Transaction(origin, change())
 
         left = None if isinstance(until, AdaptiveDeadline) else until - self._core.now
-        done = yield from session.write(build, left, messages.TransactionDone, self._finish_in_background)
+        done = yield from session.write(build, left, messages.TransactionDone, self._finish_in_background, Lane.CONTROL)
         self._revision = done.revision
         return done.revision
 

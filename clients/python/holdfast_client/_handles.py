@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from random import SystemRandom
-from typing import Any, Callable, Generic, Optional, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Generic, Optional, TypeVar
 
-from ._calls import Reads, Stream, Writes
+from ._calls import Expected, Reads, Stream, Writes
 from ._codec import Text
 from ._core import Core
 from ._credentials import Credentials, Path
 from ._exit import RUNNERS
 from ._locks import LockState
 from ._optimistic import OptimisticTxnState
+from ._pipelines import PipelineState
 from ._platform import CLIENT_NAME, Endpoints, endpoints_of, now
 from ._sessions import Listener, SessionState, State
-from ._types import ChangePosition, Event, lasting
+from ._transactions import Operation
+from ._types import ChangePosition, Event, Keys, lasting
 from ._watches import WatchStream
 from .errors import HoldfastError
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -122,8 +128,51 @@ class OptimisticTxnHandle(Handle[OptimisticTxnState]):
         self._state.write(key, None)
 
 
+class PipelineHandle(Handle[PipelineState]):
+    """The methods that add calls to a pipeline. They send no request, and return the pipeline. `len` counts the calls."""
+
+    def __len__(self) -> int:
+        return len(self._state.requests)
+
+    def __repr__(self) -> str:
+        return f"<Pipeline with {len(self)} calls>"
+
+    def get(self, key: Text) -> Self:
+        """Adds a linearizable get. Its result is the `Item`, or `None` if the key does not exist."""
+        self._state.get(key)
+        return self
+
+    def put(self, key: Text, value: Text, *, ttl: Optional[float] = None) -> Self:
+        """Adds a put, with an optional `ttl` in seconds. Its result is the revision of the write."""
+        self._state.put(key, value, encode_ttl(ttl))
+        return self
+
+    def delete(self, keys: Keys) -> Self:
+        """Adds the deletion of a key or a `KeyRange`. Its result is a `Deleted`."""
+        self._state.delete(keys)
+        return self
+
+    def compare_and_set(self, key: Text, expected: Expected, value: Optional[Text]) -> Self:
+        """Adds a compare-and-set. Its result is a `Compared`, which is truthy if the key matched `expected`."""
+        self._state.compare_and_set(key, expected, value)
+        return self
+
+    def add(self, key: Text, amount: int = 1) -> Self:
+        """Adds an increment of a counter. Its result is the new value."""
+        self._state.add(key, amount)
+        return self
+
+    def transaction(self, operations: Sequence[Operation]) -> Self:
+        """Adds a transaction. Its result is a `TransactionDone`."""
+        self._state.transaction(operations)
+        return self
+
+
 class SessionHandle(Handle[SessionState]):
     """The properties and listeners of a session."""
+
+    def __repr__(self) -> str:
+        return f"<Session {self.id}, {self.state.value}, ttl {self.ttl:g} s>"
 
     @property
     def id(self) -> int:
@@ -151,6 +200,9 @@ class SessionHandle(Handle[SessionState]):
 
 class LockHandle(Handle[LockState]):
     """The read-only properties that lock objects and leadership objects share."""
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {', '.join(map(repr, self.names))}, {'acquired' if self._state.is_held() else 'not acquired'}>"
 
     @property
     def name(self) -> bytes:

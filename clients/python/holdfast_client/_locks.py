@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import Any, Callable, NamedTuple, Optional
 
 from . import _messages as messages
@@ -10,7 +11,8 @@ from ._codec import Text, to_bytes
 from ._core import Core
 from ._messages import LockStatus, Origin
 from ._process import current_process
-from ._sessions import Request, SessionState, State, quietly
+from ._sequences import Request
+from ._sessions import SessionState, State, quietly
 from ._steps import Flow, Signal, Undo, Wait
 from ._types import Consistency, Keys, range_of
 from .errors import Code, HoldfastError, LockNotAcquired, SessionLost, check
@@ -55,6 +57,8 @@ class Hold(Request):
         """The thread or task that started the acquire."""
         self.process = current_process()
         self.session: Optional[SessionState] = None
+        self.turn = Signal()
+        """Wakes the thread or task when the previous user of the lock object has finished."""
         self.is_releasing = False
         self.is_finished = False
         """Whether the locks were released, or a background task has taken over releasing them."""
@@ -79,9 +83,8 @@ class LockState:
         self._ttl = ttl
         self._wait = wait
         """How many seconds a `with` block waits to acquire the lock; `None` for no limit."""
-        self._holds: list[Hold] = []
+        self._holds: OrderedDict[Hold, None] = OrderedDict()
         """The thread or task that currently uses this lock object, followed by those waiting to use it."""
-        self._turn = Signal()
 
     def acquire(self, wait: Optional[float]) -> Flow[bool]:
         if wait is None:
@@ -105,7 +108,7 @@ class LockState:
 
         An error means that the locks were lost earlier, or that they may stay held for a while.
         """
-        token, session, hold, until = self.held(), self.holder(), self._holds[0], self._core.until(timeout)
+        token, session, hold, until = self.held(), self.holder(), self._user(), self._core.until(timeout)
         yield Undo(lambda: self._abandon(hold))
         try:
             hold.is_releasing = True
@@ -142,25 +145,32 @@ class LockState:
             raise self.holder().lost()
         return hold.token
 
+    def is_held(self) -> bool:
+        return self._granted() is not None
+
+    def _user(self) -> Hold:
+        return next(iter(self._holds))
+
     def _granted(self) -> Optional[Hold]:
-        return next((hold for hold in self._holds[:1] if hold.token is not None and not hold.is_releasing), None)
+        hold = next(iter(self._holds), None)
+        return hold if hold and hold.token is not None and not hold.is_releasing else None
 
     def _acquire(self, hold: Hold, wait: float) -> Flow[bool]:
         core = self._core
-        if self._holds and not self._holds[0].process.is_current():
-            self._holds = []
-        if self._holds and self._holds[0].owner == hold.owner:
+        if self._holds and not self._user().process.is_current():
+            self._holds = OrderedDict()
+        if self._holds and self._user().owner == hold.owner:
             raise RuntimeError("this thread or task already holds this lock object, which is not reentrant")
         until = core.now + max(0.0, wait)
         # A try-lock (a wait of 0) allows the client's normal timeout for the node's reply. Other acquires allow a short grace period.
         give_up = core.adapt(until + (min(REPLY_GRACE_SECONDS, core.timeout) if wait > 0 else core.timeout))
         yield Undo(lambda: self._abandon(hold))
         try:
-            self._holds.append(hold)
-            while self._holds[0] is not hold and core.now < until:
+            self._holds[hold] = None
+            while self._user() is not hold and core.now < until:
                 core.check_open()
-                yield Wait(until, self._turn)
-            if self._holds[0] is hold and (yield from self._request(hold, until, give_up)):
+                yield Wait(until, hold.turn)
+            if self._user() is hold and (yield from self._request(hold, until, give_up)):
                 return True
         except BaseException:
             self._abandon(hold)
@@ -186,6 +196,7 @@ class LockState:
                 core.check_open()
                 if core.now >= until:
                     raise
+                hold.session.close_later()  # The cluster may still have its acquire in the lock's queue.
                 open_until = give_up
 
     def _abandon(self, hold: Hold) -> None:
@@ -200,8 +211,9 @@ class LockState:
     def _finish(self, hold: Hold) -> None:
         hold.is_finished = True
         self._core.guards.pop(hold, None)
-        self._holds = [other for other in self._holds if other is not hold]
-        self._turn.notify()
+        self._holds.pop(hold, None)
+        if self._holds:
+            self._user().turn.notify()
 
     def _withdraw(self, session: SessionState, hold: Hold) -> Flow[None]:
         yield from session.withdraw(self._claim, hold)
@@ -233,7 +245,7 @@ class LocksStream(Stream[LockStatus]):
         if not self._more:
             return False
         locks = messages.Locks(Consistency.LINEARIZABLE, self._left, 0)
-        page = yield from self._core.call(lambda: locks, self._core.until(self._timeout), messages.LockList)
+        page = yield from self._page(locks, messages.LockList)
         if not self._more or self._left is not locks.keys:
             return True  # A concurrent call has fetched this page.
         self.ready.extend(page.locks)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Callable, Optional
 
 from ._codec import Malformed
@@ -53,6 +54,8 @@ class ConnectionState:
         """The responses by request ID, until the caller collects them."""
         self.active_at = now
         """The time of the node's last sign of life."""
+        self.last_ping = (float("-inf"), 0.0)
+        """When the last answered ping was sent, and its round-trip time."""
         self.has_lost_streams = False
         """Whether the connection ended while watch streams were open."""
         self._outstanding: dict[int, bool] = {}
@@ -78,16 +81,22 @@ class ConnectionState:
 
     def send(self, request: Body, now: float) -> int:
         """Queues a request and returns its ID. A request that cannot be sent gets an error response immediately."""
-        refusal = self.ended or self._refusal(request)
-        if refusal is None:
-            if not self._outstanding:
-                # The connection was idle, so the node's silence counts only from now.
-                self.record_activity(now)
-            self._ping_interval = PING_SECONDS
-            return self._send(request)
-        self._last_id += 1
-        self.responses[self._last_id] = refusal
-        return self._last_id
+        return self.send_all((request,), now)
+
+    def send_all(self, requests: Sequence[Body], now: float) -> int:
+        """Like `send`, for several requests. They get consecutive IDs, of which the first is returned."""
+        if not self._outstanding:
+            # The connection was idle, so the node's silence counts only from now.
+            self.active_at, self._probed_at = now, None
+        self._ping_interval = PING_SECONDS
+        first_id, version = self._last_id + 1, self.welcome.version if self.welcome and not self.ended else 0
+        for request in requests:
+            if request.since <= version and len(request.data) <= self._request_bytes_max:
+                self._send(request._replace(is_forwardable=False) if version < FORWARDING_SINCE else request)
+            else:
+                self._last_id += 1
+                self.responses[self._last_id] = self.ended or self._refusal(request)
+        return first_id
 
     def submit(self, request: Body, now: float, handler: Callable[[Any], object]) -> int:
         """Like `send`, but passes each response to `handler`. A `WatchOpen` must be sent this way."""
@@ -124,7 +133,7 @@ class ConnectionState:
         The client uses only half of the node's limit on outstanding requests, because older nodes count blocked lock acquires
         against that limit.
         """
-        return self.welcome is not None and self.ended is None and self.outstanding() + unsent < self.welcome.inflight_requests_max // 2
+        return self.welcome is not None and self.ended is None and len(self._outstanding) + unsent < self.welcome.inflight_requests_max // 2
 
     def has_streams(self) -> bool:
         return bool(self._streams)
@@ -141,13 +150,18 @@ class ConnectionState:
 
     def receive(self, data: bytes, now: float) -> None:
         """Processes received bytes. Empty `data` means that the node closed the connection."""
-        self.record_activity(now)
+        self.active_at, self._probed_at = now, None
         if not data:
             self.end("the node closed the connection")
             return
+        outstanding = self._outstanding
         try:
             for request_id, message in self._reader.receive(data):
-                self._take(request_id, message)
+                if outstanding.get(request_id) and request_id not in self._handlers and type(message) is not Welcome:
+                    del outstanding[request_id]
+                    self.responses[request_id] = message
+                else:
+                    self._take(request_id, message)
         except Malformed as fault:
             self.end(str(fault), Code.BAD_FRAME)
 
@@ -198,6 +212,7 @@ class ConnectionState:
         def answered(reply: Any) -> None:
             if not isinstance(reply, Error):
                 self._record_round_trip(now)
+                self.last_ping = now, self._round_trip
 
         self._probed_at, self._ping_interval = now, min(2 * self._ping_interval, PING_SECONDS_MAX)
         self._dead_seconds = max(DEAD_SECONDS, 2 * self._link.round_trip.seconds)
@@ -208,26 +223,23 @@ class ConnectionState:
         self._round_trip = self.active_at - sent
         self._link.round_trip.record(self.active_at, self._round_trip)
 
-    def _refusal(self, request: Body) -> Optional[Error]:
+    def _refusal(self, request: Body) -> Error:
+        """Explains why a request cannot be sent."""
         if self.welcome is None:
             return self._error(Code.BAD_REQUEST, "cannot send a request before the handshake is complete")
         if not self.supports(request):
             problem = f"{request.name} needs protocol version {request.since}, but the node supports {self.welcome.version}; upgrade it"
             return self._error(Code.UNSUPPORTED_VERSION, problem)
-        if len(request.data) > self._request_bytes_max:
-            return self._error(Code.TOO_LARGE, f"request of {len(request.data)} bytes exceeds the limit of {self._request_bytes_max} bytes")
-        return None
+        return self._error(Code.TOO_LARGE, f"request of {len(request.data)} bytes exceeds the limit of {self._request_bytes_max} bytes")
 
     def _error(self, code: Code, problem: str) -> Error:
         return Error(code, Certainty.NOT_DONE, f"{self.address}: {problem}")
 
     def _send(self, body: Body) -> int:
-        if self.welcome is None or self.welcome.version < FORWARDING_SINCE:
-            body = body._replace(is_forwardable=False)
-        self._last_id += 1
-        self._outstanding[self._last_id] = True
-        self.outgoing += encode_frame(self._last_id, body)
-        return self._last_id
+        request_id = self._last_id = self._last_id + 1
+        self._outstanding[request_id] = True
+        self.outgoing += encode_frame(request_id, body)
+        return request_id
 
     def _take(self, request_id: int, message: Any) -> None:
         if request_id == 0 and isinstance(message, Error):

@@ -75,7 +75,8 @@ class BaseRunner:
                 step = flow.send(None)
             return step
         finally:
-            self._start_spawned()
+            if self.core.spawned:
+                self._start_spawned()
 
     def _abort(self, flow: Flow[Any], cleanups: Cleanups) -> None:
         """Cleans up after a call that failed, was cancelled or was interrupted."""

@@ -8,12 +8,15 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
 
 from . import _messages as messages
+from ._batches import Part, is_read
 from ._calls import Writes
-from ._codec import Text
+from ._codec import Text, to_bytes
 from ._core import BACKOFF_SECONDS_MAX, Core
 from ._messages import NO_SESSION, Certainty, Error, LockGranted, Origin
 from ._process import current_process
+from ._sequences import RESERVED, RESERVED_FROM_ACQUIRES, WINDOW, Request, Sequences
 from ._steps import Callback, Flow, Signal, Undo, Wait
+from ._traffic import Lane
 from ._transactions import stores
 from .errors import Code, HoldfastError, SessionLost, check, error_of
 
@@ -22,14 +25,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-WINDOW = 1024
-"""The size of a session's deduplication window. A new sequence number must be below the oldest unanswered one plus this value."""
-RESERVED = 64
-"""How many of a session's sequence numbers are reserved for lock releases and deletes.
-
-A session can run out of numbers while it waits for a lock. It must still be able to release locks and delete keys, because other
-clients may be waiting for that.
-"""
+QUEUED_SECONDS = 1.0
+"""An acquire that has no reply after this time, plus twice the cluster's latency, is assumed to be waiting for its lock."""
+WINDOW_FULL = (
+    f"request expired in the client's queue: a session's requests must stay within {WINDOW:,} of its oldest unanswered one, so "
+    "this session cannot send more requests until its oldest one completes; use a separate session for long lock waits"
+)
 FOREVER_MS = 2**64 - 1
 TTL_SECONDS_MIN = 1.0
 TTL_SECONDS_MAX = 86_400.0
@@ -49,14 +50,6 @@ class State(Enum):
     """No keep-alive was acknowledged for two thirds of the TTL. Start no new work until the session is safe again."""
     LOST = "lost"
     """The session has ended or must be assumed to have expired. Stop the work that its locks protect."""
-
-
-class Request:
-    """A session's request that has a sequence number. The caller creates the object first, so that it can clean up after interrupts."""
-
-    origin: Optional[Origin] = None
-    token: Optional[int] = None
-    """The fencing token, if the request is an acquire that was granted."""
 
 
 class Listener:
@@ -92,25 +85,27 @@ class SessionState(Writes):
         self._confirmed_at = confirmed_at
         """The time from which the session's TTL is measured: when the last acknowledged keep-alive or open request was sent."""
         self._notified_state = State.SAFE
-        self._last_sequence = 0
-        self._unanswered: dict[Request, int] = {}
-        """The sequence number of each request that has no response yet, in ascending order."""
+        self._sequences = Sequences(session)
+        self._has_ended = False
+        """Whether the cluster has confirmed that the session no longer exists."""
         self._is_closing = False
         self._changed = Signal()
         """Wakes waiting calls when the session's `State` may have changed."""
-        self._window = Signal()
-        """Wakes the writes that are waiting for a free sequence number, when a number is freed or the session ends."""
 
     @classmethod
     def open(cls, core: Core, ttl: float, label: Text, timeout: Optional[float], until: Optional[float] = None) -> Flow[SessionState]:
         """Opens a session and starts its keep-alives in the background. The deadline `until` replaces `timeout`."""
         check(TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX, f"session ttl must be between 1 and 86,400 s, got {ttl:g} s")
-        open = messages.SessionOpen(core.random.getrandbits(128), round(ttl * 1000), label)
+        open = messages.SessionOpen(core.random.getrandbits(128), round(ttl * 1000), to_bytes(label))
         until = core.until(timeout) if until is None else until
-        opened, sent = yield from core.exchange(lambda: open, until, messages.SessionOpened)
-        if core.now - sent >= opened.ttl_ms / 1000 * 2 / 3:
-            # Slow disks have used up most of the TTL. Let it count from a keep-alive instead, which needs no disk.
-            _, sent = yield from core.exchange(lambda: messages.SessionKeepAlive(opened.session), until, messages.SessionAlive)
+        try:
+            opened, sent = yield from core.exchange(lambda: open, until, messages.SessionOpened)
+            if core.now - sent >= opened.ttl_ms / 1000 * 2 / 3:
+                # Slow disks have used up most of the TTL. Let it count from a keep-alive instead, which needs no disk.
+                _, sent = yield from core.exchange(lambda: messages.SessionKeepAlive(opened.session), until, messages.SessionAlive)
+        except (GeneratorExit, KeyboardInterrupt):
+            core.spawned.append(quietly(cls._close_unclaimed(core, open)))
+            raise
         session = cls(core, opened.session, opened.ttl_ms / 1000, sent)
         yield Undo(session.close_later)
         core.sessions[session] = None
@@ -119,6 +114,14 @@ class SessionState(Writes):
             core.check_open()
         core.spawned.append(session._keep_alive())
         return session
+
+    @classmethod
+    def _close_unclaimed(cls, core: Core, open: messages.SessionOpen) -> Flow[None]:
+        """Closes the session that a cancelled call may have opened. The same request returns the same session."""
+        opened, sent = yield from core.exchange(lambda: open, core.now + core.close_timeout(), messages.SessionOpened)
+        session = cls(core, opened.session, opened.ttl_ms / 1000, sent)
+        core.sessions[session] = None
+        session.close_later()
 
     def state(self) -> State:
         return self.state_at(self._core.now)
@@ -164,10 +167,11 @@ class SessionState(Writes):
         self._end(reason)
 
     def send_close(self, until: float) -> Flow[None]:
-        """Sends the close request. The session stays in `Core.sessions` until the cluster confirms the close or the TTL expires."""
+        """Sends the close request. The session stays in `Core.sessions` until the cluster confirms the close."""
         if self._may_exist():
             try:
-                yield from self._call(lambda: messages.SessionClose(self.id), min(until, self.ends_at()), messages.SessionClosed)
+                yield from self._call(lambda: messages.SessionClose(self.id), until, messages.SessionClosed)
+                self._on_end_confirmed()
             except HoldfastError:
                 if self._may_exist():
                     raise
@@ -179,6 +183,7 @@ class SessionState(Writes):
         timeout: Optional[float],
         expected: type[T],
         on_unknown_outcome: Optional[Callable[[Flow[T]], object]] = None,
+        lane: Optional[Lane] = None,
     ) -> Flow[T]:
         """Sends a write in this session, so that the cluster deduplicates its retries.
 
@@ -186,18 +191,33 @@ class SessionState(Writes):
         """
         until, request, write = self._core.until(timeout), Request(), build(NO_SESSION)
         try:
-            origin = yield from self._next_origin(request, until, 0 if _is_release(write) else RESERVED)
-            write = write._replace(origin=origin)
-            answer = yield from self._call(lambda: write, until, expected)
-            self._free(request)
+            reserved = 0 if _is_release(write) else RESERVED_FROM_ACQUIRES if lane is Lane.CONTROL else RESERVED
+            write = write._replace(origin=(yield from self._next_origin(request, until, reserved)))
+            answer = yield from self._call(lambda: write, until, expected, lane=lane)
+            self._sequences.free(request)
             return answer
         except BaseException as error:
             is_known = isinstance(error, HoldfastError) and error.certainty is not Certainty.UNKNOWN
-            if on_unknown_outcome and not is_known and request in self._unanswered and write.origin != NO_SESSION:
-                on_unknown_outcome(self._repeat(request, write, expected))
+            if on_unknown_outcome and not is_known and self._sequences.is_unanswered(request) and write.origin != NO_SESSION:
+                on_unknown_outcome(self._repeat(request, write, expected, lane=lane))
             else:
-                self._free(request)
+                self._sequences.free(request)
             raise
+
+    def send_part(self, part: Part, until: float) -> Flow[None]:
+        requests = {index: Request() for index, body in enumerate(part.requests) if not is_read(body)}
+        try:
+            for position, (index, request) in enumerate(requests.items()):
+                if position and not self._sequences.has_room(RESERVED):
+                    part.truncate(index)
+                    break
+                part.set_origin(index, (yield from self._next_origin(request, until, RESERVED)))
+            yield from self._call(lambda: part, until, Part)
+            if part.fatal_error:
+                self._note(part.fatal_error)
+        finally:
+            for request in requests.values():
+                self._sequences.free(request)
 
     def acquire(self, claim: Claim, request: Request, until: float, give_up: float) -> Flow[bool]:
         """Requests the locks in `claim`, and returns whether they were granted.
@@ -207,7 +227,9 @@ class SessionState(Writes):
         """
         core = self._core
         is_try = until <= core.now
-        origin = yield from self._next_origin(request, min(give_up, core.until(None)), RESERVED)
+        origin = yield from self._next_origin(request, min(give_up, core.until(None)), RESERVED_FROM_ACQUIRES, fails_early=True)
+        if not is_try:
+            request.queued_at = core.now
 
         def build() -> Any:
             # Send the remaining wait, at least 1 ms, because 0 means try-lock.
@@ -226,13 +248,13 @@ class SessionState(Writes):
             # A grant is worthless once the session has ended, or is being closed.
             raise self.lost()
         request.token = answer.token if isinstance(answer, LockGranted) else None
-        self._free(request)
+        self._sequences.free(request)
         return request.token is not None
 
     def withdraw(self, claim: Claim, request: Request) -> Flow[None]:
         """Cancels a lock acquire that has no reply yet. If the lock was already granted, stores the fencing token in `request`."""
         origin = request.origin
-        if origin and request in self._unanswered:
+        if origin and self._sequences.is_unanswered(request):
             answer: Any = yield from self._repeat(request, claim.message(origin, 1), LockGranted, messages.LockNotAcquired)
             request.token = answer.token if isinstance(answer, LockGranted) else None
 
@@ -248,58 +270,63 @@ class SessionState(Writes):
 
     def _may_exist(self) -> bool:
         """Whether this process still has to close the session."""
-        return self in self._core.sessions and self._process.is_current() and self._core.now < self.ends_at()
+        return not self._has_ended and self._process.is_current()
 
     def _close_until_expiry(self) -> Flow[None]:
-        yield from quietly(self.send_close(self.ends_at()))
+        yield from quietly(self.send_close(self._core.now + self.ttl))
         if not self._core.closed:
-            self._core.sessions.pop(self, None)
+            self._give_up()
 
-    def _call(self, build: Callable[[], Any], until: float, *expected: type[T]) -> Flow[T]:
+    def _give_up(self) -> None:
+        if self._may_exist():
+            self._core.lost_sessions.add(self)
+        self._core.sessions.pop(self, None)
+
+    def _on_end_confirmed(self) -> None:
+        self._has_ended = True
+        self._core.sessions.pop(self, None)
+        self._core.lost_sessions.discard(self)
+
+    def _call(self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None) -> Flow[T]:
         if not self._process.is_current():
             raise self.lost()
         try:
-            return (yield from self._core.call(build, until, *expected))
+            return (yield from self._core.call(build, until, *expected, lane=lane))
         except HoldfastError as error:
             self._note(error)
             raise
 
-    def _repeat(self, request: Request, message: Any, *expected: type[T]) -> Flow[T]:
+    def _repeat(self, request: Request, message: Any, *expected: type[T], lane: Optional[Lane] = None) -> Flow[T]:
         """Resends a request with the same sequence number until it gets a response or the session ends."""
         try:
             while True:
                 try:
-                    return (yield from self._call(lambda: message, self.ends_at(), *expected))
+                    return (yield from self._call(lambda: message, self.ends_at(), *expected, lane=lane))
                 except HoldfastError as error:
                     if error.code != Code.TIMEOUT or self.state() is State.LOST:
                         raise
         finally:
-            self._free(request)
+            self._sequences.free(request)
 
-    def _next_origin(self, request: Request, until: float, reserved: int) -> Flow[Origin]:
-        def lowest() -> int:
-            return next(iter(self._unanswered.values()), self._last_sequence + 1)
-
-        while True:
-            if self.state() is State.LOST:
-                raise self.lost()
-            if self._last_sequence + 1 < lowest() + WINDOW - reserved:
-                break
-            if self._core.now >= until:
-                problem = (
-                    "this session cannot send more requests until its oldest one completes; use a separate session for long lock waits"
-                )
-                raise error_of(Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, problem))
-            yield Wait(until, self._window)
-        origin = request.origin = Origin(self.id, self._last_sequence + 1, lowest())
-        self._last_sequence = self._unanswered[request] = origin.sequence
-        return origin
-
-    def _free(self, request: Request) -> None:
-        is_lowest = next(iter(self._unanswered), None) is request
-        self._unanswered.pop(request, None)
-        if is_lowest:
-            self._window.notify()
+    def _next_origin(self, request: Request, until: float, reserved: int, fails_early: bool = False) -> Flow[Origin]:
+        """Waits for a sequence number. With `fails_early`, does not wait behind an acquire that is waiting for its lock."""
+        core = self._core
+        if self.state() is State.LOST:
+            raise self.lost()
+        try:
+            assigned = self._sequences.take(request, reserved)
+            while request.origin is None:
+                blocked_at = self._sequences.blocked_since() + QUEUED_SECONDS + 2 * core.latency()
+                give_up = min(until, blocked_at) if fails_early else until
+                if core.now >= give_up:
+                    raise error_of(Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, WINDOW_FULL))
+                yield Wait(min(give_up, core.now + QUEUED_SECONDS) if fails_early else give_up, assigned)
+                if self.state() is State.LOST:
+                    raise self.lost()
+        except BaseException:
+            self._sequences.free(request)
+            raise
+        return request.origin
 
     def _keep_alive(self) -> Flow[None]:
         """Sends keep-alives in the background until the session ends."""
@@ -321,7 +348,7 @@ class SessionState(Writes):
         self._end(self._silence())
         self._notify_listeners()
         if not self._is_closing:
-            core.sessions.pop(self, None)
+            self._give_up()
 
     def _notify_listeners(self) -> None:
         state = self.state()
@@ -334,12 +361,12 @@ class SessionState(Writes):
     def _note(self, error: HoldfastError) -> None:
         if error.code in (Code.SESSION_UNKNOWN, Code.SESSION_EXPIRED):
             self._end(error.message)
-            self._core.sessions.pop(self, None)
+            self._on_end_confirmed()
 
     def _end(self, reason: str) -> None:
         self.reason = self.reason or reason
         self._changed.notify()
-        self._window.notify()
+        self._sequences.wake_all()
 
     def _silence(self) -> str:
         return f"no keep-alive was acknowledged within the TTL of {self.ttl:g} s"

@@ -1,4 +1,6 @@
-"""Connections for the threaded client. Each carries one request at a time, and is pooled while idle.
+"""Connections for the threaded client. Each carries one call at a time, and is pooled while idle.
+
+Control requests have their own idle connections, so that they work even if other calls use up the process's file descriptors.
 
 Watch streams are the exception. The streams to one node share a connection, and a dedicated thread reads from it.
 """
@@ -7,10 +9,12 @@ from __future__ import annotations
 
 import _thread
 import queue
+import select
 import selectors
 import socket
 import ssl
 import threading
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Callable, Optional, Union
 
@@ -18,19 +22,18 @@ from ._credentials import Credentials, code_of
 from ._frames import Body
 from ._links import Link
 from ._messages import Certainty, Error, Welcome
-from ._platform import CONNECT_SECONDS, now, prepare, seconds_until, split_endpoint
+from ._platform import CONNECT_SECONDS, new_mailbox, now, prepare, seconds_until, split_endpoint
 from ._process import current_process
 from ._protocol import ConnectionState
-from ._steps import Rejected, Send, Signal, Unreachable
+from ._steps import Rejected, Send, Unreachable
 from ._subscriptions import Action, Subscription
+from ._traffic import CONTROL
 from .errors import Code
 
-READ_BYTES = 256 * 1024
-TIMER_SLACK_SECONDS = 0.02
-"""The tolerance for socket timeouts that fire early, as measured by `now()`."""
+READ_BYTES = 64 * 1024
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 IDLE_MAX = 16
-"""The limit on idle connections per node."""
+"""The limit on idle connections per node, for control requests and again for all others."""
 
 
 def _connect(address: str, until: float) -> socket.socket:
@@ -47,7 +50,7 @@ def _connect(address: str, until: float) -> socket.socket:
 
 def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
     """Resolves a host name. A slow or dead DNS server cannot delay the caller beyond the deadline."""
-    results: queue.SimpleQueue[Union[list[Any], Exception]] = queue.SimpleQueue()
+    results: queue.SimpleQueue[Union[list[Any], Exception]] = new_mailbox()
 
     def resolve() -> None:
         try:
@@ -72,11 +75,6 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
     return [place[:2] for *_, place in found]
 
 
-def _is_socket_timeout(problem: OSError) -> bool:
-    """Whether the error looks like a socket's timeout. The type is not enough: since Python 3.10, it is `TimeoutError`."""
-    return isinstance(problem, socket.timeout) and str(problem).endswith("timed out")
-
-
 class Connection:
     """A socket and its protocol state. Not thread-safe."""
 
@@ -91,53 +89,48 @@ class Connection:
         if tls:
             self._socket.settimeout(max(0.001, until - now()))
             self._socket = tls.wrap_socket(self._socket, server_hostname=split_endpoint(address)[0])
+        self._socket.setblocking(False)
+        # Prefer `poll`. Unlike `select`, it accepts any descriptor number. Unlike `epoll`, it shares no state with a forked child.
+        self._poll = select.poll() if hasattr(select, "poll") else None
+        self._polled_events = 0
+        self.received_bytes = 0
+        """The bytes that arrived during the last call of `send`."""
         self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), link)
         self._was_full = False
         """Whether the last send left bytes unsent."""
 
     def handshake(self, until: float) -> Any:
         """Completes the handshake. Returns the node's `Welcome`, or an `Error`."""
-        return self._answer(self.state.hello_id, until)
+        self._await_responses(1, now(), until)
+        return self.state.responses.pop(self.state.hello_id)
 
-    def send(self, request: Body, until: float) -> Any:
-        return self._answer(self.state.send(request, now()), until)
+    def send(self, requests: Sequence[Body], time: float, until: float) -> list[Any]:
+        """Sends requests at the current `time`, and returns a reply or an `Error` for each."""
+        self.received_bytes, count = 0, len(requests)
+        first_id = self.state.send_all(requests, time)
+        self._await_responses(count, time, until)
+        take = self.state.responses.pop
+        return [take(first_id)] if count == 1 else list(map(take, range(first_id, first_id + count)))
 
     def has_failed(self) -> bool:
         return self.state.ended is not None
 
-    def is_idle(self) -> bool:
-        """Whether the connection is open with no requests in flight. The request of an interrupted call may still be in flight."""
-        return self.state.ended is None and not self.state.outstanding()
-
     def is_usable(self) -> bool:
         """Whether another request can be sent. First reads any pending bytes, which may show that the node closed the connection."""
-        self._socket.setblocking(False)
-        while self.state.ended is None:
-            try:
-                self.state.receive(self._socket.recv(READ_BYTES), now())
-            except (BlockingIOError, ssl.SSLWantReadError):
-                return True
-            except OSError as problem:
-                self.state.end(str(problem))
-        return False
+        while self.state.ended is None and self._is_ready(0.0):
+            self._receive()
+        return self.state.ended is None
 
     def transfer(self, wakeup: socket.socket) -> None:
         """Sends and receives once. Blocks first until the socket is ready, `wakeup` is readable or a liveness check is due."""
         state = self.state
-        self._socket.setblocking(False)
-        # Prefer `poll`. Unlike `select`, it accepts any descriptor number. Unlike `epoll`, it shares no state with a forked child.
         with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
             selector.register(wakeup, selectors.EVENT_READ)
             selector.register(self._socket, selectors.EVENT_READ | (selectors.EVENT_WRITE if state.outgoing else 0))
             selector.select(seconds_until(state.check_at()))
-        try:
-            with suppress(*WOULD_BLOCK):
-                state.receive(self._socket.recv(READ_BYTES), now())
-            with suppress(*WOULD_BLOCK):
-                if state.outgoing:
-                    del state.outgoing[: self._socket.send(state.outgoing)]
-        except OSError as problem:
-            state.end(str(problem), code_of(problem))
+        self._receive()
+        if state.outgoing:
+            self._send_some()
         state.check(now())
 
     def shut_down(self) -> None:
@@ -156,37 +149,59 @@ class Connection:
         self.shut_down()
         self.close_descriptor()
 
-    def _answer(self, request_id: int, until: float) -> Any:
+    def _await_responses(self, count: int, time: float, until: float) -> None:
         state = self.state
-        while request_id not in state.responses:
-            time = now()
+        while len(state.responses) < count:
+            check_at = state.check_at()
             if time >= until:
                 state.end("timed out waiting for a response", Code.TIMEOUT)
-            elif time >= state.check_at():
+            elif time >= check_at:
                 state.check(time)
             else:
-                self._pump(min(until, state.check_at()) - time)
-        return state.responses.pop(request_id)
+                if state.outgoing:
+                    self._send_some()
+                if state.ended is None:
+                    time = self._receive() if self._is_ready((min(check_at, until)) - time) else now()
 
-    def _pump(self, seconds: float) -> None:
-        """Sends or receives some bytes, waiting at most `seconds`."""
-        state, began = self.state, now()
+    def _is_ready(self, seconds: float) -> bool:
+        """Waits at most `seconds` until the socket is readable, or writable if there are bytes to send."""
+        if self._poll is None:
+            return any(select.select([self._socket], [self._socket] if self.state.outgoing else [], [], seconds))
+        events = select.POLLIN | select.POLLOUT if self.state.outgoing else select.POLLIN
+        if events != self._polled_events:
+            self._poll.register(self._socket, events)
+            self._polled_events = events
+        return bool(self._poll.poll(seconds * 1000))
+
+    def _receive(self) -> float:
+        """Processes the bytes that have arrived, if any. Returns the current time."""
         try:
-            self._socket.settimeout(max(0.001, seconds))
-            if not state.outgoing:
-                state.receive(self._socket.recv(READ_BYTES), now())
-                return
-            sent = self._socket.send(state.outgoing)
-            del state.outgoing[:sent]
-            if self._was_full:
-                # This send succeeded after the send buffer was full. The node has therefore accepted bytes and is alive.
-                state.record_activity(now())
-            self._was_full = bool(state.outgoing)
+            data = self._socket.recv(READ_BYTES)
         except OSError as problem:
-            if problem.errno is not None:
-                state.end(str(problem), code_of(problem))
-            elif not _is_socket_timeout(problem) or now() - began < seconds - TIMER_SLACK_SECONDS:
-                raise  # This error is not from the socket. It may be a `TimeoutError` from a signal handler.
+            self._on_error(problem)
+            return now()
+        time = now()
+        self.received_bytes += len(data)
+        self.state.receive(data, time)
+        return time
+
+    def _send_some(self) -> None:
+        state = self.state
+        try:
+            del state.outgoing[: self._socket.send(state.outgoing)]
+        except OSError as problem:
+            self._on_error(problem)
+            return
+        if self._was_full:
+            # This send succeeded after the send buffer was full. The node has therefore accepted bytes and is alive.
+            state.record_activity(now())
+        self._was_full = bool(state.outgoing)
+
+    def _on_error(self, problem: OSError) -> None:
+        if problem.errno is None:
+            raise problem  # This error is not from the socket. It may be a `TimeoutError` from a signal handler.
+        if not isinstance(problem, WOULD_BLOCK):
+            self.state.end(str(problem), code_of(problem))
 
 
 class StreamConnection:
@@ -252,43 +267,41 @@ class Pool:
     def __init__(self, client: str, credentials: Credentials) -> None:
         self._client = client
         self._credentials = credentials
-        self._idle: dict[str, list[Connection]] = {}
+        self._idle: dict[tuple[str, bool], list[Connection]] = {}
+        """The idle connections by address, and by whether they are for control requests."""
         self._busy: set[Connection] = set()
         self._streaming: list[StreamConnection] = []
         self._streaming_lock = threading.Lock()
         """Serializes opening watch streams on new connections, so that they share one connection. Only background threads take it."""
-        self._closed = Signal()
+        self._is_closed = False
 
     def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
         """Sends one request. Returns the reply, a `Subscription` or an `Error`. Passes a new connection's `Welcome` to `on_welcome`."""
         if step.stream and (subscription := self._subscribe(step.address, step.stream)):
             return subscription
-        connection = self._take_idle(step.address)
-        is_new = connection is None
-
-        def connect_until() -> float:
-            return min(step.until, step.connect_until, now() + max(CONNECT_SECONDS, step.connect_seconds))
-
-        try:
-            connection = connection or Connection(step.address, self._client, cluster_id, connect_until(), self._credentials, step.link)
-        except (OSError, ValueError) as problem:
-            return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
-        signals = [self._closed, step.cancel] if step.cancel else [self._closed]
+        key, cancel = (step.address, step.lane is CONTROL), step.cancel
+        connection = self._take_idle(key)
+        if connection is None:
+            self._close_stale()
+            try:
+                connection = Connection(step.address, self._client, cluster_id, _connect_until(step), self._credentials, step.link)
+            except (OSError, ValueError) as problem:
+                return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
         is_reusable = is_streaming = False
         try:
             self._busy.add(connection)
-            for signal in signals:
-                signal.waiters.add(connection.shut_down)
-            if any(signal.was_notified for signal in signals):
+            if cancel:
+                cancel.waiters.add(connection.shut_down)
+            if self._is_closed or (cancel and cancel.was_notified):
                 return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
-            if is_new:
-                hello_response = connection.handshake(connect_until())
+            if connection.state.welcome is None:
+                hello_response = connection.handshake(_connect_until(step))
                 if not isinstance(hello_response, Welcome):
                     return Rejected(*hello_response)
                 on_welcome(hello_response)
             if step.stream and connection.state.supports(step.stream):
-                if step.cancel:
-                    step.cancel.waiters.discard(connection.shut_down)  # Other watchers may share the connection.
+                if cancel:
+                    cancel.waiters.discard(connection.shut_down)  # Other watchers may share the connection.
                 with self._streaming_lock:
                     subscription = self._subscribe(step.address, step.stream)
                     if subscription is None:
@@ -297,24 +310,48 @@ class Pool:
                 if subscription:
                     is_reusable = True
                     return subscription
-                if step.cancel:
-                    step.cancel.waiters.add(connection.shut_down)
-            answer = connection.send(step.request, step.until)
-            if connection.has_failed() and not any(signal.was_notified for signal in signals):
+                if cancel:
+                    cancel.waiters.add(connection.shut_down)
+            sent_at = now()
+            answers = connection.send(step.batch or (step.request,), sent_at, step.until)
+            if connection.state.ended is None:
+                is_reusable = not connection.state.outstanding()
+                if step.ticket:
+                    step.ticket.reply_bytes = connection.received_bytes
+                    if connection.state.last_ping[0] >= sent_at:
+                        step.ticket.link_delay = connection.state.last_ping[1]
+            elif not (cancel and cancel.was_notified):
                 # A firewall or NAT that dropped this connection has probably dropped the idle ones too.
                 self._close_idle()
-            is_reusable = connection.is_idle()
-            return answer
+            return answers if step.batch else answers[0]
         finally:
-            for signal in signals:
-                signal.waiters.discard(connection.shut_down)
+            if cancel:
+                cancel.waiters.discard(connection.shut_down)
             self._busy.discard(connection)
             if not is_streaming:
-                self._put_back(step.address, connection, is_reusable and not any(signal.was_notified for signal in signals))
+                self._put_back(key, connection, is_reusable and not (cancel and cancel.was_notified))
+
+    def send_on_idle(self, address: str, read: Body, time: float, until: float) -> Any:
+        """Sends a read on an idle connection, which the node may have closed. Returns the answer, or `None` without such a connection."""
+        key = address, False
+        connection = _pop(self._idle.get(key))
+        if connection is None:
+            return None
+        is_reusable = False
+        try:
+            self._busy.add(connection)
+            (answer,) = connection.send((read,), time, until)
+            is_reusable = connection.state.ended is None and not connection.state.outstanding()
+            return answer
+        finally:
+            self._busy.discard(connection)
+            self._put_back(key, connection, is_reusable)
 
     def close(self) -> None:
         """Closes all connections, including those with a request in flight."""
-        self._closed.notify()
+        self._is_closed = True
+        for connection in self._busy.copy():
+            connection.shut_down()
         for streams in list(self._streaming):
             streams.connection.shut_down()
         self._close_idle()
@@ -360,29 +397,46 @@ class Pool:
                 self._close_idle()
             streams.connection.close()
 
-    def _put_back(self, address: str, connection: Connection, is_reusable: bool) -> None:
-        idle = self._idle.setdefault(address, [])
+    def _put_back(self, key: tuple[str, bool], connection: Connection, is_reusable: bool) -> None:
+        idle = self._idle.setdefault(key, [])
         if not is_reusable or len(idle) >= IDLE_MAX:
             connection.close()
             return
         idle.append(connection)
-        if self._closed.was_notified:
-            self._close_idle()
+        if self._is_closed or self._idle.get(key) is not idle:
+            _close_all(idle)
 
     def _close_idle(self) -> None:
-        for address in list(self._idle):
-            while connection := self._pop_idle(address):
-                connection.close()
+        for key in list(self._idle):
+            _close_all(self._idle.pop(key, []))
 
-    def _take_idle(self, address: str) -> Optional[Connection]:
-        while connection := self._pop_idle(address):
+    def _close_stale(self) -> None:
+        """Drops the connections that their nodes have closed. The client never returns to the former address of a node that moved."""
+        for key in list(self._idle):
+            if connection := self._take_idle(key):
+                self._put_back(key, connection, True)
+            else:
+                _close_all(self._idle.pop(key, []))
+
+    def _take_idle(self, key: tuple[str, bool]) -> Optional[Connection]:
+        while connection := _pop(self._idle.get(key)):
             if connection.is_usable():
                 return connection
             connection.close()
         return None
 
-    def _pop_idle(self, address: str) -> Optional[Connection]:
-        try:
-            return self._idle.get(address, []).pop()
-        except IndexError:
-            return None
+
+def _connect_until(step: Send) -> float:
+    return min(step.until, step.connect_until, now() + max(CONNECT_SECONDS, step.connect_seconds))
+
+
+def _pop(connections: Optional[list[Connection]]) -> Optional[Connection]:
+    try:
+        return connections.pop() if connections else None
+    except IndexError:  # Another thread took the last connection.
+        return None
+
+
+def _close_all(connections: list[Connection]) -> None:
+    while connection := _pop(connections):
+        connection.close()

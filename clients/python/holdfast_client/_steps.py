@@ -6,12 +6,14 @@ A runner carries out the steps, and never lets two flows of one client execute a
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
 
 from ._frames import Body
 from ._links import Link
 from ._messages import Error
+from ._queue import Ticket
+from ._traffic import Lane
 
 T = TypeVar("T")
 
@@ -45,6 +47,11 @@ class Send(NamedTuple):
     """An earlier deadline than `until` for connecting to the node."""
     connect_seconds: float = 0.0
     """Replaces the usual limit on each phase of connecting, if it is longer."""
+    lane: Lane = Lane.DATA
+    ticket: Optional[Ticket] = None
+    """The request's place in its queue. The runner records the size of the reply there."""
+    batch: Sequence[Body] = ()
+    """Requests that replace `request`. The result is then a list with a reply or an `Error` for each, or one `Error` if none was sent."""
 
 
 class Unreachable(Error):

@@ -1,74 +1,131 @@
-"""Connections for the asyncio client. Each multiplexes many requests."""
+"""Connections for the asyncio client. Each multiplexes many requests of one `Lane`."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 import ssl
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Callable, Optional, Union, cast
+from typing import Any, Callable, Optional, cast
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
 from ._messages import Certainty, Error, Welcome
-from ._platform import CONNECT_SECONDS, now, prepare, seconds_until, split_endpoint
+from ._platform import CONNECT_SECONDS, now, prepare, split_endpoint
 from ._protocol import ConnectionState
+from ._queue import Ticket
 from ._steps import Rejected, Send, Unreachable
 from ._subscriptions import Action, Subscription
+from ._traffic import Lane
 from .errors import Code
 
 HEAD_START_SECONDS = 0.25
 """How long the client tries to connect to one of a node's IP addresses before it also tries the next."""
+ABANDONED_SECONDS = 1.0
+"""How long after its request an unwanted reply may still occupy a data connection. The client then replaces the connection."""
+NEVER = float("inf")
 
 
-async def wait_until(future: asyncio.Future[Any], until: float) -> None:
-    """Waits for a future without cancelling it. Never times out early, although uvloop rounds timers to milliseconds."""
-    await asyncio.wait([future], timeout=seconds_until(until))
-    while not future.done() and now() < until:
-        await asyncio.wait([future], timeout=max(0.001, until - now()))
+async def wait_until(woken: asyncio.Future[None], until: float) -> None:
+    """Waits for a future that no other task awaits. Never times out early, although uvloop rounds timers to milliseconds."""
+    loop = asyncio.get_running_loop()
+    timer: Optional[asyncio.TimerHandle] = None
+
+    def check() -> None:
+        nonlocal timer
+        if now() < until:
+            timer = loop.call_later(max(0.001, until - now()), check)
+        elif not woken.done():
+            woken.set_result(None)
+
+    if until != NEVER:
+        timer = loop.call_later(max(0.0, until - now()), check)
+    try:
+        await woken
+    finally:
+        if timer:
+            timer.cancel()
+
+
+class Call:
+    """The requests of one caller on a connection."""
+
+    __slots__ = ("answers", "done", "first_id", "missing", "requests", "sent_at", "ticket", "until")
+
+    def __init__(self, requests: Sequence[Body], count: int, until: float, ticket: Optional[Ticket], done: asyncio.Future[None]) -> None:
+        self.requests = requests
+        self.until = until
+        self.ticket = ticket
+        self.done = done
+        self.answers: list[Any] = [None] * count
+        self.missing = count
+        self.first_id = 0
+        """The ID of the first request; 0 while the requests are unsent."""
+        self.sent_at = NEVER
 
 
 class Connection(asyncio.Protocol):
-    """An asyncio transport and its protocol state."""
+    """An asyncio transport and its protocol state. One timer serves the deadlines of all calls and the liveness checks."""
 
     def __init__(self, state: ConnectionState) -> None:
         self.state = state
-        loop = asyncio.get_running_loop()
-        self.lost = loop.create_future()
-        self._waiting: dict[int, asyncio.Future[Any]] = {}
-        self._writable = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self.lost = self._loop.create_future()
+        self._hello = Call((), 1, NEVER, None, self._loop.create_future())
+        self._hello.first_id = state.hello_id
+        self._unsent: dict[Call, None] = {}
+        self._unsent_count = 0
+        self._sent: dict[int, Call] = {state.hello_id: self._hello}
+        """The call of each unanswered request. A cancelled call with a ticket stays here, because its reply will occupy the link."""
+        self._callers = 0
+        self._deadline = NEVER
+        """A time at or before the earliest deadline of a call."""
         self._transport = cast(asyncio.Transport, None)
-        self._unsent = 0
+        self._is_writable = True
+        self._buffered_bytes = 0
+        self._received_bytes = 0
+        """The bytes that have arrived since the last complete reply."""
         self._pump_handle: Optional[asyncio.Handle] = None
         self._timer: Optional[asyncio.TimerHandle] = None
-        self._timer_at = float("inf")
+        self._timer_at = NEVER
         self._is_retired = False
 
-    async def send(self, request: Body, sent: float, until: float) -> Any:
-        """Sends a request and returns its response. Cancelling the caller leaves the connection usable."""
-        if not self._writable.is_set():
-            try:
-                await asyncio.wait_for(self._writable.wait(), seconds_until(until))
-            except asyncio.TimeoutError:
-                return Error(
-                    Code.TIMEOUT, Certainty.NOT_DONE, f"{self.state.address}: timed out sending the request; the send buffer is full"
-                )
-            sent = now()
-        return await self.answer(self.state.send(request, sent), until)
+    async def handshake(self, until: float) -> Any:
+        """Returns the node's `Welcome`, or an `Error`."""
+        self._hello.until = until
+        (answer,) = await self.complete(self._hello)
+        return answer._replace(certainty=Certainty.NOT_DONE) if isinstance(answer, Error) else answer
 
-    async def answer(self, request_id: int, until: float) -> Any:
-        answer = self._waiting[request_id] = asyncio.get_running_loop().create_future()
+    def start(self, step: Send) -> Call:
+        """Queues the requests of a step. The caller must `complete` the call next."""
+        requests = step.batch or (step.request,)
+        call = Call(requests, len(requests), step.until, step.ticket, self._loop.create_future())
+        self._unsent[call] = None
+        self._unsent_count += call.missing
+        return call
+
+    async def complete(self, call: Call) -> list[Any]:
+        """Returns a reply or an `Error` for each request. Cancelling the caller discards unsent requests, and affects no other call."""
+        self._callers += 1
+        if call.until < self._deadline:  # noqa: PLR1730 (faster than `min`)
+            self._deadline = call.until
         try:
             self._pump_soon()
-            await wait_until(answer, until)
-            if answer.done():
-                return answer.result()
-            return Error(Code.TIMEOUT, Certainty.UNKNOWN, f"{self.state.address}: timed out waiting for a response")
+            await call.done
         finally:
-            del self._waiting[request_id]
-            self.state.forget(request_id)
+            self._callers -= 1
+            if call.missing:
+                self._abandon(call)
             if self._is_retired:
                 self.retire()
+        if not call.missing:
+            return call.answers
+        if call.first_id:
+            timeout = Error(Code.TIMEOUT, Certainty.UNKNOWN, f"{self.state.address}: timed out waiting for a response")
+        else:
+            timeout = Error(Code.TIMEOUT, Certainty.NOT_DONE, f"{self.state.address}: timed out before the request could be sent")
+        return [timeout if answer is None else answer for answer in call.answers]
 
     def schedule(self, action: Action) -> None:
         """Calls `action` with this connection's protocol state, for example to cancel a watch stream. Then sends any new requests."""
@@ -79,11 +136,11 @@ class Connection(asyncio.Protocol):
     def retire(self) -> None:
         """Stops using this connection for new requests. It closes when its waiting calls and its watch streams have all ended."""
         self._is_retired = True
-        if not self._waiting and not self.state.has_streams():
+        if not self._callers and not self.state.has_streams():
             self.close()
 
     def has_capacity(self) -> bool:
-        return not self._is_retired and self.state.has_capacity()
+        return not self._is_retired and self.state.has_capacity(self._unsent_count)
 
     def close(self) -> None:
         # Fail the outstanding requests now, because a stopped event loop never calls `connection_lost`. Watchers need the failure
@@ -99,90 +156,168 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         prepare(transport.get_extra_info("socket"))
-        self._writable.set()
         self._pump()
 
     def data_received(self, data: bytes) -> None:
+        self._received_bytes += len(data)
         self.state.receive(data, now())
         self._pump()
 
     def connection_lost(self, problem: Optional[Exception]) -> None:
         self.state.end(str(problem or "the connection was closed"), code_of(problem))
-        self._writable.set()
         self._pump()
         if self._timer:
             self._timer.cancel()
         self.lost.set_result(None)
 
     def pause_writing(self) -> None:
-        self._writable.clear()
+        self._is_writable = False
 
     def resume_writing(self) -> None:
-        self._writable.set()
+        self._is_writable = True
+        self._pump_soon()
+
+    def _abandon(self, call: Call) -> None:
+        if call in self._unsent:
+            del self._unsent[call]
+            self._unsent_count -= call.missing
+        elif call.ticket:
+            call.until = call.sent_at + ABANDONED_SECONDS
+            self._deadline = min(self._deadline, call.until)
+            with suppress(RuntimeError):  # The event loop is closed.
+                self._pump_soon()
+        elif self._sent.pop(call.first_id, None):
+            self.state.forget(call.first_id)
 
     def _pump_soon(self) -> None:
         """Batches all requests of this event-loop iteration into one write."""
         if self._pump_handle is None:
-            self._pump_handle = asyncio.get_running_loop().call_soon(self._pump)
+            self._pump_handle = self._loop.call_soon(self._pump)
 
     def _pump(self) -> None:
-        """Writes pending bytes, delivers responses, and schedules the next liveness check."""
-        self._pump_handle = None
+        """Writes pending bytes, delivers responses, and sets the timer."""
+        self._pump_handle, state = None, self.state
+        if self._unsent and (self._is_writable or state.ended):
+            self._send_unsent()
         # Write pending bytes unless the transport is closing, because uvloop raises on a write to a closing transport.
-        if self.state.outgoing and not self._transport.is_closing():
-            self._transport.write(bytes(self.state.outgoing))
-            self.state.outgoing.clear()
-            self._unsent = self._transport.get_write_buffer_size()
-        for request_id in list(self.state.responses):
-            if request_id in self._waiting and not self._waiting[request_id].done():
-                self._waiting[request_id].set_result(self.state.responses.pop(request_id))
+        if state.outgoing and not self._transport.is_closing():
+            self._transport.write(bytes(state.outgoing))
+            state.outgoing.clear()
+            self._buffered_bytes = self._transport.get_write_buffer_size()
+        if state.responses:
+            self._deliver()
         if self._is_retired:
             self.retire()
-        if self.state.ended:
+        if state.ended:
             self._transport.abort()
-        elif self.state.check_at() < self._timer_at:
+        elif (due := min(state.check_at(), self._deadline)) < self._timer_at:
             if self._timer:
                 self._timer.cancel()
-            self._timer_at = self.state.check_at()
-            self._timer = asyncio.get_running_loop().call_later(max(0.001, self._timer_at - now()), self._check)
+            self._timer, self._timer_at = self._loop.call_later(max(0.001, due - now()), self._on_timer), due
 
-    def _check(self) -> None:
-        self._timer, self._timer_at = None, float("inf")
-        unsent = self._transport.get_write_buffer_size()
-        if unsent < self._unsent:
-            self.state.record_activity(now())
-        self._unsent = unsent
-        self.state.check(now())
+    def _send_unsent(self) -> None:
+        calls, self._unsent, self._unsent_count, time = self._unsent, {}, 0, now()
+        for call in calls:
+            if call.done.done() or time >= call.until:
+                _wake(call.done)  # The caller was cancelled or has timed out, but has not run since.
+                continue
+            first_id = call.first_id = self.state.send_all(call.requests, time)
+            call.requests, call.sent_at = (), time
+            for request_id in range(first_id, first_id + call.missing):
+                self._sent[request_id] = call
+            if call.ticket:
+                call.ticket.is_on_link = True
+
+    def _deliver(self) -> None:
+        responses, time = self.state.responses, now()
+        reply_bytes = 0 if self.state.ended else self._received_bytes // len(responses)
+        self.state.responses, self._received_bytes = {}, 0
+        pinged_at, round_trip = self.state.last_ping
+        for request_id, answer in responses.items():
+            call = self._sent.pop(request_id)
+            call.answers[request_id - call.first_id] = answer
+            call.missing -= 1
+            if ticket := call.ticket:
+                ticket.reply_bytes += reply_bytes
+            if not call.missing:
+                if ticket:
+                    if pinged_at >= call.sent_at:
+                        ticket.link_delay = round_trip
+                    ticket.queue.on_reply(ticket, time)
+                _wake(call.done)
+
+    def _on_timer(self) -> None:
+        self._timer, self._timer_at, time = None, NEVER, now()
+        buffered_bytes = self._transport.get_write_buffer_size()
+        if buffered_bytes < self._buffered_bytes:
+            self.state.record_activity(time)
+        self._buffered_bytes = buffered_bytes
+        self.state.check(time)
+        if time >= self._deadline:
+            self._expire(time)
         self._pump()
+
+    def _expire(self, time: float) -> None:
+        calls = {*self._unsent, *self._sent.values()}
+        for call in [call for call in calls if call.until <= time]:
+            if call.done.done() and time >= call.sent_at + ABANDONED_SECONDS and call.ticket:
+                self._is_retired = True
+            call.until = NEVER
+            _wake(call.done)
+        self._deadline = min([call.until for call in calls], default=NEVER)
+
+
+Key = tuple[str, Lane]
+
+
+class Attempt:
+    """An attempt to connect, which callers share. One caller's timeout or cancellation does not end it."""
+
+    def __init__(self, task: asyncio.Task[Optional[Error]]) -> None:
+        self.task = task
+        self._waiters: dict[asyncio.Future[None], None] = {}
+        task.add_done_callback(self._on_done)
+
+    async def wait(self, until: float) -> None:
+        woken = asyncio.get_running_loop().create_future()
+        self._waiters[woken] = None
+        try:
+            await wait_until(woken, until)
+        finally:
+            del self._waiters[woken]
+
+    def _on_done(self, _: object) -> None:
+        for woken in self._waiters:
+            _wake(woken)
 
 
 class Connections:
-    """A client's connections. There is one per node, plus more if a connection reaches its limit on outstanding requests."""
+    """A client's connections. There is one per node and lane, plus more if a connection reaches its limit on outstanding requests."""
 
     def __init__(self, client: str, credentials: Credentials) -> None:
         self._client = client
         self._credentials = credentials
         self._closed = False
-        self._open_connections: dict[str, list[Connection]] = {}
-        self._connecting: dict[str, asyncio.Task[Union[Connection, Error]]] = {}
+        self._open_connections: dict[Key, list[Connection]] = {}
+        self._connecting: dict[Key, Attempt] = {}
 
     async def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
-        """Sends one request. Returns the reply, a `Subscription` or an `Error`. Passes the node's `Welcome` to `on_welcome`."""
-        connection = await self._connection(step, cluster_id)
-        if isinstance(connection, Error):
-            return connection
-        on_welcome(cast(Welcome, connection.state.welcome))
+        """Performs a `Send` step, and returns its result. Passes a new connection's `Welcome` to `on_welcome`."""
+        key = step.address, step.lane
+        while (connection := self._find(key)) is None:
+            if error := await self._await_connection(key, step, cluster_id, on_welcome):
+                return error
         if step.stream and connection.state.supports(step.stream):
             return Subscription(step.address, step.stream, connection.schedule)
-        sent = now()
-        answer = await connection.send(step.request, sent, step.until)
-        if isinstance(answer, Error) and (answer.code == Code.TIMEOUT or connection.state.ended):
-            self._retire_silent(sent)
-        return answer
+        call = connection.start(step)
+        answers = await connection.complete(call)
+        if call.first_id and (connection.state.ended or (call.missing and connection.state.is_silent_since(call.sent_at))):
+            self._retire_silent(call.sent_at)
+        return answers if step.batch else answers[0]
 
     async def close(self) -> None:
         lost = [connection.lost for connection in self._all()]
-        connecting = list(self._connecting.values())
+        connecting = [attempt.task for attempt in self._connecting.values()]
         self.abandon()
         if lost or connecting:
             await asyncio.wait([*lost, *connecting])
@@ -190,9 +325,9 @@ class Connections:
     def abandon(self) -> None:
         """Closes the connections without waiting. Their event loop may have stopped."""
         self._closed = True
-        for connecting in self._connecting.values():
+        for attempt in self._connecting.values():
             with suppress(RuntimeError):  # The event loop is closed.
-                connecting.cancel()
+                attempt.task.cancel()
         for connection in self._all():
             connection.close()
         self._open_connections.clear()
@@ -206,49 +341,62 @@ class Connections:
             if other.state.welcome and other.state.is_silent_since(since):
                 other.retire()
 
-    def _on_lost(self, state: ConnectionState) -> None:
-        if state.has_lost_streams:
-            self._retire_silent(state.active_at)
+    def _on_lost(self, key: Key, connection: Connection) -> None:
+        others = [other for other in self._open_connections.pop(key, ()) if other is not connection]
+        if others:
+            self._open_connections[key] = others
+        if connection.state.has_lost_streams:
+            self._retire_silent(connection.state.active_at)
 
-    async def _connection(self, step: Send, cluster_id: Optional[int]) -> Union[Connection, Error]:
-        while True:
-            made = self._open_connections[step.address] = [
-                one for one in self._open_connections.get(step.address, []) if one.state.ended is None
-            ]
-            for connection in made:
-                if connection.has_capacity():
-                    return connection
-            connecting = self._connecting.get(step.address)
-            if self._closed:
-                return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
-            if connecting is None:
-                connecting = self._connecting[step.address] = asyncio.create_task(self._connect(step, cluster_id))
-            # Callers share this connection attempt, so one caller's timeout must not cancel it.
-            await wait_until(connecting, min(step.until, step.connect_until))
-            if not connecting.done():
-                return Unreachable(Code.TIMEOUT, Certainty.NOT_DONE, f"{step.address}: timed out connecting")
-            if not connecting.cancelled() and isinstance(connecting.result(), Error):
-                return connecting.result()
+    def _find(self, key: Key) -> Optional[Connection]:
+        for connection in self._open_connections.get(key, ()):
+            if connection.has_capacity():
+                return connection
+        return None
 
-    async def _connect(self, step: Send, cluster_id: Optional[int]) -> Union[Connection, Error]:
+    async def _await_connection(
+        self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]
+    ) -> Optional[Error]:
+        if self._closed:
+            return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
+        if key not in self._connecting:
+            self._connecting[key] = Attempt(asyncio.create_task(self._connect(key, step, cluster_id, on_welcome)))
+        attempt = self._connecting[key]
+        await attempt.wait(min(step.until, step.connect_until))
+        if not attempt.task.done():
+            return Unreachable(Code.TIMEOUT, Certainty.NOT_DONE, f"{step.address}: timed out connecting")
+        return None if attempt.task.cancelled() else attempt.task.result()
+
+    async def _connect(self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Optional[Error]:
         address, seconds = step.address, max(CONNECT_SECONDS, step.connect_seconds)
+
+        async def open_connection(state: ConnectionState) -> Connection:
+            # Register the connection in this task, because `wait_for` can drop the result or swallow a cancellation.
+            connection = await _open(state, self._credentials.context(), now() + seconds)
+            self._open_connections.setdefault(key, []).append(connection)
+            connection.lost.add_done_callback(lambda _: self._on_lost(key, connection))
+            if self._closed:
+                connection.close()
+            return connection
+
         try:
             state = ConnectionState(address, self._client, cluster_id, now(), self._credentials.login(address), step.link)
-            connection = await asyncio.wait_for(_open(state, self._credentials.context(), now() + seconds), seconds)
-            if self._closed:  # Before Python 3.12, `wait_for` can swallow a cancellation.
-                connection.close()
-                return connection
-            self._open_connections.setdefault(address, []).append(connection)
-            connection.lost.add_done_callback(lambda _: self._on_lost(state))
-            hello_response = await connection.answer(state.hello_id, now() + seconds)
+            connection = await asyncio.wait_for(open_connection(state), seconds)
+            hello_response = await connection.handshake(now() + seconds)
             if isinstance(hello_response, Welcome):
-                return connection
+                on_welcome(hello_response)
+                return None
             connection.close()
             return Rejected(*hello_response)
         except (OSError, ValueError, asyncio.TimeoutError) as problem:
             return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{address}: {str(problem) or 'timed out connecting'}")
         finally:
-            del self._connecting[address]
+            del self._connecting[key]
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 async def _open(state: ConnectionState, tls: Optional[ssl.SSLContext], until: float) -> Connection:

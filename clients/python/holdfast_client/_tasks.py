@@ -10,18 +10,26 @@ import asyncio
 import inspect
 import logging
 import threading
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any, Callable, Optional, TypeVar
 
+from ._calls import Reads
+from ._codec import Text
 from ._core import Core
 from ._credentials import Credentials
 from ._messages import Certainty, Error
+from ._queue import Queues
 from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
 from ._steps import Callback, Flow, Send
 from ._streams import Connections, wait_until
+from ._types import Consistency, Item
 from .errors import Code
 
 T = TypeVar("T")
+
+STARTS_MAX = 64
+"""How many jobs start in one iteration of the event loop. Thousands of cleanups at once would otherwise delay the keep-alives."""
 
 _INHERITED: list[object] = []
 """Keeps the parent's transports and tasks alive in a forked child.
@@ -45,16 +53,21 @@ class Runner(BaseRunner):
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         super().__init__(core, name, credentials)
-        core.caller = asyncio.current_task
+        core.caller, core.has_cancellation = asyncio.current_task, True
         self._loop: Optional[asyncio.AbstractEventLoop] = None
         self._connections = Connections(name, credentials)
         self._jobs: set[Job] = set()
+        self._deferred: list[Job] = []
+        """The jobs that have no task yet. The newest starts first, so that a new keep-alive does not wait for a backlog of cleanups."""
+        self._starts = 0
+        """How many jobs have started in this iteration of the event loop."""
+        self._closers: set[asyncio.Task[None]] = set()
         self._listeners: set[asyncio.Task[None]] = set()
         """Strong references to the running listener tasks, because the event loop keeps only weak ones."""
 
     async def run(self, flow: Flow[T]) -> T:
         """Runs one call's generator (flow) to completion and returns its result. Cancelling this task aborts the call."""
-        self._check_loop()
+        loop, core = self._check_loop(), self.core
         cleanups: Cleanups = []
         outcome = None
         try:
@@ -64,41 +77,61 @@ class Runner(BaseRunner):
                 except StopIteration as end:
                     result: T = end.value
                     return result
-                outcome = await self._execute(step)
-                self._check_loop()
+                if isinstance(step, Send):
+                    outcome = await self._connections.send(step, core.cluster_id, core.on_welcome)
+                else:
+                    outcome = await self._execute(step)
+                if self._loop is not loop or not self.process.is_current():
+                    self._check_loop()
         except BaseException:
             self._abort(flow, cleanups)
             raise
 
+    def get(self, reads: Reads, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Awaitable[Optional[Item]]:
+        return self.run(reads.get(key, revision, consistency, timeout))
+
     async def close(self, timeout: Optional[float]) -> None:
+        """Closes the client. The close continues if the caller is cancelled."""
+        closer = self._check_loop().create_task(self._close(timeout))
+        self.core.closed = True
+        self._closers.add(closer)
+        closer.add_done_callback(self._closers.discard)
+        await asyncio.shield(closer)
+
+    async def _close(self, timeout: Optional[float]) -> None:
         await self.run(self.core.end(timeout))
         tasks = [job.task for job in self._jobs if job.task]
         self._jobs.clear()
+        self._deferred.clear()
         for task in tasks:
             task.cancel()
         await self._connections.close()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _check_loop(self) -> None:
+    def _check_loop(self) -> asyncio.AbstractEventLoop:
         self._check_process()
         loop = asyncio.get_running_loop()
         if loop is self._loop:
-            return
+            return loop
         with self.process.lock:
             if self._loop and self._loop.is_running():
                 raise RuntimeError("this client is in use by an event loop in another thread; create one client for each running loop")
             self._loop = loop
         self._connections.abandon()
         self._connections = Connections(self.name, self.credentials)
+        self.core.queues = Queues()  # The calls of the previous loop may never finish.
         self._listeners.clear()
+        self._deferred, self._starts = [], 0
         for job in self._jobs:
             with suppress(RuntimeError):  # The previous loop is closed.
                 if job.task:
                     job.task.cancel()
             job.task = loop.create_task(self._run_job(job))
+        return loop
 
     def _reset_after_fork(self) -> None:
-        _INHERITED.append((self._loop, self._connections, self._jobs, self._listeners))
+        _INHERITED.append((self._loop, self._connections, self._jobs, self._listeners, self._closers))
+        self._closers, self._deferred = set(), []
         self._loop, self._connections, self._jobs, self._listeners = None, Connections(self.name, self.credentials), set(), set()
 
     def _start_spawned(self) -> None:
@@ -106,7 +139,21 @@ class Runner(BaseRunner):
             job = Job(self.core.spawned.pop(0))
             if not self.core.stopped:
                 self._jobs.add(job)
-                job.task = self._loop.create_task(self._run_job(job))
+                self._deferred.append(job)
+                self._start_deferred(self._loop)
+
+    def _start_deferred(self, loop: asyncio.AbstractEventLoop) -> None:
+        while self._deferred and self._starts < STARTS_MAX:
+            if not self._starts:
+                loop.call_soon(self._on_next_iteration, loop)
+            self._starts += 1
+            job = self._deferred.pop()
+            job.task = loop.create_task(self._run_job(job))
+
+    def _on_next_iteration(self, loop: asyncio.AbstractEventLoop) -> None:
+        if loop is self._loop:
+            self._starts = 0
+            self._start_deferred(loop)
 
     async def _run_job(self, job: Job) -> None:
         task = job.task

@@ -17,15 +17,24 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any, Callable, Optional, TypeVar
 
+from ._calls import Reads, get_request
+from ._codec import Text
 from ._core import Core
 from ._credentials import Credentials
-from ._platform import now
+from ._frames import encode_body
+from ._messages import Got
+from ._platform import new_mailbox, now
 from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
 from ._sockets import Pool
 from ._steps import Flow, Send, Wait
+from ._types import Consistency, Item
 
 T = TypeVar("T")
 
+SHORTCUT_SECONDS = 0.2
+"""How long `Runner.get` waits for the reply to its first attempt."""
+SHORTCUT_PAUSE_SECONDS = 5.0
+"""How long gets take only the ordinary path after such an attempt has failed."""
 WAIT_SECONDS_MAX = 86_400.0
 """The maximum duration of one blocking wait. Longer waits are split, because the platform limits timeouts."""
 
@@ -41,6 +50,8 @@ class Runner(BaseRunner):
         """Held while the client's logic runs, and never during I/O. Reentrant, because a signal handler may use the client."""
         self._starting = 0
         """A lower bound on the number of new background threads that have not yet taken their work from `Core.spawned`."""
+        self._shortcut_at = 0.0
+        """When a get may next take the shortcut. It is in the future during an attempt, so that concurrent gets use the queue."""
 
     def run(self, flow: Flow[T]) -> T:
         """Runs one call's generator (flow) to completion and returns its result. Interrupting this thread aborts the call."""
@@ -53,6 +64,24 @@ class Runner(BaseRunner):
             self._repair_mutex(is_nested)
             self.call(lambda: self._abort(flow, cleanups))
             raise
+
+    def get(self, reads: Reads, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Optional[Item]:
+        """Runs `reads.get`, after one short attempt without the mutex, a generator or a ticket, which together double the cost of a get.
+
+        A read is safe to repeat, so the ordinary path handles every outcome except success.
+        """
+        self._check_process()
+        core, began = self.core, now()
+        address = core.quick_target()
+        if address and began >= self._shortcut_at and (core.timeout if timeout is None else timeout) >= 5 * SHORTCUT_SECONDS:
+            request = encode_body(get_request(key, revision, consistency))
+            self._shortcut_at = began + SHORTCUT_PAUSE_SECONDS
+            answer = self._pool.send_on_idle(address, request, began, began + SHORTCUT_SECONDS)
+            if type(answer) is Got:
+                self._shortcut_at = 0.0
+                return answer.item
+            timeout = core.remaining(timeout, now() - began)
+        return self.run(reads.get(key, revision, consistency, timeout))
 
     def call(self, function: Callable[[], T]) -> T:
         self._check_process()
@@ -77,12 +106,14 @@ class Runner(BaseRunner):
 
     def _drive(self, flow: Flow[T], cleanups: Cleanups) -> T:
         outcome = None
+        step: Any
         try:
             while True:
                 # Register for wake-ups while holding the mutex, so that no notification is missed.
                 with self._mutex:
-                    execute = self._prepare(self._advance(flow, outcome, cleanups))
-                outcome = execute()
+                    step = self._advance(flow, outcome, cleanups)
+                    execute = None if isinstance(step, Send) else self._prepare(step)
+                outcome = execute() if execute else self._pool.send(step, self.core.cluster_id, self.core.on_welcome)
         except StopIteration as end:
             result: T = end.value
             return result
@@ -121,11 +152,9 @@ class Runner(BaseRunner):
             self.run(flow)
 
     def _prepare(self, step: Any) -> Callable[[], Any]:
-        """Returns a function that performs the blocking part of an I/O or wait step. The caller runs it without holding the mutex."""
-        if isinstance(step, Send):
-            return lambda: self._pool.send(step, self.core.cluster_id, self.core.on_welcome)
+        """Returns a function that performs the blocking part of a wait or a callback. The caller runs it without holding the mutex."""
         if isinstance(step, Wait):
-            woken: queue.SimpleQueue[None] = queue.SimpleQueue()
+            woken: queue.SimpleQueue[None] = new_mailbox()
             wake = functools.partial(woken.put, None)
             self._subscribe(step, wake)
             return lambda: self._wait(step, woken, wake)

@@ -17,6 +17,7 @@ from ._messages import Certainty, Error, Events
 from ._process import current_process
 from ._steps import Flow, Signal, Wait
 from ._subscriptions import BUFFER_BYTES_MAX, ProgressReply, Subscription, size_of
+from ._traffic import Lane
 from ._types import EVERYTHING, ChangePosition, Consistency, Event, Order
 from .errors import Code, Compacted, HoldfastError
 
@@ -204,7 +205,7 @@ class WatchStream(Stream[Event]):
         core = self._core
         while not self._has_received(revision) and not self._is_full() and not self._closed.was_notified:
             try:
-                yield from self._read(until)
+                yield from self._resumable.run(self._watch.after, lambda: self._read(until))
             except Compacted:
                 # The watch's background request may still be valid: its node reports progress shortly after a compaction. If that
                 # request is running, wait and retry.
@@ -311,10 +312,13 @@ class WatchStream(Stream[Event]):
             return watch
 
         expected: tuple[type[Union[Events, Subscription]], ...] = (Events, Subscription)
+        lane = Lane.WATCH if wait else None
         while True:
             hold = WAIT_SECONDS if wait and is_first else 0.0
             try:
-                reply, _ = yield from self._core.exchange(build, until, *expected, cancel=self._closed, as_stream=wait, hold_seconds=hold)
+                reply, _ = yield from self._core.exchange(
+                    build, until, *expected, lane=lane, cancel=self._closed, as_stream=wait, hold_seconds=hold
+                )
                 return reply, after
             except Compacted:
                 # Report the compaction only if the watch's position is unchanged. A concurrent request may have advanced it beyond

@@ -1,10 +1,10 @@
 """The asyncio client: `Client` has the same methods as `holdfast_client.Client`.
 
 Await the methods that send a request, and use `async for` and `async with`. The methods `range`, `history`, `locks`,
-`observe`, `mirror`, `draft`, `lock` and `campaign` return their object directly and are not awaited.
+`observe`, `mirror`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not awaited.
 
-Tasks share the connections to a node. Cancelling a call does not affect other calls. A cancelled write may still take
-effect; a cancelled acquire is withdrawn.
+Tasks share the connections to a node. Cancelling a call does not affect other calls. A cancelled write is discarded if it
+was not sent yet, and may otherwise still take effect. A cancelled acquire is withdrawn, and iterators keep their progress.
 """
 
 from __future__ import annotations
@@ -17,7 +17,17 @@ from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, overload
 from . import _client as threads
 from ._calls import Writes
 from ._elections import Leader, LeadershipState
-from ._handles import ClientHandle, Handle, ItemsHandle, LockHandle, OptimisticTxnHandle, SessionHandle, WatcherHandle, keep_original_error
+from ._handles import (
+    ClientHandle,
+    Handle,
+    ItemsHandle,
+    LockHandle,
+    OptimisticTxnHandle,
+    PipelineHandle,
+    SessionHandle,
+    WatcherHandle,
+    keep_original_error,
+)
 from ._messages import LockStatus
 from ._tasks import Runner
 from ._types import Event, KeyChange, RangeItem
@@ -93,6 +103,12 @@ class Watcher(WatcherHandle, Items[Event]):
     request_progress = _awaited(threads.Watcher.request_progress)
     close = _awaited(threads.Watcher.close)
 
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        await self.close()
+
 
 class OptimisticTxn(OptimisticTxnHandle):
     """An optimistic transaction for one task, returned by `Client.draft` and `Session.draft`.
@@ -106,6 +122,18 @@ class OptimisticTxn(OptimisticTxnHandle):
     get = _awaited(threads.OptimisticTxn.get)
     range = _awaited(threads.OptimisticTxn.range)
     commit = _awaited(threads.OptimisticTxn.commit)
+
+
+class Pipeline(PipelineHandle):
+    """A batch of independent calls for one task, returned by `Client.pipeline` and `Session.pipeline`.
+
+    Add calls with `get`, `put` and the other methods, which are not awaited, then await `run`. A pipeline is not atomic,
+    and its calls can take effect in any order. Cancelling `run` discards the calls that were not sent yet.
+    """
+
+    _runner: Runner
+
+    run = _awaited(threads.Pipeline.run)
 
 
 class Lock(LockHandle):
@@ -173,6 +201,7 @@ class Writer(Handle[Writes]):
     """The write operations that `Client` and `Session` share."""
 
     _txn_class = OptimisticTxn
+    _pipeline = Pipeline
     _lock = Lock
 
     _runner: Runner
@@ -184,6 +213,7 @@ class Writer(Handle[Writes]):
     add = _awaited(threads.Writer.add)
     fence_advance = _awaited(threads.Writer.fence_advance)
     draft = _returning(threads.Writer.draft, OptimisticTxn)
+    pipeline = _returning(threads.Writer.pipeline, Pipeline)
 
 
 class Session(SessionHandle, Writer):
@@ -234,6 +264,7 @@ class Client(ClientHandle, Writer):
     _items = Items
 
     get = _awaited(threads.Client.get)
+    get_many = _awaited(threads.Client.get_many)
     range = _returning(threads.Client.range, Items[RangeItem])
     count = _awaited(threads.Client.count)
     history = _returning(threads.Client.history, Items[KeyChange])

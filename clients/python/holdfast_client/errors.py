@@ -1,13 +1,14 @@
 """The client's exceptions and error codes.
 
 `HoldfastError.certainty` states whether a failed request took effect. If that is unknown, the exception is always
-`OutcomeUnknown`, regardless of its code.
+`OutcomeUnknown`, regardless of its code. `PipelineFailed` instead carries one such exception for each failed call.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
-from typing import Optional
+from typing import Any, Optional
 
 from ._messages import Certainty, Error
 
@@ -122,6 +123,21 @@ class NotACounter(HoldfastError):
     """An `add` failed because the value is not a decimal integer or the sum overflows a signed 64-bit integer. Nothing was changed."""
 
 
+class PipelineFailed(HoldfastError):
+    """At least one call of a `Pipeline` failed. The other calls are unaffected, so do not repeat the whole pipeline.
+
+    `results` has the result or the `HoldfastError` of each call, and each error has its own `certainty`. The `certainty` of this
+    exception is `NOT_DONE` only if every call failed without effect.
+    """
+
+    def __init__(
+        self, message: str, code: int = Code.INTERNAL, certainty: Certainty = Certainty.UNKNOWN, *, results: Sequence[Any] = ()
+    ) -> None:
+        super().__init__(message, code, certainty)
+        self.results = results
+
+
+_CODES = frozenset(Code)
 _TYPES: dict[int, type[HoldfastError]] = {
     **dict.fromkeys(range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1), Unavailable),
     Code.SESSION_UNKNOWN: SessionLost,
@@ -138,7 +154,7 @@ def error_of(answer: Error) -> HoldfastError:
     """Converts an error response to an exception."""
     unknown = answer.certainty is Certainty.UNKNOWN
     kind = OutcomeUnknown if unknown else _TYPES.get(answer.code, HoldfastError)
-    code = Code(answer.code) if answer.code in set(Code) else answer.code
+    code = Code(answer.code) if answer.code in _CODES else answer.code
     message = f"{answer.message} (the request may have taken effect)" if unknown else answer.message
     return kind(message, code, answer.certainty, None if answer.retry_after_ms is None else answer.retry_after_ms / 1000)
 

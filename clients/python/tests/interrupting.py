@@ -7,7 +7,19 @@ import sys
 from types import FrameType
 from typing import Any, Callable
 
-FILES = {"_client.py", "_elections.py", "_locks.py", "_runner.py", "_sessions.py", "_sockets.py", "_steps.py", "_threads.py"}
+FILES = {
+    "_client.py",
+    "_elections.py",
+    "_locks.py",
+    "_queue.py",
+    "_sequences.py",
+    "_core.py",
+    "_runner.py",
+    "_sessions.py",
+    "_sockets.py",
+    "_steps.py",
+    "_threads.py",
+}
 
 
 def interrupt_at(line: int, function: Callable[[], object]) -> bool:

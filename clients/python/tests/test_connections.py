@@ -19,6 +19,8 @@ from support import TIMEOUT, client_clock, cluster
 
 from holdfast_client import Client, Item, KeyRange, OutcomeUnknown, Unavailable, aio
 from holdfast_client import _messages as m
+from holdfast_client._platform import now
+from holdfast_client._steps import Flow, Wait
 
 
 def on_threads(endpoints: list[str], method: str, *arguments: Any, timeout: float = TIMEOUT) -> Any:
@@ -178,6 +180,17 @@ class Connections(unittest.TestCase):
         # Send no pings, because a late pong would count as a sign of life.
         with mock.patch("holdfast_client._protocol.PING_SECONDS", 2 * TIMEOUT):
             asyncio.run(read())
+
+
+class Waits(unittest.TestCase):
+    def test_very_short_wait_of_a_thread_ends(self) -> None:
+        # Regression: before Python 3.13, a retry with a backoff of a few microseconds could block forever.
+        def wait_briefly() -> Flow[None]:
+            for number in range(5000):
+                yield Wait(now() + number * 1e-8)
+
+        with ThreadPoolExecutor(1) as pool, Client("127.0.0.1:1") as client:
+            pool.submit(client._runner.run, wait_briefly()).result(TIMEOUT)
 
 
 class Interrupts(unittest.TestCase):

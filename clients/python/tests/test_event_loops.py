@@ -103,6 +103,7 @@ class IdleSessions(unittest.TestCase):
             async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
                 before = await function_calls_of_a_get(client)
                 await asyncio.gather(*(client.session() for _ in range(1000)))
-                self.assertLess(await function_calls_of_a_get(client), 3 * before)
+                # The keep-alive tasks start over several iterations of the event loop.
+                self.assertLess(min([await function_calls_of_a_get(client) for _ in range(20)]), 3 * before)
 
         asyncio.run(main())

@@ -55,14 +55,12 @@ class Interrupts(unittest.TestCase):
 
     def test_timeout_error_from_a_signal_handler_reaches_the_caller(self) -> None:
         # Regression: TimeoutError is an OSError, so the client took it for a network error and went on waiting.
-        # Without pings, the socket's own timeout is far away, so even an error with the same text is recognized.
         with mock.patch("holdfast_client._protocol.PING_SECONDS", 2 * TIMEOUT):
             self.check_timeout_error("limited", "the task timed out")
 
     def test_timeout_error_from_a_signal_handler_reaches_the_caller_when_a_ping_is_due(self) -> None:
         # Regression: the client discarded the error if the socket's own timeout was about to expire.
-        with mock.patch("holdfast_client._sockets.TIMER_SLACK_SECONDS", float("inf")):
-            self.check_timeout_error("limited late", "time limit exceeded")
+        self.check_timeout_error("limited late", "time limit exceeded")
 
     def check_timeout_error(self, name: str, message: str) -> None:
         def time_out(*_: object) -> None:

@@ -249,10 +249,11 @@ class WatchFailover(unittest.TestCase):
 
 
 class LongPolls(unittest.TestCase):
-    """Tests against a fake node that holds each long poll until a put arrives, and then reports progress to revision 20."""
+    """Tests against a fake node that holds each long poll until a ping follows a put, and then reports progress to revision 20."""
 
     def setUp(self) -> None:
         self.polls: list[m.Watch] = []
+        self.has_changed = False
         self.node = Node(self.answer)
         self.addCleanup(self.node.close)
 
@@ -261,7 +262,10 @@ class LongPolls(unittest.TestCase):
             self.polls.append(request)
             return None
         if isinstance(request, m.Put):
-            return m.PutDone(20), m.Events(ChangePosition(20), False, ())
+            self.has_changed = True
+            return m.PutDone(20)
+        if isinstance(request, m.Ping) and self.has_changed:
+            return m.Pong(), m.Events(ChangePosition(20), False, ())
         return m.Events(ChangePosition(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
 
     def test_timeouts_share_one_long_poll_and_open_no_new_connections(self) -> None:

@@ -1,0 +1,55 @@
+"""Classifies requests, so that control traffic never waits behind bulk traffic. Each lane has its own connections."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from . import _messages as messages
+
+
+class Lane(IntEnum):
+    """A class of requests that may share a connection."""
+
+    DATA = 0
+    """Reads and writes. Only these requests pass through a `RequestQueue`."""
+    CONTROL = 1
+    """Small requests that open, renew or close a session, or that release a lock or update a leadership."""
+    ACQUIRE = 2
+    """Lock acquires, which may wait for hours."""
+    WATCH = 3
+    """Watch streams and long polls."""
+
+
+DATA, CONTROL = Lane.DATA, Lane.CONTROL
+"""Aliases for hot paths. Before Python 3.12, looking up a member of an enum is slow."""
+
+LANES: dict[type, Lane] = {
+    messages.SessionOpen: Lane.CONTROL,
+    messages.SessionKeepAlive: Lane.CONTROL,
+    messages.SessionClose: Lane.CONTROL,
+    messages.LockRelease: Lane.CONTROL,
+    messages.LockAcquire: Lane.ACQUIRE,
+    messages.LockClaim: Lane.ACQUIRE,
+}
+"""The lanes of the requests that are not data, whatever their content."""
+
+CONTROL_BYTES_MAX = 16 * 1024
+"""The size above which a control request counts as data. A leader can proclaim a value of any size."""
+
+READS = frozenset(
+    {
+        messages.Status,
+        messages.Members,
+        messages.Figures,
+        messages.Get,
+        messages.GetAt,
+        messages.Scan,
+        messages.Count,
+        messages.History,
+        messages.Watch,
+        messages.Readers,
+        messages.LockQuery,
+        messages.Locks,
+    }
+)
+"""The requests that change nothing."""

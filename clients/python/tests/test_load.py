@@ -1,0 +1,255 @@
+"""A client's own load costs it no session, delays no control request, and takes linear time."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import subprocess
+import sys
+import threading
+import unittest
+from collections.abc import Awaitable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Callable
+
+from fake_node import GOT, Node
+from support import TIMEOUT, cluster, counted_calls, eventually, linked_cluster, program_environment
+
+from holdfast_client import Certainty, Client, Code, State, Unavailable, aio
+from holdfast_client import _messages as m
+
+MEGABYTE = b"x" * 1_000_000
+REPLIES = {
+    m.SessionOpen: m.SessionOpened(5, 1, 600_000),
+    m.SessionClose: m.SessionClosed(True),
+    m.LockAcquire: m.LockGranted(41),
+    m.LockRelease: m.LockReleased(),
+    m.Transaction: m.TransactionDone(9, ()),
+    m.Ping: m.Pong(),
+}
+
+
+class SlowLink(unittest.IsolatedAsyncioTestCase):
+    """The asyncio client on a link of 10 Mbit/s."""
+
+    async def asyncSetUp(self) -> None:
+        asyncio.get_running_loop().set_debug(False)
+        self.link = linked_cluster().link
+        self.client: Any = self.connect()
+
+    async def asyncTearDown(self) -> None:
+        await self.call(self.client.close)
+
+    def connect(self) -> Any:
+        return aio.Client(self.link.endpoint, timeout=TIMEOUT)
+
+    def call(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Awaitable[Any]:
+        return asyncio.create_task(method(*arguments, **options))
+
+    async def test_lock_survives_reads_and_writes_that_saturate_the_link(self) -> None:
+        # Regression: keep-alives waited behind the replies and the values on the same connection.
+        await self.call(self.client.put, "large", MEGABYTE)
+        lock = self.client.lock("saturated", ttl=5)
+        await self.call(lock.acquire)
+        load = [self.call(self.client.get, "large") for _ in range(300)] + [self.call(self.client.put, "up", MEGABYTE) for _ in range(30)]
+        self.assertFalse(await self.call(lock.session.wait, State.LOST, timeout=6))
+        await self.call(lock.release)
+        await self.call(self.client.close)
+        await asyncio.gather(*load, return_exceptions=True)
+
+    async def test_excess_calls_expire_in_the_queue_and_are_not_sent(self) -> None:
+        # Regression: all calls were sent, so the link carried replies that no caller wanted, and hardly any call succeeded.
+        await self.call(self.client.put, "medium", MEGABYTE[:100_000])
+        calls = [self.call(self.client.get, "medium", timeout=2) for _ in range(200)]
+        errors = [error for error in await asyncio.gather(*calls, return_exceptions=True) if isinstance(error, Unavailable)]
+        self.assertGreater(sum("expired in the client's queue" in error.message for error in errors), 100)
+        self.assertEqual({(error.code, error.certainty) for error in errors}, {(Code.TIMEOUT, Certainty.NOT_DONE)})
+
+    async def test_unexpectedly_large_replies_do_not_block_later_calls(self) -> None:
+        # Regression: a small get waited until the link had carried the replies to all calls that had timed out.
+        await self.call(self.client.put, "large", MEGABYTE)
+        for _ in range(3):
+            await asyncio.gather(*(self.call(self.client.get, "absent") for _ in range(100)))
+        await asyncio.gather(*(self.call(self.client.get, "large", timeout=1) for _ in range(100)), return_exceptions=True)
+        self.assertIsNone(await self.call(self.client.get, "absent"))
+
+
+class SlowLinkWithThreads(SlowLink):
+    def connect(self) -> Any:
+        self.threads = ThreadPoolExecutor(400)
+        self.addCleanup(self.threads.shutdown)
+        return Client(self.link.endpoint, timeout=TIMEOUT)
+
+    def call(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Awaitable[Any]:
+        return asyncio.wrap_future(self.threads.submit(method, *arguments, **options))
+
+
+class Control(unittest.IsolatedAsyncioTestCase):
+    async def connect(self, answer: Callable[[Any], Any]) -> aio.Client:
+        asyncio.get_running_loop().set_debug(False)
+        node = Node(answer)
+        self.addCleanup(node.close)
+        client = aio.Client(node.endpoint, timeout=TIMEOUT)
+        self.addAsyncCleanup(client.close)
+        return client
+
+    def start(self, calls: Any) -> list[asyncio.Future[Any]]:
+        tasks = [asyncio.ensure_future(call) for call in calls]
+        self.addAsyncCleanup(cancel, tasks)
+        return tasks
+
+    async def test_lock_and_leadership_overtake_the_writes_of_their_session(self) -> None:
+        # Regression: an acquire waited for a sequence number behind the session's writes.
+        session = await (await self.connect(lambda request: REPLIES.get(type(request)))).session()
+        writes = self.start(session.put("a", MEGABYTE[:1000]) for _ in range(2000))
+        await asyncio.sleep(0)
+        async with session.lock("free"), session.campaign("free too", "me"):
+            pass
+        self.assertFalse(any(write.done() for write in writes))
+
+    async def test_free_lock_is_granted_beside_more_waiters_than_one_connection_holds(self) -> None:
+        asyncio.get_running_loop().set_debug(False)
+        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client, client.lock("hot", ttl=600):
+            sessions = [await client.session(ttl=600) for _ in range(5)]
+            waiters = self.start(session.lock("hot").acquire() for session in sessions * 420)
+            while (await client.lock_state("hot")).waiters < len(waiters):
+                await asyncio.sleep(0.05)
+            async with client.lock("cold", ttl=600):
+                pass
+
+    async def test_acquire_behind_a_full_window_of_waiters_fails_early_and_names_the_limit(self) -> None:
+        # Regression: the acquire waited for the client's whole timeout.
+        client = await self.connect(lambda request: None if isinstance(request, m.LockAcquire) else REPLIES[type(request)])
+        session = await client.session()
+        self.start(session.lock("hot").acquire() for _ in range(1024))
+        await asyncio.sleep(0)
+        with self.assertRaisesRegex(Unavailable, "within 1,024 of its oldest"):
+            await asyncio.wait_for(session.lock("free").acquire(), TIMEOUT / 2)
+
+    async def test_cleanups_after_many_cancellations_start_a_few_at_a_time(self) -> None:
+        # Regression: all cleanups ran in one iteration of the event loop, and an unrelated session missed its keep-alives.
+        client = await self.connect(lambda request: None if isinstance(request, m.LockAcquire) else REPLIES[type(request)])
+        session = await client.session()
+        waiters = self.start(session.lock("hot").acquire() for _ in range(900))
+        await asyncio.sleep(0)
+        for waiter in waiters:
+            waiter.cancel()
+        await asyncio.sleep(0)
+        self.assertLess(len(asyncio.all_tasks()), 200)
+
+    def test_session_survives_waiters_that_use_up_the_file_descriptors(self) -> None:
+        # Regression: waiting threads took every pooled connection, and the keep-alive could not open another.
+        program = """
+import resource, threading, holdfast_client as h
+resource.setrlimit(resource.RLIMIT_NOFILE, (32, 32))
+client = h.Client(timeout=30)
+waiters, lock = client.session(ttl=600), client.lock("descriptors", ttl=5)
+lock.acquire()
+for _ in range(40):
+    threading.Thread(target=waiters.lock("descriptors").acquire, daemon=True).start()
+print(lock.session.wait(h.State.LOST, timeout=6))
+"""
+        environment = {**program_environment(), "HOLDFAST_ENDPOINTS": linked_cluster().link.endpoint}
+        ended = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, timeout=3 * TIMEOUT, check=False)
+        self.assertEqual(ended.stdout, b"False\n", ended.stderr)
+
+
+class Costs(unittest.TestCase):
+    def node(self, answer: Callable[[Any], Any]) -> Node:
+        node = Node(answer)
+        self.addCleanup(node.close)
+        return node
+
+    def assert_linear(self, work: Callable[[aio.Client, int], Awaitable[object]], count: int) -> None:
+        node = self.node(lambda request: m.PutDone(9) if isinstance(request, m.Put) else REPLIES[type(request)])
+
+        async def calls_per_item(count: int) -> float:
+            async with aio.Client(node.endpoint, timeout=10 * TIMEOUT) as client:
+                with counted_calls() as calls:
+                    await work(client, count)
+            return calls[0] / count
+
+        self.assertLess(asyncio.run(calls_per_item(4 * count)), 2 * asyncio.run(calls_per_item(count)))
+
+    def test_tasks_that_share_a_lock_object_cost_linear_time(self) -> None:
+        # Regression: each release woke every waiting task.
+        async def work(client: aio.Client, count: int) -> None:
+            lock = (await client.session()).lock("shared")
+
+            async def use() -> None:
+                async with lock:
+                    pass
+
+            await asyncio.gather(*(use() for _ in range(count)))
+
+        self.assert_linear(work, 60)
+
+    def test_writes_that_wait_for_a_sequence_number_cost_linear_time(self) -> None:
+        # Regression: each reply woke every waiting write.
+        async def work(client: aio.Client, count: int) -> None:
+            session = await client.session()
+            await asyncio.gather(*(session.put("a", "1") for _ in range(count)))
+
+        self.assert_linear(work, 1500)
+
+    def test_cancelling_many_acquires_costs_linear_time(self) -> None:
+        async def work(client: aio.Client, count: int) -> None:
+            tasks = [asyncio.ensure_future(client.lock("hot").acquire()) for _ in range(count)]
+            await asyncio.sleep(0)
+            await cancel(tasks)
+            await eventually(lambda: not client._runner._jobs, "the cleanup")
+
+        self.assert_linear(work, 300)
+
+    def test_blocking_get_makes_few_function_calls(self) -> None:
+        # Regression: a get made 222 calls, and took 1.6 times the CPU time of redis-py.
+        def calls_of_a_get() -> int:
+            with counted_calls() as calls:
+                client.get("costs")
+            return calls[0]
+
+        with Client(cluster().endpoints, timeout=TIMEOUT) as client:
+            client.put("costs", b"v" * 256)
+            self.assertLessEqual(min(calls_of_a_get() for _ in range(50)), 130)
+
+    def test_slow_reply_to_a_quick_get_is_still_delivered(self) -> None:
+        gets, is_slow = itertools.count(), threading.Event()
+
+        def answer(request: Any) -> Any:
+            if isinstance(request, m.Get) and is_slow.is_set() and not next(gets):
+                return None
+            return GOT if isinstance(request, m.Get) else (m.Pong(), GOT)
+
+        with Client(self.node(answer).endpoint, timeout=TIMEOUT) as client:
+            for _ in range(10):
+                client.get("a")
+            is_slow.set()
+            self.assertEqual(client.get("a"), GOT.item)
+
+    def test_client_follows_a_leader_through_many_addresses_and_forgets_the_old_ones(self) -> None:
+        # Regression: the client kept every former address, and an idle socket for each.
+        def answer(address: list[str], request: Any) -> Any:
+            is_leader = address[0] == leader.endpoint
+            return m.PutDone(9) if is_leader else m.Error(Code.NOT_LEADER, Certainty.NOT_DONE, "moved", m.Leader(2, leader.endpoint))
+
+        def start() -> Node:
+            address: list[str] = []
+            node = self.node(lambda request: answer(address, request))
+            node.hangs_up = True
+            address.append(node.endpoint)
+            return node
+
+        leader = start()
+        with Client(leader.endpoint, timeout=TIMEOUT) as client:
+            for _ in range(100):
+                leader = start()
+                self.assertEqual(client.put("a", "1"), 9)
+            core = client._runner.core
+            self.assertLessEqual(max(len(core._nodes), len(core._links)), 66)
+            self.assertLessEqual(len(client._runner._pool._idle), 66)
+
+
+async def cancel(tasks: list[Any]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
