@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use protocol::{Frame, FrameError, Login};
+use protocol::{FrameError, Login};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
@@ -36,9 +36,8 @@ enum Event {
     /// The password or token was reread from its file and may have changed.
     LoginReloaded(Login),
     Connected,
-    /// Part of a frame arrived, or a blocked write made progress.
+    /// Bytes arrived, or a blocked write made progress.
     Progressed,
-    Frame(Frame),
     Garbage(FrameError),
     Disconnected(io::Error),
 }
@@ -96,13 +95,14 @@ impl Driver {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.poll_dials(cx);
         let (events, mut has_read) = (&mut self.events, false);
-        self.links.retain(|conn, link| {
-            let read = link.poll_read(cx, |event| events.push((*conn, event)));
-            has_read |= read.is_ready();
-            link.is_open()
-        });
+        for (conn, link) in &mut self.links {
+            has_read |= link.poll_read(cx, |event| events.push((*conn, event))).is_ready();
+        }
         let is_private = self.tls.is_some();
         let continues = self.shared.turn(cx.waker(), &mut self.turn, |core, now| {
+            for (conn, link) in &mut self.links {
+                link.take_frames(|header, body| core.handle_frame(now, *conn, header, body));
+            }
             for (conn, event) in events.drain(..) {
                 deliver(core, now, conn, event, is_private);
             }
@@ -110,7 +110,9 @@ impl Driver {
         self.carry_out_io();
         let events = &mut self.events;
         self.links.retain(|conn, link| {
-            link.poll_write(cx, |event| events.push((*conn, event)));
+            if link.is_open() {
+                link.poll_write(cx, |event| events.push((*conn, event)));
+            }
             link.is_open()
         });
         if !continues {
@@ -203,7 +205,6 @@ fn deliver(core: &mut Core, now: Micros, conn: ConnId, event: Event, is_private:
         Event::LoginReloaded(login) => core.log_in(login, is_private),
         Event::Connected => core.connected(now, conn),
         Event::Progressed => core.progressed(now, conn),
-        Event::Frame(frame) => core.received(now, conn, frame),
         Event::Garbage(error) => core.received_garbage(now, conn, &error),
         Event::Disconnected(error) => match refusal(&error) {
             Some(why) => core.distrusted(now, conn, &why),

@@ -36,6 +36,12 @@ use crate::{Error, Result};
 /// count a suspension of the machine, so only the clock reveals one.
 const SUSPENSION_CHECK_US: u64 = 500_000;
 
+/// A turn of the driver that is this late follows a stall of the process or the runtime, in
+/// microseconds. Responses may then lie unread in the sockets, so calls and connections do not time
+/// out for another `STALL_GRACE_US`.
+const STALL_US: u64 = 250_000;
+const STALL_GRACE_US: u64 = 100_000;
+
 /// The timeout of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeout {
@@ -90,6 +96,10 @@ struct State {
     freed_bytes: usize,
     /// The driver's waker, unless the driver has been woken since its last turn.
     driver: Option<Waker>,
+    /// When the driver's next turn is due at the latest.
+    turn_due_at: Micros,
+    /// The end of the grace period after a stall.
+    grace_until: Option<Micros>,
     phase: Phase,
 }
 
@@ -143,6 +153,8 @@ impl Shared {
             wakers: Vec::new(),
             freed_bytes: 0,
             driver: None,
+            turn_due_at: Micros::NEVER,
+            grace_until: None,
             phase: Phase::Running,
         };
         Shared {
@@ -234,13 +246,14 @@ impl Shared {
         }
         let now = state.clock.now();
         deliver(&mut state.core, now);
-        state.core.tick(now);
+        state.tick(now);
         state.route_outputs();
         state.batches.feed(now, &mut state.core, &mut state.waiters);
         state.route_outputs();
         turn.io.append(&mut state.io);
         turn.io.extend(std::iter::from_fn(|| state.core.poll_output()));
-        (turn.now, turn.wake_at) = (now, state.wake_at(now));
+        state.turn_due_at = state.wake_at(now).max(now);
+        (turn.now, turn.wake_at) = (now, state.turn_due_at);
         if !state.settling.is_empty() && state.is_settled() {
             for settled in state.settling.drain(..) {
                 settled.send(()).ok();
@@ -333,7 +346,7 @@ impl State {
             }
             Waiter::Batch { batch, index } => {
                 self.wakers.extend(self.batches.complete(*batch, *index, result));
-                self.waiters.remove(ticket.0);
+                self.waiters.delete(ticket.0);
             }
             Waiter::Done(_) => unreachable!("a call has one result"),
         }
@@ -349,9 +362,24 @@ impl State {
         }
     }
 
+    fn tick(&mut self, now: Micros) {
+        self.grace_until = match self.grace_until {
+            None => (now.since(self.turn_due_at) >= STALL_US).then(|| now.plus(STALL_GRACE_US)),
+            Some(until) => (now < until).then_some(until),
+        };
+        if self.grace_until.is_none() {
+            self.core.tick(now);
+        } else {
+            self.core.tick_sessions(now);
+            self.core.send_waiting(now);
+        }
+    }
+
     fn wake_at(&self, now: Micros) -> Micros {
         if self.batches.can_feed(&self.core) {
             now
+        } else if let Some(until) = self.grace_until {
+            until
         } else if self.sessions.is_empty() {
             self.core.wake_at()
         } else {

@@ -37,7 +37,9 @@ const RELAY_FLAG: u8 = 1;
 
 const CHECKSUM_OFFSET: usize = 4;
 const CHECKED_OFFSET: usize = 8;
+const KIND_OFFSET: usize = 12;
 const FLAGS_OFFSET: usize = 13;
+const REQUEST_ID_OFFSET: usize = 16;
 const START: [u8; CHECKSUM_OFFSET] = [MAGIC[0], MAGIC[1], MAGIC[2], FRAME_VERSION];
 const START_CHECKSUM: u32 = crc32_of_start();
 /// A hasher that has consumed [`START`]. Cloning it is cheaper than creating a hasher, which detects
@@ -136,6 +138,17 @@ pub enum FrameError {
 /// [`Limits::request_body_bytes_max`](crate::Limits::request_body_bytes_max) for requests and
 /// [`Limits::reply_body_bytes_max`](crate::Limits::reply_body_bytes_max) for responses.
 pub fn decode(buf: &mut BytesMut, body_bytes_max: u32) -> Result<Option<Frame>, FrameError> {
+    let Some((header, frame_bytes)) = verify(buf, body_bytes_max)? else {
+        return Ok(None);
+    };
+    let mut body = buf.split_to(frame_bytes).freeze();
+    body.advance(HEADER_BYTES);
+    Ok(Some(Frame { header, body }))
+}
+
+/// Like [`decode`], but leaves the frame in `buf`. Returns its header and its total size in bytes.
+#[inline]
+pub fn verify(buf: &[u8], body_bytes_max: u32) -> Result<Option<(Header, usize)>, FrameError> {
     let Some((stated, header)) = read_header(buf, body_bytes_max)? else {
         return Ok(None);
     };
@@ -150,10 +163,7 @@ pub fn decode(buf: &mut BytesMut, body_bytes_max: u32) -> Result<Option<Frame>, 
     if computed != stated {
         return Err(FrameError::BadChecksum { stated, computed });
     }
-    let frame_bytes = CHECKED_OFFSET + checked.len();
-    let mut body = buf.split_to(frame_bytes).freeze();
-    body.advance(HEADER_BYTES);
-    Ok(Some(Frame { header, body }))
+    Ok(Some((header, CHECKED_OFFSET + checked.len())))
 }
 
 /// Decodes the header at the front of `buf` without consuming it or waiting for the body. Returns
@@ -291,13 +301,12 @@ pub(crate) fn encode_request(
 pub(crate) fn begin(kind: u8, request_id: u64, out: &mut BytesMut) -> usize {
     let start = out.len();
     out.reserve(2 * HEADER_BYTES);
-    out.put_slice(&START);
-    out.put_u32_le(0); // Placeholder for the checksum.
-    out.put_u32_le(0); // Placeholder for the length.
-    out.put_u8(kind);
-    out.put_u8(0); // No flags.
-    out.put_u16_le(0); // The reserved bytes.
-    out.put_u64_le(request_id);
+    // The checksum and the length are placeholders, and no flag is set.
+    let mut header = [0; HEADER_BYTES];
+    header[..CHECKSUM_OFFSET].copy_from_slice(&START);
+    header[KIND_OFFSET] = kind;
+    header[REQUEST_ID_OFFSET..].copy_from_slice(&request_id.to_le_bytes());
+    out.put_slice(&header);
     start
 }
 

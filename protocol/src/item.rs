@@ -1,6 +1,6 @@
 //! A key's value and metadata, used in responses and watch events.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_bytes};
 use crate::lifetime::Expiry;
@@ -69,6 +69,18 @@ impl Item {
             version: self.version,
             session: self.session,
         }
+    }
+
+    /// Like [`Item::read`], for an item that fills `body`. Returns `None` if it does not.
+    #[inline]
+    pub(crate) fn copy_from(body: &[u8]) -> Option<Item> {
+        let (mut fields, value) = body.split_at_checked(4 * size_of::<u64>() + size_of::<u32>())?;
+        let (create_revision, mod_revision) = (fields.get_u64_le(), fields.get_u64_le());
+        let (version, session) = (fields.get_u64_le(), fields.get_u64_le());
+        (fields.get_u32_le() as usize == value.len()).then(|| {
+            let value = Bytes::copy_from_slice(value);
+            Item { value, create_revision, mod_revision, version, session }
+        })
     }
 
     pub(crate) fn read(reader: &mut Reader) -> Result<Item, DecodeError> {

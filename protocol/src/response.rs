@@ -383,8 +383,28 @@ impl Response {
 
     /// Like [`Response::decode`], but copies each key and value, so that keeping one does not keep
     /// the body's buffer allocated.
-    pub fn decode_copied(kind: u8, body: Bytes) -> Result<Response, DecodeError> {
-        Response::read_all(kind, Reader::copying(body))
+    #[inline]
+    pub fn decode_copied(kind: u8, body: &[u8]) -> Result<Response, DecodeError> {
+        match Response::read_get_or_put(kind, body) {
+            Some(response) => Ok(response),
+            None => Response::read_all(kind, Reader::copying(Bytes::copy_from_slice(body))),
+        }
+    }
+
+    /// Decodes the two most frequent responses without a `Reader`. Returns `None` for any other
+    /// response, and for a malformed one.
+    #[inline]
+    fn read_get_or_put(kind: u8, body: &[u8]) -> Option<Response> {
+        let (revision, rest) = body.split_first_chunk()?;
+        let revision = u64::from_le_bytes(*revision);
+        match (kind, rest) {
+            (kind::PUT_DONE, []) => Some(Response::Put { revision }),
+            (kind::GOT, [0]) => Some(Response::Get { revision, item: None }),
+            (kind::GOT, [1, item @ ..]) => {
+                Some(Response::Get { revision, item: Some(Item::copy_from(item)?) })
+            }
+            _ => None,
+        }
     }
 
     fn read_all(kind: u8, mut reader: Reader) -> Result<Response, DecodeError> {
@@ -507,6 +527,29 @@ impl Response {
                 waiters: reader.u32("waiters")?,
             }),
             _ => Err(DecodeError::UnknownKind { kind }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copying_decoder_agrees_with_the_sharing_one_on_valid_and_damaged_bodies() {
+        let value = Bytes::from_static(b"value");
+        let item = Item { value, create_revision: 2, mod_revision: 3, version: 4, session: 5 };
+        let get = |item| Response::Get { revision: 7, item };
+        for response in [Response::Put { revision: 7 }, get(None), get(Some(item))] {
+            let mut body = BytesMut::new();
+            response.encode_body(&mut body);
+            assert_eq!(Response::read_get_or_put(response.kind(), &body), Some(response.clone()));
+            body.put_u8(1);
+            for length in 0..=body.len() {
+                let body = body.clone().freeze().slice(..length);
+                let copied = Response::decode_copied(response.kind(), &body);
+                assert_eq!(copied, Response::decode(response.kind(), body));
+            }
         }
     }
 }

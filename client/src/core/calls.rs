@@ -54,13 +54,15 @@ impl Core {
             }
             self.lose_session(session, "the request to open it was cancelled");
         } else if role == Role::Caller && !self.make_orphan(ticket) {
-            let pending = self.remove(ticket).expect("the call is pending");
+            let pending = self.call(ticket);
+            let sent_write = sent_on.filter(|_| pending.changes_state());
             if pending.class == Class::Ordinary && now.since(pending.submitted_at) >= BACKLOG_US {
                 self.queue.counts(now).abandoned += 1;
             }
-            if let Some((conn, id)) = sent_on.filter(|_| pending.changes_state()) {
+            if let Some((conn, id)) = sent_write {
                 self.conn_mut(conn).mark_abandoned_write(id);
             }
+            self.remove(ticket);
         }
     }
 
@@ -135,6 +137,7 @@ impl Core {
     }
 
     /// Adds a call to its send queue.
+    #[inline]
     pub(super) fn queue(&mut self, ticket: Ticket) {
         let Pending { endpoint, class, .. } = *self.call(ticket);
         if let Some(endpoint) = endpoint {
@@ -145,6 +148,7 @@ impl Core {
     }
 
     /// Removes a call from its send queue, if it is there.
+    #[inline]
     pub(super) fn dequeue(&mut self, ticket: Ticket) {
         let Pending { endpoint, class, .. } = *self.call(ticket);
         if let Some(endpoint) = endpoint {
@@ -183,27 +187,27 @@ impl Core {
 
     /// Completes a call and handles its result according to the call's role.
     pub(super) fn finish(&mut self, ticket: Ticket, result: Result<Response, Error>) {
-        let Some(pending) = self.remove(ticket) else {
-            return;
-        };
-        match pending.role {
+        let Some(&Pending { role, sent_at, .. }) = self.pending.get(ticket.0) else { return };
+        if role == Role::Orphan {
+            self.release_if_granted(ticket, &result);
+        }
+        self.remove(ticket);
+        match role {
             Role::Caller => self.outputs.push_back(Output::Done { ticket, result }),
-            Role::Orphan => self.finish_orphan(&pending, &result),
-            Role::Open(session) => self.finish_open(ticket, session, pending.sent_at, result),
+            Role::Open(session) => self.finish_open(ticket, session, sent_at, result),
             Role::Close(session) => self.finish_close(ticket, session, result),
-            Role::KeepAlive(session) => self.finish_keep_alive(session, pending.sent_at, result),
+            Role::KeepAlive(session) => self.finish_keep_alive(session, sent_at, result),
             Role::Discovery => self.finish_discovery(result),
-            Role::LeaderProbe => {}
+            Role::Orphan | Role::LeaderProbe => {}
             Role::Watch(id) => self.fail_watch(id, result),
             Role::ProgressPoll(id) => self.fail_progress_poll(id),
         }
     }
 
     /// Removes a pending call without reporting a result. A later response to the call is ignored.
-    #[inline]
-    pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Pending> {
-        let Pending { role, class, session, endpoint, deadline, sent_on, .. } =
-            *self.pending.get(ticket.0)?;
+    pub(super) fn remove(&mut self, ticket: Ticket) {
+        let Some(pending) = self.pending.get(ticket.0) else { return };
+        let Pending { role, class, session, endpoint, deadline, sent_on, .. } = *pending;
         if sent_on.is_none() {
             self.dequeue(ticket);
         }
@@ -216,7 +220,7 @@ impl Core {
         if let Some((key, sequence)) = session {
             self.leave_session(ticket, key, sequence);
         }
-        self.pending.remove(ticket.0)
+        self.pending.delete(ticket.0);
     }
 
     /// Removes a call from its session, which may let other calls of the session proceed.

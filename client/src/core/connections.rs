@@ -1,6 +1,6 @@
 //! Opens and closes connections, and reacts to their events and timers.
 
-use protocol::{Certainty, Error as Refusal, ErrorCode, Frame, FrameError, Request};
+use protocol::{Certainty, Error as Refusal, ErrorCode, Frame, FrameError, Header, Request};
 
 use super::backoff::RECONNECT_US_MAX;
 use super::class::Lane;
@@ -81,18 +81,24 @@ impl Core {
 
     /// Passes a received protocol frame to the core. The frame's body must not exceed
     /// [`Core::body_bytes_max`].
+    #[expect(clippy::needless_pass_by_value, reason = "released programs pass the frame by value")]
     pub fn received(&mut self, now: Micros, conn: ConnId, frame: Frame) {
+        self.handle_frame(now, conn, frame.header, &frame.body);
+        self.send_waiting(now);
+    }
+
+    /// Like [`Core::received`], but borrows the body, and sends no queued call.
+    pub(crate) fn handle_frame(&mut self, now: Micros, conn: ConnId, header: Header, body: &[u8]) {
         if let Some(link) = self.conns.get_mut(&conn) {
             link.record_activity(now);
             match link.phase {
                 Phase::Resolving | Phase::Connecting => {
                     self.close_conn(now, conn, "received a response before the handshake");
                 }
-                Phase::Handshaking => self.handle_welcome(now, conn, frame),
-                Phase::Ready => self.handle_reply_frame(now, conn, frame),
+                Phase::Handshaking => self.handle_welcome(now, conn, header.kind, body),
+                Phase::Ready => self.handle_reply_frame(now, conn, header, body),
             }
         }
-        self.send_waiting(now);
     }
 
     /// Reports that a connection received bytes that are not a valid frame.
@@ -178,7 +184,7 @@ impl Core {
     }
 
     /// Records a response whose call has timed out or been abandoned. Only closing the connection
-    /// stops such responses, so the client does that if they occupy the link.
+    /// stops such responses, so the client does that if many more of them would occupy the link.
     pub(super) fn record_unwanted(
         &mut self,
         now: Micros,
@@ -195,7 +201,7 @@ impl Core {
         let link = self.conn(conn);
         let unwanted = link.tickets().filter(|ticket| self.pending.get(ticket.0).is_none());
         let is_mostly_unwanted = 2 * unwanted.count() as u64 > link.window.calls();
-        if is_mostly_unwanted && !self.has_unrepeatable_call(conn) {
+        if is_mostly_unwanted && link.window.is_overfull() && !self.has_unrepeatable_call(conn) {
             self.retire_conn(now, conn);
         }
     }

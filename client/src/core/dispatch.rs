@@ -6,6 +6,7 @@ use super::class::{Class, Lane};
 use super::conn::{Phase, SentKind};
 use super::deadlines::EXTENSION_US_MAX;
 use super::{ConnId, Core, Micros, Role, Ticket};
+use crate::mutant::{self, Mutant};
 
 /// The maximum number of connections per node and lane. The client needs more than one only for
 /// the waiting requests that exceed a node's limit per connection.
@@ -101,16 +102,22 @@ impl Core {
         self.pinned.range((from, Ticket(0))..).next().copied()
     }
 
-    /// Takes the most urgent call that can go to the leader out of the queue. Returns false if
-    /// there is none.
+    /// Sends the calls of the most urgent class that can go to the leader, while their connection
+    /// has room. Returns false if no call can go.
     fn send_next(&mut self, now: Micros) -> bool {
         for class in Class::ALL {
-            if let Some(oldest) = self.queue.oldest(class)
+            if self.queue.len(class) > 0
                 && self.queue.resume(now, class)
                 && let Some(conn) = self.conn_with_room(now, self.endpoints.leader(), class)
             {
-                let ticket = self.choose(now, class, oldest);
-                self.send_call(now, conn, ticket);
+                while let Some(oldest) = self.queue.oldest(class) {
+                    let ticket = self.choose(now, class, oldest);
+                    self.send_call(now, conn, ticket);
+                    // A request that waits may need another connection.
+                    if class.may_wait() || !self.conn(conn).has_room(class) {
+                        break;
+                    }
+                }
                 return true;
             }
         }
@@ -143,15 +150,25 @@ impl Core {
         }
     }
 
-    /// Returns whether the response to a call would probably arrive after its deadline. A call that
-    /// has more than half of its time left is always tried, so that a wrong estimate corrects itself.
+    /// Returns whether the response to a call would probably arrive after its deadline.
+    ///
+    /// The longer a call has waited, the larger the safety margin, because newer calls can use the
+    /// link instead. A call that has hardly waited is always tried, which corrects a wrong estimate.
     fn is_too_late(&self, now: Micros, conn: ConnId, ticket: Ticket) -> bool {
         let pending = self.call(ticket);
         let extension_us = pending.extended_us.map_or(0, |used_us| EXTENSION_US_MAX - used_us);
         let left_us = pending.deadline.plus(extension_us).since(now);
-        left_us < now.since(pending.submitted_at)
-            && (pending.class, pending.role) == (Class::Ordinary, Role::Caller)
-            && self.conn(conn).window.is_slower_than(left_us)
+        let waited_us = now.since(pending.submitted_at);
+        let needed_quarters = if waited_us > left_us {
+            8
+        } else if waited_us >= BACKLOG_US {
+            5
+        } else {
+            return false;
+        };
+        (pending.class, pending.role) == (Class::Ordinary, Role::Caller)
+            && left_us <= (self.conn(conn).window.response_us() / 4).saturating_mul(needed_quarters)
+            && !mutant::is(Mutant::LateCallsSent)
     }
 
     /// Returns the connection to `endpoint` that can take a request of `class` now. Starts

@@ -84,6 +84,17 @@ impl<T> IdMap<T> {
         value
     }
 
+    /// Like [`IdMap::remove`], but drops the value in place, which saves copying a large one.
+    #[inline]
+    pub(crate) fn delete(&mut self, id: u64) {
+        let Some(slot) = self.slot_of(id) else { return drop(self.stragglers.remove(&id)) };
+        if let Some(entry @ Some(_)) = self.ring.get_mut(slot) {
+            *entry = None;
+            self.occupied -= 1;
+            self.trim();
+        }
+    }
+
     /// Returns the entry with the lowest ID.
     #[inline]
     pub(crate) fn first(&self) -> Option<(u64, &T)> {
@@ -139,6 +150,7 @@ impl<T> IdMap<T> {
         self.stragglers.insert(id, value);
     }
 
+    #[inline]
     fn trim(&mut self) {
         while self.ring.front().is_some_and(Option::is_none) {
             self.ring.pop_front();
@@ -186,7 +198,7 @@ mod tests {
                     3 => {
                         let first = tree.pop_first();
                         prop_assert_eq!(map.first().map(|(id, value)| (id, *value)), first);
-                        first.and_then(|(id, _)| map.remove(id));
+                        map.delete(first.map_or(id, |(id, _)| id));
                     }
                     _ => prop_assert_eq!(map.last_id(), tree.keys().next_back().copied()),
                 }

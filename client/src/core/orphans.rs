@@ -39,7 +39,8 @@ impl Core {
 
     /// Handles the result of a call whose caller has stopped waiting: releases the lock if the call
     /// acquired one.
-    pub(super) fn finish_orphan(&mut self, orphan: &Pending, result: &Result<Response, Error>) {
+    pub(super) fn release_if_granted(&mut self, ticket: Ticket, result: &Result<Response, Error>) {
+        let orphan = self.call(ticket);
         if let (Some((name, _)), Ok(Response::LockGranted { token })) =
             (orphan.request.acquire(), result)
             && let Some((session, _)) = orphan.session

@@ -35,13 +35,9 @@ impl Pending {
         match self.class {
             Class::Release => WindowShare::Release,
             Class::Control if only_deletes => WindowShare::Release,
-            Class::Control | Class::Acquire if self.request.acquire().is_some() => {
-                WindowShare::Acquire
-            }
+            Class::Control | Class::Acquire => WindowShare::Acquire,
             Class::Ordinary if only_deletes => WindowShare::Delete,
-            Class::KeepAlive | Class::Control | Class::Acquire | Class::Ordinary | Class::Watch => {
-                WindowShare::Write
-            }
+            Class::KeepAlive | Class::Ordinary | Class::Watch => WindowShare::Write,
         }
     }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Frame, IfNotLeader, Request,
+    Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Header, IfNotLeader, Request,
     Response, StreamResponse, Welcome, frame, kind,
 };
 
@@ -20,8 +20,8 @@ const MISMATCHED_RESPONSE: &str = "received a response that does not match its r
 impl Core {
     /// Handles the first message on a connection. It is either the node's `Welcome` or a rejection
     /// of the handshake.
-    pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, frame: Frame) {
-        let welcome = match Welcome::decode(frame.header.kind, frame.body) {
+    pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, kind: u8, body: &[u8]) {
+        let welcome = match Welcome::decode(kind, Bytes::copy_from_slice(body)) {
             Ok(Ok(welcome)) => welcome,
             Ok(Err(refusal)) if is_permanent(refusal.code) => {
                 if refusal.code == ErrorCode::Unauthenticated {
@@ -87,15 +87,21 @@ impl Core {
     }
 
     /// Decodes and handles a protocol message that arrives after the handshake.
-    pub(super) fn handle_reply_frame(&mut self, now: Micros, conn: ConnId, frame: Frame) {
-        let (kind, request_id) = (frame.header.kind, frame.header.request_id);
+    pub(super) fn handle_reply_frame(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        header: Header,
+        body: &[u8],
+    ) {
+        let (kind, request_id) = (header.kind, header.request_id);
         let handled = if kind == kind::EVENTS {
-            self.handle_events(now, conn, request_id, frame.body)
+            self.handle_events(now, conn, request_id, body)
         } else if StreamResponse::has_kind(kind) {
-            StreamResponse::decode(kind, frame.body)
+            StreamResponse::decode(kind, Bytes::copy_from_slice(body))
                 .map(|response| self.handle_stream_response(now, conn, request_id, response))
         } else {
-            self.handle_response_frame(now, conn, (kind, request_id), frame.body)
+            self.handle_response_frame(now, conn, (kind, request_id), body)
         };
         if let Err(error) = handled {
             self.close_conn(now, conn, &error.to_string());
@@ -109,16 +115,14 @@ impl Core {
         now: Micros,
         conn: ConnId,
         request_id: u64,
-        body: Bytes,
+        body: &[u8],
     ) -> Result<(), DecodeError> {
         let sent = self.conn(conn).sent_kind(request_id);
         let is_stream = matches!(sent, Some(SentKind::Stream(_)));
         let ticket = sent.and_then(SentKind::current_attempt);
         match ticket.and_then(|ticket| self.pending.get(ticket.0)).map(|pending| pending.role) {
             Some(Role::Watch(id)) => {
-                // Copy the message body. Otherwise a small batch of buffered events would keep a
-                // whole socket read buffer allocated.
-                let batch = EventBatch::decode(Bytes::copy_from_slice(&body))?;
+                let batch = EventBatch::decode(Bytes::copy_from_slice(body))?;
                 if is_stream {
                     self.conn_mut(conn).record_batch(request_id);
                 } else {
@@ -128,7 +132,7 @@ impl Core {
                 self.handle_watch_batch(now, id, batch, is_stream);
             }
             Some(Role::ProgressPoll(id)) => {
-                let batch = EventBatch::decode(body)?;
+                let batch = EventBatch::decode(Bytes::copy_from_slice(body))?;
                 self.conn_mut(conn).take_sent(now, request_id);
                 self.record_success(now, conn);
                 self.handle_progress_poll(now, id, &batch);
@@ -173,11 +177,9 @@ impl Core {
         now: Micros,
         conn: ConnId,
         (kind, request_id): (u8, u64),
-        body: Bytes,
+        body: &[u8],
     ) -> Result<(), DecodeError> {
         let bytes = frame::HEADER_BYTES + body.len();
-        // Copy the keys and values. Otherwise each one that the application keeps would keep a
-        // whole socket read buffer allocated.
         let response = Response::decode_copied(kind, body)?;
         if request_id == 0 {
             self.handle_connection_error(now, conn, response);
@@ -215,6 +217,7 @@ impl Core {
     }
 
     /// Passes a response to the handler of the request `sent`.
+    #[inline]
     fn route_response(
         &mut self,
         now: Micros,
@@ -265,6 +268,7 @@ impl Core {
     }
 
     /// Handles the response to a call. The call may already have timed out or been abandoned.
+    #[inline]
     fn handle_response(&mut self, now: Micros, conn: ConnId, ticket: Ticket, response: Response) {
         if let Response::Error(refusal) = response {
             return self.handle_error(now, conn, ticket, refusal);
@@ -282,6 +286,7 @@ impl Core {
 
     /// Resets the backoff after a successful response on `conn`, and requests the other nodes'
     /// addresses if the client does not have them, or if a node has moved.
+    #[inline]
     fn record_success(&mut self, now: Micros, conn: ConnId) {
         self.leader_answered(conn);
         self.needs_discovery |= self.endpoints.take_moved();

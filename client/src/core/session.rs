@@ -22,7 +22,7 @@ pub(super) const RESERVED_SEQUENCES: u64 = 64;
 pub(super) enum WindowShare {
     /// A lock release or a resignation may use all of them.
     Release,
-    /// A lock acquisition may use three quarters.
+    /// A lock acquisition or a proclamation may use three quarters.
     Acquire,
     /// A transaction that stores no value may use half.
     Delete,

@@ -17,7 +17,6 @@
 //! "Fast" means delayed by at most half of the target.
 
 use super::Micros;
-use crate::mutant::{self, Mutant};
 
 const BYTES_MIN: u64 = 32 << 10;
 const BYTES_INITIAL: u64 = 256 << 10;
@@ -56,7 +55,7 @@ pub(super) struct Window {
     /// The bytes that were in flight when the last ping was sent.
     pinged_bytes: u64,
     /// One response time from each of the last two round trips, in microseconds.
-    response_us: [u64; 2],
+    response_us: Option<[u64; 2]>,
     round_began_at: Micros,
 }
 
@@ -73,7 +72,7 @@ impl Window {
             target_us: TARGET_US_MAX,
             checked_at: Micros(0),
             pinged_bytes: 0,
-            response_us: [0; 2],
+            response_us: None,
             round_began_at: Micros(0),
         }
     }
@@ -95,13 +94,16 @@ impl Window {
         self.bytes() >= BYTES_MIN
     }
 
-    /// Returns whether a call that is sent now would probably take longer than `left_us`. A single
-    /// stall of the node does not count, because the estimate takes the faster of two round trips.
-    pub(super) fn is_slower_than(&self, left_us: u64) -> bool {
-        let [earlier_us, later_us] = self.response_us;
-        self.calls > 0
-            && left_us < earlier_us.min(later_us).saturating_mul(2)
-            && !mutant::is(Mutant::LateCallsSent)
+    /// Returns whether far more is in flight than a new connection would start with.
+    pub(super) fn is_overfull(&self) -> bool {
+        self.calls > 2 * CALLS_MIN && self.bytes() > 2 * BYTES_INITIAL
+    }
+
+    /// Returns how long a call that is sent now will probably take, in microseconds. A single stall
+    /// of the node does not count, because the estimate takes the faster of two round trips. An idle
+    /// connection has no estimate, and returns 0.
+    pub(super) fn response_us(&self) -> u64 {
+        self.response_us.filter(|_| self.calls > 0).map_or(0, |[first, second]| first.min(second))
     }
 
     /// Returns when the window must be checked with a ping.
@@ -151,7 +153,8 @@ impl Window {
         let took_us = now.since(sent_at);
         self.base_us = self.base_us.min(took_us);
         if sent_at >= self.round_began_at {
-            self.response_us = [self.response_us[1], took_us];
+            let earlier_us = self.response_us.map_or(took_us, |[_, latest_us]| latest_us);
+            self.response_us = Some([earlier_us, took_us]);
             self.round_began_at = now;
         }
         if took_us <= self.fast_us() {

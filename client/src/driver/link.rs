@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
-use protocol::{HANDSHAKE_BODY_BYTES_MAX, Limits, VALUE_BYTES_MAX, frame};
+use bytes::{Buf, Bytes, BytesMut};
+use protocol::{HANDSHAKE_BODY_BYTES_MAX, Header, Limits, VALUE_BYTES_MAX, frame};
 
 use super::Event;
 use crate::connection::{poll_read_some, poll_write_all};
@@ -14,6 +14,8 @@ use crate::tls::Stream;
 pub(super) struct Link {
     stream: Stream,
     input: BytesMut,
+    /// The header and the size of each verified frame at the front of `input`.
+    frames: Vec<(Header, usize)>,
     body_bytes_max: u32,
     /// The bytes that the socket has not accepted yet.
     unsent: VecDeque<Bytes>,
@@ -27,6 +29,7 @@ impl Link {
         Link {
             stream,
             input: BytesMut::new(),
+            frames: Vec::new(),
             body_bytes_max: HANDSHAKE_BODY_BYTES_MAX,
             unsent: VecDeque::new(),
             is_full: false,
@@ -43,7 +46,9 @@ impl Link {
         self.unsent.push_back(bytes);
     }
 
-    /// Reads from the socket once, and reports the frames that are complete.
+    /// Reads from the socket once, and verifies the frames that are complete.
+    ///
+    /// Requires: [`Link::take_frames`] has run since the last read.
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -58,9 +63,13 @@ impl Link {
         // maximum. That is safe, because the input buffer grows only as bytes arrive.
         let after_handshake = Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max();
         report(Event::Progressed);
+        let mut rest = &self.input[..];
         loop {
-            match frame::decode(&mut self.input, self.body_bytes_max) {
-                Ok(Some(frame)) => report(Event::Frame(frame)),
+            match frame::verify(rest, self.body_bytes_max) {
+                Ok(Some((header, frame_bytes))) => {
+                    self.frames.push((header, frame_bytes));
+                    rest = &rest[frame_bytes..];
+                }
                 Ok(None) => return Poll::Ready(()),
                 Err(error) => {
                     self.is_open = false;
@@ -69,6 +78,14 @@ impl Link {
                 }
             }
             self.body_bytes_max = after_handshake;
+        }
+    }
+
+    /// Passes the header and the body of each verified frame to `handle`.
+    pub(super) fn take_frames(&mut self, mut handle: impl FnMut(Header, &[u8])) {
+        for (header, frame_bytes) in self.frames.drain(..) {
+            handle(header, &self.input[frame::HEADER_BYTES..frame_bytes]);
+            self.input.advance(frame_bytes);
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) struct BatchId(u64);
 #[derive(Default)]
 pub(super) struct Batches {
     all: BTreeMap<BatchId, Batch>,
-    /// The batches that have unfed calls.
+    /// The batches that may have unfed calls.
     feeding: BTreeSet<BatchId>,
     next_id: u64,
 }
@@ -115,7 +115,7 @@ impl Drop for Running<'_> {
 
 impl Batches {
     pub(super) fn has_unfed_calls(&self) -> bool {
-        !self.feeding.is_empty()
+        self.feeding.iter().any(|id| self.all[id].unfed.len() > 0)
     }
 
     /// Returns whether [`Batches::feed`] would make progress.

@@ -85,13 +85,13 @@ enum Limit {
     CallerMs(u64),
 }
 
-/// Makes calls for twice the link's capacity. Returns the share of the capacity that succeeds in the
-/// 10 s after the first minute, in percent.
+/// Makes a burst of calls, and then calls for twice the link's capacity. Returns the share of the
+/// capacity that succeeds in the 10 s after the first minute, in percent.
 fn goodput_percent(request: fn(usize) -> Request, value_bytes: usize, limit: Limit) -> usize {
     let (mut world, mut impatient) = (World::new(), VecDeque::new());
     let (mut offered_bytes, mut succeeded) = (0, 0);
     for ms in 0..70_000 {
-        while offered_bytes < 2 * BYTES_PER_MS * ms {
+        while offered_bytes < 2 * BYTES_PER_MS * (ms + 3_000) {
             offered_bytes += value_bytes;
             let timeout_ms = if let Limit::FixedMs(ms) = limit { ms } else { 5_000 };
             let ticket = world.call(None, request(value_bytes), timeout_ms);
@@ -133,8 +133,10 @@ fn reads_succeed_at_the_capacity_of_the_link_under_overload() {
 fn writes_and_large_values_succeed_at_the_capacity_of_the_link_under_overload() {
     let percent = goodput_percent(put, 10_000, Limit::FixedMs(5_000));
     assert!(percent >= 90, "writes: {percent} %");
-    let percent = goodput_percent(get, 500_000, Limit::FixedMs(5_000));
-    assert!(percent >= 90, "large values: {percent} %");
+    for timeout_ms in [5_000, 1_300] {
+        let percent = goodput_percent(get, 500_000, Limit::FixedMs(timeout_ms));
+        assert!(percent >= 90, "large values within {timeout_ms} ms: {percent} %");
+    }
 }
 
 #[test]

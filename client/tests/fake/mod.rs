@@ -138,7 +138,11 @@ impl Fake {
     /// Executes the postponed requests, and returns their number.
     pub(crate) fn resume(&self) -> usize {
         let paused = self.shared.state().paused.take().unwrap();
-        paused.into_iter().map(|(id, request, to)| self.shared.answer(id, request, &to)).count()
+        let count = paused.len();
+        for (id, request, to) in paused {
+            self.shared.answer(id, request, &to);
+        }
+        count
     }
 
     /// Ends all waiting watches with an error.

@@ -61,13 +61,13 @@ async fn pipeline_tells_sent_calls_from_unsent_ones_after_a_timeout() {
 async fn get_many_reads_one_revision_while_keys_change() {
     let node = Fake::leader().await;
     let (reader, writer) = (client(&[&node]), client(&[&node]));
-    let writes = async {
+    let churn = async {
         loop {
             writer.put("k", "v").await.unwrap();
             writer.delete("k").await.unwrap();
         }
     };
-    let reads = async {
+    let checks = async {
         for _ in 0..3 {
             let reply = reader.get_many(["k"; 1_000]).await.unwrap();
             let expected = reader.get_at(reply.revision, "k").await.unwrap().item;
@@ -75,8 +75,8 @@ async fn get_many_reads_one_revision_while_keys_change() {
         }
     };
     tokio::select! {
-        () = writes => {}
-        () = reads => {}
+        () = churn => {}
+        () = checks => {}
     }
     assert_eq!(reader.get_many([""; 0]).await.unwrap().items, []);
 }

@@ -46,6 +46,28 @@ fn session_state_follows_the_clock_while_its_runtime_does_not_run() {
     assert!(guard.is_lost());
 }
 
+/// Regression: after the runtime had been blocked, a call timed out while its response was arriving.
+#[tokio::test]
+async fn response_that_arrives_during_a_stall_is_read_before_the_call_times_out() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    client.put("k", vec![7; 1_000_000]).await.unwrap();
+    tokio::time::pause();
+    let client = client.with_timeout(Duration::from_secs(1));
+    let mut get = pin!(client.get("k"));
+    assert!(get.as_mut().now_or_never().is_none());
+    yield_now().await;
+    tokio::time::advance(TTL).await;
+    // A paused clock advances by itself only while the runtime is idle.
+    let result = loop {
+        match get.as_mut().now_or_never() {
+            Some(result) => break result,
+            None => yield_now().await,
+        }
+    };
+    assert_eq!(result.map(drop), Ok(()));
+}
+
 /// Regression: a guard looked safe while the cluster was passing its lock on.
 #[tokio::test]
 async fn lock_is_lost_as_soon_as_its_session_is_asked_to_close() {
