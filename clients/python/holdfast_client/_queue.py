@@ -147,6 +147,9 @@ class RequestQueue:
         if not ticket.is_wanted:
             self._release(ticket, now)
 
+    def has_backlog(self) -> bool:
+        return bool(self._waiting)
+
     def is_idle_and_fast(self) -> bool:
         return not self._sent and 0 < self._latency < FAST_SECONDS
 
@@ -258,6 +261,9 @@ class Queues:
         self.writes = RequestQueue(WRITES_INITIAL)
         self.reads.others, self.stale_reads.others = (self.stale_reads, self.writes), (self.reads, self.writes)
         self.writes.others = (self.reads, self.stale_reads)
+
+    def has_backlog(self) -> bool:
+        return self.reads.has_backlog() or self.stale_reads.has_backlog() or self.writes.has_backlog()
 
 
 def _oldest(tickets: OrderedDict[Ticket, None]) -> Ticket:

@@ -336,6 +336,11 @@ class SessionState(Writes):
                 yield Wait(due, self._changed)
                 continue
             next_change = self.ends_at() if self.state() is State.JEOPARDY else self._confirmed_at + self.ttl * 2 / 3
+            if core.queues.has_backlog():
+                # The link is saturated, so a late reply is quicker than a new connection. Pings still detect a failed node.
+                if self.listeners:
+                    core.spawned.append(self._notify_listeners_at(next_change))
+                next_change = self.ends_at()
             try:
                 _, sent = yield from core.exchange(lambda: keep_alive, next_change, messages.SessionAlive)
                 # Ignore a late keep-alive reply if the session is already lost, because the application may have seen that state.
@@ -349,6 +354,11 @@ class SessionState(Writes):
         self._notify_listeners()
         if not self._is_closing:
             self._give_up()
+
+    def _notify_listeners_at(self, time: float) -> Flow[None]:
+        while self._core.now < time and self.reason is None:
+            yield Wait(time, self._changed)
+        self._notify_listeners()
 
     def _notify_listeners(self) -> None:
         state = self.state()

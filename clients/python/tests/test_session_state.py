@@ -11,12 +11,13 @@ import warnings
 from typing import Any
 
 from fake_node import Node
-from script import REFUSED, Script
+from script import REFUSED, Script, advance
 from support import TIMEOUT, cluster, program_environment, wait_for
 
-from holdfast_client import Client, Code, SessionLost, State, Unavailable, aio
+from holdfast_client import Client, Code, Consistency, SessionLost, State, Unavailable, aio
 from holdfast_client import _messages as m
-from holdfast_client._sessions import SessionState
+from holdfast_client._calls import Reads
+from holdfast_client._sessions import Listener, SessionState
 
 TTL = 3.0
 
@@ -64,6 +65,25 @@ print(lock.session.state.value)
             finally:
                 holder.send_signal(signal.SIGCONT)
             self.assertEqual(holder.stdout.read(), b"lost\n")
+
+
+class SaturatedLink(unittest.TestCase):
+    def test_keep_alive_waits_for_its_reply_until_the_session_ends(self) -> None:
+        # Regression: the client dropped the connection when the session entered jeopardy, and reconnecting used up the rest of the TTL.
+        script = Script()
+        core = script.core
+        session = script.play(SessionState.open(core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
+        states: list[State] = []
+        session.listeners.append(Listener(states.append))
+        load = [Reads(core).get("a", 0, Consistency.LINEARIZABLE, 60) for _ in range(10)]
+        for call in load:
+            advance(call)
+        keep_alive = core.spawned.pop()
+        core.now += 3
+        self.assertEqual(advance(keep_alive).until, session.ends_at())
+        while core.spawned:
+            script.play(core.spawned.pop(), [])
+        self.assertEqual((states, core.now), ([State.JEOPARDY], session.ends_at() - 3))
 
 
 class ClosingALostSession(unittest.TestCase):
