@@ -45,6 +45,9 @@ class Part:
         self._may_have_applied: set[int] = set()
         self._is_deduplicated = False
 
+    def has_writes(self) -> bool:
+        return not _READ_KINDS.issuperset([request.kind for request in self.requests])
+
     def set_origin(self, index: int, origin: Origin) -> None:
         """Makes a write part of a session, so that it is retried after a lost reply."""
         request = self.requests[index]

@@ -320,6 +320,18 @@ class Core:
             self._choose_next_node(address, answer, attempts, is_forwardable)
             yield Wait(min(retry_until, self.now + self._backoff(attempts.failures, answer, self.now - began)))
 
+    def await_abandoned_writes(self, until: float) -> Flow[None]:
+        """Waits for the cancelled writes in flight. A release on another connection could overtake them, and leave them unprotected."""
+        for ticket in [*self.queues.writes.abandoned_writes, *self.queues.reads.abandoned_writes]:
+            answered = Signal()
+            ticket.queue.abandoned_writes.get(ticket, []).append(answered.notify)
+            while ticket in ticket.queue.abandoned_writes and ticket.queue in (self.queues.writes, self.queues.reads):
+                if self.now >= until or self.stopped:
+                    raise error_of(
+                        Error(Code.TIMEOUT, Certainty.NOT_DONE, "timed out waiting for a cancelled write that must finish first")
+                    )
+                yield Wait(min(until, self.now + PERIOD_SECONDS), answered)
+
     def fail_over(self, address: str, error: Error, failures: int) -> Flow[None]:
         """Chooses the next node and backs off after a watch stream has failed. `failures` counts consecutive failed streams."""
         if error.code in RETRYABLE:
@@ -334,7 +346,7 @@ class Core:
         if record is Part:
             requests = message.unfinished(is_forwardable)
             size = sum([HEADER_BYTES + len(request.data) for request in requests])
-            return requests, DATA, Ticket(message.queue, len(requests), size, until, timeout)
+            return requests, DATA, Ticket(message.queue, len(requests), size, until, timeout, message.has_writes())
         request = encode_body(message, is_forwardable)
         size = HEADER_BYTES + len(request.data)
         if lane or record in LANES:
@@ -344,7 +356,7 @@ class Core:
         queue = self.queues.writes
         if record in READS:
             queue = self.queues.stale_reads if getattr(message, "consistency", 0) else self.queues.reads
-        return (request,), DATA, Ticket(queue, 1, size, until, timeout)
+        return (request,), DATA, Ticket(queue, 1, size, until, timeout, record not in READS)
 
     def _wait_for_room(self, ticket: Ticket, message: Any, attempts: Attempts, began: float, cancel: Optional[Signal]) -> Flow[None]:
         """Waits until the queue admits the ticket. Raises if the call can no longer meet its deadline."""

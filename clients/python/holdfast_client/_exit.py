@@ -7,6 +7,7 @@ import sys
 import threading
 import weakref
 
+from ._queue import Queues
 from ._runner import BaseRunner
 from ._threads import Runner
 
@@ -26,6 +27,8 @@ def _close_sessions() -> None:
         if runner.process.is_current() and runner.core.sessions and not runner.core.stopped:
             # Use a blocking runner, because the event loop of an asyncio client has ended by now.
             blocking = runner if isinstance(runner, Runner) else Runner(runner.core, runner.name, runner.credentials)
+            if blocking is not runner:
+                runner.core.queues = Queues()  # The requests in flight on that loop never finish.
             blocking.run(runner.core.close_sessions("the interpreter is exiting", min(runner.core.close_timeout(), EXIT_SECONDS_MAX)))
 
 

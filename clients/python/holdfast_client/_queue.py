@@ -40,6 +40,7 @@ class Ticket:
     __slots__ = (
         "admitted_at",
         "count",
+        "has_effect",
         "is_on_link",
         "is_shed",
         "is_wanted",
@@ -53,9 +54,10 @@ class Ticket:
         "wake",
     )
 
-    def __init__(self, queue: RequestQueue, count: int, size: int, until: float, timeout: float) -> None:
+    def __init__(self, queue: RequestQueue, count: int, size: int, until: float, timeout: float, has_effect: bool = False) -> None:
         self.queue = queue
         self.count = count
+        self.has_effect = has_effect
         self.size = size
         """The bytes of the requests."""
         self.until = until
@@ -82,6 +84,8 @@ class RequestQueue:
     """
 
     def __init__(self, count_initial: int) -> None:
+        self.abandoned_writes: dict[Ticket, list[Callable[[], object]]] = {}
+        """The writes in flight whose callers have gone, each with the functions to call when it has its reply."""
         self._window_bytes: float = WINDOW_BYTES_INITIAL
         self._count_initial = count_initial
         self._count_max = count_initial
@@ -133,11 +137,13 @@ class RequestQueue:
         ticket.is_wanted = False
         if not ticket.is_on_link:
             self._release(ticket, now)
+        elif ticket.has_effect:
+            self.abandoned_writes.setdefault(ticket, [])
 
     def cancel(self, ticket: Ticket, now: float) -> None:
         """Like `leave`, for a caller that gave up before its deadline."""
-        if ticket.wake and (ticket.is_on_link or ticket is next(iter(self._waiting), None)):
-            # The application has its own, unknown deadline, and the oldest calls are about to miss it.
+        if ticket.wake and not ticket.has_effect and (ticket.is_on_link or ticket is next(iter(self._waiting), None)):
+            # The application has its own, unknown deadline, and the oldest calls are about to miss it. Writes keep their order.
             self._newest_first_until = now + PERIOD_SECONDS
         self.leave(ticket, now)
 
@@ -146,6 +152,8 @@ class RequestQueue:
         ticket.is_on_link = False
         if not ticket.is_wanted:
             self._release(ticket, now)
+            for wake in self.abandoned_writes.pop(ticket, ()):
+                wake()
 
     def has_backlog(self) -> bool:
         return bool(self._waiting)

@@ -170,6 +170,7 @@ class SessionState(Writes):
         """Sends the close request. The session stays in `Core.sessions` until the cluster confirms the close."""
         if self._may_exist():
             try:
+                yield from self._core.await_abandoned_writes(until)
                 yield from self._call(lambda: messages.SessionClose(self.id), until, messages.SessionClosed)
                 self._on_end_confirmed()
             except HoldfastError:
@@ -191,6 +192,8 @@ class SessionState(Writes):
         """
         until, request, write = self._core.until(timeout), Request(), build(NO_SESSION)
         try:
+            if isinstance(write, messages.LockRelease) or (lane is Lane.CONTROL and _is_release(write)):
+                yield from self._core.await_abandoned_writes(until)
             reserved = 0 if _is_release(write) else RESERVED_FROM_ACQUIRES if lane is Lane.CONTROL else RESERVED
             write = write._replace(origin=(yield from self._next_origin(request, until, reserved)))
             answer = yield from self._call(lambda: write, until, expected, lane=lane)

@@ -23,7 +23,7 @@ from .errors import Code
 HEAD_START_SECONDS = 0.25
 """How long the client tries to connect to one of a node's IP addresses before it also tries the next."""
 ABANDONED_SECONDS = 1.0
-"""How long after its request an unwanted reply may still occupy a data connection. The client then replaces the connection."""
+"""How long after its request an unwanted reply to a read may still occupy a data connection. The client then replaces the connection."""
 NEVER = float("inf")
 
 
@@ -260,7 +260,7 @@ class Connection(asyncio.Protocol):
     def _expire(self, time: float) -> None:
         calls = {*self._unsent, *self._sent.values()}
         for call in [call for call in calls if call.until <= time]:
-            if call.done.done() and time >= call.sent_at + ABANDONED_SECONDS and call.ticket:
+            if call.done.done() and time >= call.sent_at + ABANDONED_SECONDS and call.ticket and not call.ticket.has_effect:
                 self._is_retired = True
             call.until = NEVER
             _wake(call.done)
@@ -306,7 +306,11 @@ class Connections:
         key = step.address, step.lane
         while (connection := self._find(key)) is None:
             if error := await self._await_connection(key, step, cluster_id, on_welcome):
-                return error
+                # A node at its connection limit still serves the connections of the other lanes.
+                others = () if error.code == Code.TIMEOUT else [self._find((step.address, lane)) for lane in Lane]
+                if (connection := next(filter(None, others), None)) is None:
+                    return error
+                break
         if step.stream and connection.state.supports(step.stream):
             return Subscription(step.address, step.stream, connection.schedule)
         call = connection.start(step)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import threading
 import unittest
 from collections.abc import Coroutine, Generator
 from random import Random
@@ -207,6 +208,42 @@ class Progress(unittest.IsolatedAsyncioTestCase):
             call.cancel()
         await asyncio.wait(calls)
         self.assertEqual(await self.client.add("unsent"), 1)
+
+    async def test_release_and_close_wait_for_a_cancelled_write_in_flight(self) -> None:
+        # Regression: they overtook the write on another connection, so it took effect under the next holder of the lock.
+        seen: list[type] = []
+        may_reply = threading.Event()
+        replies = {
+            m.SessionOpen: m.SessionOpened(5, 1, 600_000),
+            m.LockAcquire: m.LockGranted(41),
+            m.Put: m.PutDone(9),
+            m.LockRelease: m.LockReleased(),
+            m.SessionClose: m.SessionClosed(True),
+        }
+
+        def answer(request: Any) -> Any:
+            seen.append(type(request))
+            if isinstance(request, m.Put):
+                may_reply.wait(TIMEOUT)
+            return replies.get(type(request), m.Pong())
+
+        node = Node(answer)
+        self.addCleanup(node.close)
+        async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
+            lock, session = client.lock("job"), await client.session()
+            await lock.acquire()
+            put = asyncio.ensure_future(client.put("a", "stale"))
+            await eventually(lambda: m.Put in seen, "the put")
+            put.cancel()
+            await asyncio.wait([put])
+            ending = asyncio.gather(lock.release(), session.close())
+            await client.session()  # A later request on the control connection.
+            early = {m.LockRelease, m.SessionClose}.intersection(seen)
+            await client.session()
+            early |= {m.LockRelease, m.SessionClose}.intersection(seen)
+            may_reply.set()
+            await ending
+            self.assertEqual(early, set())
 
     async def test_cancelled_discovery_is_repeated(self) -> None:
         # Regression: the client never learned the other nodes' addresses, so it could not fail over.

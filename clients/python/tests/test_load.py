@@ -126,6 +126,15 @@ class Control(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(Unavailable, "within 1,024 of its oldest"):
             await asyncio.wait_for(session.lock("free").acquire(), TIMEOUT / 2)
 
+    async def test_lock_uses_an_open_connection_if_the_node_accepts_no_more(self) -> None:
+        node = Node(lambda request: REPLIES.get(type(request), GOT))
+        self.addCleanup(node.close)
+        async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
+            await client.get("a")
+            node.defaults = {m.Hello: m.Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, "too many connections")}
+            async with client.lock("job", timeout=TIMEOUT) as lock:
+                self.assertEqual(lock.token, 41)
+
     async def test_cleanups_after_many_cancellations_start_a_few_at_a_time(self) -> None:
         # Regression: all cleanups ran in one iteration of the event loop, and an unrelated session missed its keep-alives.
         client = await self.connect(lambda request: None if isinstance(request, m.LockAcquire) else REPLIES[type(request)])
