@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tests::sim::Profile;
 use tests::sim::catches::{ALL, Catch};
+use tests::sim::profile::degraded::{Condition, Scenario};
 
 /// The simulator's first failure message in `count` seeds starting at `first`, if any seed fails.
 fn failure(profile: Profile, (first, count): (u64, u64), mutant: Option<&str>) -> Option<String> {
@@ -115,6 +116,18 @@ fn candidate_that_counts_votes_of_an_earlier_term_is_caught() {
     let catch = tests::sim::catches::of("CountsStaleVotes").expect("the mutant is listed");
     let found = failure(catch.profile, (1, catch.seeds), Some(catch.mutant)).unwrap_or_default();
     assert!(found.contains("with only the votes of"), "{found}");
+}
+
+/// The simulator must catch a client whose own load delays its locks or wastes its link.
+#[test]
+fn client_without_a_control_connection_or_load_shedding_is_caught() {
+    let is_overload =
+        |seed: &u64| Scenario::of_seed(*seed).condition == Condition::OverloadedClient(100_000);
+    let seed = (0..Scenario::ALL.len() as u64).find(is_overload).expect("the scenario exists");
+    for (mutant, symptom) in [("ControlBehindData", "a free lock"), ("LateCallsSent", "too late")] {
+        let found = failure(Profile::Degraded, (seed, 1), Some(mutant)).unwrap_or_default();
+        assert!(found.contains(symptom), "{mutant}: {found}");
+    }
 }
 
 #[test]

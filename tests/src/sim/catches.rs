@@ -108,6 +108,8 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Access, "DenialNotConfirmed"),
     within(5, Profile::Terms, "CountsStaleVotes"),
     within(5, Profile::Degraded, "FixedTimeouts"),
+    within(31, Profile::Degraded, "ControlBehindData"),
+    within(31, Profile::Degraded, "LateCallsSent"),
 ];
 
 const fn within(seeds: u64, profile: Profile, mutant: &'static str) -> Catch {

@@ -143,7 +143,8 @@ impl Client {
         self.workers = workers.collect();
     }
 
-    fn host(&self) -> Host {
+    /// The machine that the client runs on.
+    pub fn host(&self) -> Host {
         Host::Client(self.at)
     }
 

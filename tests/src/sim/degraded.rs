@@ -13,6 +13,7 @@ use raft::{NodeId, RoleKind};
 use self::etcd::EtcdClient;
 use self::liveness::Liveness;
 use self::native::NativeClient;
+use self::overload::OverloadedClient;
 use self::zookeeper::{Job, ZooKeeperClient};
 use super::client::Client;
 use super::context::{Context, Event};
@@ -27,6 +28,7 @@ mod endpoint;
 mod etcd;
 mod liveness;
 mod native;
+mod overload;
 mod zookeeper;
 
 /// Interval at which the clients act and the bounds are checked, in microseconds.
@@ -52,6 +54,8 @@ pub struct Degraded {
     reconnect_us: Option<u64>,
     liveness: Liveness,
     native: Vec<NativeClient>,
+    /// The client that overloads its link, if the scenario has one. Its process is the last.
+    overloaded: Option<OverloadedClient>,
     etcd: Vec<EtcdClient>,
     zookeeper: Vec<ZooKeeperClient>,
 }
@@ -61,8 +65,10 @@ impl Degraded {
     /// of the ordinary clients.
     pub fn new(scenario: Scenario, plan: &Plan, mut random: Random) -> (Degraded, Vec<Client>) {
         let process = |at| Client::driven(plan.clients + at, plan, random.split());
-        let processes = (0..NATIVE_CLIENTS).map(process).collect();
         let begin_us = plan.duration_us - scenario.duration_us();
+        let overloaded = OverloadedClient::of(scenario, begin_us);
+        let count = NATIVE_CLIENTS + usize::from(overloaded.is_some());
+        let processes = (0..count).map(process).collect();
         // An early kill finds the timeouts at their minimum, and a late one finds them adapted.
         let kill_us = begin_us + random.below(10 * scenario.step_us() + 1);
         let jobs = |at| [Job::Write, Job::Lock].map(|job| ZooKeeperClient::new(at, job, scenario));
@@ -77,6 +83,7 @@ impl Degraded {
             reconnect_us: None,
             liveness: Liveness::new(scenario.bounds()),
             native: (0..NATIVE_CLIENTS).map(|at| NativeClient::new(at, scenario)).collect(),
+            overloaded,
             etcd: (0..plan.nodes).map(|at| EtcdClient::new(at, scenario)).collect(),
             zookeeper: (0..plan.nodes).flat_map(jobs).collect(),
         };
@@ -96,8 +103,11 @@ impl Degraded {
             return None;
         }
         liveness.advance(now_us);
-        for (client, process) in self.native.iter_mut().zip(processes) {
+        for (client, process) in self.native.iter_mut().zip(&mut *processes) {
             client.tick(process, liveness, ctx);
+        }
+        if let Some(client) = &mut self.overloaded {
+            client.tick(&mut processes[NATIVE_CLIENTS], liveness, ctx);
         }
         self.etcd.iter_mut().for_each(|client| client.tick(nodes, liveness, ctx));
         self.zookeeper.iter_mut().for_each(|client| client.tick(nodes, liveness, ctx));
@@ -133,6 +143,9 @@ impl Degraded {
     pub fn finish(self, processes: &mut [Client], ctx: &mut Context) {
         ctx.note(&[], || format!("measured: {}: {}", self.scenario, self.liveness));
         ctx.oracle.expect(self.kill_us.is_none(), || format!("{}: no leader", self.scenario));
+        if let Some(client) = &self.overloaded {
+            client.check_throughput(ctx);
+        }
         for process in processes {
             process.replace_core(ctx);
         }
@@ -146,7 +159,7 @@ impl Degraded {
             node.disk().stall(for_us);
         };
         match self.scenario.condition {
-            Condition::Healthy => {}
+            Condition::Healthy | Condition::OverloadedClient(_) => {}
             Condition::SlowDisks(flush_us) => {
                 let (write_us, sync_us) = (flush_us..=flush_us, flush_us..=flush_us);
                 for node in nodes {

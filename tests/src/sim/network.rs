@@ -8,7 +8,7 @@
 //! - A connection may be reset at any time. Bytes in flight are lost, and each end finds out
 //!   separately, later.
 //! - Links between nodes may have limited bandwidth: bytes leave at a fixed rate and arrive in
-//!   pieces.
+//!   pieces. So may the link of a client, whose connections then do not delay each other.
 //! - Either direction between two machines may be blocked. Bytes in flight then wait and arrive
 //!   some time after the block ends. Connection attempts hang in the meantime.
 //! - When a process dies, its connections close after the bytes that it had sent. A machine without
@@ -166,6 +166,8 @@ type Stalled = (ConnId, Side, Packet);
 struct Channel {
     queue: VecDeque<(u64, Packet)>,
     last_due_us: u64,
+    /// When all queued bytes will have been sent, if the client's link is throttled.
+    busy_us: u64,
     /// Whether a delivery event is already scheduled for the next packet in `queue`.
     is_scheduled: bool,
 }
@@ -221,6 +223,8 @@ pub struct Network {
     /// For each bandwidth-limited `(from, to)` direction, the time at which all queued bytes will
     /// have been sent.
     busy_us: BTreeMap<(Host, Host), u64>,
+    /// The bandwidth of each connection of the throttled clients, in bytes per second.
+    throttled: BTreeMap<Host, u64>,
     /// The packets that wait in each stalled `(from, to)` direction.
     stalled: BTreeMap<(Host, Host), Vec<Stalled>>,
     counters: NetCounters,
@@ -240,6 +244,7 @@ impl Network {
             blocked: BTreeMap::new(),
             clogged: BTreeMap::new(),
             busy_us: BTreeMap::new(),
+            throttled: BTreeMap::new(),
             stalled: BTreeMap::new(),
             counters: NetCounters::default(),
             now_us: 0,
@@ -316,15 +321,27 @@ impl Network {
     fn line_rate(&self, id: ConnId) -> Option<u64> {
         let conn = self.conns.get(&id)?;
         let is_line = matches!((conn.dialler, conn.acceptor), (Host::Node(_), Host::Node(_)));
-        self.faults.bytes_per_second.filter(|_| is_line)
+        let throttled = self.throttled.get(&conn.dialler).copied();
+        throttled.or(self.faults.bytes_per_second.filter(|_| is_line))
     }
 
     /// Reserves bandwidth for a packet sent now, and returns when its transmission ends.
-    fn leaves_us(&mut self, id: ConnId, (from, to): (Host, Host), packet: &Packet) -> u64 {
+    fn leaves_us(
+        &mut self,
+        id: ConnId,
+        side: Side,
+        (from, to): (Host, Host),
+        packet: &Packet,
+    ) -> u64 {
         let (Some(rate), Packet::Data(bytes)) = (self.line_rate(id), packet) else {
             return self.now_us;
         };
-        let busy_us = self.busy_us.entry((from, to)).or_default();
+        let busy_us = match self.conns.get_mut(&id) {
+            Some(conn) if self.throttled.contains_key(&conn.dialler) => {
+                &mut conn.channels[side as usize].busy_us
+            }
+            _ => self.busy_us.entry((from, to)).or_default(),
+        };
         *busy_us = (*busy_us).max(self.now_us) + bytes.len() as u64 * 1_000_000 / rate;
         *busy_us
     }
@@ -387,6 +404,11 @@ impl Network {
     /// Adds `extra_us` of latency to one direction for the next `for_us`.
     pub fn clog(&mut self, from: Host, to: Host, extra_us: u64, for_us: u64) {
         self.clogged.insert((from, to), (self.now_us + for_us, extra_us));
+    }
+
+    /// Limits the bandwidth of each connection of `client`, in each direction.
+    pub fn throttle(&mut self, client: Host, bytes_per_second: u64) {
+        self.throttled.insert(client, bytes_per_second);
     }
 
     /// Holds back the packets that `from` sends to `to` from now on, until [`Network::resume`].
@@ -540,7 +562,7 @@ impl Network {
         if let Some(packets) = self.stalled.get_mut(&(from, to)) {
             return packets.push((id, side, packet));
         }
-        let due_us = self.leaves_us(id, (from, to), &packet) + self.delay_us(from, to);
+        let due_us = self.leaves_us(id, side, (from, to), &packet) + self.delay_us(from, to);
         let conn = self.conns.get_mut(&id).expect("the connection was just looked up");
         let channel = &mut conn.channels[side as usize];
         channel.last_due_us = channel.last_due_us.max(due_us);

@@ -73,6 +73,12 @@ fn writes_resume_quickly_after_the_leader_hangs() {
     keeps_bounds(|it| it == Condition::HungLeader);
 }
 
+/// Regression: a client's own reads made it lose its session, and then all of them timed out.
+#[test]
+fn client_keeps_its_lock_and_its_throughput_while_it_overloads_its_link() {
+    keeps_bounds(|it| matches!(it, Condition::OverloadedClient(_)));
+}
+
 #[test]
 fn fixed_timeouts_break_the_bounds_in_every_kind_of_slowness() {
     let mutant = Some(Mutant::by_name("FixedTimeouts").expect("the mutant exists"));

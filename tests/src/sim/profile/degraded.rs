@@ -39,6 +39,8 @@ pub enum Condition {
     FullDisk(Victim),
     /// The leader's process stops running, but its connections stay open.
     HungLeader,
+    /// One client reads values of this many bytes, at twice the rate that its link carries.
+    OverloadedClient(u64),
 }
 
 /// The node that a fault hits.
@@ -68,7 +70,7 @@ pub struct Bounds {
 
 impl Scenario {
     /// All scenarios. A seed selects one by its remainder.
-    pub const ALL: [Scenario; 29] = [
+    pub const ALL: [Scenario; 31] = [
         Scenario::failover(3, Condition::SlowDisks(300 * MS)),
         Scenario::failover(3, Condition::SlowDisks(800 * MS)),
         Scenario::failover(3, Condition::SlowDisks(2 * SECOND)),
@@ -98,6 +100,8 @@ impl Scenario {
         Scenario::failover(5, Condition::Healthy),
         Scenario::steady(3, Condition::HungLeader),
         Scenario::steady(5, Condition::HungLeader),
+        Scenario::steady(3, Condition::OverloadedClient(10_000)),
+        Scenario::steady(1, Condition::OverloadedClient(100_000)),
     ];
 
     /// When the condition begins at the earliest. Well before then, the cluster has a leader and
@@ -118,6 +122,7 @@ impl Scenario {
             Condition::Healthy | Condition::HungLeader => 2 * SECOND,
             Condition::SlowDisks(us) | Condition::SlowLinks(us) => 12 * SECOND + 22 * us,
             Condition::LongStall => 10 * SECOND,
+            Condition::OverloadedClient(_) => 35 * SECOND,
             Condition::RepeatedStalls | Condition::HungDisk(_) | Condition::FullDisk(_) => {
                 15 * SECOND
             }
@@ -168,7 +173,7 @@ impl Scenario {
             Condition::HungLeader => failover(700 * MS),
             Condition::SlowDisks(_) if !self.kills_leader => undisturbed(slow_us),
             Condition::SlowDisks(_) | Condition::SlowLinks(_) => failover(slow_us),
-            Condition::RepeatedStalls => undisturbed(2 * SECOND),
+            Condition::RepeatedStalls | Condition::OverloadedClient(_) => undisturbed(2 * SECOND),
             Condition::LongStall => undisturbed(5 * SECOND),
             Condition::Pauses | Condition::Dropouts => {
                 Bounds { adapting_us_max: 15 * SECOND, ..failover(3 * SECOND) }
