@@ -100,12 +100,14 @@ class Control(unittest.IsolatedAsyncioTestCase):
 
     async def test_lock_and_leadership_overtake_the_writes_of_their_session(self) -> None:
         # Regression: an acquire waited for a sequence number behind the session's writes.
-        session = await (await self.connect(lambda request: REPLIES.get(type(request)))).session()
+        client = await self.connect(lambda request: REPLIES.get(type(request)))
+        session = await client.session()
         writes = self.start(session.put("a", MEGABYTE[:1000]) for _ in range(2000))
         await asyncio.sleep(0)
         async with session.lock("free"), session.campaign("free too", "me"):
             pass
         self.assertFalse(any(write.done() for write in writes))
+        await client.close()
 
     async def test_free_lock_is_granted_beside_more_waiters_than_one_connection_holds(self) -> None:
         asyncio.get_running_loop().set_debug(False)
