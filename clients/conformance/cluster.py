@@ -76,6 +76,9 @@ class Cluster:
                 return int(leaders[0]) - 1
             await asyncio.sleep(0.2)
 
+    async def count_sessions(self) -> int:
+        return max(int(node["sessions"]) for node in json.loads(await self._status("-o", "json")) if node["reachable"])
+
     async def destroy(self) -> None:
         await asyncio.to_thread(self._destroy)
 

@@ -19,6 +19,8 @@ class Driver:
 
     def __init__(self, name: str, process: asyncio.subprocess.Process) -> None:
         self.name = name
+        self.features: list[str] = []
+        """The optional parts of the protocol that the driver implements."""
         self._process = process
         self._ids = itertools.count(1)
         self._calls: dict[int, asyncio.Future[Json]] = {}
@@ -33,7 +35,7 @@ class Driver:
     async def start(cls, name: str, command: Sequence[str]) -> Driver:
         process = await asyncio.create_subprocess_exec(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, limit=1 << 24)
         driver = cls(name, process)
-        await driver.call({"do": "ping"})
+        driver.features = (await driver.call({"do": "ping"})).get("result") or []
         return driver
 
     def call(self, request: Json) -> asyncio.Future[Json]:

@@ -2,7 +2,7 @@
 
 The proxy replaces the nodes' addresses in their replies, so every scenario has its own network and its own advertised
 addresses even on a shared cluster. It reads frame headers, and of the bodies only the few fields that it needs
-to track watches and to limit the protocol version.
+to track watches and to lower limits in the handshake.
 """
 
 from __future__ import annotations
@@ -28,10 +28,12 @@ REQUESTS = {
     0x02: "ping",
     0x10: "put",
     0x16: "transaction",
+    0x20: "get",
     0x26: "watch",
     0x28: "watch_open",
     0x29: "watch_cancel",
     0x2A: "watch_progress",
+    0x32: "session_close",
     0x40: "acquire",
     0x43: "acquire",
 }
@@ -47,6 +49,7 @@ REPLIES = {
     "lock_released": 0xC2,
 }
 STATS_REQUEST = 0x07
+WELCOME_REPLY = 0x81
 PROGRESS_BYTES = HEADER.size + 21
 """The length of an `events` frame that reports only progress."""
 
@@ -77,6 +80,19 @@ class Connection:
         """The IDs of the watch streams that have had their first reply and were neither cancelled nor ended."""
 
 
+class Direction:
+    """One direction of the link that all connections of a client share."""
+
+    def __init__(self) -> None:
+        self.bits_per_second: Optional[float] = None
+        self._free_at = 0.0
+
+    async def carry(self, frame: Frame) -> None:
+        if self.bits_per_second:
+            self._free_at = max(self._free_at, time.monotonic()) + len(frame.data) * 8 / self.bits_per_second
+            await asyncio.sleep(self._free_at - time.monotonic())
+
+
 class Proxy:
     """The network of one client."""
 
@@ -88,6 +104,10 @@ class Proxy:
         """The kind of the next reply to drop, and the fault that follows."""
         self.version_max: Optional[int] = None
         """The highest protocol version that new connections can negotiate."""
+        self.inflight_requests_max: Optional[int] = None
+        """The limit that the nodes appear to have on the requests of one connection."""
+        self._up, self._down = Direction(), Direction()
+        self._former_addresses: set[str] = set()
         self._nodes = nodes
         self._tls = tls
         self._advertised: list[str] = []
@@ -132,6 +152,16 @@ class Proxy:
 
     def heal(self) -> None:
         self._faults.clear()
+
+    def limit_rate(self, bits_per_second: float) -> None:
+        self._up.bits_per_second = self._down.bits_per_second = bits_per_second
+
+    async def move(self, node: int) -> None:
+        """Gives a node a new address. The old port stays bound and resets connections, so that no other proxy can take it."""
+        address = await self._listen(HOST, node)
+        self._former_addresses.add(self.addresses[node])
+        self.addresses[node] = self._advertised[node] = address
+        self.break_connections("reset", [node])
 
     def has_waiting_watch(self) -> bool:
         return self.count_streams() > 0 or any(request.name == "waiting_watch" for request in self._unanswered())
@@ -181,6 +211,9 @@ class Proxy:
             connection.client.transport.abort()
 
     async def _serve(self, node: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if "{}:{}".format(*writer.get_extra_info("sockname")) in self._former_addresses:
+            writer.transport.abort()
+            return
         connection = Connection(node, writer)
         self._connections.add(connection)
         if node in self._faults:
@@ -204,6 +237,7 @@ class Proxy:
 
     async def _forward_requests(self, connection: Connection, client: asyncio.StreamReader, node: asyncio.StreamWriter) -> None:
         while frame := await _read_frame(client):
+            await self._up.carry(frame)
             if connection.is_silent:
                 continue
             name = REQUESTS.get(frame.kind, "other")
@@ -238,7 +272,11 @@ class Proxy:
                 else:
                     self._break(connection, fault)
             else:
-                connection.client.write(self._advertise(frame.data))
+                await self._down.carry(frame)
+                is_limited = frame.kind == WELCOME_REPLY and self.inflight_requests_max
+                connection.client.write(
+                    self._advertise(_limit_requests(frame.data, self.inflight_requests_max or 0) if is_limited else frame.data)
+                )
         connection.streams.clear()
         if not connection.is_silent:
             connection.client.close()
@@ -274,6 +312,15 @@ def _limit_version(hello: bytes, limit: int) -> bytes:
     offset = HEADER.size + 2
     (offered,) = struct.unpack_from("<H", hello, offset)
     return _with_checksum(hello[:offset] + struct.pack("<H", min(offered, limit)) + hello[offset + 2 :])
+
+
+def _limit_requests(welcome: bytes, limit: int) -> bytes:
+    """Replaces *inflight_requests_max* in a node's handshake reply. The checksum is left for the caller to update."""
+    offset = HEADER.size + 27  # The version, the cluster ID, the node ID, and whether a leader follows.
+    if welcome[offset - 1]:
+        offset += 12 + struct.unpack_from("<I", welcome, offset + 8)[0]
+    offset += 8  # The limits on keys and values.
+    return welcome[:offset] + struct.pack("<I", limit) + welcome[offset + 4 :]
 
 
 def _with_checksum(frame: bytes) -> bytes:

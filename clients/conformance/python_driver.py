@@ -11,6 +11,7 @@ import json
 import sys
 import threading
 import traceback
+from collections.abc import Coroutine
 from typing import Any, Optional
 
 import holdfast_client as holdfast
@@ -73,6 +74,38 @@ def result_of(result: holdfast.Result) -> Any:
     return result.deleted if isinstance(result, holdfast.DeletedCount) else None
 
 
+def error_of(error: holdfast.HoldfastError) -> Json:
+    return {"code": holdfast.Code(error.code).name.lower(), "certainty": error.certainty.name.lower(), "message": str(error)}
+
+
+def add_call(pipeline: Any, call: Json) -> None:
+    if call["do"] == "transaction":
+        pipeline.transaction([operation_of(operation) for operation in call["operations"]])
+    else:
+        getattr(pipeline, call["do"])(*pick(call, "key", "expected", "value").values(), **pick(call, "ttl"))
+
+
+def outcome_of(result: Any) -> Json:
+    """The reply that one call of a pipeline would get as a separate operation."""
+    if isinstance(result, holdfast.HoldfastError):
+        return {"error": error_of(result)}
+    if isinstance(result, holdfast.TransactionDone):
+        return {"result": [result_of(nested) for nested in result.results]}
+    if isinstance(result, holdfast.Deleted):
+        return {"result": result.deleted}
+    if isinstance(result, holdfast.Compared):
+        return {"result": result.swapped}
+    return {"result": result if isinstance(result, int) else value_of(result)}
+
+
+async def cancel_after(seconds: float, operation: Coroutine[Any, Any, Any], cancelled: Any) -> Any:
+    task = asyncio.ensure_future(operation)
+    await asyncio.wait([task], timeout=seconds)
+    task.cancel()
+    await asyncio.wait([task])
+    return cancelled if task.cancelled() else task.result()
+
+
 class Driver:
     """Each `do_*` method is one operation of the line protocol."""
 
@@ -84,20 +117,19 @@ class Driver:
     async def answer(self, request: Json) -> None:
         reply: Json = {"id": request["id"]}
         try:
-            reply["result"] = await getattr(self, f"do_{request['do']}")(self._handles.get(request.get("on", "")), request)
+            operation = getattr(self, f"do_{request['do']}")(self._handles.get(request.get("on", "")), request)
+            reply["result"] = await (
+                cancel_after(request["cancel_after"], operation, "cancelled") if "cancel_after" in request else operation
+            )
         except holdfast.HoldfastError as error:
-            reply["error"] = {
-                "code": holdfast.Code(error.code).name.lower(),
-                "certainty": error.certainty.name.lower(),
-                "message": str(error),
-            }
+            reply["error"] = error_of(error)
         except Exception:  # noqa: BLE001 - reported to the runner
             reply["crash"] = traceback.format_exc()
         with self._output:
             print(json.dumps(reply), flush=True)
 
-    async def do_ping(self, _: None, request: Json) -> None:
-        pass
+    async def do_ping(self, _: None, request: Json) -> Any:
+        return ["cancel_after"] if self._client is aio.Client else []
 
     async def do_connect(self, _: None, request: Json) -> None:
         self._handles[request["as"]] = self._client(request["endpoints"], **pick(request, "timeout", "cacert"))
@@ -112,6 +144,15 @@ class Driver:
     async def do_get(self, on: Any, request: Json) -> Any:
         found = await done(on.get(request["key"], **pick(request, "revision")))
         return text(found) if isinstance(found, bytes) else value_of(found)
+
+    async def do_get_many(self, on: Any, request: Json) -> Any:
+        return [value_of(item) for item in (await done(on.get_many(request["keys"] * request.get("times", 1)))).items]
+
+    async def do_pipeline(self, on: Any, request: Json) -> Any:
+        pipeline = on.pipeline()
+        for call in request["calls"] * request.get("times", 1):
+            add_call(pipeline, call)
+        return [outcome_of(result) for result in await done(pipeline.run(raise_on_error=False))]
 
     async def do_delete(self, on: Any, request: Json) -> Any:
         deleted = await done(on.delete(keys_of(request)))
@@ -179,11 +220,7 @@ class Driver:
 
     async def do_next(self, on: Any, request: Json) -> Any:
         if request.get("cancel") and isinstance(on, aio.Watcher):
-            waiting = asyncio.ensure_future(on.next())
-            await asyncio.wait([waiting], timeout=request["wait"])
-            waiting.cancel()
-            await asyncio.wait([waiting])
-            events = [] if waiting.cancelled() else waiting.result()
+            events = await cancel_after(request["wait"], on.next(), [])
         else:
             events = await done(on.next(timeout=request.get("wait")))
         return [[text(event.key), value_of(event.item)] for event in events]

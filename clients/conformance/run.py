@@ -54,6 +54,7 @@ class Suite:
     async def run_driver(self, name: str, command: list[str], scenarios: list[Json]) -> int:
         """Returns the number of failed scenarios."""
         driver = await Driver.start(name, command)
+        scenarios = [scenario for scenario in scenarios if set(scenario.get("requires", [])) <= set(driver.features)]
         shared, private = asyncio.Semaphore(SHARED_RUNS_MAX), asyncio.Semaphore(PRIVATE_RUNS_MAX)
 
         async def run(scenario: Json) -> bool:
@@ -104,6 +105,7 @@ class Suite:
                 options["cacert"] = str(self._directory / "ca.crt")
             faulty, healthy = Proxy(cluster.addresses, self._tls if is_tls else None), Proxy(cluster.addresses)
             faulty.version_max = scenario.get("version")
+            faulty.inflight_requests_max = scenario.get("inflight_requests_max")
             cleanup.callback(faulty.close)
             cleanup.callback(healthy.close)
             run, began, failure = Run(driver, cluster, leader, faulty), time.monotonic(), None

@@ -32,6 +32,8 @@ def matches(expected: Any, actual: Any) -> bool:
     if isinstance(expected, dict):
         if "any_of" in expected:
             return any(matches(option, actual) for option in expected["any_of"])
+        if "every" in expected:
+            return isinstance(actual, list) and bool(actual) and all(matches(expected["every"], element) for element in actual)
         if "above" in expected:
             return type(actual) is int and actual > expected["above"]
         if "below" in expected:
@@ -60,6 +62,9 @@ class Run:
             "collect": self._collect,
             "fill": self._fill,
             "count_watches": self._count_watches,
+            "count_sessions": self._count_sessions,
+            "move_node": self._move_node,
+            "tally": self._tally,
             "repeat": self._repeat,
             "concurrently": self._concurrently,
             "eventually": self._eventually,
@@ -73,6 +78,7 @@ class Run:
             "break_connections": lambda step: proxy.break_connections(step["fault"], self._nodes(step)),
             "partition": lambda step: proxy.partition(step["fault"], self._nodes(step)),
             "limit_version": lambda step: setattr(proxy, "version_max", step["version"]),
+            "limit_rate": lambda step: proxy.limit_rate(step["bits_per_second"]),
             "count_streams": lambda _: proxy.count_streams(),
             "heal": lambda _: proxy.heal(),
             "lose_reply": lambda step: setattr(proxy, "reply_to_lose", (REPLIES[step["reply"]], step["then"])),
@@ -103,7 +109,7 @@ class Run:
         """Executes a step. Returns how its outcome differs from the expected one, or an empty string."""
         step = {name: value if name == "steps" else self._substitute(value) for name, value in written.items()}
         if "start" in step:
-            self._started[step["start"]] = self._call(step)
+            self._started[step["start"]] = asyncio.ensure_future(self._tally(step)) if step["do"] == "tally" else self._call(step)
             return ""
         limit = step.get("within", STEP_SECONDS)
         try:
@@ -129,6 +135,8 @@ class Run:
         return self._driver.call(request)
 
     def _substitute(self, value: Any) -> Any:
+        if isinstance(value, dict) and list(value) == ["filler"]:
+            return "." * value["filler"]
         if isinstance(value, dict):
             return {name: self._substitute(field) for name, field in value.items()}
         if isinstance(value, list):
@@ -161,6 +169,22 @@ class Run:
 
     async def _count_watches(self, step: Json) -> Json:
         return {"result": sum([await count_watches(self._cluster.addresses[node]) for node in self._nodes(step)])}
+
+    async def _count_sessions(self, _: Json) -> Json:
+        return {"result": await self._cluster.count_sessions()}
+
+    async def _move_node(self, step: Json) -> Json:
+        await self._proxy.move(*self._nodes(step))
+        return {"result": None}
+
+    async def _tally(self, step: Json) -> Json:
+        counts = dict.fromkeys(("succeeded", "not_done", "unknown", "done", "expired_in_queue"), 0)
+        for reply in await asyncio.gather(*(self._call(step["call"]) for _ in range(step["times"]))):
+            if "crash" in reply:
+                return reply
+            counts[reply["error"]["certainty"] if "error" in reply else "succeeded"] += 1
+            counts["expired_in_queue"] += "error" in reply and "expired in the client's queue" in reply["error"]["message"]
+        return {"result": counts}
 
     async def _repeat(self, step: Json) -> Json:
         for _ in range(step["times"]):

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_client::{
     Certainty, Client, ClientOptions, Condition, Error, Expect, Item, KeyRange, LockGuard,
-    LockOptions, Operation, OperationResult, OptimisticTxn, RangeItem, Result, Scan, Session,
-    SessionState, Tls, Wait, Watch, Watcher,
+    LockOptions, Operation, OperationResult, OptimisticTxn, Pipeline, PipelineReply, RangeItem,
+    Result, Scan, Session, SessionState, Tls, Wait, Watch, Watcher,
 };
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -68,7 +68,7 @@ impl Driver {
     async fn execute(&self, request: &Value) -> Result<Value> {
         let operation = text(&request["do"]);
         let ((result, created), closed) = match operation {
-            "ping" => return Ok(Value::Null),
+            "ping" => return Ok(json!(["cancel_after"])),
             "connect" => ((Value::Null, Some(connect(request)?)), watch::Sender::new(false)),
             _ => {
                 let handle = self.handles.lock().await.get(text(&request["on"])).cloned();
@@ -84,8 +84,11 @@ impl Driver {
                     return Ok(Value::Null);
                 }
                 let mut is_closed = closed.subscribe();
+                let limit = seconds(&request["cancel_after"]).unwrap_or(Duration::MAX);
                 let outcome = tokio::select! {
-                    outcome = call(object, operation, request) => outcome?,
+                    outcome = tokio::time::timeout(limit, call(object, operation, request)) => {
+                        outcome.unwrap_or_else(|_| Ok((json!("cancelled"), None)))?
+                    }
                     _ = is_closed.changed() => {
                         return Err(Error::Closed { certainty: Certainty::Unknown });
                     }
@@ -156,6 +159,11 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
             Some(revision) => client.get_at(revision, field("key")).await?.item,
             None => client.get(field("key")).await?.item,
         }),
+        "get_many" => {
+            let keys = repeated(request, "keys").map(text).collect::<Vec<_>>();
+            client.get_many(keys).await?.items.into_iter().map(value_json).collect()
+        }
+        "pipeline" => run_pipeline(client.pipeline(), request).await,
         "delete" if request["key"].is_string() => json!(client.delete(field("key")).await?.deleted),
         "delete" => json!(client.delete_range(keys(request)).await?.deleted),
         "range" => {
@@ -221,6 +229,7 @@ async fn on_session(session: Session, operation: &str, request: &Value) -> Resul
         "transaction" => {
             results_json(session.transaction(operations(&request["operations"])).await?.results)
         }
+        "pipeline" => run_pipeline(session.pipeline(), request).await,
         "state" => state_json(&session),
         "close" => json!(session.close().await?),
         "lock" => {
@@ -252,6 +261,40 @@ async fn on_draft(draft: &mut OptimisticTxn, operation: &str, request: &Value) -
         "commit" => json!(draft.commit().await?),
         _ => panic!("unknown operation {operation}"),
     })
+}
+
+async fn run_pipeline(mut pipeline: Pipeline, request: &Value) -> Value {
+    for call in repeated(request, "calls") {
+        let field = |name: &str| text(&call[name]);
+        match (field("do"), seconds(&call["ttl"])) {
+            ("get", _) => pipeline.get(field("key")),
+            ("put", None) => pipeline.put(field("key"), field("value")),
+            ("put", Some(ttl)) => pipeline.put_with_ttl(field("key"), field("value"), ttl),
+            ("delete", _) => pipeline.delete(field("key")),
+            ("compare_and_set", _) => {
+                let (expect, value) = swap(call);
+                pipeline.compare_and_set(field("key"), expect, value.as_deref())
+            }
+            ("transaction", _) => pipeline.transaction(operations(&call["operations"])),
+            (other, _) => panic!("unknown call {other}"),
+        };
+    }
+    let outcome_json = |outcome: Result<PipelineReply>| match outcome {
+        Ok(PipelineReply::Get(reply)) => json!({ "result": value_json(reply.item) }),
+        Ok(PipelineReply::Put { revision }) => json!({ "result": revision }),
+        Ok(PipelineReply::Delete(reply)) => json!({ "result": reply.deleted }),
+        Ok(PipelineReply::CompareAndSet(reply)) => json!({ "result": reply.swapped }),
+        Ok(PipelineReply::Transaction(reply)) => json!({ "result": results_json(reply.results) }),
+        Ok(other) => panic!("unknown reply {other:?}"),
+        Err(error) => json!({ "error": error_json(&error) }),
+    };
+    pipeline.run().await.into_iter().map(outcome_json).collect()
+}
+
+/// The elements of a list in the request, repeated as often as its field `times` says.
+fn repeated<'a>(request: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    let elements = request[name].as_array().expect("the field is a list");
+    (0..request["times"].as_u64().unwrap_or(1)).flat_map(move |_| elements)
 }
 
 fn shared<T>(value: T) -> Arc<Mutex<T>> {
