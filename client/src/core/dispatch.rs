@@ -185,7 +185,7 @@ impl Core {
     }
 
     fn route(&self, endpoint: usize, class: Class) -> Route {
-        let conns = self.endpoints.get(endpoint).conns(class.lane());
+        let conns = self.endpoints.get(endpoint).conns(self.lane_for(endpoint, class));
         for conn in conns {
             let link = self.conn(*conn);
             if !class.may_wait() || link.accepts_waits() {
@@ -194,6 +194,15 @@ impl Core {
             }
         }
         if conns.len() < CONNS_PER_LANE_MAX { Route::Missing } else { Route::Busy }
+    }
+
+    /// Returns the lane for a request of `class`. A release follows the abandoned writes in flight.
+    /// If it overtook them, they could take effect under the lock's next holder.
+    fn lane_for(&self, endpoint: usize, class: Class) -> Lane {
+        let follows_writes = class == Class::Release
+            && (self.ready_conn(endpoint, Lane::Data))
+                .is_some_and(|data| self.conn(data).has_abandoned_writes());
+        if follows_writes { Lane::Data } else { class.lane() }
     }
 
     /// Returns when to try again to send `class` to `endpoint`. `resumes_at` is the end of the

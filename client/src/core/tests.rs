@@ -43,7 +43,7 @@ struct World {
     /// The oldest open or opening connection to each node, by address.
     links: BTreeMap<String, ConnId>,
     /// The address of every connection. A node that has completed one handshake completes the
-    /// others by itself, and lists all of its requests under the connection in `links`.
+    /// others automatically, and lists all of its requests under the connection in `links`.
     addrs: BTreeMap<ConnId, String>,
     arrived: BTreeMap<ConnId, Vec<ReceivedRequest>>,
     /// The requests to open, cancel or query a watch stream that the nodes have received, with

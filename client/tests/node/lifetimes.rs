@@ -58,7 +58,7 @@ async fn response_that_arrives_during_a_stall_is_read_before_the_call_times_out(
     assert!(get.as_mut().now_or_never().is_none());
     yield_now().await;
     tokio::time::advance(TTL).await;
-    // A paused clock advances by itself only while the runtime is idle.
+    // A paused clock advances automatically only while the runtime is idle.
     let result = loop {
         match get.as_mut().now_or_never() {
             Some(result) => break result,

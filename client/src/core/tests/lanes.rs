@@ -56,3 +56,20 @@ fn lock_is_requested_while_writes_fill_the_session_window() {
     let last = world.requests_at("a:1").pop().unwrap().request;
     assert!(matches!(last, Request::LockAcquire { .. }), "{last:?}");
 }
+
+#[test]
+fn release_does_not_overtake_an_abandoned_write() {
+    let (mut world, session) = World::with_session();
+    let release = |world: &mut World| {
+        world.core.release_unwatched(world.now, session, Bytes::from_static(b"l"), 1);
+        world.drain_outputs();
+        conn_of(world.take("a:1").id)
+    };
+    let ticket = world.call(put(), 5_000 * MS);
+    let write = world.take("a:1").id;
+    assert_ne!(release(&mut world), conn_of(write));
+    world.core.abandon(world.now, ticket);
+    assert_eq!(release(&mut world), conn_of(write));
+    world.answer_to("a:1", write, &PUT_DONE);
+    assert_ne!(release(&mut world), conn_of(write));
+}
