@@ -21,6 +21,7 @@ use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs, notice, reader_gone};
 use crate::signals::{Signals, exit_of};
 
+mod deadline;
 mod descendants;
 mod job;
 mod keep_alive;
@@ -143,6 +144,14 @@ pub(crate) struct WaitArgs {
     try_once: bool,
 }
 
+/// What the loss of a resource meant for the child command.
+#[derive(Clone, Copy, Debug)]
+enum Loss {
+    NoCommand,
+    CommandNotStarted,
+    CommandStopped,
+}
+
 fn ttl_arg(text: &str) -> Result<Duration, String> {
     duration_within(text, SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX, "1s to 24h")
 }
@@ -211,6 +220,11 @@ async fn hold_and_run(
         }
     };
     let Some(number) = number else { return Ok(supervisor.end().await.unwrap_or(Exit::Failed)) };
+    // This process may have been paused since the grant.
+    if supervisor.is_overdue() {
+        let loss = if args.command.is_empty() { Loss::NoCommand } else { Loss::CommandNotStarted };
+        return Ok(end(supervisor, resource, loss).await?.unwrap_or(Exit::Unavailable));
+    }
     if args.command.is_empty() {
         return hold_for_reader(resource, number, args.output.format, supervisor, signals).await;
     }
@@ -222,11 +236,11 @@ async fn hold_and_run(
         }
     };
     supervisor.guard(job.group()).await;
-    let exit = job.wait(&mut signals, supervisor.exited()).await?;
+    let exit = job.wait(&mut signals, supervisor.failed()).await?;
     // Tell the supervisor process, which owns the session, to close it and exit. `problem` is the
     // supervisor's exit code if it failed. If the session was lost, the supervisor has already
     // stopped the command and reported the loss.
-    let problem = supervisor.end().await;
+    let problem = end(supervisor, resource, Loss::CommandStopped).await?;
     if problem.is_none() && job.was_interrupted() {
         // Only the child command's process group received the ctrl-C. Forward the signal to this
         // process's group, which may include a calling script.
@@ -257,12 +271,41 @@ async fn hold_for_reader(
     notice(&format!("no command was given after `--`: holding {title} until ctrl-C or SIGTERM"));
     tokio::select! {
         _ = signals.next() => {}
-        () = supervisor.exited() => {}
+        () = supervisor.failed() => {}
         // Release the resource when stdout is closed. Otherwise it would be held forever for a
         // script that has exited.
         () = reader_gone() => notice(&format!("releasing {title}: {STDOUT_CLOSED}")),
     }
-    Ok(supervisor.end().await.unwrap_or(Exit::Done))
+    Ok(end(supervisor, resource, Loss::NoCommand).await?.unwrap_or(Exit::Done))
+}
+
+/// Like [`SupervisorHandle::end`], but fails if the deadline has passed and the supervisor has not
+/// reported the loss.
+async fn end(
+    mut supervisor: SupervisorHandle,
+    resource: &impl Resource,
+    loss: Loss,
+) -> Result<Option<Exit>, Failure> {
+    let is_overdue = supervisor.is_overdue();
+    match supervisor.end().await {
+        None if is_overdue => Err(lost(resource, loss)),
+        problem => Ok(problem),
+    }
+}
+
+fn lost(resource: &impl Resource, loss: Loss) -> Failure {
+    let (consequence, hint) = match loss {
+        Loss::NoCommand => ("", format!("{}: stop any work that depends on it", resource.loss())),
+        Loss::CommandNotStarted => {
+            (" before the command started", "the command did not run; retry".to_owned())
+        }
+        Loss::CommandStopped => (
+            ", and the command was stopped",
+            "the command's work may be incomplete; check it before you retry".to_owned(),
+        ),
+    };
+    Failure::new(Exit::Unavailable, format!("{} was lost{consequence}", resource.title()))
+        .hint(hint)
 }
 
 /// Truncates a session label to the protocol's limit, at a character boundary.

@@ -36,7 +36,8 @@ highest it has seen. If the resource cannot check tokens, set a lock delay with 
 If the cluster is unreachable, COMMAND and its descendants receive SIGTERM when a third of the \
 session TTL (--ttl) remains, and SIGKILL before the session expires, so they never run \
 concurrently with the next holder. Only processes that have started their own Unix session \
-(setsid), as daemons do, are not signaled.
+(setsid), as daemons do, are not signaled. If the whole machine is paused past the TTL, COMMAND \
+is killed as it resumes.
 
 COMMAND runs in its own process group, which is in the foreground of the terminal if `holdfast \
 lock` is. Signals such as SIGTERM, SIGHUP and SIGUSR1 are forwarded to that group. If `holdfast \

@@ -28,6 +28,15 @@ fn token(line: &str) -> u64 {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
+fn supervisor_of(holder: &Process) -> Pid {
+    let id = holder.0.id();
+    let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap();
+    let keeper = children.split_whitespace().find(|child| {
+        std::fs::read_to_string(format!("/proc/{child}/comm")).unwrap() == "session-keeper\n"
+    });
+    Pid::from_raw(keeper.expect("a supervisor process").parse().unwrap()).unwrap()
+}
+
 #[test]
 fn command_sees_token_and_name_and_its_code_is_the_exit_code() {
     let node = Node::start();
@@ -146,17 +155,83 @@ fn killed_supervisor_is_reported_and_stops_the_command() {
     let node = Node::start();
     let mut holder = hold(&node, &["--ttl", "1s"], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
-    let id = holder.0.id();
-    let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap();
-    let keeper = children.split_whitespace().find(|child| {
-        std::fs::read_to_string(format!("/proc/{child}/comm")).unwrap() == "session-keeper\n"
-    });
-    let keeper = Pid::from_raw(keeper.expect("a supervisor process").parse().unwrap()).unwrap();
-    kill_process(keeper, Signal::KILL).unwrap();
+    kill_process(supervisor_of(&holder), Signal::KILL).unwrap();
     wait_for_eof(holder.0.stdout.take().unwrap());
     assert_eq!(holder.wait().code(), Some(5));
     let stderr = holder.read_stderr();
     assert!(stderr.contains("error: the session keeper process was killed\nhint: "), "{stderr}");
+}
+
+/// Regression test: only the supervisor process watched the session's deadline. While that process
+/// was paused, the command ran alongside the next lock holder.
+#[test]
+fn paused_supervisor_does_not_keep_the_command_running() {
+    let node = Node::start();
+    let mut holder = hold(&node, &["--ttl", "2s"], &LONG_RUNNING);
+    holder.read_until(|line| line.starts_with("runs"));
+    kill_process(supervisor_of(&holder), Signal::STOP).unwrap();
+    wait_for_eof(holder.0.stdout.take().unwrap());
+    assert_eq!(holder.wait().code(), Some(5));
+    let stderr = holder.read_stderr();
+    assert_eq!(stderr.matches("error: the lock `job` was lost").count(), 1, "{stderr}");
+}
+
+/// Regression test: the supervisor wrote its warning before it stopped the command. If the command
+/// had filled the stderr pipe, that write blocked, and the command kept running without the lock.
+#[test]
+fn full_stderr_does_not_keep_the_command_running() {
+    let node = Node::start();
+    let noisy = "yes >&2 & echo runs; wait";
+    let mut holder = hold(&node, &["--ttl", "2s"], &["sh", "-c", noisy]);
+    holder.read_until(|line| line == "runs");
+    let id = holder.0.id();
+    node.process.signal(Signal::KILL);
+    // The supervisor is the only child once the command has been reaped.
+    let children = || std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap();
+    while children().split_whitespace().count() > 1 {
+        std::thread::yield_now();
+    }
+    wait_for_eof(holder.0.stderr.take().unwrap());
+    assert_eq!(holder.wait().code(), Some(5));
+}
+
+/// Starts `lock` with a TTL of `ttl`, and pauses it so that its supervisor alone acquires the lock.
+fn paused_before_the_grant(node: &Node, ttl: &str) -> Process {
+    let mut holder = hold(node, &[], &LONG_RUNNING);
+    holder.read_until(|line| line.starts_with("runs"));
+    let waiter = hold(node, &["--ttl", ttl], &["sh", "-c", "echo runs; sleep 0.2"]);
+    while node.run(&["locks", "waiters", "job", "-o", "json"]).json()["waiter_count"] != 1 {}
+    waiter.signal(Signal::STOP);
+    holder.signal(Signal::TERM);
+    holder.wait();
+    waiter
+}
+
+/// Regression test: when `lock` was suspended while it waited, and resumed a TTL after the grant,
+/// it killed its command and reported the loss of a lock that it still held.
+#[test]
+fn lock_granted_during_a_pause_is_still_held_afterward() {
+    let node = Node::start();
+    let mut waiter = paused_before_the_grant(&node, "3s");
+    node.run(&["lock", "job", "--wait", "4s", "--", "true"]).expect(4, &[]);
+    waiter.signal(Signal::CONT);
+    assert_eq!(waiter.wait().code(), Some(0), "{}", waiter.read_stderr());
+}
+
+/// Regression test: when `lock` resumed after a pause in which the lock was granted and lost again,
+/// it started the command without the lock.
+#[test]
+fn command_does_not_start_if_the_lock_was_lost_during_a_pause() {
+    let node = Node::start();
+    let mut waiter = paused_before_the_grant(&node, "3s");
+    node.run(&["lock", "job", "--wait", "1s", "--", "true"]).expect(4, &[]);
+    let supervisor = supervisor_of(&waiter);
+    kill_process(supervisor, Signal::STOP).unwrap();
+    node.run(&["lock", "job", "--wait", "60s", "--", "true"]).expect(0, &[]);
+    waiter.signal(Signal::CONT);
+    let mut output = String::new();
+    waiter.0.stdout.take().unwrap().read_to_string(&mut output).unwrap();
+    assert_eq!((waiter.wait().code(), output.as_str()), (Some(5), ""));
 }
 
 #[test]

@@ -77,8 +77,8 @@ impl Job {
     }
 
     /// Waits for the child to exit, and forwards signals to it. `unguarded` completes if the
-    /// supervisor process exits, so that nothing keeps the session alive. This method then kills
-    /// the child and its descendants.
+    /// supervisor process exits or no longer keeps the session alive. This method then kills the
+    /// child and its descendants.
     pub(super) async fn wait(
         &mut self,
         signals: &mut Signals,

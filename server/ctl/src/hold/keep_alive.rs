@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use client::{Client, Error, Session};
 use protocol::{ErrorCode, Request, Response};
-use raft::Micros;
-use support::clock::Clock;
 use tokio::time::{Instant, sleep, sleep_until};
+
+use super::deadline;
 
 /// Number of keep-alives per session TTL.
 const KEEP_ALIVES_PER_TTL: u32 = 6;
@@ -23,14 +23,17 @@ const SIGTERM_TTL_DIVISOR: u32 = 3;
 /// `ttl / SIGKILL_TTL_DIVISOR` left to live.
 const SIGKILL_TTL_DIVISOR: u32 = 20;
 
+/// Sets when the parent process kills the child command, in case this process has not: once the
+/// session has only `ttl / DEADLINE_TTL_DIVISOR` left to live.
+const DEADLINE_TTL_DIVISOR: u32 = 40;
+
 pub(super) struct KeepAlive {
     client: Client,
     session: u64,
     ttl: Duration,
-    clock: Clock,
     /// The earliest time at which the session can expire: the send time of the last acknowledged
-    /// keep-alive plus the TTL.
-    alive_until: Micros,
+    /// keep-alive plus the TTL, on the clock of [`deadline::now`].
+    alive_until: Duration,
 }
 
 impl KeepAlive {
@@ -41,8 +44,7 @@ impl KeepAlive {
             client: session.client().clone(),
             session: session.id(),
             ttl: session.ttl(),
-            clock: Clock::start(),
-            alive_until: Micros(0),
+            alive_until: Duration::ZERO,
         };
         keep_alive.renew().await?;
         Ok(keep_alive)
@@ -50,6 +52,8 @@ impl KeepAlive {
 
     /// Sends keep-alives, and returns only when the session has expired or is close to expiry. The
     /// child command must then be stopped. Returns a description of the last failure.
+    ///
+    /// This method is cancel safe.
     pub(super) async fn until_failing(&mut self) -> String {
         let mut problem = "no keep-alive was acknowledged in time".to_owned();
         loop {
@@ -65,7 +69,7 @@ impl KeepAlive {
             match self.renew().await {
                 Ok(()) => sleep_until(next).await,
                 Err(error) if error.code() == ErrorCode::SessionUnknown => {
-                    self.alive_until = Micros(0);
+                    self.set_alive_until(Duration::ZERO);
                     return error.to_string();
                 }
                 Err(error) => {
@@ -83,17 +87,22 @@ impl KeepAlive {
     }
 
     fn left(&self) -> Duration {
-        Duration::from_micros(self.alive_until.0.saturating_sub(self.clock.now().0))
+        self.alive_until.saturating_sub(deadline::now())
+    }
+
+    fn set_alive_until(&mut self, time: Duration) {
+        self.alive_until = time;
+        deadline::set(time.saturating_sub(self.ttl / DEADLINE_TTL_DIVISOR));
     }
 
     async fn renew(&mut self) -> Result<(), Error> {
-        let sent_at = self.clock.now();
+        let sent_at = deadline::now();
         let request = Request::SessionKeepAlive { session: self.session };
         let response = self.client.call(request).await?;
         let Response::SessionAlive { ttl_ms } = response else {
             return Err(Error::UnexpectedReply { problem: format!("{response:?}") });
         };
-        self.alive_until = Micros(sent_at.0.saturating_add(ttl_ms.saturating_mul(1000)));
+        self.set_alive_until(sent_at + Duration::from_millis(ttl_ms).min(self.ttl));
         Ok(())
     }
 }

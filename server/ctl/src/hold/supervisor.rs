@@ -1,32 +1,34 @@
 //! The supervisor process, which owns the session. If the session is about to be lost, the
 //! supervisor stops the child command before another client can acquire the lock or leadership.
 //!
-//! After acquiring the resource, the supervisor writes the fencing token or session id to stdout.
-//! It reads three lines from stdin: the endpoints and credentials as JSON, the process group of the
-//! command, and an empty line when the command has exited. If stdin closes earlier, the parent
-//! `holdfast` process was killed.
+//! Its stdin is a socket, and its stdout is the [deadline](super::deadline). After acquiring the
+//! resource, the supervisor writes the fencing token or session id to the socket. It reads three
+//! lines: the endpoints and credentials as JSON, the process group of the command, and an empty
+//! line when the command has exited. If the socket closes earlier, the parent `holdfast` process
+//! was killed.
 
-use std::mem;
 use std::os::fd::AsFd;
 use std::time::Duration;
+use std::{io, mem};
 
 use client::{Client, Error, Session};
 use nix::sys::signal::{SigSet, Signal as Blocked};
 use rustix::process::{Pid, Signal};
 use support::clock::Clock;
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::net::unix::pipe::Receiver;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::UnixStream;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::descendants::Descendants;
 use super::keep_alive::KeepAlive;
 use super::supervisor_handle::PROCESS_NAME;
-use super::{HoldArgs, Resource, TERMINATION_SIGNALS, WaitArgs, truncate_label};
+use super::{HoldArgs, Loss, Resource, TERMINATION_SIGNALS, WaitArgs, lost, truncate_label};
 use crate::connect::{Target, block_on};
 use crate::exec;
 use crate::locks::blocked_without_holder;
 use crate::outcome::{Exit, Failure};
-use crate::output::{Output, notice};
+use crate::output::notice;
 use crate::signals::Signals;
 
 /// How often to check whether the child command's processes have exited.
@@ -52,11 +54,9 @@ pub(super) fn run(
         // Ignore termination signals. The parent process tells the supervisor through the pipe when
         // to exit.
         let _caught = Signals::catch_all(&TERMINATION_SIGNALS)?;
-        let stdin = std::io::stdin().as_fd().try_clone_to_owned().and_then(Receiver::from_owned_fd);
-        let stdin = stdin.map_err(|error| {
+        let mut parent_pipe = ParentPipe::open().map_err(|error| {
             Failure::failed(format!("the session keeper cannot read its stdin: {error}"))
         })?;
-        let mut parent_pipe = ParentPipe(BufReader::new(stdin).lines());
         let Some(target) = parent_pipe.next().await else { return Ok(Exit::Done) };
         // Discard the JSON parser's error, because it could quote the password or token.
         let target: Target = serde_json::from_str(&target).map_err(|_| {
@@ -79,11 +79,23 @@ struct Held<G> {
     _guard: G,
 }
 
-/// The lines that the parent `holdfast` process sends to this process, the supervisor that owns the
-/// session, on stdin.
-struct ParentPipe(Lines<BufReader<Receiver>>);
+/// The connection to the parent `holdfast` process, which carries lines in both directions.
+struct ParentPipe(Lines<BufReader<UnixStream>>);
 
 impl ParentPipe {
+    fn open() -> io::Result<ParentPipe> {
+        let socket =
+            std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        socket.set_nonblocking(true)?;
+        Ok(ParentPipe(BufReader::new(UnixStream::from_std(socket)?).lines()))
+    }
+
+    /// Sends the fencing token or session id.
+    async fn announce(&mut self, number: u64) {
+        // A write fails only if the parent has exited, which the next read reports.
+        self.0.get_mut().write_all(format!("{number}\n").as_bytes()).await.ok();
+    }
+
     /// Reads the next line. Returns `None` once the parent has closed the pipe or exited.
     async fn next(&mut self) -> Option<String> {
         self.0.next_line().await.ok().flatten()
@@ -152,16 +164,22 @@ async fn hold<H: Resource>(
     args: &HoldArgs,
     parent_pipe: &mut ParentPipe,
 ) -> Result<Exit, Failure> {
-    let mut keep_alive = match announce(&held).await {
+    let mut keep_alive = match KeepAlive::start(&held.session).await {
         Ok(keep_alive) => keep_alive,
-        Err(failure) => {
+        Err(error) => {
             close(held.session).await;
-            return Err(failure);
+            return Err(error.into());
         }
     };
+    parent_pipe.announce(held.number).await;
     let mut descendants = None;
     if !args.command.is_empty() {
-        let Some(order) = parent_pipe.next().await else {
+        // The parent may be paused for any time. It starts the command only before the deadline.
+        let order = tokio::select! {
+            order = parent_pipe.next() => order,
+            _ = keep_alive.until_failing() => parent_pipe.next().await,
+        };
+        let Some(order) = order else {
             abandon(held, resource).await;
             return Ok(Exit::Done);
         };
@@ -182,17 +200,21 @@ async fn hold<H: Resource>(
         is_killed
     };
     let is_killed = tokio::select! {
-        is_killed = ended => is_killed,
+        // After a pause, both can be ready. The loss must then be reported.
+        biased;
         reason = keep_alive.until_failing() => {
             let title = resource.title();
-            notice(&format!("warning: {title} is lost: {reason}"));
+            let warning = format!("warning: {title} is lost: {reason}");
             let Some(descendants) = &descendants else {
+                notice(&warning);
                 // There is no child command to stop. The calling script has until the session
                 // expires to stop its own work.
-                return Err(Failure::new(Exit::Unavailable, format!("{title} was lost"))
-                    .hint(format!("{}: stop any work that depends on it", resource.loss())));
+                return Err(lost(resource, Loss::NoCommand));
             };
+            // The command can have filled stderr, so the warning must not delay the signals.
+            let warned = spawn_blocking(move || notice(&warning));
             stop(descendants, keep_alive.grace_period()).await;
+            warned.await.ok();
             if descendants.is_running() {
                 // Leak the session. Dropping it would close it, and the next lock holder would then
                 // run concurrently with the surviving processes.
@@ -212,10 +234,9 @@ async fn hold<H: Resource>(
             if let Some(held) = unless_delayed(held, resource) {
                 timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
             }
-            let message = format!("{title} was lost, and the command was stopped");
-            return Err(Failure::new(Exit::Unavailable, message)
-                .hint("the command's work may be incomplete; check it before you retry"));
+            return Err(lost(resource, Loss::CommandStopped));
         }
+        is_killed = ended => is_killed,
     };
     if is_killed {
         abandon(held, resource).await;
@@ -246,13 +267,6 @@ fn unless_delayed<H: Resource>(held: Held<H::Guard>, resource: &H) -> Option<Hel
         return None;
     }
     Some(held)
-}
-
-/// Renews the session, and then sends the fencing token or session id to the parent process.
-async fn announce<G>(held: &Held<G>) -> Result<KeepAlive, Failure> {
-    let keep_alive = KeepAlive::start(&held.session).await?;
-    Output::stdout().line(&held.number.to_string())?;
-    Ok(keep_alive)
 }
 
 /// Sends SIGTERM to the command's processes, and SIGKILL once `left` has elapsed.
