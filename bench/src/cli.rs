@@ -15,6 +15,7 @@ pub use self::steady::SteadyOptions;
 pub use self::strain::StrainOptions;
 pub use self::watch::WatchOptions;
 use crate::error::{Error, usage};
+use crate::harness::clients::ClientsOptions;
 use crate::harness::compare::CompareOptions;
 use crate::harness::cost::CostOptions;
 use crate::harness::degraded::{self, DegradedOptions};
@@ -48,6 +49,8 @@ pub enum Command {
     Run(RunOptions),
     /// Start holdfast, etcd, ZooKeeper and Redis, and run the same workloads in alternating rounds
     Compare(CompareOptions),
+    /// Start holdfast and Redis, and measure the Rust client library: speed, overload and locks
+    Clients(ClientsOptions),
     /// Start holdfast and measure each thread's cost per operation
     Cost(CostOptions),
     /// Start holdfast and vary connections, concurrency, value size, keys or nodes

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use rustix::time::{ClockId, clock_gettime};
+
 /// A monotonic clock. All connections of a run share one, so that their timestamps are comparable.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
@@ -27,6 +29,11 @@ impl Clock {
     pub fn now_ns(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_nanos()).expect("a run lasts less than 500 years")
     }
+}
+
+/// The CPU time that all threads of this process have used, in user and kernel mode.
+pub fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().expect("CPU time is not negative")
 }
 
 /// Blocks the calling thread for `time`.

@@ -58,6 +58,12 @@ pub enum Error {
     /// The client library returned an error that it does not retry.
     #[error("{0}")]
     Client(#[from] client::Error),
+    /// A lock that only the load generator uses was not free.
+    #[error("the lock `{name}` is held by another session")]
+    LockHeld {
+        /// The name of the lock.
+        name: String,
+    },
     /// A connection or a call to an etcd endpoint failed.
     #[error("etcd: {0}")]
     Etcd(#[source] io::Error),
@@ -146,6 +152,16 @@ impl Failure {
             code: "unexpected_reply".to_owned(),
             is_unknown: true,
             message: format!("{response:?}"),
+        }
+    }
+}
+
+impl From<client::Error> for Failure {
+    fn from(error: client::Error) -> Failure {
+        Failure {
+            code: error.code().to_string(),
+            is_unknown: error.certainty() != protocol::Certainty::NotDone,
+            message: error.to_string(),
         }
     }
 }

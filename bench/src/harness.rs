@@ -1,5 +1,5 @@
-//! Starts temporary clusters and runs experiments on them: `compare`, `cost`, `degraded`,
-//! `kubernetes`, `scale` and `tail`.
+//! Starts temporary clusters and runs experiments on them: `clients`, `compare`, `cost`,
+//! `degraded`, `kubernetes`, `scale` and `tail`.
 //!
 //! The servers and their files are removed when the load generator exits.
 
@@ -14,7 +14,7 @@ use self::placement::Placement;
 use self::sandbox::Sandbox;
 use crate::args::{check_value_bytes, parse_number, seconds_to_ns};
 use crate::error::Error;
-use crate::load::plan::{OpKind, Plan};
+use crate::load::plan::{BATCH_DEFAULT, Driver, OpKind, Plan};
 use crate::load::run;
 use crate::load::scenarios::fanout::{self, FanoutPlan, FanoutReport};
 use crate::load::workload::{Concurrency, Workload};
@@ -22,6 +22,7 @@ use crate::report::Report;
 use crate::targets::etcd::kubernetes::Storage;
 use crate::targets::{self, Connected, Target};
 
+pub mod clients;
 pub mod compare;
 pub mod cost;
 pub mod degraded;
@@ -149,6 +150,8 @@ impl Harness {
             target,
             endpoints,
             tls,
+            driver: Driver::Raw,
+            batch: BATCH_DEFAULT,
             op: OpKind::Put,
             connections: 1,
             inflight: 1,

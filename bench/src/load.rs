@@ -7,6 +7,8 @@
 //! they start. While the load runs, workers share only the [`counters`], the operation [`mix`], the
 //! keys' [`revisions`], the leader's address and the history file.
 //!
+//! A run through a client library has [`tasks`] in place of workers.
+//!
 //! The [`scenarios`] implement the commands that do more than one plain run.
 
 pub mod checker;
@@ -22,5 +24,6 @@ pub mod revisions;
 pub mod run;
 pub mod scenarios;
 pub mod schedule;
+pub mod tasks;
 pub mod worker;
 pub mod workload;

@@ -11,6 +11,7 @@ use bench::cli::{
     SteadyOptions, StrainOptions, WatchOptions,
 };
 use bench::error::Error;
+use bench::harness::clients::{self, ClientsOptions};
 use bench::harness::compare::{self, CompareOptions};
 use bench::harness::cost::{self, CostOptions};
 use bench::harness::degraded::{self, DegradedOptions};
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Run(options) => run_and_report(options),
         Command::Compare(options) => compare_and_report(&options),
+        Command::Clients(options) => clients_and_report(&options),
         Command::Cost(options) => cost_and_report(&options),
         Command::Scale(options) => scale_and_report(&options),
         Command::Tail(options) => tail_and_report(&options),
@@ -88,6 +90,11 @@ fn tail_and_report(options: &TailOptions) -> Result<ExitCode, Error> {
     if let Some(path) = &options.svg {
         report.chart().save(path)?;
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn clients_and_report(options: &ClientsOptions) -> Result<ExitCode, Error> {
+    print_report(&clients::run(options)?, options.harness.json)?;
     Ok(ExitCode::SUCCESS)
 }
 

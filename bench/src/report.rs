@@ -19,6 +19,8 @@ pub struct Report {
     pub target: String,
     /// The name of the operation or mix of operations.
     pub op: String,
+    /// How the requests were sent: `raw`, `tasks` or `batches`.
+    pub driver: String,
     /// Number of TCP connections.
     pub connections: u32,
     /// Requests in flight per connection.
@@ -56,6 +58,8 @@ pub struct Report {
     /// The longest gap without a completed operation, in milliseconds, with a resolution of about
     /// 20 ms.
     pub gap_ms_max: f64,
+    /// The load generator's CPU time per successful operation, in microseconds.
+    pub client_cpu_us: f64,
     /// Number of operations that failed or have an unknown outcome.
     pub errors: u64,
     /// Number of errors with an unknown outcome.
@@ -93,6 +97,7 @@ impl fmt::Display for Report {
             ("latency p99.9", us(self.p999_us)),
             ("latency max", us(self.max_us)),
             ("longest gap", format!("{} ms", self.gap_ms_max)),
+            ("client CPU", format!("{} per operation", stats::time(self.client_cpu_us))),
         ];
         if let Some(items_per_s) = self.items_per_s {
             rows.insert(2, ("items", format!("{items_per_s:.0} items/s")));

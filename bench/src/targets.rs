@@ -17,6 +17,7 @@ use crate::args::write_name;
 pub(crate) mod etcd;
 mod grpc;
 mod holdfast;
+pub mod library;
 mod pipeline;
 mod redis;
 pub(crate) mod resilient;

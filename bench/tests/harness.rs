@@ -109,6 +109,7 @@ fn invalid_options_are_rejected_before_servers_start() {
     for (words, why) in [
         ("compare --yardstick ./missing", "program not found"),
         ("compare --svg missing/a.svg", "an existing directory"),
+        ("clients --tasks 10 --batch 3", "not a multiple of --batch 3"),
         ("cost --seconds 0", "--seconds 0"),
         ("cost --threads 2", "--threads 2"),
         ("degraded --systems etcd --etcd ./missing", "cannot find `./missing`"),
@@ -156,6 +157,19 @@ fn installed_rivals_run_every_supported_workload() {
     let with_ranges = 1 + usize::from(names.contains(&"etcd".into()));
     assert_all_worked(&report["rows"], 2 * names.len() + with_ranges);
     assert!(report["rows"].as_array().unwrap().iter().all(|row| row["errors"] == 0), "{report}");
+}
+
+#[test]
+fn client_library_is_measured_in_every_part() {
+    let report = Workdir::new()
+        .report("clients --rounds 1 --tasks 8 --batch 4 --overload-seconds 0 --lock-seconds 0.2");
+    let cases = if report["notes"].to_string().contains("redis is skipped") { 4 } else { 5 };
+    let speed = report["speed"].as_array().unwrap().iter();
+    assert_all_worked(&speed.map(|row| row["rounds"][0].clone()).collect(), 2 * cases);
+    assert_all_worked(&report["overload"], 1);
+    // A link of 100 Mbit/s carries fewer than 1,250 values of 10 kB per second, apart from a burst.
+    assert!(report["overload"][0]["ops_per_s"].as_f64() < Some(1400.0), "{report}");
+    assert_eq!(report["locks"][0]["lost"], 0);
 }
 
 #[test]

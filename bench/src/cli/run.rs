@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use super::{ClusterOptions, TlsOptions};
 use crate::args::{check_value_bytes, seconds_to_ns};
 use crate::error::{Error, usage};
-use crate::load::plan::{OpKind, Plan};
+use crate::load::plan::{BATCH_DEFAULT, Driver, OpKind, Plan};
 use crate::targets::Target;
 
 pub(super) const HELP: &str = "\
@@ -17,11 +17,16 @@ Examples:
       closed loop: each of 64 connections keeps 64 requests in flight
   holdfast-bench run --op get --connections 8 --rate 20000 --json
       open loop: 20,000 requests/s regardless of responses; latency counts from the scheduled start
+  holdfast-bench run --op get --inflight 990 --driver tasks
+      990 tasks share one client of the Rust library
   holdfast-bench run --op mixed --connections 8 --inflight 4 --keys 5 --history run.jsonl
   holdfast-bench check run.jsonl
       32 clients put, get, delete and compare-and-set five keys; then the history is checked
 
 A run writes, and with --history first deletes, the keys under `bench/`.";
+
+/// The most calls in flight through a library. Each can have its own task.
+const LIBRARY_CALLS_MAX: u32 = 1_000_000;
 
 /// Options of `run`.
 #[derive(Debug, Clone, Args)]
@@ -35,6 +40,15 @@ pub struct RunOptions {
 
     #[command(flatten)]
     tls: TlsOptions,
+
+    /// How requests are sent; with a library, --connections counts clients
+    #[arg(long, value_enum, default_value_t = Driver::Raw)]
+    pub driver: Driver,
+
+    /// Calls per batch of --driver batches; must divide --inflight [default: 330, or --inflight if
+    /// that is no multiple of 330]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub batch: Option<u32>,
 
     /// The operation to run
     #[arg(long, value_enum, default_value_t = OpKind::Put)]
@@ -122,12 +136,15 @@ impl RunOptions {
                 "txn, range and YCSB workloads cannot be recorded; use another --op with --history",
             ));
         }
+        let batch = self.check_driver(op)?;
         let value_bytes =
             check_value_bytes(self.value_bytes.unwrap_or(if is_recorded { 0 } else { 256 }))?;
         Ok(Plan {
             target,
             endpoints: self.cluster.endpoints()?,
             tls: self.tls.tls(),
+            driver: self.driver,
+            batch,
             op,
             connections: self.connections,
             inflight: self.inflight,
@@ -148,6 +165,31 @@ impl RunOptions {
             json: self.json,
             history: self.history,
         })
+    }
+
+    /// Checks that `--driver` supports the other options. Returns the number of calls per batch.
+    fn check_driver(&self, op: OpKind) -> Result<u32, Error> {
+        let RunOptions { driver, target, inflight, .. } = *self;
+        let fitting = if inflight.is_multiple_of(BATCH_DEFAULT) { BATCH_DEFAULT } else { inflight };
+        let batch = self.batch.unwrap_or(fitting);
+        let unsupported = match (driver, target) {
+            (Driver::Raw | Driver::Tasks, _) if self.batch.is_some() => "--batch".to_owned(),
+            (Driver::Raw, _) => return Ok(batch),
+            (_, Target::Etcd | Target::Zookeeper) | (Driver::Batches, Target::Redis) => {
+                format!("--target {target}")
+            }
+            _ if !op.is_gets_and_puts() => format!("--op {op}"),
+            _ if self.history.is_some() => "--history".to_owned(),
+            _ if self.connections * inflight > LIBRARY_CALLS_MAX => {
+                format!("more than {LIBRARY_CALLS_MAX} calls in flight")
+            }
+            (Driver::Batches, _) if self.rate.is_some() => "--rate".to_owned(),
+            _ if !inflight.is_multiple_of(batch) => {
+                format!("--inflight {inflight}, which is not a multiple of --batch {batch}")
+            }
+            (Driver::Tasks | Driver::Batches, _) => return Ok(batch),
+        };
+        Err(usage(format!("--driver {driver} does not support {unsupported}")))
     }
 
     /// Whether the load uses TLS.
@@ -211,6 +253,25 @@ mod tests {
         assert!(error_of(&["--warmup", "NaN"]).contains("--warmup NaN"));
         assert!(error_of(&["--value-bytes", "8388609"]).contains("exceeds"));
         assert!(error_of(&["--op", "range", "--history", "x"]).contains("range and YCSB"));
+    }
+
+    #[test]
+    fn library_drivers_reject_what_they_cannot_run() {
+        for (words, unsupported) in [
+            ("--driver tasks --target etcd", "--target etcd"),
+            ("--driver batches --target redis", "--target redis"),
+            ("--driver tasks --op lock", "--op lock"),
+            ("--driver tasks --history x", "--history"),
+            ("--driver batches --rate 5", "--rate"),
+            ("--driver batches --inflight 10 --batch 3", "--batch 3"),
+            ("--batch 3", "--batch"),
+        ] {
+            let error = error_of(&words.split(' ').collect::<Vec<_>>());
+            assert!(error.ends_with(unsupported), "{words}: {error}");
+        }
+        let callers =
+            |inflight| plan(&["--driver", "batches", "--inflight", inflight]).unwrap().callers();
+        assert_eq!(["990", "64"].map(callers), [3, 1]);
     }
 
     #[test]

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Tls};
+use client::{Client, Tls};
 
 use super::sandbox::{Sandbox, own_host};
 use super::{Harness, Servers};
 use crate::error::{Error, usage};
-use crate::targets::Target;
+use crate::targets::{Target, library};
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -124,9 +124,7 @@ impl Holdfast {
 
     /// Creates a client for the cluster. Requires: the caller runs within a Tokio runtime.
     pub fn client(&self) -> Result<Client, Error> {
-        let mut options = ClientOptions::default();
-        options.tls.clone_from(&self.servers.common.tls);
-        Ok(Client::connect(&self.servers.common.endpoints, options)?)
+        Ok(library::holdfast(&self.servers.common.endpoints, self.servers.common.tls.as_ref())?)
     }
 
     /// Number of checkpoints that a node has completed since it started.

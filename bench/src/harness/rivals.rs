@@ -103,6 +103,11 @@ impl Programs {
         }
     }
 
+    /// Uses the Redis binary `redis`, and the defaults for the other systems.
+    pub fn with_redis(redis: PathBuf) -> Programs {
+        Programs { redis, ..Programs::with_etcd("etcd".into()) }
+    }
+
     /// Checks that the programs needed to start `rival` are installed. Returns a message that names
     /// the missing program, or `None` if nothing is missing.
     pub fn missing(&self, rival: Rival) -> Option<String> {

@@ -9,6 +9,9 @@ use client::Tls;
 use crate::args::write_name;
 use crate::targets::Target;
 
+/// The default number of calls per batch.
+pub const BATCH_DEFAULT: u32 = 330;
+
 /// The validated parameters of one run.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -18,9 +21,13 @@ pub struct Plan {
     pub endpoints: Vec<String>,
     /// The client's TLS configuration, if TLS is enabled.
     pub tls: Option<Tls>,
+    /// How the requests reach the server.
+    pub driver: Driver,
+    /// Calls per batch of [`Driver::Batches`]. It divides `inflight`.
+    pub batch: u32,
     /// The operation or mix of operations to run.
     pub op: OpKind,
-    /// Number of connections, each driven by one worker.
+    /// Number of connections, each driven by one worker; with a library, the number of clients.
     pub connections: u32,
     /// Requests in flight per connection.
     pub inflight: u32,
@@ -48,6 +55,17 @@ pub struct Plan {
     pub json: bool,
     /// The file in which to record every operation, if any.
     pub history: Option<PathBuf>,
+}
+
+/// How a run sends its requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Driver {
+    /// Pipelined connections without a client library
+    Raw,
+    /// One task per request in flight, through holdfast-client or redis-rs
+    Tasks,
+    /// Batches of holdfast-client
+    Batches,
 }
 
 /// The operation, or mix of operations, that a run performs.
@@ -85,6 +103,17 @@ pub enum OpKind {
     YcsbF,
 }
 
+impl Plan {
+    /// Number of workers or tasks that generate the load.
+    pub fn callers(&self) -> u32 {
+        match self.driver {
+            Driver::Raw => self.connections,
+            Driver::Tasks => self.connections * self.inflight,
+            Driver::Batches => self.connections * self.inflight / self.batch,
+        }
+    }
+}
+
 impl OpKind {
     /// Names the feature that the workload needs and `target` lacks, if any.
     pub fn missing_feature(self, target: Target) -> Option<&'static str> {
@@ -97,6 +126,12 @@ impl OpKind {
         }
     }
 
+    /// Whether the workload consists of independent gets and puts of existing keys.
+    pub fn is_gets_and_puts(self) -> bool {
+        use OpKind::{Get, Mixed, Put, YcsbA, YcsbB, YcsbC};
+        matches!(self, Put | Get | Mixed | YcsbA | YcsbB | YcsbC)
+    }
+
     /// Whether the workload includes range reads.
     pub fn has_ranges(self) -> bool {
         matches!(self, OpKind::Range | OpKind::YcsbE)
@@ -105,6 +140,12 @@ impl OpKind {
     /// Whether the workload inserts new keys.
     pub fn has_inserts(self) -> bool {
         matches!(self, OpKind::YcsbD | OpKind::YcsbE)
+    }
+}
+
+impl fmt::Display for Driver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
     }
 }
 

@@ -3,29 +3,34 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use client::Client;
 use parking_lot::Mutex;
+use redis::aio::MultiplexedConnection;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use self::summary::{RunTotals, build_report};
-use crate::clock::Clock;
+use crate::clock::{Clock, cpu_time};
 use crate::error::Error;
 use crate::load::counters::{Counters, Meter};
-use crate::load::data::Values;
+use crate::load::data::{Values, key};
 use crate::load::jobs::kv::KvJob;
 use crate::load::jobs::locks::LockJob;
 use crate::load::jobs::sweep::{Action, Sweep};
 use crate::load::mix::Mix;
-use crate::load::plan::{OpKind, Plan};
+use crate::load::plan::{Driver, OpKind, Plan};
 use crate::load::progress;
 use crate::load::random::Random;
 use crate::load::recorder::{HistoryFile, Recorder};
 use crate::load::revisions::Revisions;
 use crate::load::schedule::{Schedule, Window, pacer};
+use crate::load::tasks::Task;
 use crate::load::worker::leader_cache::LeaderCache;
 use crate::load::worker::{Shared, Worker};
 use crate::report::Report;
+use crate::targets::{Target, library};
 
 mod summary;
 
@@ -64,6 +69,13 @@ struct WorkerState {
     recorder: Option<Recorder>,
 }
 
+/// The connections of a run.
+enum Connections {
+    Raw(Vec<WorkerState>),
+    Holdfast(Vec<Client>),
+    Redis(Vec<MultiplexedConnection>),
+}
+
 struct Run {
     plan: Arc<Plan>,
     shared: Arc<Shared>,
@@ -98,7 +110,7 @@ impl Run {
                 0
             })?),
             counters: Arc::default(),
-            wakes: (0..plan.connections).map(|_| Arc::new(Notify::new())).collect(),
+            wakes: (0..plan.callers()).map(|_| Arc::new(Notify::new())).collect(),
             history,
             plan: Arc::new(plan),
         })
@@ -110,15 +122,15 @@ impl Run {
             // Without the current revisions, the first update of every key would be a conflict.
             self.fill("reading", |_| Action::GetRevision(Arc::clone(&self.revisions))).await?;
         }
-        let states = self.connect_workers().await?;
-        let ops_before = self.shared.ops.load(Ordering::Relaxed);
+        let connections = self.connect().await?;
+        let (ops_before, cpu_before) = (self.shared.ops.load(Ordering::Relaxed), cpu_time());
         let begin = self.shared.clock.now_ns();
         let from = begin + self.plan.warmup_ns;
         let until = from + self.plan.measured_ns;
         let window = Window { from, until, deadline: until + self.plan.timeout_ns };
         let monitor = tokio::spawn(progress::monitor(Arc::clone(&self.shared), window));
         let states = tokio::select! {
-            states = self.load(states, begin, window) => states?,
+            states = self.load(connections, begin, window) => states?,
             error = self.run_pacer(begin) => return Err(error),
         };
         let measured_ns = window.measured_ns(self.counters.lock().last_done_ns);
@@ -127,6 +139,7 @@ impl Run {
             ops_in_all: self.shared.ops.load(Ordering::Relaxed) - ops_before,
             inserted: self.mix.inserted(),
             reconnects: self.shared.reconnects.load(Ordering::Relaxed),
+            cpu: cpu_time().saturating_sub(cpu_before),
             gap_ns: monitor.await.expect("the progress task does not panic"),
         };
         self.read_back(states).await?;
@@ -146,6 +159,36 @@ impl Run {
         let Some(rate) = self.plan.rate else { return std::future::pending().await };
         let Err(error) = pacer::wake_round_robin(self.shared.clock, begin, rate, &self.wakes).await;
         Error::Runtime(error)
+    }
+
+    /// Connects in advance, so that connection setup is not measured.
+    async fn connect(&self) -> Result<Connections, Error> {
+        let Plan { driver, target, endpoints, tls, connections, .. } = &*self.plan;
+        if *driver == Driver::Raw {
+            return self.connect_workers().await.map(Connections::Raw);
+        }
+        let unreachable = |problem| Error::Unreachable { endpoints: endpoints.join(","), problem };
+        if *target == Target::Redis {
+            let mut all = Vec::new();
+            for _ in 0..*connections {
+                let connection = library::redis(&endpoints[0]).await;
+                all.push(connection.map_err(|error| unreachable(error.to_string()))?);
+            }
+            return Ok(Connections::Redis(all));
+        }
+        let mut all = Vec::new();
+        for _ in 0..*connections {
+            let client = library::holdfast(endpoints, tls.as_ref())?;
+            client.get(key(0).to_vec()).await.map_err(|error| unreachable(error.to_string()))?;
+            // The default timeout adapts to the cluster, as it does for an application.
+            let timeout = Duration::from_nanos(self.plan.timeout_ns);
+            all.push(if timeout == client.timeout() {
+                client
+            } else {
+                client.with_timeout(timeout)
+            });
+        }
+        Ok(Connections::Holdfast(all))
     }
 
     async fn connect_workers(&self) -> Result<Vec<WorkerState>, Error> {
@@ -237,7 +280,55 @@ impl Run {
         result.map(drop)
     }
 
+    /// Applies the load. Returns the workers of a raw run.
     async fn load(
+        &self,
+        connections: Connections,
+        begin: u64,
+        window: Window,
+    ) -> Result<Vec<WorkerState>, Error> {
+        let tasks = (0..).zip(&self.wakes).map(|(number, wake)| {
+            let task = Task {
+                shared: Arc::clone(&self.shared),
+                mix: Arc::clone(&self.mix),
+                values: Arc::clone(&self.values),
+                random: Random::new(self.plan.seed, u64::from(number)),
+                schedule: self.schedule(number, begin, window),
+                meter: Meter::new(Arc::clone(&self.counters)),
+            };
+            (task, Arc::clone(wake))
+        });
+        let running: JoinSet<()> = match connections {
+            Connections::Raw(states) => return self.load_workers(states, begin, window).await,
+            Connections::Holdfast(all) if self.plan.driver == Driver::Batches => {
+                let tasks = tasks.zip(all.into_iter().cycle());
+                tasks
+                    .map(|((task, _), client)| task.send_batches(client, self.plan.batch))
+                    .collect()
+            }
+            Connections::Holdfast(all) => {
+                let tasks = tasks.zip(all.into_iter().cycle());
+                tasks.map(|((task, wake), client)| task.call(client, wake)).collect()
+            }
+            Connections::Redis(all) => {
+                let tasks = tasks.zip(all.into_iter().cycle());
+                tasks.map(|((task, wake), connection)| task.call(connection, wake)).collect()
+            }
+        };
+        running.join_all().await;
+        Ok(Vec::new())
+    }
+
+    /// The schedule of the worker or task `number`.
+    fn schedule(&self, number: u32, begin: u64, window: Window) -> Schedule {
+        let (number, callers) = (u64::from(number), u64::from(self.plan.callers()));
+        match self.plan.rate {
+            None => Schedule::closed(begin, window),
+            Some(rate) => Schedule::open(begin, window, rate, number, callers),
+        }
+    }
+
+    async fn load_workers(
         &self,
         states: Vec<WorkerState>,
         begin: u64,
@@ -245,11 +336,7 @@ impl Run {
     ) -> Result<Vec<WorkerState>, Error> {
         let mut tasks = JoinSet::new();
         for mut state in states {
-            let workers = u64::from(self.plan.connections);
-            let schedule = match self.plan.rate {
-                None => Schedule::closed(begin, window),
-                Some(rate) => Schedule::open(begin, window, rate, u64::from(state.number), workers),
-            };
+            let schedule = self.schedule(state.number, begin, window);
             let (meter, recorder) = (Meter::new(Arc::clone(&self.counters)), state.recorder.take());
             if self.plan.op == OpKind::Lock {
                 let locks = LockJob::new(&self.plan, state.number, schedule, meter, recorder);

@@ -22,6 +22,8 @@ pub struct Sample {
     pub p999_us: Option<f64>,
     /// Maximum latency in microseconds. An aggregate holds the maximum over all rounds.
     pub max_us: Option<f64>,
+    /// The load generator's CPU time per successful operation, in microseconds.
+    pub client_cpu_us: Option<f64>,
     /// Number of operations that failed or have an unknown outcome. An aggregate holds the sum over
     /// all rounds.
     pub errors: u64,
@@ -44,6 +46,7 @@ impl Sample {
                 p99_us: Some(report.p99_us),
                 p999_us: Some(report.p999_us),
                 max_us: Some(report.max_us),
+                client_cpu_us: Some(report.client_cpu_us),
                 errors: report.errors,
             }),
             Err(Error::NothingDone { errors }) => {
@@ -68,6 +71,7 @@ impl Sample {
             p99_us: of(|round| round.p99_us),
             p999_us: of(|round| round.p999_us),
             max_us: rounds.iter().filter_map(|round| round.max_us).reduce(f64::max),
+            client_cpu_us: of(|round| round.client_cpu_us),
             errors: rounds.iter().map(|round| round.errors).sum(),
         }
     }

@@ -1,8 +1,11 @@
 //! Builds the report of a run from its counters.
 
+use std::time::Duration;
+
 use crate::load::counters::Counters;
 use crate::load::plan::{OpKind, Plan};
 use crate::report::Report;
+use crate::report::stats::to_f64;
 
 /// The measurements of a run that are not in its [`Counters`].
 #[derive(Debug, Clone, Copy)]
@@ -17,15 +20,18 @@ pub(super) struct RunTotals {
     pub(super) reconnects: u64,
     /// The longest gap without a completed operation, in nanoseconds.
     pub(super) gap_ns: u64,
+    /// The CPU time that this process used for `ops_in_all`.
+    pub(super) cpu: Duration,
 }
 
 /// Builds the report for a run of `plan`.
 pub(super) fn build_report(plan: &Plan, counters: &Counters, totals: RunTotals) -> Report {
-    let RunTotals { measured_ns, ops_in_all, inserted, reconnects, gap_ns } = totals;
+    let RunTotals { measured_ns, ops_in_all, inserted, reconnects, gap_ns, cpu } = totals;
     let seconds = seconds(measured_ns);
     Report {
         target: plan.target.to_string(),
         op: plan.op.to_string(),
+        driver: plan.driver.to_string(),
         connections: plan.connections,
         inflight: plan.inflight,
         value_bytes: plan.value_bytes,
@@ -42,6 +48,7 @@ pub(super) fn build_report(plan: &Plan, counters: &Counters, totals: RunTotals) 
         p999_us: counters.quantile_us(0.999),
         max_us: counters.max_us(),
         gap_ms_max: (seconds_of(gap_ns) * 10_000.0).round() / 10.0,
+        client_cpu_us: (cpu.as_secs_f64() * 1e9 / to_f64(ops_in_all)).round() / 1000.0,
         errors: counters.errors_count(),
         unknown: counters.unknown,
         errors_by_code: counters.errors.clone(),
