@@ -317,9 +317,13 @@ async fn acquire_failure(
 
 /// Closes the session. If that fails, the cluster expires the session after its TTL.
 async fn close(session: Session) {
-    let ttl = session.ttl();
-    if let Err(error) = session.close().await {
-        let seconds = ttl.as_secs_f32();
-        notice(&format!("warning: {error}; the session expires within {seconds} s"));
-    }
+    let seconds = session.ttl().as_secs_f32();
+    // After a loss, the cluster is probably unreachable, and waiting for it would delay the exit.
+    let limit = if session.is_lost() { CLOSE_TIMEOUT } else { Duration::MAX };
+    let problem = match timeout(limit, session.close()).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "cannot close the lost session".to_owned(),
+    };
+    notice(&format!("warning: {problem}; the session expires within {seconds} s"));
 }
