@@ -1,18 +1,25 @@
-//! The client's TLS configuration.
+//! The client's TLS configuration. No other module knows whether the build has TLS.
 
-use std::io;
 use std::path::PathBuf;
 
-use tls::IdentityFiles;
-pub(crate) use tls::{Connector, Stream, refusal};
-use tokio::net::TcpStream;
-
+#[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
+pub(crate) use self::disabled::{Connector, Stream, load, refusal, wrap_stream};
+#[cfg(any(feature = "aws-lc-rs", feature = "ring"))]
+pub(crate) use self::enabled::{Connector, Stream, load, refusal, wrap_stream};
 use crate::Error;
+
+#[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
+mod disabled;
+#[cfg(any(feature = "aws-lc-rs", feature = "ring"))]
+mod enabled;
 
 /// The TLS configuration of a client. TLS is off unless
 /// [`ClientOptions::tls`](crate::ClientOptions::tls) is set.
 ///
 /// All files are in PEM format. The client reloads changed files for new connections.
+///
+/// TLS needs the Cargo feature `aws-lc-rs`, which is the default, or `ring`. Without either, a
+/// client with this configuration fails with [`Error::BadCertificate`].
 ///
 /// ```no_run
 /// # fn example() -> holdfast_client::Result<()> {
@@ -36,6 +43,10 @@ pub struct Tls {
 impl Tls {
     /// Creates a configuration that verifies nodes against the CA certificates in `cacert` and
     /// presents no client certificate.
+    #[cfg_attr(
+        not(any(feature = "aws-lc-rs", feature = "ring")),
+        deprecated = "this build has no TLS; enable holdfast-client's feature `aws-lc-rs` or `ring`"
+    )]
     pub fn new(cacert: impl Into<PathBuf>) -> Tls {
         Tls { cacert: cacert.into(), identity: None }
     }
@@ -47,20 +58,7 @@ impl Tls {
     }
 
     pub(crate) fn connector(&self) -> Result<Connector, Error> {
-        let identity = self.identity.clone().map(|(cert, key)| IdentityFiles { cert, key });
-        Connector::new(&self.cacert, identity.as_ref())
-            .map_err(|error| Error::BadCertificate { problem: error.to_string() })
+        load(&self.cacert, self.identity.clone())
+            .map_err(|problem| Error::BadCertificate { problem })
     }
-}
-
-/// Performs the TLS handshake with `addr` (`host:port`) if `tls` is set, and otherwise returns a
-/// plaintext stream.
-pub(crate) async fn wrap_stream(
-    tls: Option<&Connector>,
-    addr: &str,
-    stream: TcpStream,
-) -> io::Result<Stream> {
-    let Some(tls) = tls else { return Ok(Stream::Plain(stream)) };
-    let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
-    tls.connect(host.trim_start_matches('[').trim_end_matches(']'), stream).await
 }

@@ -39,6 +39,20 @@ pub use verify::{Role, verify_issued_client, verify_issued_server};
 
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
+#[cfg(feature = "aws-lc-rs")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+#[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+#[allow(deprecated, reason = "the application chose ring, which has no post-quantum key exchange")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+#[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::clone(CryptoProvider::get_default().expect(
+        "holdfast-tls needs its feature `aws-lc-rs` or `ring`, or `CryptoProvider::install_default`",
+    ))
 }
