@@ -296,6 +296,11 @@ impl<D: Disk> Engine<D> {
         dues.into_iter().flatten().min()
     }
 
+    /// Announces a shutdown, so that [`Engine::is_idle`] holds as early as possible.
+    pub fn prepare_close(&mut self) {
+        self.log.prepare_close();
+    }
+
     /// Returns true if the engine can shut down cleanly: every write is durable, and the log has
     /// recorded that fact on disk (or has no space to record it).
     pub fn is_idle(&self) -> bool {
@@ -488,7 +493,7 @@ impl<D: Disk> Engine<D> {
             let faulty = self.log.index().unrepaired(self.log.durable_seq());
             events.push(Event::Repaired { faulty });
         }
-        if acknowledged.slowest_us >= crate::log::SLOW_WRITE_US {
+        if acknowledged.slowest_us >= crate::log::pace::SLOW_WRITE_US {
             events.push(Event::SlowWrite { latency_us: acknowledged.slowest_us });
         }
     }

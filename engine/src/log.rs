@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 
+use self::pace::Pace;
 use crate::format::{
     BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_COUNT_MAX, SEGMENT_HEADER_BYTES, TERM_UNKNOWN,
 };
@@ -43,10 +44,8 @@ use crate::types::{Append, Entry, HardState, Location, Position};
 pub(crate) mod holes;
 pub(crate) mod index;
 pub(crate) mod locations;
+pub(crate) mod pace;
 pub(crate) mod recovery;
-
-/// A log write that takes at least this long marks the disk as slow.
-pub(crate) const SLOW_WRITE_US: u64 = 100_000;
 
 /// A change to the log that is queued but not yet part of a disk write.
 #[derive(Debug)]
@@ -194,8 +193,7 @@ pub(crate) struct Log {
     data_seq: u64,
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
-    /// Whether the most recently completed frame took at least [`SLOW_WRITE_US`].
-    is_disk_slow: bool,
+    pace: Pace,
 
     /// The finished (sealed) segments that contain records, oldest first.
     chain: VecDeque<Segment>,
@@ -254,7 +252,7 @@ impl Log {
             data_seq,
             in_flight: VecDeque::new(),
             idle_since_us: 0,
-            is_disk_slow: false,
+            pace: Pace::default(),
             chain,
             retired,
             sealed,
@@ -375,6 +373,11 @@ impl Log {
         self.queue.is_empty() && self.in_flight.is_empty() && !waits_for_note
     }
 
+    /// Announces that no further writes are expected, so that the last NOTE frame is not delayed.
+    pub(crate) fn prepare_close(&mut self) {
+        self.pace.prepare_close();
+    }
+
     /// Returns true if the queued writes are waiting only for a free log file, because the next
     /// write must start a new segment.
     pub(crate) fn waits_for_slot(&self) -> bool {
@@ -491,7 +494,7 @@ impl Log {
                 frame.is_done = true;
                 let took_us = now_us.saturating_sub(frame.submitted_us);
                 acknowledged.slowest_us = took_us;
-                self.is_disk_slow = took_us >= SLOW_WRITE_US;
+                self.pace.record(took_us);
                 self.counters.writes.record(took_us);
             }
             None => assert!(acknowledges_early(), "a frame completes once"),
@@ -549,6 +552,7 @@ impl Log {
                     && self.has_room(self.first_frame_bytes() + BLOCK_BYTES);
                 self.overdue_at_us(oldest).filter(|_| may_start)
             }
+            None if !self.queue.is_empty() => self.pace.linger_due_us(),
             None => {
                 (self.needs_note() && self.can_note(has_ready_slot)).then(|| self.note_due_us())
             }
@@ -560,22 +564,22 @@ impl Log {
     }
 
     /// Returns whether the group commit policy starts a disk write now. If no write is in flight,
-    /// one starts immediately. Otherwise, one starts only if enough bytes are queued or the oldest
-    /// write is overdue.
-    fn should_start(&self, now_us: u64) -> bool {
+    /// one starts immediately, unless the disk is slow. Otherwise, one starts only if enough bytes
+    /// are queued or the oldest write is overdue.
+    fn should_start(&mut self, now_us: u64) -> bool {
         if self.queue.is_empty() || self.in_flight.len() >= self.frames_max() {
             return false;
         }
-        self.in_flight.front().is_none_or(|oldest| {
-            self.queued_bytes >= self.options.further_frame_bytes
-                || self.overdue_at_us(oldest).is_some_and(|due_us| now_us >= due_us)
-        })
+        let Some(oldest) = self.in_flight.front() else {
+            return !self.pace.lingers(&self.options, self.queued_bytes, now_us);
+        };
+        self.queued_bytes >= self.pace.further_frame_bytes(&self.options)
+            || self.overdue_at_us(oldest).is_some_and(|due_us| now_us >= due_us)
     }
 
-    /// When a small write may start beside `oldest`. Never on a slow disk: a throttled device flushes
-    /// one write at a time, so each additional frame would delay all later ones by a whole flush.
+    /// When a small write may start beside `oldest`.
     fn overdue_at_us(&self, oldest: &InFlight) -> Option<u64> {
-        (!self.is_disk_slow).then(|| oldest.submitted_us.saturating_add(self.options.overdue_us))
+        self.pace.overdue_us(&self.options).map(|us| oldest.submitted_us.saturating_add(us))
     }
 
     fn needs_note(&self) -> bool {
@@ -584,7 +588,7 @@ impl Log {
     }
 
     fn note_due_us(&self) -> u64 {
-        self.idle_since_us.saturating_add(self.options.note_after_us)
+        self.idle_since_us.saturating_add(self.pace.note_after_us(&self.options))
     }
 
     fn note_is_due(&self, now_us: u64) -> bool {

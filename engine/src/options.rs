@@ -30,7 +30,8 @@ pub struct Options {
     pub slot_bytes: u64,
     /// Maximum number of log writes (frames) in flight; at least 1.
     pub inflight_frames_max: usize,
-    /// While a log write is in flight, another one starts once this many bytes are queued.
+    /// While a log write is in flight, another one starts once this many bytes are queued. After a
+    /// write that took 100 ms or more, only a full one does.
     pub further_frame_bytes: usize,
     /// Entries are batched into log writes of up to this size. A single larger entry may produce a
     /// write of up to a quarter of `slot_bytes`.
@@ -39,7 +40,7 @@ pub struct Options {
     /// little data is queued. This does not apply after a write that took 100 ms or more.
     pub overdue_us: u64,
     /// After the log has been idle for this long, it writes an empty NOTE frame that records the
-    /// earlier writes as durable.
+    /// earlier writes as durable. On a slow disk, it waits two flushes longer.
     pub note_after_us: u64,
     /// Size of the in-memory cache of recent log writes, in bytes.
     pub tail_bytes_max: usize,

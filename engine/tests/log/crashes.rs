@@ -124,6 +124,58 @@ fn small_frames_overlap_unless_the_previous_write_was_slow() {
     }
 }
 
+/// Regression: on a throttled disk, a vote waited a whole flush for a NOTE frame, and a backlog took
+/// two frames.
+#[test]
+fn slow_disk_gets_neither_an_early_note_nor_a_partial_frame() {
+    for is_closing in [false, true] {
+        image_after(|world| {
+            let idle_for = |world: &mut World, us| {
+                world.disk.stall(us + 300_000);
+                world.disk.advance(world.disk.now_us() + us);
+                world.turn_now().unwrap();
+                world.engine().status().in_flight
+            };
+            for index in [4, 5] {
+                world.disk.stall(300_000);
+                world.append_entries(2, 1, 50);
+                world.turn_until("the write", |world| world.engine().durable().0.index == index);
+            }
+            assert_eq!(idle_for(world, 500_000), 0);
+            if is_closing {
+                world.engine().prepare_close();
+            }
+            assert_eq!(idle_for(world, if is_closing { 0 } else { 200_000 }), 1);
+            world.append_entries(2, 1, world.options.further_frame_bytes);
+            assert_eq!(idle_for(world, 1_000), 1);
+        });
+    }
+}
+
+/// Regression: on a throttled disk, a client's next write just missed a frame, and took two flushes.
+#[test]
+fn frame_on_a_slow_disk_waits_briefly_for_more_entries() {
+    for (flush_us, frames) in [(50_000, 2), (800_000, 1)] {
+        image_after(|world| {
+            for index in [4, 5] {
+                world.disk.stall(flush_us);
+                world.append_entries(2, 1, 50);
+                world.turn_until("the write", |world| world.engine().durable().0.index == index);
+            }
+            let (before, start_us) = (world.engine().status().frames, world.disk.now_us());
+            world.disk.stall(100_000);
+            for _ in 0..2 {
+                world.append_entries(2, 1, 50);
+                world.turn_now().unwrap();
+                world.disk.advance(world.disk.now_us() + 20_000);
+            }
+            world.turn_until("the writes", |world| world.engine().durable().0.index == 7);
+            assert_eq!(world.engine().status().frames - before, frames);
+            assert!(world.disk.now_us() < start_us + 110_000);
+        });
+    }
+}
+
 /// A segment header records where the previous segment ends, so no write to the previous segment
 /// may be in flight when the header is written.
 #[test]

@@ -286,6 +286,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if !self.stop.finish_drain(self.now, is_busy) {
             return;
         }
+        self.engine.prepare_close();
         // Peer responses are ignored from now on, so fail the reads that wait for a value from a
         // peer.
         for read in self.repair.abandon_fetches() {
