@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use engine::disk::Disk;
 use raft::{Batch, LogId, LogIndex, Micros, RoleKind};
-use state::{Applied, ApplyBudget, EntrySource, Progress, State};
+use state::{Applied, ApplyBudget, EntryReader, EntrySource, Progress, State};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -53,6 +53,8 @@ pub(crate) struct Applier {
     /// The earliest time for another leadership transfer while an unreadable value blocks this node
     /// from applying entries.
     transfer_from: Micros,
+    /// The last entry that was found to change access; see [`Applier::needs_durability`].
+    access_change: LogIndex,
 }
 
 impl Applier {
@@ -68,6 +70,7 @@ impl Applier {
             turn_bytes: 0,
             outcomes: Vec::new(),
             transfer_from: Micros(0),
+            access_change: LogIndex(0),
         }
     }
 
@@ -165,6 +168,19 @@ impl Applier {
             .apply_step(index.0, source, &mut self.budget, &mut self.outcomes)
             .map_err(|source| ReplicaError::Apply { index, source })?;
         Ok(progress != Progress::Part)
+    }
+
+    /// Returns whether the next entry, `payload`, must be durable here before it is applied. A node
+    /// enforces a change of access only then, so that its log shows the change after a power loss.
+    pub(crate) fn needs_durability(&mut self, state: &State, payload: &[u8]) -> bool {
+        let index = self.applied.index.next();
+        if self.access_change != index
+            && (EntryReader::may_change_access(payload)
+                || EntryReader::may_revoke_access(payload, state.enforces_access_control()))
+        {
+            self.access_change = index;
+        }
+        self.access_change == index
     }
 
     /// Purges deleted keys if the entry `payload` must wait for that, and returns whether it must.

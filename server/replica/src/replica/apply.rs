@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use engine::disk::Disk;
 use raft::{Batch, Kind, LogId, LogIndex};
-use state::{EntryReader, EntrySource, Outcome, State, time_of};
+use state::{EntrySource, Outcome, State, time_of};
 
 use super::Replica;
 use crate::answers::leadership_lost;
@@ -81,9 +81,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         payload: &[u8],
     ) -> Result<bool, ReplicaError> {
         if batch.kind() == Kind::Normal {
-            // Enforce a change of access rules only once it is durable here. After a power loss, the
-            // log must show that the checkpoint's rules are outdated.
-            if index > self.raft.durable_index() && EntryReader::may_change_access(payload) {
+            if index > self.raft.durable_index() && self.applier.needs_durability(state, payload) {
                 return Ok(false);
             }
             if self.applier.purge_before(state, payload) {

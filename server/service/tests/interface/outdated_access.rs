@@ -4,6 +4,7 @@ use protocol::{
     Consistency, Error, ErrorCode, EventKind, KeyRange, Origin, Request, Response, Watch,
 };
 use service::auth::{AuthError, Claims, Identity};
+use service::authenticator::Caller;
 use service::cluster::AdminError;
 use service::local_watch::LocalWatch;
 use service::simulated::Cluster;
@@ -113,6 +114,29 @@ fn permission_change_is_enforced_only_once_it_survives_a_power_loss() {
     client.assert_silent(&mut cluster, 100);
     assert_eq!(cluster.service(node).view().revision, before);
     client.reply(&mut cluster).unwrap();
+}
+
+/// Regression: the end of a token's session was applied before it was on the node's own disk.
+#[test]
+fn session_of_a_cluster_with_users_ends_only_once_that_survives_a_power_loss() {
+    for has_users in [false, true] {
+        let mut cluster = Cluster::start(3);
+        let node = cluster.leader();
+        let mut client = Client::of(&cluster, node);
+        client.dispatcher.set_caller(Caller::Administrator);
+        client.submit(Request::SessionOpen { ttl_ms: 60_000, nonce: 1, label: "token".into() });
+        let opened = client.reply(&mut cluster);
+        let Ok(Response::SessionOpened { session, .. }) = opened else { panic!("{opened:?}") };
+        if has_users {
+            enable_authentication(&mut cluster);
+        }
+        run(&mut cluster, 10);
+        cluster.disk(node).stall(200_000);
+        let start_ms = cluster.now_ms();
+        client.submit(Request::SessionClose { session });
+        client.reply(&mut cluster).unwrap();
+        assert_eq!(cluster.now_ms() >= start_ms + 200, has_users);
+    }
 }
 
 /// Returns a cluster with authentication, and an emptied follower that has applied the key `secret`

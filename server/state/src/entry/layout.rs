@@ -48,7 +48,7 @@ const LOCK_RELEASE: u8 = 33;
 const LOCK_CANCEL: u8 = 34;
 const LOCK_REVOKE: u8 = 35;
 const SET_METADATA: u8 = 48;
-const TREE: u8 = 64;
+pub(super) const TREE: u8 = 64;
 
 const RANGE_OPEN: u8 = 0;
 const RANGE_BOUNDED: u8 = 1;

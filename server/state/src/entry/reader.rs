@@ -4,7 +4,7 @@ use super::decoded::{DecodedCommand, check_command, decode_command};
 use super::error::EntryError;
 use super::layout::{
     COMPACT, DELETE_RANGE, EXPIRE, EXPIRE_BATCH, HIDE_HISTORY, LEASE_EXPIRE, LEASE_REVOKE,
-    SESSION_CLOSE, SESSION_EXPIRE, TRANSACTION, is_value_compared, peek_command,
+    SESSION_CLOSE, SESSION_EXPIRE, TRANSACTION, TREE, is_value_compared, peek_command,
 };
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
 use crate::command::CommandRef;
@@ -13,6 +13,7 @@ use crate::lease::{LeaseCommand, Leases};
 use crate::level::FIRST_LEVEL;
 use crate::rbac::{Permission, RESERVED_KEYS, Target, Verb};
 use engine::bytes_reader::{Cursor, length_u32};
+use znode::{Operation, Write};
 
 /// A fully validated entry.
 #[derive(Clone, Copy, Debug)]
@@ -164,6 +165,22 @@ impl<'a> EntryReader<'a> {
         EntryReader::select(payload, |_, _| true).any(|DecodedCommand { command, .. }| {
             matches!(command, CommandRef::Import { .. })
                 || command.first_denial(is_harmless).is_some()
+        })
+    }
+
+    /// Returns whether an entry may replace the ACL of a znode or, if the cluster `has_users`, end a
+    /// token. Tokens are sessions, or keys with a TTL. The entry does not need to be validated.
+    pub fn may_revoke_access(payload: &'a [u8], has_users: bool) -> bool {
+        let is_wanted = |kind, _| {
+            kind == TREE
+                || has_users
+                    && matches!(kind, SESSION_CLOSE | SESSION_EXPIRE | EXPIRE | EXPIRE_BATCH)
+        };
+        let sets_acl =
+            |it: Operation<'_>| matches!(it.write, Write::SetAcl { .. } | Write::Put { .. });
+        EntryReader::select(payload, is_wanted).any(|decoded| {
+            let CommandRef::Tree { command } = decoded.command else { return true };
+            znode::Command::decode(command).is_some_and(|it| it.operations().any(sets_acl))
         })
     }
 

@@ -226,3 +226,19 @@ fn deleted_user_can_neither_read_nor_write_nor_watch() {
     assert!(watcher.next().is_none());
     assert_eq!(bob.children("/"), ["secret", "zookeeper"]);
 }
+
+/// Regression: a node enforced an ACL before it was on its own disk, and had no trace of the ACL
+/// after a power loss.
+#[test]
+fn new_acl_is_enforced_only_once_it_survives_a_power_loss() {
+    let ensemble = Ensemble::start(3);
+    let leader = ensemble.cluster().leader();
+    let mut client = ensemble.open(leader);
+    ensemble.wait(100);
+    let start_ms = ensemble.cluster().now_ms();
+    ensemble.cluster().disk(leader).stall(200_000);
+    client.create("/a", PERSISTENT);
+    assert!(ensemble.cluster().now_ms() < start_ms + 100);
+    client.ok(&Request::set_acl("/a", &[(2, "world", "anyone")], -1));
+    assert!(ensemble.cluster().now_ms() >= start_ms + 200);
+}
