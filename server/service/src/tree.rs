@@ -42,7 +42,8 @@ pub enum TreeOp {
         /// The new session timeout, in milliseconds.
         timeout_ms: u64,
     },
-    /// Restarts the timeout of the connection's session.
+    /// Restarts the timeout of the connection's session. During a [`TreeOp::Resume`], it does so if
+    /// this node knows the session, with that password and timeout.
     KeepAlive,
     /// Ends the connection's session, and deletes its ephemeral znodes in one revision.
     Close,

@@ -13,7 +13,7 @@ use service::authenticator::Caller;
 use service::budget::{Reservation, SMALL_BYTES, Work};
 use service::clients::Closing;
 use service::tree::{TreeClient, TreeOp, TreeReply};
-use service::{Availability, ClientQueue, Dispatcher, Op, Order, OutputQueue, Service, Value};
+use service::{ClientQueue, Dispatcher, Op, Order, OutputQueue, Service, Value};
 use znode::codes::{Code, op};
 use znode::jute::Decoder;
 use znode::{Failure, Overflow, Scheme, Write};
@@ -29,7 +29,7 @@ use crate::auth::user_names;
 use crate::counters::{Counters, Registration};
 use crate::options::Options;
 use crate::reply::Header;
-use crate::request::{ConnectRequest, Context, Request};
+use crate::request::{Context, Request};
 
 mod backoff;
 mod handshake;
@@ -86,6 +86,8 @@ pub struct Connection {
     registration: Registration,
     memory: Reservation,
     phase: Phase,
+    /// The handshake, until the connection owns its session. That may be after the reply.
+    handshake: Option<Handshake>,
     input: BytesMut,
     output: Output,
     pipeline: Pipeline,
@@ -108,7 +110,7 @@ pub struct Connection {
 #[derive(Debug)]
 enum Phase {
     AwaitingHandshake,
-    Connecting(Handshake),
+    Connecting,
     Serving,
     /// The node has no leader, and serves reads from its own state.
     ReadOnly,
@@ -144,6 +146,7 @@ impl Connection {
             registration: Registration::new(counters, peer.address),
             memory: service.reservation(),
             phase: Phase::AwaitingHandshake,
+            handshake: None,
             input: BytesMut::new(),
             output: Output::default(),
             pipeline: Pipeline::default(),
@@ -194,7 +197,7 @@ impl Connection {
 
     /// Returns when [`Connection::process`] must be called even if nothing happens.
     pub fn due_ms(&self) -> u64 {
-        let handshake = if let Phase::Connecting(it) = &self.phase { it.due_ms() } else { None };
+        let handshake = self.handshake.as_ref().and_then(Handshake::due_ms);
         let retry = self.pipeline.retry_at_ms().filter(|_| self.may_start());
         let timers = [handshake, self.heartbeat.due_ms(), self.throttled_until_ms.or(retry)];
         timers.into_iter().flatten().fold(self.deadline_ms, u64::min)
@@ -260,7 +263,7 @@ impl Connection {
     fn close(&mut self, reason: &str) {
         if !self.is_closed() {
             tracing::debug!(reason, "closing a ZooKeeper connection");
-            self.phase = Phase::Closed;
+            (self.phase, self.handshake) = (Phase::Closed, None);
         }
     }
 
@@ -308,7 +311,7 @@ impl Connection {
         let bytes_max = match self.phase {
             Phase::AwaitingHandshake => CONNECT_BYTES_MAX,
             Phase::Serving | Phase::ReadOnly => self.options.packet_bytes_max,
-            Phase::Connecting(_) | Phase::Draining | Phase::Closed => return None,
+            Phase::Connecting | Phase::Draining | Phase::Closed => return None,
         };
         let stated = self.next_length()?;
         let Some(length) = usize::try_from(stated).ok().filter(|length| *length <= bytes_max)
@@ -478,87 +481,12 @@ impl Connection {
     }
 }
 
-/// The handshake.
-impl Connection {
-    fn begin_handshake(&mut self, packet: Bytes, now_ms: u64) {
-        let Ok(request) = ConnectRequest::decode(packet) else {
-            return self.close("the handshake is malformed");
-        };
-        let handshake = Handshake::new(request, self.new_password, &self.options);
-        self.timeout_ms = handshake.timeout_ms;
-        // Opening a session takes a commit, for which the client waits up to its timeout.
-        self.deadline_ms = self.deadline_ms.max(now_ms + self.timeout_ms);
-        self.output.zxid = request.seen;
-        let service = Arc::clone(self.dispatcher.service());
-        let availability = service.availability();
-        if matches!(availability, Availability::Serving | Availability::Starting) {
-            self.phase = Phase::Connecting(handshake);
-            return;
-        }
-        let is_known =
-            request.session == 0 || service.has_tree_session(request.session, request.password);
-        let may_read = self.options.serves_read_only
-            && request.accepts_read_only == Some(true)
-            && request.seen <= service.view().revision;
-        if !(may_read && is_known && self.dispatcher.begin_read_only()) {
-            return self.close(availability.description());
-        }
-        // A new client gets a placeholder that no session has, and that it never tries to resume.
-        let session = if request.session == 0 { i64::MAX.cast_unsigned() } else { request.session };
-        handshake.accept(session, handshake.timeout_ms, true).encode(&mut self.output.bytes);
-        self.begin_serving(Phase::ReadOnly, now_ms);
-    }
-
-    fn continue_handshake(&mut self, result: Result<TreeReply, Error>, now_ms: u64) {
-        let retrying_ms = self.retrying_ms();
-        let Phase::Connecting(handshake) = &mut self.phase else { return };
-        handshake.is_in_flight = false;
-        let ConnectRequest { seen, session: resumed, .. } = handshake.request;
-        match result {
-            Ok(TreeReply::Connected { session, timeout_ms }) => {
-                handshake.accept(session, timeout_ms, false).encode(&mut self.output.bytes);
-                self.registration.connected(session, timeout_ms);
-                self.admission = Admission::Pending { owns_session: resumed == 0 };
-                (self.timeout_ms, self.heartbeat) =
-                    (timeout_ms, Heartbeat::new(now_ms, timeout_ms));
-                self.begin_serving(Phase::Serving, now_ms);
-            }
-            Ok(TreeReply::Found { revision, .. }) if seen <= revision => {}
-            Ok(TreeReply::Found { revision, .. }) => {
-                let reason =
-                    format!("it has seen zxid {seen:#x}, and the cluster is at {revision:#x}");
-                self.dispatcher.audit_rejection(&reason);
-                self.close(&reason);
-            }
-            Ok(_) => {
-                handshake.expired().encode(&mut self.output.bytes);
-                let reason = format!("session {resumed:#x} has expired, or its password is wrong");
-                self.dispatcher.audit_rejection(&reason);
-                self.close(&reason);
-            }
-            Err(error) if Reaction::to(&error) != Reaction::Retry => {
-                self.dispatcher.audit_rejection(format_args!("a session: {}", error.message));
-                self.close(&error.message);
-            }
-            Err(error) if !handshake.backoff.fail(now_ms, retrying_ms) => {
-                self.close(&error.message);
-            }
-            Err(_) => {}
-        }
-    }
-
-    fn begin_serving(&mut self, phase: Phase, now_ms: u64) {
-        self.phase = phase;
-        let is_admitted = self.admit(op::PING);
-        self.deadline_ms = now_ms + if is_admitted { self.timeout_ms } else { HANDSHAKE_MS };
-    }
-}
-
 /// Operations and their results.
 impl Connection {
-    /// Returns whether the client's unread output leaves room for another request to start.
+    /// Returns whether the connection owns its session, and the client's unread output leaves room
+    /// for another request to start.
     fn may_start(&self) -> bool {
-        self.has_output_room() && !self.dispatcher.is_tree_ended()
+        self.handshake.is_none() && self.has_output_room() && !self.dispatcher.is_tree_ended()
     }
 
     /// Submits every operation that may start. Returns whether there was one.
@@ -568,14 +496,8 @@ impl Connection {
             dispatcher.submit_accepted(id, Op::Tree(op));
             has_started = true;
         };
-        if let Phase::Connecting(handshake) = &mut self.phase
-            && handshake.due_ms().is_some_and(|due_ms| due_ms <= now_ms)
-        {
-            match handshake.start(self.dispatcher.service(), now_ms) {
-                Ok(Some(op)) => submit(&mut self.dispatcher, HANDSHAKE_ID, op),
-                Ok(None) => {}
-                Err(availability) => self.close(availability.description()),
-            }
+        if let Some(op) = self.next_handshake_op(now_ms) {
+            submit(&mut self.dispatcher, HANDSHAKE_ID, op);
         }
         if self.heartbeat.take_due(now_ms) {
             submit(&mut self.dispatcher, KEEP_ALIVE_ID, TreeOp::KeepAlive);
@@ -639,9 +561,14 @@ impl Connection {
         now_ms: u64,
     ) -> Result<(), String> {
         match result {
-            Ok(TreeReply::Alive) => self.heartbeat.succeed(),
-            // The connection's own close may have ended the session, and has its reply to send.
-            Ok(_) if matches!(self.phase, Phase::Draining) => self.heartbeat.succeed(),
+            Ok(TreeReply::Alive) => {
+                self.heartbeat.succeed();
+                self.accept_while_resuming(now_ms);
+            }
+            // The connection's own resume or close has the result that the client must get.
+            Ok(_) if matches!(self.phase, Phase::Connecting | Phase::Draining) => {
+                self.heartbeat.succeed();
+            }
             Ok(_) => return Err("the session has expired".to_owned()),
             // A keep-alive is idempotent, so it is retried even if its outcome is unknown.
             Err(error) if !self.heartbeat.fail(now_ms, self.retrying_ms()) => {

@@ -36,6 +36,8 @@ pub(super) struct TreeLink {
     client: TreeClient,
     /// The connection's entry in the hub, once it has a session or has become read-only.
     subscription: Option<Arc<Subscription>>,
+    /// The session that keep-alives renew, or 0. It is set from the start of a resume.
+    renewed: u64,
     /// Whether the connection may have a watch or an event.
     has_watches: bool,
     /// The estimated memory of the connection's watches.
@@ -80,6 +82,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 clients: Arc::clone(&self.service.clients),
                 client: TreeClient::default(),
                 subscription: None,
+                renewed: 0,
                 has_watches: false,
                 watch_bytes: 0,
                 encoded: Vec::new(),
@@ -175,6 +178,12 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.propose_tree(pending, TreeStage::Session, SpaceNeed::Frees);
             }
             TreeOp::Resume { session, password, timeout_ms } => {
+                let state = self.service.replica.state.read();
+                // A renewal is worth only the timeout that the session has had so far.
+                let may_renew = state.has_session_password(session, password)
+                    && state.session(session).is_some_and(|it| it.ttl_ms == timeout_ms);
+                drop(state);
+                self.link().renewed = if may_renew { session } else { 0 };
                 let resume: Command<'_, &[Write]> =
                     Command::Resume { session, password, timeout_ms };
                 resume.encode(&mut self.link().encoded);
@@ -182,7 +191,7 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             TreeOp::KeepAlive => {
                 let reply_to = self.register(Slot::Tree { pending, stage: TreeStage::Session });
-                let if_not_leader = IfNotLeader::Relay;
+                let (if_not_leader, session) = (IfNotLeader::Relay, self.link().renewed);
                 self.inputs.push(Input::KeepAlive { reply_to, if_not_leader, session });
             }
             TreeOp::Close => {
@@ -245,6 +254,7 @@ impl<S: ReplySink> Dispatcher<S> {
             (_, Answer::Outcome(Outcome::SessionOpened { session, generation, ttl_ms })) => {
                 let subscription = Subscription::new(self.queue(), Some((session, generation)));
                 self.link().subscribe(subscription);
+                self.link().renewed = session;
                 Ok(TreeReply::Connected { session, timeout_ms: ttl_ms })
             }
             (_, Answer::Outcome(Outcome::SessionClosed { existed: true, .. })) => {

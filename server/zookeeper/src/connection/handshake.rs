@@ -1,13 +1,23 @@
 //! Opens or resumes the session of a new connection.
 //!
-//! A client must never see an older state than it has seen before. If it reports a zxid that this
-//! node has not applied, the node first catches up with the leader, and closes the connection if
-//! the zxid is still in the future.
+//! A client must never see an older state than it has seen before. If it reports a zxid or a session
+//! that this node has not applied, the node first catches up with the leader.
+//!
+//! Moving a session takes a commit, but a client allows only a fraction of its session timeout for a
+//! handshake. If the commit is slow, the node therefore replies once the leader has renewed the
+//! session, which needs no disk. It then answers pings, and starts no request until the commit. So
+//! no write of the previous connection takes effect after a request of this one.
 
-use service::tree::TreeOp;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use protocol::Error;
+use service::tree::{TreeOp, TreeReply};
 use service::{Availability, Service};
+use znode::codes::op;
 
-use super::backoff::Backoff;
+use super::backoff::{Backoff, Reaction};
+use super::{Admission, Connection, HANDSHAKE_MS, Phase};
 use crate::options::Options;
 use crate::reply::ConnectResponse;
 use crate::request::ConnectRequest;
@@ -15,80 +25,174 @@ use crate::request::ConnectRequest;
 /// How long a handshake waits for a starting node before the client must try another node, in
 /// milliseconds. A node usually starts to serve one round trip after it has found its leader.
 const STARTING_MS_MAX: u64 = 1_000;
+/// The time after which the commit that moves a session counts as slow, in milliseconds.
+const SLOW_COMMIT_MS: u64 = 100;
 
 /// A handshake in progress.
 #[derive(Debug)]
 pub(super) struct Handshake {
-    pub(super) request: ConnectRequest,
+    request: ConnectRequest,
     /// The timeout to ask for, within the configured limits.
-    pub(super) timeout_ms: u64,
+    timeout_ms: u64,
     /// The password of the session: the client's, or a random one for a new session.
     password: u128,
-    pub(super) is_in_flight: bool,
-    pub(super) backoff: Backoff,
+    in_flight: Option<TreeOp>,
+    backoff: Backoff,
 }
 
 impl Handshake {
-    pub(super) fn new(request: ConnectRequest, new_password: u128, options: &Options) -> Handshake {
+    fn new(request: ConnectRequest, new_password: u128, options: &Options) -> Handshake {
         let timeout_ms = request.timeout_ms.max(options.session_timeout_ms_min);
         Handshake {
             request,
             timeout_ms: timeout_ms.min(options.session_timeout_ms_max),
             password: if request.session == 0 { new_password.max(1) } else { request.password },
-            is_in_flight: false,
+            in_flight: None,
             backoff: Backoff::default(),
         }
     }
 
     /// Returns when the next operation may start.
     pub(super) fn due_ms(&self) -> Option<u64> {
-        (!self.is_in_flight).then(|| self.backoff.retry_at_ms())
+        self.in_flight.is_none().then(|| self.backoff.retry_at_ms())
     }
 
-    /// Returns the operation that the caller must submit, or `None` if the handshake must wait.
-    /// Fails with the node's state if the client should try another node.
-    pub(super) fn start(
-        &mut self,
-        service: &Service,
-        now_ms: u64,
-    ) -> Result<Option<TreeOp>, Availability> {
-        match service.availability() {
-            Availability::Serving | Availability::Leaderless => {
-                self.is_in_flight = true;
-                Ok(Some(self.next_op(service.view().revision)))
-            }
-            Availability::Starting if self.backoff.fail(now_ms, STARTING_MS_MAX) => Ok(None),
-            other @ (Availability::Starting
-            | Availability::Restoring
-            | Availability::Behind
-            | Availability::Stopping) => Err(other),
-        }
+    /// Returns whether the session is new, or this node knows it and its password.
+    fn is_known(&self, service: &Service) -> bool {
+        self.request.session == 0 || service.has_tree_session(self.request.session, self.password)
     }
 
-    /// Returns the next operation for a node that has applied `revision`.
-    fn next_op(&self, revision: u64) -> TreeOp {
+    fn is_resuming(&self) -> bool {
+        matches!(self.in_flight, Some(TreeOp::Resume { .. }))
+    }
+
+    fn next_op(&self, service: &Service) -> TreeOp {
         let Handshake { request, timeout_ms, password, .. } = *self;
         match request.session {
-            _ if request.seen > revision => TreeOp::Read { reads: Vec::new(), catches_up: true },
+            _ if request.seen > service.view().revision || !self.is_known(service) => {
+                TreeOp::Read { reads: Vec::new(), catches_up: true }
+            }
             0 => TreeOp::Open { password, timeout_ms },
             session => TreeOp::Resume { session, password, timeout_ms },
         }
     }
 
     /// Returns the reply that accepts the client.
-    pub(super) fn accept(
-        &self,
-        session: u64,
-        timeout_ms: u64,
-        is_read_only: bool,
-    ) -> ConnectResponse {
+    fn accept(&self, session: u64, timeout_ms: u64, is_read_only: bool) -> ConnectResponse {
         let is_read_only = self.request.accepts_read_only.map(|_| is_read_only);
         ConnectResponse { timeout_ms, session, password: self.password, is_read_only }
     }
 
     /// Returns the reply that tells the client that its session has expired.
-    pub(super) fn expired(&self) -> ConnectResponse {
+    fn expired(&self) -> ConnectResponse {
         let is_read_only = self.request.accepts_read_only.map(|_| false);
         ConnectResponse { is_read_only, ..ConnectResponse::default() }
+    }
+}
+
+impl Connection {
+    pub(super) fn begin_handshake(&mut self, packet: Bytes, now_ms: u64) {
+        let Ok(request) = ConnectRequest::decode(packet) else {
+            return self.close("the handshake is malformed");
+        };
+        let handshake = Handshake::new(request, self.new_password, &self.options);
+        self.timeout_ms = handshake.timeout_ms;
+        // Opening a session takes a commit, for which the client waits up to its timeout.
+        self.deadline_ms = self.deadline_ms.max(now_ms + self.timeout_ms);
+        self.output.zxid = request.seen;
+        let service = Arc::clone(self.dispatcher.service());
+        let availability = service.availability();
+        if matches!(availability, Availability::Serving | Availability::Starting) {
+            (self.phase, self.handshake) = (Phase::Connecting, Some(handshake));
+            return;
+        }
+        let may_read = self.options.serves_read_only
+            && request.accepts_read_only == Some(true)
+            && request.seen <= service.view().revision;
+        if !(may_read && handshake.is_known(&service) && self.dispatcher.begin_read_only()) {
+            return self.close(availability.description());
+        }
+        // A new client gets a placeholder that no session has, and that it never tries to resume.
+        let session = if request.session == 0 { i64::MAX.cast_unsigned() } else { request.session };
+        handshake.accept(session, handshake.timeout_ms, true).encode(&mut self.output.bytes);
+        self.begin_serving(Phase::ReadOnly, now_ms);
+    }
+
+    /// Returns the handshake's next operation if one is due. The caller must submit it.
+    pub(super) fn next_handshake_op(&mut self, now_ms: u64) -> Option<TreeOp> {
+        let is_due = |it: &&mut Handshake| it.due_ms().is_some_and(|due_ms| due_ms <= now_ms);
+        let handshake = self.handshake.as_mut().filter(is_due)?;
+        let service = self.dispatcher.service();
+        match service.availability() {
+            Availability::Serving | Availability::Leaderless => {
+                handshake.in_flight = Some(handshake.next_op(service));
+                if handshake.is_resuming() && matches!(self.phase, Phase::Connecting) {
+                    self.heartbeat.want_at(now_ms + SLOW_COMMIT_MS);
+                }
+                return handshake.in_flight.clone();
+            }
+            Availability::Starting if handshake.backoff.fail(now_ms, STARTING_MS_MAX) => {}
+            other @ (Availability::Starting
+            | Availability::Restoring
+            | Availability::Behind
+            | Availability::Stopping) => self.close(other.description()),
+        }
+        None
+    }
+
+    /// Handles the result of the handshake's operation.
+    pub(super) fn continue_handshake(&mut self, result: Result<TreeReply, Error>, now_ms: u64) {
+        let retrying_ms = self.retrying_ms();
+        let Some(handshake) = &mut self.handshake else { return };
+        handshake.in_flight = None;
+        let ConnectRequest { seen, session: resumed, .. } = handshake.request;
+        let rejection = match result {
+            Ok(TreeReply::Connected { session, timeout_ms }) => {
+                self.accept(session, timeout_ms, now_ms);
+                self.handshake = None;
+                return;
+            }
+            Ok(TreeReply::Found { revision, .. }) if seen > revision => {
+                format!("it has seen zxid {seen:#x}, and the cluster is at {revision:#x}")
+            }
+            Ok(TreeReply::Found { .. }) if handshake.is_known(self.dispatcher.service()) => return,
+            Ok(_) => {
+                if matches!(self.phase, Phase::Connecting) {
+                    handshake.expired().encode(&mut self.output.bytes);
+                }
+                format!("session {resumed:#x} has expired, or its password is wrong")
+            }
+            Err(error) if Reaction::to(&error) != Reaction::Retry => {
+                format!("a session: {}", error.message)
+            }
+            Err(_) if handshake.backoff.fail(now_ms, retrying_ms) => return,
+            Err(error) => return self.close(&error.message),
+        };
+        self.dispatcher.audit_rejection(&rejection);
+        self.close(&rejection);
+    }
+
+    /// Accepts a client whose session is being moved, and which the leader has just renewed.
+    pub(super) fn accept_while_resuming(&mut self, now_ms: u64) {
+        if let Some(handshake) = self.handshake.as_ref().filter(|it| it.is_resuming()) {
+            self.accept(handshake.request.session, handshake.timeout_ms, now_ms);
+        }
+    }
+
+    /// Sends the reply that accepts the client, unless the client has it already.
+    fn accept(&mut self, session: u64, timeout_ms: u64, now_ms: u64) {
+        let (Phase::Connecting, Some(handshake)) = (&self.phase, &self.handshake) else { return };
+        handshake.accept(session, timeout_ms, false).encode(&mut self.output.bytes);
+        self.registration.connected(session, timeout_ms);
+        self.admission = Admission::Pending { owns_session: handshake.request.session == 0 };
+        self.timeout_ms = timeout_ms;
+        self.heartbeat.begin(now_ms, timeout_ms);
+        self.begin_serving(Phase::Serving, now_ms);
+    }
+
+    fn begin_serving(&mut self, phase: Phase, now_ms: u64) {
+        self.phase = phase;
+        let is_admitted = self.admit(op::PING);
+        self.deadline_ms = now_ms + if is_admitted { self.timeout_ms } else { HANDSHAKE_MS };
     }
 }

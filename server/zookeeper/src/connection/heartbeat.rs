@@ -29,10 +29,15 @@ pub(super) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Creates the heartbeat of a session that has just been opened or resumed.
-    pub(super) fn new(now_ms: u64, timeout_ms: u64) -> Heartbeat {
-        let interval_ms = INTERVAL_MS_MAX.min(timeout_ms / 8);
-        Heartbeat { interval_ms, not_before_ms: now_ms + interval_ms, ..Heartbeat::default() }
+    /// Begins the intervals of a session that has just been opened or resumed.
+    pub(super) fn begin(&mut self, now_ms: u64, timeout_ms: u64) {
+        self.interval_ms = INTERVAL_MS_MAX.min(timeout_ms / 8);
+        (self.is_wanted, self.not_before_ms) = (false, now_ms + self.interval_ms);
+    }
+
+    /// Schedules one keep-alive.
+    pub(super) fn want_at(&mut self, due_ms: u64) {
+        (self.is_wanted, self.not_before_ms) = (true, due_ms);
     }
 
     /// Records a request of the client.

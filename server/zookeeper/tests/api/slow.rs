@@ -110,6 +110,61 @@ fn handshake_waits_for_stalled_disks_as_long_as_the_session_timeout() {
     assert!(ensemble.connect(1, NEW, 0).is_some());
 }
 
+/// Regression: the handshake waited for a commit, for which clients allow only their timeout divided
+/// by the number of servers. With slow disks, they never resumed their sessions.
+#[test]
+fn resume_does_not_wait_for_the_disks_but_its_requests_do() {
+    for node in 0..3 {
+        let ensemble = Ensemble::start(3);
+        let roles = ensemble.roles();
+        let mut old = ensemble.connect(roles[(node + 1) % 3], SIX_SECONDS, 0).unwrap();
+        old.create("/e", EPHEMERAL);
+        ensemble.wait(100);
+        (1..=3).for_each(|id| ensemble.cluster().disk(id).stall(4_000_000));
+        old.send(&Request::set_data("/e", b"in flight", -1));
+        ensemble.wait(10);
+        let start_ms = ensemble.cluster().now_ms();
+        let mut new = ensemble.resume(roles[node], &old);
+        assert_eq!(new.session, old.session);
+        assert!(ensemble.cluster().now_ms() < start_ms + 500);
+
+        old.send(&Request::set_data("/e", b"too late", -1));
+        let read = new.send(&Request::get_data("/e", false));
+        for _ in 0..3 {
+            ensemble.wait(1_000);
+            ping(&mut new);
+            assert_eq!(new.reply().unwrap().xid, -2);
+        }
+        let mut reply = new.reply().unwrap();
+        assert_eq!((reply.xid, text(&mut reply.body).as_str()), (read, "in flight"));
+        new.create("/f", EPHEMERAL);
+        assert_eq!(new.data("/e"), "in flight");
+    }
+}
+
+#[test]
+fn wrong_password_is_rejected_without_the_disks() {
+    let ensemble = Ensemble::start(3);
+    let (old, node) = (ensemble.open(1), ensemble.cluster().follower());
+    ensemble.wait(100);
+    (1..=3).for_each(|id| ensemble.cluster().disk(id).stall(4_000_000));
+    let start_ms = ensemble.cluster().now_ms();
+    let wrong = Session { password: old.session.password ^ 2, ..old.session };
+    assert_eq!(ensemble.connect(node, wrong, 0).unwrap().session.timeout_ms, 0);
+    assert!(ensemble.cluster().now_ms() < start_ms + 500);
+}
+
+#[test]
+fn resume_with_a_longer_timeout_waits_for_its_commit() {
+    let ensemble = Ensemble::start(1);
+    let old = ensemble.connect(1, SIX_SECONDS, 0).unwrap();
+    ensemble.cluster().disk(1).stall(2_000_000);
+    let start_ms = ensemble.cluster().now_ms();
+    let new = ensemble.connect(1, Session { timeout_ms: 20_000, ..old.session }, 0).unwrap();
+    assert_eq!(new.session.timeout_ms, 20_000);
+    assert!(ensemble.cluster().now_ms() >= start_ms + 2_000);
+}
+
 /// Regression: a request failed after 3 s without a leader, whatever the session timeout was.
 #[test]
 fn write_waits_for_a_leader_for_a_third_of_the_session_timeout() {
