@@ -143,7 +143,7 @@ impl Core {
     /// Starts a pre-vote if the leader has been silent for too long or the last election failed.
     pub(crate) fn maybe_campaign(&mut self) -> Option<Next> {
         if !self.is_hard_state_durable() && !self.bugs().fixed_timeouts() {
-            // The timer stands still while a term or vote is being written.
+            // The timer is paused while a term or vote is being written.
             self.election_at = self.election_at.saturating_add(1);
         }
         if self.ticks < self.election_at {

@@ -325,9 +325,14 @@ impl Forwarder {
         let (now, current_leader) = (cx.now.0, cx.raft.leader());
         let committed = cx.raft.commit_index();
         let last = cx.raft.last_index();
-        let timeout = |leader| cx.raft.adapt(Micros(timeout_us(leader, current_leader)));
+        let [timeout, lost_timeout] =
+            [TIMEOUT_US, LEADER_LOST_TIMEOUT_US].map(|us| cx.raft.adapt(Micros(us)));
         let is_over = |since: Micros, leader| {
-            now >= since.0 + timeout(leader).0 || cx.raft.has_replaced_silent(leader)
+            if current_leader == Some(leader) {
+                now >= since.0 + timeout.0
+            } else {
+                now >= since.0 + lost_timeout.0 || cx.raft.has_replaced_silent(leader)
+            }
         };
         let mut late = self.late(|in_flight| is_over(in_flight.since, in_flight.leader));
         self.awaited.retain(|Awaited { entry, leader, since }| {
@@ -417,11 +422,6 @@ impl Forwarder {
             }
         }
     }
-}
-
-/// The timeout, in microseconds, of a request that was sent to `sent_to`, given the current leader.
-fn timeout_us(sent_to: NodeId, current_leader: Option<NodeId>) -> u64 {
-    if current_leader == Some(sent_to) { TIMEOUT_US } else { LEADER_LOST_TIMEOUT_US }
 }
 
 /// Returns the leader and the link to it. Fails unless the leader is connected and its release
