@@ -139,6 +139,13 @@ impl Raft {
         })
     }
 
+    /// Whether this node and the peers to which it has a link could elect a leader.
+    pub fn has_links_to_quorum(&self) -> bool {
+        let mut linked = self.membership().members();
+        linked.retain(|&id| id == self.id() || self.core.link_to(id).is_some());
+        self.membership().elects(&linked)
+    }
+
     /// The membership in force.
     pub fn membership(&self) -> &Membership {
         self.core.log.membership()

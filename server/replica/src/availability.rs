@@ -23,6 +23,9 @@ const UNANSWERED_US_MAX: u64 = 3_000_000;
 pub const LEADERLESS_AFTER_US: u64 = 1_500_000;
 /// A leader that lasts less than this does not restart the count toward the leaderless state.
 const STABLE_LEADER_US: u64 = 500_000;
+/// A leaderless node whose peers have not exited counts as partitioned after this long. Streams that
+/// require a leader have ended by then, with their own error.
+const PARTITIONED_AFTER_US: u64 = 3_000_000;
 /// The number of durable writes that an election and the first commit may take in sequence.
 pub const ELECTION_FLUSHES: u64 = 8;
 /// The highest latency that extends deadlines. A hung disk must not extend them forever.
@@ -69,6 +72,12 @@ struct Outage {
     until: Micros,
     /// The election timeout when the outage began. Its later backoff must not delay the detection.
     election_timeout: Micros,
+    /// Whether the node had links to a quorum early in the outage. A process that exits closes its
+    /// links at once, whereas a partition leaves them open for a few seconds.
+    had_quorum: bool,
+    /// When the node became leaderless, if it has.
+    leaderless_since: Option<Micros>,
+    is_partitioned: bool,
 }
 
 impl AvailabilityMonitor {
@@ -80,6 +89,11 @@ impl AvailabilityMonitor {
     /// wait for its timeout.
     pub(crate) fn is_stuck(&self, now: Micros) -> bool {
         self.current == Availability::Behind && self.lag.is_stuck(now)
+    }
+
+    /// Whether the node is leaderless, although the other voters may well have a leader.
+    pub(crate) fn is_partitioned(&self) -> bool {
+        self.outage.is_some_and(|it| it.is_partitioned)
     }
 
     /// How long a durable write here, or a commit in the cluster, has recently taken.
@@ -126,7 +140,8 @@ impl AvailabilityMonitor {
         is_missed
     }
 
-    /// Recomputes the state. Logs and returns the new state if it has changed.
+    /// Recomputes the state. Logs and returns it if it has changed, or if the node now counts as
+    /// [partitioned](Self::is_partitioned).
     pub(crate) fn update(
         &mut self,
         raft: &Raft,
@@ -160,7 +175,8 @@ impl AvailabilityMonitor {
         };
         let from = std::mem::replace(&mut self.current, next);
         if from == next {
-            return None;
+            return (next == Availability::Leaderless && self.detect_partition(now))
+                .then_some(next);
         }
         let Progress { committed, durable, applied, .. } = progress;
         if let Some(cause) = cause.filter(|_| next == Availability::Behind) {
@@ -177,6 +193,21 @@ impl AvailabilityMonitor {
         Some(next)
     }
 
+    /// Returns whether a leaderless node has just come to count as partitioned.
+    fn detect_partition(&mut self, now: Micros) -> bool {
+        let is_suspect = |it: &&mut Outage| it.had_quorum && !it.is_partitioned;
+        let Some(outage) = self.outage.as_mut().filter(is_suspect) else { return false };
+        let since = *outage.leaderless_since.get_or_insert(now);
+        outage.is_partitioned = now.0 >= since.0 + PARTITIONED_AFTER_US;
+        if outage.is_partitioned {
+            tracing::warn!(
+                "this node sends its etcd watchers and lock waiters to other nodes, because it has \
+                 no leader although the other voters have not exited; it may be partitioned"
+            );
+        }
+        outage.is_partitioned
+    }
+
     /// Whether the node has heard no leader for longer than an election should take.
     fn is_leaderless(&mut self, raft: &Raft, now: Micros) -> bool {
         let was_leaderless = self.current == Availability::Leaderless;
@@ -189,8 +220,14 @@ impl AvailabilityMonitor {
             since: now,
             until: now,
             election_timeout: raft.election_timeout(),
+            had_quorum: false,
+            leaderless_since: None,
+            is_partitioned: false,
         });
         outage.until = now;
+        if now.0 < outage.since.0 + LEADERLESS_AFTER_US {
+            outage.had_quorum = raft.has_links_to_quorum();
+        }
         // A slow disk prolongs an election, but a disconnected node takes part in none.
         let is_disconnected = raft.peers().next().is_some() && raft.peers().all(|it| !it.active);
         let flush_us = if is_disconnected { 0 } else { raft.disk_latency().0.min(LATENCY_US_MAX) };

@@ -255,12 +255,14 @@ pub enum Notice {
         /// compaction may remove them from the state.
         changes: ChangeSlice,
     },
-    /// The node's availability has changed.
+    /// The node's availability has changed, or a leaderless node now counts as partitioned.
     Availability {
         /// The new state.
         availability: Availability,
-        /// The error with which watches must fail in this state, if they must.
+        /// The error with which native watches must fail in this state, if they must.
         error: Option<protocol::Error>,
+        /// The error with which watches of the etcd API must fail, if they must.
+        local_error: Option<protocol::Error>,
     },
 }
 

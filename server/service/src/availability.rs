@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use protocol::Error;
 use replica::{Availability, ELECTION_FLUSHES};
 use state::State;
 use tokio::sync::watch;
@@ -27,6 +28,19 @@ impl Service {
     pub fn stopping(&self) -> impl Future<Output = ()> + use<> {
         let mut changes = self.availability_changes();
         async move { drop(changes.wait_for(|it| *it == Availability::Stopping).await) }
+    }
+
+    /// Waits until this node is behind or partitioned, so that clients that wait for a lock or for
+    /// leadership should continue at another node. Returns the error for them.
+    pub fn fallen_behind(&self) -> impl Future<Output = Error> + use<> {
+        let mut changes = self.clients.local_error_changes();
+        async move {
+            let is_behind = |it: &Error| Availability::Behind.is_cause_of(it);
+            if changes.wait_for(|it| it.as_ref().is_some_and(is_behind)).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            Availability::Behind.error()
+        }
     }
 
     /// Whether this node is leaderless, and its state is at least as new as it was before the node's

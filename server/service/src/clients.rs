@@ -36,6 +36,8 @@ pub struct Clients {
     last_id: AtomicU64,
     leader: watch::Sender<Option<LeaderHint>>,
     availability: watch::Sender<Availability>,
+    /// The error with which waiting calls of the etcd API must end, if they must.
+    local_error: watch::Sender<Option<protocol::Error>>,
     term: AtomicU64,
     closing: watch::Sender<Closing>,
     /// Notified whenever a connection ends.
@@ -89,8 +91,9 @@ impl Clients {
     pub fn notify(&self, notice: Notice) {
         match &notice {
             Notice::Term(term) => return self.term.store(*term, Ordering::Relaxed),
-            Notice::Availability { availability, .. } => {
+            Notice::Availability { availability, local_error, .. } => {
                 self.availability.send_replace(*availability);
+                self.local_error.send_replace(local_error.clone());
             }
             Notice::Applied | Notice::Compacting { .. } => {}
         }
@@ -152,6 +155,10 @@ impl Clients {
 
     pub(crate) fn availability_changes(&self) -> watch::Receiver<Availability> {
         self.availability.subscribe()
+    }
+
+    pub(crate) fn local_error_changes(&self) -> watch::Receiver<Option<protocol::Error>> {
+        self.local_error.subscribe()
     }
 
     pub(crate) fn term(&self) -> u64 {

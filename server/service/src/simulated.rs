@@ -119,6 +119,14 @@ impl Cluster {
         self.isolated.insert(id);
     }
 
+    /// Isolates a node and closes its links, as if all other nodes had exited.
+    pub fn disconnect(&mut self, id: u64) {
+        self.isolate(id);
+        for peer in self.nodes.keys().filter(|peer| **peer != id) {
+            self.service(id).inbox.push(Input::PeerLost { peer: NodeId(*peer), link: self.link });
+        }
+    }
+
     /// Ends all isolation, without the nodes noticing a change of their links.
     pub fn end_isolation(&mut self) {
         self.isolated.clear();

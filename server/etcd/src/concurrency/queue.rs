@@ -94,6 +94,7 @@ impl Queue {
         // Join and wait in a separate task, so that the contender's key is still deleted if the
         // client cancels the call.
         let (caller, result) = oneshot::channel();
+        let fallen_behind = self.call.service().fallen_behind();
         tokio::spawn(async move {
             let has_own_lease = lease == 0;
             let lease = match self.lease_or_grant(lease).await {
@@ -113,7 +114,13 @@ impl Queue {
                 lease::revoke(self.call, LeaseRevokeRequest { id: lease }).await.ok();
             }
         });
-        result.await.map_err(|_| errors::STOPPED)?
+        // The other contenders must not wait while this node retries. If the key remains, the
+        // client's next call, at another node, takes it over.
+        tokio::select! {
+            biased;
+            result = result => result.map_err(|_| errors::STOPPED)?,
+            error = fallen_behind => Err(error.into()),
+        }
     }
 
     /// Reads the key at the head of the queue, if any.

@@ -225,3 +225,23 @@ async fn observer_sees_each_leader_and_each_proclaimed_value() {
     campaign(&client, 2, "again").await.message().await;
     assert_eq!(leader_value(&client).await.unwrap(), "again");
 }
+
+/// Regression: a waiter at a partitioned node never learned that it had reached the head of the
+/// queue, and blocked all others.
+#[tokio::test]
+async fn waiter_at_a_partitioned_node_fails_and_keeps_its_place_at_another() {
+    let cluster = Cluster::start(3).await;
+    let (client, node) = (with_leases(&cluster, cluster.leader()).await, cluster.follower());
+    let held = lock(&client, 1).await.message().await;
+    let mut stranded = lock(&cluster.client(node).await, 2).await;
+    await_contenders(&client, 2).await;
+    let _later = lock(&client, 3).await;
+    await_contenders(&client, 3).await;
+    cluster.advance(Duration::from_secs(1)).await;
+    cluster.simulated().isolate(node);
+    unlock(&client, held.key).await;
+    cluster.advance(Duration::from_secs(6)).await;
+    let ended = timeout(Duration::from_mins(1), stranded.next()).await.expect("the wait ends");
+    assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(lock(&client, 2).await.message().await.key, "n/2");
+}

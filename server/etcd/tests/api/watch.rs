@@ -303,7 +303,7 @@ async fn watch_survives_a_leader_change_and_ends_with_a_status_when_its_node_sto
     let node = cluster.leader();
     let other = cluster.client(cluster.follower()).await;
     let mut watches = Watches::with(&cluster.client(node).await, key("a")).await;
-    cluster.simulated().isolate(node);
+    cluster.simulated().disconnect(node);
     cluster.advance(Duration::from_secs(5)).await;
     let written = put(&other, "a", "1").await;
     assert_eq!(watches.drain().await, (Vec::new(), 1));
@@ -336,6 +336,22 @@ async fn denials_are_cancel_reasons_and_a_revocation_ends_the_stream() {
     root.call::<()>("Auth/UserRevokeRole", revoke).await.unwrap();
     put(&root, "app/a", "secret").await;
     assert_eq!(watches.0.next().await.unwrap_err().code(), Code::Unavailable);
+}
+
+/// Regression: a partitioned node kept its watches open while the other nodes committed.
+#[tokio::test]
+async fn partitioned_node_ends_its_watches_with_a_status_after_which_clients_resume() {
+    for is_leader in [false, true] {
+        let cluster = Cluster::start(3).await;
+        let node = if is_leader { cluster.leader() } else { cluster.follower() };
+        let mut watches = Watches::with(&cluster.client(node).await, key("a")).await;
+        cluster.simulated().isolate(node);
+        cluster.advance(Duration::from_secs(6)).await;
+        cluster.simulated().stop(node);
+        let ended = watches.0.next().await.unwrap_err();
+        let reason = service::Availability::Behind.description();
+        assert_eq!((ended.code(), ended.message()), (Code::Unavailable, reason));
+    }
 }
 
 #[tokio::test]

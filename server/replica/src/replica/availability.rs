@@ -40,14 +40,18 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             is_stopping: self.stop != Stop::No,
         };
         if let Some(availability) = self.availability.update(&self.raft, self.now, conditions) {
-            let error = match availability {
-                Availability::Starting | Availability::Serving => None,
-                Availability::Leaderless => Some(not_leader(&self.raft, &self.peers)),
+            let (error, local_error) = match availability {
+                Availability::Starting | Availability::Serving => (None, None),
+                // As in etcd, a watch of its API stays open while no node has a leader.
+                Availability::Leaderless => (
+                    Some(not_leader(&self.raft, &self.peers)),
+                    self.availability.is_partitioned().then(|| Availability::Behind.error()),
+                ),
                 Availability::Restoring | Availability::Behind | Availability::Stopping => {
-                    Some(availability.error())
+                    (Some(availability.error()), Some(availability.error()))
                 }
             };
-            self.out.notify(Notice::Availability { availability, error });
+            self.out.notify(Notice::Availability { availability, error, local_error });
         }
         if self.availability.current() == Availability::Leaderless {
             self.freshness.read_tail(&mut self.engine, applied, self.applier.replay_upto());

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use protocol::{ChangePosition, Error, KeyRange, Stat};
 use raft::Micros;
-use replica::{Availability, ClientId, Notice};
+use replica::{ClientId, Notice};
 use state::{Compaction, State};
 use tokio::sync::Notify;
 
@@ -81,8 +81,8 @@ pub(crate) struct WatchHub {
 #[derive(Debug, Default)]
 struct Inner {
     registry: Registry,
-    /// The error with which watches fail, and the state of the node that causes it.
-    unavailable: Option<(Availability, Error)>,
+    /// The error with which native watches fail, and the one for watches of the etcd API, if any.
+    unavailable: Option<(Error, Option<Error>)>,
     /// The compactions that the replica has announced since the last matching pass.
     compactions: Vec<Compaction>,
     paused_until: Micros,
@@ -207,9 +207,11 @@ impl WatchHub {
             inner.paused_until = Micros(now.0 + (pauses * PAUSE_US).min(PAUSE_US_MAX));
         }
         inner.report_progress(now, state);
-        if let Some((availability, error)) = inner.unavailable.clone().filter(|_| !is_behind) {
-            // As in etcd, a local watch stays open without a leader. No node may have one.
-            inner.registry.wake_unavailable(&error, availability != Availability::Leaderless);
+        if let Some((error, local_error)) = inner.unavailable.clone().filter(|_| !is_behind) {
+            inner.registry.wake_unavailable(&error, false);
+            if let Some(error) = local_error {
+                inner.registry.wake_unavailable(&error, true);
+            }
         }
         if now >= inner.sweep_at {
             inner.sweep_at = Micros(now.0 + SWEEP_US);
@@ -288,8 +290,8 @@ impl Inner {
                     self.registry.match_all(&changes);
                     self.compactions.push(compaction);
                 }
-                Notice::Availability { availability, error } => {
-                    self.unavailable = error.map(|error| (availability, error));
+                Notice::Availability { error, local_error, .. } => {
+                    self.unavailable = error.map(|error| (error, local_error));
                 }
                 Notice::Applied | Notice::Term(_) => {}
             }

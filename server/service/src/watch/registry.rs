@@ -177,11 +177,11 @@ impl Registry {
         );
     }
 
-    /// Wakes the watches that must end with `error`. Watches of the etcd API are among them only if
-    /// `includes_local` is set.
-    pub(super) fn wake_unavailable(&mut self, error: &Error, includes_local: bool) {
+    /// Wakes the watches of the etcd API if `is_local` is set, and otherwise the native ones. They
+    /// must end with `error`.
+    pub(super) fn wake_unavailable(&mut self, error: &Error, is_local: bool) {
         let reason = || WakeReason::Unavailable(Box::new(error.clone()));
-        self.wake_where(|it| includes_local || !it.is_local, reason);
+        self.wake_where(|it| it.is_local == is_local, reason);
     }
 
     /// Wakes the watches that have been idle for [`IDLE_US`], and drops the watches of closed

@@ -39,11 +39,11 @@ fn transaction(operations: impl IntoIterator<Item = Operation>) -> Request {
 }
 
 #[test]
-fn local_watch_outlasts_isolation_and_idleness_and_ends_when_the_node_stops() {
+fn local_watch_outlasts_quorum_loss_and_idleness_and_ends_when_the_node_stops() {
     let mut cluster = Cluster::start(3);
     let node = cluster.leader();
     let mut client = watcher(&mut cluster, node, "a", 0);
-    cluster.isolate(node);
+    cluster.disconnect(node);
     client.assert_silent(&mut cluster, 32_000);
     client.submit(Op::LocalProgress);
     assert!(matches!(client.next(&mut cluster), Output::Progress { revision: 1, .. }));
