@@ -373,6 +373,11 @@ impl Log {
         self.queue.is_empty() && self.in_flight.is_empty() && !waits_for_note
     }
 
+    /// Returns whether the most recent write was slow.
+    pub(crate) fn is_disk_slow(&self) -> bool {
+        self.pace.is_slow()
+    }
+
     /// Announces that no further writes are expected, so that the last NOTE frame is not delayed.
     pub(crate) fn prepare_close(&mut self) {
         self.pace.prepare_close();

@@ -85,7 +85,7 @@ impl Pace {
         (flush_us >= SLOW_WRITE_US && !self.is_closing).then_some(flush_us)
     }
 
-    fn is_slow(&self) -> bool {
+    pub(super) fn is_slow(&self) -> bool {
         self.recent_us[0] >= SLOW_WRITE_US
     }
 }

@@ -19,7 +19,8 @@
 //!
 //! The reserve is filled before entries can take further slots, so it exists before the disk fills.
 //! In a new directory it grows by one slot for every two, so that the first entries need not wait
-//! for the whole reserve.
+//! for the whole reserve. While the disk is slow, it grows no further than that, because each slot
+//! takes two flushes away from the log.
 //!
 //! Each component reports the slots that it needs, and only [`SlotTable::free_unneeded`] decides
 //! which are free:
@@ -139,6 +140,9 @@ pub(crate) struct SlotTable {
     /// The log files that are no longer needed, but cannot be reused until readers drop their pins.
     retired: RetiredSlots,
     preallocation: Option<Preallocation>,
+    /// The next operation of `preallocation`, if it has not been submitted yet.
+    postponed: Option<Op>,
+    is_disk_slow: bool,
     slot_bytes: u64,
     /// The number of free log files that preallocation aims for.
     ready_target: usize,
@@ -169,6 +173,8 @@ impl SlotTable {
             slots: files.into_iter().map(Slot::free).collect(),
             retired: RetiredSlots::default(),
             preallocation: None,
+            postponed: None,
+            is_disk_slow: false,
             slot_bytes,
             ready_target: slots_ready + slots_to_free + slots_to_keep,
             to_free: slots_to_free,
@@ -392,8 +398,22 @@ impl SlotTable {
         self.retry_at_us.filter(|_| self.preallocation.is_none() && self.is_short())
     }
 
+    /// Records whether log writes are slow, and continues a preallocation that can wait no longer.
+    pub(crate) fn set_disk_slow(&mut self, is_slow: bool, disk: &mut dyn Disk) {
+        self.is_disk_slow = is_slow;
+        if self.postponed.is_some()
+            && !self.can_postpone()
+            && let Some(op) = self.postponed.take()
+        {
+            self.submit(disk, op);
+        }
+    }
+
     /// Starts preallocating a log file if too few are free.
     pub(crate) fn replenish(&mut self, now_us: u64, disk: &mut dyn Disk) {
+        if self.can_postpone() {
+            return;
+        }
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
         if self.preallocation.is_some() || is_early || self.ready_count() >= self.ready_target {
             return;
@@ -481,8 +501,19 @@ impl SlotTable {
             | Step::Closing
             | Step::Removing => preallocation.op(),
         };
-        self.submit(disk, op);
+        if self.can_postpone() {
+            self.postponed = Some(op);
+        } else {
+            self.submit(disk, op);
+        }
         self.preallocation = Some(preallocation);
+    }
+
+    /// Whether preallocation waits for a faster disk, because a slot is free for every purpose.
+    fn can_postpone(&self) -> bool {
+        self.is_disk_slow
+            && self.retry_at_us.is_none()
+            && self.ready_for(Purpose::Cleaning).is_some()
     }
 
     /// Returns the next step for a new log file that is zero-filled up to `offset`.

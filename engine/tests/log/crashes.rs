@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::disk::simulated::{Fate, SimHandle, SimImage, Unsynced};
+use engine::disk::simulated::{Fate, SimFaults, SimHandle, SimImage, Unsynced};
 use engine::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake};
 use engine::fuzzing::{Oracle, World, small_options};
-use engine::{HardState, Position};
+use engine::{HardState, Options, Position};
 
 /// Prepares a simulated engine with a preallocated log file and three acknowledged entries, and
 /// runs `work`. Returns the engine, its disk image and the oracle (the model of what recovery may
@@ -174,6 +174,28 @@ fn frame_on_a_slow_disk_waits_briefly_for_more_entries() {
             assert!(world.disk.now_us() < start_us + 110_000);
         });
     }
+}
+
+/// Regression: a new node on a throttled disk preallocated its whole reserve beside its first writes,
+/// which then took two flushes each.
+#[test]
+fn new_directory_completes_its_reserve_only_while_the_disk_is_fast() {
+    let options =
+        Options { slots_ready: 2, slots_to_free: 10, slots_to_keep: 2, ..small_options() };
+    let mut world = World::new(7, options, SimFaults::none());
+    world.open_and_check("first open");
+    world.vote(2, 3);
+    world.turn_until("a slot", |world| world.engine().status().slots > 1);
+    for index in 1..=200 {
+        world.disk.stall(200_000);
+        world.append_entries(2, 1, 50);
+        world.turn_now().unwrap();
+        world.turn_until("the write", |world| world.engine().durable().0.index == index);
+    }
+    let status = world.engine().status();
+    assert!((1..=3).contains(&status.slots_ready), "{status:?}");
+    world.append_entries(2, 1, 50);
+    world.turn_until("the reserve", |world| world.engine().status().slots_ready == 14);
 }
 
 /// A segment header records where the previous segment ends, so no write to the previous segment
