@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 
 use super::changes::Changes;
 use crate::call::Call;
-use crate::status::Status;
+use crate::status::{Code, Status};
 use crate::{errors, kv, lease};
 
 /// The TTL, in seconds, of the lease that is granted for a lock or campaign request that names no
@@ -94,14 +94,13 @@ impl Queue {
         // Join and wait in a separate task, so that the contender's key is still deleted if the
         // client cancels the call.
         let (caller, result) = oneshot::channel();
-        let fallen_behind = self.call.service().fallen_behind();
         tokio::spawn(async move {
             let has_own_lease = lease == 0;
-            let lease = match self.lease_or_grant(lease).await {
+            let lease = match self.unless_behind(self.lease_or_grant(lease)).await {
                 Ok(lease) => lease,
                 Err(status) => return drop(caller.send(Err(status))),
             };
-            let is_delivered = match self.join(lease, value).await {
+            let is_delivered = match self.unless_behind(self.join(lease, value)).await {
                 Ok(joined) => self.wait(joined, caller).await,
                 Err(status) => {
                     caller.send(Err(status)).ok();
@@ -114,19 +113,26 @@ impl Queue {
                 lease::revoke(self.call, LeaseRevokeRequest { id: lease }).await.ok();
             }
         });
-        // The other contenders must not wait while this node retries. If the key remains, the
-        // client's next call, at another node, takes it over.
-        tokio::select! {
-            biased;
-            result = result => result.map_err(|_| errors::STOPPED)?,
-            error = fallen_behind => Err(error.into()),
-        }
+        result.await.map_err(|_| errors::STOPPED)?
     }
 
     /// Reads the key at the head of the queue, if any.
     pub(super) async fn head(&self) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
         let mut found = kv::range(self.call.clone(), self.first_by(SortOrder::Ascend)).await?;
         Ok((found.kvs.pop(), found.header.unwrap_or_default()))
+    }
+
+    /// Runs `step`, but stops it and its retries once this node is behind or partitioned. The client
+    /// then continues at another node, where a late write of this call would disturb it.
+    async fn unless_behind<T>(
+        &self,
+        step: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            error = self.call.service().fallen_behind() => Err(error.into()),
+            result = step => result,
+        }
     }
 
     async fn lease_or_grant(&self, lease: i64) -> Result<i64, Status> {
@@ -190,10 +196,19 @@ impl Queue {
             Ok(Some(header.clone()))
         } else {
             tokio::select! {
-                confirmed = self.reach_head(&ticket) => confirmed,
+                confirmed = self.unless_behind(self.reach_head(&ticket)) => confirmed,
                 () = caller.closed() => Err(errors::CANCELED),
             }
         };
+        // An unavailable node may be unable to delete the key, and the other contenders must not
+        // wait for that. The client's next call, at another node, takes the key over.
+        if let Err(status) = &confirmed
+            && status.code() == Code::Unavailable
+        {
+            caller.send(Err(status.clone())).ok();
+            self.abandon(&ticket, mod_revision).await;
+            return false;
+        }
         if confirmed.is_err() {
             self.abandon(&ticket, mod_revision).await;
         }

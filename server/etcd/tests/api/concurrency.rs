@@ -245,3 +245,16 @@ async fn waiter_at_a_partitioned_node_fails_and_keeps_its_place_at_another() {
     assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
     assert_eq!(lock(&client, 2).await.message().await.key, "n/2");
 }
+
+#[tokio::test]
+async fn lock_call_that_a_partitioned_node_has_failed_never_joins_the_queue() {
+    let cluster = Cluster::start(3).await;
+    let (client, node) = (with_leases(&cluster, cluster.leader()).await, cluster.follower());
+    let stranded = cluster.client(node).await;
+    cluster.simulated().isolate(node);
+    cluster.advance(Duration::from_secs(6)).await;
+    assert_eq!(lock(&stranded, 1).await.next().await.unwrap_err().code(), Code::Unavailable);
+    cluster.simulated().reconnect();
+    cluster.advance(Duration::from_secs(3)).await;
+    await_contenders(&client, 0).await;
+}
