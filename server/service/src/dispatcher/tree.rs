@@ -189,6 +189,9 @@ impl<S: ReplySink> Dispatcher<S> {
                 resume.encode(&mut self.link().encoded);
                 self.propose_tree(pending, TreeStage::Session, SpaceNeed::Frees);
             }
+            TreeOp::KeepAlive if self.link().renewed == 0 => {
+                self.reply_value(pending, Value::Tree(TreeReply::SessionExpired));
+            }
             TreeOp::KeepAlive => {
                 let reply_to = self.register(Slot::Tree { pending, stage: TreeStage::Session });
                 let (if_not_leader, session) = (IfNotLeader::Relay, self.link().renewed);
