@@ -9,11 +9,14 @@ use std::collections::VecDeque;
 
 use engine::disk::Disk;
 use raft::{Batch, LogId, LogIndex, Micros, RoleKind};
-use state::{Applied, ApplyBudget, EntryReader, EntrySource, Progress, State};
+use state::{Applied, ApplyBudget, EntryReader, EntrySource, Progress, Record, State};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
+
+/// The start of the label of a session that stands for a token of the etcd API.
+pub const TOKEN_LABEL_PREFIX: &str = "etcd token ";
 
 /// Approximate limit on the entry bytes applied per event-loop turn. Turns must stay short, because
 /// the node can send heartbeats and read further log entries only between turns.
@@ -176,7 +179,7 @@ impl Applier {
         let index = self.applied.index.next();
         if self.access_change != index
             && (EntryReader::may_change_access(payload)
-                || EntryReader::may_revoke_access(payload, state.enforces_access_control()))
+                || EntryReader::may_revoke_access(payload, |session| is_token(state, session)))
         {
             self.access_change = index;
         }
@@ -233,6 +236,17 @@ impl Applier {
             cx.raft.transfer(None).ok();
         }
     }
+}
+
+/// Returns whether `session` is a token of the etcd API or, for `None`, whether a native token may
+/// expire.
+fn is_token(state: &State, session: Option<u64>) -> bool {
+    if let Some(session) = session {
+        let prefix = TOKEN_LABEL_PREFIX.as_bytes();
+        return state.session(session).is_some_and(|it| it.label.starts_with(prefix));
+    }
+    let tokens = protocol::KeyRange::prefix(Record::tokens());
+    state.scan(&tokens.start, tokens.end.as_deref()).next().is_some()
 }
 
 #[cfg(test)]

@@ -66,6 +66,7 @@ mod timing_log;
 mod values;
 mod waiters;
 
+pub use applier::TOKEN_LABEL_PREFIX;
 pub use availability::{ELECTION_FLUSHES, LEADERLESS_AFTER_US};
 pub use checkpoint_body::{BodyError, BodyReader, Loader};
 pub use cleanable::Cleanable;

@@ -19,7 +19,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, IfNotLeader, Login};
-use replica::{Answer, Input, Proposal, ReplyTo, SpaceNeed};
+use replica::{Answer, Input, Proposal, ReplyTo, SpaceNeed, TOKEN_LABEL_PREFIX};
 use state::{
     CommandRef, HISTORY_LEVEL, Origin, Outcome, Record, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN,
     State, ValueRef, encode_command_ref, is_valid_name, set_principal,
@@ -31,8 +31,6 @@ use tokio::time::Instant;
 use super::error::AuthError;
 use crate::authenticator::{Caller, Proof};
 use crate::service::Service;
-
-const LABEL_PREFIX: &str = "etcd token ";
 
 /// How many times per TTL a token in use is renewed. The interval between renewals never exceeds
 /// `RENEWAL_INTERVAL_MAX`.
@@ -174,7 +172,7 @@ fn label_of(secret: u128, user: &str, state: &State) -> Option<(String, u64)> {
     mac.update(&secret.to_le_bytes());
     mac.update(&record.mod_revision.to_le_bytes());
     mac.update(&epoch.to_le_bytes());
-    let mut label = LABEL_PREFIX.to_owned();
+    let mut label = TOKEN_LABEL_PREFIX.to_owned();
     for byte in mac.sign().as_ref() {
         write!(label, "{byte:02x}").expect("writing to a string cannot fail");
     }

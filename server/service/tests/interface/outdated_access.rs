@@ -118,24 +118,22 @@ fn permission_change_is_enforced_only_once_it_survives_a_power_loss() {
 
 /// Regression: the end of a token's session was applied before it was on the node's own disk.
 #[test]
-fn session_of_a_cluster_with_users_ends_only_once_that_survives_a_power_loss() {
-    for has_users in [false, true] {
+fn token_ends_only_once_that_survives_a_power_loss() {
+    for (label, is_token) in [("lock", false), ("etcd token 0123", true)] {
         let mut cluster = Cluster::start(3);
         let node = cluster.leader();
         let mut client = Client::of(&cluster, node);
         client.dispatcher.set_caller(Caller::Administrator);
-        client.submit(Request::SessionOpen { ttl_ms: 60_000, nonce: 1, label: "token".into() });
+        client.submit(Request::SessionOpen { ttl_ms: 60_000, nonce: 1, label: label.into() });
         let opened = client.reply(&mut cluster);
         let Ok(Response::SessionOpened { session, .. }) = opened else { panic!("{opened:?}") };
-        if has_users {
-            enable_authentication(&mut cluster);
-        }
+        enable_authentication(&mut cluster);
         run(&mut cluster, 10);
         cluster.disk(node).stall(200_000);
         let start_ms = cluster.now_ms();
         client.submit(Request::SessionClose { session });
         client.reply(&mut cluster).unwrap();
-        assert_eq!(cluster.now_ms() >= start_ms + 200, has_users);
+        assert_eq!(cluster.now_ms() >= start_ms + 200, is_token);
     }
 }
 

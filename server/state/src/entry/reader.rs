@@ -168,19 +168,24 @@ impl<'a> EntryReader<'a> {
         })
     }
 
-    /// Returns whether an entry may replace the ACL of a znode or, if the cluster `has_users`, end a
-    /// token. Tokens are sessions, or keys with a TTL. The entry does not need to be validated.
-    pub fn may_revoke_access(payload: &'a [u8], has_users: bool) -> bool {
-        let is_wanted = |kind, _| {
-            kind == TREE
-                || has_users
-                    && matches!(kind, SESSION_CLOSE | SESSION_EXPIRE | EXPIRE | EXPIRE_BATCH)
-        };
+    /// Returns whether an entry may replace the ACL of a znode, or end a token. `is_token` gets the
+    /// ID of each session that ends, or `None` if keys expire. The entry does not need to be
+    /// validated.
+    pub fn may_revoke_access(payload: &'a [u8], is_token: impl Fn(Option<u64>) -> bool) -> bool {
+        let is_wanted =
+            |kind, _| matches!(kind, TREE | SESSION_CLOSE | SESSION_EXPIRE | EXPIRE | EXPIRE_BATCH);
         let sets_acl =
             |it: Operation<'_>| matches!(it.write, Write::SetAcl { .. } | Write::Put { .. });
-        EntryReader::select(payload, is_wanted).any(|decoded| {
-            let CommandRef::Tree { command } = decoded.command else { return true };
-            znode::Command::decode(command).is_some_and(|it| it.operations().any(sets_acl))
+        EntryReader::select(payload, is_wanted).any(|DecodedCommand { command, .. }| {
+            if let CommandRef::Tree { command } = command {
+                znode::Command::decode(command).is_some_and(|it| it.operations().any(sets_acl))
+            } else if let CommandRef::SessionClose { session }
+            | CommandRef::SessionExpire { session, .. } = command
+            {
+                is_token(Some(session))
+            } else {
+                is_token(None)
+            }
         })
     }
 
