@@ -1,5 +1,23 @@
 //! Decodes text files in the encodings that common editors and shells produce.
 
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// Why a text file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The file cannot be opened or read.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The file exceeds the limit, which is given in MiB.
+    #[error("it is larger than {0} MiB")]
+    TooLarge(u32),
+    /// The file is not text. The message may quote one of its bytes.
+    #[error(transparent)]
+    Encoding(#[from] TextError),
+}
+
 /// The encoding of a file is invalid or cannot be determined.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TextError {
@@ -21,6 +39,16 @@ pub enum TextError {
          UTF-8"
     )]
     NotUtf16,
+}
+
+/// Reads and [decodes](decode) a file of at most `mib_max` MiB. The file may be a pipe, which has
+/// its contents only once, so the caller must keep the result.
+pub fn read(path: &Path, mib_max: u32) -> Result<String, ReadError> {
+    let (bytes_max, mut bytes) = (u64::from(mib_max) << 20, Vec::new());
+    if File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        return Err(ReadError::TooLarge(mib_max));
+    }
+    Ok(decode(&bytes)?)
 }
 
 /// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell. A byte order mark is optional.
