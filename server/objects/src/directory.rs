@@ -3,11 +3,14 @@
 //! An object is written to a temporary file, synced, and renamed into place. Its directory is
 //! synced before the write returns. The writer locks its temporary file, so that a later process
 //! can tell which files a crash left behind.
+//!
+//! A store that has been seen with contents is never created again. If it vanishes, its file system
+//! was probably unmounted, and new objects would end up on the disk below the mount point.
 
 use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Once;
+use std::sync::{Once, OnceLock};
 
 use tempfile::NamedTempFile;
 
@@ -21,6 +24,8 @@ const INCOMPLETE: &str = ".incomplete";
 pub(crate) struct Directory {
     root: PathBuf,
     cleanup: Once,
+    /// The first folder below the root that was listed or written.
+    landmark: OnceLock<PathBuf>,
 }
 
 struct PendingFile {
@@ -29,9 +34,28 @@ struct PendingFile {
 }
 
 impl Directory {
-    /// Returns the store at `root`. The first write creates the directory.
+    /// Returns the store at `root`. The first write creates the directory, but not its parent.
     pub(crate) fn new(root: &Path) -> Directory {
-        Directory { root: Path::new(".").join(root).components().collect(), cleanup: Once::new() }
+        let root = Path::new(".").join(root).components().collect();
+        Directory { root, cleanup: Once::new(), landmark: OnceLock::new() }
+    }
+
+    /// Notes that the folders of the object `name` exist.
+    fn remember(&self, name: &str) {
+        if let Some((folder, _)) = name.split_once('/') {
+            self.landmark.get_or_init(|| self.root.join(folder));
+        }
+    }
+
+    /// Fails if the store has vanished.
+    fn require_present(&self) -> io::Result<()> {
+        match self.landmark.get() {
+            Some(folder) if !folder.try_exists()? => Err(io::Error::other(format!(
+                "{} has disappeared; mount its file system again, or create that folder",
+                folder.display()
+            ))),
+            _ => Ok(()),
+        }
     }
 
     fn error(&self, name: &str) -> impl Fn(io::Error) -> Error {
@@ -40,8 +64,13 @@ impl Directory {
 
     fn begin(&self, name: &str) -> io::Result<PendingFile> {
         let (incomplete, path) = (self.root.join(INCOMPLETE), self.root.join(name));
+        self.require_present()?;
+        let mut folders: Vec<_> = Path::new(name).ancestors().skip(1).collect();
+        while let Some(folder) = folders.pop() {
+            create_directory(&self.root.join(folder))?;
+        }
         create_directory(&incomplete)?;
-        create_directory(parent(&path))?;
+        self.remember(name);
         // Cleanup is best effort: an abandoned file only takes space.
         self.cleanup.call_once(|| drop(remove_abandoned(&incomplete)));
         let temporary = NamedTempFile::new_in(incomplete)?;
@@ -50,10 +79,11 @@ impl Directory {
         Ok(PendingFile { temporary, path })
     }
 
-    /// Returns the name and the metadata of each visible entry of `folder`.
+    /// Returns the name and the metadata of each visible entry of `folder`, sorted by name. A
+    /// listing thus reads folders in the same order as that of a bucket.
     fn children(&self, folder: &str) -> Result<Vec<(String, fs::Metadata)>, Error> {
         let read = || {
-            let mut children = Vec::new();
+            let mut children: Vec<(String, _)> = Vec::new();
             for entry in if_found(fs::read_dir(self.root.join(folder)))?.into_iter().flatten() {
                 let entry = entry?;
                 // Retention may delete an object during the listing.
@@ -63,7 +93,8 @@ impl Directory {
                     children.push((name, metadata));
                 }
             }
-            Ok(children)
+            children.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+            self.require_present().map(|()| children)
         };
         read().map_err(self.error(folder))
     }
@@ -86,6 +117,7 @@ impl Backend for Directory {
             if metadata.is_dir() {
                 entries.extend(self.list(&name)?);
             } else if metadata.is_file() {
+                self.remember(&name);
                 entries.push(Entry { name, bytes: metadata.len() });
             }
         }
@@ -93,10 +125,11 @@ impl Backend for Directory {
     }
 
     fn get(&self, name: &str) -> Result<Body, Error> {
-        match if_found(File::open(self.root.join(name))).map_err(self.error(name))? {
-            Some(file) => Ok(Box::new(file)),
-            None => Err(Error::NotFound { url: self.url(name) }),
+        if let Some(file) = if_found(File::open(self.root.join(name))).map_err(self.error(name))? {
+            return Ok(Box::new(file));
         }
+        self.require_present().map_err(self.error(name))?;
+        Err(Error::NotFound { url: self.url(name) })
     }
 
     fn create(&self, name: &str, bytes: Vec<u8>) -> Result<bool, Error> {
@@ -121,7 +154,7 @@ impl Backend for Directory {
     fn delete(&self, name: &str) -> Result<(), Error> {
         let path = self.root.join(name);
         if_found(fs::remove_file(&path).and_then(|()| sync_parent(&path)))
-            .map(drop)
+            .and_then(|_| self.require_present())
             .map_err(self.error(name))
     }
 }
@@ -148,12 +181,11 @@ impl Pending for PendingFile {
     }
 }
 
-/// Creates a directory and its missing ancestors durably.
+/// Creates a directory durably, unless it exists.
 fn create_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    create_directory(parent(path))?;
     match fs::create_dir(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ if !path.is_dir() => Err(ErrorKind::NotADirectory.into()),

@@ -61,6 +61,19 @@ pub(super) fn is_not_implemented(error: &object_store::Error) -> bool {
         })
 }
 
+/// Returns true if the store has rejected an upload for lack of a checksum, as S3 does in a bucket
+/// with Object Lock.
+pub(super) fn lacks_checksum(error: &Error) -> bool {
+    let Error::Rejected { detail, .. } = error else { return false };
+    let detail = detail.to_ascii_lowercase();
+    ["content-md5", "contentmd5", "x-amz-checksum"].iter().any(|name| detail.contains(name))
+}
+
+/// Returns true if the store does not know a multipart upload, which may already be complete.
+pub(super) fn is_unknown_upload(error: &Error) -> bool {
+    matches!(error, Error::Unavailable { detail, .. } if detail.starts_with("NoSuchUpload"))
+}
+
 /// Returns the message of the innermost error, such as `Connection refused`.
 pub(super) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let innermost = iter::successors(Some(error), |error| error.source()).last();

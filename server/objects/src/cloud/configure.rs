@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum};
 use object_store::azure::{AzureConfigKey as AzureKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey};
 use object_store::{
@@ -18,6 +19,8 @@ use object_store::{
 };
 
 use super::classify::{CA_HINT, root_cause};
+use super::listing::Connector;
+use super::profile::{Profile, azure_settings};
 use crate::error::Error;
 use crate::location::{Bucket, Provider};
 use crate::options::Options;
@@ -26,12 +29,15 @@ const RETRIES_MAX: usize = 5;
 
 const S3_HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; to use the \
     role of the instance, the ECS task or EKS Pod Identity, pass --instance-credentials";
+const PROFILE_HINT: &str = "export the profile's keys with `aws configure export-credentials`, or \
+    use a web identity with AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE";
 const GOOGLE_HINT: &str = "set GOOGLE_APPLICATION_CREDENTIALS to a service account's key file; to \
     use the service account of the instance or GKE Workload Identity, pass --instance-credentials";
 const AZURE_HINT: &str = "set AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN, or the \
     variables of a service principal; to use a managed identity, pass --instance-credentials";
 
 /// The environment variables that are set and not blank.
+#[derive(Clone)]
 pub(super) struct Environment(BTreeMap<String, String>);
 
 /// The inputs of one client.
@@ -71,26 +77,31 @@ impl Environment {
     }
 }
 
-/// Builds the client for `bucket`. Sends no request.
+/// Builds the client for `bucket`. Sends no request. With `needs_checksum`, uploads to S3 carry a
+/// checksum, which not all compatible stores accept.
 pub(super) fn client(
     bucket: &Bucket,
     options: &Options,
     env: &Environment,
-) -> Result<Box<dyn ObjectStore>, Error> {
+    needs_checksum: bool,
+) -> Result<Arc<dyn ObjectStore>, Error> {
     // A total timeout would end long downloads. The caller limits each wait instead.
     let http = ClientOptions::new().with_timeout_disabled().with_allow_http(options.allow_http);
     let mut setup = Setup { bucket, options, env, http };
     setup.trust_ca_file()?;
     match bucket.provider {
-        Provider::S3 => setup.s3(),
+        Provider::S3 => setup.s3(needs_checksum),
         Provider::Google => setup.google(),
         Provider::Azure => setup.azure(),
     }
 }
 
 impl Setup<'_> {
-    fn s3(&self) -> Result<Box<dyn ObjectStore>, Error> {
+    fn s3(&self, needs_checksum: bool) -> Result<Arc<dyn ObjectStore>, Error> {
         let mut builder = AmazonS3Builder::new().with_client_options(self.http.clone());
+        if needs_checksum {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         for (key, value) in self.env.settings("AWS_") {
             builder = builder.with_config(key, value);
         }
@@ -100,10 +111,24 @@ impl Setup<'_> {
                 || has(builder, S3Key::SecretAccessKey)
                 || has(builder, S3Key::WebIdentityTokenFile) && has(builder, S3Key::RoleArn)
         };
-        if !has_credentials(&builder) {
-            for (key, value) in self.aws_profile()? {
+        let needs_keys = !has_credentials(&builder);
+        let profile = self.aws_profile(needs_keys)?;
+        let has_endpoint = has(&builder, S3Key::Endpoint) || has(&builder, S3Key::S3Endpoint);
+        for (name, key, is_needed) in [
+            ("aws_access_key_id", S3Key::AccessKeyId, needs_keys),
+            ("aws_secret_access_key", S3Key::SecretAccessKey, needs_keys),
+            ("aws_session_token", S3Key::Token, needs_keys),
+            ("region", S3Key::Region, !has(&builder, S3Key::Region)),
+            ("endpoint_url", S3Key::Endpoint, !has_endpoint),
+        ] {
+            if let Some(value) = profile.get(name).filter(|_| is_needed) {
                 builder = builder.with_config(key, value);
             }
+        }
+        let lacks_keys = !has_credentials(&builder) && !self.options.instance_credentials;
+        if let Some(setting) = profile.unsupported().filter(|_| lacks_keys) {
+            let problem = format!("the AWS profile uses `{setting}`, which is not supported");
+            return Err(self.invalid(problem, Some(PROFILE_HINT)));
         }
         self.require_credentials(has_credentials(&builder), S3_HINT)?;
         if let Some(region) = &self.options.region {
@@ -119,6 +144,7 @@ impl Setup<'_> {
         let endpoint = get(S3Key::S3Endpoint).or_else(|| get(S3Key::Endpoint));
         let allow_http = get(S3Key::Client(ClientConfigKey::AllowHttp));
         let builder = builder.with_bucket_name(&self.bucket.name).with_retry(self.retry());
+        let builder = builder.with_http_connector(Connector);
         // Not all compatible stores implement the request that deletes several objects.
         let builder = builder.with_config(S3Key::DisableBulkDelete, "true");
         self.build(endpoint, allow_http, |key, value| {
@@ -126,7 +152,7 @@ impl Setup<'_> {
         })
     }
 
-    fn google(&self) -> Result<Box<dyn ObjectStore>, Error> {
+    fn google(&self) -> Result<Arc<dyn ObjectStore>, Error> {
         let mut builder = GoogleCloudStorageBuilder::new().with_client_options(self.http.clone());
         let login = self.env.home_file(".config/gcloud/application_default_credentials.json");
         if let Some(path) = login {
@@ -150,12 +176,13 @@ impl Setup<'_> {
         let endpoint = get(GoogleKey::BaseUrl);
         let allow_http = get(GoogleKey::Client(ClientConfigKey::AllowHttp));
         let builder = builder.with_bucket_name(&self.bucket.name).with_retry(self.retry());
+        let builder = builder.with_http_connector(Connector);
         self.build(endpoint, allow_http, |key, value| {
             builder.clone().with_config(GoogleKey::Client(key), value).build()
         })
     }
 
-    fn azure(&self) -> Result<Box<dyn ObjectStore>, Error> {
+    fn azure(&self) -> Result<Arc<dyn ObjectStore>, Error> {
         let mut builder = MicrosoftAzureBuilder::new().with_client_options(self.http.clone());
         // The Azure CLI and App Service use these names, which `object_store` does not parse.
         for (name, key) in [
@@ -169,6 +196,14 @@ impl Setup<'_> {
         }
         for (key, value) in self.env.settings("AZURE_") {
             builder = builder.with_config(key, value);
+        }
+        // Never combine the settings of two accounts.
+        if builder.get_config_value(&AzureKey::AccountName).is_none()
+            && let Some(text) = self.env.get("AZURE_STORAGE_CONNECTION_STRING")
+        {
+            for (key, value) in azure_settings(text) {
+                builder = builder.with_config(key, value);
+            }
         }
         if let Some(endpoint) = &self.options.endpoint {
             builder = builder.with_endpoint(endpoint.clone());
@@ -197,6 +232,7 @@ impl Setup<'_> {
         let endpoint = get(AzureKey::Endpoint);
         let allow_http = get(AzureKey::Client(ClientConfigKey::AllowHttp));
         let builder = builder.with_container_name(&self.bucket.name).with_retry(self.retry());
+        let builder = builder.with_http_connector(Connector);
         self.build(endpoint, allow_http, |key, value| {
             builder.clone().with_config(AzureKey::Client(key), value).build()
         })
@@ -208,7 +244,7 @@ impl Setup<'_> {
         endpoint: Option<String>,
         allow_http: Option<String>,
         build: impl Fn(ClientConfigKey, &str) -> object_store::Result<S>,
-    ) -> Result<Box<dyn ObjectStore>, Error> {
+    ) -> Result<Arc<dyn ObjectStore>, Error> {
         let is_plain = endpoint.map_or(Ok(false), |endpoint| self.is_plain_http(&endpoint))?;
         if is_plain && !is_true(allow_http) {
             let hint = Some("use an https:// endpoint, or pass --store-allow-http");
@@ -223,7 +259,7 @@ impl Setup<'_> {
             client => client,
         };
         match client {
-            Ok(client) => Ok(Box::new(client)),
+            Ok(client) => Ok(Arc::new(client)),
             Err(error) if lacks_roots(&error) => {
                 Err(self.invalid("the system has no CA certificates".to_owned(), Some(CA_HINT)))
             }
@@ -272,29 +308,22 @@ impl Setup<'_> {
         Ok(())
     }
 
-    /// Returns the static keys of the selected profile in the AWS shared credentials file.
-    fn aws_profile(&self) -> Result<Vec<(S3Key, String)>, Error> {
-        let path = self.env.get("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
-        let Some(path) = path.or_else(|| self.env.home_file(".aws/credentials")) else {
-            return Ok(Vec::new());
+    /// Reads the selected profile from the AWS files. An unreadable file is an error only if it
+    /// should supply the keys.
+    fn aws_profile(&self, needs_keys: bool) -> Result<Profile, Error> {
+        let read = |variable, default| {
+            let path = self.env.get(variable).map(PathBuf::from);
+            let Some(path) = path.or_else(|| self.env.home_file(default)) else {
+                return Ok(String::new());
+            };
+            fs::read_to_string(&path).map_err(|error| {
+                self.invalid(format!("cannot read {}: {error}", path.display()), None)
+            })
         };
-        let text = fs::read_to_string(&path).map_err(|error| {
-            self.invalid(format!("cannot read {}: {error}", path.display()), None)
-        })?;
-        let profile = self.env.get("AWS_PROFILE").unwrap_or("default");
-        let (mut is_selected, mut settings) = (false, Vec::new());
-        for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
-            if let Some((section, _)) = line.strip_prefix('[').and_then(|it| it.split_once(']')) {
-                is_selected = section.trim() == profile;
-            } else if is_selected
-                && let Some((name, value)) = line.split_once('=')
-                && let Ok(key @ (S3Key::AccessKeyId | S3Key::SecretAccessKey | S3Key::Token)) =
-                    name.trim().to_ascii_lowercase().parse()
-            {
-                settings.push((key, value.trim().to_owned()));
-            }
-        }
-        Ok(settings)
+        let config = read("AWS_CONFIG_FILE", ".aws/config").unwrap_or_default();
+        let credentials = read("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials");
+        let credentials = if needs_keys { credentials? } else { credentials.unwrap_or_default() };
+        Ok(Profile::parse(self.env.get("AWS_PROFILE").unwrap_or("default"), &config, &credentials))
     }
 
     fn retry(&self) -> RetryConfig {

@@ -271,3 +271,154 @@ async fn upload_with_a_failed_part_is_aborted() {
     assert!(matches!(upload.commit(), Err(Error::Denied { .. })));
     assert_eq!(server.methods(), "post put delete");
 }
+
+fn credentials_file(text: &str) -> (tempfile::NamedTempFile, String) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    let variable = format!("AWS_SHARED_CREDENTIALS_FILE={}", file.path().display());
+    (file, variable)
+}
+
+/// Regression: uploads to a bucket with Object Lock failed, because they had no checksum.
+#[test]
+fn upload_gets_a_checksum_if_the_bucket_requires_one() {
+    let server = Server::start(|request| {
+        Some(match request.split(' ').next()? {
+            "get" => error(404, "NoSuchKey"),
+            "post" => response(200, "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>"),
+            "put" if !request.contains("x-amz-checksum-sha256:") => response(
+                400,
+                "<Error><Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP \
+                 header is required</Message></Error>",
+            ),
+            _ => response(200, ""),
+        })
+    });
+    let store = server.store(URLS[0]);
+    store.put("first", b"data").unwrap();
+    store.put("second", b"data").unwrap();
+    assert_eq!(server.methods(), "get put put get put");
+    let mut upload = server.store(URLS[0]).upload("large").unwrap();
+    upload.write_all(&vec![0; PART_BYTES + 1]).unwrap();
+    upload.commit().unwrap();
+    assert!(server.methods().ends_with("post put delete post put put post"));
+}
+
+/// Regression: a follower kept its expired keys, although an agent had renewed the file.
+#[test]
+fn credentials_file_is_read_again_after_a_refusal() {
+    let keys = |id| format!("[default]\naws_access_key_id={id}\naws_secret_access_key=s\n");
+    let (file, variable) = credentials_file(&keys("old"));
+    let server = Server::start(|request| {
+        let is_valid = request.contains("credential=new/");
+        Some(if is_valid { response(204, "") } else { error(403, "InvalidAccessKeyId") })
+    });
+    let store = open(URLS[0], &server.options, &variable).unwrap();
+    assert!(matches!(store.delete("name"), Err(Error::Denied { .. })));
+    std::fs::write(&file, keys("new")).unwrap();
+    store.delete("name").unwrap();
+}
+
+/// Regression: only the keys of a profile were read, and its other settings were ignored silently.
+#[test]
+fn aws_profile_supplies_the_region_and_the_endpoint_or_names_what_is_unsupported() {
+    let (_keys, variable) = credentials_file("[b]\naws_access_key_id=i\naws_secret_access_key=s\n");
+    let config = tempfile::NamedTempFile::new().unwrap();
+    let variables = format!("{variable} AWS_CONFIG_FILE={}", config.path().display());
+    let text = "[default]\nregion=other\n[profile b]\nregion = eu-west-3\ns3 =\n  region = nested\n\
+        endpoint_url = http://127.0.0.1:9\n[profile sso]\nsso_session = company\n";
+    std::fs::write(&config, text).unwrap();
+    let server = Server::start(|_| Some(response(204, "")));
+    for (more, region) in [("", "/eu-west-3/s3/"), ("AWS_DEFAULT_REGION=here", "/here/s3/")] {
+        let variables = format!("{variables} AWS_PROFILE=b {more}");
+        open(URLS[0], &server.options, &variables).unwrap().delete("name").unwrap();
+        assert!(server.requests.lock().unwrap().pop().unwrap().contains(region), "{region}");
+    }
+    for (profile, problem) in [("b", "does not use TLS"), ("sso", "`sso_session`")] {
+        let variables = format!("{variables} AWS_PROFILE={profile}");
+        let error = open(URLS[0], &Options::default(), &variables).unwrap_err();
+        assert!(error.to_string().contains(problem), "{error}");
+    }
+}
+
+/// Regression: a connection string gave "no credentials were found".
+#[test]
+fn azure_connection_string_supplies_the_account_the_key_and_the_endpoint() {
+    let server = Server::start(|_| Some(response(202, "")));
+    let variable = format!(
+        "AZURE_STORAGE_CONNECTION_STRING=AccountName=mine;AccountKey=c2VjcmV0cw==;BlobEndpoint={};",
+        server.options.endpoint.as_ref().unwrap()
+    );
+    let options = Options { endpoint: None, ..server.options.clone() };
+    open(URLS[2], &options, &variable).unwrap().upload("name").unwrap().commit().unwrap();
+    assert!(server.requests.lock().unwrap()[0].contains("sharedkey mine:"));
+}
+
+/// Regression: an upload on a slow link timed out while its bytes were flowing.
+#[test]
+fn slow_upload_continues_while_the_store_responds() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = Some(format!("http://{}", listener.local_addr().unwrap()));
+    thread::spawn(move || {
+        let mut upload = listener.accept().unwrap().0;
+        read_request(&upload);
+        // The next request arrives only after the timeout has passed.
+        let mut probe = listener.accept().unwrap().0;
+        read_request(&probe);
+        probe.write_all(response(404, "").as_bytes()).unwrap();
+        upload.write_all(response(200, "").as_bytes()).unwrap();
+    });
+    let timeout = Duration::from_secs(3);
+    let options = Options { endpoint, allow_http: true, timeout, ..Options::default() };
+    let mut upload = open(URLS[0], &options, CREDENTIALS).unwrap().upload("name").unwrap();
+    upload.write_all(&vec![0; 1_000_000]).unwrap();
+    upload.commit().unwrap();
+}
+
+/// Regression: one object with a doubled slash in its name failed every listing.
+#[test]
+fn listing_ignores_names_that_are_not_paths() {
+    let server = Server::start(|request| {
+        let is_azure = request.contains("comp=list");
+        let entry = |name: &str| match (is_azure, name.ends_with('/')) {
+            (false, true) => format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>"),
+            (false, false) => format!(
+                "<Contents><Key>{name}</Key><Size>1</Size>\
+                 <LastModified>2024-01-01T00:00:00Z</LastModified></Contents>"
+            ),
+            (true, true) => format!("<BlobPrefix><Name>{name}</Name></BlobPrefix>"),
+            (true, false) => format!(
+                "<Blob><Name>{name}</Name><Properties><Content-Length>1</Content-Length>\
+                 <Last-Modified>Mon, 01 Jan 2024 00:00:00 GMT</Last-Modified>\
+                 <Content-Type>a/b</Content-Type></Properties></Blob>"
+            ),
+        };
+        let names = ["root//x", "root/a&#39;", "root/../x", "root/&#x9;", "root//", "root/b/"];
+        let entries = names.map(entry).concat();
+        let entries = if is_azure { format!("<Blobs>{entries}</Blobs>") } else { entries };
+        Some(response(200, &format!("<Result>{entries}</Result>")))
+    });
+    for store in URLS.map(|url| server.store(url)) {
+        assert_eq!(store.folders("").unwrap(), ["b"]);
+        assert_eq!(store.list("").unwrap(), [Entry { name: "a'".to_owned(), bytes: 1 }]);
+    }
+}
+
+/// Regression: a stored backup was reported as failed, because the repeated request to complete it
+/// found no upload.
+#[test]
+fn upload_whose_completion_was_not_confirmed_is_compared_with_the_object() {
+    for (stored, is_same) in [("a", true), ("b", false)] {
+        let server = Server::start(move |request| {
+            Some(match request.split(' ').next()? {
+                "post" if request.contains("uploadid=") => error(404, "NoSuchUpload"),
+                "post" => response(200, "<Result><UploadId>1</UploadId></Result>"),
+                "get" => response(200, &stored.repeat(PART_BYTES + 1)),
+                _ => response(200, ""),
+            })
+        });
+        let mut upload = server.store(URLS[0]).upload("name").unwrap();
+        upload.write_all(&vec![b'a'; PART_BYTES + 1]).unwrap();
+        assert_eq!(upload.commit().is_ok(), is_same);
+    }
+}

@@ -6,10 +6,10 @@ use std::mem;
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use object_store::{GetOptions, GetRange, MultipartUpload, ObjectStoreExt, PutMode};
+use object_store::{GetOptions, GetRange, MultipartUpload, ObjectStoreExt, PutMode, PutPayload};
 use tokio::task::JoinHandle;
 
-use super::Cloud;
+use super::{Cloud, classify};
 use crate::backend::{Backend, Pending};
 use crate::error::Error;
 
@@ -36,11 +36,16 @@ pub(super) struct Uploader {
     part: Vec<u8>,
     multipart: Option<Box<dyn MultipartUpload>>,
     sending: Option<JoinHandle<object_store::Result<()>>>,
+    /// The first part while it is being sent, because the store may demand it again with a checksum.
+    first: Option<PutPayload>,
+    /// The size and the checksum of all bytes so far.
+    written: (u64, crc32fast::Hasher),
 }
 
 impl Downloader {
     pub(super) fn start(cloud: &Cloud, name: &str) -> Result<Downloader, Error> {
-        let answer = cloud.wait(name, 0, cloud.client().get(&cloud.path(name)?))?;
+        let answer =
+            cloud.with_client(|client| cloud.wait(name, 0, client.get(&cloud.path(name)?)))?;
         Ok(Downloader {
             cloud: cloud.clone(),
             name: name.to_owned(),
@@ -65,8 +70,10 @@ impl Downloader {
         let (range, if_match) = (Some(GetRange::Offset(self.received)), self.e_tag.clone());
         let options = GetOptions { if_match, range, ..GetOptions::default() };
         let path = self.cloud.path(&self.name)?;
-        let request = self.cloud.client().get_opts(&path, options);
-        self.body = self.cloud.wait(&self.name, 0, request)?.into_stream();
+        let (cloud, name) = (&self.cloud, &self.name);
+        let answer =
+            cloud.with_client(|it| cloud.wait(name, 0, it.get_opts(&path, options.clone())));
+        self.body = answer?.into_stream();
         Ok(())
     }
 }
@@ -97,22 +104,28 @@ impl Uploader {
             part: Vec::new(),
             multipart: None,
             sending: None,
+            first: None,
+            written: Default::default(),
         }
     }
 
     fn send_part(&mut self) -> Result<(), Error> {
         self.await_part()?;
+        let part = PutPayload::from(mem::take(&mut self.part));
+        self.first = self.multipart.is_none().then(|| part.clone());
+        self.start_part(part)
+    }
+
+    fn start_part(&mut self, part: PutPayload) -> Result<(), Error> {
         let (cloud, name) = (&self.cloud, &self.name);
         let multipart = match &mut self.multipart {
             Some(multipart) => multipart,
-            none => none.insert(cloud.wait(
-                name,
-                0,
-                cloud.client().put_multipart(&cloud.path(name)?),
-            )?),
+            none => none.insert(
+                cloud
+                    .with_client(|it| cloud.wait(name, 0, it.put_multipart(&cloud.path(name)?)))?,
+            ),
         };
-        let request = multipart.put_part(mem::take(&mut self.part).into());
-        self.sending = Some(cloud.runtime().spawn(request));
+        self.sending = Some(cloud.runtime().spawn(multipart.put_part(part)));
         Ok(())
     }
 
@@ -120,7 +133,39 @@ impl Uploader {
         let Some(mut sending) = self.sending.take() else { return Ok(()) };
         let sent = self.cloud.wait(&self.name, PART_BYTES, async { (&mut sending).await? });
         sending.abort();
-        sent
+        match (sent, self.first.take()) {
+            (Err(error), Some(first))
+                if classify::lacks_checksum(&error) && self.cloud.reconfigure(&error) =>
+            {
+                self.abort();
+                self.start_part(first)?;
+                self.await_part()
+            }
+            (sent, _) => sent,
+        }
+    }
+
+    /// Returns whether the stored object has the bytes that were written.
+    fn is_stored(&self) -> io::Result<bool> {
+        let mut download = Downloader::start(&self.cloud, &self.name)?;
+        let (mut checksum, mut buffer) = (crc32fast::Hasher::new(), vec![0; 64 << 10]);
+        if download.bytes != self.written.0 {
+            return Ok(false);
+        }
+        while let read @ 1.. = download.read(&mut buffer)? {
+            checksum.update(&buffer[..read]);
+        }
+        Ok(checksum.finalize() == self.written.1.clone().finalize())
+    }
+
+    fn abort(&mut self) {
+        if let Some(sending) = self.sending.take() {
+            sending.abort();
+        }
+        if let Some(mut multipart) = self.multipart.take() {
+            // If the abort fails, the parts stay invisible until a lifecycle rule deletes them.
+            self.cloud.wait(&self.name, 0, multipart.abort()).ok();
+        }
     }
 }
 
@@ -129,7 +174,10 @@ impl Write for Uploader {
         if self.part.len() == PART_BYTES {
             self.send_part()?;
         }
-        self.part.write(&bytes[..bytes.len().min(PART_BYTES - self.part.len())])
+        let bytes = &bytes[..bytes.len().min(PART_BYTES - self.part.len())];
+        self.written.0 += bytes.len() as u64;
+        self.written.1.update(bytes);
+        self.part.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -141,12 +189,17 @@ impl Pending for Uploader {
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         if self.multipart.is_none() {
             let payload = mem::take(&mut self.part).into();
-            return self.cloud.put(&self.name, payload, PutMode::Overwrite).map(drop);
+            return self.cloud.put(&self.name, &payload, &PutMode::Overwrite).map(drop);
         }
         self.send_part()?;
         self.await_part()?;
         let multipart = self.multipart.as_mut().expect("a part has been sent");
-        self.cloud.wait(&self.name, PART_BYTES, multipart.complete())?;
+        if let Err(error) = self.cloud.wait(&self.name, PART_BYTES, multipart.complete()) {
+            // If a response was lost, the client's retry finds the upload already completed.
+            if !(classify::is_unknown_upload(&error) && self.is_stored().unwrap_or(false)) {
+                return Err(error);
+            }
+        }
         self.multipart = None;
         Ok(())
     }
@@ -154,12 +207,6 @@ impl Pending for Uploader {
 
 impl Drop for Uploader {
     fn drop(&mut self) {
-        if let Some(sending) = &self.sending {
-            sending.abort();
-        }
-        if let Some(multipart) = &mut self.multipart {
-            // If the abort fails, the parts stay invisible until a lifecycle rule deletes them.
-            self.cloud.wait(&self.name, 0, multipart.abort()).ok();
-        }
+        self.abort();
     }
 }

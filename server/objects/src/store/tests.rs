@@ -56,7 +56,7 @@ fn check_contract(store: &Store) {
 fn every_backend_keeps_the_contract_with_and_without_keys() {
     for keys in [None, Some(Keys::ephemeral())] {
         let root = tempfile::tempdir().unwrap();
-        check_contract(&directory(&root.path().join("new/store")).with_keys(keys.clone()));
+        check_contract(&directory(&root.path().join("new")).with_keys(keys.clone()));
         check_contract(&Memory::new(1).store().with_keys(keys));
     }
 }
@@ -110,6 +110,36 @@ fn abandoned_temporary_file_is_removed_but_a_running_upload_is_kept() {
     assert!(!abandoned.exists());
     running.commit().unwrap();
     assert_eq!(names(&store, ""), ["other", "running"]);
+}
+
+/// Regression: after an unmount, the folders were created again on the underlying disk.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the rename stands for an unmount")]
+fn directory_that_vanishes_is_an_outage_until_it_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, away) = (dir.path().join("mount"), dir.path().join("away"));
+    let (writer, reader) = (directory(&root), directory(&root));
+    writer.put("a/b/1", b"").unwrap();
+    assert_eq!(names(&reader, "a"), ["a/b/1"]);
+    fs::rename(&root, &away).unwrap();
+    fs::create_dir(&root).unwrap();
+    for store in [&writer, &reader] {
+        assert!(store.put("a/b/2", b"").unwrap_err().is_transient());
+        assert!(store.upload("a/b/2").is_err() && store.list("a").is_err());
+        assert!(read(store.get("a/b/1")).unwrap_err().is_transient());
+        assert!(store.delete("a/b/1").is_err());
+    }
+    fs::remove_dir(&root).unwrap();
+    fs::rename(&away, &root).unwrap();
+    writer.put("a/b/2", b"").unwrap();
+    assert_eq!(names(&reader, "a"), ["a/b/1", "a/b/2"]);
+}
+
+#[test]
+fn missing_parent_of_the_directory_is_not_created() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(directory(&dir.path().join("nas:/backups")).put("name", b"").is_err());
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[test]
