@@ -171,6 +171,8 @@ pub struct NodeConfig {
     pub tls: Option<TlsConfig>,
     /// Whether the node may listen on non-loopback addresses without TLS.
     pub insecure: bool,
+    /// The only user whose certificate is admitted while authentication is disabled.
+    pub initial_admin: Option<String>,
     /// The port that serves etcd's API.
     pub etcd: EtcdConfig,
     /// The port that serves ZooKeeper's client protocol.

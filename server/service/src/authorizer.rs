@@ -26,10 +26,13 @@ pub(crate) mod restoring;
 
 /// Checks one client's requests against a cached copy of the permissions.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent fact about the client")]
 pub struct Authorizer {
     caller: Caller,
     /// Whether the client claims to run a restore or an import.
     is_importer: bool,
+    /// Whether the client has no access while access control is disabled.
+    needs_enforcement: bool,
     access_control: Arc<AccessControl>,
     /// Whether access control is disabled, so that every request is allowed.
     is_open: bool,
@@ -71,6 +74,7 @@ impl Authorizer {
             credential: caller.credential(),
             caller,
             is_importer: false,
+            needs_enforcement: false,
             access_control: Arc::default(),
             is_open: true,
             permissions: None,
@@ -87,6 +91,10 @@ impl Authorizer {
         let newest = Some(service.replica.permissions_version.load(Ordering::Acquire));
         if self.version != newest || self.trust != Trust::Full {
             self.version = newest;
+            if !self.needs_enforcement && service.needs_authentication_enabled(&self.caller) {
+                // Drop the cached permissions, so that they are evaluated again below.
+                (self.needs_enforcement, self.access_control) = (true, Arc::default());
+            }
             let state = service.replica.state.read();
             self.trust = if service.is_known(&state) {
                 Trust::Full
@@ -128,8 +136,9 @@ impl Authorizer {
         let newest = state.access_control();
         if !Arc::ptr_eq(newest, &self.access_control) {
             self.access_control = Arc::clone(newest);
-            self.is_open = !newest.is_enforced();
-            self.user = self.caller.user_id(state);
+            self.is_open = !newest.is_enforced() && !self.needs_enforcement;
+            let is_kept_out = !newest.is_enforced() && self.needs_enforcement;
+            self.user = if is_kept_out { 0 } else { self.caller.user_id(state) };
             self.permissions = newest.permissions_of(self.user).cloned();
         }
     }

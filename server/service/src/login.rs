@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::{Error, ErrorCode, Login};
+use state::State;
 use support::certificates::Certificate;
 use tokio::time::sleep;
 
-use crate::authenticator::{Caller, REJECTION_DELAY, permissions_changed, users_not_loaded};
+use crate::authenticator::{Caller, Proof, REJECTION_DELAY, permissions_changed, users_not_loaded};
 use crate::service::Service;
 
 /// How long the node tries to catch up with the leader before it rejects a login, before
@@ -30,6 +31,31 @@ pub struct Credentials {
 }
 
 impl Service {
+    /// While authentication is disabled, admits only the certificates of the user `name` and of the
+    /// built-in administrator. Requires: no client has connected, and this is the first call.
+    pub fn set_initial_admin(&self, name: &str) {
+        self.initial_admin.set(name.to_owned()).expect("the initial administrator is set once");
+    }
+
+    /// Returns whether `caller` is kept out until authentication is enabled.
+    pub(crate) fn needs_authentication_enabled(&self, caller: &Caller) -> bool {
+        self.initial_admin.get().is_some_and(|admin| match caller {
+            Caller::Administrator => false,
+            Caller::User { proof: Proof::Certificate { names }, .. } => !names.contains(admin),
+            Caller::User { .. } | Caller::Nobody => true,
+        })
+    }
+
+    /// Fails with a retryable error if `caller` must wait until authentication is enabled.
+    pub(crate) fn check_initial_admin(&self, caller: &Caller, state: &State) -> Result<(), Error> {
+        if state.access_control().is_enforced() || !self.needs_authentication_enabled(caller) {
+            return Ok(());
+        }
+        let message = "authentication is not enabled yet, and until then this node admits only \
+            its --initial-admin";
+        Err(Error::not_done(ErrorCode::Unavailable, message))
+    }
+
     /// Checks a client's credentials. Anonymous clients are admitted only without TLS, and only
     /// while the cluster does not enforce permissions.
     pub async fn authenticate(&self, credentials: Credentials) -> Result<Caller, Error> {
@@ -59,6 +85,7 @@ impl Service {
             (None, Some(certificate)) => Caller::from_certificate(certificate),
             (None, None) => Caller::Nobody,
         };
+        self.check_initial_admin(&caller, &state.read())?;
         if self.rejection(&mut caller, is_tls).is_none() {
             return Ok(caller);
         }

@@ -1,7 +1,7 @@
 //! The [`Service`] type, which holds the resources shared by a node's client connections.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use engine::Reader;
@@ -117,6 +117,8 @@ pub struct Service {
     pub(crate) gate: Arc<Mutex<MembershipGate>>,
     pub(crate) inline_slots: InlineSlots,
     pub(crate) authenticator: Authenticator,
+    /// See [`Service::set_initial_admin`].
+    pub(crate) initial_admin: OnceLock<String>,
     /// A lock that is held while a change to users and roles is planned and committed.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
     /// Caches [`Service::has_history`], which locks the state, once it is true.
@@ -139,6 +141,7 @@ impl Service {
             gate,
             inline_slots,
             authenticator: Authenticator::default(),
+            initial_admin: OnceLock::new(),
             user_changes: tokio::sync::Mutex::default(),
             has_history: AtomicBool::new(false),
             limits,

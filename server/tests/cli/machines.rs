@@ -31,7 +31,9 @@ impl Machines {
     pub(crate) fn start(&self, index: usize, flags: &[&str]) -> Process {
         let Machine { id, clients, data } = &self.machines[index];
         let mut command = holdfast(&["serve", "--id", &id.to_string(), "--listen", clients]);
-        command.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB"]);
+        if !flags.contains(&"--slot-bytes") {
+            command.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB"]);
+        }
         command.args(["--peers", &self.peers, "--data"]).arg(data.path()).args(flags);
         Process::spawn(command.env("HOLDFAST_LOG", "warn").stderr(Stdio::null()))
     }

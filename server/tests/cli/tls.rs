@@ -1,5 +1,6 @@
 //! Tests of clusters with TLS: client authentication, error messages, and a rolling switch to TLS.
 
+use std::io::{Read, Write};
 use std::path::Path;
 
 use rustix::process::Signal;
@@ -10,6 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::machines::Machines;
 use crate::support::{Process, Run, free_port, free_ports, holdfast, run};
+use crate::znodes::session::Session;
 
 mod verification;
 
@@ -171,4 +173,44 @@ fn admin_port_requires_a_client_certificate() {
         plain.read_to_string(&mut answer).await.unwrap();
         assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("https"), "{answer}");
     });
+}
+
+/// Regression: a cluster that had lost its volumes came back open to every client.
+#[test]
+fn only_the_initial_administrator_is_admitted_until_authentication_is_enabled() {
+    let (machines, files) = (Machines::three(), Certificates::new());
+    let login = |name: &str| {
+        run(holdfast(&["cert", "user", name, "--dir"]).arg(files.0.path())).expect(0, &[]);
+        files.of_user().map(|word| word.replace("/admin.", &format!("/{name}.")))
+    };
+    let (root, app, node) = (login("root"), login("app"), files.of_node());
+    let [etcd, zookeeper] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let ports = [
+        ["--etcd-listen", &etcd, "--etcd-plaintext"],
+        ["--zookeeper-listen", &zookeeper, "--zookeeper-plaintext"],
+    ];
+    let _nodes = [(0, &ports.concat()[..]), (1, &[]), (2, &[])].map(|(index, ports)| {
+        let flags = ["--initial-admin", "root", "--slot-bytes", "16MiB"];
+        machines.start(index, &words(&[ports, &flags].concat(), &node))
+    });
+    let as_root = |command: &[&str]| {
+        machines.run(0, &words(&[command, &["--timeout", "60s"]].concat(), &root)).expect(0, &[])
+    };
+    let put_as_app =
+        |timeout| machines.run(0, &words(&["put", "key", "2", "--timeout", timeout], &app));
+    as_root(&["put", "key", "1"]);
+
+    put_as_app("3s").expect(5, &["--initial-admin"]);
+    let (mut gateway, mut response) = (std::net::TcpStream::connect(&etcd).unwrap(), String::new());
+    let body = r#"{"key":"a2V5","value":"Mw=="}"#;
+    let head = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length";
+    write!(gateway, "{head}: {}\r\n\r\n{body}", body.len()).unwrap();
+    gateway.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+    assert!(Session::try_open(&zookeeper, 0).is_none_or(|mut session| !session.can_read("/")));
+    assert_eq!(as_root(&["get", "key"]).text(), "1\n");
+
+    as_root(&["user", "add", "root", "--role", "admin", "--no-password"]);
+    as_root(&["user", "add", "app", "--role", "admin", "--no-password"]);
+    put_as_app("60s").expect(0, &[]);
 }

@@ -220,6 +220,7 @@ mod tests {
             "tls_optional",
             "tls_allow_invalid",
             "insecure",
+            "initial_admin",
             "space_max",
             "memory_max",
             "lease_reads",

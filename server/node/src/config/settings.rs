@@ -117,6 +117,7 @@ impl Default for Draft {
             cluster_id: None,
             tls: None,
             insecure: false,
+            initial_admin: None,
             etcd: EtcdConfig::default(),
             zookeeper: ZooKeeperConfig::default(),
             io: IoBackend::Auto,
@@ -426,6 +427,18 @@ const GENERAL: &[Setting] = &[
         help: "Allow listening on non-loopback addresses without TLS. Anyone who can reach the \
                ports has full access",
         set: |draft, text| switch(text).map(|insecure| draft.config.insecure = insecure),
+    },
+    Setting {
+        flag: "initial-admin",
+        value_name: "NAME",
+        help: "While authentication is disabled, admit only the certificates of this user and of \
+               `admin`, so that a new cluster is never open [default: admit every client]",
+        set: |draft, text| {
+            let is_name = state::is_valid_name(text) && !text.contains(',');
+            let name = is_name.then(|| text.to_owned());
+            name.map(|name| draft.config.initial_admin = Some(name))
+                .ok_or("one user name".to_owned())
+        },
     },
     Setting {
         flag: "io",

@@ -204,6 +204,9 @@ impl Startup {
             node: self.config.id,
         };
         let service = Service::new(ReplicaView::of(&replica), options);
+        if let Some(name) = &self.config.initial_admin {
+            service.set_initial_admin(name);
+        }
         runtime.spawn(Arc::clone(&service).run_watch_hub(self.clock));
         runtime.spawn(Upkeep::new(Arc::clone(&service), attributes(&self.config)).run());
         *self.phase.write() = Phase::Serving(service);

@@ -149,6 +149,7 @@ impl Identity {
             let name = Namespace::Users.to_stored(name).into_owned();
             Caller::User { proof: Proof::Certificate { names: vec![name.clone()] }, name }
         });
+        service.check_initial_admin(&caller, &state)?;
         let identity = Identity { caller: caller.into(), permissions_version, renew_at: None };
         identity.is_admin(&state).map(|_| identity)
     }

@@ -74,6 +74,29 @@ impl Session {
         });
     }
 
+    /// Adds the `digest` identity of `USER:PASSWORD`.
+    pub(super) fn add_digest(&mut self, login: &str) {
+        let reply = self.exchange(|out| {
+            for number in [-4, 100, 0] {
+                out.put_i32(number);
+            }
+            put_string(out, b"digest");
+            put_string(out, login.as_bytes());
+        });
+        reply.expect("the connection is open");
+    }
+
+    /// Returns whether the node answers a read of `path` without an error.
+    pub(crate) fn can_read(&mut self, path: &str) -> bool {
+        let reply = self.exchange(|out| {
+            out.put_i32(1);
+            out.put_i32(4);
+            put_string(out, path.as_bytes());
+            out.put_u8(0);
+        });
+        reply.is_some_and(|mut reply| reply.i32().and(reply.i64()).and(reply.i32()) == Ok(0))
+    }
+
     /// Reads the subtree at `path`.
     pub(super) fn tree(&mut self, path: &str) -> Vec<Seen> {
         let mut reply = self.call(4, path, |out| out.put_u8(0));
