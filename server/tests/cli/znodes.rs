@@ -17,6 +17,7 @@ use crate::migrate::SNAPSHOT;
 use crate::support::{Node, Process, Run, dead_endpoint, free_port, holdfast, run, run_with_input};
 
 mod archive;
+mod golden;
 mod restore;
 pub(crate) mod session;
 

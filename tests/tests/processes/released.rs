@@ -12,7 +12,7 @@ use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
 use super::{PROGRAM, run};
 
-mod release_0_1_1;
+mod contents;
 
 fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)

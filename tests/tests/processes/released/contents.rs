@@ -1,5 +1,7 @@
-//! Opens the data directories and the backup written by release 0.1.1 (commit 9c3d1a1), and checks
-//! them against `tests/golden/9c3d1a1/contents.json`.
+//! Opens the data directories and the backups written by releases 0.1.1 (commit 9c3d1a1) and
+//! 2b420b19, and checks them against `tests/golden/COMMIT/contents.json`.
+
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::fmt::Write;
 use std::fs;
@@ -43,8 +45,8 @@ struct Contents {
     locks: Vec<Lock>,
     /// The words that `user list` prints.
     users: Vec<String>,
-    /// The words that `role show app` printed in release 0.1.1. The command's JSON output still
-    /// uses these words.
+    /// The words that `role show app` printed. The command's JSON output still uses the words of
+    /// release 0.1.1, and its plain output those of 2b420b19.
     role: Vec<String>,
     /// Whether the data contains a consumer offset saved by `tail --as`.
     reader: bool,
@@ -52,11 +54,30 @@ struct Contents {
 
 #[test]
 fn data_directories_of_9c3d1a1_open_with_all_their_contents() {
+    check_data_directories("9c3d1a1");
+}
+
+#[test]
+fn data_directories_of_2b420b19_open_with_all_their_contents() {
+    check_data_directories("2b420b19");
+}
+
+#[test]
+fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
+    check_backup("9c3d1a1");
+}
+
+#[test]
+fn backup_of_2b420b19_restores_keys_expiry_times_and_users() {
+    check_backup("2b420b19");
+}
+
+fn check_data_directories(commit: &str) {
     run(async {
-        let contents = Contents::read();
+        let contents = Contents::read(commit);
         let data = tempfile::tempdir_in(clusters_dir()).unwrap();
         let mut tar = Command::new("tar");
-        tar.args(["--transform", "s,^,node-,", "-xJf"]).arg(golden("9c3d1a1/data.tar.xz"));
+        tar.args(["--transform", "s,^,node-,", "-xJf"]).arg(golden(commit).join("data.tar.xz"));
         assert!(tar.arg("-C").arg(data.path()).status().unwrap().success(), "is `xz` installed?");
         let cluster = Cluster::start_with_data(Some(data.path()), PROGRAM, 3, &contents.flags());
         let root = contents.log_in(&cluster, "root");
@@ -80,16 +101,17 @@ fn data_directories_of_9c3d1a1_open_with_all_their_contents() {
 }
 
 /// A backup holds no history, consumer offsets or sessions, and a restore assigns new revisions.
-#[test]
-fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
+fn check_backup(commit: &str) {
     run(async {
-        let contents = Contents::read();
+        let contents = Contents::read(commit);
         let cluster = Cluster::start(PROGRAM, 1, &contents.flags());
         cluster.leader().await;
-        let (backup, endpoint) = (golden("9c3d1a1/backup.hfb"), cluster.endpoint(1));
+        let (backup, endpoint) = (golden(commit).join("backup.hfb"), cluster.endpoint(1));
         let backup = backup.to_str().unwrap();
         stdout(&cluster, &["backup", "verify", backup]);
-        stdout(&cluster, &["backup", "restore", backup, "--endpoints", &endpoint]);
+        // The backup was saved on a machine whose clock may have been later than this one's.
+        let restore = ["backup", "restore", backup, "--skip-clock-check", "--endpoints", &endpoint];
+        stdout(&cluster, &restore);
         let root = contents.log_in(&cluster, "root");
 
         let restored = keys(&root, &endpoint, 0).await;
@@ -116,8 +138,8 @@ fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
 }
 
 impl Contents {
-    fn read() -> Contents {
-        let json = fs::read(golden("9c3d1a1/contents.json")).expect("the file is committed");
+    fn read(commit: &str) -> Contents {
+        let json = fs::read(golden(commit).join("contents.json")).expect("the file is committed");
         serde_json::from_slice(&json).expect("the file has the expected fields")
     }
 
@@ -133,7 +155,7 @@ impl Contents {
         Client::connect(&cluster.endpoints(), options).expect("the endpoints are valid")
     }
 
-    /// Checks that users and roles are listed as in release 0.1.1, and that their permissions are
+    /// Checks that users and roles are listed as in the old release, and that their permissions are
     /// enforced.
     async fn check_users(&self, cluster: &Cluster) {
         let file = cluster.dir().join("password");
@@ -150,7 +172,8 @@ impl Contents {
         let role: serde_json::Value = serde_json::from_str(&role).expect("it is JSON");
         let rights = role["rights"].as_array().expect("it lists the permissions");
         let rights = rights.iter().filter_map(serde_json::Value::as_str);
-        assert_eq!(rights.flat_map(str::split_whitespace).collect::<Vec<_>>(), self.role);
+        let rights: Vec<_> = rights.flat_map(str::split_whitespace).collect();
+        assert!(rights == self.role || words(&["role", "show", "app"]) == self.role, "{rights:?}");
 
         let app = self.log_in(cluster, "app");
         app.put("k/new", "1").await.expect("the role allows writes below k/");
