@@ -9,13 +9,14 @@ use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use objects::Store;
-use state::RESERVED_KEYS;
+use state::{CLOCK_TOLERANCE_MS, CounterSource, RESERVED_KEYS};
 
 use crate::catalog::{Catalog, ChangeFile, Plan, Point, Span, folder};
 use crate::fold::{Excluded, Fold, Workspace};
 use crate::format::changes::Entry;
 use crate::format::{Header, Record, Totals, Writer};
-use crate::point::{Wanted, format_time};
+use crate::offsets::{Offset, cluster_times};
+use crate::point::{WallTime, Wanted, format_time};
 use crate::progress::Progress;
 use crate::scratch::ScratchFile;
 use crate::store::store_failure;
@@ -23,6 +24,9 @@ use crate::stored::{ReadError, Stored};
 
 /// The number of records between two updates of the progress line.
 const PROGRESS_RECORDS: u64 = 10_000;
+
+const CLUSTER_TIME_HINT: &str = "pass a --revision, or pass --clock cluster with a cluster time, \
+    as `holdfast backup list` shows them";
 
 /// The `--cluster` flag.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -50,6 +54,8 @@ pub(crate) struct Folded {
     /// How many of the keys store users and roles.
     pub(crate) reserved_keys: u64,
     pub(crate) excluded: Excluded,
+    /// How far the cluster is known to have come, which may be after the backup.
+    pub(crate) reached: CounterSource,
 }
 
 /// Lists the objects of one cluster.
@@ -138,6 +144,7 @@ impl Archive {
             // Do not settle for the latest restorable revision: that would hide lost objects.
             Wanted::Latest => self.catalog.highest_revision().unwrap_or_default(),
             Wanted::Time(time_ms) => self.retry(|archive| archive.revision_at(time_ms))?,
+            Wanted::WallTime(time) => self.retry(|archive| archive.revision_at_wall_time(time))?,
         };
         self.retry(|archive| {
             let plan = archive.catalog.plans(revision).next();
@@ -163,10 +170,57 @@ impl Archive {
         }
     }
 
+    /// Returns the revision at a wall clock time, if all clocks that may have been right agree on it.
+    fn revision_at_wall_time(&self, wanted: WallTime) -> Result<u64, ReadError> {
+        let WallTime { time_ms, trusts_follower, now_ms } = wanted;
+        let (offsets, time) = (self.catalog.offsets(), format_time(time_ms));
+        let recorded_ms = Offset::after(offsets).0.max(0);
+        let newest_ms = self.catalog.newest_ms();
+        if newest_ms.saturating_sub_signed(recorded_ms) > now_ms + CLOCK_TOLERANCE_MS {
+            let offset = Offset::between(newest_ms, now_ms);
+            let message = format!(
+                "cannot tell the state at {time}: the archive ends {offset} this machine's clock, \
+                 so one of the clocks is wrong"
+            );
+            return Err(Failure::failed(message).hint(CLUSTER_TIME_HINT).into());
+        }
+        let times @ [earliest_ms, latest_ms] = cluster_times(offsets, time_ms);
+        if earliest_ms == latest_ms && (trusts_follower || latest_ms == time_ms) {
+            return self.revision_at(latest_ms);
+        }
+        let at = |ms| self.span_at(ms).map(|_| self.revision_at(ms)).transpose();
+        let (earliest, latest, by_cluster) = (at(earliest_ms)?, at(latest_ms)?, at(time_ms)?);
+        let is_certain = earliest == latest && (trusts_follower || latest == by_cluster);
+        if let Some(revision) = latest.filter(|_| is_certain) {
+            return Ok(revision);
+        }
+        let name = |revision: Option<u64>| {
+            revision
+                .map_or("outside the restorable spans".to_owned(), |it| format!("revision {it}"))
+        };
+        let (by_follower, hint) = if earliest == latest {
+            (name(latest), "pass --clock follower or --clock cluster, whichever clock was right")
+        } else {
+            (format!("between {} and {}", name(earliest), name(latest)), CLUSTER_TIME_HINT)
+        };
+        let offsets = times.map(|ms| Offset::between(ms, time_ms));
+        let offset = std::cmp::max_by_key(offsets[0], offsets[1], |it| it.0.unsigned_abs());
+        let message = format!(
+            "cannot tell the state at {time}: the cluster time was {offset} the follower's clock; \
+             that time is {by_follower} by the follower's clock, and {} by the cluster's",
+            name(by_cluster)
+        );
+        Err(Failure::failed(message).hint(hint).into())
+    }
+
+    fn span_at(&self, time_ms: u64) -> Option<Span> {
+        let contains = |span: &Span| (span.first.time_ms..=span.last.time_ms).contains(&time_ms);
+        self.catalog.spans().into_iter().rfind(contains)
+    }
+
     /// Returns the last revision whose time is at most `time_ms`.
     fn revision_at(&self, time_ms: u64) -> Result<u64, ReadError> {
-        let contains = |span: &Span| (span.first.time_ms..=span.last.time_ms).contains(&time_ms);
-        let span = self.catalog.spans().into_iter().rfind(contains);
+        let span = self.span_at(time_ms);
         let Span { first, last } = span.ok_or_else(|| self.unrestorable(Wanted::Time(time_ms)))?;
         let chain = self.catalog.chain(first.revision, last.revision).unwrap_or_default();
         match chain.into_iter().find(|file| file.time_ms > time_ms) {
@@ -212,14 +266,19 @@ impl Archive {
         }
         let totals = writer.finish().map_err(cannot_write)?;
         let file = file.finish().map_err(cannot_write)?;
-        Ok(Folded { file, header: fold.header, totals, reserved_keys, excluded: fold.excluded })
+        let Fold { header, excluded, .. } = fold;
+        let highest = self.catalog.highest_revision().unwrap_or(0).max(header.token);
+        let reached = CounterSource { highest, time_ms: self.catalog.newest_ms() };
+        Ok(Folded { file, header, totals, reserved_keys, excluded, reached })
     }
 
     /// Explains why no span contains the wanted point, and names the nearest restorable points.
     fn unrestorable(&self, wanted: Wanted) -> Failure {
         let spans = self.catalog.spans();
         let (what, before) = match wanted {
-            Wanted::Time(ms) => (format_time(ms), spans.partition_point(|it| it.last.time_ms < ms)),
+            Wanted::Time(ms) | Wanted::WallTime(WallTime { time_ms: ms, .. }) => {
+                (format_time(ms), spans.partition_point(|it| it.last.time_ms < ms))
+            }
             Wanted::Revision(revision) => {
                 let before = spans.partition_point(|span| span.last.revision < revision);
                 (format!("revision {revision}"), before)

@@ -8,7 +8,11 @@
 
 use std::fmt;
 
+use crate::offsets::OffsetChange;
 use crate::point::format_time;
+
+/// The retention period of an archive from which nothing is deleted.
+pub(crate) const FOREVER_MS: u64 = u64::MAX;
 
 /// A complete backup at one revision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -74,6 +78,23 @@ pub(crate) struct Catalog {
     bases: Vec<Base>,
     /// Sorted.
     changes: Vec<ChangeFile>,
+    /// Sorted.
+    offsets: Vec<OffsetChange>,
+    retention: Option<Retention>,
+}
+
+/// How far back the followers keep every revision restorable. The greatest record applies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Retention {
+    pub(crate) sequence: u64,
+    pub(crate) keep_ms: u64,
+}
+
+/// An empty object whose name records a fact about the archive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Note {
+    Offset(OffsetChange),
+    Retention(Retention),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -122,6 +143,21 @@ impl Object {
     }
 }
 
+impl Note {
+    /// Returns the name of the object, relative to the archive's URL.
+    pub(crate) fn name(&self, cluster: u128) -> String {
+        let folder = folder(cluster);
+        match self {
+            Note::Offset(OffsetChange { time_ms, since_ms, local_ms }) => {
+                format!("{folder}/clock/{time_ms:015}-{since_ms:015}-{local_ms:015}.v1")
+            }
+            Note::Retention(Retention { sequence, keep_ms }) => {
+                format!("{folder}/retention/{sequence:010}-{keep_ms:020}.v1")
+            }
+        }
+    }
+}
+
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "revision {} ({})", self.revision, format_time(self.time_ms))
@@ -137,7 +173,8 @@ impl fmt::Display for Gap {
 
 impl Catalog {
     pub(crate) fn new(cluster: u128) -> Catalog {
-        Catalog { cluster, bases: Vec::new(), changes: Vec::new() }
+        let (bases, changes, offsets, retention) = Default::default();
+        Catalog { cluster, bases, changes, offsets, retention }
     }
 
     /// Returns the catalog of `cluster`, given the name and the size of each object. Ignores all
@@ -151,9 +188,16 @@ impl Catalog {
             match parse(cluster, name.as_ref(), bytes) {
                 Some(Object::Base(base)) => catalog.bases.push(base),
                 Some(Object::Changes(file)) => catalog.changes.push(file),
-                None => {}
+                None => match parse_note(cluster, name.as_ref()) {
+                    Some(Note::Offset(change)) => catalog.offsets.push(change),
+                    Some(Note::Retention(it)) => {
+                        catalog.retention = catalog.retention.max(Some(it));
+                    }
+                    None => {}
+                },
             }
         }
+        catalog.offsets.sort_unstable();
         catalog.bases.sort_unstable();
         catalog.changes.sort_unstable();
         catalog
@@ -171,6 +215,22 @@ impl Catalog {
     /// The change files, in the order of their first revisions.
     pub(crate) fn changes(&self) -> &[ChangeFile] {
         &self.changes
+    }
+
+    /// The changes of the offset between the cluster time and the follower's clock, oldest first.
+    pub(crate) fn offsets(&self) -> &[OffsetChange] {
+        &self.offsets
+    }
+
+    /// The recorded retention. Followers of earlier releases record none.
+    pub(crate) fn retention(&self) -> Option<Retention> {
+        self.retention
+    }
+
+    /// Returns the newest cluster time of any base or change, or 0 if there is none.
+    pub(crate) fn newest_ms(&self) -> u64 {
+        let bases = self.bases.iter().map(|base| base.time_ms);
+        bases.chain(self.changes.iter().map(|file| file.time_ms)).max().unwrap_or(0)
     }
 
     pub(crate) fn add_base(&mut self, base: Base) {
@@ -273,9 +333,7 @@ impl Catalog {
 
 /// Parses the name of an object. Accepts only the exact form that the `name` methods produce.
 fn parse(cluster: u128, name: &str, bytes: u64) -> Option<Object> {
-    let (stem, _) = name.rsplit_once('/')?.1.split_once('.')?;
-    let numbers: Vec<u64> = stem.split('-').map(|it| it.parse().ok()).collect::<Option<_>>()?;
-    let object = match numbers[..] {
+    let object = match numbers(name)?[..] {
         [revision, time_ms] => Object::Base(Base { revision, time_ms, bytes }),
         [first, last, time_ms] if (1..=last).contains(&first) => {
             Object::Changes(ChangeFile { first, last, time_ms, bytes })
@@ -283,6 +341,20 @@ fn parse(cluster: u128, name: &str, bytes: u64) -> Option<Object> {
         _ => return None,
     };
     (object.name(cluster) == name).then_some(object)
+}
+
+fn parse_note(cluster: u128, name: &str) -> Option<Note> {
+    let note = match numbers(name)?[..] {
+        [time_ms, since_ms, local_ms] => Note::Offset(OffsetChange { time_ms, since_ms, local_ms }),
+        [sequence, keep_ms] => Note::Retention(Retention { sequence, keep_ms }),
+        _ => return None,
+    };
+    (note.name(cluster) == name).then_some(note)
+}
+
+fn numbers(name: &str) -> Option<Vec<u64>> {
+    let (stem, _) = name.rsplit_once('/')?.1.split_once('.')?;
+    stem.split('-').map(|it| it.parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -329,6 +401,23 @@ mod tests {
             ChangeFile { first: 10, ..expected.changes[0] }.name(7),
         ];
         assert_eq!(Catalog::from_listing(7, names.iter().map(|name| (name, 1))), expected);
+    }
+
+    #[test]
+    fn notes_have_their_golden_names() {
+        let golden = include_str!("../tests/golden_backup/notes.txt");
+        let catalog = Catalog::from_listing(7, golden.lines().map(|name| (name, 0)));
+        let change = OffsetChange {
+            time_ms: 1_700_003_601_000,
+            since_ms: 1_700_000_000_000,
+            local_ms: 1_700_000_001_000,
+        };
+        let forever = Retention { sequence: 1, keep_ms: FOREVER_MS };
+        let week = Retention { sequence: 2, keep_ms: 604_800_000 };
+        assert_eq!((catalog.offsets(), catalog.retention()), (&[change][..], Some(week)));
+        assert_eq!(catalog.highest_revision(), None);
+        let notes = [Note::Offset(change), Note::Retention(forever), Note::Retention(week)];
+        assert!(golden.lines().eq(notes.map(|note| note.name(7))));
     }
 
     #[test]

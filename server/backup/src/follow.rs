@@ -30,17 +30,18 @@ use protocol::KEY_BYTES_MAX;
 use state::RESERVED_KEYS;
 use support::address::check_address;
 use support::units::parse_bytes;
-use tokio::net::TcpListener;
 
-use self::policy::Settings;
+use self::policy::{KeepSource, Settings};
 use self::shared::State;
 use self::supervisor::Supervisor;
+use crate::catalog::FOREVER_MS;
 use crate::format::changes::EXCLUDED_MAX;
 use crate::source::BACKUP_SUFFIX;
 use crate::store::StoreArgs;
 
 mod bases;
 mod cluster;
+mod directory;
 mod http;
 mod keeper;
 mod leases;
@@ -62,16 +63,18 @@ The follower writes a base backup, and then a file with the latest changes at ea
 verifies each new base against the previous one, and deletes what is older than --keep. Writes to \
 the cluster never wait for it. A second follower with the same URL waits as a spare.
 
-SIGTERM or ctrl-C uploads the remaining changes and stops the follower.";
+SIGTERM or ctrl-C uploads the remaining changes and stops the follower. After a fatal error, the \
+follower exits only once the store has every change that it has read. It ignores SIGHUP.";
 
 const AFTER_HELP: &str = "\
 Examples:
   holdfast backup follow /mnt/backups/holdfast
-  holdfast backup follow s3://backups/holdfast --key-file backup.key --keep 30d --http 0.0.0.0:7490
+  holdfast backup follow s3://backups/holdfast --key-file backup.key --keep 30d --http '[::]:7490'
 
 Exit codes: 4 if the cluster is behind its own archive.";
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+const KEEP_MS_DEFAULT: u64 = 7 * DAY_MS;
 const SPOOL_BYTES_MIN: u64 = 1 << 20;
 
 /// Archive a cluster continuously, for a restore to any point in time
@@ -88,8 +91,15 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = long_time_arg)]
     base_every: Duration,
     /// Keep every revision restorable for this long, or `forever` to delete nothing
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = keep_arg)]
-    keep: Keep,
+    /// [default: the retention that the archive records, or 7d]
+    #[arg(long, value_name = "TIME", value_parser = keep_arg)]
+    keep: Option<u64>,
+    /// Repeat --keep to shorten the archive's retention, which deletes older objects
+    #[arg(long, value_name = "TIME", value_parser = keep_arg, requires = "keep")]
+    confirm_keep: Option<u64>,
+    /// Create the missing parent directories of an archive in a directory
+    #[arg(long)]
+    create_parents: bool,
     /// Do not archive the keys with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX", value_parser = word_parser())]
     exclude: Vec<OsString>,
@@ -99,18 +109,14 @@ pub(crate) struct Args {
     /// Maximum size of the changes that wait on disk while the store is unavailable
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = spool_bytes_arg)]
     spool_bytes_max: u64,
-    /// Serve /metrics, /livez and /readyz at this address
+    /// Serve /metrics, /livez and /readyz at this address; may be repeated, and `[::]` includes IPv4
     #[arg(long, value_name = "HOST:PORT", value_parser = address_arg)]
-    http: Option<String>,
+    http: Vec<String>,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
     store: StoreArgs,
 }
-
-/// The retention period, or `None` for `forever`.
-#[derive(Clone, Copy, Debug)]
-struct Keep(Option<Duration>);
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     if args.archive.split().is_some_and(|(_, name)| name.ends_with(BACKUP_SUFFIX)) {
@@ -118,6 +124,9 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
         return Err(Failure::usage(message));
     }
     let (settings, store) = (args.settings()?, args.store.open(&args.archive)?);
+    if let Some(path) = args.archive.as_path() {
+        directory::prepare(path, args.create_parents)?;
+    }
     // Prompt for any password before catching signals, so that ctrl-C can end the prompt.
     args.connect.target()?;
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false);
@@ -129,23 +138,20 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     // A worker may be in the middle of a request when the process exits, so the runtime must stay.
     Box::leak(Box::new(runtime)).block_on(async {
         let state = Arc::new(Mutex::new(State::new()));
-        if let Some(address) = &args.http {
-            let listener = listen(address).await.map_err(|error| {
+        for address in &args.http {
+            let listeners = http::listen(address).await.map_err(|error| {
                 Failure::failed(format!("cannot listen on {address} (--http): {error}"))
             })?;
-            tokio::spawn(http::serve(listener, Arc::clone(&state), settings.clone()));
+            tracing::info!("serving metrics at http://{address}/metrics");
+            for listener in listeners {
+                tokio::spawn(http::serve(listener, Arc::clone(&state), settings.clone()));
+            }
         }
         let (connect, client) = (args.connect.clone(), args.connect.cluster()?.client);
         Supervisor { connect, client, store, settings, state }.run().await?;
         tracing::info!("stopped");
         Ok(Exit::Done)
     })
-}
-
-async fn listen(address: &str) -> std::io::Result<TcpListener> {
-    let listener = TcpListener::bind(address).await?;
-    tracing::info!("serving metrics at http://{}/metrics", listener.local_addr()?);
-    Ok(listener)
 }
 
 impl Args {
@@ -170,11 +176,16 @@ impl Args {
                 return Err(Failure::usage(message));
             }
         }
-        let ms = |time: Duration| u64::try_from(time.as_millis()).expect("the parser limits it");
+        let keep_source = match self.keep {
+            None => KeepSource::Default,
+            Some(_) if self.confirm_keep == self.keep => KeepSource::Confirmed,
+            Some(_) => KeepSource::Given,
+        };
         Ok(Settings {
             every_ms: ms(self.every),
             base_every_ms: ms(self.base_every),
-            keep_ms: self.keep.0.map(ms),
+            keep_ms: self.keep.unwrap_or(KEEP_MS_DEFAULT),
+            keep_source,
             excluded,
             spool_dir: self.spool_dir.clone().unwrap_or_else(std::env::temp_dir),
             spool_bytes_max: self.spool_bytes_max,
@@ -190,9 +201,15 @@ fn long_time_arg(text: &str) -> Result<Duration, String> {
     duration_within(text, 1_000..=36_500 * DAY_MS, "1s to 36500d")
 }
 
-fn keep_arg(text: &str) -> Result<Keep, String> {
-    let time = (text != "forever").then(|| long_time_arg(text));
-    time.transpose().map(Keep).map_err(|problem| format!("{problem}, or `forever`"))
+fn keep_arg(text: &str) -> Result<u64, String> {
+    if text == "forever" {
+        return Ok(FOREVER_MS);
+    }
+    long_time_arg(text).map(ms).map_err(|problem| format!("{problem}, or `forever`"))
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).expect("the parser limits it")
 }
 
 fn spool_bytes_arg(text: &str) -> Result<u64, String> {

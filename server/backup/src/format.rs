@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 
 use bytes::{Buf, BufMut, Bytes};
 use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use state::CounterSource;
 
 use self::block::{BlockReader, write_block};
 use self::record::RECORD_HEADER_BYTES_MAX;
@@ -49,6 +50,13 @@ pub(crate) struct Header {
     pub(crate) created_ms: u64,
     /// Whether the backup has a znode tree. The format version stores this.
     pub(crate) has_tree: bool,
+}
+
+impl Header {
+    /// Returns how far the source cluster had come.
+    pub(crate) fn reached(&self) -> CounterSource {
+        CounterSource { highest: self.revision.max(self.token), time_ms: self.created_ms }
+    }
 }
 
 /// The key, byte, lease and znode counts of a backup.

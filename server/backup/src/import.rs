@@ -15,6 +15,7 @@ use client::{BulkClient, Client, Condition, KeyRange, Operation, Pages, Scan, Se
 use ctl::access::ReservedKeys;
 use ctl::connect::ConnectArgs;
 use ctl::outcome::{Exit, Failure};
+use ctl::output::notice;
 use protocol::{
     BulkRequest, ErrorCode, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep, LeaseStatus,
 };
@@ -198,6 +199,18 @@ impl Importer {
     pub async fn delete(&mut self, key: Bytes) -> Result<(), Failure> {
         self.leased.remove(&key);
         self.push(ImportChange::Delete { key }).await
+    }
+
+    /// Raises the cluster's revisions, fencing tokens and session IDs to at least `first`. This must
+    /// precede the first key or znode.
+    pub async fn raise_counters(&mut self, first: u64) -> Result<(), Failure> {
+        match self.target.client.jump_ahead(first).await {
+            Err(error) if error.code() == ErrorCode::NotEmpty => {
+                notice("note: the cluster has znodes, so its fencing tokens continue unchanged");
+                self.advance(first).await
+            }
+            jumped => Ok(jumped.map(drop)?),
+        }
     }
 
     /// Raises the cluster's revision to at least `revision`.

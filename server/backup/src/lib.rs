@@ -14,6 +14,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output};
 use serde_json::{Value, json};
 
+pub use self::counters::{CLOCK_HINT, CounterArgs};
 use self::format::{Header, Totals};
 pub use self::format::{KeyRecord, LeaseRecord};
 pub use self::import::{ImportScope, ImportTarget, Importer, Unfinished, znode_problem};
@@ -25,6 +26,8 @@ pub use self::target::Target;
 mod archive;
 mod audit;
 mod catalog;
+mod cluster_clock;
+mod counters;
 mod deep;
 mod fold;
 mod follow;
@@ -35,6 +38,7 @@ mod keygen;
 mod list;
 mod live;
 mod make;
+mod offsets;
 mod point;
 mod progress;
 mod reserved;
@@ -84,7 +88,7 @@ pub const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 pub struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: Box<Action>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -107,7 +111,7 @@ pub use self::format::fuzzing::backup_decode;
 
 /// Runs `holdfast backup`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    match &args.action {
+    match &*args.action {
         Action::Save(args) => save::run(args),
         Action::Follow(args) => follow::run(args),
         Action::List(args) => list::run(args),

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::archive::ClusterArgs;
 use crate::catalog::{Catalog, Gap, Point, Span, folder};
 use crate::counted;
+use crate::point::format_time;
 use crate::store::StoreArgs;
 
 const LONG_ABOUT: &str = "\
@@ -67,6 +68,10 @@ pub(crate) fn lines(catalog: &Catalog) -> Vec<String> {
     if spans.is_empty() {
         lines.push("  nothing is restorable, because there is no base".to_owned());
     }
+    if let Some(change) = catalog.offsets().last() {
+        let (offset, time) = (change.offset(), format_time(change.time_ms));
+        lines.push(format!("  clock       from {time} on, {offset} the follower's clock"));
+    }
     lines
 }
 
@@ -77,6 +82,8 @@ pub(crate) fn to_json(catalog: &Catalog) -> Value {
     let bases = catalog.bases().iter().map(
         |base| json!({ "revision": base.revision, "time_ms": base.time_ms, "bytes": base.bytes }),
     );
+    let offsets = catalog.offsets().iter();
+    let offsets = offsets.map(|it| json!({ "time_ms": it.time_ms, "offset_ms": it.offset().0 }));
     json!({
         "cluster": folder(catalog.cluster()),
         "spans": catalog.spans().iter().map(span).collect::<Vec<_>>(),
@@ -84,6 +91,7 @@ pub(crate) fn to_json(catalog: &Catalog) -> Value {
         "bases": bases.collect::<Vec<_>>(),
         "change_files": catalog.changes().len(),
         "bytes": stored_bytes(catalog),
+        "clock_offsets": offsets.collect::<Vec<_>>(),
     })
 }
 

@@ -11,9 +11,10 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
 
 use clap::ArgGroup;
-use ctl::connect::{ConnectArgs, block_on, escaped, word_parser};
+use ctl::connect::{ConnectArgs, block_on, escaped, unexpected, word_parser};
 use ctl::outcome::{Exit, Failure};
-use ctl::output::{Format, Output};
+use ctl::output::{Format, Output, notice};
+use protocol::{Request, Response};
 use serde_json::json;
 
 use self::difference::{Applied, Backup, Difference, Recorder};
@@ -35,7 +36,7 @@ const RETRY_HINT: &str = "run the command again to see and restore the remaining
 #[expect(clippy::struct_excessive_bools, reason = "each is a command-line flag")]
 pub(crate) struct LiveArgs {
     /// Show how --prefix or --znode differs from the backup, and restore only that part
-    #[arg(long, requires = "part", conflicts_with_all = ["restart", "without_users"])]
+    #[arg(long, requires = "part", conflicts_with_all = ["restart", "without_users", "counter_floor", "skip_clock_check"])]
     pub(crate) into_live: bool,
     /// Make the keys with this prefix equal to the backup: create, overwrite and delete
     #[arg(long, value_name = "P", group = "part", value_parser = word_parser())]
@@ -49,6 +50,9 @@ pub(crate) struct LiveArgs {
     /// Show the whole difference, and change nothing
     #[arg(long, requires = "into_live", conflicts_with = "yes")]
     dry_run: bool,
+    /// Overwrite and delete keys although the backup is of another cluster
+    #[arg(long, requires = "into_live")]
+    other_cluster: bool,
     /// Do not ask for confirmation
     #[arg(long, requires = "into_live")]
     yes: bool,
@@ -87,8 +91,10 @@ pub(crate) fn run(
             (None, None) => unreachable!("clap requires one of the two flags"),
         }
     })?;
-    let source_revision = backup.finish()?.revision;
+    let header = backup.finish()?;
+    let source_revision = header.revision;
     let difference = recorder.finish()?;
+    check_cluster(args, connect, header.cluster, &difference)?;
     let noun = if args.znode.is_some() { "znode" } else { "key" };
     let listing = difference.show(format, args.dry_run)?;
     let mut applied = Applied::default();
@@ -104,6 +110,9 @@ pub(crate) fn run(
         "conflicts": applied.conflicts,
     }))?;
     result?;
+    if !applied.too_large.is_empty() {
+        return Err(size_failure(&applied));
+    }
     if applied.conflicts > 0 {
         return Err(conflict_failure(&applied, noun));
     }
@@ -121,6 +130,31 @@ pub(crate) fn run(
         Output::stdout().line(&outcome)?;
     }
     Ok(Exit::Done)
+}
+
+/// Warns if the backup is of another cluster, and fails if it would then destroy data unasked.
+fn check_cluster(
+    args: &LiveArgs,
+    connect: &ConnectArgs,
+    source: u128,
+    difference: &Difference,
+) -> Result<(), Failure> {
+    let response = block_on(async { Ok(connect.cluster()?.client.call(Request::Status).await?) })?;
+    let Response::Status(status) = &response else { return Err(unexpected(&response)) };
+    let target = status.cluster_id;
+    if target == source || args.other_cluster {
+        return Ok(());
+    }
+    let message =
+        format!("the backup is of cluster {source:032x}, but this is cluster {target:032x}");
+    if args.dry_run || !difference.destroys_data() {
+        notice(&format!("warning: {message}"));
+        return Ok(());
+    }
+    Err(Failure::usage(format!("{message}; nothing was changed")).hint(
+        "check the endpoints; if this cluster is meant, for example because it was restored from \
+         that one, pass --other-cluster",
+    ))
 }
 
 fn confirm(args: &LiveArgs, difference: &Difference, noun: &str) -> Result<(), Failure> {
@@ -163,6 +197,16 @@ fn apply(
         let hint = failure.hint.iter().map(String::as_str).chain([RETRY_HINT]).collect::<Vec<_>>();
         Failure::new(failure.exit, message).hint(hint.join("; "))
     })
+}
+
+fn size_failure(applied: &Applied) -> Failure {
+    let names: Vec<_> = applied.too_large.iter().map(|name| escaped(name)).collect();
+    let message = format!(
+        "restored {}, but these exceed the cluster's size limit in a conditional write: `{}`",
+        counted(applied.done, "key"),
+        names.join("`, `")
+    );
+    Failure::failed(message).hint("raise --value-bytes-max on all nodes, and run the command again")
 }
 
 fn conflict_failure(applied: &Applied, noun: &str) -> Failure {

@@ -1,13 +1,11 @@
-//! The flags that select a point in an archive: `--at` and `--revision`.
+//! The flags that select a point in an archive: `--at`, `--clock` and `--revision`.
 
 use ctl::connect::revision_arg;
 use support::clock::Clock;
-use support::units::parse_duration;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-const TIME_FORMS: &str = "expected a time with a zone, such as 2026-03-14T09:26:53Z, \
-    2026-03-14T10:26:53.5+01:00 or '2026-03-14 09:26:53 UTC', or a relative time such as '15m ago'";
+use self::time_text::parse_time;
+
+mod time_text;
 
 /// The state that the user has asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,6 +14,23 @@ pub(crate) enum Wanted {
     Revision(u64),
     /// The state at this cluster time, in milliseconds since the Unix epoch.
     Time(u64),
+    WallTime(WallTime),
+}
+
+/// A time on a wall clock, from which the cluster time may have differed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct WallTime {
+    pub(crate) time_ms: u64,
+    /// Whether the user has stated that the follower's clock was right.
+    pub(crate) trusts_follower: bool,
+    /// This machine's time when the user asked.
+    pub(crate) now_ms: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+enum TrustedClock {
+    Cluster,
+    Follower,
 }
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -24,6 +39,9 @@ pub(crate) struct PointArgs {
     /// [default: the latest state]
     #[arg(long, value_name = "TIME", value_parser = time_arg, conflicts_with = "revision")]
     at: Option<u64>,
+    /// The clock that --at refers to, if the cluster's and the follower's clocks disagree
+    #[arg(long, value_name = "CLOCK", requires = "at")]
+    clock: Option<TrustedClock>,
     /// Use the state at this revision
     #[arg(long, value_name = "N", value_parser = revision_arg)]
     revision: Option<u64>,
@@ -31,7 +49,15 @@ pub(crate) struct PointArgs {
 
 impl PointArgs {
     pub(crate) fn wanted(self) -> Wanted {
-        self.at.map(Wanted::Time).or(self.revision.map(Wanted::Revision)).unwrap_or(Wanted::Latest)
+        match self.at {
+            None => self.revision.map_or(Wanted::Latest, Wanted::Revision),
+            Some(time_ms) if self.clock == Some(TrustedClock::Cluster) => Wanted::Time(time_ms),
+            Some(time_ms) => Wanted::WallTime(WallTime {
+                time_ms,
+                trusts_follower: self.clock.is_some(),
+                now_ms: Clock::start().wall_ms(),
+            }),
+        }
     }
 }
 
@@ -42,38 +68,6 @@ pub(crate) fn format_time(ms: u64) -> String {
 
 fn time_arg(text: &str) -> Result<u64, String> {
     parse_time(text, Clock::start().wall_ms())
-}
-
-/// Parses a time into milliseconds since the Unix epoch. A time without a zone is an error, because
-/// a wrong guess would restore the wrong hour.
-fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
-    let text = text.trim();
-    let ms = if let Some(duration) = text.strip_suffix("ago") {
-        let ago = parse_duration(duration.trim_end()).map_err(|_| TIME_FORMS)?;
-        i128::from(now_ms) - ago.as_millis().cast_signed()
-    } else {
-        let parse = |text: &str| OffsetDateTime::parse(&text.replacen(' ', "T", 1), &Rfc3339);
-        let Ok(time) = parse(&with_standard_zone(text)) else {
-            return Err(match parse(&format!("{text}Z")) {
-                Ok(_) => "the time has no zone; append Z for UTC, or an offset such as +01:00",
-                Err(_) => TIME_FORMS,
-            }
-            .to_owned());
-        };
-        time.unix_timestamp_nanos() / 1_000_000
-    };
-    u64::try_from(ms).map_err(|_| "the time is before 1970".to_owned())
-}
-
-/// Rewrites the zones `UTC` and `+0100` as RFC 3339 requires them.
-fn with_standard_zone(text: &str) -> String {
-    let mut text = text.replace(" UTC", "Z");
-    if let Some([b'+' | b'-', digits @ ..]) = text.as_bytes().last_chunk::<5>()
-        && digits.iter().all(u8::is_ascii_digit)
-    {
-        text.insert(text.len() - 2, ':');
-    }
-    text
 }
 
 #[cfg(test)]
@@ -90,6 +84,20 @@ mod tests {
             ("2023-11-14T20:43:20-0130", NOW_MS),
             ("2023-11-14 22:13:20 UTC", NOW_MS),
             (&format_time(NOW_MS + 7), NOW_MS + 7),
+            ("2023-11-14 23:13:20 +0100", NOW_MS),
+            ("2023-11-14 23:13:20+01", NOW_MS),
+            ("2023-11-14 22:13:20 +0000 UTC", NOW_MS),
+            ("2023-11-14 23:13:20.5 +0100 CET", NOW_MS + 500),
+            ("2023-11-14T22:13:20,250000000+00:00", NOW_MS + 250),
+            ("2023-11-14 22:13:20 GMT", NOW_MS),
+            ("2023-11-14T22:13Z", NOW_MS - 20_000),
+            ("Tue Nov 14 22:13:20 UTC 2023", NOW_MS),
+            ("Sat Nov  4 10:13:20 PM UTC 2023", NOW_MS - 864_000_000),
+            ("Tue, 14 Nov 2023 17:13:20 -0500", NOW_MS),
+            ("@1700000000", NOW_MS),
+            ("@1700000000.123456789", NOW_MS + 123),
+            ("15 minutes ago", NOW_MS - 900_000),
+            ("1h30m ago", NOW_MS - 5_400_000),
             ("90s ago", NOW_MS - 90_000),
             ("2d ago", NOW_MS - 172_800_000),
         ] {
@@ -101,7 +109,12 @@ mod tests {
     fn ambiguous_and_impossible_times_are_rejected() {
         for (text, problem) in [
             ("2023-11-14 22:13:20", "no zone"),
-            ("2023-11-14 22:13:20 CET", "expected a time"),
+            ("2023-11-14 22:13:20 CET", "`CET` is ambiguous"),
+            ("Tue Nov 14 22:13:20 2023", "no zone"),
+            ("2023-11-14 10:13:20 PM UTC", "expected a time"),
+            ("2023-11-14 22:13:20 GMT+1", "expected a time"),
+            ("@1700000000000", "seconds since 1970"),
+            ("2 months ago", "use days"),
             ("2023-11-14", "expected a time"),
             ("2023-02-30T00:00:00Z", "expected a time"),
             ("15m", "expected a time"),

@@ -4,8 +4,8 @@ use access::Catalog;
 use client::{Client, Error, KeyRange, Lifetime, Operation, RangeItem, Scan, Session};
 use protocol::{KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
 use state::{RESERVED_KEYS, Record as ReservedRecord};
-use support::clock::Clock;
 
+use crate::cluster_clock::ClusterClock;
 use crate::format::KeyRecord;
 
 /// Maximum number of role, permission and token records to write in one transaction.
@@ -35,7 +35,8 @@ pub(crate) async fn put_all(
     // User records sort after all other access control records.
     let users = records.partition_point(|record| !record.key.starts_with(&ReservedRecord::users()));
     let (others, users) = records.split_at(users);
-    let mut revision = 0;
+    let clock = ClusterClock::read(session.client()).await?;
+    let (mut revision, put) = (0, |record| put(record, clock.now_ms()));
     for records in batches(others) {
         revision = session.transaction(records.iter().map(put)).await?.revision;
     }
@@ -45,14 +46,14 @@ pub(crate) async fn put_all(
     Ok(revision)
 }
 
-/// Returns the operation that writes a key with its expiry time. A key that has already expired
-/// gets the minimum TTL.
-pub(crate) fn put(record: &KeyRecord) -> Operation {
+/// Returns the operation that writes a key with its expiry time, at the cluster time `now_ms`. A key
+/// that has already expired gets the minimum TTL.
+pub(crate) fn put(record: &KeyRecord, now_ms: u64) -> Operation {
     let (key, value) = (record.key.clone(), record.value.clone());
     if record.expires_ms == 0 {
         return Operation::put(key, value);
     }
-    let left_ms = record.expires_ms.saturating_sub(Clock::start().wall_ms());
+    let left_ms = record.expires_ms.saturating_sub(now_ms);
     Operation::put_for(Lifetime::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX)), key, value)
 }
 

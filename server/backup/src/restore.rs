@@ -13,17 +13,18 @@ use ctl::connect::{ConnectArgs, block_on, escaped, needs_upgrade};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use ctl::tree::count_znodes;
-use protocol::ErrorCode;
+use protocol::{ErrorCode, Tally};
 use serde_json::json;
-use state::{RESERVED_KEYS, bump_counter};
-use support::clock::Clock;
+use state::{CounterSource, RESERVED_KEYS};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::archive::{ClusterArgs, Folded};
+use crate::cluster_clock::ClusterClock;
+use crate::counters::CounterArgs;
 use crate::fold::Excluded;
-use crate::format::{BackupError, Header, KeyRecord, LeaseRecord, Reader, Record, Totals, Writer};
+use crate::format::{BackupError, KeyRecord, LeaseRecord, Reader, Record, Totals, Writer};
 use crate::import::{
     ImportScope, ImportTarget, Importer, Unfinished, encoded_bytes_max, importer_client,
     marker_key, znode_problem,
@@ -98,6 +99,8 @@ pub(crate) struct Args {
     #[arg(long)]
     restart: bool,
     #[command(flatten)]
+    counters: CounterArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -112,17 +115,21 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     args.connect.target()?;
     let scratch = Scratch::new(env::temp_dir(), args.store.keys()?.is_some());
     let interrupts = &Interrupts::catch()?;
-    let (source, excluded) = open(args, &scratch)?;
+    let (source, excluded, reached) = open(args, &scratch)?;
     if args.live.into_live {
         let input =
             live::Input { source: &source, excluded: &excluded, scratch: &scratch, interrupts };
         return live::run(&args.live, &input, &args.connect, args.output.format);
     }
-    restore(args, &source, interrupts)
+    restore(args, &source, reached, interrupts)
 }
 
-/// Returns the backup to restore, and the key prefixes that it is known to omit.
-fn open(args: &Args, scratch: &Scratch) -> Result<(Source, Excluded), Failure> {
+/// Returns the backup to restore. For an archive, also returns the key prefixes that it omits, and
+/// how far its cluster had come.
+fn open(
+    args: &Args,
+    scratch: &Scratch,
+) -> Result<(Source, Excluded, Option<CounterSource>), Failure> {
     let Place::Archive(location) = &args.place else {
         let source = Source::open(&args.place, &args.store)?;
         if args.point.wanted() != Wanted::Latest || args.cluster.is_set() {
@@ -133,11 +140,12 @@ fn open(args: &Args, scratch: &Scratch) -> Result<(Source, Excluded), Failure> {
         return Ok((
             if needs_copy { copy(&source, scratch)? } else { source },
             Excluded::default(),
+            None,
         ));
     };
     let mut archive = args.cluster.open(&args.store.open(location)?)?;
-    let Folded { file, excluded, .. } = archive.fold_and_report(args.point.wanted())?;
-    Ok((file.into_source(), excluded))
+    let Folded { file, excluded, reached, .. } = archive.fold_and_report(args.point.wanted())?;
+    Ok((file.into_source(), excluded, Some(reached)))
 }
 
 /// Copies a stream to a scratch file, and validates it on the way.
@@ -154,7 +162,12 @@ fn copy(stream: &Source, scratch: &Scratch) -> Result<Source, Failure> {
     Ok(file.finish().map_err(cannot_write)?.into_source())
 }
 
-fn restore(args: &Args, source: &Source, interrupts: &Interrupts) -> Result<Exit, Failure> {
+fn restore(
+    args: &Args,
+    source: &Source,
+    reached: Option<CounterSource>,
+    interrupts: &Interrupts,
+) -> Result<Exit, Failure> {
     let mut reader = source.reader()?;
     let source_revision = reader.header().revision;
     let restored = block_on(async {
@@ -167,11 +180,12 @@ fn restore(args: &Args, source: &Source, interrupts: &Interrupts) -> Result<Exit
             reader = source.reader()?;
         }
         let header = *reader.header();
+        let first_counter = args.counters.first_counter(reached.unwrap_or(header.reached()))?;
         let mut puts = Restorer::begin(args, &client, header.has_tree, interrupts).await?;
         // The revision rises only now. Once it is above their zxids, only the marker keeps the
         // ZooKeeper clients of the old cluster away from the incomplete tree.
         let written = async {
-            puts.revision = bump_revision(&client, first_revision(&header)).await?;
+            puts.revision = bump_revision(&client, first_counter).await?;
             put_all(source, reader, &mut puts, &Progress::new("restored", keys)).await
         };
         written.await.map_err(|failure| partial_restore_failure(puts.done, failure))?;
@@ -216,7 +230,7 @@ async fn check(
                 Record::Lease(_) => {}
                 Record::Key(record) => {
                     done.add_key(&record);
-                    if record.value.len() > largest.value.len() {
+                    if limit_needed(&record) > limit_needed(&largest) {
                         largest = record;
                     }
                 }
@@ -234,9 +248,10 @@ async fn check(
         Err(error) if needs_upgrade(&error) => return Ok(done.keys),
         limit => limit?,
     };
-    let problem = if largest.value.len() > limit {
-        let (key, bytes) = (escaped(&largest.key), largest.value.len());
-        format!("the value of key `{key}` has {bytes} bytes, but the cluster's limit is {limit}")
+    let problem = if limit_needed(&largest) > limit {
+        let (key, bytes) = (escaped(&largest.key), limit_needed(&largest));
+        let what = if largest.expires_ms == 0 { "the value of" } else { "with its TTL," };
+        format!("{what} key `{key}` has {bytes} bytes, but the cluster's limit is {limit}")
     } else if let Some(znode) = largest_znode
         && let Some(problem) = znode_problem(&znode, limit)
     {
@@ -289,10 +304,13 @@ fn is_too_old(failure: &Failure) -> bool {
     matches!(failure.code, Some(ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending))
 }
 
-/// Returns the number at which the new cluster's counters start. The source cluster may have issued
-/// more revisions and fencing tokens after the backup, and the new cluster must not reuse them.
-fn first_revision(header: &Header) -> u64 {
-    bump_counter(header.revision.max(header.token), Clock::start().wall_ms() / 1_000)
+/// Returns the smallest size limit for values under which a key can be written. Only a transaction
+/// sets a TTL, and the limit applies to all of it.
+fn limit_needed(record: &KeyRecord) -> usize {
+    match record.expires_ms {
+        0 => record.value.len(),
+        _ => Tally::of(&[reserved::put(record, 0)]).bytes,
+    }
 }
 
 /// Raises the revision and fencing token counters of an empty cluster to at least `number`, and
@@ -395,6 +413,7 @@ fn read_ahead(mut reader: Reader<Input>) -> mpsc::Receiver<Result<Vec<Record>, B
 struct Restorer {
     interrupts: Interrupts,
     session: Session,
+    clock: ClusterClock,
     /// The importer that holds the marker, and writes znodes and the keys with a lease. `None` if
     /// the cluster's release has no imports.
     importer: Option<Importer>,
@@ -436,6 +455,7 @@ impl Restorer {
         let target = check_target(args, client).await?;
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
+        let clock = ClusterClock::read(&client).await?;
         let importer = match target {
             Some(target) => {
                 match begin_import(target.written_by(&session), has_tree, interrupts).await {
@@ -456,6 +476,7 @@ impl Restorer {
         Ok(Restorer {
             interrupts: interrupts.clone(),
             session,
+            clock,
             importer,
             leases: Vec::new(),
             in_flight,
@@ -508,7 +529,8 @@ impl Restorer {
         self.bytes += bytes;
         self.interrupts.count_key();
         self.done.add_key(&record);
-        let session = self.session.clone();
+        let (session, now_ms) = (self.session.clone(), self.clock.now_ms());
+        let limit = self.importer.as_ref().map_or(usize::MAX, |it| it.target().value_bytes_max());
         self.in_flight.spawn(async move {
             let key = &record.key;
             let revision = if record.expires_ms == 0 {
@@ -517,7 +539,12 @@ impl Restorer {
                 put.swapped.then_some(put.revision)
             } else {
                 let absent = Operation::Require(Condition::absent(key.clone()));
-                match session.transaction([absent, reserved::put(&record)]).await {
+                let mut operations = vec![absent, reserved::put(&record, now_ms)];
+                if Tally::of(&operations).bytes > limit {
+                    // The condition does not fit, but the import marker keeps other writers away.
+                    operations.remove(0);
+                }
+                match session.transaction(operations).await {
                     Err(error) if error.code() == ErrorCode::ConditionFailed => None,
                     put => Some(put?.revision),
                 }

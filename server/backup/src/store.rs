@@ -1,17 +1,17 @@
 //! The options that all backup commands share: the encryption keys and the object store.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use ctl::connect::duration_within;
 use ctl::outcome::Failure;
 use objects::{Keys, Location, Options, Store};
+use support::text::ReadError;
 
 /// The size limit of a key file, which is enough for about 10,000 keys.
-const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
+const KEY_FILE_MIB_MAX: u32 = 1;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Encryption and object storage")]
@@ -38,6 +38,9 @@ pub(crate) struct StoreArgs {
     /// If the environment has no credentials, request them from the instance metadata service
     #[arg(long, env = "HOLDFAST_INSTANCE_CREDENTIALS", value_parser = BoolishValueParser::new())]
     instance_credentials: bool,
+    /// The result of reading the key file, which may be a pipe.
+    #[arg(skip)]
+    keys: OnceLock<Result<Keys, Failure>>,
 }
 
 impl StoreArgs {
@@ -60,9 +63,10 @@ impl StoreArgs {
         Store::open(location, &options).map_err(store_failure)
     }
 
-    /// Reads the key file, if there is one.
+    /// Returns the keys of the key file, if there is one. Reads that file only once.
     pub(crate) fn keys(&self) -> Result<Option<Keys>, Failure> {
-        self.backup_key_file.as_deref().map(|path| Ok(read_key_file(path)?.0)).transpose()
+        let read = |path| self.keys.get_or_init(|| Ok(read_key_file(path)?.0)).clone();
+        self.backup_key_file.as_deref().map(read).transpose()
     }
 }
 
@@ -72,14 +76,11 @@ pub(crate) fn read_key_file(path: &Path) -> Result<(Keys, String), Failure> {
         Failure::failed(format!("cannot read the key file {}: {problem}", path.display()))
             .hint("`holdfast backup keygen FILE` creates a key file")
     };
-    let mut bytes = Vec::new();
-    let read =
-        File::open(path).and_then(|it| it.take(KEY_FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| failure(&error))? as u64 > KEY_FILE_BYTES_MAX {
-        return Err(failure(&"it is larger than 1 MiB"));
-    }
-    // The decoder's message quotes a byte of the file, which may be part of a binary key.
-    let text = support::text::decode(&bytes).map_err(|_| failure(&"it is not UTF-8 text"))?;
+    let text = support::text::read(path, KEY_FILE_MIB_MAX).map_err(|error| match error {
+        // The decoder's message quotes a byte of the file, which may be part of a binary key.
+        ReadError::Encoding(_) => failure(&"it is not UTF-8 text"),
+        ReadError::Io(_) | ReadError::TooLarge(_) => failure(&error),
+    })?;
     Ok((Keys::parse(&text).map_err(|error| failure(&error))?, text))
 }
 

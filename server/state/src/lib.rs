@@ -23,6 +23,7 @@ mod compare;
 #[doc(hidden)]
 pub mod compat;
 mod consumers;
+mod counters;
 mod deferred_delete;
 mod deferred_drop;
 mod entry;
@@ -61,6 +62,9 @@ pub use command::{
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait, encode_lock_names,
 };
 pub use consumers::CONSUMERS_MAX;
+pub use counters::{
+    CLOCK_TOLERANCE_MS, COUNTER_FLOOR_MAX, ClockError, CounterBound, CounterSource, bump_counter,
+};
 #[cfg(feature = "simulated")]
 pub use deferred_delete::UNPURGED_VISITS;
 pub use deferred_drop::DeferredDrop;
@@ -83,7 +87,7 @@ pub use level::{
     TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
-pub use machine::{ApplyError, MemoryUsage, State, bump_counter};
+pub use machine::{ApplyError, MemoryUsage, State};
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,
 };

@@ -28,7 +28,6 @@ mod verify;
 mod view;
 
 pub use apply::ApplyError;
-pub use execute::bump_counter;
 pub use memory::MemoryUsage;
 
 /// The replicated state. All reads take `&State`.

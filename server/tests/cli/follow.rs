@@ -1,6 +1,6 @@
 //! Tests of `holdfast backup follow` with real processes and a directory store.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl Archive {
 
 impl Follower {
     fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap()
+        fs::read_to_string(&self.log).unwrap()
     }
 
     fn metric(&self, name: &str) -> Option<u64> {
@@ -190,7 +190,7 @@ fn follower_lets_an_import_fill_an_empty_cluster_and_reports_lost_history() {
 fn follower_needs_its_permissions_and_archives_users_encrypted() {
     let (node, archive) = (Node::start(), Archive::new());
     let (password, key) = (archive.path("password"), archive.path("key"));
-    std::fs::write(&password, "correct horse\n").unwrap();
+    fs::write(&password, "correct horse\n").unwrap();
     run(&mut holdfast(&["backup", "keygen", &key])).expect(0, &[]);
     let login = |user| ["--user", user, "--password-file", &password];
     let as_root =
@@ -229,5 +229,104 @@ fn bad_flags_are_rejected_before_anything_is_written() {
     follow(&["--spool-dir", &archive.path("missing")]).expect(1, &["--spool-dir"]);
     follow(&["--http", &node.endpoint]).expect(1, &["cannot listen"]);
     node.run(&["backup", "follow", &archive.path("one.hfb")]).expect(2, &["a folder"]);
-    assert_eq!(std::fs::read_dir(archive.0.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(archive.0.path()).unwrap().count(), 0);
+}
+
+/// Regression: each of these became a new local directory.
+#[test]
+fn mistyped_url_and_missing_parent_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    for (url, code, problem) in [
+        ("user@nas:/backups", 2, "remote location"),
+        ("arn:aws:s3:::bucket", 2, "remote location"),
+        ("s3//bucket/p", 2, "remote location"),
+        ("~/backups", 2, "no shell has expanded"),
+        ("\"s3://bucket/p\"", 2, "a quote or a space"),
+        (" s3://bucket/p", 2, "a quote or a space"),
+        ("mnt/holdfast", 1, "--create-parents"),
+    ] {
+        // The address cannot be bound, so a follower that accepts the URL exits too.
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let http = taken.local_addr().unwrap().to_string();
+        run(holdfast(&["backup", "follow", url, "--http", &http]).current_dir(&dir))
+            .expect(code, &[problem]);
+    }
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}
+
+/// Regression: the follower exited when its cluster was replaced, and discarded the only copy of the
+/// changes that waited for the store.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the renames stand for an outage of the store")]
+fn follower_of_a_lost_cluster_uploads_its_spool_or_names_the_lost_revisions() {
+    for does_store_return in [true, false] {
+        let (mut node, archive) = (Node::start(), Archive::new());
+        let mut follower = archive.follow(&node, &[]);
+        follower.wait_for(put(&node, "city", "Berlin"));
+        fs::rename(archive.url(), archive.path("away")).unwrap();
+        fs::write(archive.url(), "not a directory").unwrap();
+        let revision = put(&node, "town", "Ulm");
+        follower.wait_until("it spools", |it| it.metric("spool_bytes") > Some(0));
+        node.process.signal(Signal::KILL);
+        node.process.wait();
+        fs::remove_dir_all(node.directory()).unwrap();
+        node.start_again();
+        let unsaved = format!("uploading the changes of revisions {revision} to {revision}");
+        follower.wait_for_log(&format!("{unsaved} before exiting"));
+        if does_store_return {
+            // The follower's earlier limit was 20 s, and each failure is followed by at most 1 s.
+            follower.wait_until("it keeps trying", |it| it.metric("store_errors_total") > Some(30));
+            fs::remove_file(archive.url()).unwrap();
+            fs::rename(archive.path("away"), archive.url()).unwrap();
+        } else {
+            follower.process.signal(Signal::TERM);
+            follower.process.signal(Signal::INT);
+        }
+        assert_eq!(follower.process.wait().code(), Some(1));
+        assert_eq!(
+            follower.log().contains(&format!("stopped before {unsaved}")),
+            !does_store_return
+        );
+        if does_store_return {
+            assert_eq!(archive.restored_keys(&[]), "city\tBerlin\ntown\tUlm\n");
+        }
+    }
+}
+
+/// Regression: SIGHUP stopped the follower with exit code 0, so systemd did not restart it.
+#[test]
+fn follower_survives_sighup() {
+    let (node, archive) = (Node::start(), Archive::new());
+    let follower = archive.follow(&node, &[]);
+    follower.wait_for(put(&node, "city", "Berlin"));
+    follower.process.signal(Signal::HUP);
+    for city in ["Bonn", "Ulm", "Au"] {
+        follower.wait_for(put(&node, "city", city));
+    }
+    follower.stop();
+}
+
+/// Regression: the follower took only one address, so it could not serve both families.
+#[test]
+fn follower_listens_on_several_addresses() {
+    let (node, archive) = (Node::start(), Archive::new());
+    let second = format!("127.0.0.1:{}", free_port());
+    let follower = archive.follow(&node, &["--http", &second]);
+    follower.wait_for_log("waiting for the cluster's first key");
+    assert_eq!([&follower.http, &second].map(|address| get(address, "/livez").0), [200; 2]);
+}
+
+/// Regression: the follower waited for its lock, which a full cluster cannot store.
+#[test]
+fn follower_archives_a_cluster_whose_disk_is_full() {
+    let (node, archive) = (Node::start_with(&["--space-max", "128MiB"]), Archive::new());
+    let value = vec![b'x'; 1 << 20];
+    let fill =
+        |key: &u32| run_with_input(&mut node.client(&["put", &key.to_string(), "-"]), &value);
+    // The first rejections may only mean that the node is still freeing its log.
+    let is_full = || node.run(&["status", "--ready", "--timeout", "3s"]).code != Some(0);
+    (0..1_000).find(|key| fill(key).code != Some(0) && is_full()).unwrap();
+    let follower = archive.follow(&node, &[]);
+    follower.wait_for(1);
+    follower.wait_for_log("locking failed");
 }

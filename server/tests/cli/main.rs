@@ -22,6 +22,7 @@ mod locks;
 mod machines;
 mod migrate;
 mod offline;
+mod recovery;
 mod rejections;
 mod replacement;
 mod restore;

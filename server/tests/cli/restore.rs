@@ -226,3 +226,55 @@ fn key_is_put_back_only_while_its_ttl_or_lease_lasts() {
     let item = node.run(&["get", "city", "-o", "json"]).json();
     assert!(item["value"] == "Berlin" && item["expires_ms"].is_u64(), "{item}");
 }
+
+/// Regression: restores wrapped each value in a transaction, which has the same size limit.
+#[test]
+fn values_at_the_size_limit_are_restored() {
+    let flags = &["--value-bytes-max", "65536"];
+    let (source, target) = (Node::start_with(flags), Node::start_with(flags));
+    put_all(&source, &[("app/big", &"x".repeat(65_536)), ("app/z", "last")]);
+    let put_ttl = |bytes| source.run(&["put", "app/ttl", &"x".repeat(bytes), "--ttl", "1h"]);
+    (65_400..65_536).rev().step_by(8).find(|bytes| put_ttl(*bytes).code == Some(0)).unwrap();
+    let (backup, keys) = (save(&source), source.run(&["range"]).stdout);
+    run_with_input(&mut target.client(&["backup", "restore", "-"]), &backup).expect(0, &[]);
+    assert!(target.run(&["range"]).stdout == keys);
+    assert!(target.run(&["get", "app/ttl", "-o", "json"]).json()["expires_ms"].is_u64());
+
+    source.run(&["del", "app/big"]).expect(0, &[]);
+    into_live(&source, &backup, &["--prefix", "app/", "--yes"]).expect(0, &[]);
+    assert!(source.run(&["range"]).stdout == keys);
+    source.run(&["del", "--all"]).expect(0, &[]);
+    into_live(&source, &backup, &["--prefix", "app/", "--yes"])
+        .expect(1, &["restored 2 keys", "`app/ttl`", "--value-bytes-max"]);
+}
+
+/// Regression: the backup of one cluster deleted the keys of another without a word.
+#[test]
+fn backup_of_another_cluster_destroys_data_only_with_a_flag() {
+    let (source, other) = (Node::start(), Node::start());
+    put_all(&source, &[("p/saved", "1")]);
+    put_all(&other, &[("p/own", "2")]);
+    let backup = save(&source);
+    let restore = |flags: &[&str]| {
+        into_live(&other, &backup, &[&["--prefix", "p/", "--yes"], flags].concat())
+    };
+    restore(&[]).expect(2, &["the backup is of cluster", "--other-cluster"]);
+    restore(&["--only-missing"]).expect(0, &["warning: the backup is of cluster"]);
+    assert_eq!(other.run(&["range"]).text(), "p/own\t2\np/saved\t1\n");
+    restore(&["--other-cluster"]).expect(0, &[]);
+    assert_eq!(other.run(&["range"]).text(), "p/saved\t1\n");
+}
+
+/// Regression: `restore` and `make` read the key file twice, and found a pipe empty the second time.
+#[test]
+fn key_file_may_be_a_pipe() {
+    let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    let key = run(&mut holdfast(&["backup", "keygen", "-"])).expect(0, &[]).stdout;
+    put_all(&node, &[("city", "Berlin")]);
+    for command in ["save", "restore"] {
+        let mut backup = node.client(&["backup", command, "--key-file", "/dev/stdin"]);
+        run_with_input(backup.arg(dir.path().join("a.hfb")), &key).expect(0, &[]);
+        assert_eq!(node.run(&["get", "city"]).text(), "Berlin\n");
+        node.run(&["del", "--all"]).expect(0, &[]);
+    }
+}

@@ -1,7 +1,8 @@
 //! The worker that takes base backups.
 //!
 //! It writes a base to a temporary file before it uploads it. The cluster retains the base's revision
-//! for only so many changes, so the scan must not wait for the store.
+//! for only so many changes, so the scan must not wait for the store. The upload follows that of the
+//! changes up to the base, without which the archive would have a gap.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -17,6 +18,9 @@ use crate::catalog::{Base, Object};
 use crate::scratch::{Scratch, ScratchFile};
 
 const COPY_BYTES: usize = 1 << 20;
+/// How long a base waits for changes that the reader has not delivered. The cluster may be gone, and
+/// the base is then their only copy.
+const CHANGES_WAIT_MS: u64 = 30_000;
 
 /// See the [module documentation](self).
 pub(super) struct BaseTaker<C> {
@@ -24,6 +28,8 @@ pub(super) struct BaseTaker<C> {
     cluster: C,
     /// A base that has been read from the cluster, but not yet uploaded.
     staged: Option<(Base, ScratchFile)>,
+    /// When the staged base began to wait for the changes that lead to it.
+    waiting_ms: Option<u64>,
 }
 
 /// Counts the bytes of a base, and keeps a failure of the disk apart from one of the cluster.
@@ -35,10 +41,14 @@ struct Staging<W> {
 
 impl<C: Cluster> Worker for BaseTaker<C> {
     fn step(&mut self, now_ms: u64) -> Result<Step, Fault> {
+        if self.awaits_changes(now_ms) {
+            return Ok(Step::Idle);
+        }
         if let Some((base, file)) = self.staged.take() {
             if let Err(fault) = self.upload(&base, &file) {
                 // Try again with the same file, unless that file is the problem.
                 self.staged = (!matches!(fault, Fault::Disk(_))).then_some((base, file));
+                self.shared.state.lock().staged_base = self.staged.as_ref().map(|it| it.0.revision);
                 return Err(fault);
             }
             tracing::info!(bytes = base.bytes, "uploaded a base at revision {}", base.revision);
@@ -46,6 +56,7 @@ impl<C: Cluster> Worker for BaseTaker<C> {
             if state.base_wanted.take().is_some() {
                 state.fresh_start = Some(base.point());
             }
+            state.staged_base = None;
             state.add(Object::Base(base), now_ms);
             return Ok(Step::Busy);
         }
@@ -55,6 +66,7 @@ impl<C: Cluster> Worker for BaseTaker<C> {
         let mut state = self.shared.state.lock();
         state.base_pin = None;
         let (base, _) = self.staged.insert(staged?);
+        (state.staged_base, self.waiting_ms) = (Some(base.revision), None);
         // Otherwise a step of either clock could make every new base look old.
         state.compare_clocks(base.time_ms, now_ms);
         Ok(Step::Busy)
@@ -63,7 +75,18 @@ impl<C: Cluster> Worker for BaseTaker<C> {
 
 impl<C: Cluster> BaseTaker<C> {
     pub(super) fn new(shared: Arc<Shared>, cluster: C) -> BaseTaker<C> {
-        BaseTaker { shared, cluster, staged: None }
+        BaseTaker { shared, cluster, staged: None, waiting_ms: None }
+    }
+
+    /// Returns whether a base is staged, and the changes that lead to it are still on their way.
+    fn awaits_changes(&mut self, now_ms: u64) -> bool {
+        let Some((base, _)) = &self.staged else { return false };
+        let waited_ms = now_ms.abs_diff(*self.waiting_ms.get_or_insert(now_ms));
+        let state = self.shared.state.lock();
+        let is_reading = state.is_in_charge() || state.read >= base.revision;
+        let are_coming =
+            state.counters.spool_bytes > 0 || is_reading && waited_ms < CHANGES_WAIT_MS;
+        state.is_unbroken() && state.archived() < base.revision && are_coming
     }
 
     /// If a base is due, holds the reader cursor back and returns the reason.

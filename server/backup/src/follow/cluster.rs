@@ -12,11 +12,13 @@ use client::{BulkClient, Client};
 use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
 use ctl::outcome::Failure;
 use protocol::{ChangePosition, ErrorCode, Event, KeyRange, LeaseStatus, Request, Response, Watch};
+use support::clock::Clock;
 use tokio::runtime::Handle;
 
 use crate::RETRY_TIMEOUT;
 use crate::format::Header;
 use crate::import::marker_key;
+use crate::offsets::Reading;
 use crate::save::{SaveOptions, save};
 
 /// A cluster. Every call blocks, and every read is linearizable.
@@ -56,6 +58,15 @@ pub(super) struct Status {
     pub(super) token: u64,
     /// The cluster's clock, in milliseconds since the Unix epoch.
     pub(super) time_ms: u64,
+    /// The follower's clock at that time, and how far off it may be because of the round trip.
+    pub(super) local_ms: u64,
+    pub(super) local_error_ms: u64,
+}
+
+impl Status {
+    pub(super) fn reading(&self) -> Reading {
+        Reading { time_ms: self.time_ms, local_ms: self.local_ms, error_ms: self.local_error_ms }
+    }
 }
 
 /// A real cluster. Its calls must come from outside the runtime that drives the client.
@@ -96,16 +107,20 @@ impl Cluster for Remote {
     fn status(&mut self) -> Result<Status, Failure> {
         // Any key will do. The revision in a node's status could be stale.
         let revision = self.runtime.block_on(self.client.get(marker_key()))?.revision;
+        let clock = Clock::start();
         let figures = match self.call(Request::Figures)? {
             Response::Figures(figures) => figures,
             other => return Err(unexpected(&other)),
         };
+        let local_error_ms = clock.now().0 / 2_000;
         let figure = |name| figures.iter().find(|it| it.name == name).map_or(0, |it| it.value);
         Ok(Status {
             revision,
             oldest_revision: figure("history_revision"),
             token: figure("fencing_token"),
             time_ms: figure("clock_ms"),
+            local_ms: clock.wall_ms().saturating_sub(local_error_ms),
+            local_error_ms,
         })
     }
 

@@ -1,6 +1,8 @@
 //! The follower's HTTP listener, which serves metrics and health probes.
 
 use std::convert::Infallible;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +30,22 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 /// How far the restorable point may lag beyond `--every` before `/readyz` fails.
 const LAG_MS_MAX: u64 = 60_000;
+
+/// Binds `address`. Like a node's, the address `[::]` includes IPv4 whatever the system's default
+/// is, and works on a machine without IPv6.
+pub(super) async fn listen(address: &str) -> io::Result<Vec<TcpListener>> {
+    let bound = TcpListener::bind(address).await;
+    let is_any = |it: &SocketAddr| it.is_ipv6() && it.ip().is_unspecified();
+    let Some(any) = address.parse().ok().filter(is_any) else { return Ok(vec![bound?]) };
+    let is_in_use = |error: &io::Error| error.kind() == ErrorKind::AddrInUse;
+    match (bound, TcpListener::bind((Ipv4Addr::UNSPECIFIED, any.port())).await) {
+        (Ok(ipv6), Ok(ipv4)) => Ok(vec![ipv6, ipv4]),
+        // The first socket has both families.
+        (Ok(both), Err(_)) => Ok(vec![both]),
+        (Err(error), _) if is_in_use(&error) => Err(error),
+        (Err(_), ipv4) => Ok(vec![ipv4?]),
+    }
+}
 
 /// Serves one request per connection, forever.
 pub(super) async fn serve(listener: TcpListener, state: Arc<Mutex<State>>, settings: Settings) {

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use super::policy::{self, Expired};
+use super::policy::{self, Expired, KeepSource};
 use super::shared::{Role, Shared};
 use super::worker::{Fault, Step, Worker};
-use crate::catalog::{Base, Catalog, Point};
+use crate::catalog::{Base, Catalog, FOREVER_MS, Note, Point, Retention};
+use crate::counted;
 use crate::deep::{Verdict, verify_base};
 
 /// The time between listings, which reveal objects that another program has deleted.
@@ -23,13 +24,15 @@ pub(super) struct Keeper {
     shared: Arc<Shared>,
     /// The objects that are still to be deleted.
     deleting: Option<Expired>,
+    /// The retention period, once the archive has recorded it.
+    keep_ms: Option<u64>,
 }
 
 impl Worker for Keeper {
     fn step(&mut self, now_ms: u64) -> Result<Step, Fault> {
         let state = self.shared.state.lock();
         if !state.is_in_charge() {
-            self.deleting = None;
+            (self.deleting, self.keep_ms) = (None, None);
             let is_unsure = state.role == Role::Spare && state.restorable().is_none();
             if is_unsure && now_ms.abs_diff(state.listed_ms) >= SPARE_LIST_EVERY_MS {
                 drop(state);
@@ -43,10 +46,16 @@ impl Worker for Keeper {
             }
             return Ok(Step::Idle);
         }
+        let Some(keep_ms) = self.keep_ms else {
+            let recorded = state.catalog().retention();
+            let keep_ms = policy::keep_ms(state.catalog(), &self.shared.settings);
+            drop(state);
+            return self.adopt_retention(keep_ms, recorded).map(|()| Step::Busy);
+        };
         // The changes up to a base must be in the store before they can be compared with it.
         let base = state.unverified.front().copied().filter(|it| it.revision <= state.archived());
         let is_listing_due = now_ms.abs_diff(state.listed_ms) >= LIST_EVERY_MS;
-        let keep_ms = self.shared.settings.keep_ms.filter(|_| self.deleting.is_none());
+        let keep_ms = Some(keep_ms).filter(|ms| *ms != FOREVER_MS && self.deleting.is_none());
         let expired = keep_ms.and_then(|keep_ms| {
             let doubtful: Vec<_> = state.failed.iter().chain(&state.unverified).copied().collect();
             // Count from the archive's newest time, in case this clock is far ahead.
@@ -72,7 +81,27 @@ impl Worker for Keeper {
 
 impl Keeper {
     pub(super) fn new(shared: Arc<Shared>) -> Keeper {
-        Keeper { shared, deleting: None }
+        Keeper { shared, deleting: None, keep_ms: None }
+    }
+
+    /// Records the retention period in the archive, and logs it.
+    fn adopt_retention(&mut self, keep_ms: u64, recorded: Option<Retention>) -> Result<(), Fault> {
+        let Shared { cluster, store, settings, .. } = &*self.shared;
+        if recorded.is_none_or(|it| it.keep_ms != keep_ms) {
+            let sequence = recorded.map_or(1, |it| it.sequence.saturating_add(1));
+            store.put(&Note::Retention(Retention { sequence, keep_ms }).name(*cluster), &[])?;
+        }
+        tracing::info!("keeping every revision restorable {}", period(keep_ms));
+        let is_inherited = settings.keep_source == KeepSource::Default && recorded.is_some();
+        if keep_ms > settings.keep_ms && !is_inherited {
+            tracing::warn!(
+                "the archive was written with a longer retention, which stays in effect; to keep \
+                 revisions only {}, pass that time as both --keep and --confirm-keep",
+                period(settings.keep_ms)
+            );
+        }
+        self.keep_ms = Some(keep_ms);
+        Ok(())
     }
 
     fn verify(&self, point: Point, now_ms: u64) -> Result<(), Fault> {
@@ -151,4 +180,15 @@ impl Keeper {
             Fault::Store(failure.hint("if the bucket forbids deletes, use `--keep forever`"))
         })
     }
+}
+
+/// Spells out a retention period, so that an operator who meant months sees the minutes.
+fn period(keep_ms: u64) -> String {
+    if keep_ms == FOREVER_MS {
+        return "forever".to_owned();
+    }
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute"), (1_000, "second")];
+    let unit = units.into_iter().find(|(ms, _)| keep_ms.is_multiple_of(*ms));
+    let (ms, name) = unit.unwrap_or((1, "millisecond"));
+    format!("for {}", counted(keep_ms / ms, name))
 }

@@ -113,6 +113,11 @@ const METRICS: &[Metric] = &[
         value: |it| Some(it.state.counters.history_losses),
     },
     Metric {
+        name: "object_losses_total",
+        help: "Times that a listing lacked objects which the archive needs.",
+        value: |it| Some(it.state.counters.object_losses),
+    },
+    Metric {
         name: "verification_failures_total",
         help: "Bases that were corrupt, or that differed from the previous base and the changes since.",
         value: |it| Some(it.state.counters.verification_failures),

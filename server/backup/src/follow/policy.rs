@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::cluster::Status;
-use crate::catalog::{Base, Catalog, ChangeFile, Point};
+use crate::catalog::{Base, Catalog, ChangeFile, FOREVER_MS, Point};
 
 /// The changes since a base outweigh it once they are this many times as large.
 const OUTWEIGH_FACTOR: u64 = 4;
@@ -20,12 +20,21 @@ const FAILED_BASES_INTERVAL_MS: u64 = 15 * 60 * 1_000;
 pub(super) struct Settings {
     pub(super) every_ms: u64,
     pub(super) base_every_ms: u64,
-    /// How far back every revision must stay restorable, or `None` to delete nothing.
-    pub(super) keep_ms: Option<u64>,
+    /// How far back every revision must stay restorable, or [`FOREVER_MS`].
+    pub(super) keep_ms: u64,
+    pub(super) keep_source: KeepSource,
     /// The excluded prefixes, sorted.
     pub(super) excluded: Vec<Bytes>,
     pub(super) spool_dir: PathBuf,
     pub(super) spool_bytes_max: u64,
+}
+
+/// How the operator has chosen [`Settings::keep_ms`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum KeepSource {
+    Default,
+    Given,
+    Confirmed,
 }
 
 /// The objects that retention deletes, in that order, once it has checked the `anchor`.
@@ -84,6 +93,22 @@ pub(super) fn base_due(
         Some("the changes outweigh the newest base")
     } else {
         None
+    }
+}
+
+/// Returns the retention period that a follower applies. Only a confirmation shortens it.
+///
+/// An archive of an earlier release records no retention. Its follower has left nothing to delete,
+/// so the period must have been longer if several bases would expire at once.
+pub(super) fn keep_ms(catalog: &Catalog, settings: &Settings) -> u64 {
+    let was_longer = || {
+        let expired = expired(catalog, &[], catalog.newest_ms().saturating_sub(settings.keep_ms));
+        expired.is_some_and(|expired| expired.bases.len() > 1).then_some(FOREVER_MS)
+    };
+    match (catalog.retention().map(|it| it.keep_ms).or_else(was_longer), settings.keep_source) {
+        (Some(previous_ms), KeepSource::Default) => previous_ms,
+        (Some(previous_ms), KeepSource::Given) => previous_ms.max(settings.keep_ms),
+        (None, _) | (_, KeepSource::Confirmed) => settings.keep_ms,
     }
 }
 

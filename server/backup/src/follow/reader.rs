@@ -19,6 +19,7 @@ use super::worker::{Fault, Step, Worker};
 use crate::catalog::Base;
 use crate::format::BackupError;
 use crate::format::changes::{ChangeError, ChangeReader};
+use crate::offsets::Tracker;
 use crate::store::store_failure;
 use crate::stored;
 
@@ -28,6 +29,8 @@ const FILE_BYTES: usize = 16 << 20;
 const STOP_READING_MS: u64 = 5_000;
 /// The least time between two updates of the reader cursor, each of which is a replicated write.
 const CURSOR_INTERVAL_MS: u64 = 1_000;
+/// The time between two comparisons of the cluster time with the local clock.
+const CLOCK_INTERVAL_MS: u64 = 1_000;
 /// How much later than in the archive a revision must be stamped to belong to another history. A
 /// rollback takes longer than this, and time stamps are accurate to 100 ms.
 const FORK_MS_MIN: u64 = 500;
@@ -55,6 +58,9 @@ pub(super) struct Reader<C> {
     /// The stored reader cursor, and the time of the last attempt to move it.
     cursor: u64,
     cursor_ms: u64,
+    offsets: Tracker,
+    /// When the clocks were last compared.
+    compared_ms: u64,
 }
 
 /// Why a read did not succeed.
@@ -87,6 +93,11 @@ impl<C: Cluster> Worker for Reader<C> {
             }
             Role::Active => {
                 let step = self.follow(now_ms)?;
+                if now_ms.abs_diff(self.compared_ms) >= CLOCK_INTERVAL_MS {
+                    self.compared_ms = now_ms;
+                    let status = self.cluster.status().map_err(Fault::of_cluster)?;
+                    self.track_offset(&status);
+                }
                 if now_ms.abs_diff(self.cursor_ms) >= CURSOR_INTERVAL_MS {
                     self.move_cursor(now_ms)?;
                 }
@@ -119,6 +130,8 @@ impl<C: Cluster> Reader<C> {
             stopping_ms: None,
             cursor: 0,
             cursor_ms: 0,
+            offsets: Tracker::default(),
+            compared_ms: 0,
         }
     }
 
@@ -151,6 +164,12 @@ impl<C: Cluster> Reader<C> {
         }
         let base_wanted = if is_first { self.check_archive()? } else { None };
         let after = policy::resume_after(&catalog, &status, self.lost);
+        if is_first {
+            // A follower that records the retention also compares the clocks.
+            let measured_ms = catalog.retention().map_or(0, |_| catalog.newest_ms());
+            self.offsets = Tracker::resume(catalog.offsets(), measured_ms);
+        }
+        self.track_offset(&status);
 
         let mut state = self.shared.state.lock();
         if is_first {
@@ -225,9 +244,17 @@ impl<C: Cluster> Reader<C> {
         let read = self.read(now_ms);
         let recorder = self.recorder.as_mut().expect("a run has started");
         let (revision, open_bytes) = (recorder.recorded(), recorder.open_bytes());
-        let is_due = open_bytes.is_some_and(|bytes| {
-            bytes >= FILE_BYTES || now_ms.abs_diff(self.sealed_ms) >= self.shared.settings.every_ms
-        });
+        let staged_base = {
+            let mut state = self.shared.state.lock();
+            state.read = revision;
+            state.staged_base
+        };
+        let is_awaited = staged_base.is_some_and(|base| recorder.holds(base));
+        let is_due = is_awaited
+            || open_bytes.is_some_and(|bytes| {
+                bytes >= FILE_BYTES
+                    || now_ms.abs_diff(self.sealed_ms) >= self.shared.settings.every_ms
+            });
         match read {
             Ok(()) => {}
             Err(ReadError::Broken(cause)) => {
@@ -253,7 +280,7 @@ impl<C: Cluster> Reader<C> {
             self.shared.state.lock().confirm(revision, self.current_ms);
         } else if is_due && !recorder.is_within_revision() {
             // Without the refresh, the file lacks only the latest renewals and tokens.
-            let refreshed = refresh(&mut self.cluster, recorder);
+            let refreshed = self.refresh();
             self.seal(now_ms);
             self.hand_over()?;
             refreshed.map_err(Fault::of_cluster)?;
@@ -290,22 +317,47 @@ impl<C: Cluster> Reader<C> {
     /// Reads the changes that precede the request to stop, and waits for their upload.
     fn stop(&mut self, now_ms: u64) -> Step {
         let stopping_ms = *self.stopping_ms.get_or_insert(now_ms);
-        if let Some(recorder) = &mut self.recorder {
+        if let Some(revision) = self.recorder.as_ref().map(Recorder::recorded) {
             if self.current_ms > stopping_ms {
-                refresh(&mut self.cluster, recorder).unwrap_or_else(|failure| warn(&failure));
+                self.refresh().unwrap_or_else(|failure| warn(&failure));
             } else if now_ms.abs_diff(stopping_ms) < STOP_READING_MS {
                 match self.follow(now_ms) {
                     Ok(_) => return Step::Busy,
                     Err(fault) => warn(fault.failure()),
                 }
             } else {
-                let revision = recorder.recorded();
                 tracing::warn!("stopping before the changes after revision {revision} were read");
             }
             self.end_run(now_ms);
             return Step::Busy;
         }
-        if self.shared.spool.lock().is_empty() { Step::Finished } else { Step::Idle }
+        let is_spool_empty = self.shared.spool.lock().is_empty();
+        let state = self.shared.state.lock();
+        let is_flushed = is_spool_empty && state.offsets.is_empty() && !state.needs_staged_base();
+        if is_flushed { Step::Finished } else { Step::Idle }
+    }
+
+    /// Updates what the change feed does not report: the leases, the fencing token and the offset of
+    /// the clocks.
+    fn refresh(&mut self) -> Result<(), Failure> {
+        let recorder = self.recorder.as_mut().expect("a run has started");
+        let listing = self.cluster.leases(0)?;
+        let status = self.cluster.status()?;
+        recorder.leases.refresh(&listing, &status, recorder.recorded());
+        recorder.token = recorder.token.max(status.token);
+        self.track_offset(&status);
+        Ok(())
+    }
+
+    fn track_offset(&mut self, status: &Status) {
+        if let Some(change) = self.offsets.observe(status.reading(), status.revision) {
+            tracing::warn!(
+                "the cluster time is now {} this machine's clock; where that matters, a restore \
+                 with --at asks which clock was right",
+                change.offset()
+            );
+            self.shared.state.lock().offsets.push_back(change);
+        }
     }
 
     /// Requires: the open file has been sealed.
@@ -357,15 +409,6 @@ impl<C: Cluster> Reader<C> {
         }
         Ok(())
     }
-}
-
-/// Updates what the change feed does not report: the leases and the fencing token.
-fn refresh(cluster: &mut impl Cluster, recorder: &mut Recorder) -> Result<(), Failure> {
-    let listing = cluster.leases(0)?;
-    let status @ Status { token, .. } = cluster.status()?;
-    recorder.leases.refresh(&listing, &status, recorder.recorded());
-    recorder.token = recorder.token.max(token);
-    Ok(())
 }
 
 /// Fails if the cluster created `revision` later than the archive says, at `time_ms`. A revision that

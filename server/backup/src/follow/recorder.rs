@@ -108,6 +108,11 @@ impl Recorder {
         (self.recorded > self.sealed).then(|| self.writer.bytes())
     }
 
+    /// Whether the open file holds all of `revision`.
+    pub(super) fn holds(&self, revision: u64) -> bool {
+        self.sealed < revision && revision <= self.recorded
+    }
+
     /// Whether the open file ends with a part of a revision that exceeds one page.
     pub(super) fn is_within_revision(&self) -> bool {
         self.begun > self.recorded

@@ -16,6 +16,7 @@ use super::spool::Spool;
 use super::worker::Fault;
 use crate::archive;
 use crate::catalog::{Base, Catalog, ChangeFile, Object, Point};
+use crate::offsets::OffsetChange;
 use crate::stored::Stored;
 
 /// How long an upload may be missing from a listing before the object counts as lost.
@@ -59,6 +60,8 @@ pub(super) struct State {
     gaps: usize,
     /// The revision up to which this follower has nothing left to upload.
     archived: u64,
+    /// The last revision that this follower has read.
+    pub(super) read: u64,
     /// A time before which the cluster made no change after `archived`.
     archived_ms: u64,
     /// A local time before which every write is restorable.
@@ -72,6 +75,12 @@ pub(super) struct State {
     pub(super) fresh_start: Option<Point>,
     /// While a base is being read, a revision that is not after it.
     pub(super) base_pin: Option<u64>,
+    /// The revision of a base that has been read, but not yet uploaded.
+    pub(super) staged_base: Option<u64>,
+    /// The changes of the clock offset that wait for their upload, oldest first.
+    pub(super) offsets: VecDeque<OffsetChange>,
+    /// Whether the store has rejected a follower that it has never accepted.
+    pub(super) is_rejected: bool,
     /// The bases that await their deep verification, oldest first.
     pub(super) unverified: VecDeque<Point>,
     /// The bases that have failed a check.
@@ -90,6 +99,7 @@ pub(super) struct Counters {
     pub(super) uploaded_bytes: u64,
     pub(super) deleted_objects: u64,
     pub(super) history_losses: u64,
+    pub(super) object_losses: u64,
     pub(super) verification_failures: u64,
     pub(super) cluster_errors: u64,
     pub(super) store_errors: u64,
@@ -113,11 +123,25 @@ impl Shared {
         let listed = archive::list(&self.store, self.cluster)?;
         let mut state = self.state.lock();
         let was_unbroken = state.is_in_charge() && state.is_unbroken();
+        let gaps = state.gaps;
         state.replace_catalog(listed, now_ms);
-        if was_unbroken && !state.is_unbroken() {
+        if was_unbroken && (!state.is_unbroken() || state.gaps > gaps) {
+            state.counters.object_losses += 1;
             tracing::error!("objects have disappeared from {}", self.store.url(""));
         }
         Ok(())
+    }
+
+    /// Describes the data that this follower has read, and without which the archive is incomplete.
+    pub(super) fn unsaved(&self) -> Option<String> {
+        let spooled = self.spool.lock().first_revision();
+        let state = self.state.lock();
+        let (first, last) = (spooled.unwrap_or(state.archived + 1), state.read);
+        let changes =
+            (first <= last).then(|| format!("the changes of revisions {first} to {last}"));
+        let base = state.staged_base.filter(|_| state.needs_staged_base());
+        let base = base.map(|revision| format!("the base at revision {revision}"));
+        [base, changes].into_iter().flatten().reduce(|base, rest| format!("{base} and {rest}"))
     }
 
     pub(super) fn stored(&self) -> Stored {
@@ -141,12 +165,16 @@ impl State {
             restorable: None,
             gaps: 0,
             archived: 0,
+            read: 0,
             archived_ms: 0,
             restorable_ms: 0,
             skew_ms: 0,
             base_wanted: None,
             fresh_start: None,
             base_pin: None,
+            staged_base: None,
+            offsets: VecDeque::new(),
+            is_rejected: false,
             unverified: VecDeque::new(),
             failed: Vec::new(),
             verified_ms: 0,
@@ -198,6 +226,11 @@ impl State {
         self.restorable.is_some_and(|point| point.revision >= self.archived)
     }
 
+    /// Whether a staged base has data that the archive and the changes read so far do not yield.
+    pub(super) fn needs_staged_base(&self) -> bool {
+        self.staged_base.is_some_and(|revision| !self.is_unbroken() || revision > self.read)
+    }
+
     pub(super) fn activate(&mut self, now_ms: u64) {
         if self.role != Role::Active {
             (self.role, self.verified_ms) = (Role::Active, now_ms);
@@ -207,6 +240,7 @@ impl State {
     /// Notes that the reader starts a run with the revision that follows `after`.
     pub(super) fn start_run(&mut self, after: u64) {
         (self.archived, self.archived_ms, self.is_following) = (after, 0, true);
+        self.read = after;
         self.update();
     }
 
@@ -263,7 +297,11 @@ impl State {
             Fault::Disk(_) => counters.disk_errors += 1,
             Fault::Store(_) => counters.store_errors += 1,
             Fault::Rejected(_) if counters.uploaded_bytes > 0 => counters.store_errors += 1,
-            Fault::Rejected(failure) | Fault::Fatal(failure) => return Some(failure.clone()),
+            Fault::Rejected(failure) => {
+                self.is_rejected = true;
+                return Some(failure.clone());
+            }
+            Fault::Fatal(failure) => return Some(failure.clone()),
         }
         None
     }

@@ -3,7 +3,8 @@
 //! A file that finds the queue empty stays in memory, so the disk is unused while the store keeps
 //! up. Later files go to a ring buffer in a temporary file. That file has no name, and its key is
 //! never stored, so the spool ends with the process. The cluster retains its history until the
-//! upload, and the next follower reads it again.
+//! upload, and the next follower reads it again. If the cluster is gone, the spool is the only copy,
+//! so the follower empties it before it exits.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -55,6 +56,12 @@ impl Spool {
         self.front.is_none() && self.spilled.is_empty()
     }
 
+    /// The first revision of the oldest file.
+    pub(super) fn first_revision(&self) -> Option<u64> {
+        let front = self.front.as_ref().map(|front| front.file);
+        front.or(self.spilled.front().map(|spilled| spilled.file)).map(|file| file.first)
+    }
+
     /// The size of the waiting files, in memory and on disk.
     pub(super) fn bytes(&self) -> u64 {
         self.front.as_ref().map_or(0, |front| front.file.bytes) + self.end - self.start
@@ -90,7 +97,11 @@ impl Spool {
         if self.front.is_none()
             && let Some(Spilled { file, current_ms, stored_bytes }) = self.spilled.pop_front()
         {
-            let contents = self.read(stored_bytes);
+            let contents = self.read(stored_bytes).map_err(|error| {
+                let ChangeFile { first, last, .. } = file;
+                let lost = format!("the changes of revisions {first} to {last} are lost: {error}");
+                io::Error::new(error.kind(), lost)
+            });
             self.start += stored_bytes as u64;
             self.front = Some(Sealed { file, current_ms, contents: contents?.into() });
             if self.spilled.is_empty() {
@@ -173,7 +184,7 @@ mod tests {
         let middle = stored.len() / 2 - 1;
         spool.ring.write_all_at(&[!stored[middle]], middle as u64).unwrap();
         spool.pop();
-        assert!(spool.front().is_err());
+        assert!(spool.front().unwrap_err().to_string().contains("revisions 2 to 2 are lost"));
         assert_eq!(spool.front().unwrap().unwrap().file.last, 3);
     }
 }

@@ -6,6 +6,7 @@
 )]
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use ctl::signals::Signals;
 use ctl::tree::count_znodes;
 use objects::Store;
 use parking_lot::Mutex;
-use protocol::{Request, Response};
+use protocol::{ErrorCode, Request, Response};
+use rustix::process::Signal;
 use state::RESERVED_KEYS;
 use support::clock::Clock;
 use tokio::sync::mpsc;
@@ -43,7 +45,7 @@ const IDLE: Duration = Duration::from_millis(100);
 const SHORT_BACKOFF: Duration = Duration::from_secs(1);
 /// The time between two checks whether an empty cluster has data.
 const WAIT_FOR_DATA: Duration = Duration::from_millis(250);
-/// How long a stopping follower waits for its last uploads.
+/// How long a follower waits for its last uploads after a signal.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The least time between two log lines about the failures of one job.
 const LOG_EVERY_MS: u64 = 30_000;
@@ -75,7 +77,9 @@ type Ended = Result<(), Failure>;
 impl Supervisor {
     /// Follows the cluster until a signal or a fatal error, and then uploads the remaining changes.
     pub(super) async fn run(&self) -> Result<(), Failure> {
-        let mut signals = Signals::catch()?;
+        let mut signals = Signals::catch_all(&[Signal::INT, Signal::TERM])?;
+        // Like a node, a follower survives the SIGHUP of a log rotation or a closed terminal.
+        let _ignored = Signals::catch_all(&[Signal::HUP])?;
         let shared = tokio::select! {
             shared = self.prepare() => shared?,
             _ = signals.next() => return Ok(()),
@@ -87,23 +91,66 @@ impl Supervisor {
             _ = signals.next() => Ok(()),
         };
         self.state.lock().role = Role::Stopping;
-        let flushed = tokio::select! {
-            flushed = timeout(FLUSH_TIMEOUT, ended.recv()) => flushed.ok().flatten(),
-            _ = signals.next() => None,
-        };
-        if let Some(session) = session {
-            // If the close fails, the session expires.
-            timeout(SHORT_BACKOFF, session.close()).await.ok();
+        if let Err(failure) = &outcome {
+            // A spare may be able to continue, and must not wait for the store with this follower.
+            close(session.take()).await;
+            if let Some(unsaved) = shared.unsaved() {
+                tracing::error!("{}; uploading {unsaved} before exiting", failure.message);
+            }
         }
-        outcome?;
-        flushed.unwrap_or_else(|| {
-            let archived = self.state.lock().archived();
-            let message =
-                format!("stopped before the changes after revision {archived} were uploaded");
-            Err(Failure::failed(message).hint(
-                "start a follower again soon: it resumes while the cluster retains these changes",
-            ))
+        let is_flushed = self.flush(&mut ended, &mut signals, outcome.is_err()).await;
+        close(session).await;
+        if is_flushed {
+            if self.state.lock().restorable().is_none() {
+                tracing::warn!("the archive has no base yet, so nothing is restorable");
+            }
+            return outcome;
+        }
+        let archived = self.state.lock().archived();
+        let unsaved = shared.unsaved();
+        let stopped = |unsaved| format!("stopped before uploading {unsaved}");
+        Err(match (outcome, unsaved) {
+            (Err(failure), None) => failure,
+            (Err(failure), Some(unsaved)) => {
+                Failure { message: format!("{}; {}", failure.message, stopped(unsaved)), ..failure }
+            }
+            (Ok(()), unsaved) => {
+                let unsaved = unsaved.unwrap_or(format!("the changes after revision {archived}"));
+                Failure::failed(stopped(unsaved)).hint(
+                    "start a follower again soon: it resumes while the cluster retains these changes",
+                )
+            }
         })
+    }
+
+    /// Waits for the last uploads, and returns whether they have succeeded.
+    ///
+    /// After a fatal error, the follower may hold the only copy of some changes, so only a signal
+    /// limits the wait. A store that has never accepted this follower ends it at once.
+    async fn flush(
+        &self,
+        ended: &mut mpsc::UnboundedReceiver<Ended>,
+        signals: &mut Signals,
+        has_failed: bool,
+    ) -> bool {
+        let mut flushed = pin!(async {
+            while let Some(end) = ended.recv().await {
+                if end.is_ok() || self.state.lock().is_rejected {
+                    return end.is_ok();
+                }
+            }
+            false
+        });
+        if has_failed {
+            tokio::select! {
+                is_flushed = &mut flushed => return is_flushed,
+                _ = signals.next() => {}
+            }
+        }
+        tokio::select! {
+            is_flushed = timeout(FLUSH_TIMEOUT, flushed) => is_flushed.unwrap_or(false),
+            _ = signals.next() => false,
+        }
     }
 
     /// The name of the lock and of the reader cursor, which all followers with this URL share.
@@ -199,13 +246,19 @@ impl Supervisor {
     /// Holds the lock or waits for it, and sets the role accordingly.
     ///
     /// The lock only avoids duplicate work. A follower whose session has expired therefore stays
-    /// active until it sees that another one holds the lock.
+    /// active until it sees that another one holds the lock. For the same reason, a follower works
+    /// without the lock while the cluster has no space to store it.
     async fn compete(&self, session: &mut Option<Session>) -> Result<Infallible, Failure> {
         let mut retries = Retries::new("locking", &self.state, SHORT_BACKOFF);
         loop {
             match self.hold_lock(session).await {
                 Ok(reason) => tracing::warn!("lost the lock: {reason}"),
-                Err(error) => sleep(retries.fail(&Fault::of_cluster(error))?).await,
+                Err(error) => {
+                    if error.code() == ErrorCode::ResourceExhausted {
+                        self.state.lock().activate(Clock::start().wall_ms());
+                    }
+                    sleep(retries.fail(&Fault::of_cluster(error))?).await;
+                }
             }
         }
     }
@@ -226,6 +279,13 @@ impl Supervisor {
             tracing::info!("another follower holds the lock: waiting as a spare");
             (self.state.lock().role, wait) = (Role::Spare, Wait::Forever);
         }
+    }
+}
+
+async fn close(session: Option<Session>) {
+    if let Some(session) = session {
+        // If the close fails, the session expires.
+        timeout(SHORT_BACKOFF, session.close()).await.ok();
     }
 }
 

@@ -18,8 +18,9 @@ use crate::archive::{self, Archive};
 use crate::catalog::Catalog;
 use crate::fold::Fold;
 use crate::format::Record;
-use crate::point::Wanted;
+use crate::point::{WallTime, Wanted};
 
+mod chains;
 mod model;
 
 /// The simulated time that one step takes.
@@ -46,7 +47,8 @@ impl Site {
         let settings = Settings {
             every_ms: 1_000,
             base_every_ms: DAY_MS,
-            keep_ms: None,
+            keep_ms: FOREVER_MS,
+            keep_source: KeepSource::Confirmed,
             excluded: Vec::new(),
             spool_dir: std::env::temp_dir(),
             spool_bytes_max: 1 << 20,
@@ -70,14 +72,15 @@ impl Site {
     }
 
     fn catalog(&self) -> Catalog {
-        archive::list(&self.store(), CLUSTER).unwrap()
+        archive::list(&self.store(), self.world().cluster).unwrap()
     }
 
     fn start(&self) -> Follower {
         let state = Arc::new(Mutex::new(State::new()));
         state.lock().activate(self.world().now_ms);
+        let cluster = self.world().cluster;
         let shared =
-            Arc::new(Shared::new(CLUSTER, self.store(), self.settings.clone(), state).unwrap());
+            Arc::new(Shared::new(cluster, self.store(), self.settings.clone(), state).unwrap());
         let workers: [Box<dyn Worker>; 4] = [
             Box::new(Reader::new(Arc::clone(&shared), self.model.clone())),
             Box::new(Uploader(Arc::clone(&shared))),
@@ -153,6 +156,20 @@ impl Site {
             }
         }
         spans.len()
+    }
+
+    /// Returns the revision that a restore selects for a true time, or its error.
+    fn revision_at(&self, time_ms: u64, trusts_follower: bool) -> Result<u64, String> {
+        let wanted =
+            Wanted::WallTime(WallTime { time_ms, trusts_follower, now_ms: self.world().now_ms });
+        let mut archive = Archive::new(&self.store(), self.catalog());
+        archive.workspace.memory_bytes = 64 << 10;
+        archive.fold(wanted, None).map(|it| it.header.revision).map_err(|it| it.to_string())
+    }
+
+    fn remove_notes(&self) {
+        let notes = self.memory.names().into_iter().filter(|name| name.contains(".v1"));
+        notes.for_each(|name| self.memory.remove(&name));
     }
 
     fn begin_faults(&self) {
@@ -233,7 +250,7 @@ fn two_active_followers_and_lost_history_never_yield_a_wrong_restore() {
 fn retention_keeps_the_whole_period_restorable_across_kills() {
     const KEEP_MS: u64 = 20_000;
     for_seeds(|mut site| {
-        (site.settings.base_every_ms, site.settings.keep_ms) = (8_000, Some(KEEP_MS));
+        (site.settings.base_every_ms, site.settings.keep_ms) = (8_000, KEEP_MS);
         let mut follower = site.settled();
         let first = site.catalog().bases()[0];
         for _ in 0..12 {
@@ -326,6 +343,7 @@ fn corrupt_or_deleted_change_file_leads_to_a_new_base() {
         let counters = follower.shared.state.lock().counters;
         let expected = if is_deleted { (2, 0) } else { (3, 1) };
         assert_eq!((counters.bases, counters.verification_failures), expected);
+        assert_eq!(counters.object_losses, u64::from(is_deleted));
     }
 }
 
@@ -341,7 +359,7 @@ fn retention_spares_the_predecessor_of_a_corrupt_base() {
     }
     let bases = site.catalog().bases().to_vec();
     site.memory.set_raw(&bases[1].name(CLUSTER), b"hfbackup".to_vec());
-    (site.settings.base_every_ms, site.settings.keep_ms) = (DAY_MS, Some(50_000));
+    (site.settings.base_every_ms, site.settings.keep_ms) = (DAY_MS, 50_000);
     site.run(&mut site.settled(), 200).unwrap();
     assert_eq!(site.catalog().bases()[0], bases[0]);
 }
@@ -429,7 +447,7 @@ fn follower_never_appends_the_history_that_follows_a_rollback() {
 #[test]
 fn local_clock_that_jumps_ahead_causes_one_base_and_no_delete() {
     let mut site = Site::new(1);
-    (site.settings.base_every_ms, site.settings.keep_ms) = (100_000, Some(DAY_MS));
+    (site.settings.base_every_ms, site.settings.keep_ms) = (100_000, DAY_MS);
     let mut follower = site.settled();
     for _ in 0..2 {
         site.world().now_ms += 100_000;
@@ -504,4 +522,95 @@ fn base_of_a_rolled_back_cluster_is_not_uploaded() {
     let now_ms = site.world().now_ms;
     assert!((0..2).all(|_| base_taker.step(now_ms).is_err()));
     assert_eq!(site.memory.names(), names);
+}
+
+/// Regression: after one wrong clock, a time silently selected the state from before that clock.
+#[test]
+fn time_selects_the_true_state_or_fails_with_the_offset_of_the_clocks() {
+    let site = Site::new(1);
+    let mut follower = site.settled();
+    let mut write_and_wait = || {
+        site.write(1);
+        site.settle(&mut follower);
+        let world = site.world();
+        (world.now_ms - 2_000, world.revision())
+    };
+    let (before_ms, before) = write_and_wait();
+    site.world().ahead_ms = 3_600_000;
+    write_and_wait();
+    let (good_ms, good) = write_and_wait();
+    write_and_wait();
+
+    assert_eq!(site.revision_at(before_ms, false), Ok(before));
+    assert_eq!(site.revision_at(good_ms, true), Ok(good));
+    let error = site.revision_at(good_ms, false).unwrap_err();
+    assert!(
+        error.contains("3600 s ahead") && error.contains(&format!("revision {good} by")),
+        "{error}"
+    );
+
+    // The follower of an earlier release has recorded no offset.
+    site.remove_notes();
+    assert!(site.revision_at(good_ms, false).unwrap_err().contains("the archive ends 359"));
+    site.world().now_ms += DAY_MS;
+    site.settled();
+    assert!(site.revision_at(good_ms, true).unwrap_err().contains("3600 s ahead"));
+}
+
+/// Regression: a base reached the store before the changes that led to it, which showed as a gap.
+#[test]
+fn new_base_never_opens_a_gap() {
+    for_seeds(|mut site| {
+        (site.settings.every_ms, site.settings.base_every_ms) = (DAY_MS, 3_000);
+        let mut follower = site.settled();
+        site.world().write_percent = 10;
+        for _ in 0..400 {
+            site.step(&mut follower).unwrap();
+            assert_eq!(site.catalog().gaps(), []);
+        }
+        assert!(site.catalog().bases().len() > 3);
+    });
+}
+
+/// Regression: a follower with a shorter `--keep`, or with none, deleted most of an archive at once.
+#[test]
+fn only_a_confirmation_shortens_the_retention() {
+    for is_recorded in [true, false] {
+        let mut site = Site::new(1);
+        site.settings.base_every_ms = 100_000;
+        let mut follower = site.settled();
+        for _ in 0..4 {
+            site.write(3);
+            site.world().now_ms += 100_000;
+            site.settle(&mut follower);
+        }
+        if !is_recorded {
+            site.remove_notes();
+        }
+        (site.settings.base_every_ms, site.settings.keep_ms) = (DAY_MS, 1_000);
+        for (source, bases) in
+            [(KeepSource::Default, 5), (KeepSource::Given, 5), (KeepSource::Confirmed, 2)]
+        {
+            site.settings.keep_source = source;
+            site.run(&mut site.settled(), 100).unwrap();
+            assert_eq!(site.catalog().bases().len(), bases, "{source:?}");
+        }
+        assert_eq!(site.catalog().retention().unwrap().keep_ms, 1_000);
+    }
+}
+
+#[test]
+fn stopping_follower_waits_for_a_first_base_that_it_has_read() {
+    let site = Site::new(1);
+    let mut follower = site.start();
+    while follower.shared.state.lock().staged_base.is_none() {
+        site.step(&mut follower).unwrap();
+    }
+    site.memory.set_faults(Faults { fail: 1.0, ..Faults::default() });
+    follower.shared.state.lock().role = Role::Stopping;
+    assert!((0..200).all(|_| site.step(&mut follower).unwrap() != Step::Finished));
+    assert_eq!(follower.shared.unsaved().unwrap(), "the base at revision 5");
+    site.memory.set_faults(Faults::default());
+    assert!((0..200).any(|_| site.step(&mut follower).unwrap() == Step::Finished));
+    assert_eq!((follower.shared.unsaved(), site.check(1)), (None, 1));
 }

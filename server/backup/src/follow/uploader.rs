@@ -1,4 +1,5 @@
-//! The worker that moves change files from the spool to the store, in order.
+//! The worker that moves change files from the spool to the store, in order. A change of the clock
+//! offset goes first, so that no time in the store is read without it.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use objects::{Error, Store};
 use super::shared::Shared;
 use super::spool::Sealed;
 use super::worker::{Fault, Step, Worker};
-use crate::catalog::Object;
+use crate::catalog::{Note, Object};
 use crate::format::BackupError;
 use crate::format::changes::{ChangeError, ChangeReader};
 
@@ -20,6 +21,12 @@ impl Worker for Uploader {
     fn step(&mut self, now_ms: u64) -> Result<Step, Fault> {
         let Shared { cluster, store, state, spool, .. } = &*self.0;
         let front = spool.lock().front().map_err(|error| self.0.disk_fault(&error))?;
+        let offset = state.lock().offsets.front().copied();
+        if let Some(change) = offset {
+            store.put(&Note::Offset(change).name(*cluster), &[])?;
+            state.lock().offsets.pop_front();
+            return Ok(Step::Busy);
+        }
         let Some(Sealed { file, current_ms, contents }) = front else { return Ok(Step::Idle) };
         put(store, &file.name(*cluster), &contents)?;
 

@@ -87,6 +87,8 @@ pub(super) struct Applied {
     pub(super) done: u64,
     pub(super) conflicts: u64,
     pub(super) first_conflicts: Vec<Bytes>,
+    /// The keys whose conditional write exceeds the cluster's size limit.
+    pub(super) too_large: Vec<Bytes>,
 }
 
 impl Kind {
@@ -242,6 +244,11 @@ impl Difference {
         let (entries, signals) = (self.entries()?, Signals::catch()?);
         let progress = Progress::new("restored", None);
         Ok(Steps { difference: self, entries, signals, progress, taken: 0 })
+    }
+
+    /// Returns whether the difference overwrites or deletes a key.
+    pub(super) fn destroys_data(&self) -> bool {
+        self.count(Kind::Overwrite) + self.count(Kind::Delete) > 0
     }
 
     fn count(&self, kind: Kind) -> u64 {

@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use client::{
-    Client, Condition, Expiry, Item, KeyRange, Operation, Pages, RangeItem, Scan, Session,
+    Client, Condition, Expect, Expiry, Item, KeyRange, Operation, Pages, RangeItem, Scan, Session,
 };
 use ctl::connect::ConnectArgs;
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use protocol::ErrorCode;
 use state::RESERVED_KEYS;
-use support::clock::Clock;
 use tokio::task::JoinSet;
 
 use super::difference::{Applied, Backup, Kind, Recorder, Step, Steps};
+use crate::cluster_clock::ClusterClock;
 use crate::fold::Excluded;
 use crate::format::changes::Change;
 use crate::format::{KeyRecord, Record};
@@ -46,7 +46,8 @@ struct Current {
 struct Written {
     key: Bytes,
     bytes: usize,
-    result: Result<(), client::Error>,
+    /// Whether the key was still unchanged, and has been written.
+    result: Result<bool, client::Error>,
 }
 
 impl Scope<'_> {
@@ -67,6 +68,7 @@ pub(super) async fn compare(
     };
     let mut next = backup.find(in_scope)?;
     let client = connect.cluster()?.client;
+    let clock = ClusterClock::read(&client).await?;
     let pages = client.pages(Scan::new(KeyRange::prefix(scope.prefix.clone())));
     let mut current = Current { pages, items: VecDeque::new() };
     let (mut deadlines, mut has_leased_key) = (None, false);
@@ -78,7 +80,7 @@ pub(super) async fn compare(
             next = backup.find(in_scope)?;
             is_leased = saved.lease != 0;
             if is_leased && deadlines.is_none() {
-                deadlines = Some(lease_deadlines(connect, &client).await?);
+                deadlines = Some(lease_deadlines(connect, &client, clock).await?);
             }
             if let Some(deadlines) = deadlines.as_ref().filter(|_| is_leased) {
                 // The native protocol cannot attach a key to a lease. An ended lease has expired.
@@ -91,7 +93,7 @@ pub(super) async fn compare(
             break;
         };
         let (name, item) = (name.clone(), item.map(|it| it.item));
-        let kind = classify(saved.as_ref(), is_leased, item.as_ref(), Clock::start().wall_ms());
+        let kind = classify(saved.as_ref(), is_leased, item.as_ref(), clock.now_ms());
         if let Some(kind) = kind.filter(|_| item.is_none() || !scope.only_missing) {
             has_leased_key |= is_leased && matches!(kind, Kind::Create | Kind::Overwrite);
             let change = saved.map_or_else(|| Change::Delete(name.clone()), Change::Put);
@@ -134,9 +136,10 @@ fn classify(
 async fn lease_deadlines(
     connect: &ConnectArgs,
     client: &Client,
+    clock: ClusterClock,
 ) -> Result<BTreeMap<i64, u64>, Failure> {
     let leases = connect.target()?.bulk_client(client.timeout()).leases().await?;
-    let now_ms = Clock::start().wall_ms();
+    let now_ms = clock.now_ms();
     Ok(leases.iter().filter_map(|it| Some((it.id, now_ms + it.remaining_ms?))).collect())
 }
 
@@ -163,6 +166,7 @@ pub(super) async fn apply(
 ) -> Result<(), Failure> {
     // The session makes each write exactly-once, so that a retry is not mistaken for a conflict.
     let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
+    let clock = ClusterClock::read(client).await?;
     let (mut in_flight, mut bytes) = (JoinSet::new(), 0);
     let (mut result, mut has_more) = (Ok(()), true);
     // After a failure, wait for the writes in flight, so that the reported count is exact.
@@ -173,7 +177,7 @@ pub(super) async fn apply(
             && bytes < REQUESTS_BYTES_MAX
         {
             match steps.next().await {
-                Ok(Some(step)) => bytes += spawn(&mut in_flight, &session, step),
+                Ok(Some(step)) => bytes += spawn(&mut in_flight, &session, step, clock.now_ms()),
                 Ok(None) => has_more = false,
                 Err(failure) => result = Err(failure),
             }
@@ -183,9 +187,10 @@ pub(super) async fn apply(
         let written = written.map_err(|error| Failure::failed(error.to_string()))?;
         bytes -= written.bytes;
         match written.result {
-            Ok(()) => applied.done += 1,
-            Err(error) if error.code() == ErrorCode::ConditionFailed => {
-                applied.conflict(written.key);
+            Ok(true) => applied.done += 1,
+            Ok(false) => applied.conflict(written.key),
+            Err(error) if error.code() == ErrorCode::TooLarge => {
+                applied.too_large.push(written.key);
             }
             Err(error) => result = result.and(Err(error.into())),
         }
@@ -197,17 +202,25 @@ pub(super) async fn apply(
     result
 }
 
-/// Starts the write of a step, and returns its size.
-fn spawn(in_flight: &mut JoinSet<Written>, session: &Session, step: Step) -> usize {
-    let Step { name: key, seen, changes, .. } = step;
-    let (write, bytes) = match &changes[..] {
-        [Change::Put(record)] => (reserved::put(record), record.bytes()),
-        _ => (Operation::delete(key.clone()), key.len()),
-    };
-    let (session, unchanged) = (session.clone(), Condition::unchanged(key.clone(), seen));
+/// Starts the write of a step at the cluster time `now_ms`, and returns its size.
+fn spawn(in_flight: &mut JoinSet<Written>, session: &Session, step: Step, now_ms: u64) -> usize {
+    let Step { name: key, seen, mut changes, .. } = step;
+    let record = if let Some(Change::Put(record)) = changes.pop() { Some(record) } else { None };
+    let (session, bytes) = (session.clone(), record.as_ref().map_or(key.len(), KeyRecord::bytes));
     in_flight.spawn(async move {
-        let result = session.transaction([Operation::Require(unchanged), write]).await;
-        Written { key, bytes, result: result.map(drop) }
+        let result = if let Some(record) = record.as_ref().filter(|it| it.expires_ms != 0) {
+            let unchanged = Operation::Require(Condition::unchanged(key.clone(), seen));
+            match session.transaction([unchanged, reserved::put(record, now_ms)]).await {
+                Err(error) if error.code() == ErrorCode::ConditionFailed => Ok(false),
+                written => written.map(|_| true),
+            }
+        } else {
+            // Unlike a transaction, this request has room for a value of the maximum size.
+            let expect = if seen == 0 { Expect::Absent } else { Expect::Revision(seen) };
+            let value = record.map(|record| record.value);
+            session.compare_and_set(key.clone(), expect, value).await.map(|it| it.swapped)
+        };
+        Written { key, bytes, result }
     });
     bytes
 }

@@ -2,12 +2,15 @@
 
 use std::path::PathBuf;
 
-use backup::{ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished};
+use backup::{
+    CounterArgs, ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished,
+};
 use clap::ArgGroup;
 use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use serde_json::json;
+use state::CounterSource;
 
 use super::file::SnapshotFile;
 use super::live::LiveCluster;
@@ -73,6 +76,8 @@ pub(super) struct Args {
     #[arg(long)]
     skip_hash_check: bool,
     #[command(flatten)]
+    counters: CounterArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -113,15 +118,17 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         let existing = target.reserved_keys().await?;
         let users = Users::new(auth_store.unwrap_or_default(), &existing, target.value_bytes_max());
         let revision = check_source(args, &mut source, &target, &users).await?;
+        let first = args.counters.first_counter(CounterSource { highest: revision, time_ms: 0 })?;
         if args.dry_run {
             return report_dry_run(revision, args.output.format);
         }
         let scope = ImportScope::Keys;
-        let importer = if is_restart {
+        let mut importer = if is_restart {
             target.restart(scope, interrupts).await?
         } else {
             target.begin(scope, interrupts).await?
         };
+        importer.raise_counters(first).await.map_err(interrupted)?;
         let summary =
             copy(args, source, importer, &users, interrupts).await.map_err(interrupted)?;
         report(&summary, &users, args.output.format)

@@ -7,11 +7,12 @@
 
 use std::time::Duration;
 
-use backup::{ImportScope, ImportTarget, Importer, Interrupts};
+use backup::{CounterArgs, ImportScope, ImportTarget, Importer, Interrupts};
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use serde_json::json;
+use state::CounterSource;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::mirror::{Depth, Mirror};
@@ -22,9 +23,6 @@ use crate::zookeeper_client::{ZooKeeperArgs, ZooKeeperClient};
 mod mirror;
 mod walk;
 
-/// How far the cluster's revision starts above ZooKeeper's zxid. A client can see later zxids than
-/// the import, because sessions and leader elections also use them. The gap is 256 epochs.
-const ZXID_GAP: u64 = 1 << 40;
 /// How long the tree must be unchanged before the import finishes.
 const QUIET: Duration = Duration::from_secs(3);
 /// The minimum pause between two walks while the import follows ZooKeeper.
@@ -77,6 +75,8 @@ pub(super) struct Args {
     #[arg(long)]
     skip_incompatible: bool,
     #[command(flatten)]
+    counters: CounterArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -103,6 +103,8 @@ async fn import(
     let survey = Walk::survey(source, target.value_bytes_max()).await?;
     survey.report_problems();
     survey.require_fit(args.skip_incompatible)?;
+    let first =
+        args.counters.first_counter(CounterSource { highest: source.zxid(), time_ms: 0 })?;
     if args.dry_run {
         return report(&survey, source.zxid(), None, args.output.format);
     }
@@ -115,7 +117,8 @@ async fn import(
     } else {
         target.begin(scope, interrupts).await?
     };
-    let (survey, revision) = copy(args, source, importer, interrupts).await.map_err(interrupted)?;
+    let (survey, revision) =
+        copy(args, source, importer, first, interrupts).await.map_err(interrupted)?;
     // A znode may have stopped fitting since the first survey.
     survey.report_problems();
     report(&survey, source.zxid(), Some(revision), args.output.format)
@@ -141,16 +144,17 @@ async fn check_tree_target(target: &mut ImportTarget, may_restart: bool) -> Resu
 }
 
 /// Copies the tree and follows it until the switchover. Returns the survey of the last walk, and
-/// the cluster's revision.
+/// the cluster's revision. The cluster's counters start at `first_counter`.
 async fn copy(
     args: &Args,
     source: &mut ZooKeeperClient,
     mut importer: Importer,
+    first_counter: u64,
     interrupts: &Interrupts,
 ) -> Result<(Survey, u64), Failure> {
     let is_switching = || args.once || interrupts.is_switching();
     importer.clear_tree().await?;
-    importer.advance(source.zxid().saturating_add(ZXID_GAP)).await?;
+    importer.raise_counters(first_counter).await?;
     let mut mirror = Mirror::new(source, &mut importer, args.skip_incompatible);
     let mut started = Instant::now();
     let znodes = mirror.update(Depth::Contents).await?.survey.znodes;
@@ -174,7 +178,7 @@ async fn copy(
     }
     let survey = wait_until_quiet(&mut mirror, args.once).await?;
     mirror.compare_target().await?;
-    importer.advance(source.zxid().saturating_add(ZXID_GAP)).await?;
+    importer.advance(source.zxid()).await?;
     Ok((survey, importer.finish(&[]).await?))
 }
 

@@ -36,7 +36,8 @@ use replica::membership::{ClusterId, InitialMembership, LocalMembership, Member}
 use replica::peer_message::encode_snapshot_meta;
 use replica::{BodyError, Loader};
 use state::{
-    ApplyError, Command, EntryBuilder, LoadedValues, Origin, State, ViewProgress, encode_command,
+    ApplyError, ClockError, Command, CounterBound, EntryBuilder, LoadedValues, Origin, State,
+    ViewProgress, encode_command,
 };
 use support::clock::Clock;
 use support::random::random;
@@ -104,6 +105,9 @@ pub enum ConversionError {
     /// The checkpoint of the new state cannot be written.
     #[error("cannot write the checkpoint of the new cluster: {0}")]
     Write(#[from] CheckpointError),
+    /// The clock cannot keep the new cluster from reusing revisions and fencing tokens.
+    #[error(transparent)]
+    Clock(#[from] ClockError),
     /// The operating system failed to provide random bytes.
     #[error("cannot generate random numbers: {0}")]
     Random(#[from] io::Error),
@@ -130,8 +134,17 @@ pub fn convert(
     dir: &Path,
     on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
 ) -> Result<NewCluster, ConversionError> {
+    convert_with(dir, CounterBound::Clock, on_wait)
+}
+
+/// Like [`convert`], with the operator's bound on the counters of earlier clusters.
+pub fn convert_with(
+    dir: &Path,
+    bound: CounterBound,
+    on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
+) -> Result<NewCluster, ConversionError> {
     let _lock = DirLock::acquire_with(dir, on_wait)?;
-    let Detached { meta, record, at, mut state } = detach(dir)?;
+    let Detached { meta, record, at, mut state } = detach(dir, bound)?;
     replace_log(dir, &meta, &mut state, (at, &record))?;
     Ok(NewCluster {
         node: meta.node,
@@ -164,13 +177,13 @@ struct Detached {
 
 /// Steps 1 and 2 of the conversion: applies the log in memory, then writes the new cluster to
 /// `META`.
-fn detach(dir: &Path) -> Result<Detached, ConversionError> {
+fn detach(dir: &Path, bound: CounterBound) -> Result<Detached, ConversionError> {
     let meta = read_meta(dir)?;
     let former = LocalMembership::decode(&meta.application)?;
     let (last, mut state) = read_all(dir, &meta)?;
     let at = Position { index: last.index + 1, ..last };
     close_sessions(&mut state, at.index)?;
-    state.bump_revision(Clock::start().wall_ms() / 1000);
+    state.recover_counters(bound, Clock::start().wall_ms())?;
 
     let incarnation = u128::from_le_bytes(random()?);
     let founding = InitialMembership::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
@@ -504,7 +517,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         member_of_three(dir);
-        detach(dir).map(drop).unwrap();
+        detach(dir, CounterBound::Clock).map(drop).unwrap();
         assert!(matches!(start(dir), Err(NodeError::CutOff { .. })));
         assert_eq!(convert_now(dir).unwrap().keys, 2);
         start(dir).unwrap();

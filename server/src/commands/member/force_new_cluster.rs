@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use backup::{CLOCK_HINT, CounterArgs};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
 use node::force_new_cluster::{self, ConversionError, NewCluster};
@@ -41,6 +42,8 @@ pub(super) struct ForceNewClusterArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
+    counters: CounterArgs,
+    #[command(flatten)]
     owner: OwnerArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -58,7 +61,11 @@ pub(super) fn run(args: &ForceNewClusterArgs) -> Result<Exit, Failure> {
             .hint("copy the directory, then add --yes if the other members are permanently lost"));
     }
     args.owner.act_as_owner(&args.dir)?;
-    let converted = force_new_cluster::convert(&args.dir, &mut lock_wait::print_wait);
+    let converted = force_new_cluster::convert_with(
+        &args.dir,
+        args.counters.bound(),
+        &mut lock_wait::print_wait,
+    );
     let converted = converted.map_err(|error| failure(&error))?;
     report(&converted).print(args.output)
 }
@@ -87,6 +94,9 @@ fn failure(error: &ConversionError) -> Failure {
             "the node's log and membership are unchanged; try the data directory of another \
              member, even if its log is shorter",
         );
+    }
+    if matches!(error, ConversionError::Clock(_)) {
+        return failure.hint(CLOCK_HINT);
     }
     if matches!(error, ConversionError::Write(_)) {
         return failure.hint("no data was lost; free disk space and run the same command again");

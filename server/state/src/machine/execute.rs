@@ -14,6 +14,7 @@ use mutant::Mutant;
 use crate::authorizer::Authorizer;
 use crate::budget::{ApplyBudget, IncrementalDelete, Progress};
 use crate::command::{CommandRef, LockNames, Origin};
+use crate::counters::{ClockError, CounterBound, CounterSource, bump_counter};
 use crate::entry::DecodedCommand;
 use crate::history::{History, RevisionMeta};
 use crate::import::ImportMarker;
@@ -29,16 +30,6 @@ use crate::session::{Admission, CachedResponse, Sessions};
 use crate::source::EntrySource;
 use crate::store::ZnodeHints;
 use crate::transaction::{self, Transaction};
-
-/// The minimum amount by which a restore advances a counter. It must exceed the number of values
-/// that the original cluster issued after the backup. 2^40 covers a million values per second for
-/// twelve days.
-const BUMP_MIN: u64 = 1 << 40;
-
-/// After a restore, each counter is at least the Unix time in seconds, shifted left by this many
-/// bits. Clusters restored from one backup at different times therefore start from different
-/// numbers.
-const PER_SECOND_BITS: u32 = 20;
 
 /// Prefetched index positions of a command's keys and session.
 #[derive(Clone, Copy)]
@@ -545,19 +536,27 @@ impl State {
     }
 }
 
-/// Returns a counter's new value after a restore. `number` is the counter's value in the backup.
-/// The result exceeds every value that the original cluster could have issued since then.
-pub fn bump_counter(number: u64, unix_seconds: u64) -> u64 {
-    number.saturating_add(BUMP_MIN).max(unix_seconds << PER_SECOND_BITS)
-}
-
 impl State {
-    /// Advances the revision, fencing token and session ID counters after a restore. The new values
-    /// exceed any that the original cluster could have issued after this state was saved.
+    /// Advances the counters like [`State::recover_counters`], but does not check the clock.
     pub fn bump_revision(&mut self, unix_seconds: u64) {
+        self.restart_counters(bump_counter(self.highest_counter(), unix_seconds));
+    }
+
+    /// Advances the revision, fencing token and session ID counters for a forced new cluster, at
+    /// the wall clock time `now_ms`. Changes nothing if it fails.
+    pub fn recover_counters(&mut self, bound: CounterBound, now_ms: u64) -> Result<(), ClockError> {
+        let source = CounterSource { highest: self.highest_counter(), time_ms: self.time_ms() };
+        source.first_counter(bound, now_ms).map(|first| self.restart_counters(first))
+    }
+
+    fn highest_counter(&self) -> u64 {
+        self.store.revision.max(self.locks.grants).max(self.sessions.opened)
+    }
+
+    fn restart_counters(&mut self, first: u64) {
         self.purge(u64::MAX);
         for number in self.counters() {
-            *number = bump_counter(*number, unix_seconds);
+            *number = first;
         }
         if let Some(history) = &mut self.store.history {
             // Discard the history: clients may have seen other changes at the skipped revisions.
@@ -594,26 +593,5 @@ impl State {
     /// ID.
     fn counters(&mut self) -> [&mut u64; 3] {
         [&mut self.store.revision, &mut self.locks.grants, &mut self.sessions.opened]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bump_exceeds_lost_counters_and_those_of_other_restores() {
-        let (mut state, mut other) = (State::new(), State::new());
-        let (hash, now) = (state.hash(), 1_800_000_000);
-        state.bump_revision(now);
-        assert_eq!((state.revision(), state.grants()), (now << 20, now << 20));
-        other.bump_revision(now + 1);
-        assert_eq!(other.revision() - state.revision(), 1 << 20);
-        // If the clock was ahead at an earlier bump, the next bump still advances the counters.
-        let ahead = other.grants();
-        other.bump_revision(now);
-        assert_eq!(other.grants(), ahead + (1 << 40));
-        assert_ne!(state.hash(), hash);
-        assert_eq!(state.hash(), state.recompute_hash());
     }
 }

@@ -4,6 +4,7 @@
 
 mod budgets;
 mod corpus;
+mod counters;
 mod entries;
 mod expiry;
 mod fuzzing;

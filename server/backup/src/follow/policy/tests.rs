@@ -40,7 +40,8 @@ fn base_is_due_by_age_by_weight_and_after_a_failed_verification() {
     let settings = Settings {
         every_ms: 100,
         base_every_ms: 10_000_000,
-        keep_ms: None,
+        keep_ms: FOREVER_MS,
+        keep_source: KeepSource::Given,
         excluded: Vec::new(),
         spool_dir: PathBuf::new(),
         spool_bytes_max: GIB,

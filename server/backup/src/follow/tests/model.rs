@@ -25,8 +25,15 @@ pub(super) struct Model(pub(super) Rc<RefCell<World>>);
 
 pub(super) struct World {
     random: TestRng,
+    pub(super) cluster: u128,
+    /// The true time, and how far the cluster time is ahead of it.
     pub(super) now_ms: u64,
-    /// The keys and the events of each revision.
+    pub(super) ahead_ms: u64,
+    /// The revision at which the cluster has started.
+    pub(super) start: u64,
+    /// The last fencing token granted.
+    pub(super) token: u64,
+    /// The keys and the events of each revision from `start` on.
     pub(super) revisions: Vec<(BTreeMap<Bytes, Item>, Vec<Event>)>,
     pub(super) oldest: u64,
     pub(super) cursor: u64,
@@ -50,7 +57,11 @@ impl Model {
         let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
         Model(Rc::new(RefCell::new(World {
             random,
+            cluster: CLUSTER,
             now_ms: 1_700_000_000_000,
+            ahead_ms: 0,
+            start: 0,
+            token: 0,
             revisions: vec![Default::default()],
             oldest: 0,
             cursor: 0,
@@ -88,7 +99,29 @@ impl World {
     }
 
     pub(super) fn revision(&self) -> u64 {
-        self.revisions.len() as u64 - 1
+        self.start + self.revisions.len() as u64 - 1
+    }
+
+    pub(super) fn time_ms(&self) -> u64 {
+        self.now_ms + self.ahead_ms
+    }
+
+    /// Becomes a new cluster with the keys and leases of `records`, whose counters start at `first`.
+    pub(super) fn recover(&mut self, records: Vec<KeyRecord>, first: u64) {
+        self.sessions.clear();
+        let mut keys = BTreeMap::new();
+        for KeyRecord { key, value, expires_ms, lease, .. } in records {
+            let session = match (lease, expires_ms) {
+                (0, 0) => 0,
+                (0, _) => Expiry::Time(expires_ms).to_word(),
+                _ => self.session_of(Some(lease)),
+            };
+            let item =
+                Item { value, create_revision: first, mod_revision: first, version: 1, session };
+            keys.insert(key, item);
+        }
+        (self.cluster, self.revisions) = (self.cluster + 1, vec![(keys, Vec::new())]);
+        (self.start, self.oldest, self.token, self.cursor) = (first, first, first, 0);
     }
 
     /// Creates one revision.
@@ -114,9 +147,10 @@ impl World {
                 Some(item) => keys.insert(key.clone(), item.clone()),
                 None => keys.remove(&key),
             };
-            let (time_ms, user) = (self.now_ms, String::new());
+            let (time_ms, user) = (self.time_ms(), String::new());
             events.push(Event { revision, time_ms, user, key, item, previous: None });
         }
+        self.token += 1;
         self.revisions.push((keys, events));
     }
 
@@ -140,7 +174,7 @@ impl World {
                 version,
             })
         };
-        let keys = self.revisions[index(revision)].0.iter();
+        let keys = self.revisions[index(revision - self.start)].0.iter();
         let keys = keys.filter(|(key, _)| !excluded.iter().any(|prefix| key.starts_with(prefix)));
         keys.filter_map(record).collect()
     }
@@ -160,6 +194,10 @@ impl World {
     /// Returns a native session or a lease. There are few lease IDs, so they are reused.
     fn live_session(&mut self) -> u64 {
         let lease = Some(self.below(4).cast_signed()).filter(|id| *id != 0);
+        self.session_of(lease)
+    }
+
+    fn session_of(&mut self, lease: Option<i64>) -> u64 {
         let is_it = |it: &Session| it.lease == lease && it.ended_revision.is_none();
         let index = self.sessions.iter().position(is_it).unwrap_or_else(|| {
             self.sessions.push(Session { lease, ended_revision: None });
@@ -196,7 +234,9 @@ impl Cluster for Model {
             }
             let (mut upto, mut events) = (after, Vec::new());
             for _ in 0..=world.below(40) {
-                let Some((_, changes)) = world.revisions.get(index(upto.revision + 1)) else {
+                let Some((_, changes)) =
+                    world.revisions.get(index(upto.revision + 1 - world.start))
+                else {
                     break;
                 };
                 let event = &changes[index(upto.changes)];
@@ -213,7 +253,8 @@ impl Cluster for Model {
     fn status(&mut self) -> Result<Status, Failure> {
         self.request(|world| {
             let (revision, oldest_revision) = (world.revision(), world.oldest);
-            Ok(Status { revision, oldest_revision, token: revision, time_ms: world.now_ms })
+            let (token, time_ms, local_ms) = (world.token, world.time_ms(), world.now_ms);
+            Ok(Status { revision, oldest_revision, token, time_ms, local_ms, local_error_ms: 0 })
         })
     }
 
@@ -236,9 +277,9 @@ impl Cluster for Model {
 
     fn save(&mut self, excluded: &[Bytes], to: &mut dyn Write) -> Result<Header, Failure> {
         self.request(|world| {
-            let (revision, created_ms) = (world.revision(), world.now_ms);
-            let header =
-                Header { cluster: CLUSTER, revision, token: revision, created_ms, has_tree: false };
+            let (revision, created_ms) = (world.revision(), world.time_ms());
+            let (cluster, token) = (world.cluster, world.token);
+            let header = Header { cluster, revision, token, created_ms, has_tree: false };
             let record = |LeaseStatus { id, ttl_s, remaining_ms, .. }| {
                 (
                     id,
