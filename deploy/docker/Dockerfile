@@ -25,8 +25,8 @@ COPY --from=build --chown=65532:65532 /data /var/lib/holdfast
 USER 65532:65532
 ENV PATH=/usr/bin \
     HOLDFAST_DATA=/var/lib/holdfast \
-    HOLDFAST_LISTEN=0.0.0.0:7400 \
-    HOLDFAST_METRICS_LISTEN=0.0.0.0:7430
+    HOLDFAST_LISTEN=[::]:7400 \
+    HOLDFAST_METRICS_LISTEN=[::]:7430
 VOLUME /var/lib/holdfast
 EXPOSE 7400 7410 7430
 # On SIGTERM, a leader transfers leadership before it exits.

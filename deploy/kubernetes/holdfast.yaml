@@ -168,7 +168,9 @@ spec:
             # The leader replaces a node that returns with an empty volume, and adds the nodes of new replicas.
             - {name: HOLDFAST_REPLACE_WIPED_AFTER, value: "1m"}
             - {name: HOLDFAST_AUTO_ADD_ADDRESS, value: "holdfast-{id}.holdfast-nodes:7410"}
-            - {name: HOLDFAST_METRICS_LISTEN, value: "0.0.0.0:7430"}
+            # [::] includes IPv4, and also works on a host without IPv6.
+            - {name: HOLDFAST_LISTEN, value: "[::]:7400"}
+            - {name: HOLDFAST_METRICS_LISTEN, value: "[::]:7430"}
             - {name: HOLDFAST_DATA, value: /var/lib/holdfast/data}
             - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/tls.crt}
             - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/tls.key}
@@ -206,7 +208,9 @@ spec:
         - name: client
           secret: {secretName: holdfast-tls, defaultMode: 0440}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
         labels:
           app.kubernetes.io/name: holdfast

@@ -220,6 +220,16 @@ groups:
           summary: "{{ $labels.instance }} has missed changes"
           description: "The cluster compacted changes before the follower read them, so some points in time cannot be restored. The follower takes a new base automatically, and `holdfast backup list URL` shows the gap. Retain more history, or raise --spool-bytes-max."
 
+      - alert: HoldfastBackupObjectsLost
+        expr: |
+          increase(holdfast_backup_object_losses_total[1h]) > 0
+          or holdfast_backup_object_losses_total > 0 unless holdfast_backup_object_losses_total offset 1h
+        labels:
+          severity: critical
+        annotations:
+          summary: "Objects have disappeared from the archive of {{ $labels.instance }}"
+          description: "Another program or a lifecycle rule has deleted objects, or the archive's volume has changed. The follower takes a new base if it needs one, and `holdfast backup list URL` shows what is still restorable."
+
       - alert: HoldfastBackupBaseOld
         expr: holdfast_backup_base_age_seconds > 1.5 * holdfast_backup_base_every_seconds + 600
         for: 10m

@@ -410,6 +410,22 @@ tests:
         eval_time: 140m
         exp_samples: []
 
+  - name: objects are lost in a running follower, and at the start of another
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_object_losses_total{job="holdfast-backup",instance="a"}', values: 0x69 1x80}
+      - {series: 'holdfast_backup_object_losses_total{job="holdfast-backup",instance="b"}', values: _x70 1x80}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastBackupObjectsLost",alertstate="firing"})
+        eval_time: 69m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastBackupObjectsLost",alertstate="firing"})
+        eval_time: 71m
+        exp_samples: [{labels: '{instance="a",job="holdfast-backup",severity="critical"}', value: 1}, {labels: '{instance="b",job="holdfast-backup",severity="critical"}', value: 1}]
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastBackupObjectsLost",alertstate="firing"})
+        eval_time: 140m
+        exp_samples: []
+
   - name: a verification fails in a running follower, and at the start of another
     interval: 1m
     input_series:

@@ -42,6 +42,7 @@ EVERYTHING: Object = {
     "clusterId": "0123456789abcdef" * 2,
     "commonLabels": LABELS,
     "commonAnnotations": LABELS,
+    "jobAnnotations": {"sidecar": "off"},
     "image": {
         "repository": "example.org/holdfast",
         "tag": "1",
@@ -91,7 +92,7 @@ VALUE_SETS: dict[str, Object] = {
         "networkPolicy": {"enabled": False},
         "metrics": {"podAnnotations": False},
         "resources": None,
-        "backup": {"enabled": True, "url": "file:///backups", "existingClaim": "backups"},
+        "backup": {"enabled": True, "url": "file:///backups", "existingClaim": "backups", "replicas": 1, "keep": "4w"},
     },
 }
 # Values, and a part of the error that they must cause.
@@ -112,6 +113,9 @@ REJECTED: list[tuple[Object, str]] = [
     ({"tls": {"mode": "disabled"}, "auth": {"enabled": True}}, "auth.enabled needs TLS"),
     ({"backup": {"enabled": True}}, "need backup.url"),
     ({"backup": {"enabled": True, "url": "file:///backups"}}, "needs backup.existingClaim"),
+    ({"backup": {"every": "2h"}}, "100ms to 1h"),
+    ({"backup": {"keep": "0d"}}, "1s to 36500d"),
+    ({"restore": {"at": "2026-03-14 09:26:53"}}, "no time zone"),
 ]
 
 
@@ -135,6 +139,9 @@ def render(values: Object, release: str = "holdfast") -> dict[str, Object]:
 
 def immutable_fields(objects: dict[str, Object]) -> Object:
     spec = objects["StatefulSet/holdfast"]["spec"]
+    # The API server adds these fields if they are missing.
+    defaults = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+    spec = {**spec, "volumeClaimTemplates": [defaults | claim for claim in spec["volumeClaimTemplates"]]}
     return {name: spec[name] for name in ("serviceName", "selector", "podManagementPolicy", "volumeClaimTemplates", "ordinals")}
 
 
@@ -180,6 +187,33 @@ def settings(objects: dict[str, Object]) -> None:
         flag = "--" + name.removeprefix("HOLDFAST_").lower().replace("_", "-")
         require(re.search(f"`{flag}[ `]|{name}\\b", reference), f"{name} is not a setting, so the node would ignore it")
     passed("the nodes get only settings that exist")
+
+
+def listeners(objects: dict[str, Object]) -> None:
+    """Regression: on an IPv6-only cluster, no probe reached a pod."""
+    variables = node_variables(objects)
+    addresses = [variables.get(f"HOLDFAST_{port}LISTEN", "") for port in ("", "METRICS_", "ETCD_", "ZOOKEEPER_")]
+    [follower] = objects["Deployment/holdfast-backup"]["spec"]["template"]["spec"]["containers"]
+    addresses += [flag.removeprefix("--http=") for flag in follower["args"] if flag.startswith("--http=")]
+    addresses += re.findall(r"_LISTEN=(\S+)", (ROOT / "deploy/docker/Dockerfile").read_text())
+    require(all(address.startswith("[::]:") for address in addresses), f"not all of {addresses} have both address families")
+    passed("the chart and the image listen on IPv4 and IPv6")
+
+
+def authentication(objects: dict[str, Object]) -> None:
+    """Regression: only a Job that ran once kept clients out."""
+    require(node_variables(objects).get("HOLDFAST_INITIAL_ADMIN") == "root", "a new cluster admits every client")
+    [job] = (found["spec"]["template"] for key, found in objects.items() if key.startswith("Job/holdfast-auth"))
+    for pod in (job, objects["Pod/holdfast-test"]):
+        require("sidecar" in pod["metadata"]["annotations"], "a pod lacks jobAnnotations")
+    passed("with authentication, a new cluster admits only root")
+
+
+def followers() -> None:
+    deployment = render(VALUE_SETS["minimal"])["Deployment/holdfast-backup"]["spec"]
+    require(deployment.get("strategy", {}).get("rollingUpdate", {}).get("maxSurge") == 0, "two pods would need one claim")
+    require("initContainers" not in deployment["template"]["spec"], "a follower waits until the cluster accepts writes")
+    passed("a follower starts without the cluster, and a single one frees its claim first")
 
 
 def names() -> None:
@@ -254,6 +288,9 @@ def check() -> None:
     metadata()
     everything = render(EVERYTHING)
     settings(everything)
+    listeners(everything)
+    authentication(everything)
+    followers()
     monitoring(everything)
 
 

@@ -20,6 +20,8 @@ from sandbox import TIMEOUT_S, documented, main, passed, require, run, wait_unti
 
 CHART = "deploy/helm/holdfast"
 FOLLOWER_PORT = 7490
+# Long enough for the controllers and the pods to act on a command before the next one.
+PAUSE_S = 3
 BACKUP_CLAIM = {
     "apiVersion": "v1",
     "kind": "PersistentVolumeClaim",
@@ -133,6 +135,27 @@ def metric(pod: Pod, name: str) -> float:
     return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), 0)
 
 
+def wait_for_backup(cluster: Cluster) -> None:
+    with connect("app") as client:
+        revision = client.put("app/last", "1")
+    name = "holdfast_backup_restorable_revision"
+    wait_until("the backup has the last write", lambda: any(metric(pod, name) >= revision for pod in followers(cluster)))
+
+
+def in_claim(recipe: str) -> str:
+    return recipe.replace("s3://backups/holdfast", "file:///backups")
+
+
+def restore(cluster: Cluster, lost: str, *, deletes_claims: bool) -> str:
+    """Follows the manual, with a pause after every command. Returns the state of the restore Job."""
+    set_values(clusterId="", restore={"enabled": True, "cluster": lost})
+    markers = ["--cascade=foreground", *(["kubectl delete pvc --selector"] if deletes_claims else []), "kubectl wait job"]
+    for line in "".join(map(documented, markers)).splitlines():
+        output = cluster.follow(line)
+        time.sleep(PAUSE_S)
+    return output
+
+
 def install(cluster: Cluster) -> None:
     set_values()
     cluster.follow(documented("kubectl create secret generic backup-key"))
@@ -216,16 +239,23 @@ def backup(cluster: Cluster, load: Load) -> None:
     run("kubectl", "delete", "pod", active.name)
     wait_until("another follower takes over", lambda: any(metric(pod, "holdfast_backup_active") for pod in followers(cluster)))
     load.stop()
-    with connect("app") as client:
-        revision = client.put("app/last", "1")
-    name = "holdfast_backup_restorable_revision"
-    wait_until("the backup has the last write", lambda: any(metric(pod, name) >= revision for pod in followers(cluster)))
-    cluster.follow(
-        documented("kubectl exec deployment/holdfast-backup -- holdfast backup list").replace("s3://backups/holdfast", "file:///backups")
-    )
+    wait_for_backup(cluster)
+    cluster.follow(in_claim(documented("kubectl exec deployment/holdfast-backup -- holdfast backup list")))
     objects = [path for path in cluster.kubelet.volume("backups").path.rglob("*") if path.is_file()]
     require(objects and not any(b"app/first" in path.read_bytes() for path in objects), "the backup is missing or not encrypted")
     passed("a spare follower takes over, and the encrypted backup has the last write")
+
+
+def mistaken_delete(cluster: Cluster, load: Load) -> None:
+    wait_for_backup(cluster)
+    with connect("app") as client:
+        revision = client.put("app/last", "2")
+        client.delete("app/first")
+        wait_for_backup(cluster)
+        cluster.follow(in_claim(documented("holdfast role grant backup read,write")).replace("48211", str(revision)))
+        require(client.get("app/first") is not None, "the key is not back")
+    load.require_no_lost_write()
+    passed("the documented steps undo a delete in a cluster with authentication")
 
 
 def all_volumes_lost(cluster: Cluster, load: Load) -> None:
@@ -236,8 +266,7 @@ def all_volumes_lost(cluster: Cluster, load: Load) -> None:
     require(all(readiness(number)[0] == 503 for number in (1, 2, 3)), "a pod came back empty")
     passed("with all volumes lost, the pods refuse to bootstrap an empty cluster")
 
-    set_values(clusterId="", restore={"enabled": True, "cluster": lost})
-    cluster.follow(documented("kubectl wait job"))
+    require("Failed" not in restore(cluster, lost, deletes_claims=False), "the restore has failed")
     load.require_no_lost_write()
     require(cluster_id(cluster) != lost, "the restored cluster has the old ID")
     upgrade(cluster, clusterId=cluster_id(cluster), restore={"enabled": False})
@@ -259,6 +288,27 @@ def majority_lost(cluster: Cluster, load: Load) -> None:
     passed("with two volumes lost, nothing is replaced, and the documented steps rebuild the cluster from the survivor")
 
 
+def volumes_lost_without_cluster_id(cluster: Cluster, load: Load) -> None:
+    """Regression: the empty cluster had no authentication, and the restore ran against its pods and could not be repeated."""
+    wait_for_backup(cluster)
+    lost = cluster_id(cluster)
+    cluster.lose_volumes(1, 2, 3)
+    cluster.wait_for_endpoints(1, 2, 3)
+    put = ["holdfast", "put", "app/a", "1", "--endpoints=holdfast:7400", "--cacert=ca.crt", "--cert=app.crt", "--key=app.key"]
+    done = subprocess.run(put, check=False, capture_output=True, text=True)
+    require(done.returncode != 0 and "--initial-admin" in done.stderr, f"the empty cluster admits a client: {done}")
+    upgrade(cluster)
+    require("root" in cluster.must("user", "list"), "the upgrade has not enabled authentication")
+    passed("a cluster that returns empty admits only root, and an upgrade enables authentication again")
+
+    cluster.must("put", "written", "1")
+    require("Failed" in restore(cluster, lost, deletes_claims=False), "a restore into a cluster with keys does not fail")
+    require("Failed" not in restore(cluster, lost, deletes_claims=True), "the second attempt has failed")
+    load.require_no_lost_write()
+    set_values(restore={"enabled": False})
+    passed("a failed restore shows at once, and the same steps succeed with new claims")
+
+
 def reinstall(cluster: Cluster, load: Load) -> None:
     """Regression: a release with fewer replicas was installed over the claims of a larger cluster."""
     set_values(clusterId=cluster_id(cluster), confirmShrinkTo=0)
@@ -275,7 +325,8 @@ def check(program: Path) -> None:
     install(cluster)
     clients(cluster)
     load = Load()
-    for step in (rolling_upgrade, lost_volume, growth, shrinking, backup, all_volumes_lost, majority_lost, reinstall):
+    disasters = (mistaken_delete, all_volumes_lost, majority_lost, volumes_lost_without_cluster_id)
+    for step in (rolling_upgrade, lost_volume, growth, shrinking, backup, *disasters, reinstall):
         step(cluster, load)
 
 

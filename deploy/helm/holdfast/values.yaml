@@ -73,7 +73,8 @@ tls:
     duration: 2160h
 
 auth:
-  # Adds the administrator `root`, which enables authentication. Setting it back to false does not disable authentication.
+  # Adds the administrator `root`, which enables authentication. Until then, the nodes admit only `root`.
+  # Setting it back to false does not disable authentication.
   enabled: false
   # A secret with the key `password`, which is read once. Without it, `root` logs in only with its certificate.
   rootPasswordSecret: ""
@@ -142,6 +143,8 @@ priorityClassName: ""
 
 podLabels: {}
 podAnnotations: {}
+# For the pods of the authentication Job and of `helm test`, for example to opt out of a service mesh's sidecar.
+jobAnnotations: {}
 serviceAccountName: ""
 terminationGracePeriodSeconds: 60
 
@@ -174,6 +177,7 @@ backup:
   replicas: 2
   every: 10s
   baseEvery: 24h
+  # To shorten it, also add --confirm-keep=TIME to extraArgs.
   keep: 7d
   # Key prefixes that are not backed up.
   exclude: []

@@ -168,7 +168,7 @@ zookeeper: 2181
 {{- end -}}
 {{- $managed := list
   "id" "peers" "join" "data" "listen" "peer_listen" "advertise" "metrics_listen" "cluster_id" "replace_wiped_after" "auto_add_address" "memory_max"
-  "insecure" "tls_cert" "tls_key" "tls_ca" "etcd_listen" "etcd_name" "etcd_plaintext" "etcd_client_certs"
+  "insecure" "initial_admin" "tls_cert" "tls_key" "tls_ca" "etcd_listen" "etcd_name" "etcd_plaintext" "etcd_client_certs"
   "zookeeper_listen" "zookeeper_plaintext" "zookeeper_client_certs" "zookeeper_anonymous" "zookeeper_sasl_users" -}}
 {{- range $key, $_ := .Values.config -}}
 {{- if has $key $managed -}}
@@ -180,6 +180,19 @@ zookeeper: 2181
 {{- end -}}
 {{- if and (hasPrefix "file:" .Values.backup.url) (not .Values.backup.existingClaim) -}}
 {{- fail "a file:// URL needs backup.existingClaim, because a pod's own files are lost with the pod" -}}
+{{- end -}}
+{{- range $name, $range := dict "every" (list 100 3600000 "100ms to 1h") "baseEvery" (list 1000 3153600000000 "1s to 36500d") "keep" (list 1000 3153600000000 "1s to 36500d, or forever") -}}
+{{- $text := get $.Values.backup $name -}}
+{{- if ne $text "forever" -}}
+{{- $units := dict "ms" 1 "s" 1000 "m" 60000 "h" 3600000 "d" 86400000 "w" 604800000 -}}
+{{- $ms := mul (regexFind "^[0-9]+" $text | atoi) (get $units (regexFind "[a-z]+$" $text)) -}}
+{{- if or (lt $ms (first $range)) (gt $ms (index $range 1)) -}}
+{{- fail (printf "backup.%s is %s, but the allowed range is %s" $name $text (last $range)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if regexMatch "^[0-9]{4}-[0-9]{2}-[0-9]{2}([T ][0-9:.,]+)?$" .Values.restore.at -}}
+{{- fail "restore.at has no time zone; append Z for UTC, or an offset such as +01:00" -}}
 {{- end -}}
 {{- if and .Values.restore.at .Values.restore.revision -}}
 {{- fail "set either restore.at or restore.revision, not both" -}}

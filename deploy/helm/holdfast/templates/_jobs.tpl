@@ -48,8 +48,3 @@ endpoints. Three names are enough, and keep the Job's spec unchanged when the cl
 {{- define "holdfast.waitForQuorum" -}}
 {{ include "holdfast.command" (list . "wait" "status" "--ready" "--allow-restoring" "--timeout" "10m" (include "holdfast.directEndpoints" .)) }}
 {{- end -}}
-
-{{/* An init container that waits until the cluster serves clients. */}}
-{{- define "holdfast.waitForCluster" -}}
-{{ include "holdfast.command" (list . "wait" "status" "--ready" "--timeout" "10m") }}
-{{- end -}}

@@ -1,19 +1,21 @@
 {{- /*
-Until the first administrator exists, any certificate has full access. The last step adds `root` and so enables authentication;
+Until the first administrator exists, the nodes admit only the certificate of `root`. The last step adds that user and so enables authentication;
 from then on the same certificate logs in as that user. Every step can be repeated, and works during a restore.
 */ -}}
 {{- define "holdfast.authSpec" -}}
 {{- $password := .Values.auth.rootPasswordSecret -}}
 {{- $timeout := "--timeout=60s" -}}
 {{- $nodes := include "holdfast.directEndpoints" . -}}
-# A failed Job would never run again, and authentication would stay disabled.
+# A failed Job would never run again, and the cluster would stay closed.
 backoffLimit: 2147483647
 template:
   metadata:
     labels:
       {{- include "holdfast.podLabels" (list . "-job" dict) | nindent 6 }}
-    # A new cluster ID runs the Job again, because a new cluster has no users.
-    annotations: {holdfast/cluster-id: {{ .Values.clusterId | quote }}}
+    # Every upgrade runs the Job again, because a cluster that has lost its volumes has no users.
+    annotations:
+      {{- $run := dict "holdfast/cluster-id" .Values.clusterId "holdfast/revision" (toString .Release.Revision) }}
+      {{- merge $run .Values.jobAnnotations | toYaml | nindent 6 }}
   spec:
     restartPolicy: OnFailure
     {{- include "holdfast.podDefaults" . | nindent 4 }}

@@ -27,6 +27,10 @@ metadata:
 spec:
   # One follower holds a lock in the cluster, and the others wait as spares. None runs during a restore.
   replicas: {{ .Values.restore.enabled | ternary 0 $backup.replicas }}
+  {{- if and $backup.existingClaim (eq (int $backup.replicas) 1) }}
+  # The old pod stops first, because a new one on another host cannot attach a ReadWriteOnce claim before that.
+  strategy: {rollingUpdate: {maxSurge: 0, maxUnavailable: 1}}
+  {{- end }}
   selector:
     matchLabels:
       {{ $selector }}
@@ -46,9 +50,6 @@ spec:
       {{- $rule := dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $apart)) }}
       affinity:
         {{- $backup.affinity | default (dict "podAntiAffinity" $rule) | toYaml | nindent 8 }}
-      # Without this wait, a follower that starts before the cluster or before its user would exit, and the kubelet would back off.
-      initContainers:
-        {{- include "holdfast.waitForCluster" . | nindent 8 }}
       containers:
         - name: follower
           {{- include "holdfast.backupContainer" . | nindent 10 }}
@@ -61,7 +62,7 @@ spec:
             - --keep={{ $backup.keep }}
             - --spool-dir=/var/spool/holdfast
             - --spool-bytes-max={{ $backup.spool.size | trimSuffix "B" }}B
-            - --http=0.0.0.0:7490
+            - "--http=[::]:7490"
             {{- range $backup.exclude }}
             - {{ printf "--exclude=%s" . | quote }}
             {{- end }}

@@ -84,13 +84,19 @@ spec:
             - {name: HOLDFAST_REPLACE_WIPED_AFTER, value: {{ .Values.replacement.after | quote }}}
             - {name: HOLDFAST_AUTO_ADD_ADDRESS, value: {{ include "holdfast.peer" (list . "{id}") | quote }}}
             {{- end }}
-            - {name: HOLDFAST_METRICS_LISTEN, value: "0.0.0.0:7430"}
+            # [::] includes IPv4, and also works on a host without IPv6.
+            - {name: HOLDFAST_LISTEN, value: "[::]:7400"}
+            - {name: HOLDFAST_METRICS_LISTEN, value: "[::]:7430"}
             - {name: HOLDFAST_DATA, value: /var/lib/holdfast/data}
             {{- with include "holdfast.memoryMax" . }}
             - {name: HOLDFAST_MEMORY_MAX, value: {{ . }}}
             {{- end }}
+            {{- if .Values.auth.enabled }}
+            # A new cluster has no users. It admits only root until the Job has enabled authentication.
+            - {name: HOLDFAST_INITIAL_ADMIN, value: root}
+            {{- end }}
             {{- if .Values.etcd.enabled }}
-            - {name: HOLDFAST_ETCD_LISTEN, value: "0.0.0.0:2379"}
+            - {name: HOLDFAST_ETCD_LISTEN, value: "[::]:2379"}
             - {name: HOLDFAST_ETCD_NAME, value: $(POD_NAME)}
             {{- if .Values.etcd.plaintext }}
             - {name: HOLDFAST_ETCD_PLAINTEXT, value: "true"}
@@ -99,7 +105,7 @@ spec:
             {{- end }}
             {{- end }}
             {{- if .Values.zookeeper.enabled }}
-            - {name: HOLDFAST_ZOOKEEPER_LISTEN, value: "0.0.0.0:2181"}
+            - {name: HOLDFAST_ZOOKEEPER_LISTEN, value: "[::]:2181"}
             {{- if .Values.zookeeper.plaintext }}
             - {name: HOLDFAST_ZOOKEEPER_PLAINTEXT, value: "true"}
             {{- else }}
@@ -175,7 +181,9 @@ spec:
         {{- end }}
   {{- /* Claim templates are immutable, so they take neither the common labels nor anything that depends on a version. */}}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
         labels:
           {{ $selector }}
