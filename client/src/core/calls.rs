@@ -55,14 +55,20 @@ impl Core {
             self.lose_session(session, "the request to open it was cancelled");
         } else if role == Role::Caller && !self.make_orphan(ticket) {
             let pending = self.call(ticket);
-            let sent_write = sent_on.filter(|_| pending.changes_state());
             if pending.class == Class::Ordinary && now.since(pending.submitted_at) >= BACKLOG_US {
                 self.queue.counts(now).abandoned += 1;
             }
-            if let Some((conn, id)) = sent_write {
-                self.conn_mut(conn).mark_abandoned_write(id);
-            }
+            self.mark_if_sent_write(ticket);
             self.remove(ticket);
+        }
+    }
+
+    /// Records that a call's caller has stopped waiting, if the call is a write in flight.
+    pub(super) fn mark_if_sent_write(&mut self, ticket: Ticket) {
+        let pending = self.call(ticket);
+        let is_write = pending.role == Role::Caller && pending.changes_state();
+        if let Some((conn, id)) = pending.sent_on.filter(|_| is_write) {
+            self.conn_mut(conn).mark_abandoned_write(id);
         }
     }
 

@@ -103,6 +103,7 @@ impl Core {
             if self.make_orphan(ticket) {
                 self.outputs.push_back(Output::Done { ticket, result: Err(error) });
             } else {
+                self.mark_if_sent_write(ticket);
                 self.cancel_stream(now, ticket);
                 self.finish(ticket, Err(error));
             }

@@ -73,3 +73,16 @@ fn release_does_not_overtake_an_abandoned_write() {
     world.answer_to("a:1", write, &PUT_DONE);
     assert_ne!(release(&mut world), conn_of(write));
 }
+
+#[test]
+fn release_does_not_overtake_a_write_that_timed_out() {
+    // Only a cancelled write held back a release.
+    let (mut world, session) = World::with_session();
+    let ticket = world.call(put(), 100 * MS);
+    let write = world.take("a:1").id;
+    world.advance(100 * MS);
+    assert_eq!(world.certainty(ticket), Certainty::Unknown);
+    world.core.release_unwatched(world.now, session, Bytes::from_static(b"l"), 1);
+    world.drain_outputs();
+    assert_eq!(conn_of(world.take("a:1").id), conn_of(write));
+}
