@@ -14,6 +14,15 @@ pub(super) enum Lane {
     Data,
 }
 
+impl Lane {
+    pub(super) fn other(self) -> Lane {
+        match self {
+            Lane::Control => Lane::Data,
+            Lane::Data => Lane::Control,
+        }
+    }
+}
+
 /// The priority class of a request. Classes are sent in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Class {

@@ -19,6 +19,8 @@ const LOADED_SILENCE_US_MAX: u64 = 3_000_000;
 /// no caller wants, if they are also `UNWANTED_LATENCY_US` late.
 const UNWANTED_BYTES_MAX: usize = 256 << 10;
 const UNWANTED_LATENCY_US: u64 = 1_000_000;
+/// How long both lanes share a connection before the client tries for a second one, in microseconds.
+const UNSHARE_AFTER_US: u64 = 1_000_000;
 
 impl Core {
     /// Reports that DNS resolution has started for a requested connection. Resolution has its own
@@ -131,6 +133,31 @@ impl Core {
     pub(super) fn ready_conn(&self, endpoint: usize, lane: Lane) -> Option<ConnId> {
         let first = self.endpoints.get(endpoint).conns(lane).first().copied();
         first.filter(|conn| self.conn(*conn).phase == Phase::Ready)
+    }
+
+    /// Returns whether the lane of `conn` has no other connection, but could use the other lane's.
+    pub(super) fn can_share_lane(&self, conn: ConnId) -> bool {
+        let Conn { endpoint, lane, .. } = *self.conn(conn);
+        self.endpoints.get(endpoint).conns(lane) == [conn]
+            && self.ready_conn(endpoint, lane.other()).is_some()
+    }
+
+    /// Closes a connection that a node has rejected at its connection limit, and moves its traffic to
+    /// the other lane. The node has not failed, so the client stays with it.
+    pub(super) fn share_lane(&mut self, now: Micros, conn: ConnId) {
+        let endpoint = self.endpoints.get_mut(self.conn(conn).endpoint);
+        (endpoint.unshare_at, endpoint.is_slow) = (Some(now.plus(UNSHARE_AFTER_US)), false);
+        self.retire_conn(now, conn);
+    }
+
+    /// Tries to give `lane` its own connection again, if it shares one and an attempt is due.
+    pub(super) fn unshare_lane(&mut self, now: Micros, endpoint: usize, lane: Lane) {
+        let known = self.endpoints.get(endpoint);
+        if known.unshare_at.is_some_and(|at| at.max(known.retry_at) <= now)
+            && known.conns(lane).is_empty()
+        {
+            self.connect(now, endpoint, lane);
+        }
     }
 
     /// Tells the driver to close a connection, and handles it as failed.

@@ -122,7 +122,7 @@ impl Core {
         let endpoint = pending.endpoint.unwrap_or(self.endpoints.leader());
         pending.sent_on.is_none()
             && self.last_errors.is_empty()
-            && self.ready_conn(endpoint, pending.class.lane()).is_some()
+            && self.ready_conn(endpoint, self.lane_for(endpoint, pending.class)).is_some()
     }
 
     /// Postpones a deadline that has passed, if [`Core::adapt_deadline`] allows that. Returns

@@ -174,6 +174,7 @@ impl Core {
     /// Returns the connection to `endpoint` that can take a request of `class` now. Starts
     /// connecting if a connection is missing and the backoff has expired.
     fn conn_with_room(&mut self, now: Micros, endpoint: usize, class: Class) -> Option<ConnId> {
+        self.unshare_lane(now, endpoint, class.lane());
         match self.route(endpoint, class) {
             Route::Ready(conn) => return Some(conn),
             Route::Missing if self.endpoints.get(endpoint).retry_at <= now => {
@@ -185,7 +186,8 @@ impl Core {
     }
 
     fn route(&self, endpoint: usize, class: Class) -> Route {
-        let conns = self.endpoints.get(endpoint).conns(self.lane_for(endpoint, class));
+        let lane = self.lane_for(endpoint, class);
+        let conns = self.endpoints.get(endpoint).conns(lane);
         for conn in conns {
             let link = self.conn(*conn);
             if !class.may_wait() || link.accepts_waits() {
@@ -193,16 +195,22 @@ impl Core {
                 return if is_ready { Route::Ready(*conn) } else { Route::Busy };
             }
         }
-        if conns.len() < CONNS_PER_LANE_MAX { Route::Missing } else { Route::Busy }
+        let may_connect = lane == class.lane() && conns.len() < CONNS_PER_LANE_MAX;
+        if may_connect { Route::Missing } else { Route::Busy }
     }
 
     /// Returns the lane for a request of `class`. A release follows the abandoned writes in flight.
-    /// If it overtook them, they could take effect under the lock's next holder.
-    fn lane_for(&self, endpoint: usize, class: Class) -> Lane {
+    /// If it overtook them, they could take effect under the lock's next holder. A lane for
+    /// which the node has no free connection uses the other lane.
+    pub(super) fn lane_for(&self, endpoint: usize, class: Class) -> Lane {
         let follows_writes = class == Class::Release
             && (self.ready_conn(endpoint, Lane::Data))
                 .is_some_and(|data| self.conn(data).has_abandoned_writes());
-        if follows_writes { Lane::Data } else { class.lane() }
+        let lane = if follows_writes { Lane::Data } else { class.lane() };
+        let is_shared = self.endpoints.get(endpoint).unshare_at.is_some()
+            && self.ready_conn(endpoint, lane).is_none()
+            && self.ready_conn(endpoint, lane.other()).is_some();
+        if is_shared { lane.other() } else { lane }
     }
 
     /// Returns when to try again to send `class` to `endpoint`. `resumes_at` is the end of the

@@ -33,6 +33,9 @@ pub(super) struct Endpoint {
     pub(super) failures: u32,
     /// The earliest time for the next connection attempt.
     pub(super) retry_at: Micros,
+    /// Set while the node is at its connection limit and both lanes share one connection: the
+    /// earliest time to try for the second connection again.
+    pub(super) unshare_at: Option<Micros>,
     /// Until this time, the search for a leader prefers other nodes.
     avoided_until: Micros,
     /// Whether the current connection attempt is slow to complete its handshake.
@@ -57,6 +60,7 @@ impl Endpoint {
             probe: None,
             failures: 0,
             retry_at: Micros(0),
+            unshare_at: None,
             avoided_until: Micros(0),
             is_slow: false,
             disconnected_at: None,

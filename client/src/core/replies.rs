@@ -29,6 +29,11 @@ impl Core {
                 }
                 return self.handle_permanent_rejection(now, conn, refusal);
             }
+            Ok(Err(refusal))
+                if refusal.code == ErrorCode::TooManyRequests && self.can_share_lane(conn) =>
+            {
+                return self.share_lane(now, conn);
+            }
             Ok(Err(refusal)) => {
                 self.avoid_if_declining(now, conn, &refusal);
                 return self.close_conn(now, conn, &refusal.to_string());
@@ -52,6 +57,7 @@ impl Core {
         self.latency.record(now, round_trip_us);
         let known = self.endpoints.get_mut(endpoint);
         (known.failures, known.is_slow, known.refusal) = (0, false, None);
+        known.unshare_at = None;
         if std::mem::take(&mut self.adopts_next_ready) {
             self.endpoints.set_leader(endpoint);
         }

@@ -86,3 +86,31 @@ fn release_does_not_overtake_a_write_that_timed_out() {
     world.drain_outputs();
     assert_eq!(conn_of(world.take("a:1").id), conn_of(write));
 }
+
+#[test]
+fn session_uses_the_data_connection_while_the_node_accepts_no_other() {
+    // Session requests waited for a control connection until they timed out.
+    let mut world = World::with_leader();
+    let data = world.link("a:1");
+    world.core.open_session(world.now, 10_000, Bytes::new(), world.now.plus(5_000 * MS));
+    let Some(Output::Connect { conn, .. }) = world.core.poll_output() else {
+        panic!("the client opens a control connection");
+    };
+    world.addrs.insert(conn, "a:1".to_owned());
+    world.core.connected(world.now, conn);
+    let mut wire = BytesMut::new();
+    Refusal::not_done(ErrorCode::TooManyRequests, "full").encode_into(1, &mut wire);
+    world.deliver_on(conn, wire);
+    let open = world.take("a:1").id;
+    assert_eq!(conn_of(open), Some(data));
+    let opened = Response::SessionOpened { session: 9, generation: 1, ttl_ms: 10_000 };
+    world.answer_to("a:1", open, &opened);
+
+    // The first keep-alive also retries the control connection, and the second one uses it.
+    for is_shared in [true, false] {
+        world.advance(3_400 * MS);
+        let keep_alive = world.take("a:1").id;
+        assert_eq!(conn_of(keep_alive) == Some(data), is_shared);
+        world.answer_to("a:1", keep_alive, &Response::SessionAlive { ttl_ms: 10_000 });
+    }
+}
