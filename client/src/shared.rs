@@ -10,6 +10,7 @@
 
 mod batch;
 mod reply;
+mod room;
 mod sessions;
 
 use std::collections::BTreeMap;
@@ -20,10 +21,11 @@ use std::time::Duration;
 
 use protocol::{Certainty, Response};
 use tokio::runtime;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::batch::{BatchId, Batches};
 pub(crate) use self::reply::{Reply, Submission};
+use self::room::Room;
 use crate::clock::{Clock, micros_of};
 use crate::core::{
     Core, EXTENSION_US_MAX, IdMap, Micros, Output, SessionKey, Ticket, WatchId, WatchOutput,
@@ -67,8 +69,6 @@ impl Timeout {
 
 pub(crate) struct Shared {
     state: Mutex<State>,
-    /// The free space for unfinished reads and writes, one permit per byte.
-    room: Semaphore,
     queue_bytes_max: u32,
     runtime: runtime::Handle,
 }
@@ -78,6 +78,7 @@ struct State {
     clock: Clock,
     /// The calls whose caller has not taken the result yet, by ticket.
     waiters: IdMap<Waiter>,
+    room: Room,
     batches: Batches,
     /// The published state of each session that is not lost.
     sessions: BTreeMap<SessionKey, watch::Sender<SessionState>>,
@@ -91,9 +92,8 @@ struct State {
     settling: Vec<oneshot::Sender<()>>,
     /// The outputs of the core that the driver has yet to carry out.
     io: Vec<Output>,
-    /// The tasks to wake, and the permits to return to `room`, once the mutex is free.
+    /// The tasks to wake once the mutex is free.
     wakers: Vec<Waker>,
-    freed_bytes: usize,
     /// The driver's waker, unless the driver has been woken since its last turn.
     driver: Option<Waker>,
     /// When the driver's next turn is due at the latest.
@@ -115,7 +115,7 @@ enum Phase {
 
 /// The recipient of a call's result.
 enum Waiter {
-    /// A [`Reply`], whose call holds `bytes` permits of `Shared::room`.
+    /// A [`Reply`], whose call holds `bytes` of the [`Room`].
     Caller { waker: Option<Waker>, bytes: u32 },
     /// A [`Reply`] that has been woken, and has not taken its result yet.
     Done(Result<Response>),
@@ -137,12 +137,12 @@ pub(crate) struct Turn {
 impl Shared {
     /// Requires: the caller runs in a tokio runtime.
     pub(crate) fn new(core: Core, clock: Clock, queue_bytes_max: usize) -> Shared {
-        let permits = queue_bytes_max.clamp(1, Semaphore::MAX_PERMITS);
-        let queue_bytes_max = u32::try_from(permits).unwrap_or(u32::MAX);
+        let queue_bytes_max = u32::try_from(queue_bytes_max.max(1)).unwrap_or(u32::MAX);
         let state = State {
             core,
             clock,
             waiters: IdMap::default(),
+            room: Room::new(queue_bytes_max),
             batches: Batches::default(),
             sessions: BTreeMap::new(),
             watches: BTreeMap::new(),
@@ -151,18 +151,12 @@ impl Shared {
             settling: Vec::new(),
             io: Vec::new(),
             wakers: Vec::new(),
-            freed_bytes: 0,
             driver: None,
             turn_due_at: Micros::NEVER,
             grace_until: None,
             phase: Phase::Running,
         };
-        Shared {
-            state: Mutex::new(state),
-            room: Semaphore::new(queue_bytes_max as usize),
-            queue_bytes_max,
-            runtime: runtime::Handle::current(),
-        }
+        Shared { state: Mutex::new(state), queue_bytes_max, runtime: runtime::Handle::current() }
     }
 
     /// Calls the core. Does nothing if the driver has stopped, because all sessions and watches have
@@ -227,8 +221,7 @@ impl Shared {
     pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.stop();
-        self.unlock(state, &mut Vec::new());
-        self.room.close();
+        Shared::unlock(state, &mut Vec::new());
     }
 
     /// Runs one turn of the driver: `deliver` passes the events of the connections to the core, and
@@ -246,6 +239,8 @@ impl Shared {
         }
         let now = state.clock.now();
         deliver(&mut state.core, now);
+        state.route_outputs();
+        state.admit_waiting(now);
         state.tick(now);
         state.route_outputs();
         state.batches.feed(now, &mut state.core, &mut state.waiters);
@@ -261,7 +256,7 @@ impl Shared {
         }
         state.driver.get_or_insert_with(|| driver.clone());
         let continues = state.phase == Phase::Running || state.core.pending_calls() > 0;
-        self.unlock(guard, &mut turn.wakers);
+        Shared::unlock(guard, &mut turn.wakers);
         continues
     }
 
@@ -276,7 +271,7 @@ impl Shared {
         let result = act(&mut state, now);
         state.route_outputs();
         let driver = state.driver.take();
-        self.unlock(state, &mut Vec::new());
+        Shared::unlock(state, &mut Vec::new());
         if let Some(driver) = driver {
             driver.wake();
         }
@@ -296,15 +291,11 @@ impl Shared {
     /// Frees the mutex, and then wakes the callers, which would otherwise find it locked. `spare` is
     /// an empty buffer.
     #[inline]
-    fn unlock(&self, mut state: MutexGuard<'_, State>, spare: &mut Vec<Waker>) {
-        let freed_bytes = mem::take(&mut state.freed_bytes);
+    fn unlock(mut state: MutexGuard<'_, State>, spare: &mut Vec<Waker>) {
         if !state.wakers.is_empty() {
             mem::swap(&mut state.wakers, spare);
         }
         drop(state);
-        if freed_bytes > 0 {
-            self.room.add_permits(freed_bytes);
-        }
         spare.drain(..).for_each(Waker::wake);
     }
 }
@@ -341,7 +332,7 @@ impl State {
         match waiter {
             Waiter::Caller { waker, bytes } => {
                 self.wakers.extend(waker.take());
-                self.freed_bytes += *bytes as usize;
+                self.room.free_bytes += *bytes;
                 *waiter = Waiter::Done(result);
             }
             Waiter::Batch { batch, index } => {
@@ -376,7 +367,7 @@ impl State {
     }
 
     fn wake_at(&self, now: Micros) -> Micros {
-        if self.batches.can_feed(&self.core) {
+        if self.room.can_admit() || self.batches.can_feed(&self.core) {
             now
         } else if let Some(until) = self.grace_until {
             until
@@ -388,7 +379,8 @@ impl State {
     }
 
     fn is_settled(&self) -> bool {
-        self.core.is_settled() && self.cleanups == 0 && !self.batches.has_unfed_calls()
+        let has_unsubmitted = self.batches.has_unfed_calls() || !self.room.waiting.is_empty();
+        self.core.is_settled() && self.cleanups == 0 && !has_unsubmitted
     }
 
     fn stop(&mut self) {
@@ -399,6 +391,8 @@ impl State {
             Waiter::Caller { waker, .. } => waker.clone(),
             Waiter::Done(_) | Waiter::Batch { .. } => None,
         });
+        let callers =
+            callers.chain(self.room.waiting.values().filter_map(|call| call.waker.clone()));
         self.wakers.extend(callers.chain(self.batches.wakers()).chain(self.driver.take()));
         for sender in mem::take(&mut self.sessions).into_values() {
             let reason = "the client is closed, because its tokio runtime has shut down".to_owned();

@@ -1,11 +1,13 @@
 //! The future of one call: it waits for room in the queue, submits the call, and takes the result.
 
+use std::future::pending;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use protocol::{Certainty, Expect, Request, Response, Tally};
 
+use super::room::{Place, WaitingCall};
 use super::{Phase, Shared, State, Timeout, Waiter, closed};
 use crate::clock::within;
 use crate::core::{Call, CallOptions, Micros, SessionKey, Target, Ticket, is_control};
@@ -27,16 +29,20 @@ pub(crate) struct Submission {
     pub(crate) is_urgent: bool,
 }
 
-/// A wait for room in the queue. Its result is the time at which the wait began.
-type Admission<'a> = Pin<Box<dyn Future<Output = Result<Micros>> + Send + Sync + 'a>>;
+/// A wait for room in the queue.
+struct Admission {
+    place: Place,
+    /// Completes when the call's timeout expires.
+    timer: Pin<Box<dyn Future<Output = Option<()>> + Send + Sync>>,
+}
 
 /// The result of a call. Dropping it abandons the call.
 #[must_use = "a call is submitted when its future is first polled"]
 pub(crate) struct Reply<'a> {
     shared: &'a Shared,
-    /// The call, until it is submitted.
+    /// The call, until the first poll.
     submission: Option<Submission>,
-    admission: Option<Admission<'a>>,
+    admission: Option<Admission>,
     /// The call's ticket, from its submission until its result is taken.
     ticket: Option<Ticket>,
 }
@@ -70,32 +76,33 @@ impl Shared {
         let bytes = CALL_OVERHEAD_BYTES + payload_bytes(&call.request);
         u32::try_from(bytes).unwrap_or(u32::MAX).min(self.queue_bytes_max)
     }
+}
 
-    /// Takes `bytes` of the queue, after the callers that have waited longer.
-    async fn wait_for_room(&self, bytes: u32, timeout: Timeout) -> Result<Micros> {
-        let began = self.lock().clock.now();
-        let certainty = Certainty::NotDone;
-        let Some(room) = within(timeout.duration, self.room.acquire_many(bytes)).await else {
-            let cause = format!(
-                "which stayed at its limit of {} bytes; make fewer calls at a time, or raise \
-                 `queue_bytes_max`",
-                self.queue_bytes_max
-            );
-            return Err(Error::expired_in_queue(certainty, &cause));
-        };
-        room.map_err(|_| Error::Closed { certainty })?.forget();
-        Ok(began)
+impl State {
+    /// Passes a call to the core. Requires: the queue has room for the call.
+    #[inline]
+    pub(super) fn submit(&mut self, now: Micros, call: WaitingCall) -> Ticket {
+        let WaitingCall { submission, bytes, began, waker } = call;
+        let Submission { request, session, target, timeout, is_urgent } = submission;
+        let is_control = is_urgent && payload_bytes(&request) <= CONTROL_BYTES_MAX;
+        let options = CallOptions { submitted_at: began, adapts: timeout.adapts, is_control };
+        let call = Call { request, session, target, deadline: timeout.deadline(began) };
+        let ticket = self.core.submit_unsent(now, call, options);
+        self.room.free_bytes -= bytes;
+        self.waiters.insert(ticket.0, Waiter::Caller { waker, bytes });
+        ticket
     }
 }
 
 impl Reply<'_> {
     /// Abandons the call. Returns its result if that has already arrived.
     pub(crate) fn cancel(&mut self) -> Option<Result<Response>> {
+        self.stop_waiting();
         let ticket = self.ticket.take()?;
         let cancelled = self.shared.update(|state, now| match state.waiters.remove(ticket.0)? {
             Waiter::Done(result) => Some(result),
             Waiter::Caller { bytes, .. } => {
-                state.freed_bytes += bytes as usize;
+                state.room.free_bytes += bytes;
                 state.core.discard(now, ticket);
                 None
             }
@@ -104,35 +111,63 @@ impl Reply<'_> {
         cancelled.ok().flatten()
     }
 
-    fn poll_submit(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        let (shared, call) = (self.shared, self.submission.as_ref().expect(NOT_FINISHED));
-        let bytes = shared.queue_bytes(call);
-        if self.admission.is_none() && bytes > 0 {
-            match shared.room.try_acquire_many(bytes) {
-                Ok(room) => room.forget(),
-                Err(_) => {
-                    self.admission = Some(Box::pin(shared.wait_for_room(bytes, call.timeout)));
-                }
+    /// Submits the call, or makes it wait for room.
+    fn start(&mut self, cx: &Context<'_>, submission: Submission) -> Result<()> {
+        let (shared, duration) = (self.shared, submission.timeout.duration);
+        let (bytes, waker) = (shared.queue_bytes(&submission), Some(cx.waker().clone()));
+        shared.update(|state, now| {
+            let call = WaitingCall { submission, bytes, began: now, waker };
+            if state.room.is_free_for(bytes) {
+                self.ticket = Some(state.submit(now, call));
+            } else {
+                let timer = Box::pin(within(duration, pending()));
+                self.admission = Some(Admission { place: state.room.wait(call), timer });
             }
+        })
+    }
+
+    /// Waits until the driver has submitted the call, which then has a ticket.
+    fn poll_admission(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        let admission = self.admission.as_mut().expect(NOT_FINISHED);
+        let has_expired = admission.timer.as_mut().poll(cx).is_ready();
+        let mut state = self.shared.lock();
+        let is_stopped = state.phase == Phase::Stopped;
+        if let Some(call) = state.room.waiting.get_mut(&admission.place)
+            && !has_expired
+            && !is_stopped
+        {
+            register(&mut call.waker, cx);
+            return Poll::Pending;
         }
-        let began = match &mut self.admission {
-            Some(admission) => Some(ready!(admission.as_mut().poll(cx))?),
-            None => None,
-        };
-        self.admission = None;
-        let waiter = Waiter::Caller { waker: Some(cx.waker().clone()), bytes };
-        self.ticket = Some(shared.update(|state, now| {
-            let Submission { request, session, target, timeout, is_urgent } =
-                self.submission.take().expect(NOT_FINISHED);
-            let submitted_at = began.unwrap_or(now);
-            let is_control = is_urgent && payload_bytes(&request) <= CONTROL_BYTES_MAX;
-            let options = CallOptions { submitted_at, adapts: timeout.adapts, is_control };
-            let call = Call { request, session, target, deadline: timeout.deadline(submitted_at) };
-            let ticket = state.core.submit_unsent(now, call, options);
-            state.waiters.insert(ticket.0, waiter);
-            ticket
-        })?);
-        Poll::Ready(Ok(()))
+        drop(state);
+        self.stop_waiting();
+        let certainty = Certainty::NotDone;
+        Poll::Ready(match self.ticket {
+            Some(_) => Ok(()),
+            None if is_stopped => Err(Error::Closed { certainty }),
+            None => {
+                let cause = format!(
+                    "which stayed at its limit of {} bytes; make fewer calls at a time, or raise \
+                     `queue_bytes_max`",
+                    self.shared.queue_bytes_max
+                );
+                Err(Error::expired_in_queue(certainty, &cause))
+            }
+        })
+    }
+
+    /// Ends the wait for room, if any. Takes the call's ticket if the driver has submitted it.
+    fn stop_waiting(&mut self) {
+        let Some(Admission { place, .. }) = self.admission.take() else { return };
+        let mut state = self.shared.lock();
+        self.ticket = state.room.admitted.remove(&place);
+        let unsent = state.room.waiting.remove(&place);
+        // The next call may fit now, or the client may have settled.
+        let driver = state.driver.take_if(|_| unsent.is_some());
+        drop(state);
+        if let Some(driver) = driver {
+            driver.wake();
+        }
     }
 }
 
@@ -142,10 +177,16 @@ impl Future for Reply<'_> {
     type Output = Result<Response>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<Response>> {
-        let Some(ticket) = self.ticket else {
-            ready!(self.poll_submit(cx))?;
-            return Poll::Pending;
-        };
+        if let Some(submission) = self.submission.take() {
+            self.start(cx, submission)?;
+            if self.ticket.is_some() {
+                return Poll::Pending;
+            }
+        }
+        if self.ticket.is_none() {
+            ready!(self.poll_admission(cx))?;
+        }
+        let ticket = self.ticket.expect("an admitted call has a ticket");
         let mut state = self.shared.lock();
         if state.phase != Phase::Stopped
             && let Some(Waiter::Caller { waker, .. }) = state.waiters.get_mut(ticket.0)
@@ -162,7 +203,7 @@ impl Future for Reply<'_> {
 impl Drop for Reply<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.ticket.is_some() {
+        if self.ticket.is_some() || self.admission.is_some() {
             self.cancel();
         }
     }

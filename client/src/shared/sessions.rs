@@ -66,7 +66,7 @@ impl Shared {
         state.core.tick_sessions(now);
         state.route_outputs();
         let changes_at = state.core.session_changes_at(key);
-        self.unlock(state, &mut Vec::new());
+        Shared::unlock(state, &mut Vec::new());
         Duration::from_micros(changes_at.since(now))
     }
 }

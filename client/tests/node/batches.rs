@@ -100,3 +100,16 @@ async fn callers_wait_for_room_in_the_queue_and_locks_do_not() {
     assert_eq!(node.resume(), 2);
     assert!(puts.await.iter().all(Result::is_ok));
 }
+
+#[tokio::test]
+async fn call_does_not_wait_behind_futures_that_are_not_polled() {
+    // Futures in a `buffer_unordered` were given room in the queue, and held it until their next poll.
+    let node = Fake::leader().await;
+    let mut options = ClientOptions::default();
+    options.queue_bytes_max = 25_000;
+    let client = Client::connect(&[node.addr()], options).unwrap();
+    let mut puts = pin!(join_all((0..8).map(|_| client.put("k", vec![0; 10_000]))));
+    assert!(puts.as_mut().now_or_never().is_none());
+    client.get("k").await.unwrap();
+    assert!(puts.await.iter().all(Result::is_ok));
+}
