@@ -25,6 +25,7 @@ from ._messages import Certainty, Error, Welcome
 from ._platform import CONNECT_SECONDS, new_mailbox, now, prepare, seconds_until, split_endpoint
 from ._process import current_process
 from ._protocol import ConnectionState
+from ._queue import Ticket
 from ._steps import Rejected, Send, Unreachable
 from ._subscriptions import Action, Subscription
 from ._traffic import CONTROL
@@ -93,6 +94,8 @@ class Connection:
         # Prefer `poll`. Unlike `select`, it accepts any descriptor number. Unlike `epoll`, it shares no state with a forked child.
         self._poll = select.poll() if hasattr(select, "poll") else None
         self._polled_events = 0
+        self.overdue = 0
+        """The number of requests that have timed out, and that the node may still execute."""
         self.received_bytes = 0
         """The bytes that arrived during the last call of `send`."""
         self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), link)
@@ -104,13 +107,25 @@ class Connection:
         self._await_responses(1, now(), until)
         return self.state.responses.pop(self.state.hello_id)
 
-    def send(self, requests: Sequence[Body], time: float, until: float) -> list[Any]:
-        """Sends requests at the current `time`, and returns a reply or an `Error` for each."""
+    def send(self, requests: Sequence[Body], time: float, until: float, stays_open: bool = False) -> list[Any]:
+        """Sends requests at the current `time`, and returns a reply or an `Error` for each.
+
+        A timeout ends the connection, unless it `stays_open`. The caller must then `drain` or close it.
+        """
         self.received_bytes, count = 0, len(requests)
         first_id = self.state.send_all(requests, time)
-        self._await_responses(count, time, until)
+        self._await_responses(count, time, until, stays_open)
         take = self.state.responses.pop
+        if stays_open and len(self.state.responses) < count:
+            timeout = Error(Code.TIMEOUT, Certainty.UNKNOWN, f"{self.state.address}: timed out waiting for a response")
+            answers = [take(request_id, timeout) for request_id in range(first_id, first_id + count)]
+            self.overdue = sum(answer is timeout for answer in answers)
+            return answers
         return [take(first_id)] if count == 1 else list(map(take, range(first_id, first_id + count)))
+
+    def drain(self) -> None:
+        """Waits for the overdue replies, or until the connection fails."""
+        self._await_responses(self.overdue, now(), float("inf"))
 
     def has_failed(self) -> bool:
         return self.state.ended is not None
@@ -149,11 +164,13 @@ class Connection:
         self.shut_down()
         self.close_descriptor()
 
-    def _await_responses(self, count: int, time: float, until: float) -> None:
+    def _await_responses(self, count: int, time: float, until: float, stays_open: bool = False) -> None:
         state = self.state
         while len(state.responses) < count:
             check_at = state.check_at()
             if time >= until:
+                if stays_open:
+                    return
                 state.end("timed out waiting for a response", Code.TIMEOUT)
             elif time >= check_at:
                 state.check(time)
@@ -264,12 +281,15 @@ class StreamConnection:
 class Pool:
     """The connections of a client in one process. Calls share it without a lock: each operation on a container is atomic."""
 
-    def __init__(self, client: str, credentials: Credentials) -> None:
+    def __init__(self, client: str, credentials: Credentials, run_locked: Callable[[Callable[[], None]], None]) -> None:
         self._client = client
+        self._run_locked = run_locked
+        """Runs a function under the client's mutex."""
         self._credentials = credentials
         self._idle: dict[tuple[str, bool], list[Connection]] = {}
         """The idle connections by address, and by whether they are for control requests."""
         self._busy: set[Connection] = set()
+        self._draining: set[Connection] = set()
         self._streaming: list[StreamConnection] = []
         self._streaming_lock = threading.Lock()
         """Serializes opening watch streams on new connections, so that they share one connection. Only background threads take it."""
@@ -279,15 +299,20 @@ class Pool:
         """Sends one request. Returns the reply, a `Subscription` or an `Error`. Passes a new connection's `Welcome` to `on_welcome`."""
         if step.stream and (subscription := self._subscribe(step.address, step.stream)):
             return subscription
-        key, cancel = (step.address, step.lane is CONTROL), step.cancel
-        connection = self._take_idle(key)
-        if connection is None:
-            self._close_stale()
-            try:
-                connection = Connection(step.address, self._client, cluster_id, _connect_until(step), self._credentials, step.link)
-            except (OSError, ValueError) as problem:
-                return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
-        is_reusable = is_streaming = False
+        key = step.address, step.lane is CONTROL
+        if connection := self._take_idle(key):
+            return self._send_on(connection, key, step, on_welcome)
+        self._close_stale()
+        try:
+            connection = Connection(step.address, self._client, cluster_id, _connect_until(step), self._credentials, step.link)
+        except (OSError, ValueError) as problem:
+            return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
+        return self._send_on(connection, key, step, on_welcome)
+
+    def _send_on(self, connection: Connection, key: tuple[str, bool], step: Send, on_welcome: Callable[[Welcome], None]) -> Any:
+        """Performs `step` on a connection, which then returns to the idle connections of `key` if it is reusable."""
+        cancel, ticket = step.cancel, step.ticket
+        is_reusable = is_handed_over = False
         try:
             self._busy.add(connection)
             if cancel:
@@ -306,20 +331,22 @@ class Pool:
                     subscription = self._subscribe(step.address, step.stream)
                     if subscription is None:
                         subscription = self._start_streaming(connection, step.stream)
-                        is_streaming = subscription is not None
+                        is_handed_over = subscription is not None
                 if subscription:
                     is_reusable = True
                     return subscription
                 if cancel:
                     cancel.waiters.add(connection.shut_down)
             sent_at = now()
-            answers = connection.send(step.batch or (step.request,), sent_at, step.until)
-            if connection.state.ended is None:
+            answers = connection.send(step.batch or (step.request,), sent_at, step.until, ticket is not None and ticket.has_effect)
+            if ticket and connection.overdue:
+                is_handed_over = self._start_draining(connection, ticket)
+            elif connection.state.ended is None:
                 is_reusable = not connection.state.outstanding()
-                if step.ticket:
-                    step.ticket.reply_bytes = connection.received_bytes
+                if ticket:
+                    ticket.reply_bytes = connection.received_bytes
                     if connection.state.last_ping[0] >= sent_at:
-                        step.ticket.link_delay = connection.state.last_ping[1]
+                        ticket.link_delay = connection.state.last_ping[1]
             elif not (cancel and cancel.was_notified):
                 # A firewall or NAT that dropped this connection has probably dropped the idle ones too.
                 self._close_idle()
@@ -328,7 +355,7 @@ class Pool:
             if cancel:
                 cancel.waiters.discard(connection.shut_down)
             self._busy.discard(connection)
-            if not is_streaming:
+            if not is_handed_over:
                 self._put_back(key, connection, is_reusable and not (cancel and cancel.was_notified))
 
     def send_on_idle(self, address: str, read: Body, time: float, until: float) -> Any:
@@ -350,7 +377,7 @@ class Pool:
     def close(self) -> None:
         """Closes all connections, including those with a request in flight."""
         self._is_closed = True
-        for connection in self._busy.copy():
+        for connection in self._busy | self._draining:
             connection.shut_down()
         for streams in list(self._streaming):
             streams.connection.shut_down()
@@ -358,11 +385,35 @@ class Pool:
 
     def close_inherited(self) -> None:
         """Closes a forked child's copies of the sockets. The parent continues to use them."""
-        for connection in [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]:
+        for connection in [*self._busy, *self._draining, *(connection for idle in self._idle.values() for connection in idle)]:
             connection.close_descriptor()
         for streams in self._streaming:
             streams.connection.close_descriptor()
             streams.close_wakeup()
+
+    def _start_draining(self, connection: Connection, ticket: Ticket) -> bool:
+        """Awaits the replies to timed-out writes in a new thread, so that a lock release can wait for them. Returns whether it started."""
+
+        def drain() -> None:
+            try:
+                if not self._is_closed:
+                    connection.drain()
+            finally:
+                self._draining.discard(connection)
+                connection.close()
+                self._run_locked(lambda: ticket.queue.on_reply(ticket, now()))
+
+        try:
+            ticket.is_on_link = True
+            self._draining.add(connection)
+            _thread.start_new_thread(drain, ())
+        except BaseException as problem:
+            ticket.is_on_link = False
+            self._draining.discard(connection)
+            if isinstance(problem, RuntimeError):  # The process cannot start a thread.
+                return False
+            raise
+        return True
 
     def _subscribe(self, address: str, request: Body) -> Optional[Subscription]:
         """Opens a watch stream on an existing stream connection to `address`. Returns `None` if no such connection has room."""

@@ -134,9 +134,11 @@ class Connection(asyncio.Protocol):
             self._pump_soon()
 
     def retire(self) -> None:
-        """Stops using this connection for new requests. It closes when its waiting calls and its watch streams have all ended."""
+        """Stops using this connection for new requests. It closes when its waiting calls, its writes and its watch streams have all ended."""
         self._is_retired = True
-        if not self._callers and not self.state.has_streams():
+        # A lock release waits for the replies to abandoned writes. Closing the connection would not stop those writes.
+        has_writes = (call.ticket.has_effect for call in self._sent.values() if call.ticket)
+        if not self._callers and not self.state.has_streams() and not any(has_writes):
             self.close()
 
     def has_capacity(self) -> bool:

@@ -45,7 +45,7 @@ class Runner(BaseRunner):
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         super().__init__(core, name, credentials)
         core.caller = _thread_id
-        self._pool = Pool(name, credentials)
+        self._pool = Pool(name, credentials, self.call)
         self._mutex: Any = threading.RLock()
         """Held while the client's logic runs, and never during I/O. Reentrant, because a signal handler may use the client."""
         self._starting = 0
@@ -128,7 +128,7 @@ class Runner(BaseRunner):
 
     def _reset_after_fork(self) -> None:
         self._pool.close_inherited()
-        self._pool, self._mutex, self._starting = Pool(self.name, self.credentials), threading.RLock(), 0
+        self._pool, self._mutex, self._starting = Pool(self.name, self.credentials, self.call), threading.RLock(), 0
 
     def _start_spawned(self) -> None:
         # Each new thread takes its work from `spawned` itself, so an interrupt here neither loses work nor starts it twice.

@@ -1,0 +1,63 @@
+"""A lock release must not overtake a write that has timed out, which would then take effect under the lock's next holder."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import unittest
+from typing import Any
+
+from fake_node import GOT, Node
+from support import TIMEOUT
+
+from holdfast_client import Client, OutcomeUnknown, aio
+from holdfast_client import _messages as m
+
+REPLIES = {
+    m.SessionOpen: m.SessionOpened(5, 1, 600_000),
+    m.SessionClose: m.SessionClosed(True),
+    m.LockAcquire: m.LockGranted(41),
+    m.LockRelease: m.LockReleased(),
+    m.Put: m.PutDone(9),
+    m.Get: GOT,
+}
+PUT_TIMEOUT = 0.5
+
+
+class ReleaseOrder(unittest.TestCase):
+    def setUp(self) -> None:
+        self.executed: list[type] = []
+        self.released, self.written = threading.Event(), threading.Event()
+        self.node = Node(self.answer)
+        self.addCleanup(self.node.close)
+
+    def answer(self, request: Any) -> Any:
+        if isinstance(request, m.Put):
+            self.released.wait(3 * PUT_TIMEOUT)
+            self.executed.append(m.Put)
+            self.written.set()
+        elif isinstance(request, (m.LockRelease, m.SessionClose)):
+            self.executed.append(type(request))
+            self.released.set()
+        return REPLIES.get(type(request), m.Pong())
+
+    def assert_put_was_first(self) -> None:
+        self.assertTrue(self.written.wait(TIMEOUT))
+        self.assertIs(self.executed[0], m.Put)
+
+    def test_release_waits_with_threads(self) -> None:
+        # Regression: the timeout closed the write's connection, so the client could not wait for the reply.
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client, client.lock("job"), self.assertRaises(OutcomeUnknown):
+            client.put("a", "stale", timeout=PUT_TIMEOUT)
+        self.assert_put_was_first()
+
+    def test_release_waits_with_asyncio(self) -> None:
+        # Regression: the client closed a connection that had been silent since the write.
+        async def run() -> None:
+            async with aio.Client(self.node.endpoint, timeout=TIMEOUT) as client, client.lock("job"):
+                await client.get("a")
+                with self.assertRaises(OutcomeUnknown):
+                    await client.put("a", "stale", timeout=PUT_TIMEOUT)
+
+        asyncio.run(run())
+        self.assert_put_was_first()
