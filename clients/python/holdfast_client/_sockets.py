@@ -28,7 +28,7 @@ from ._protocol import ConnectionState
 from ._queue import Ticket
 from ._steps import Rejected, Send, Unreachable
 from ._subscriptions import Action, Subscription
-from ._traffic import CONTROL
+from ._traffic import CONTROL, DATA
 from .errors import Code
 
 READ_BYTES = 64 * 1024
@@ -307,7 +307,15 @@ class Pool:
             connection = Connection(step.address, self._client, cluster_id, _connect_until(step), self._credentials, step.link)
         except (OSError, ValueError) as problem:
             return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
-        return self._send_on(connection, key, step, on_welcome)
+        answer = self._send_on(connection, key, step, on_welcome)
+        if isinstance(answer, Rejected) and answer.code == Code.TOO_MANY_REQUESTS:
+            # The node is at its connection limit, so borrow a connection of the other kind. Data borrows only if it has no connection
+            # to wait for, and a request that may wait never borrows, because it would block the keep-alives.
+            key = step.address, step.lane is not CONTROL
+            may_borrow = step.lane is CONTROL or (step.lane is DATA and not self._busy)
+            if may_borrow and (connection := self._take_idle(key)):
+                return self._send_on(connection, key, step, on_welcome)
+        return answer
 
     def _send_on(self, connection: Connection, key: tuple[str, bool], step: Send, on_welcome: Callable[[Welcome], None]) -> Any:
         """Performs `step` on a connection, which then returns to the idle connections of `key` if it is reusable."""

@@ -137,6 +137,17 @@ class Control(unittest.IsolatedAsyncioTestCase):
             async with client.lock("job", timeout=TIMEOUT) as lock:
                 self.assertEqual(lock.token, 41)
 
+    def test_threads_share_one_connection_if_the_node_accepts_no_more(self) -> None:
+        # Regression: control requests and data each insisted on their own connection.
+        for first in ("get", "session"):
+            node = Node(lambda request: REPLIES.get(type(request), GOT))
+            self.addCleanup(node.close)
+            with self.subTest(first=first), Client(node.endpoint, timeout=TIMEOUT / 10) as client:
+                client.get("a") if first == "get" else client.session()
+                node.defaults = {m.Hello: m.Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, "too many connections")}
+                with client.session():
+                    self.assertEqual(client.get("a"), GOT.item)
+
     async def test_cleanups_after_many_cancellations_start_a_few_at_a_time(self) -> None:
         # Regression: all cleanups ran in one iteration of the event loop, and an unrelated session missed its keep-alives.
         client = await self.connect(lambda request: None if isinstance(request, m.LockAcquire) else REPLIES[type(request)])
