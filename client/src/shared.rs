@@ -24,8 +24,9 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::batch::{BatchId, Batches};
-pub(crate) use self::reply::{Reply, Submission};
+pub(crate) use self::reply::Reply;
 use self::room::Room;
+pub(crate) use self::room::Submission;
 use crate::clock::{Clock, micros_of};
 use crate::core::{
     Core, EXTENSION_US_MAX, IdMap, Micros, Output, SessionKey, Ticket, WatchId, WatchOutput,

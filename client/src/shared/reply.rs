@@ -7,10 +7,10 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use protocol::{Certainty, Expect, Request, Response, Tally};
 
-use super::room::{Place, WaitingCall};
+use super::room::{Place, Submission, WaitingCall};
 use super::{Phase, Shared, State, Timeout, Waiter, closed};
 use crate::clock::within;
-use crate::core::{Call, CallOptions, Micros, SessionKey, Target, Ticket, is_control};
+use crate::core::{Call, CallOptions, Micros, Ticket, is_control};
 use crate::{Error, Result};
 
 /// The memory that a call needs in addition to its keys and values, in bytes.
@@ -18,16 +18,6 @@ const CALL_OVERHEAD_BYTES: usize = 512;
 /// The size limit of an urgent request on the control connection, in bytes. A larger one would
 /// delay keep-alives.
 const CONTROL_BYTES_MAX: usize = 16 << 10;
-
-/// A call that has not been submitted yet.
-pub(crate) struct Submission {
-    pub(crate) request: Request,
-    pub(crate) session: Option<SessionKey>,
-    pub(crate) target: Target,
-    pub(crate) timeout: Timeout,
-    /// Whether the request should not wait behind other data, like those for sessions and locks.
-    pub(crate) is_urgent: bool,
-}
 
 /// A wait for room in the queue.
 struct Admission {

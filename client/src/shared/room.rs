@@ -6,8 +6,20 @@
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-use super::{State, Submission};
-use crate::core::{Micros, Ticket};
+use protocol::Request;
+
+use super::{State, Timeout};
+use crate::core::{Micros, SessionKey, Target, Ticket};
+
+/// A call that has not been submitted yet.
+pub(crate) struct Submission {
+    pub(crate) request: Request,
+    pub(crate) session: Option<SessionKey>,
+    pub(crate) target: Target,
+    pub(crate) timeout: Timeout,
+    /// Whether the request should not wait behind other data, like those for sessions and locks.
+    pub(crate) is_urgent: bool,
+}
 
 /// A call's position among the calls that have had to wait for room.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
