@@ -67,12 +67,13 @@ pub struct ConnectArgs {
     token_file: Option<PathBuf>,
     #[arg(long, value_name = "NAME", help = CONTEXT_HELP, value_parser = non_empty_arg)]
     context: Option<String>,
+    // This field must precede `timeout`, because parsing a field removes it from the matches.
+    #[command(flatten)]
+    timeout_source: TimeoutSource,
     /// Maximum time to wait for the cluster, for example 500ms or 5s; the default grows to 30s
     /// while the cluster is slow
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration_arg)]
     pub timeout: Duration,
-    #[command(flatten)]
-    timeout_source: TimeoutSource,
     /// The cached endpoints and credentials from the first call to [`ConnectArgs::target`]. All
     /// clones share the cache.
     #[arg(skip)]
@@ -284,6 +285,21 @@ pub fn unexpected(response: &Response) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: every timeout counted as explicit, so none adapted to a slow cluster or link.
+    #[test]
+    fn only_an_omitted_timeout_is_the_default() {
+        #[derive(clap::Parser)]
+        struct Command {
+            #[command(flatten)]
+            connect: ConnectArgs,
+        }
+        let is_default = |words: &[&str]| {
+            <Command as clap::Parser>::parse_from(words).connect.timeout_source.is_default
+        };
+        assert!(is_default(&["holdfast"]));
+        assert!(!is_default(&["holdfast", "--timeout", "5s"]));
+    }
 
     #[test]
     fn control_characters_and_invalid_utf8_are_escaped() {
