@@ -8,7 +8,8 @@
 //! - no reply is older than one that any client received before the request was sent;
 //! - watches yield exactly their events, after the reply that set them and before any reply that
 //!   shows the change;
-//! - the writes of a connection are applied in order, and none after its session has moved;
+//! - the writes of a connection are applied in order, and none after its session has moved: after
+//!   the next connection's handshake or, if that was slow, after the reply to its first request;
 //! - a session lives for its timeout after each confirmed ping.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -29,6 +30,9 @@ const PATHS: [&str; 4] = ["/a", "/b", "/a/x", "/a/y"];
 const PAUSE_US_MAX: u64 = 150_000;
 /// The number of unanswered requests at which a connection starts no further burst.
 const PENDING_MAX: usize = 8;
+
+/// A handshake that takes this long may precede the commit that moves its session, in milliseconds.
+const SLOW_HANDSHAKE_MS: u64 = 100;
 
 const OK: i32 = 0;
 const NO_NODE: i32 = -101;
@@ -53,6 +57,7 @@ struct Link {
     session: Session,
     /// The connection that had the session when this one began.
     predecessor: Option<u64>,
+    began_ms: u64,
     pending: VecDeque<Pending>,
     numbered_writes: u64,
     watches: BTreeSet<(Watch, &'static str)>,
@@ -120,7 +125,7 @@ impl ZnodeClient {
                 format!("ZooKeeper connection {}: {packet:?}", link.number)
             });
             match packet {
-                Packet::Handshake(session) => link.check_handshake(session, ctx),
+                Packet::Handshake(session) => link.check_handshake(session, now_ms, ctx),
                 Packet::Reply(reply) => link.check_reply(reply, ctx),
                 Packet::Event(event) => link.check_event(&event, ctx),
             }
@@ -149,6 +154,7 @@ impl ZnodeClient {
             slot,
             session,
             predecessor,
+            began_ms: now_ms,
             pending: VecDeque::new(),
             numbered_writes: 0,
             watches: BTreeSet::new(),
@@ -208,14 +214,21 @@ impl Link {
         }
     }
 
-    fn check_handshake(&mut self, granted: Session, ctx: &mut Context) -> Result<(), String> {
+    fn check_handshake(
+        &mut self,
+        granted: Session,
+        process_ms: u64,
+        ctx: &mut Context,
+    ) -> Result<(), String> {
         let (asked, now_us) = (std::mem::replace(&mut self.session, granted), ctx.now_us());
         if granted.id == 0 {
             ctx.znode_checker.sessions[self.slot].take_if(|it| it.0.id == asked.id);
             return ctx.ttl_checker.record(SessionEvent::Ended { session: asked.id }, 0, now_us);
         }
         ctx.znode_checker.sessions[self.slot] = Some((granted, self.number));
-        ctx.znode_checker.fence(self.predecessor);
+        if process_ms < self.began_ms + SLOW_HANDSHAKE_MS {
+            ctx.znode_checker.fence(self.predecessor);
+        }
         ctx.counters.znode_session_moves += u64::from(self.predecessor.is_some());
         ensure(asked.id == 0 || asked == granted, || format!("{asked:?} resumes as {granted:?}"))
     }
@@ -236,6 +249,7 @@ impl Link {
             return ctx.ttl_checker.record(lives, committed, now_us);
         }
         let checker = &mut ctx.znode_checker;
+        checker.fence(self.predecessor);
         checker.acknowledged = checker.acknowledged.max(zxid);
         let zxid_min = zxid_min.max(self.event_zxid);
         ensure(zxid >= zxid_min, || format!("{pending:?} shows {zxid}, before {zxid_min}"))?;
