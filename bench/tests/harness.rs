@@ -167,7 +167,7 @@ fn client_library_is_measured_in_every_part() {
     let speed = report["speed"].as_array().unwrap().iter();
     assert_all_worked(&speed.map(|row| row["rounds"][0].clone()).collect(), 2 * cases);
     assert_all_worked(&report["overload"], 1);
-    // A link of 100 Mbit/s carries fewer than 1,250 values of 10 kB per second, apart from a burst.
+    // A link of 100 Mbit/s carries fewer than 1,250 values of 10 kB per second, except in a burst.
     assert!(report["overload"][0]["ops_per_s"].as_f64() < Some(1400.0), "{report}");
     assert_eq!(report["locks"][0]["lost"], 0);
 }

@@ -1,8 +1,8 @@
 //! The worker that takes base backups.
 //!
 //! It writes a base to a temporary file before it uploads it. The cluster retains the base's revision
-//! for only so many changes, so the scan must not wait for the store. The upload follows that of the
-//! changes up to the base, without which the archive would have a gap.
+//! for a limited number of changes, so the scan must not wait for the store. The worker uploads the
+//! base only after the changes that precede it, because the archive would otherwise have a gap.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
