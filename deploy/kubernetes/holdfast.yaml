@@ -143,7 +143,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: holdfast
-          image: holdfast:0.1.2
+          image: holdfast:0.1.4
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
