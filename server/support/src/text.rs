@@ -1,8 +1,23 @@
-//! Decodes text files in the encodings that common editors and shells produce.
+//! Reads the text files that people write, however their editor or shell saved or passed them.
+//!
+//! [`read`] is the reader for every such file. It handles the encoding, the line endings, pipes and
+//! the size limit, so a parser sees only UTF-8 with line feeds. It trims nothing, because a space
+//! can be part of a password.
 
-use std::fs::File;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// The text of one pipe, once it has been read.
+type PipeText = Arc<Mutex<Option<String>>>;
+
+/// The pipes that this process has read, by device and inode. A pipe yields its contents only once.
+static PIPES: Mutex<BTreeMap<(u64, u64), PipeText>> = Mutex::new(BTreeMap::new());
 
 /// Why a text file cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -39,16 +54,47 @@ pub enum TextError {
          UTF-8"
     )]
     NotUtf16,
+    /// The file starts with a UTF-32 byte order mark.
+    #[error("the file is UTF-32; save the file as UTF-8")]
+    Utf32,
 }
 
-/// Reads and [decodes](decode) a file of at most `mib_max` MiB. The file may be a pipe, which has
-/// its contents only once, so the caller must keep the result.
+/// Reads a file of at most `mib_max` MiB, [decodes](decode) it and [normalizes](normalize) it.
+///
+/// The file may be a pipe, such as `<(COMMAND)` or `/dev/stdin`. Reading a pipe again returns the
+/// text of the first read.
 pub fn read(path: &Path, mib_max: u32) -> Result<String, ReadError> {
+    let read_file = || read_from(File::open(path)?, mib_max);
+    let metadata = fs::metadata(path)?;
+    if !metadata.file_type().is_fifo() {
+        return read_file();
+    }
+    let id = (metadata.dev(), metadata.ino());
+    let pipe = PIPES.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone();
+    let mut text = pipe.lock().unwrap_or_else(PoisonError::into_inner);
+    match &*text {
+        Some(text) => Ok(text.clone()),
+        None => Ok(text.insert(read_file()?).clone()),
+    }
+}
+
+/// Like [`read`], for a stream such as standard input.
+pub fn read_from(source: impl Read, mib_max: u32) -> Result<String, ReadError> {
     let (bytes_max, mut bytes) = (u64::from(mib_max) << 20, Vec::new());
-    if File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+    if source.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
         return Err(ReadError::TooLarge(mib_max));
     }
-    Ok(decode(&bytes)?)
+    Ok(normalize(&decode(&bytes)?))
+}
+
+/// Converts line endings to line feeds, and removes the byte order marks that concatenating files
+/// leaves at the start of lines.
+///
+/// A lone carriage return ends a line only in a text without line feeds. Elsewhere it is data.
+pub fn normalize(text: &str) -> String {
+    let ending = if text.contains('\n') { "\r\n" } else { "\r" };
+    let text = text.replace(ending, "\n");
+    text.split_inclusive('\n').map(|line| line.trim_start_matches(BYTE_ORDER_MARK)).collect()
 }
 
 /// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell. A byte order mark is optional.
@@ -57,6 +103,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     // UTF-16, that character has one zero byte, whose position gives the byte order.
     match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest),
+        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => Err(TextError::Utf32),
         [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
         [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
@@ -65,13 +112,33 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     }
 }
 
-/// Escapes control characters for an error message, where a carriage return would overwrite the
-/// line.
+/// Escapes control characters and invisible characters for an error message, where a carriage
+/// return would overwrite the line and a no-break space would look correct.
 pub fn visible(value: &str) -> String {
+    let is_hidden = |letter: char| {
+        letter.is_control()
+            || (letter.is_whitespace() && letter != ' ')
+            || [BYTE_ORDER_MARK, '\u{200b}'].contains(&letter)
+    };
     let shown = |letter: char| {
-        if letter.is_control() { letter.escape_default().collect() } else { letter.to_string() }
+        if is_hidden(letter) { letter.escape_default().collect() } else { letter.to_string() }
     };
     value.chars().map(shown).collect::<Vec<String>>().concat()
+}
+
+/// Formats a count with its noun: `1 key`, `2 keys`, `2 entries`, `2 watches`.
+pub fn counted<N>(count: N, noun: &str) -> String
+where
+    N: Copy + std::fmt::Display + PartialEq + From<u8>,
+{
+    if count == N::from(1) {
+        return format!("1 {noun}");
+    }
+    match noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u'])) {
+        Some(stem) => format!("{count} {stem}ies"),
+        None if noun.ends_with(['s', 'x']) || noun.ends_with("ch") => format!("{count} {noun}es"),
+        None => format!("{count} {noun}s"),
+    }
 }
 
 fn decode_utf8(bytes: &[u8]) -> Result<String, TextError> {
@@ -92,6 +159,9 @@ fn decode_utf16(bytes: &[u8], order: fn([u8; 2]) -> u16) -> Result<String, TextE
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+    use std::os::fd::AsRawFd;
+
     use super::*;
 
     const TEXT: &str = "id = 1\ndata = '/dätä'\n";
@@ -125,6 +195,41 @@ mod tests {
         let refused = decode(windows).unwrap_err();
         assert_eq!(refused, TextError::NotUtf8 { line: 2, byte: 0xE4 });
         assert!(refused.to_string().contains("0xE4") && refused.to_string().contains("UTF-8"));
+    }
+
+    #[test]
+    fn every_line_ending_becomes_a_line_feed_and_other_characters_stay() {
+        for saved in ["a \nb\n", "a \r\nb\r\n", "a \rb\r", "a \r\nb\n", "\u{feff}a \n\u{feff}b\n"] {
+            assert_eq!(read_from(saved.as_bytes(), 1).unwrap(), "a \nb\n", "{saved:?}");
+        }
+        assert_eq!(normalize("a\rb\u{feff}\t\n"), "a\rb\u{feff}\t\n");
+    }
+
+    /// Regression: a command that read a file twice found a pipe empty the second time.
+    #[test]
+    fn pipe_has_the_same_text_at_every_read() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(TEXT.as_bytes()).unwrap();
+        drop(writer);
+        let path = format!("/dev/fd/{}", reader.as_raw_fd());
+        for _ in 0..2 {
+            assert_eq!(read(Path::new(&path), 1).unwrap(), TEXT);
+        }
+    }
+
+    #[test]
+    fn endless_input_and_utf32_are_rejected() {
+        assert!(matches!(read_from(io::repeat(b'a'), 1), Err(ReadError::TooLarge(1))));
+        assert_eq!(decode(b"\xFF\xFE\0\0a\0\0\0"), Err(TextError::Utf32));
+    }
+
+    #[test]
+    fn noun_agrees_with_its_count() {
+        let shown = [(1_u64, "key"), (0, "key"), (2, "entry"), (2, "watch"), (2, "address")];
+        assert_eq!(
+            shown.map(|(count, noun)| counted(count, noun)),
+            ["1 key", "0 keys", "2 entries", "2 watches", "2 addresses"]
+        );
     }
 
     #[test]
