@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
+	"go.etcd.io/etcd/tests/v3/robustness/validate"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
@@ -97,6 +98,24 @@ func (h *history) compactRepeatedly(ctx context.Context, c *client.RecordingClie
 			cancel()
 		}
 	}
+}
+
+// check applies etcd's checks to the clients' reports. The history is valid if one explanation of
+// its ambiguous revisions passes them; `explanation` names the last one tried, if there were several.
+func (h *history) check(logger *zap.Logger, config validate.Config, reports []report.ClientReport) (result validate.RobustnessResult, explanation string, err error) {
+	known, err := h.matchClients(reports)
+	if err != nil {
+		return result, "", err
+	}
+	for choices, isLast := 0, false; !isLast; choices++ {
+		persisted, ambiguous := h.persistedRequests(known, choices)
+		result = validate.ValidateAndReturnVisualize(logger, config, reports, persisted, validationTimeout)
+		isLast = result.Linearization.Status != validate.Failure || choices+1 == 1<<ambiguous
+		if ambiguous > 0 {
+			explanation = fmt.Sprintf(", explanation %d of %d", choices+1, 1<<ambiguous)
+		}
+	}
+	return result, explanation, nil
 }
 
 // persistedRequests returns requests that produce the recorded history when they are replayed.

@@ -224,22 +224,12 @@ func (s *scenario) validate(reports []report.ClientReport) (summary string, err 
 	if requests.Successes < successesMin {
 		return summary, errors.New("too few requests succeeded")
 	}
-	known, err := s.history.matchClients(reports)
+	logger := zap.NewExample(zap.IncreaseLevel(zap.ErrorLevel))
+	result, explanation, err := s.history.check(logger, validate.Config{ExpectRevisionUnique: s.workload.ExpectUniqueRevision()}, reports)
 	if err != nil {
 		return summary, err
 	}
-	config := validate.Config{ExpectRevisionUnique: s.workload.ExpectUniqueRevision()}
-	logger := zap.NewExample(zap.IncreaseLevel(zap.ErrorLevel))
-	// The history is valid if one explanation of its ambiguous revisions passes the checks.
-	var result validate.RobustnessResult
-	for choices, isLast := 0, false; !isLast; choices++ {
-		persisted, ambiguous := s.history.persistedRequests(known, choices)
-		result = validate.ValidateAndReturnVisualize(logger, config, reports, persisted, validationTimeout)
-		isLast = result.Linearization.Status != validate.Failure || choices+1 == 1<<ambiguous
-		if isLast && ambiguous > 0 {
-			summary += fmt.Sprintf(", explanation %d of %d", choices+1, 1<<ambiguous)
-		}
-	}
+	summary += explanation
 	if result.Linearization.Status == validate.Failure {
 		path := filepath.Join(*reportDirectory, fmt.Sprintf("seed-%d.html", s.seed))
 		return summary, errors.Join(result.Error(), fmt.Errorf("see %s", path), result.Linearization.Visualize(logger, path))
