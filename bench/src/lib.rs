@@ -8,9 +8,6 @@
 //! - [`load`] generates load on a running cluster.
 //! - [`targets`] implements the client protocols of holdfast, etcd, ZooKeeper and Redis.
 //! - [`report`] holds results, and formats them as tables and charts.
-//!
-//! [`shared_log`] is independent of the layers. It lets several threads append to one log, for the
-//! component benchmarks.
 
 #![forbid(unsafe_code)]
 
@@ -21,5 +18,4 @@ pub mod error;
 pub mod harness;
 pub mod load;
 pub mod report;
-pub mod shared_log;
 pub mod targets;

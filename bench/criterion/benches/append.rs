@@ -5,12 +5,12 @@
 
 use std::time::{Duration, Instant};
 
-use bench::shared_log::SharedLog;
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use engine::Options;
 use engine::disk::open::{AnyDisk, Backend};
 use engine::disk::syscall::{SyscallDisk, SyscallOptions};
+use shared_log::SharedLog;
 
 mod support;
 

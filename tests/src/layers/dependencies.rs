@@ -64,7 +64,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// Unpublished test and benchmark packages, which may depend on any package.
-const TOOLS: [&str; 4] = ["tests", "bench", "bench/criterion", "fuzz"];
+const TOOLS: [&str; 5] = ["tests", "bench", "bench/criterion", "bench/shared-log", "fuzz"];
 
 fn violations(package: &Package) -> Vec<String> {
     let dir = package.dir.to_str().unwrap();

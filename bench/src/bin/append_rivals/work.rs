@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bench::shared_log::{Environment, SharedLog};
 use bytes::Bytes;
 use engine::disk::open::{AnyDisk, Backend};
 use engine::disk::syscall::{SyscallDisk, SyscallOptions};
 use engine::{Options, Status};
+use shared_log::{Environment, SharedLog};
 
 use crate::create_subdir;
 use crate::rivals::{Okaywal, RaftEngine, Rival, Writer};
