@@ -10,7 +10,8 @@ import time
 from typing import Any
 
 from holdfast_client import Client, HoldfastError, KeyRange
-from three_nodes import Cluster, wait_for
+
+from harness.three_nodes import Cluster, wait_for
 
 
 def flags_of(options: dict[str, str]) -> list[str]:

@@ -1,4 +1,4 @@
-"""A local three-node cluster for the scripts in this directory. It runs the release build by default."""
+"""A local three-node cluster for scripts. It runs the release build by default."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any, Self
 
-from single_node import ROOT, build
+from harness.single_node import ROOT, build
 
 WAIT_S = 120
 

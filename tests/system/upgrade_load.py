@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 
+from harness.three_nodes import WAIT_S, wait_for
 from holdfast_client import Add, Client, Code, HoldfastError, KeyRange, Require, State, holds
-from three_nodes import WAIT_S, wait_for
 
 SESSION_TTL_S = 20
 KEY_TTL_S = 2.0

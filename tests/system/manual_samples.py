@@ -35,7 +35,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from single_node import ROOT
+from harness.single_node import ROOT
 
 TIMEOUT_S = 120
 DEFAULT_PORT = 7400

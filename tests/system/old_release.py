@@ -7,7 +7,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from single_node import ROOT
+from harness.single_node import ROOT
 
 TARGET = Path(ROOT, os.environ.get("CARGO_TARGET_DIR", "target"))
 PROGRAMS = ("holdfast", "holdfast-bench")

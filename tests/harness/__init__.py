@@ -1,0 +1,1 @@
+"""Starts nodes and load for the scripts that test or measure real processes."""

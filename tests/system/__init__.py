@@ -1,0 +1,1 @@
+"""The parts of `scripts/upgrade` and `scripts/check-manual`."""
