@@ -8,7 +8,6 @@
 use std::num::NonZero;
 use std::process::Command;
 use std::thread::available_parallelism;
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tests::sim::Profile;
@@ -53,33 +52,25 @@ fn is_caught(catch: &Catch) -> bool {
     true
 }
 
-/// Reads a number from an environment variable.
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")))
+/// The mutants of this run. Testing all takes an hour, so `HOLDFAST_MUTANT_PART=2/12` selects the
+/// second of twelve parts.
+fn selected() -> Vec<&'static Catch> {
+    let text = std::env::var("HOLDFAST_MUTANT_PART").unwrap_or_else(|_| "1/1".to_owned());
+    let (part, parts): (usize, usize) = (text.split_once('/'))
+        .and_then(|(part, parts)| Some((part.parse().ok()?, parts.parse().ok()?)))
+        .filter(|(part, parts)| (1..=*parts).contains(part))
+        .unwrap_or_else(|| panic!("HOLDFAST_MUTANT_PART must look like 2/12, but is {text}"));
+    let mut catches: Vec<&Catch> = ALL.iter().collect();
+    // The parts get equal work, and the threads take the longest searches first.
+    catches.sort_by_key(|catch| catch.seeds);
+    catches.into_iter().skip(part - 1).step_by(parts).collect()
 }
 
-/// Testing every mutant takes an hour, so two variables allow partial runs. `HOLDFAST_HUNT_SECONDS`
-/// stops the test from starting new mutants after that many seconds. `HOLDFAST_HUNT_FIRST` sets the
-/// starting position in the list, so that repeated short runs cover all mutants.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-#[expect(clippy::disallowed_methods, reason = "the time limit is in real time")]
 fn every_mutant_of_the_list_is_caught() {
-    let mut catches: Vec<&Catch> = ALL.iter().collect();
-    let until = number("HOLDFAST_HUNT_SECONDS")
-        .map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    match number("HOLDFAST_HUNT_FIRST") {
-        Some(first) => {
-            let place = first % ALL.len() as u64;
-            catches.rotate_left(usize::try_from(place).expect("the index fits in usize"));
-        }
-        // Run the longest searches first, so that all threads finish at about the same time.
-        None => catches.sort_by_key(|catch| catch.seeds),
-    }
-    let (waiting, missed) = (Mutex::new(catches), Mutex::new(Vec::new()));
-    let is_over = || until.is_some_and(|until| Instant::now() >= until);
-    let next = || if is_over() { None } else { waiting.lock().pop() };
+    let (waiting, missed) = (Mutex::new(selected()), Mutex::new(Vec::new()));
+    let next = || waiting.lock().pop();
     std::thread::scope(|scope| {
         for _ in 0..available_parallelism().map_or(1, NonZero::get) {
             scope.spawn(|| {
@@ -91,8 +82,7 @@ fn every_mutant_of_the_list_is_caught() {
             });
         }
     });
-    let (missed, left) = (missed.into_inner(), waiting.into_inner().len());
-    eprintln!("{} mutants were tested, {left} were skipped", ALL.len() - left);
+    let missed = missed.into_inner();
     assert!(missed.is_empty(), "mutants not caught: {missed:#?}");
 }
 

@@ -1,0 +1,133 @@
+"""The checks of the soak. Each has a fixed size, and large ones come in parts, so that a short run can complete some of them.
+
+A command finds the binary in $HOLDFAST, the other programs in $PROGRAMS, and its first seed in $SEED.
+"""
+
+import os
+import re
+import subprocess
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness.single_node import ROOT
+
+CORES = len(os.sched_getaffinity(0))
+NEEDS_ROOT = "unshare --net --mount true || exit 77"
+MUTANT_TEST = "every_mutant_of_the_list_is_caught"
+MUTANT_PARTS = 12
+ETCD_TEST = "replies_match_etcd"
+# The Debian package of each tool.
+PACKAGES = {
+    "etcd": "etcd-server",
+    "etcdctl": "etcd-client",
+    "faketime": "faketime",
+    "g++": "g++",
+    "ip": "iproute2",
+    "java": "default-jre-headless",
+    "javac": "default-jdk-headless",
+    "mkfs.ext4": "e2fsprogs",
+    "mvn": "maven",
+    "strace": "strace",
+    "valgrind": "valgrind",
+    "xz": "xz-utils",
+}
+BUILD = "cargo test --workspace --no-run"
+# The profile of the tests, whose build scripts have already run.
+DOCUMENTATION = "RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --profile test"
+PREPARATIONS = {
+    "old-release": 'scripts/upgrade --new "$HOLDFAST" --build-only',
+    "fuzz": "scripts/fuzz --build-only",
+    "sanitizer": "scripts/asan --no-run",
+    "costs": "scripts/costs --build-only",
+    "documentation": DOCUMENTATION,
+    "interop": "scripts/interop --prepare",
+}
+
+
+@dataclass(frozen=True)
+class Check:
+    name: str
+    # A shell command.
+    command: str
+    # How long the check usually takes on two cores, after `scripts/soak --prepare`.
+    seconds: int
+    tools: Sequence[str] = ()
+    # Whether another run with a new seed can find more.
+    is_search: bool = False
+
+
+def all_checks() -> list[Check]:
+    return [*project_checks(), *searches(), *model_checks(), *interop_checks()]
+
+
+def project_checks() -> Iterator[Check]:
+    sizes = "PROPTEST_RNG_SEED=$SEED HOLDFAST_CRASH_IMAGES=20000 HOLDFAST_LOG_SCRIPTS=200 RAFT_SEEDS=2000"
+    skips = f"--skip {MUTANT_TEST} --skip {ETCD_TEST}"
+    yield Check("tests", f"{sizes} cargo test --workspace --no-fail-fast -- --include-ignored {skips}", 1500, ["xz"])
+    has_etcd = "etcd --version | grep -F 'Version: 3.4.' || { echo 'skipped: etcd 3.4 is not installed'; exit 77; }"
+    yield Check("etcd-3.4", f"{has_etcd}; cargo test --workspace --test processes -- --include-ignored {ETCD_TEST}", 60)
+    yield Check("upgrade", 'scripts/upgrade --new "$HOLDFAST"', 180, ["etcdctl"])
+    yield Check("upgrade-from-0.1.1", 'scripts/upgrade --new "$HOLDFAST" --from 0.1.1', 400)
+    yield Check("client-features", 'scripts/check-features --run "$HOLDFAST"', 120)
+    yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
+    # Its exit code is 2 if an interpreter is not available.
+    yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
+    yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90)
+    yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl"])
+    for part in ("alerts", "unit", "dockerfile"):
+        yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
+    yield Check("deploy-debian", f"{NEEDS_ROOT}; scripts/check-deploy debian", 30)
+    for part, seconds in (("compose", 90), ("kubernetes", 180), ("helm", 600)):
+        yield Check(f"deploy-{part}", f"{NEEDS_ROOT}; scripts/check-deploy {part}", seconds, ["micromamba"])
+    yield Check("documentation", DOCUMENTATION, 120)
+    yield Check("sanitizer", "scripts/asan", 180)
+    yield Check("costs", "scripts/costs", 420, ["valgrind"])
+    # Cargo unpacks a version once per target directory, so a reused one would verify against the packages of an earlier run.
+    fresh = 'directory=$(mktemp -d -p "$PROGRAMS" packages.XXXXXX); trap \'rm -rf "$directory"\' EXIT'
+    yield Check("packages", f"{fresh}; cargo package -p 'holdfast-*' --allow-dirty --target-dir \"$directory\"", 240)
+    for number in range(1, MUTANT_PARTS + 1):
+        test = f"cargo test --workspace --test mutants -- --include-ignored --nocapture {MUTANT_TEST}"
+        yield Check(f"mutants-{number}", f"HOLDFAST_MUTANT_PART={number}/{MUTANT_PARTS} {test}", 300)
+
+
+def searches() -> Iterator[Check]:
+    """Random searches, whose size is their duration."""
+    for profile in re.findall(r'^ +\("(\w+)", Profile::', Path(ROOT, "tests/src/sim/profile.rs").read_text(), re.MULTILINE):
+        command = f'"$PROGRAMS/holdfast-sim" --profile {profile} --seed $SEED --seeds 1000000 --seconds 45 --threads {CORES}'
+        yield Check(f"simulator-{profile}", command, 60, is_search=True)
+    for nodes in (3, 5):
+        yield Check(f"chaos-{nodes}", f'"$PROGRAMS/holdfast-chaos" --seed $SEED --seconds 180 --nodes {nodes}', 220, is_search=True)
+    for target in sorted(Path(ROOT, "fuzz/fuzz_targets").glob("*.rs")):
+        yield Check(f"fuzz-{target.stem}", f"scripts/fuzz 1 {target.stem}", 70, ["g++"], is_search=True)
+
+
+def model_checks() -> Iterator[Check]:
+    """The configurations of the TLA+ model for which spec/README.md gives a number of states. TLC finishes no other."""
+    rows = re.findall(r"^\| `([\w-]+)` \|.*\| ([\d,]+) \| \d+ \|$", Path(ROOT, "spec/README.md").read_text(), re.MULTILINE)
+    for name, states in rows:
+        yield Check(f"model-{name}", f"WORKERS={CORES} spec/check {name}", 20 + int(states.replace(",", "")) // 5000, ["java"])
+
+
+def interop_checks() -> Iterator[Check]:
+    """Every suite of `scripts/interop` at its default size. The parts of a random suite add up to that size."""
+    # The flags, the number of parts, and the seconds for each. More tests than cores can run at once if they mostly wait.
+    sizes = {
+        "backup-faults": ("", 1, 600),
+        "backup-recovery": ("", 1, 900),
+        "curator": ("--jobs 6", 1, 900),
+        "degraded": ("", 1, 3000),
+        "differential": ("--requests 200000", 5, 360),
+        "kazoo": ("--jobs 4", 1, 240),
+        "kubernetes": ("", 1, 1500),
+        "robustness": ("--runs 40", 5, 300),
+        "zookeeper-client": ("--jobs 4", 1, 300),
+        "zookeeper-differential": ("--requests 200000", 5, 240),
+        "zookeeper-lock": ("--runs 100", 2, 300),
+    }
+    for suite in subprocess.run([Path(ROOT, "scripts/interop"), "--list"], check=True, stdout=subprocess.PIPE, text=True).stdout.split():
+        flags, parts, seconds = sizes.get(suite, ("", 1, 240))
+        for part in range(parts):
+            name = f"interop-{suite}" + (f"-{part + 1}" if parts > 1 else "")
+            command = f'scripts/interop --holdfast "$HOLDFAST" --seed $((SEED + {part * 10_000})) {suite} {flags}'
+            yield Check(name, command, seconds, ["go"])
