@@ -164,7 +164,8 @@ impl Shared {
 
 fn stamps(sources: &Sources) -> Vec<Option<Stamp>> {
     let stamp = |path| {
-        let file = fs::metadata(path).ok()?;
+        // A pipe is read only once, so its metadata does not matter.
+        let file = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
         Some((file.dev(), file.ino(), file.mtime(), file.mtime_nsec(), file.len()))
     };
     sources.files().map(stamp).collect()

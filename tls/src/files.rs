@@ -1,19 +1,28 @@
 //! Certificates and keys in PEM files.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::pem::{Document, Section};
+use crate::pem::{Document, Section, decode};
 use crate::problem::describe;
 
 /// The size limit of a PEM file. An operating system's full CA bundle is about 250 kB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-const OLD_VERSION: &str = "the certificate is not X.509 version 3; `openssl x509 -req` creates version 3 if you pass \
-                           `-extfile FILE` with a line such as `subjectAltName=DNS:HOST`";
+/// The first bytes of a Java keystore, and of a DER structure such as a PKCS#12 file.
+const BINARY_STARTS: [&[u8]; 4] = [b"\xfe\xed\xfe\xed", b"\x30\x80", b"\x30\x81", b"\x30\x82"];
+
+const BINARY: &str = "the file is not PEM, but DER, PKCS#12 or a Java keystore; convert it with `openssl x509 -inform der`, \
+                      `openssl pkey -inform der`, `openssl pkcs12 -nodes` or `keytool -importkeystore`";
+
+/// The contents of the pipes that this process has read. A pipe delivers its contents only once,
+/// but several ports load the same path, and so does each reload.
+static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
 
 const MALFORMED: &str = "a malformed certificate: its base64 text or its END line is incomplete";
 
@@ -80,11 +89,6 @@ impl IdentityFiles {
             let problem = "unsupported private key: use RSA with at least 2048 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
             return file_error(&self.key, problem);
         }
-        // rustls has no error variant for an old X.509 version, so match the name that its
-        // certificate parser reports.
-        if error.to_string().contains("UnsupportedCertVersion") {
-            return file_error(&self.cert, OLD_VERSION);
-        }
         file_error(&self.cert, format!("the certificate {}", describe(error)))
     }
 }
@@ -102,7 +106,7 @@ pub struct Bundle {
 impl Bundle {
     /// Reads a PEM file.
     pub fn read(path: &Path) -> Result<Bundle, FileError> {
-        let Document { sections, strays } = Document::parse(&read(path)?);
+        let Document { sections, strays } = Document::parse(&read_text(path)?);
         let mut bundle = Bundle::default();
         let skipped = |line: usize, what: &str| {
             Problem::new(Severity::Invalid, path, format!("line {line}: cannot use {what}"))
@@ -149,12 +153,12 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileErr
 
 /// Reads the first private key in a PEM file, in PKCS#8, PKCS#1 or SEC1 format.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
-    let pem = read(path)?;
+    let pem = read_text(path)?;
     Document::parse(&pem).sections.iter().find_map(Section::decode).ok_or_else(|| {
-        let problem = if contains(&pem, "ENCRYPTED") {
+        let problem = if pem.contains("ENCRYPTED") {
             "the private key is encrypted with a password; decrypt it with `openssl pkey -in FILE \
              -out NEW`"
-        } else if contains(&pem, "BEGIN CERTIFICATE") {
+        } else if pem.contains("BEGIN CERTIFICATE") {
             "expected a private key, but found a certificate"
         } else {
             "no private key found; expected a PEM file with the line `-----BEGIN PRIVATE KEY-----`"
@@ -165,6 +169,23 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
 
 pub(crate) fn file_error(path: &Path, problem: impl Into<String>) -> FileError {
     FileError { path: path.to_owned(), problem: problem.into() }
+}
+
+fn read_text(path: &Path) -> Result<String, FileError> {
+    let bytes = if path.metadata().is_ok_and(|file| !file.is_file()) {
+        let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+        if !pipes.contains_key(path) {
+            pipes.insert(path.to_owned(), read(path)?);
+        }
+        pipes[path].clone()
+    } else {
+        read(path)?
+    };
+    let text = decode(&bytes);
+    if BINARY_STARTS.iter().any(|start| bytes.starts_with(start)) && !text.contains("-----BEGIN") {
+        return Err(file_error(path, BINARY));
+    }
+    Ok(text)
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, FileError> {
@@ -179,8 +200,4 @@ fn read(path: &Path) -> Result<Vec<u8>, FileError> {
         ));
     }
     Ok(bytes)
-}
-
-fn contains(pem: &[u8], word: &str) -> bool {
-    pem.windows(word.len()).any(|window| window == word.as_bytes())
 }

@@ -13,13 +13,14 @@ mod credentials;
 mod der;
 mod files;
 mod material;
-mod peers;
 mod pem;
 mod port;
 mod problem;
-mod self_signed;
 mod stream;
+mod trust;
+mod verifier;
 mod verify;
+mod view;
 
 use std::sync::Arc;
 
@@ -30,11 +31,11 @@ pub use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 pub use connector::Connector;
 pub use credentials::Credentials;
 pub use files::{Bundle, FileError, IdentityFiles, Problem, Severity, certificates, private_key};
-pub use material::ClientAuth;
-pub use peers::is_for;
 pub use port::{Arrival, Callers, Port};
 pub use problem::refusal;
 pub use stream::Stream;
+pub use trust::is_for;
+pub use verifier::ClientAuth;
 pub use verify::{Role, verify_issued_client, verify_issued_server};
 
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];

@@ -6,31 +6,28 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::Resumption;
-use rustls::pki_types::CertificateDer;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, Error, ServerConfig};
 
 use crate::files::{Bundle, FileError, IdentityFiles, Problem, file_error, private_key};
-use crate::peers::PeerVerifier;
 use crate::problem::describe;
-use crate::self_signed::SelfSignedVerifier;
+use crate::trust::{Trust, check_key};
+use crate::verifier::{ClientAuth, ClientVerifier, ServerVerifier};
 use crate::verify::{Chain, Role};
+use crate::view::{Position, View};
 use crate::{VERSIONS, provider};
 
-/// Whether a port requests a client certificate.
+/// The kind of server that a client connects to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClientAuth {
-    /// The port does not request a client certificate.
-    Off,
-    /// A client may omit its certificate, but a presented certificate must be valid.
-    Optional,
-    /// Every client must present a valid certificate.
-    Required,
-    /// Every client must present a valid certificate. A certificate that is marked for server use
-    /// only is also accepted. Used for connections from peers.
-    Peer,
+pub(crate) enum Remote {
+    /// TLS 1.3 without ALPN.
+    Native,
+    /// TLS 1.2 and 1.3, with HTTP/2 offered through ALPN.
+    Etcd,
+    /// TLS 1.2 and 1.3. A certificate without alternative names is valid for its common name.
+    ZooKeeper,
 }
 
 /// The TLS versions and application protocols that a port offers.
@@ -56,13 +53,12 @@ pub(crate) struct Sources {
 /// The loaded certificate, key and CA roots, and the rustls configurations built from them.
 pub(crate) struct Material {
     identity: Option<Arc<CertifiedKey>>,
-    roots: Arc<RootCertStore>,
-    /// The certificates of the CA file.
-    trusted: Vec<CertificateDer<'static>>,
+    trust: Arc<Trust>,
     /// The leaf certificate, followed by the intermediate certificates needed to verify it.
     pub(crate) path: Vec<CertificateDer<'static>>,
     pub(crate) problems: Vec<Problem>,
-    client: OnceLock<Arc<ClientConfig>>,
+    /// The lazily built client configurations, indexed by [`Remote`].
+    clients: [OnceLock<Arc<ClientConfig>>; 3],
     /// The lazily built server configurations, indexed by [`Dialect`] and [`ClientAuth`].
     servers: [[OnceLock<Arc<ServerConfig>>; 4]; 2],
 }
@@ -80,43 +76,52 @@ impl Sources {
         if let Some(files) = &self.identity {
             let Bundle { certificates, ignored } = Bundle::read(&files.cert)?;
             problems.extend(ignored);
-            let key = CertifiedKey::from_der(certificates, private_key(&files.key)?, &provider());
+            let key = certified_key(certificates, private_key(&files.key)?);
             identity = Some(Arc::new(key.map_err(|error| files.to_file_error(&error))?));
         }
-        let (mut roots, mut trusted) = (RootCertStore::empty(), Vec::new());
+        let mut trust = Trust::empty();
         if let Some(ca) = &self.ca {
             let Bundle { certificates, ignored } = Bundle::read(ca)?;
             problems.extend(ignored);
-            trusted.clone_from(&certificates);
             for (certificate, number) in certificates.into_iter().zip(1..) {
                 let invalid =
                     |error| file_error(ca, format!("certificate {number} {}", describe(&error)));
-                roots.add(certificate).map_err(invalid)?;
+                trust.add(certificate).map_err(invalid)?;
             }
         }
         let mut path = Vec::new();
         if let Some((files, key)) = self.identity.as_ref().zip(identity.as_ref()) {
-            let chain = Chain::new(&key.cert, &roots);
+            let chain = Chain::new(&key.cert, &trust);
             problems.extend(chain.problems(&self.role, &files.cert, self.ca.as_deref()));
             path = chain.into_path();
         }
-        let (client, servers) = Default::default();
-        Ok(Material { identity, roots: Arc::new(roots), trusted, path, problems, client, servers })
+        let (clients, servers) = Default::default();
+        Ok(Material { identity, trust: Arc::new(trust), path, problems, clients, servers })
     }
 }
 
 impl Material {
-    pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
-        Arc::clone(self.client.get_or_init(|| {
+    pub(crate) fn client_config(&self, remote: Remote) -> Arc<ClientConfig> {
+        Arc::clone(self.clients[remote as usize].get_or_init(|| {
+            let (versions, protocols, position) = match remote {
+                Remote::Native => (VERSIONS, Vec::new(), Position::Leaf),
+                Remote::Etcd => (rustls::ALL_VERSIONS, vec![b"h2".to_vec()], Position::Leaf),
+                Remote::ZooKeeper => {
+                    (rustls::ALL_VERSIONS, Vec::new(), Position::LeafWithCommonName)
+                }
+            };
+            let verifier = ServerVerifier { trust: Arc::clone(&self.trust), position };
             let builder = ClientConfig::builder_with_provider(provider())
-                .with_protocol_versions(VERSIONS)
-                .expect("the provider supports TLS 1.3")
-                .with_root_certificates(Arc::clone(&self.roots));
+                .with_protocol_versions(versions)
+                .expect("the provider supports TLS 1.2 and 1.3")
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(verifier));
             let mut config = match self.resolver() {
                 None => builder.with_no_client_auth(),
                 Some(resolver) => builder.with_client_cert_resolver(resolver),
             };
             config.resumption = Resumption::disabled();
+            config.alpn_protocols = protocols;
             Arc::new(config)
         }))
     }
@@ -127,11 +132,7 @@ impl Material {
                 Dialect::Native => (VERSIONS, Vec::new()),
                 Dialect::Http => (rustls::ALL_VERSIONS, vec![b"h2".to_vec(), b"http/1.1".to_vec()]),
             };
-            let mut verifier = self.verifier(auth);
-            if dialect == Dialect::Http {
-                let trusted = self.trusted.clone();
-                verifier = Arc::new(SelfSignedVerifier { clients: verifier, trusted });
-            }
+            let verifier = Arc::new(ClientVerifier::new(Arc::clone(&self.trust), auth));
             let mut config = ServerConfig::builder_with_provider(provider())
                 .with_protocol_versions(versions)
                 .expect("the provider supports TLS 1.2 and 1.3")
@@ -149,18 +150,16 @@ impl Material {
     fn resolver(&self) -> Option<Arc<SingleCertAndKey>> {
         self.identity.clone().map(|key| Arc::new(SingleCertAndKey::from(key)))
     }
+}
 
-    fn verifier(&self, auth: ClientAuth) -> Arc<dyn ClientCertVerifier> {
-        const HAS_ROOTS: &str = "a port that verifies clients has a CA file, which is not empty";
-        let roots = Arc::clone(&self.roots);
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
-        match auth {
-            ClientAuth::Off => Arc::new(NoClientAuth),
-            ClientAuth::Optional => builder.allow_unauthenticated().build().expect(HAS_ROOTS),
-            ClientAuth::Required => builder.build().expect(HAS_ROOTS),
-            ClientAuth::Peer => {
-                Arc::new(PeerVerifier::new(builder.build().expect(HAS_ROOTS), roots))
-            }
-        }
-    }
+/// Pairs a chain with its private key. Fails if the key is unsupported or belongs to another
+/// certificate.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, Error> {
+    let leaf = View::new(&chain[0], Position::Leaf)?;
+    check_key(&leaf.original)?;
+    let matched = CertifiedKey::from_der(vec![leaf.der], key, &provider())?;
+    Ok(CertifiedKey::new(chain, matched.key))
 }

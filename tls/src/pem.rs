@@ -39,8 +39,8 @@ impl Section {
 }
 
 impl Document {
-    pub(crate) fn parse(bytes: &[u8]) -> Document {
-        let text = without_comments(&String::from_utf8_lossy(bytes));
+    pub(crate) fn parse(text: &str) -> Document {
+        let text = without_comments(text);
         let mut document = Document::default();
         let (mut rest, mut line) = (text.as_str(), 1);
         loop {
@@ -75,6 +75,20 @@ impl Document {
             }
         }
     }
+}
+
+/// Decodes a file as UTF-8, or as UTF-16 if it starts like that and has no section in UTF-8.
+/// Invalid characters are replaced, because the text around the sections may have any encoding.
+pub(crate) fn decode(bytes: &[u8]) -> String {
+    let utf8 = String::from_utf8_lossy(bytes).into_owned();
+    let unit: fn([u8; 2]) -> u16 = match bytes {
+        _ if utf8.contains(BEGIN) => return utf8,
+        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
+        _ => return utf8,
+    };
+    let units: Vec<_> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
+    String::from_utf16_lossy(&units)
 }
 
 /// Blanks comment lines, so that a certificate that was commented out stays untrusted.

@@ -8,8 +8,9 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use crate::credentials::Credentials;
 use crate::files::{FileError, IdentityFiles};
-use crate::material::{ClientAuth, Dialect, Sources};
+use crate::material::{Dialect, Sources};
 use crate::stream::Stream;
+use crate::verifier::ClientAuth;
 use crate::verify::Role;
 
 /// The first bytes of a TLS handshake record. No plaintext holdfast connection starts with them. A

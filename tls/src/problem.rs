@@ -6,15 +6,47 @@
 )]
 
 use std::io;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use rustls::pki_types::UnixTime;
-use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose};
+use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose, OtherError};
 
-pub(crate) const WEAK_SIGNATURE: &str =
-    "is signed with an unsupported algorithm, such as SHA-1 or MD5; sign it with SHA-256";
+pub(crate) const NO_HOST: &str =
+    "has no host name or IP address among its subject alternative names";
 
-const CA_AS_LEAF: &str = "is a CA certificate (CA:TRUE), which cannot identify a node or a client; \
-                          `openssl req -x509` needs `-addext basicConstraints=critical,CA:FALSE`";
+/// The supported sizes of RSA keys.
+pub(crate) const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
+
+/// A reason to reject a certificate for which rustls has no error of its own. Each text is a phrase
+/// that follows "the certificate".
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Defect {
+    #[error("has an RSA key of {0} bits; issue one with a key of 2048 to 8192 bits")]
+    KeySize(usize),
+    #[error("is signed by a CA with an RSA key of {0} bits; the CA needs 2048 to 8192 bits")]
+    IssuerKeySize(usize),
+    #[error("is signed with an unsupported algorithm, such as SHA-1 or MD5; sign it with SHA-256")]
+    SignatureAlgorithm,
+    #[error("has an issuer that is not a CA: it lacks CA:TRUE or the key usage keyCertSign")]
+    IssuerIsNoCa,
+    #[error("has more intermediate certificates than the path length of a CA allows")]
+    PathLength,
+    #[error("has a name that the name constraints of its CA forbid")]
+    NameConstraints,
+    #[error("or one of its issuers has an unsupported critical extension")]
+    CriticalExtension,
+    #[error("does not match the private key that signed the handshake")]
+    KeyPossession,
+    #[error("is not valid: {}", words(&.0.to_string()))]
+    Other(webpki::Error),
+}
+
+impl From<Defect> for Error {
+    fn from(defect: Defect) -> Error {
+        CertificateError::Other(OtherError(Arc::new(defect))).into()
+    }
+}
 
 /// Describes a permanent TLS failure, such as a certificate that either side rejected. Returns
 /// `None` for any other error, such as a broken connection.
@@ -36,12 +68,12 @@ pub fn refusal(error: &io::Error) -> Option<String> {
                     "it is not signed by a CA that the remote side trusts"
                 }
                 AlertDescription::CertificateRevoked => "it was revoked",
-                _ => "it failed verification",
+                _ => "it failed verification, and the remote log has the reason",
             };
             format!("the remote side rejected the local certificate: {why}")
         }
         Error::AlertReceived(AlertDescription::ProtocolVersion) | Error::PeerIncompatible(_) => {
-            "the remote side does not support TLS 1.3".to_owned()
+            "the remote side does not support TLS 1.3, or TLS 1.2 with ECDHE and an AEAD cipher where the protocol is etcd's or ZooKeeper's".to_owned()
         }
         Error::InvalidMessage(_) => "the remote side does not use TLS".to_owned(),
         _ => return None,
@@ -71,9 +103,10 @@ fn describe_certificate(why: &CertificateError) -> String {
         }
         CertificateError::Expired => "expires before it becomes valid".to_owned(),
         CertificateError::NotValidForNameContext { expected, presented } => {
-            let hosts = hosts(presented);
-            let hosts = if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") };
-            format!("is for {hosts}, not for {}", expected.to_str())
+            match hosts(presented).join(", ").as_str() {
+                "" => format!("{NO_HOST}, so it is not for {}", expected.to_str()),
+                hosts => format!("is for {hosts}, not for {}", expected.to_str()),
+            }
         }
         CertificateError::InvalidPurposeContext { required, .. } => {
             let usage = match required {
@@ -82,21 +115,12 @@ fn describe_certificate(why: &CertificateError) -> String {
             };
             format!("lacks the extended key usage {usage}")
         }
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. } => WEAK_SIGNATURE.to_owned(),
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "has a signature that the trusted CA's key type cannot verify".to_owned()
         }
         CertificateError::BadEncoding => "is malformed".to_owned(),
-        // rustls has no variants for the remaining errors, so match the names that its certificate
-        // parser reports.
-        CertificateError::Other(other) => match other.to_string().as_str() {
-            "CaUsedAsEndEntity" => CA_AS_LEAF.to_owned(),
-            "EndEntityUsedAsCa" => "has an issuer that is not a CA".to_owned(),
-            "NameConstraintViolation" => {
-                "has a name that the name constraints of its CA forbid".to_owned()
-            }
-            name => format!("is not valid: {}", words(name)),
-        },
+        CertificateError::Other(OtherError(other)) if other.is::<Defect>() => other.to_string(),
+        CertificateError::Other(other) => format!("is not valid: {}", words(&other.to_string())),
         why => format!("is not valid: {}", words(&why.to_string())),
     }
 }

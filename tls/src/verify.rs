@@ -5,18 +5,16 @@
 //! the CA.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::{CertificateError, Error};
 
 use crate::der::Fields;
 use crate::files::{Problem, Severity};
-use crate::peers::is_for;
-use crate::problem::{WEAK_SIGNATURE, describe, hosts};
+use crate::problem::{Defect, NO_HOST, describe, hosts};
 use crate::provider;
+use crate::trust::{Purpose, Trust, is_for, verify_name};
+use crate::view::Position;
 
 type Certificate = CertificateDer<'static>;
 
@@ -46,7 +44,7 @@ pub enum Role {
 pub(crate) struct Chain<'a> {
     /// The leaf certificate, followed by the rest of the file.
     all: &'a [Certificate],
-    roots: &'a RootCertStore,
+    roots: &'a Trust,
     /// The leaf certificate and its issuers, in order and without root certificates.
     path: Vec<Certificate>,
     /// True if the CA file appears to contain the issuer of the last certificate in `path`. Only
@@ -55,10 +53,10 @@ pub(crate) struct Chain<'a> {
 }
 
 impl<'a> Chain<'a> {
-    pub(crate) fn new(all: &'a [Certificate], roots: &'a RootCertStore) -> Chain<'a> {
+    pub(crate) fn new(all: &'a [Certificate], roots: &'a Trust) -> Chain<'a> {
         let mut chain = Chain { all, roots, path: vec![all[0].clone()], is_anchored: false };
         while let Some(last) = chain.path.last().and_then(|last| Fields::of(last)) {
-            chain.is_anchored = roots.roots.iter().any(|root| *root.subject == *last.issuer);
+            chain.is_anchored = roots.has_subject(last.issuer);
             if chain.is_anchored && verify(&chain.path, roots).is_ok() {
                 break;
             }
@@ -119,7 +117,7 @@ impl<'a> Chain<'a> {
         }
         if let Some(index) = needed.iter().position(|it| !has_supported_signature(it)) {
             let subject = if index == 0 { "the certificate" } else { CHAIN };
-            return Some((Severity::Invalid, format!("{subject} {WEAK_SIGNATURE}")));
+            return Some((Severity::Invalid, format!("{subject} {}", Defect::SignatureAlgorithm)));
         }
         if self.is_anchored && !is_untrusted(&error) {
             return failure(CHAIN, &error);
@@ -145,8 +143,11 @@ impl<'a> Chain<'a> {
         let leaf = &self.all[0];
         let names = host_names(leaf);
         if names.is_empty() {
-            let text = "the certificate has no host name or IP address among its subject alternative names; the common name is not used";
-            return Some((Severity::Invalid, text.to_owned()));
+            let text = format!(
+                "the certificate {NO_HOST}; the common name is not used. With `openssl x509 -req`, \
+                 pass `-extfile FILE` with a line such as `subjectAltName=DNS:HOST`"
+            );
+            return Some((Severity::Invalid, text));
         }
         let host = host.as_ref().filter(|host| !is_for(leaf, host))?;
         let (severity, purpose) = if matches!(role, Role::Peer { .. }) {
@@ -185,38 +186,32 @@ pub fn verify_issued_server(
 ///
 /// The error is a phrase that follows "the certificate".
 pub fn verify_issued_client(certificate: &Certificate, ca: &Certificate) -> Result<(), String> {
-    let builder =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(ca)?), provider());
-    let verifier = builder.build().expect("there is one root");
-    let result = verifier.verify_client_cert(certificate, &[], UnixTime::now());
-    result.map(drop).map_err(|error| describe(&error))
+    let result = root_store(ca)?.verify(
+        (certificate, Position::Leaf),
+        &[],
+        Purpose::Client,
+        UnixTime::now(),
+    );
+    result.map_err(|error| describe(&error))
 }
 
-fn root_store(ca: &Certificate) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
+fn root_store(ca: &Certificate) -> Result<Trust, String> {
+    let mut roots = Trust::empty();
     roots.add(ca.clone()).map_err(|error| format!("has a CA that {}", describe(&error)))?;
     Ok(roots)
 }
 
 /// Verifies a certificate for use by a server. `chain` holds the leaf certificate, followed by any
 /// intermediate certificates.
-fn verify(chain: &[Certificate], roots: &RootCertStore) -> Result<(), Error> {
-    let leaf = ParsedCertificate::try_from(&chain[0])?;
-    let algorithms = provider().signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(
-        &leaf,
-        roots,
-        &chain[1..],
-        UnixTime::now(),
-        algorithms,
-    )
+fn verify(chain: &[Certificate], roots: &Trust) -> Result<(), Error> {
+    roots.verify((&chain[0], Position::Leaf), &chain[1..], Purpose::Server, UnixTime::now())
 }
 
 /// Returns a defect that makes the chain invalid whichever CAs are trusted, such as expiry.
 /// Verifies against an empty trust store, which works because the verifier reports such defects
 /// before an unknown issuer.
 fn defect(chain: &[Certificate]) -> Option<Error> {
-    verify(chain, &RootCertStore::empty()).err().filter(|error| !is_untrusted(error))
+    verify(chain, &Trust::empty()).err().filter(|error| !is_untrusted(error))
 }
 
 /// Returns whether the certificate's signature algorithm is supported. The verifier checks this
@@ -231,9 +226,8 @@ fn has_supported_signature(certificate: &Certificate) -> bool {
 /// Returns a certificate's host names and IP addresses. Obtains them by provoking a name mismatch
 /// error, which lists them.
 fn host_names(certificate: &Certificate) -> Vec<String> {
-    let parsed = ParsedCertificate::try_from(certificate);
     let unmatched = ServerName::try_from("unmatched").expect("the server name is valid");
-    match parsed.and_then(|certificate| verify_server_name(&certificate, &unmatched)) {
+    match verify_name((certificate, Position::Leaf), &unmatched) {
         Ok(()) => vec![unmatched.to_str().into_owned()],
         Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             presented,

@@ -52,8 +52,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "server/znode",
     ]),
     ("server/migrate", &[
-        "protocol", "client", "server/etcd-api", "server/support", "server/state", "server/access",
-        "server/etcd-snapshot", "server/ctl", "server/backup", "server/znode",
+        "protocol", "tls", "client", "server/etcd-api", "server/support", "server/state",
+        "server/access", "server/etcd-snapshot", "server/ctl", "server/backup", "server/znode",
     ]),
 
     ("server", &[

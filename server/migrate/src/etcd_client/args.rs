@@ -1,7 +1,6 @@
 //! The flags that say how to reach etcd. Each is a flag of `etcdctl` with the prefix `--from`.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ctl::connect::non_empty_arg;
@@ -9,9 +8,9 @@ use ctl::outcome::Failure;
 use etcd_api::AuthenticateRequest;
 use http::Uri;
 use http::uri::Authority;
-use tokio_rustls::TlsConnector;
+use tls::Connector;
 
-use crate::credentials::{name_and_password, tls_config};
+use crate::credentials::{connector, name_and_password};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EtcdArgs {
@@ -46,7 +45,7 @@ pub(super) struct Endpoint {
 /// Everything that is needed to connect to etcd.
 pub(super) struct Settings {
     pub(super) endpoints: Vec<Endpoint>,
-    pub(super) tls: Option<TlsConnector>,
+    pub(super) tls: Option<Connector>,
     pub(super) login: Option<AuthenticateRequest>,
     /// The time limit for establishing a connection.
     pub(super) timeout: Duration,
@@ -64,16 +63,11 @@ impl EtcdArgs {
                 "an https URL in --from needs --from-cacert, and an http URL excludes it",
             ));
         }
-        let tls = self.from_cacert.as_deref().map(|cacert| self.tls(cacert)).transpose()?;
+        let identity = self.from_cert.as_deref().zip(self.from_key.as_deref());
+        let tls = self.from_cacert.as_deref().map(|ca| connector(ca, identity)).transpose()?;
+        let tls = tls.map(Connector::for_etcd);
         let login = self.from_user.as_deref().map(|user| self.login(user)).transpose()?;
         Ok(Settings { endpoints: self.from.clone(), tls, login, timeout })
-    }
-
-    fn tls(&self, cacert: &Path) -> Result<TlsConnector, Failure> {
-        let mut config =
-            tls_config(cacert, self.from_cert.as_deref().zip(self.from_key.as_deref()))?;
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Arc::new(config).into())
     }
 
     fn login(&self, user: &str) -> Result<AuthenticateRequest, Failure> {

@@ -1,6 +1,5 @@
 //! One authenticated HTTP/2 connection to an etcd member, and the calls on it.
 
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +13,6 @@ use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
 use http::Request;
 use prost::Message;
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -176,8 +174,7 @@ async fn dial(endpoint: &Endpoint, settings: &Settings) -> Result<SendRequest<By
     stream.set_nodelay(true)?;
     let Some(tls) = &settings.tls else { return handshake(stream).await };
     let host = endpoint.authority.host().trim_start_matches('[').trim_end_matches(']');
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    handshake(tls.connect(name, stream).await?).await
+    handshake(tls.connect(host, stream).await?).await
 }
 
 async fn handshake(

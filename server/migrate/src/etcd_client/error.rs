@@ -17,7 +17,10 @@ const AUTH_DISABLED: &str = "authentication is not enabled";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdError {
     #[error("{0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
+    /// One side has rejected the other in the TLS handshake.
+    #[error("{0}")]
+    Tls(String),
     #[error("{0}")]
     Http(#[from] h2::Error),
     #[error("no response in time")]
@@ -27,6 +30,12 @@ pub(crate) enum EtcdError {
     /// etcd has answered with a gRPC status other than OK, or has canceled a watch.
     #[error("{message}")]
     Status { code: u32, message: String },
+}
+
+impl From<io::Error> for EtcdError {
+    fn from(error: io::Error) -> EtcdError {
+        tls::refusal(&error).map_or(EtcdError::Io(error), EtcdError::Tls)
+    }
 }
 
 impl EtcdError {
@@ -43,7 +52,8 @@ impl EtcdError {
     /// Returns whether the call may succeed on a new connection, with a new token.
     pub(super) fn is_transient(&self) -> bool {
         match self {
-            EtcdError::Io(_) | EtcdError::Http(_) | EtcdError::Timeout => true,
+            // Another member may have a valid certificate.
+            EtcdError::Io(_) | EtcdError::Tls(_) | EtcdError::Http(_) | EtcdError::Timeout => true,
             EtcdError::Malformed(_) => false,
             EtcdError::Status { code, .. } => {
                 matches!(*code, DEADLINE_EXCEEDED | UNAVAILABLE | UNAUTHENTICATED)
@@ -68,6 +78,10 @@ impl EtcdError {
                 Some("pass --from-user with a user that may read all keys")
             }
             EtcdError::Status { .. } => None,
+            EtcdError::Tls(_) => Some(
+                "pass the files that etcdctl uses as --from-cacert, --from-cert and --from-key, and a \
+                 host in --from that etcd's certificate names",
+            ),
             EtcdError::Io(_)
             | EtcdError::Http(_)
             | EtcdError::Timeout

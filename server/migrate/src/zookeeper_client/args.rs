@@ -1,14 +1,13 @@
 //! The flags that say how to reach ZooKeeper.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ctl::connect::non_empty_arg;
 use ctl::outcome::Failure;
-use tokio_rustls::TlsConnector;
+use tls::Connector;
 
-use crate::credentials::{name_and_password, tls_config};
+use crate::credentials::{connector, name_and_password};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ZooKeeperArgs {
@@ -36,7 +35,7 @@ pub(crate) struct ZooKeeperArgs {
 /// Everything that is needed to connect to ZooKeeper.
 pub(super) struct Settings {
     pub(super) servers: Vec<String>,
-    pub(super) tls: Option<TlsConnector>,
+    pub(super) tls: Option<Connector>,
     /// The credentials for the digest scheme, as `name:password`.
     pub(super) digest: Option<String>,
     /// The time limit for establishing a session.
@@ -46,12 +45,12 @@ pub(super) struct Settings {
 impl ZooKeeperArgs {
     pub(super) fn settings(&self, timeout: Duration) -> Result<Settings, Failure> {
         let identity = self.from_cert.as_deref().zip(self.from_key.as_deref());
-        let tls = self.from_cacert.as_deref().map(|ca| tls_config(ca, identity)).transpose()?;
+        let tls = self.from_cacert.as_deref().map(|ca| connector(ca, identity)).transpose()?;
         let login = |user| name_and_password("ZooKeeper", user, self.from_password_file.as_deref());
         let login = self.from_user.as_deref().map(login).transpose()?;
         Ok(Settings {
             servers: self.from.clone(),
-            tls: tls.map(|config| Arc::new(config).into()),
+            tls: tls.map(Connector::for_zookeeper),
             digest: login.map(|(name, password)| format!("{name}:{password}")),
             timeout,
         })

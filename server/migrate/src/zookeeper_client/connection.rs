@@ -4,7 +4,6 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, split};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -33,7 +32,7 @@ const TRANSIENT_CODES: [i32; 5] = [-4, -7, -112, -118, -127];
 /// The reason why a connection cannot be used any further.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
-    #[error("{0}")]
+    #[error("{}", describe(.0))]
     Io(io::Error),
     #[error("the server closed the connection; it may have no quorum, or may require TLS")]
     Closed,
@@ -181,13 +180,16 @@ impl Connection {
     }
 }
 
+fn describe(error: &io::Error) -> String {
+    tls::refusal(error).unwrap_or_else(|| error.to_string())
+}
+
 async fn dial(server: &str, settings: &Settings) -> io::Result<Box<dyn Stream>> {
     let stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = &settings.tls else { return Ok(Box::new(stream)) };
     let host = server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    Ok(Box::new(tls.connect(name, stream).await?))
+    Ok(Box::new(tls.connect(host, stream).await?))
 }
 
 async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), ConnectionError> {

@@ -47,6 +47,10 @@ fn make_ca(params: &mut CertificateParams) {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
 }
 
+fn remove_hosts(params: &mut CertificateParams) {
+    params.subject_alt_names.clear();
+}
+
 fn expire(params: &mut CertificateParams) {
     params.not_after = date_time_ymd(2020, 1, 1);
 }
@@ -162,9 +166,8 @@ fn certificate_that_no_client_accepts_fails_check_and_first_start_alike() {
     for root in [&site.root, &foreign] {
         let expired = ca("expired", Some(root), expire);
         for (node, why) in [
-            (leaf(Some(root), make_ca), "node.crt: the certificate is a CA certificate"),
             (leaf(Some(root), for_clients), "lacks the extended key usage serverAuth"),
-            (leaf(Some(root), |it| it.subject_alt_names.clear()), "has no host name"),
+            (leaf(Some(root), remove_hosts), "has no host name"),
             (leaf(Some(root), expire), "the certificate expired"),
             (leaf(Some(&expired), |_| {}), "the certificate chain expired"),
             (weakly_signed(leaf(Some(root), |_| {})), "such as SHA-1"),
@@ -176,7 +179,7 @@ fn certificate_that_no_client_accepts_fails_check_and_first_start_alike() {
     let both = leaf(None, make_ca);
     site.install("node", &both, &[]);
     site.install("ca", &both, &[]);
-    rejected("CA:FALSE");
+    assert_eq!(site.check(&[]).expect(0, &[]).stderr, "");
 }
 
 /// Regression test: `doctor` checked only the dates of certificates, and accepted a wrong private
@@ -192,8 +195,8 @@ fn doctor_reports_what_check_reports() {
         assert!(lines.all(|line| line.starts_with("bad ")), "{}", report.text());
         assert!(report.text().contains(why), "{}", report.text());
     };
-    site.install("node", &leaf(Some(&site.root), make_ca), &[]);
-    bad("CA:TRUE");
+    site.install("node", &leaf(Some(&site.root), remove_hosts), &[]);
+    bad("has no host name");
     fs::remove_file(site.dir.path().join("ca.crt")).unwrap();
     bad("ca.crt: No such file");
     site.write("node.key", &KeyPair::generate().unwrap().serialize_pem());
@@ -231,15 +234,15 @@ fn expired_certificate_that_the_chain_does_not_need_is_ignored() {
     }
 }
 
-/// OpenSSL clients accept a self-signed CA:TRUE certificate, although holdfast considers it
+/// OpenSSL clients accept a certificate with only a common name, although holdfast considers it
 /// invalid. An existing node with such a certificate must still start after an upgrade.
 #[test]
 fn node_with_data_starts_despite_an_invalid_certificate() {
     let site = Site::new();
-    site.install("node", &leaf(None, make_ca), &[]);
+    site.install("node", &leaf(None, remove_hosts), &[]);
     for (flags, level) in [(&["--tls-allow-invalid"][..], " WARN "), (&[], " ERROR ")] {
         let (_node, log) = site.serve(flags);
-        assert!(log.lines().any(|line| line.contains(level) && line.contains("CA:TRUE")), "{log}");
+        assert!(log.lines().any(|line| line.contains(level) && line.contains("no host")), "{log}");
     }
     site.check(&["--tls-allow-invalid", "--id", "2"]).expect(2, &["belongs to node 1"]);
 }
