@@ -127,12 +127,14 @@ impl Core {
     /// Returns the next call of `class`, which is normally its `oldest`.
     ///
     /// Callers with their own timeouts abandon calls at a time that the core cannot foresee. In a
-    /// backlog, the oldest call is then the one most likely to be abandoned in flight.
+    /// backlog, the oldest call is then the one most likely to be abandoned in flight. Only a read
+    /// may overtake, so that writes take effect in the order of their calls.
     fn choose(&mut self, now: Micros, class: Class, oldest: Ticket) -> Ticket {
         let prefers_newest = class == Class::Ordinary
             && self.queue.is_often_abandoned(now)
             && now.since(self.call(oldest).submitted_at) >= BACKLOG_US;
-        if prefers_newest { self.queue.newest(class).unwrap_or(oldest) } else { oldest }
+        let newest = if prefers_newest { self.queue.newest(class) } else { None };
+        newest.filter(|newest| self.call(*newest).is_read()).unwrap_or(oldest)
     }
 
     /// Sends a queued call on `conn`, which must be ready and have room. If the call's session has

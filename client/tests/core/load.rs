@@ -139,6 +139,22 @@ fn writes_and_large_values_succeed_at_the_capacity_of_the_link_under_overload() 
     }
 }
 
+/// Regression: while callers abandoned calls, a newer write overtook older ones.
+#[test]
+fn writes_complete_in_the_order_of_their_calls_under_overload() {
+    let (mut world, mut impatient, mut completed) = (World::new(), VecDeque::new(), Vec::new());
+    for _ in 0..2_000 {
+        impatient.push_back((world.now.plus(1_000 * MS), world.call(None, put(10_000), 5_000)));
+        while let Some((_, ticket)) = impatient.pop_front_if(|(at, _)| *at <= world.now) {
+            world.core.abandon(world.now, ticket);
+        }
+        world.run(4);
+        completed.extend(std::mem::take(&mut world.done).into_keys());
+    }
+    assert!(completed.len() > 100, "only {} writes completed", completed.len());
+    assert!(completed.is_sorted(), "{completed:?}");
+}
+
 #[test]
 fn burst_completes_within_the_adaptive_timeout() {
     let mut world = World::new();
