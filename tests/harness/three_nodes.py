@@ -33,7 +33,7 @@ def free_base_port() -> int:
     while True:
         base = random.randrange(20_000, 32_000)
         with suppress(OSError), ExitStack() as sockets:
-            for offset in (1, 2, 3, 11, 12, 13):
+            for offset in (port + node for port in (0, 10, 30, 40) for node in (1, 2, 3)):
                 sockets.enter_context(socket.socket()).bind(("127.0.0.1", base + offset))
             return base
 
