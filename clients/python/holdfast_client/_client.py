@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import _messages as messages
 from ._calls import Expected, HistoryStream, RangeStream, Writes
+from ._claims import Claim
 from ._codec import Text, to_bytes
 from ._core import immediately, then
 from ._elections import Leader, LeadershipState, LeaderStream
@@ -29,7 +30,7 @@ from ._handles import (
     encode_ttl,
     keep_original_error,
 )
-from ._locks import Claim, LocksStream, LockState
+from ._locks import LocksStream, LockState
 from ._messages import Compared, Deleted, LockReply, LockStatus, TransactionDone
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState, Snapshot, get_many

@@ -7,7 +7,7 @@ import logging
 import weakref
 from collections.abc import Sequence
 from random import Random
-from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
+from typing import Any, Callable, Optional, Protocol, TypeVar
 
 from . import _messages as messages
 from ._batches import Part
@@ -20,9 +20,6 @@ from ._steps import Flow, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
 from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, Lane
 from .errors import Code, HoldfastError, error_of
-
-if TYPE_CHECKING:
-    from ._sessions import SessionState
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -72,6 +69,14 @@ def immediately(function: Callable[[], T]) -> Flow[T]:
     return function()
 
 
+class Closable(Protocol):
+    """What the core needs of a session in order to close it when the client shuts down."""
+
+    def mark_closed(self, reason: str) -> None: ...
+
+    def send_close(self, until: float) -> Flow[None]: ...
+
+
 class Core:
     """The state that all calls of a client share."""
 
@@ -96,9 +101,9 @@ class Core:
         """Set when the client has finished closing. From then on it sends nothing."""
         self.closing = Signal()
         """Wakes every waiting call when the client closes."""
-        self.sessions: dict[SessionState, None] = {}
+        self.sessions: dict[Closable, None] = {}
         """The sessions that may still exist in the cluster, oldest first."""
-        self.lost_sessions: weakref.WeakSet[SessionState] = weakref.WeakSet()
+        self.lost_sessions: weakref.WeakSet[Closable] = weakref.WeakSet()
         """The sessions that the client has given up, but whose end the cluster has not confirmed. A new leader restarts their TTL."""
         self.guards: dict[object, object] = {}
         """Weak references to lock objects. Each callback releases a lock that the application has dropped.

@@ -8,10 +8,11 @@ from typing import Callable, NamedTuple, Optional
 
 from . import _messages as messages
 from ._calls import Stream
+from ._claims import Claim
 from ._codec import Text, to_bytes
 from ._core import Core
 from ._links import AdaptiveDeadline
-from ._locks import Claim, Guard, LockState
+from ._locks import Guard, LockState
 from ._messages import Certainty, Error, Origin
 from ._sessions import SessionState, State, quietly
 from ._steps import Flow, Signal, Wait

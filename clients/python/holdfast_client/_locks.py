@@ -3,50 +3,25 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Any, Callable, NamedTuple, Optional
+from typing import Callable, Optional
 
 from . import _messages as messages
 from ._calls import Stream
-from ._codec import Text, to_bytes
+from ._claims import Claim
 from ._core import Core
-from ._messages import LockStatus, Origin
+from ._messages import LockStatus
 from ._process import current_process
 from ._sequences import Request
 from ._sessions import SessionState, State, quietly
 from ._steps import Flow, Signal, Undo, Wait
 from ._types import Consistency, Keys, range_of
-from .errors import Code, HoldfastError, LockNotAcquired, SessionLost, check
+from .errors import Code, HoldfastError, LockNotAcquired, SessionLost
 
 LABEL_BYTES_MAX = 255
-LIMIT_MAX = 100_000
-DELAY_SECONDS_MAX = 3600.0
 REPLY_GRACE_SECONDS = 2.0
 """How long the client keeps waiting for the node's reply after the timeout of a lock acquire has passed."""
 OPEN_SECONDS_MIN = 1.0
 """The minimum time that `Client.lock` allows for opening the lock's own session, even if the acquire's timeout is shorter."""
-
-
-class Claim(NamedTuple):
-    """A set of locks that are acquired atomically, with their mode and lock delay."""
-
-    names: tuple[bytes, ...]
-    mode: int = 0
-    """The lock mode in its wire encoding: 0 is exclusive, 1 is shared, and any other value is the number of semaphore permits."""
-    delay_ms: int = 0
-
-    @classmethod
-    def of(cls, names: tuple[Text, ...], shared: bool, limit: int, delay: float) -> Claim:
-        """Validates the lock options and builds a `Claim`. A node cannot validate `limit`, because 0 and 1 encode other lock modes."""
-        check(1 <= limit <= LIMIT_MAX, f"semaphore limit must be between 1 and 100,000, got {limit}")
-        check(not shared or limit == 1, f"shared=True cannot be combined with limit={limit}")
-        check(0 <= delay <= DELAY_SECONDS_MAX, f"lock delay must be between 0 and 3,600 s, got {delay:g} s")
-        return cls(tuple(to_bytes(name) for name in names), 1 if shared else limit if limit > 1 else 0, round(delay * 1000))
-
-    def message(self, origin: Origin, wait_ms: int) -> Any:
-        # Send `LockAcquire` for a single exclusive lock without a lock delay, because nodes of release 0.1.0 support nothing else.
-        if self == Claim(self.names[:1]):
-            return messages.LockAcquire(origin, self.names[0], wait_ms)
-        return messages.LockClaim(origin, self.names, self.mode, self.delay_ms, wait_ms)
 
 
 class Hold(Request):

@@ -5,11 +5,12 @@ from __future__ import annotations
 import functools
 from collections import deque
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
+from typing import Any, Callable, Optional, TypeVar
 
 from . import _messages as messages
 from ._batches import Part, is_read
 from ._calls import Writes
+from ._claims import Claim
 from ._codec import Text, to_bytes
 from ._core import BACKOFF_SECONDS_MAX, Core
 from ._messages import NO_SESSION, Certainty, Error, LockGranted, Origin
@@ -19,9 +20,6 @@ from ._steps import Callback, Flow, Signal, Undo, Wait
 from ._traffic import Lane
 from ._transactions import stores
 from .errors import Code, HoldfastError, SessionLost, check, error_of
-
-if TYPE_CHECKING:
-    from ._locks import Claim
 
 T = TypeVar("T")
 

@@ -17,7 +17,8 @@ from support import TIMEOUT, cluster, wait_for
 
 from holdfast_client import Client, Code, HoldfastError, KeyRange, Lock, LockNotAcquired, NotHolder, TokenPassed, Unavailable, aio
 from holdfast_client import _messages as m
-from holdfast_client._locks import Claim, LocksStream
+from holdfast_client._claims import Claim
+from holdfast_client._locks import LocksStream
 from holdfast_client._sequences import Request
 from holdfast_client._sessions import SessionState
 

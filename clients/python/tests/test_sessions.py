@@ -29,7 +29,8 @@ from holdfast_client import (
     holds,
 )
 from holdfast_client import _messages as m
-from holdfast_client._locks import Claim, LockState
+from holdfast_client._claims import Claim
+from holdfast_client._locks import LockState
 from holdfast_client._sequences import RESERVED, WINDOW
 from holdfast_client._sessions import FOREVER_MS, Listener, SessionState
 from holdfast_client._steps import Send
