@@ -6,13 +6,16 @@ use protocol::Stat;
 use support::latency::latency_stats;
 use support::process::resident_bytes;
 
+mod latencies;
 mod rate_limiter;
 mod requests;
 mod slow;
 
+pub use latencies::AtomicLatencies;
 pub use rate_limiter::RateLimiter;
 pub use requests::{LatencyClass, RequestCount, Requests};
 pub use slow::SlowLog;
+pub use support::process::Process;
 
 /// Counters for all clients of a process. They persist when the replica restarts.
 #[derive(Debug, Default)]

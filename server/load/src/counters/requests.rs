@@ -10,6 +10,7 @@ use engine::Latencies;
 use protocol::{ErrorCode, kind};
 use raft::Micros;
 
+use super::latencies::AtomicLatencies;
 use crate::budget::Work;
 
 /// Number of counter shards; usually more than the number of I/O threads.
@@ -116,20 +117,6 @@ struct Shard {
     latencies: [AtomicLatencies; LatencyClass::ALL.len()],
 }
 
-/// A latency histogram that several threads update.
-#[derive(Debug)]
-struct AtomicLatencies {
-    counts: [AtomicU64; Latencies::BUCKETS],
-    sum_us: AtomicU64,
-}
-
-impl AtomicLatencies {
-    fn record(&self, us: u64) {
-        self.counts[Latencies::bucket_of(us)].fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(us, Ordering::Relaxed);
-    }
-}
-
 /// Request counters for all clients of a process.
 #[derive(Debug)]
 pub struct Requests {
@@ -160,12 +147,7 @@ fn column_of(code: ErrorCode) -> usize {
 impl Default for Requests {
     fn default() -> Requests {
         let zero = |_| AtomicU64::new(0);
-        let latencies =
-            |_| AtomicLatencies { counts: std::array::from_fn(zero), sum_us: AtomicU64::new(0) };
-        let shard = |_| Shard {
-            done: std::array::from_fn(zero),
-            latencies: std::array::from_fn(latencies),
-        };
+        let shard = |_| Shard { done: std::array::from_fn(zero), latencies: Default::default() };
         let cells = KINDS.len() * (ErrorCode::all().count() + 1);
         Requests {
             turn_us: AtomicU64::new(0),
@@ -195,7 +177,7 @@ impl Requests {
         shard.done[kind].fetch_add(1, Ordering::Relaxed);
         if let Some(latencies) = shard.latencies.get(usize::from(CLASSES[kind])) {
             let since_us = if since.0 == 0 { u64::MAX } else { since.0 };
-            latencies.record(self.last_turn().0.saturating_sub(since_us));
+            latencies.record(self.last_turn().0.saturating_sub(since_us), 1);
         }
     }
 
@@ -254,11 +236,11 @@ impl Requests {
     pub fn latencies(&self, class: LatencyClass) -> Latencies {
         let (mut counts, mut sum_us) = ([0; Latencies::BUCKETS], 0);
         for shard in &self.shards {
-            let histogram = &shard.latencies[class as usize];
-            for (count, more) in counts.iter_mut().zip(&histogram.counts) {
-                *count += more.load(Ordering::Relaxed);
+            let histogram = shard.latencies[class as usize].load();
+            for (count, more) in counts.iter_mut().zip(histogram.counts()) {
+                *count += more;
             }
-            sum_us += histogram.sum_us.load(Ordering::Relaxed);
+            sum_us += histogram.sum_us();
         }
         Latencies::from_counts(counts, sum_us)
     }
