@@ -18,6 +18,8 @@ use crate::op::{Busy, Op, Order};
 use crate::output::{Output, OutputQueue};
 use crate::service::Service;
 
+mod inspect;
+
 /// One client connection. Dropping it ends its watch streams, but not its sessions.
 ///
 /// Operations make progress only while [`Handle::next`] is being polled. A front end applies

@@ -128,6 +128,11 @@ impl Watches {
         self.by_path.len()
     }
 
+    /// Iterates over the watched paths in order, each with its number of subscribers.
+    pub fn watched_paths(&self) -> impl Iterator<Item = (&Bytes, usize)> {
+        self.by_path.iter().map(|(path, watchers)| (path, watchers.len()))
+    }
+
     /// Returns the estimated memory of a subscriber's watches.
     pub fn bytes_of(&self, id: u64) -> usize {
         self.subscribers.get(&id).map_or(0, |subscriber| subscriber.bytes)

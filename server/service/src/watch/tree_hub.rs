@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use protocol::ChangePosition;
 use raft::Micros;
@@ -119,6 +120,12 @@ impl TreeHub {
     pub(crate) fn counts(&self) -> (usize, usize, usize) {
         let watches = &self.inner.lock().watches;
         (watches.count(), watches.paths(), watches.watchers().count())
+    }
+
+    /// Returns the first `limit` watched paths, each with the number of connections that watch it.
+    pub(crate) fn watched_paths(&self, limit: usize) -> Vec<(Bytes, usize)> {
+        let watches = &self.inner.lock().watches;
+        watches.watched_paths().take(limit).map(|(path, count)| (path.clone(), count)).collect()
     }
 
     /// Registers a connection, or replaces its subscription and identities.
