@@ -329,6 +329,8 @@ impl Links {
         }
         let queue = self.queues.to(peer);
         let traffic = self.traffic.with(peer);
+        // The peer may have been rolled back to a release that announces no version.
+        *traffic.release.lock() = None;
         let Err(reason) = match stream {
             Stream::Plain(mut stream) => {
                 self.exchange(stream.split(), connection, (&queue, link), keep_alive, &traffic)
@@ -345,7 +347,9 @@ impl Links {
                 .await
             }
         };
-        queue.close(link);
+        if queue.close(link) {
+            traffic.failures.add(1);
+        }
         tracing::info!(%peer, link = link.0, %reason, "peer disconnected");
         Err(reason)
     }
@@ -357,12 +361,12 @@ impl Links {
         connection: &mut Connection,
         (queue, link): (&PeerQueue, Link),
         keep_alive: KeepAlive,
-        Traffic { sent, received }: &Traffic,
+        traffic: &Traffic,
     ) -> Result<Infallible, LinkError> {
-        let epoch = self.epoch;
+        let (epoch, inbox, outgoing) = (self.epoch, &*self.inbox, (queue, link));
         tokio::select! {
-            ended = transport::receive(reader, connection, &self.inbox, epoch, received) => ended,
-            ended = transport::send(writer, (queue, link), keep_alive, epoch, sent) => ended,
+            ended = transport::receive(reader, connection, inbox, outgoing, epoch, traffic) => ended,
+            ended = transport::send(writer, outgoing, keep_alive, epoch, &traffic.sent) => ended,
         }
     }
 
@@ -407,6 +411,7 @@ impl Links {
     }
 
     fn record_failure(&self, peer: NodeId, began: Instant, error: &LinkError) {
+        self.traffic.with(peer).failures.add(1);
         if matches!(error, LinkError::NotMember | LinkError::Joining(_) | LinkError::Admitted(_)) {
             return; // The peer responded, so this is not an outage.
         }

@@ -53,6 +53,11 @@ impl FeatureLevels {
         self.supported = level;
     }
 
+    /// The highest feature level that this node supports.
+    pub(crate) fn supported(&self) -> u16 {
+        self.supported
+    }
+
     /// Records the cluster feature level that a peer reports from its state machine.
     ///
     /// The peer may have just been upgraded. So if this node is the leader, its next `check` tests

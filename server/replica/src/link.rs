@@ -17,6 +17,7 @@
 //! | the handshake has succeeded | [`LinkManager::establish`] |
 //! | bytes arrive on a link | [`Connection::receive`] |
 //! | the link has nothing to send | [`KeepAlive::poll`] |
+//! | a write has completed, and the driver monitors the link | [`PingTimer::poll`] |
 //! | an error occurs, or [`Connection::deadline`] passes | [`LinkManager::close`] |
 //!
 //! Traffic on an established link touches only its [`Connection`] and [`KeepAlive`], so a driver
@@ -33,6 +34,7 @@
 
 mod connection;
 mod error;
+mod probing;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +45,7 @@ use raft::{Link, Micros, NodeId};
 use self::connection::Attempt;
 pub use self::connection::{Connection, HANDSHAKE_TIMEOUT_US, KeepAlive};
 pub use self::error::LinkError;
+pub use self::probing::{PingTimer, Probed};
 use crate::Input;
 use crate::bootstrap::{DialScope, HelloOutcome, MembershipGate, Refusal};
 use crate::membership::LocalMembership;

@@ -172,6 +172,7 @@ pub(crate) fn report(
         member,
         role: role_of(membership, &table, member.id),
         connected_for: peers.linked_since(member.id).map(|since| Micros(now.0 - since.0)),
+        level_max: peers.level(member.id),
     };
     table.members().iter().map(|info| report(info.member)).collect()
 }

@@ -12,18 +12,21 @@ mod codec;
 mod fields;
 mod forward;
 mod framing;
+mod probe;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::codec::decode_snapshot_meta;
 pub use self::codec::encode_snapshot_meta;
 pub use self::forward::{Forward, ForwardReply, LeaseTimer, LeaseTimerRequest, SpaceNeed};
+pub(crate) use self::framing::decode_with_probes;
 #[cfg(feature = "simulated")]
 pub(crate) use self::framing::encode_frame;
 pub use self::framing::{
     BODY_BYTES_MAX, COPIED_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE_AFTER, PEER_VERSION, Parts,
-    PeerFrameError, Versions, decode, encode, encode_refusal, keep_alive,
+    PeerFrameError, Versions, decode, encode, encode_probe, encode_refusal, keep_alive,
 };
+pub use self::probe::{Probe, Release};
 
 /// One message between two nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]

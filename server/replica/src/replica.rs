@@ -356,6 +356,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             let has_marker = state.import_marker().is_some();
             (state.retained(), state.grants(), state.leases_count() as u64, has_marker)
         };
+        let (level, application_keys) = {
+            let state = self.state.read();
+            let end = state.access_control().hides_reserved_keys().then_some(state::RESERVED_KEYS);
+            (state.level(), state.count(b"", end))
+        };
         let history = retained.into_iter().flat_map(|retained| {
             let age_ms = retained.ms.map_or(0, |ms| self.clock.timestamp_ms().saturating_sub(ms));
             [
@@ -369,6 +374,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])
             .chain([("import_marker", u64::from(has_marker))])
+            .chain([("application_keys", application_keys), ("feature_level", level.into())])
+            .chain([("feature_level_max", self.levels.supported().into())])
             .chain(self.self_check.figures())
             .chain(self.memory.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });

@@ -64,6 +64,9 @@ pub struct MemberReport {
     /// How long the link to the member has been open; `None` if there is no link, which includes
     /// the reporting node itself.
     pub connected_for: Option<Micros>,
+    /// The highest feature level that the member has announced on its link; `None` if there is no
+    /// link.
+    pub level_max: Option<u16>,
 }
 
 /// The result of one readiness check.

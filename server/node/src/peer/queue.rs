@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft::{Lane, Link, Message, NodeId};
-use replica::peer_message::PeerMessage;
+use replica::peer_message::{Parts, PeerMessage, Probe, encode, encode_probe};
 use tokio::sync::Notify;
 
 #[derive(Debug, Default)]
 struct Lanes {
     link: Option<Link>,
+    /// The answer to the peer's newest ping.
+    pong: Option<Probe>,
     urgent: VecDeque<PeerMessage>,
     bulk: VecDeque<PeerMessage>,
 }
@@ -53,12 +55,29 @@ impl PeerQueue {
 
     /// Takes the next message, urgent ones first. Fails if `link` is no longer the current link.
     pub fn pop(&self, link: Link) -> Result<Option<PeerMessage>, Replaced> {
+        self.lanes.lock().pop(link)
+    }
+
+    /// Like [`PeerQueue::pop`], but encodes the message, and takes an answer to a ping first.
+    pub(super) fn pop_frame(&self, link: Link) -> Result<Option<Parts>, Replaced> {
         let mut lanes = self.lanes.lock();
-        if lanes.link != Some(link) {
-            return Err(Replaced);
+        if lanes.link == Some(link)
+            && let Some(pong) = lanes.pong.take()
+        {
+            return Ok(Some(encode_probe(pong)));
         }
-        let urgent = lanes.urgent.pop_front();
-        Ok(urgent.or_else(|| lanes.bulk.pop_front()))
+        let message = lanes.pop(link)?;
+        drop(lanes);
+        Ok(message.as_ref().map(encode))
+    }
+
+    /// Queues the answer to a ping, and wakes the task that drains the queue.
+    pub(super) fn answer_ping(&self, link: Link, pong: Probe) {
+        let mut lanes = self.lanes.lock();
+        if lanes.link == Some(link) {
+            lanes.pong = Some(pong);
+            self.wake();
+        }
     }
 
     /// Wakes the task that drains the queue.
@@ -81,6 +100,15 @@ impl PeerQueue {
             Lane::Urgent => lanes.urgent.push_back(message),
             Lane::Bulk => lanes.bulk.push_back(message),
         }
+    }
+}
+
+impl Lanes {
+    fn pop(&mut self, link: Link) -> Result<Option<PeerMessage>, Replaced> {
+        if self.link != Some(link) {
+            return Err(Replaced);
+        }
+        Ok(self.urgent.pop_front().or_else(|| self.bulk.pop_front()))
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use raft::{Link, Micros};
-use replica::link::{Connection, KeepAlive, LinkError};
-use replica::peer_message::{COPIED_BYTES_MAX, Parts, encode};
+use replica::link::{Connection, KeepAlive, LinkError, PingTimer, Probed};
+use replica::peer_message::{COPIED_BYTES_MAX, Parts, Probe, Release, encode_probe};
 use service::inbox::Inbox;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::queue::{PeerQueue, Replaced};
-use super::traffic::ByteCounter;
+use super::traffic::{Counter, Traffic};
 
 /// If a host name has several addresses, each connection attempt starts this long after the
 /// previous one. A dead address then delays the connection only briefly.
@@ -83,39 +83,51 @@ pub(super) async fn read(
 }
 
 /// Reads messages from a peer link and delivers them to the replica, until the link fails. The
-/// messages of one socket read are delivered together.
+/// messages of one socket read are delivered together. Also answers and records probes.
 pub(super) async fn receive(
     mut reader: impl AsyncRead + Unpin,
     connection: &mut Connection,
     inbox: &Inbox,
+    (queue, link): (&PeerQueue, Link),
     epoch: Epoch,
-    received: &ByteCounter,
+    traffic: &Traffic,
 ) -> Result<Infallible, LinkError> {
     let mut inputs = Vec::new();
     loop {
-        connection.receive(epoch.now(), &mut inputs)?;
+        let Probed { reply, round_trip_us, release } =
+            connection.receive(epoch.now(), &mut inputs)?;
         inbox.push_all(&mut inputs);
+        if let Some(pong) = reply {
+            queue.answer_ping(link, pong);
+        }
+        if let Some(us) = round_trip_us {
+            traffic.round_trips.record(us, 1);
+        }
+        if release.is_some() {
+            *traffic.release.lock() = release;
+        }
         connection.buffer().reserve(READ_BYTES);
-        received.add(read(&mut reader, connection, epoch).await?);
+        traffic.received.add(read(&mut reader, connection, epoch).await?);
     }
 }
 
-/// Sends the queued messages of a peer link, and keep-alives while the link is idle. Returns when
-/// the link fails or is replaced.
+/// Sends the queued messages of a peer link, its probes, and keep-alives while the link is idle.
+/// Returns when the link fails or is replaced.
 pub(super) async fn send(
     mut writer: impl AsyncWrite + Unpin,
     (queue, link): (&PeerQueue, Link),
     mut keep_alive: KeepAlive,
     epoch: Epoch,
-    sent: &ByteCounter,
+    sent: &Counter,
 ) -> Result<Infallible, LinkError> {
-    let mut parts = Parts::new();
+    let mut parts: Parts = encode_probe(Probe::Release(Release::current()));
+    let mut pings = PingTimer::default();
     loop {
         let mut bytes = 0;
         while bytes < WRITE_BYTES_TARGET && parts.len() < WRITE_PARTS_MAX {
-            let next = queue.pop(link).map_err(|Replaced| LinkError::Replaced)?;
-            let Some(message) = next else { break };
-            for part in encode(&message) {
+            let next = queue.pop_frame(link).map_err(|Replaced| LinkError::Replaced)?;
+            let Some(frame) = next else { break };
+            for part in frame {
                 bytes += part.len();
                 parts.push(part);
             }
@@ -129,7 +141,11 @@ pub(super) async fn send(
         }
         sent.add(parts.iter().map(Bytes::len).sum());
         write_parts(&mut writer, &mut parts).await?;
-        keep_alive.record_send(epoch.now());
+        let now = epoch.now();
+        keep_alive.record_send(now);
+        if let Some(ping) = pings.poll(now) {
+            parts.extend(encode_probe(ping));
+        }
     }
 }
 

@@ -5,10 +5,11 @@ use bytes::BytesMut;
 use raft::{Link, Micros, NodeId};
 
 use super::LinkError;
+use super::probing::Probed;
 use crate::Input;
 use crate::peer_message::{
     BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, KEEP_ALIVE_AFTER, Parts, PeerMessage, decode,
-    keep_alive,
+    decode_with_probes, keep_alive,
 };
 
 /// Timeout for each of the two setup stages of a peer connection: opening the transport, and
@@ -78,11 +79,16 @@ impl Connection {
     ///
     /// If a large message is still incomplete, periodically adds an [`Input::PeerPart`] instead.
     /// That input tells the replica that the peer is alive.
-    pub fn receive(&mut self, now: Micros, inputs: &mut Vec<Input>) -> Result<(), LinkError> {
+    ///
+    /// Returns the results of the probes among the messages, which only monitoring needs.
+    pub fn receive(&mut self, now: Micros, inputs: &mut Vec<Input>) -> Result<Probed, LinkError> {
         let linked = self.linked.as_mut().expect("the link is established");
         let (from, link, count) = (linked.peer, linked.link, inputs.len());
         self.deadline = Micros(now.0 + SILENCE_US_MAX);
-        while let Some(message) = decode(&mut self.buffer, BODY_BYTES_MAX)? {
+        let mut probed = Probed::default();
+        while let Some(message) =
+            decode_with_probes(&mut self.buffer, BODY_BYTES_MAX, |probe| probed.record(probe, now))?
+        {
             inputs.push(Input::Peer { from, link, message });
         }
         if inputs.len() > count {
@@ -93,7 +99,7 @@ impl Connection {
             linked.notified_at = now;
             inputs.push(Input::PeerPart { from, link });
         }
-        Ok(())
+        Ok(probed)
     }
 
     pub(super) fn attempt(&self) -> Option<&Attempt> {

@@ -180,8 +180,9 @@ fn with_quorum(current: &Membership, election: usize) -> Result<Option<Membershi
         _ => {
             let least = count / 2 + 1;
             return Err(format!(
-                "an election quorum of {election} is invalid for {count} voters: it would allow \
-                 two leaders in one term, or no leader; use {least} to {count}"
+                "an election quorum of {election} is invalid for {}: it would allow two leaders in \
+                 one term, or no leader; use {least} to {count}",
+                support::text::counted(count, "voter")
             ));
         }
     };

@@ -6,7 +6,8 @@
 //! - a CRC-32 of the rest of the header and the body (u32)
 //! - the frame kind (u8)
 //! - the protocol version (u8)
-//! - the sender's oldest and newest version (two u8) in a hello, otherwise zeros
+//! - the sender's oldest and newest version (two u8) in a hello, a [`Probe`] (six bytes) in a
+//!   keep-alive, otherwise zeros
 //! - zero padding
 //!
 //! Encoding never copies entry payloads: a frame is a list of shared buffers, sent with a vectored
@@ -22,13 +23,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use engine::bytes_reader::{Malformed, Reader, length_u32};
 use thiserror::Error;
 
 use super::PeerMessage;
 use super::codec::{FrameKind, decode_body, encode_body};
 use super::fields::put_string;
+use super::probe::Probe;
 
 /// The peer protocol version that this release sends.
 pub const PEER_VERSION: u8 = Versions::SUPPORTED.newest;
@@ -136,7 +138,7 @@ pub fn encode_refusal(theirs: Versions) -> Parts {
     let mut body = Vec::new();
     put_string(&mut body, &reason);
     let version = theirs.newest.min(GREETING_VERSION);
-    encode_frame_as([FrameKind::Refused as u8, version, 0, 0], &body, Vec::new())
+    encode_frame_as([FrameKind::Refused as u8, version, 0, 0, 0, 0, 0, 0], &body, Vec::new())
 }
 
 /// Encodes a keep-alive frame.
@@ -144,10 +146,17 @@ pub fn keep_alive() -> Parts {
     encode_frame(FrameKind::KeepAlive as u8, &[], Vec::new())
 }
 
+/// Encodes a keep-alive frame that carries `probe`.
+pub fn encode_probe(probe: Probe) -> Parts {
+    let mut fields = [FrameKind::KeepAlive as u8, PEER_VERSION, 0, 0, 0, 0, 0, 0];
+    fields[2..].copy_from_slice(&probe.encode());
+    encode_frame_as(fields, &[], Vec::new())
+}
+
 pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
     let Versions { oldest, newest } = Versions::SUPPORTED;
     let versions = if kind == FrameKind::Hello as u8 { [oldest, newest] } else { [0; 2] };
-    encode_frame_as([kind, version_of(kind), versions[0], versions[1]], body, tail)
+    encode_frame_as([kind, version_of(kind), versions[0], versions[1], 0, 0, 0, 0], body, tail)
 }
 
 /// Returns the protocol version to write in the header of a frame of this `kind`. Handshake frames
@@ -157,13 +166,13 @@ fn version_of(kind: u8) -> u8 {
     if is_greeting { GREETING_VERSION } else { PEER_VERSION }
 }
 
-fn encode_frame_as(kind_and_versions: [u8; 4], body: &[u8], mut tail: Vec<Bytes>) -> Parts {
+/// Encodes a frame whose header has `fields` after the length and the checksum.
+fn encode_frame_as(fields: [u8; 8], body: &[u8], mut tail: Vec<Bytes>) -> Parts {
     let body_bytes = body.len() + tail.iter().map(Bytes::len).sum::<usize>();
     let mut head = Vec::with_capacity(HEADER_BYTES + body.len());
     head.extend_from_slice(&length_u32(body_bytes).to_le_bytes());
     head.extend_from_slice(&[0; 4]);
-    head.extend_from_slice(&kind_and_versions);
-    head.extend_from_slice(&[0; 4]);
+    head.extend_from_slice(&fields);
     head.extend_from_slice(body);
     let mut crc = crc32fast::Hasher::new();
     crc.update(&head[8..]);
@@ -180,18 +189,31 @@ fn encode_frame_as(kind_and_versions: [u8; 4], body: &[u8], mut tail: Vec<Bytes>
 /// Removes the first message from `buf`, skipping keep-alives. Returns `None` if more bytes are
 /// needed.
 pub fn decode(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<PeerMessage>, PeerFrameError> {
-    while let Some((kind, body)) = decode_frame(buf, bytes_max)? {
+    decode_with_probes(buf, bytes_max, drop)
+}
+
+/// Like [`decode`], but passes the probes of the skipped keep-alives to `on_probe`.
+pub(crate) fn decode_with_probes(
+    buf: &mut BytesMut,
+    bytes_max: usize,
+    mut on_probe: impl FnMut(Probe),
+) -> Result<Option<PeerMessage>, PeerFrameError> {
+    while let Some((kind, mut frame)) = decode_frame(buf, bytes_max)? {
         if kind != FrameKind::KeepAlive as u8 {
-            return Ok(Some(decode_body(kind, &body)?));
+            frame.advance(HEADER_BYTES);
+            return Ok(Some(decode_body(kind, &frame)?));
         }
-        if !body.is_empty() {
+        if frame.len() > HEADER_BYTES {
             return Err(Malformed { what: "keep-alive: trailing bytes" }.into());
+        }
+        if let Some(probe) = frame.last_chunk().copied().and_then(Probe::decode) {
+            on_probe(probe);
         }
     }
     Ok(None)
 }
 
-/// Removes the first complete frame from `buf`, and returns its kind and body.
+/// Removes the first complete frame from `buf`, and returns its kind and all its bytes.
 fn decode_frame(
     buf: &mut BytesMut,
     bytes_max: usize,
@@ -227,7 +249,7 @@ fn decode_frame(
     if theirs.common(Versions::SUPPORTED).is_none() {
         return Err(PeerFrameError::Version { theirs });
     }
-    Ok(Some((kind, frame.slice(HEADER_BYTES..))))
+    Ok(Some((kind, frame)))
 }
 
 /// Splits `bytes` bytes off `buf`. Small frames are copied, because entries are retained for a long

@@ -14,8 +14,9 @@ use super::{Hello, PeerMessage};
 use crate::membership::{ClusterView, InitialMembership, Member, MemberTable};
 
 use super::{
-    BODY_BYTES_MAX, Forward, ForwardReply, HELLO_BYTES_MAX, PEER_VERSION, PeerFrameError,
-    SpaceNeed, Versions, decode, encode, encode_refusal, keep_alive,
+    BODY_BYTES_MAX, Forward, ForwardReply, HELLO_BYTES_MAX, PEER_VERSION, PeerFrameError, Probe,
+    Release, SpaceNeed, Versions, decode, decode_with_probes, encode, encode_probe, encode_refusal,
+    keep_alive,
 };
 
 fn joined(message: &PeerMessage) -> BytesMut {
@@ -193,6 +194,27 @@ fn small_message_does_not_retain_the_receive_buffer() {
         let kept = decode(&mut wire, BODY_BYTES_MAX).unwrap();
         assert_eq!(wire.try_reclaim(2 << 20), is_free);
         assert_eq!(kept, Some(message(bytes)));
+    }
+}
+
+#[test]
+fn probes_have_golden_bytes_and_unknown_probes_are_skipped() {
+    let release = Release { major: 1, minor: 2, patch: 0x0304 };
+    for (probe, tail) in [
+        (Probe::Ping(0x0102_0304), [1, 0, 4, 3, 2, 1]),
+        (Probe::Pong(7), [2, 0, 7, 0, 0, 0]),
+        (Probe::Release(release), [3, 0, 4, 3, 2, 1]),
+    ] {
+        let mut wire = BytesMut::from(&encode_probe(probe).concat()[..]);
+        assert_eq!((&wire[..4], &wire[8..10], &wire[10..]), (&[0; 4][..], &[3, 5][..], &tail[..]));
+        let mut unknown = wire.clone();
+        unknown[10] = 200;
+        let crc = engine::crc(&unknown[8..]);
+        unknown[4..8].copy_from_slice(&crc.to_le_bytes());
+        wire.extend_from_slice(&unknown);
+        let mut probes = Vec::new();
+        assert_eq!(decode_with_probes(&mut wire, 0, |probe| probes.push(probe)), Ok(None));
+        assert_eq!((probes, wire.len()), (vec![probe], 0));
     }
 }
 
