@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use self::split::{NotAnObject, Splitter};
 use crate::call::Call;
 use crate::connection::Connection;
-use crate::counters::OpenCall;
+use crate::counters::{Completion, OpenCall};
 use crate::errors;
 use crate::memory::Charge;
 use crate::message::{Frame, MESSAGE_TIMEOUT, Requests, Responses};
@@ -71,7 +71,9 @@ pub(crate) async fn handle(
                 let (request, _charge) = reader.only_message().await?;
                 to_json(route, &handler(call, request).await?, ("", ""))
             };
+            let completion = Completion { counters: &route.counters, started_at: Instant::now() };
             let response = response.await;
+            Completion::record_all(&[completion]);
             open.finish(response.as_ref().err());
             return response.map(Json::One).map_err(|status| failure(&status));
         }

@@ -68,6 +68,11 @@ impl Check {
     }
 }
 
+/// Whether `name` is one of the checks of etcd's `/livez` and `/readyz`.
+pub fn is_check_name(name: &str) -> bool {
+    Check::READY.iter().any(|check| check.name() == name)
+}
+
 /// Runs `checks`, and returns whether all passed and a report with one line per check.
 pub(crate) async fn run_checks(service: &Arc<Service>, checks: Vec<Check>) -> (bool, String) {
     let (mut has_passed, mut report) = (true, String::new());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use service::Service;
 
 use crate::connection::Connection;
 use crate::gateway::{self, Json};
@@ -14,6 +15,7 @@ use crate::maintenance::{API_VERSION, CLUSTER_VERSION};
 use crate::message::{Requests, Responses};
 use crate::status::{Code, Status};
 
+const METRICS_PATH: &str = "/metrics";
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -25,16 +27,32 @@ pub(crate) enum Body {
     Stream(Responses<Bytes>),
 }
 
-/// A route outside the JSON gateway.
+/// The response to a health probe.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProbeResponse {
+    /// The HTTP status.
+    pub status: StatusCode,
+    /// The value of the `Content-Type` header.
+    pub content_type: &'static str,
+    /// The body.
+    pub text: String,
+}
+
+/// A probe: a route that reports the version or the health of the node.
 #[derive(Clone, Copy)]
 enum Page {
     Version,
     Health,
-    Metrics,
     /// `/livez` or `/readyz`, with all of its checks.
     Checks(&'static [Check]),
     /// One check of `/livez` or `/readyz`.
     Check(Check),
+}
+
+impl ProbeResponse {
+    fn into_response(self) -> Response<String> {
+        response(self.status, self.content_type, self.text)
+    }
 }
 
 impl Page {
@@ -44,7 +62,6 @@ impl Page {
         let checks = match (first, rest) {
             ("version", None) => return Some(Page::Version),
             ("health", None) => return Some(Page::Health),
-            ("metrics", None) => return Some(Page::Metrics),
             ("livez", _) => Check::LIVE,
             ("readyz", _) => Check::READY,
             _ => return None,
@@ -59,6 +76,11 @@ pub(crate) async fn handle(
     connection: Arc<Connection>,
     request: Request<Requests<Bytes>>,
 ) -> Response<Body> {
+    // As in etcd, `OPTIONS` succeeds on every path. It is the default method of HAProxy's checks.
+    // The response has no CORS headers, so it grants nothing to a web page.
+    if request.method() == Method::OPTIONS {
+        return response(StatusCode::OK, TEXT, Body::Full(Bytes::new()));
+    }
     if gateway::strip_prefix(request.uri().path()).is_some() {
         return match gateway::handle(connection, request).await {
             Ok(Json::One(json)) => response(StatusCode::OK, JSON, Body::Full(json)),
@@ -67,39 +89,58 @@ pub(crate) async fn handle(
         };
     }
     let (head, _) = request.into_parts();
-    let response = match Page::of(head.uri.path()) {
-        None => not_found(),
-        Some(_) if head.method != Method::GET => method_not_allowed(),
-        Some(page) => serve(&connection, page, head.uri.query().unwrap_or_default()).await,
+    let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
+    let metrics = connection.metrics.as_ref().filter(|_| path == METRICS_PATH);
+    let response = match (Page::of(path), metrics) {
+        (None, None) => not_found(),
+        _ if !matches!(head.method, Method::GET | Method::HEAD) => method_not_allowed(),
+        (Some(page), _) => serve(&connection.service, page, query).await.into_response(),
+        (None, Some(metrics)) => response(StatusCode::OK, PROMETHEUS, metrics().await),
     };
     response.map(|text| Body::Full(text.into()))
 }
 
-/// Answers a request for `path` while the node is not serving yet because of `reason`. The node
-/// counts as live, because restarting the node would not help.
+/// Answers a request for `path` while the node is not serving yet because of `reason`.
 pub(crate) fn handle_while_starting(path: &str, reason: &str) -> Response<String> {
     if gateway::strip_prefix(path).is_some() {
         let (status, json) = gateway::failure(&Status::new(Code::Unavailable, reason.to_owned()));
         return response(status, JSON, json);
     }
     match Page::of(path) {
+        Some(page) => serve_while_starting(page, path, reason).into_response(),
+        None if path == METRICS_PATH => unavailable(format!("{reason}\n")).into_response(),
         None => not_found(),
-        Some(Page::Version) => version(),
-        Some(Page::Health) => health_page(Err(reason.to_owned())),
-        Some(_) if path.starts_with("/livez") => response(StatusCode::OK, TEXT, "ok\n".to_owned()),
-        Some(_) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n")),
     }
 }
 
-async fn serve(connection: &Connection, page: Page, query: &str) -> Response<String> {
-    let service = &connection.service;
+/// Answers etcd's `/version`, `/health`, `/livez` and `/readyz` for another HTTP port. `service` is
+/// an error with the reason while the node is not serving yet. Returns `None` for other paths.
+pub async fn answer_probe(
+    service: Result<Arc<Service>, String>,
+    path: &str,
+    query: &str,
+) -> Option<ProbeResponse> {
+    let page = Page::of(path)?;
+    Some(match service {
+        Ok(service) => serve(&service, page, query).await,
+        Err(reason) => serve_while_starting(page, path, &reason),
+    })
+}
+
+/// A starting node counts as live, because restarting the node would not help.
+fn serve_while_starting(page: Page, path: &str, reason: &str) -> ProbeResponse {
+    match page {
+        Page::Version => version(),
+        Page::Health => health_page(Err(reason.to_owned())),
+        Page::Checks(_) | Page::Check(_) if path.starts_with("/livez") => ok("ok\n".to_owned()),
+        Page::Checks(_) | Page::Check(_) => unavailable(format!("{reason}\n")),
+    }
+}
+
+async fn serve(service: &Arc<Service>, page: Page, query: &str) -> ProbeResponse {
     let excluded: Vec<&str> = parameter(query, "exclude").collect();
     let checks = match page {
         Page::Version => return version(),
-        Page::Metrics => {
-            let Some(metrics) = &connection.metrics else { return not_found() };
-            return response(StatusCode::OK, PROMETHEUS, metrics().await);
-        }
         Page::Health => {
             let is_serializable = parameter(query, "serializable").next() == Some("true");
             return health_page(health::check_health(service, &excluded, is_serializable).await);
@@ -110,11 +151,9 @@ async fn serve(connection: &Connection, page: Page, query: &str) -> Response<Str
         Page::Check(check) => vec![check],
     };
     match health::run_checks(service, checks).await {
-        (false, report) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, report + "\n"),
-        (true, report) if parameter(query, "verbose").next().is_some() => {
-            response(StatusCode::OK, TEXT, report + "ok\n")
-        }
-        (true, _) => response(StatusCode::OK, TEXT, "ok\n".to_owned()),
+        (false, report) => unavailable(report + "\n"),
+        (true, report) if parameter(query, "verbose").next().is_some() => ok(report + "ok\n"),
+        (true, _) => ok("ok\n".to_owned()),
     }
 }
 
@@ -124,20 +163,25 @@ fn parameter<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str>
     pairs.filter_map(move |(key, value)| (key == name).then_some(value))
 }
 
-fn version() -> Response<String> {
+fn version() -> ProbeResponse {
     let versions = format!(
         r#"{{"etcdserver":"{API_VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}"}}"#
     );
-    response(StatusCode::OK, JSON, versions)
+    ProbeResponse { content_type: JSON, ..ok(versions) }
 }
 
-fn health_page(result: Result<(), String>) -> Response<String> {
-    let Err(reason) = result else {
-        return response(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#.to_owned());
-    };
+fn health_page(result: Result<(), String>) -> ProbeResponse {
+    let Err(reason) = result else { return ok(r#"{"health":"true","reason":""}"#.to_owned()) };
     let reason = serde_json::Value::from(reason);
-    let json = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
-    response(StatusCode::SERVICE_UNAVAILABLE, TEXT, json)
+    unavailable(format!("{{\"health\":\"false\",\"reason\":{reason}}}\n"))
+}
+
+fn ok(text: String) -> ProbeResponse {
+    ProbeResponse { status: StatusCode::OK, content_type: TEXT, text }
+}
+
+fn unavailable(text: String) -> ProbeResponse {
+    ProbeResponse { status: StatusCode::SERVICE_UNAVAILABLE, content_type: TEXT, text }
 }
 
 fn not_found() -> Response<String> {
@@ -147,7 +191,7 @@ fn not_found() -> Response<String> {
 fn method_not_allowed() -> Response<String> {
     let text = "Method Not Allowed\n".to_owned();
     let mut response = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
     response
 }
 

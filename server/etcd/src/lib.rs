@@ -40,6 +40,8 @@ mod transport;
 mod watch;
 
 pub use self::counters::CallCounters;
+pub use self::health::is_check_name;
+pub use self::http::{ProbeResponse, answer_probe};
 pub use self::maintenance::{API_VERSION, CLUSTER_VERSION};
 pub use self::options::{MetricsPage, Options};
 pub use self::routes::{MethodStats, method_stats};

@@ -19,6 +19,7 @@ use super::reader::Reader;
 use super::writer::{Chunk, send_all};
 use crate::call::Call;
 use crate::connection::Connection;
+use crate::counters::Completion;
 use crate::memory::Usage;
 use crate::message::{Frame, Requests, Responses};
 use crate::route::{Handler, Route, interruption};
@@ -47,19 +48,23 @@ pub(super) fn is_call(request: &Request<RecvStream>) -> bool {
 }
 
 /// Serves a call until it completes, its deadline passes or the client cancels it. In the last two
-/// cases, the handler is dropped.
+/// cases, the handler is dropped. The caller records the duration of a unary call.
 pub(super) async fn serve(
     connection: &Arc<Connection>,
     request: Request<RecvStream>,
     mut responder: SendResponse<Chunk>,
-) {
+    started_at: Instant,
+) -> Option<Completion> {
     let route = match routes::find(request.uri().path()) {
         Ok(route) => route,
-        Err(status) => return fail(responder, &status),
+        Err(status) => {
+            fail(responder, &status);
+            return None;
+        }
     };
     let mut open = route.counters.start();
     let timeout = request.headers().get(TIMEOUT).and_then(|it| parse_timeout(it.as_bytes()));
-    let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+    let deadline = timeout.and_then(|timeout| started_at.checked_add(timeout));
     let outcome = {
         let (mut handled, mut expired) =
             (pin!(handle(connection, route, request)), pin!(expiry(deadline)));
@@ -81,7 +86,7 @@ pub(super) async fn serve(
             send_one(connection, responder, frame).ok();
         }
         Ok(Outcome::Stream(call, frames)) => {
-            let Ok(stream) = responder.send_response(head(), false) else { return };
+            let stream = responder.send_response(head(), false).ok()?;
             // Box the future, so that streaming does not enlarge the future of a unary call.
             let sent = Box::pin(send_stream(&call, route, stream, frames, deadline));
             open.finish(sent.await.err().as_ref());
@@ -92,6 +97,8 @@ pub(super) async fn serve(
             fail(responder, &status);
         }
     }
+    let is_unary = matches!(route.handler, Handler::Unary(_));
+    is_unary.then_some(Completion { counters: &route.counters, started_at })
 }
 
 /// Rejects a call without reading its requests.

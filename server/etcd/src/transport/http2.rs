@@ -19,13 +19,14 @@ use http::{Method, Request, Response};
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
 use tokio::runtime::Handle;
 use tokio::task::coop::unconstrained;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::grpc;
 use super::reader::{STREAM_WINDOW_BYTES, next_chunk};
 use super::socket::{Batching, DRAIN_TIMEOUT, Socket};
 use super::writer::{Chunk, send_all};
 use crate::connection::Connection;
+use crate::counters::Completion;
 use crate::http::Body;
 use crate::memory::Usage;
 use crate::message::Requests;
@@ -43,7 +44,9 @@ struct Task {
     connection: Arc<Connection>,
     h2: h2::server::Connection<Batching, Chunk>,
     socket: Batching,
-    calls: FuturesUnordered<BoxFuture<'static, ()>>,
+    calls: FuturesUnordered<BoxFuture<'static, Option<Completion>>>,
+    /// A buffer for the unary calls that complete in one wakeup.
+    completions: Vec<Completion>,
     placement: Placement,
     /// Whether the newest call belongs to the KV service. No other call starts on the replica's
     /// thread.
@@ -75,6 +78,7 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
         h2,
         socket,
         calls,
+        completions: Vec::new(),
         placement,
         is_kv_call: false,
         is_draining: false,
@@ -154,10 +158,14 @@ impl Task {
         // Once the budget was spent, every remaining call would be polled without making progress.
         // Streaming calls yield explicitly instead.
         let calls = poll_fn(|cx| {
-            while self.calls.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
+            while let Poll::Ready(Some(completion)) = self.calls.poll_next_unpin(cx) {
+                self.completions.extend(completion);
+            }
             Poll::Ready(())
         });
         assert!(pin!(unconstrained(calls)).poll(cx).is_ready());
+        Completion::record_all(&self.completions);
+        self.completions.clear();
         let started = self.calls.len();
         if self.poll_h2(cx)?.is_ready() {
             return Poll::Ready(Ok(()));
@@ -174,14 +182,20 @@ impl Task {
     /// Lets `h2` read and write frames, and starts the calls that have arrived. Returns `Ready`
     /// once the connection has closed.
     fn poll_h2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut now = None;
         while let Some(accepted) = std::task::ready!(self.h2.poll_accept(cx)) {
             let (request, responder) = accepted.map_err(io::Error::other)?;
-            self.start(request, responder);
+            self.start(request, responder, *now.get_or_insert_with(Instant::now));
         }
         Poll::Ready(Ok(()))
     }
 
-    fn start(&mut self, request: Request<RecvStream>, mut responder: SendResponse<Chunk>) {
+    fn start(
+        &mut self,
+        request: Request<RecvStream>,
+        mut responder: SendResponse<Chunk>,
+        now: Instant,
+    ) {
         if self.is_draining {
             // Refuse the stream, which makes gRPC repeat the call on another connection. An error
             // status would end the watches of a Go client whose new login it answers.
@@ -191,12 +205,16 @@ impl Task {
         self.is_kv_call = request.uri().path().starts_with("/etcdserverpb.KV/");
         match connection.memory.reserve(CALL_BYTES) {
             Ok(charge) if is_grpc => self.calls.push(Box::pin(async move {
-                grpc::serve(&connection, request, responder).await;
+                let completion = grpc::serve(&connection, request, responder, now).await;
                 drop(charge);
+                completion
             })),
             Ok(charge) => {
                 let served = serve_http(connection, request, responder);
-                self.calls.push(Box::pin(served.map(|_| drop(charge))));
+                self.calls.push(Box::pin(served.map(|_| {
+                    drop(charge);
+                    None
+                })));
             }
             Err(status) if is_grpc => grpc::reject(&request, responder, status),
             Err(_) => responder.send_reset(h2::Reason::REFUSED_STREAM),

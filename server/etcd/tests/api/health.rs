@@ -73,3 +73,21 @@ async fn alarm_fails_the_checks_that_do_not_exclude_it() {
         assert_page(&cluster, 1, path, expected).await;
     }
 }
+
+/// Regression test: a load balancer that checks with `OPTIONS` or `HEAD` marked every node down.
+#[tokio::test]
+async fn options_and_head_are_answered_without_a_body() {
+    let cluster = Cluster::start(1).await;
+    for (method, path, status) in [
+        ("OPTIONS", "/health", 200),
+        ("OPTIONS", "/", 200),
+        ("OPTIONS", "/v3/kv/put", 200),
+        ("HEAD", "/health", 200),
+        ("HEAD", "/", 404),
+    ] {
+        let response = cluster.http(1, method, path, "").await;
+        assert_eq!(response, (status, String::new()), "{method} {path}");
+    }
+    alarm(&cluster.client(1).await, AlarmAction::Activate, AlarmType::Corrupt).await;
+    assert_eq!(cluster.http(1, "HEAD", "/health", "").await.0, 503);
+}
