@@ -4,7 +4,10 @@
 //! authentication, so they never contain paths, and list clients only if the operator allows it.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use protocol::{MemberRole, MemberStatus, Members, PeerState};
+use service::counters::Process;
 use service::{Availability, Service};
 
 use crate::counters::{Client, Counters};
@@ -14,6 +17,22 @@ use crate::options::{API_VERSION, Options};
 const DISABLED: [&str; 9] =
     ["cons", "crst", "dirs", "dump", "gtmk", "hash", "srst", "wchc", "wchp"];
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
+const VOTING_ROLES: [MemberRole; 2] = [MemberRole::Voter, MemberRole::Leaving];
+/// How long a word waits for the leader's member list. It is answered without the list after that.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node's role, in ZooKeeper's terms. A learner is an observer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Mode {
+    ReadOnly,
+    Standalone,
+    Leader,
+    Follower,
+    Observer,
+}
+
+/// A line of `mntr`, without the prefix of its name.
+type Row = (&'static str, String);
 
 /// The node that a word asks about.
 pub(crate) struct Subject<'a> {
@@ -40,9 +59,9 @@ impl Subject<'_> {
                 if self.is_read_only(service) { "ro" } else { "rw" }.to_owned()
             }
             ("srvr" | "stat" | "mntr" | "conf" | "wchs", None) => NOT_SERVING.to_owned(),
-            ("srvr", Some(service)) => self.summary(service, ""),
+            ("srvr", Some(service)) => self.summary(service, "").await,
             ("stat", Some(service)) => {
-                self.summary(service, &format!("Clients:\n{}\n", self.clients(false)))
+                self.summary(service, &format!("Clients:\n{}\n", self.clients(false))).await
             }
             ("cons", None) if self.options.lists_clients => NOT_SERVING.to_owned(),
             ("cons", Some(_)) if self.options.lists_clients => self.clients(true) + "\n",
@@ -60,14 +79,22 @@ impl Subject<'_> {
         self.options.serves_read_only && service.may_serve_read_only()
     }
 
-    fn mode(&self, service: &Service) -> &'static str {
-        let view = service.view();
-        match view.leader {
-            _ if self.is_read_only(service) => "read-only",
-            _ if service.is_sole_voter() => "standalone",
-            Some(leader) if leader.node == view.node => "leader",
-            _ => "follower",
+    /// Returns the node's role, and the leader's member list if it is available.
+    async fn role(&self, service: &Service) -> (Mode, Option<Box<Members>>) {
+        if self.is_read_only(service) {
+            return (Mode::ReadOnly, None);
         }
+        let members = service.timeout(LEADER_TIMEOUT, service.members()).await.flatten();
+        let (view, listed) = (service.view(), members.as_ref().map_or(&[][..], |it| &it.members));
+        let is_observer =
+            |it: &MemberStatus| it.peer.node == view.node && it.role == MemberRole::Learner;
+        let mode = match view.leader {
+            _ if service.is_sole_voter() && listed.len() <= 1 => Mode::Standalone,
+            Some(leader) if leader.node == view.node => Mode::Leader,
+            _ if listed.iter().any(is_observer) => Mode::Observer,
+            _ => Mode::Follower,
+        };
+        (mode, members)
     }
 
     /// Lists the connections, if the operator allows it.
@@ -92,7 +119,8 @@ impl Subject<'_> {
         (format!("{}.{:03}", mean_us / 1_000, mean_us % 1_000), max_ms)
     }
 
-    fn summary(&self, service: &Service, clients: &str) -> String {
+    async fn summary(&self, service: &Service, clients: &str) -> String {
+        let (mode, _) = self.role(service).await;
         let (counters, (mean, max)) = (self.counters, self.latency());
         format!(
             "Zookeeper version: {}\n{clients}Latency min/avg/max: 0/{mean}/{max}\nReceived: {}\n\
@@ -103,17 +131,18 @@ impl Subject<'_> {
             counters.connections(),
             counters.outstanding(),
             service.view().revision,
-            self.mode(service),
+            mode.name(),
             znodes(service),
         )
     }
 
     async fn monitor(&self, service: &Service) -> String {
-        let (counters, (mean, max), mode) = (self.counters, self.latency(), self.mode(service));
+        let (mode, members) = self.role(service).await;
+        let (counters, (mean, max), process) = (self.counters, self.latency(), Process::sample());
         let (sessions, ephemerals) = service.count_tree_sessions();
         let mut rows = vec![
             ("version", version()),
-            ("server_state", mode.to_owned()),
+            ("server_state", mode.name().to_owned()),
             ("avg_latency", mean),
             ("max_latency", max.to_string()),
             ("min_latency", "0".to_owned()),
@@ -127,14 +156,19 @@ impl Subject<'_> {
             ("global_sessions", sessions.to_string()),
             ("approximate_data_size", service.data_bytes().to_string()),
             ("uptime", self.uptime_ms.to_string()),
+            ("local_sessions", "0".to_owned()),
+            ("open_file_descriptor_count", process.open_files.to_string()),
+            ("max_file_descriptor_count", process.open_files_max.to_string()),
         ];
-        if mode == "leader"
-            && let Some(members) = service.members().await
-        {
-            let followers = members.members.iter().filter(|it| it.peer.node != service.view().node);
-            let synced = followers.clone().filter(|it| it.peer.connected).count();
-            rows.push(("followers", followers.count().to_string()));
-            rows.push(("synced_followers", synced.to_string()));
+        if let Some(state) = mode.peer_state(service.has_leader()) {
+            rows.push(("peer_state", state.to_owned()));
+        }
+        if let Some(members) = members.filter(|_| mode != Mode::Standalone) {
+            let voters = members.members.iter().filter(|it| VOTING_ROLES.contains(&it.role));
+            rows.push(("quorum_size", voters.count().to_string()));
+            if mode == Mode::Leader {
+                rows.extend(leader_rows(&members));
+            }
         }
         lines(rows.into_iter().map(|(name, value)| format!("zk_{name}\t{value}")))
     }
@@ -150,6 +184,51 @@ impl Subject<'_> {
             format!("serverId={}", service.view().node),
         ])
     }
+}
+
+impl Mode {
+    fn name(self) -> &'static str {
+        match self {
+            Mode::ReadOnly => "read-only",
+            Mode::Standalone => "standalone",
+            Mode::Leader => "leader",
+            Mode::Follower => "follower",
+            Mode::Observer => "observer",
+        }
+    }
+
+    /// The value of `zk_peer_state`, which only a member of an ensemble reports.
+    fn peer_state(self, has_leader: bool) -> Option<&'static str> {
+        match self {
+            Mode::ReadOnly | Mode::Standalone => None,
+            Mode::Leader => Some("leading - broadcast"),
+            Mode::Follower | Mode::Observer if !has_leader => Some("looking - election"),
+            Mode::Follower => Some("following - broadcast"),
+            Mode::Observer => Some("observing - broadcast"),
+        }
+    }
+}
+
+/// Returns the counts that only a leader reports. As in ZooKeeper, they include only the members
+/// that are connected: monitors compare them with the number of nodes that respond.
+fn leader_rows(members: &Members) -> [Row; 6] {
+    let is_connected = |it: &&MemberStatus| it.peer.node != members.leader && it.peer.connected;
+    let connected = members.members.iter().filter(is_connected);
+    let synced = |roles: &[MemberRole]| {
+        let synced = connected.clone().filter(|it| it.peer.state != PeerState::Snapshot);
+        synced.filter(|it| roles.contains(&it.role)).count()
+    };
+    [
+        // ZooKeeper 3.6 renamed `followers` to `learners`. Both include the observers.
+        ("followers", connected.clone().count()),
+        ("learners", connected.clone().count()),
+        ("synced_followers", synced(&VOTING_ROLES)),
+        ("synced_non_voting_followers", synced(&[MemberRole::Joining])),
+        ("synced_observers", synced(&[MemberRole::Learner])),
+        // A `sync` waits on the client's own node, never on the leader.
+        ("pending_syncs", 0),
+    ]
+    .map(|(name, count)| (name, count.to_string()))
 }
 
 /// Returns the version in ZooKeeper's form. Builds are reproducible, so they have no date.
@@ -175,4 +254,40 @@ fn watches(service: &Service) -> String {
 
 fn lines(lines: impl IntoIterator<Item = String>) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::PeerStatus;
+
+    use super::*;
+
+    #[test]
+    fn leader_counts_connected_members_by_role() {
+        let members = [
+            (MemberRole::Voter, PeerState::Unknown, true),
+            (MemberRole::Voter, PeerState::Replicate, true),
+            (MemberRole::Voter, PeerState::Snapshot, true),
+            (MemberRole::Voter, PeerState::Probe, false),
+            (MemberRole::Learner, PeerState::Replicate, true),
+        ];
+        let member = |((role, state, connected), node)| {
+            let addr = String::new();
+            let peer = PeerStatus { node, addr, match_index: 0, lag_entries: 0, state, connected };
+            MemberStatus { peer, peer_addr: String::new(), role, in_doubt: false }
+        };
+        let members = members.into_iter().zip(1..).map(member).collect();
+        let members = Members {
+            leader: 1,
+            changing: false,
+            election_quorum: 3,
+            commit_quorum: 3,
+            members,
+            waiting: Vec::new(),
+        };
+        let rows = leader_rows(&members).map(|(name, count)| format!("{name}={count}")).join(" ");
+        let expected = "followers=3 learners=3 synced_followers=1 synced_non_voting_followers=0 \
+            synced_observers=1 pending_syncs=0";
+        assert_eq!(rows, expected);
+    }
 }
