@@ -25,7 +25,8 @@ Show the status of the nodes at --endpoints and of all their peers.
   DISK      the I/O backend (io_uring or system calls), direct or buffered I/O, and any corruption
   LAG       the replication lag in log entries, as reported by the leader
 
-The lines below the table show the history that is retained for `get --revision` and `history`, \
+The lines below the table show each node's version, the cluster's feature level, \
+the history that is retained for `get --revision` and `history`, the highest memory use, \
 and each node that is starting, restoring, behind, leaderless or stopping. \
 The exit code is 5 if no node responds.
 

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use support::address::check_address;
+use support::address::{Endpoint, parse_endpoint};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -27,8 +27,14 @@ pub(super) async fn probe(address: Option<&str>, limit: Duration) -> Result<Exit
         Failure::usage("--node-ready needs the address of the node's metrics port")
             .hint(format!("pass the value of --metrics-listen, or set {VARIABLE}"))
     })?;
-    let address = check_address(&address)
+    // The setting may list several addresses, which all belong to one node.
+    let address = address.split(',').next().unwrap_or_default();
+    let Endpoint { address, wants_tls } = parse_endpoint(address)
         .map_err(|allowed| Failure::usage(format!("--node-ready: `{address}` is not {allowed}")))?;
+    if wants_tls == Some(true) {
+        return Err(Failure::usage("--node-ready: the metrics port does not use TLS")
+            .hint(format!("pass {address} or http://{address}")));
+    }
     let response = timeout(limit, get(&address)).await;
     let response = response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let response = response.map_err(|error| {

@@ -1,5 +1,7 @@
 //! Renders node status as a table.
 
+use std::collections::BTreeMap;
+
 use protocol::NodeStatus;
 use support::availability::Availability;
 use support::json::{availability_of, memory_use, role_name};
@@ -12,14 +14,18 @@ const COLUMNS: [&str; 11] = [
     "DISK", "LAG",
 ];
 
-/// Renders one row per node, followed by the retained history, the highest memory use, the state
-/// of each node that is not serving, and the errors of unreachable nodes.
+/// Renders one row per node, followed by the versions, the retained history, the highest memory
+/// use, the state of each node that is not serving, and the errors of unreachable nodes.
 pub(super) fn table(nodes: &[Node]) -> String {
     let mut text = Table::new(&COLUMNS).lines(nodes.iter().map(row).collect());
+    if let Some(versions) = versions(nodes) {
+        text.extend(["\n", &versions]);
+    }
     if let Some(history) = nodes.iter().find_map(history) {
         text.extend(["\n", &history]);
     }
-    if let Some(memory) = nodes.iter().rev().max_by_key(|node| used_bytes(node)).and_then(memory) {
+    let fullest = nodes.iter().rev().max_by_key(|node| node.figures.get("memory_bytes"));
+    if let Some(memory) = fullest.and_then(memory) {
         text.extend(["\n", &memory]);
     }
     if nodes.iter().any(has_old_import_marker) {
@@ -47,6 +53,30 @@ fn has_old_import_marker(node: &Node) -> bool {
         && availability_of(&node.figures) == Some(Availability::Serving)
 }
 
+/// Lists the nodes by version, and states the cluster's feature level if a node reports it. Releases
+/// before 0.1.4 do not.
+fn versions(nodes: &[Node]) -> Option<String> {
+    let mut ids: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for status in nodes.iter().filter_map(|node| node.status.as_ref().ok()) {
+        ids.entry(&status.version).or_default().push(status.node.to_string());
+    }
+    let groups = ids.iter().map(|(version, ids)| {
+        let noun = if ids.len() == 1 { "node" } else { "nodes" };
+        format!("{version} ({noun} {})", ids.join(", "))
+    });
+    let groups = groups.reduce(|list, group| format!("{list}, {group}"))?;
+    // The level only rises, so the highest report is the most recent.
+    let highest = |name: &str| nodes.iter().filter_map(|node| node.figures.get(name)).max();
+    let level = match highest("feature_level").zip(highest("feature_level_max")) {
+        Some((level, max)) if level < max => {
+            format!("; feature level {level}, which rises to {max} once all members support that")
+        }
+        Some((level, _)) => format!("; feature level {level}"),
+        None => String::new(),
+    };
+    Some(format!("versions: {groups}{level}"))
+}
+
 /// Describes how much history a node retains. All nodes retain the same revisions.
 fn history(node: &Node) -> Option<String> {
     let revision = node.figures.get("history_revision")?;
@@ -57,20 +87,26 @@ fn history(node: &Node) -> Option<String> {
     Some(format!("history: {age} retained, oldest readable revision {revision}"))
 }
 
-fn memory_uses(node: &Node) -> impl Iterator<Item = (&str, u64)> {
-    node.figures.iter().filter_map(|(name, bytes)| Some((memory_use(name)?, *bytes)))
-}
-
-fn used_bytes(node: &Node) -> u64 {
-    memory_uses(node).fold(0, |sum, (_, bytes)| sum.saturating_add(bytes))
-}
-
-/// Describes how a node uses its memory budget.
+/// Describes the memory of a node's process, as `top` shows it, and the use of its memory budget.
 fn memory(node: &Node) -> Option<String> {
-    let (id, budget) = (node.id?, node.figures.get("memory_budget_bytes")? >> 20);
-    let uses = memory_uses(node).map(|(name, bytes)| format!("{name} {}", bytes >> 20));
-    let (total, uses) = (used_bytes(node) >> 20, uses.collect::<Vec<_>>().join(", "));
-    Some(format!("memory: {total} of {budget} MiB on node {id} ({uses})"))
+    let (id, resident) = (node.id?, size(*node.figures.get("memory_bytes")?));
+    let text = format!("memory: {resident} resident on node {id}");
+    let Some(budget) = node.figures.get("memory_budget_bytes") else { return Some(text) };
+    let uses = node.figures.iter().filter_map(|(name, bytes)| Some((memory_use(name)?, *bytes)));
+    let total = uses.clone().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(bytes));
+    let parts =
+        uses.filter(|(_, bytes)| *bytes > 0).map(|(name, it)| format!("{name} {}", size(it)));
+    let parts = parts.reduce(|list, part| format!("{list}, {part}"));
+    let parts = parts.map_or_else(String::new, |parts| format!(" ({parts})"));
+    Some(format!("{text}; data and caches use {} of {}{parts}", size(total), size(*budget)))
+}
+
+/// Formats a size in MiB. A smaller size is rounded up to KiB, so that it never shows as 0.
+fn size(bytes: u64) -> String {
+    match bytes >> 20 {
+        0 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        mib => format!("{mib} MiB"),
+    }
 }
 
 fn row(node: &Node) -> Vec<String> {
@@ -124,6 +160,7 @@ NODE  ADDRESS  ROLE         TERM  LEADER  COMMIT  APPLIED  DURABLE  REVISION  DI
 2     b-too:1  follower     3     1       90      89       88       70        uring/direct, 1 damaged  3
 3     c:1      unreachable  -     -       -       -        -        -         -                        9 (disconnected)
 
+versions: 0.1.0 (nodes 1, 2)
 history: 2 min retained, oldest readable revision 12
 node 3: c:1 refused
 ";
@@ -143,13 +180,29 @@ node 3: c:1 refused
         assert!(table(&nodes).contains("\nwarning: an import by an earlier release"));
     }
 
+    /// Regression test: the line read `memory: 0` where `top` showed 40 MiB.
     #[test]
     fn memory_of_the_fullest_node_is_shown() {
         let mut nodes = nodes();
-        for (node, keys) in nodes.iter_mut().zip([1, 5]) {
-            let mib = [("budget", 64), ("cache", 2), ("keys", keys)];
-            node.figures.extend(mib.map(|(name, mib)| (format!("memory_{name}_bytes"), mib << 20)));
+        for (node, resident) in nodes.iter_mut().zip([30, 40]) {
+            let uses = [("budget", 64 << 20), ("cache", 2 << 20), ("keys", 100), ("log", 0)];
+            node.figures.extend(uses.map(|(name, bytes)| (format!("memory_{name}_bytes"), bytes)));
+            node.figures.insert("memory_bytes".to_owned(), resident << 20);
         }
-        assert!(table(&nodes).contains("\nmemory: 7 of 64 MiB on node 2 (cache 2, keys 5)\n"));
+        let line = "\nmemory: 40 MiB resident on node 2; data and caches use 2 MiB of 64 MiB \
+            (cache 2 MiB, keys 1 KiB)\n";
+        assert!(table(&nodes).contains(line), "{}", table(&nodes));
+    }
+
+    #[test]
+    fn mixed_cluster_shows_each_version_and_the_pending_feature_level() {
+        let mut nodes = nodes();
+        "0.1.4".clone_into(&mut nodes[0].status.as_mut().unwrap().version);
+        let levels = [("feature_level", 1), ("feature_level_max", 5)];
+        nodes[0].figures.extend(levels.map(|(name, level)| (name.to_owned(), level)));
+        let line = "versions: 0.1.0 (node 2), 0.1.4 (node 1); feature level 1, which rises to 5 \
+            once all members support that";
+        assert_eq!(versions(&nodes).unwrap(), line);
+        assert_eq!(versions(&nodes[2..]), None);
     }
 }

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use protocol::{NodeStatus, Role};
 use support::json::role_name;
+use support::text::counted;
 
 use super::sample::{Rate, Rates};
 use crate::table::Table;
@@ -40,11 +41,16 @@ fn summary(nodes: &[Rates]) -> String {
     let Some(status) = reported.iter().max_by_key(|status| status.applied_index) else {
         return led;
     };
-    let NodeStatus { keys, sessions, locks, .. } = status;
+    // Releases before 0.1.4 report only a count that includes the records of users and znodes.
+    let node = nodes.iter().find(|it| it.node.id == Some(status.node));
+    let keys = node.and_then(|it| it.node.figures.get("application_keys")).unwrap_or(&status.keys);
     format!(
-        "{} of {} nodes reachable, {led}; {keys} keys, {sessions} sessions, {locks} locks\n",
+        "{} of {} reachable, {led}; {}, {}, {}\n",
         reported.len(),
-        nodes.len()
+        counted(nodes.len(), "node"),
+        counted(*keys, "key"),
+        counted(status.sessions, "session"),
+        counted(status.locks, "lock"),
     )
 }
 
@@ -117,7 +123,7 @@ mod tests {
         let text = text(&rates.collect::<Vec<Rates>>());
         assert!(text.lines().all(|line| line.len() <= 80), "{text}");
         let expected = "\
-2 of 3 nodes reachable, leader: node 1; 5 keys, 1 sessions, 0 locks
+2 of 3 nodes reachable, leader: node 1; 5 keys, 1 session, 0 locks
 
 NODE  ROLE         READS/S  WRITES/S  LOCKS/S  DISK/S  LAG  CLIENTS  MEMORY
 1     leader       123457   123457    123457   123457  -    2        23456 MiB
