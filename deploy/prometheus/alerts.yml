@@ -1,7 +1,7 @@
 # Alerts for holdfast, for `rule_files` of prometheus.yml.
 #
 # The rules expect a job named `holdfast` that scrapes /metrics of every node, at --metrics-listen or --admin-listen.
-# The group `holdfast-backup` expects a job of that name, which scrapes --http of every backup follower.
+# The group `holdfast-backup` expects a job of that name, which scrapes --http of every backup agent.
 # docs/reference/metrics.md describes the metrics, and docs/operations/recovery.md the recovery procedures.
 # After a change, run `scripts/check-deploy alerts`: deploy/tests/alerts.yml has test cases for every rule.
 groups:
@@ -188,7 +188,7 @@ groups:
 
   - name: holdfast-backup
     rules:
-      # Does not fire if Prometheus has no job for followers.
+      # Does not fire if Prometheus has no job for agents.
       - alert: HoldfastBackupNotRunning
         expr: |
           count by (job) (up{job="holdfast-backup"})
@@ -197,8 +197,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No backup follower is active"
-          description: "New writes are not archived. Check the log of each follower: it may have exited, or cannot reach the cluster or the store."
+          summary: "No backup agent is active"
+          description: "New writes are not archived. Check the log of each agent: it may have exited, or cannot reach the cluster or the store."
 
       - alert: HoldfastBackupBehind
         expr: holdfast_backup_restorable_age_seconds > holdfast_backup_every_seconds + 120
@@ -207,9 +207,9 @@ groups:
           severity: critical
         annotations:
           summary: "The newest restorable point of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
-          description: "Later writes would be lost with the cluster. The follower's log shows whether the store, the cluster or a new base is failing."
+          description: "Later writes would be lost with the cluster. The agent's log shows whether the store, the cluster or a new base is failing."
 
-      # The second condition covers a follower that finds the gap before its first scrape.
+      # The second condition covers an agent that finds the gap before its first scrape.
       - alert: HoldfastBackupGap
         expr: |
           increase(holdfast_backup_history_losses_total[1h]) > 0
@@ -218,7 +218,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has missed changes"
-          description: "The cluster compacted changes before the follower read them, so some points in time cannot be restored. The follower takes a new base automatically, and `holdfast backup list URL` shows the gap. Retain more history, or raise --spool-bytes-max."
+          description: "The cluster compacted changes before the agent read them, so some points in time cannot be restored. The agent takes a new base automatically, and `holdfast backup list URL` shows the gap. Retain more history, or raise --spool-bytes-max."
 
       - alert: HoldfastBackupObjectsLost
         expr: |
@@ -228,7 +228,7 @@ groups:
           severity: critical
         annotations:
           summary: "Objects have disappeared from the archive of {{ $labels.instance }}"
-          description: "Another program or a lifecycle rule has deleted objects, or the archive's volume has changed. The follower takes a new base if it needs one, and `holdfast backup list URL` shows what is still restorable."
+          description: "Another program or a lifecycle rule has deleted objects, or the archive's volume has changed. The agent takes a new base if it needs one, and `holdfast backup list URL` shows what is still restorable."
 
       - alert: HoldfastBackupBaseOld
         expr: holdfast_backup_base_age_seconds > 1.5 * holdfast_backup_base_every_seconds + 600
@@ -237,7 +237,7 @@ groups:
           severity: warning
         annotations:
           summary: "The newest base of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
-          description: "Restores take longer, and retention cannot delete old objects. The follower's log says why bases fail; check the free space in --spool-dir."
+          description: "Restores take longer, and retention cannot delete old objects. The agent's log says why bases fail; check the free space in --spool-dir."
 
       - alert: HoldfastBackupVerificationFailed
         expr: |
@@ -247,7 +247,7 @@ groups:
           severity: critical
         annotations:
           summary: "A base of {{ $labels.instance }} failed its verification"
-          description: "An object is corrupt or missing, or a base differs from the changes that lead to it. The follower takes a new base. `holdfast backup verify URL --deep` lists the affected objects."
+          description: "An object is corrupt or missing, or a base differs from the changes that lead to it. The agent takes a new base. `holdfast backup verify URL --deep` lists the affected objects."
 
       - alert: HoldfastBackupNotVerified
         expr: holdfast_backup_verification_age_seconds > 2 * holdfast_backup_base_every_seconds + 600
@@ -256,7 +256,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has not verified a base for {{ $value | humanizeDuration }}"
-          description: "The archive may not be restorable, and retention deletes nothing. Check the follower's log, and the free space in --spool-dir."
+          description: "The archive may not be restorable, and retention deletes nothing. Check the agent's log, and the free space in --spool-dir."
 
       - alert: HoldfastBackupSpoolFilling
         expr: holdfast_backup_spool_bytes / holdfast_backup_spool_bytes_max > 0.5
@@ -265,4 +265,4 @@ groups:
           severity: warning
         annotations:
           summary: "The spool of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: "The store is unavailable or too slow. When the spool is full, the follower stops reading, and the archive gets a gap once the cluster compacts its history."
+          description: "The store is unavailable or too slow. When the spool is full, the agent stops reading, and the archive gets a gap once the cluster compacts its history."

@@ -1,4 +1,4 @@
-//! The follower's metrics, in the Prometheus text format.
+//! The agent's metrics, in the Prometheus text format.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::policy::Settings;
 use super::shared::{Role, State};
 
-/// The state of a follower at one time.
+/// The state of an agent at one time.
 pub(super) struct Sample<'a> {
     pub(super) state: &'a State,
     pub(super) settings: &'a Settings,
@@ -26,28 +26,28 @@ const PREFIX: &str = "holdfast_backup_";
 const METRICS: &[Metric] = &[
     Metric {
         name: "active",
-        help: "1 if this follower archives the cluster, 0 if it is a spare or is not yet connected.",
+        help: "1 if this agent archives the cluster, 0 if it is a spare or is not yet connected.",
         value: |it| Some(it.is_active().into()),
     },
     Metric {
         name: "waiting",
-        help: "1 while the follower waits for the first data of a cluster that has no archive.",
+        help: "1 while the agent waits for the first data of a cluster that has no archive.",
         value: |it| Some((it.state.role == Role::Waiting).into()),
     },
     Metric {
         name: "restorable_revision",
-        help: "The newest restorable revision. Only the active follower reports it.",
+        help: "The newest restorable revision. Only the active agent reports it.",
         value: |it| Some(it.active()?.restorable()?.revision),
     },
     Metric {
         name: "restorable_age_seconds",
-        help: "Time since the archive was last known to hold every write. Only the active follower \
+        help: "Time since the archive was last known to hold every write. Only the active agent \
                reports it.",
         value: |it| Some(it.active()?.restorable_age_ms(it.now_ms)),
     },
     Metric {
         name: "base_age_seconds",
-        help: "Age of the newest base. Only the active follower reports it.",
+        help: "Age of the newest base. Only the active agent reports it.",
         value: |it| {
             Some(
                 it.state
@@ -58,13 +58,13 @@ const METRICS: &[Metric] = &[
     },
     Metric {
         name: "verification_age_seconds",
-        help: "Time since a base last passed its deep verification, or since the follower became \
-               active. Only the active follower reports it.",
+        help: "Time since a base last passed its deep verification, or since the agent became \
+               active. Only the active agent reports it.",
         value: |it| Some(it.now_ms.saturating_sub(it.active()?.verified_ms)),
     },
     Metric {
         name: "gaps",
-        help: "Gaps between the restorable spans of the archive. Only the active follower reports it.",
+        help: "Gaps between the restorable spans of the archive. Only the active agent reports it.",
         value: |it| Some(it.active()?.gaps() as u64),
     },
     Metric {
@@ -109,7 +109,7 @@ const METRICS: &[Metric] = &[
     },
     Metric {
         name: "history_losses_total",
-        help: "Times that changes were compacted before the follower read them. Each leaves a gap.",
+        help: "Times that changes were compacted before the agent read them. Each leaves a gap.",
         value: |it| Some(it.state.counters.history_losses),
     },
     Metric {
@@ -182,8 +182,8 @@ mod tests {
 
     use super::*;
 
-    const BEGIN: &str = "<!-- follower metrics: written by the tests -->\n";
-    const END: &str = "<!-- end of follower metrics -->\n";
+    const BEGIN: &str = "<!-- agent metrics: written by the tests -->\n";
+    const END: &str = "<!-- end of agent metrics -->\n";
 
     fn repository(path: &str) -> std::path::PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
@@ -215,7 +215,7 @@ mod tests {
             let text = std::fs::read_to_string(repository(file)).unwrap();
             let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
             let named: Vec<_> = words.filter_map(|word| word.strip_prefix(PREFIX)).collect();
-            assert!(!named.is_empty(), "{file} names no metric of the follower");
+            assert!(!named.is_empty(), "{file} names no metric of the agent");
             for name in named {
                 assert!(METRICS.iter().any(|it| it.name == name), "{file}: no metric {name}");
             }
