@@ -81,6 +81,8 @@ pub struct Admin {
     /// Host names that the admin port accepts in a `Host` header, in addition to IP addresses and
     /// `localhost`.
     names: Vec<String>,
+    /// Whether the node has an etcd port, and so also serves etcd's metrics and probes here.
+    serves_etcd: bool,
     history: Mutex<History>,
     /// Starts the task that records the console's metric history. Only one such task runs, even if
     /// the admin port has several listeners.
@@ -99,7 +101,8 @@ impl Admin {
         let names = addresses.map(|address| host_of(address).to_owned()).collect();
         let (id, address) = (config.id, config.advertise.clone());
         let (history, sampler) = (Mutex::default(), Once::new());
-        Admin { phase, clock, node, id, address, names, history, sampler }
+        let serves_etcd = config.etcd.listen.is_some();
+        Admin { phase, clock, node, id, address, names, serves_etcd, history, sampler }
     }
 }
 

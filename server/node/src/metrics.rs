@@ -11,4 +11,4 @@ mod snapshot;
 mod text;
 
 pub(crate) use snapshot::{Node, Snapshot};
-pub(crate) use text::{CONTENT_TYPE, etcd_text, text};
+pub(crate) use text::{CONTENT_TYPE, text};

@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use crate::support::{Node, Process, free_ports, holdfast, run};
 
 mod compatibility;
+mod foreign_data;
+mod monitors;
 mod overview;
 pub(crate) mod readiness;
 
@@ -29,8 +31,18 @@ pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
 
 /// Sends a GET request with an extra header, and returns the status code and the body.
 fn get_with_header(address: &str, path: &str, header: &str) -> (u16, String) {
+    exchange(address, &format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{header}\r\n"))
+}
+
+/// Sends a POST request, and returns the status code and the body.
+fn post(address: &str, path: &str, body: &str) -> (u16, String) {
+    let length = body.len();
+    exchange(address, &format!("POST {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}"))
+}
+
+fn exchange(address: &str, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{header}\r\n").unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     let (head, text) = answer.split_once("\r\n\r\n").expect("headers and a body");
@@ -148,7 +160,8 @@ fn console_shows_keys_locks_sessions_and_watches() {
     assert_eq!(locks["locks"][0]["name"], "a/lock");
     let (_, sessions) = get_console(&admin, "sessions", "");
     assert_eq!(sessions["sessions"][0]["session"], locks["locks"][0]["holders"][0]["session"]);
-    assert_eq!(get_console(&admin, "watches", ""), (200, json!({ "watches": [], "more": false })));
+    let watches = json!({ "watches": [], "more": false, "znodes": [], "more_znodes": false });
+    assert_eq!(get_console(&admin, "watches", ""), (200, watches));
     drop(holder.stdout.take());
     holder.wait().unwrap();
 }
@@ -179,6 +192,7 @@ fn console_enforces_permissions() {
         ("key?key=other", 401, 403),
         ("locks", 401, 403),
         ("sessions", 401, 403),
+        ("leases", 401, 403),
         ("watches", 401, 403),
     ] {
         let seen = [status(path, ""), status(path, app), status(path, root)];
@@ -222,7 +236,7 @@ fn top_shows_every_node_once_for_scripts() {
     let node = Node::start();
     let table = node.run(&["top", "--once"]).expect(0, &[]);
     assert!(
-        table.text().starts_with("1 of 1 nodes reachable, leader: node 1; "),
+        table.text().starts_with("1 of 1 node reachable, leader: node 1; "),
         "{}",
         table.text()
     );

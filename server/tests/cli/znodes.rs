@@ -360,7 +360,7 @@ fn console_shows_a_znode_with_its_children() {
     let get = |query: &str| crate::admin::get_console(http, &format!("znodes?{query}"), "");
     let (status, page) = get("path=/app&after=/app/empty");
     assert_eq!((status, &page["znode"]["data"]), (200, &json!("two")), "{page}");
-    assert_eq!(page["znode"]["acl"][1], "digest:ada:aGFzaA==:cdrwa");
+    assert_eq!(page["znode"]["acl"][1], "digest:ada:x:cdrwa");
     assert_eq!(page["children"].as_array().unwrap().len(), 1);
     assert_eq!(page["children"][0]["path"], "/app/null");
     assert_eq!(get("path=/queue/item-0000000002").1["znode"]["data"], "\u{3}".repeat(100));

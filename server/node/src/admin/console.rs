@@ -1,15 +1,16 @@
 //! The web console: its static files, and the JSON endpoints that its script calls.
 //!
 //! Keys and locks are subject to the permissions of the user, who authenticates with a client
-//! certificate or an `Authorization` header. Sessions and watches require an administrator, and
-//! znodes the `backup` permission. All reads are local and may be stale, so that an operator can also
-//! inspect a partitioned node.
+//! certificate or an `Authorization` header. Sessions, leases and watches require an administrator,
+//! and znodes the `backup` permission. All reads are local and may be stale, so that an operator can
+//! also inspect a partitioned node.
 
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use hyper::StatusCode;
 use protocol::{
-    Consistency, Error, ErrorCode, Item, KeyRange, Login, RangeItem, Request, Response, Scan,
+    Consistency, Error, ErrorCode, Expiry, Item, KeyRange, Login, RangeItem, Request, Response,
+    Scan,
 };
 use serde_json::{Map, Value, json};
 use service::{Credentials, Handle, Order};
@@ -123,7 +124,7 @@ impl Admin {
                 return Some(Page::json(StatusCode::OK, &history));
             }
             "members" => return Some(self.members().await),
-            "keys" | "key" | "locks" | "sessions" | "watches" | "znodes" => {}
+            "keys" | "key" | "leases" | "locks" | "sessions" | "watches" | "znodes" => {}
             _ => return None,
         }
         Some(match self.look_up(what, &Parameters::parse(query), http_client).await {
@@ -162,6 +163,7 @@ impl Admin {
             "keys" => keys(&mut handle, range).await,
             "key" => key(&mut handle, parameters.bytes("key").unwrap_or_default()).await,
             "locks" => locks(&mut handle, range).await,
+            "leases" => leases(&mut handle, parameters.number("after")?),
             "watches" => watches(&mut handle),
             "znodes" => {
                 let path = parameters.bytes("path").unwrap_or(Bytes::from_static(b"/"));
@@ -173,13 +175,18 @@ impl Admin {
 }
 
 async fn keys(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
+    // The keys of the znode tree contain the password hashes of ACLs.
+    if range.start.starts_with(znode::keys::PREFIX) {
+        let message = "this prefix stores the znode tree; use the Znodes page";
+        return Err(Error::not_done(ErrorCode::BadRequest, message));
+    }
     let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
     let scan = Scan { consistency: Consistency::Stale, keys_only: true, limit, ..Scan::new(range) };
     let response = handle.call(Request::Scan(scan)).await?;
     let Response::Range { revision, items, more } = response else {
         return Err(unexpected_response());
     };
-    let item = |RangeItem { key, item }: &RangeItem| item_json(key, item, Values::Left);
+    let item = |RangeItem { key, item }: &RangeItem| describe(handle, key, item, Values::Left);
     let items: Vec<Map<String, Value>> = items.iter().map(item).collect();
     Ok(json!({ "items": items, "more": more, "revision": revision }))
 }
@@ -192,10 +199,26 @@ async fn key(handle: &mut Handle, key: Bytes) -> Result<Value, Error> {
     let Some(item) = item else { return Ok(Value::Null) };
     let value_bytes = item.value.len();
     let item = Item { value: truncated(&item.value), ..item };
-    let mut object = item_json(&key, &item, Values::Shown);
+    let mut object = describe(handle, &key, &item, Values::Shown);
     object.insert("value_bytes".to_owned(), value_bytes.into());
     object.insert("is_whole".to_owned(), (item.value.len() == value_bytes).into());
     Ok(object.into())
+}
+
+/// Describes a key, with the ID of its lease if it has one.
+fn describe(handle: &Handle, key: &[u8], item: &Item, values: Values) -> Map<String, Value> {
+    let mut object = item_json(key, item, values);
+    if let Expiry::Session(session) = item.end()
+        && let Some(id) = handle.lease_id(session)
+    {
+        object.insert("lease".to_owned(), lease_name(id).into());
+    }
+    object
+}
+
+/// A lease ID as `etcdctl` prints it. JavaScript could not hold the ID as a number.
+fn lease_name(id: i64) -> String {
+    format!("{id:016x}")
 }
 
 async fn locks(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
@@ -232,7 +255,22 @@ fn sessions(handle: &mut Handle, after: u64) -> Result<Value, Error> {
     Ok(json!({ "sessions": rows, "more": sessions.len() > ROWS_MAX }))
 }
 
-/// Lists the key ranges that this node's clients watch, with the number of watches on each.
+/// Lists the leases of the etcd API whose session numbers are greater than `after`.
+fn leases(handle: &mut Handle, after: u64) -> Result<Value, Error> {
+    let leases = handle.leases(after, ROWS_MAX + 1)?;
+    let rows = leases.iter().take(ROWS_MAX).map(|(session, lease)| {
+        json!({
+            "lease": lease_name(lease.id),
+            "session": session,
+            "ttl_ms": lease.ttl_ms(),
+            "expires_ms": lease.is_long().then_some(lease.deadline_ms),
+        })
+    });
+    Ok(json!({ "leases": rows.collect::<Vec<_>>(), "more": leases.len() > ROWS_MAX }))
+}
+
+/// Lists the key ranges and the znodes that this node's clients watch, with the number of watches
+/// on each.
 fn watches(handle: &mut Handle) -> Result<Value, Error> {
     let mut watches = handle.watched_ranges()?;
     watches.sort_by(|(one, _), (other, _)| one.start.cmp(&other.start));
@@ -246,7 +284,17 @@ fn watches(handle: &mut Handle) -> Result<Value, Error> {
         object
     });
     let rows: Vec<Map<String, Value>> = rows.collect();
-    Ok(json!({ "watches": rows, "more": watches.len() > ROWS_MAX }))
+    let paths = handle.watched_paths(ROWS_MAX + 1)?;
+    let znodes = paths
+        .iter()
+        .take(ROWS_MAX)
+        .map(|(path, count)| json!({ "path": String::from_utf8_lossy(path), "count": count }));
+    Ok(json!({
+        "watches": rows,
+        "more": watches.len() > ROWS_MAX,
+        "znodes": znodes.collect::<Vec<_>>(),
+        "more_znodes": paths.len() > ROWS_MAX,
+    }))
 }
 
 /// The error for a login over an unencrypted remote connection. It is not a 401, so that a browser

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::Latencies;
+use replica::Availability;
 use serde_json::{Value, json};
 use service::counters::LatencyClass;
 
@@ -30,9 +31,9 @@ type Totals = [Option<Latencies>; SERIES.len()];
 #[derive(Debug, Default)]
 pub(super) struct History {
     samples: VecDeque<Sample>,
-    /// The baseline for the next sample: its start time in microseconds, and the cumulative
-    /// histograms at that time.
-    start: Option<(u64, Totals)>,
+    /// The baseline for the next sample: its start time in microseconds, the cumulative histograms
+    /// at that time, and the number of applied commands if the node was serving.
+    start: Option<(u64, Totals, Option<u64>)>,
 }
 
 /// The count and p99 latency of the operations that completed in one sampling interval. Times are
@@ -42,6 +43,8 @@ struct Sample {
     start_us: u64,
     end_us: u64,
     series: [Point; SERIES.len()],
+    /// The commands that the node applied. These are the writes of the whole cluster.
+    commands: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -53,8 +56,11 @@ struct Point {
 }
 
 impl History {
-    fn record(&mut self, end_us: u64, totals: &Totals) {
-        let Some((start_us, before)) = self.start.replace((end_us, *totals)) else { return };
+    fn record(&mut self, end_us: u64, totals: &Totals, applied: Option<u64>) {
+        let start = self.start.replace((end_us, *totals, applied));
+        let Some((start_us, before, applied_before)) = start else { return };
+        let commands =
+            applied.zip(applied_before).map_or(0, |(now, then)| now.saturating_sub(then));
         let series = std::array::from_fn(|index| match (&before[index], &totals[index]) {
             (Some(before), Some(after)) => Point::between(before, after),
             _ => Point::default(),
@@ -62,7 +68,7 @@ impl History {
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
-        self.samples.push_back(Sample { start_us, end_us, series });
+        self.samples.push_back(Sample { start_us, end_us, series, commands });
     }
 
     /// The body of `/console/history`. Samples carry their age instead of a timestamp, because the
@@ -72,6 +78,7 @@ impl History {
             let mut object = json!({
                 "age_ms": now_us.saturating_sub(sample.end_us) / 1_000,
                 "duration_ms": sample.end_us.saturating_sub(sample.start_us) / 1_000,
+                "cluster": { "count": sample.commands },
             });
             for (name, point) in SERIES.into_iter().zip(&sample.series) {
                 object[name] = json!({ "count": point.count, "p99_us": point.p99_us });
@@ -104,10 +111,14 @@ impl Point {
 /// runtime stops.
 pub(super) async fn sample(admin: Arc<Admin>) {
     loop {
-        let disk = admin.report().await.ok().map(|report| report.engine.writes);
+        let report = admin.report().await.ok();
+        let disk = report.as_ref().map(|report| report.engine.writes);
+        // A node that replays its log or catches up applies commands that are not recent.
+        let serving = report.filter(|report| report.availability == Availability::Serving);
+        let applied = serving.map(|report| report.tally.commands);
         let [read, write, lock] =
             LatencyClass::ALL.map(|class| Some(admin.node.counters.requests.latencies(class)));
-        admin.history.lock().record(admin.clock.now().0, &[read, write, lock, disk]);
+        admin.history.lock().record(admin.clock.now().0, &[read, write, lock, disk], applied);
         tokio::time::sleep(INTERVAL).await;
     }
 }
@@ -133,11 +144,14 @@ mod tests {
     #[test]
     fn history_keeps_only_the_newest_samples() {
         let mut history = History::default();
-        (0..=1_000).for_each(|second| history.record(second * 1_000_000, &[None; SERIES.len()]));
+        for second in 0..=1_000 {
+            history.record(second * 1_000_000, &[None; SERIES.len()], Some(3 * second));
+        }
         let json = history.json(1_000_000_000);
         let samples = json["samples"].as_array().unwrap();
         assert_eq!(samples.len(), SAMPLES_MAX);
         assert_eq!(samples[0]["age_ms"], 239_000);
+        assert_eq!(samples[0]["cluster"]["count"], 3);
         assert_eq!(samples[SAMPLES_MAX - 1]["duration_ms"], 1_000);
     }
 }

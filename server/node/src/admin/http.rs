@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{
     ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST,
@@ -17,8 +17,9 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use protocol::{Error, ErrorCode, frame};
 use support::certificates::Certificate;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy, sink};
 use tokio::time::timeout;
 
 use super::console::HttpClient;
@@ -54,8 +55,26 @@ pub async fn serve(
     // response.
     http.half_close(true);
     http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
-    let served = timeout(DEADLINE, http.serve_connection(TokioIo::new(stream), service)).await;
-    served.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)
+    let served = async {
+        let mut stream = BufReader::new(stream);
+        if stream.fill_buf().await?.starts_with(&frame::MAGIC) {
+            return reject_native_client(stream).await;
+        }
+        http.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+    };
+    timeout(DEADLINE, served).await?
+}
+
+/// Tells a client of the native protocol that it has the wrong port.
+async fn reject_native_client(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    let message = "this port serves HTTP (--admin-listen or --metrics-listen); connect to the \
+        node's native client port (--listen)";
+    let mut output = BytesMut::new();
+    Error::not_done(ErrorCode::BadFrame, message).encode_into(0, &mut output);
+    stream.write_all(&output).await?;
+    stream.shutdown().await?;
+    // Closing a socket with unread input resets the connection, and the client could lose the error.
+    copy(&mut stream, &mut sink()).await.map(drop)
 }
 
 async fn handle(

@@ -1,4 +1,4 @@
-//! `/console/members`: the role and the replication lag of every member.
+//! `/console/members`: the role, the replication lag and the version of every member.
 //!
 //! Only the leader tracks replication, so a follower forwards the request to the leader. If the
 //! leader does not respond, the page lists the members that this node knows, without their lag, so
@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerStatus};
+use raft::NodeId;
+use replica::Report;
 use serde_json::{Value, json};
 use support::json::role_name;
 
@@ -20,19 +22,44 @@ impl Admin {
     /// Serves `/console/members`. The page needs no login, because the leader's `/status` page
     /// already shows the replication lag without one.
     pub(super) async fn members(&self) -> Page {
-        if let Some(members) = self.members_from_leader().await {
-            return Page::json(StatusCode::OK, &leader_view(&members));
+        let (members, report) = tokio::join!(self.members_from_leader(), self.report());
+        let mut view = match (members, &report) {
+            (Some(members), _) => leader_view(&members),
+            (None, Ok(report)) => local_view(&report.status, &self.address),
+            (None, Err(error)) => {
+                return Page::json(StatusCode::SERVICE_UNAVAILABLE, &json!({ "error": error }));
+            }
+        };
+        for member in view["members"].as_array_mut().into_iter().flatten() {
+            let id = NodeId(member["node"].as_u64().expect("a member has an ID"));
+            member["version"] = self.version_of(id).into();
+            member["feature_level_max"] =
+                report.as_ref().ok().and_then(|it| level_max(it, id)).into();
         }
-        match self.report().await {
-            Ok(report) => Page::json(StatusCode::OK, &local_view(&report.status, &self.address)),
-            Err(error) => Page::json(StatusCode::SERVICE_UNAVAILABLE, &json!({ "error": error })),
+        Page::json(StatusCode::OK, &view)
+    }
+
+    /// The version that a member last announced to this node. Releases before 0.1.4 announce none.
+    fn version_of(&self, member: NodeId) -> Option<String> {
+        if member.0 == self.id {
+            return Some(env!("CARGO_PKG_VERSION").to_owned());
         }
+        let release = *self.node.peer_traffic.all().get(&member)?.release.lock();
+        release.map(|release| release.to_string())
     }
 
     async fn members_from_leader(&self) -> Option<Box<Members>> {
         let service = self.phase.read().service().ok()?;
         service.timeout(LEADER_TIMEOUT, service.members()).await?
     }
+}
+
+/// The highest feature level that a member supports, if it is this node or is connected to it.
+fn level_max(report: &Report, member: NodeId) -> Option<u16> {
+    if member.0 == report.status.node {
+        return Some(state::SUPPORTED_LEVEL);
+    }
+    report.members.iter().find(|it| it.member.id == member)?.level_max
 }
 
 fn leader_view(members: &Members) -> Value {

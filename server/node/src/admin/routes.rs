@@ -34,11 +34,17 @@ impl Admin {
         {
             return page;
         }
+        if self.serves_etcd && !is_native_probe(path, query) {
+            let service = self.phase.read().service();
+            if let Some(probe) = etcd::answer_probe(service, path, query).await {
+                return Page::new(probe.status, probe.content_type, probe.text);
+            }
+        }
         match path {
             "/livez" => self.livez(),
             "/readyz" => readiness::page(&self.readiness().await.1, query),
             "/metrics" => {
-                let text = metrics::text(self.snapshot().await);
+                let text = metrics::text(self.snapshot().await, self.serves_etcd);
                 Page::new(StatusCode::OK, metrics::CONTENT_TYPE, text)
             }
             "/status" if kind == AdminPort::Admin => self.status().await,
@@ -57,7 +63,7 @@ impl Admin {
     pub(crate) fn etcd_metrics(self: Arc<Self>) -> etcd::MetricsPage {
         Arc::new(move || {
             let admin = Arc::clone(&self);
-            Box::pin(async move { metrics::etcd_text(admin.snapshot().await) })
+            Box::pin(async move { metrics::text(admin.snapshot().await, true) })
         })
     }
 
@@ -107,4 +113,11 @@ impl Admin {
             )),
         }
     }
+}
+
+/// Whether a request means holdfast's `/livez` or `/readyz`. etcd has these paths too, so a request
+/// means etcd's if it excludes one of etcd's checks.
+fn is_native_probe(path: &str, query: &str) -> bool {
+    let mut excluded = query.split('&').filter_map(|pair| pair.strip_prefix("exclude="));
+    matches!(path, "/livez" | "/readyz") && !excluded.any(etcd::is_check_name)
 }

@@ -14,8 +14,7 @@ const END: &str = "<!-- end of metrics -->\n";
 const ETCD_SECTION: &str = "
 ## Metrics on the etcd port
 
-`/metrics` on `--etcd-listen` serves the metrics above, and the following ones for etcd's dashboards and alert rules.
-It has no backend commit latency, failed peer messages, peer round-trip time or call latency, because holdfast does not measure them.
+A node with `--etcd-listen` also serves `/metrics` on that port, and adds the following metrics on every port, for etcd's dashboards and alert rules.
 
 ";
 
@@ -95,7 +94,7 @@ fn alerts_dashboard_and_docs_use_only_existing_metrics() {
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let named: Vec<&str> = words.filter(|word| word.starts_with("holdfast_")).collect();
         assert!(named.len() > 10, "{file} names only {named:?}");
-        // The backup follower has its own metrics, and its own test for them.
+        // The backup agent has its own metrics, and its own test for them.
         for name in named.into_iter().filter(|name| !name.starts_with("holdfast_backup_")) {
             let is_it = |metric: &Metric| {
                 name == metric.name

@@ -1,4 +1,4 @@
-//! The additional metrics that the etcd port serves, under the names that etcd's dashboards and
+//! The additional metrics of a node with an etcd port, under the names that etcd's dashboards and
 //! alerts read. A metric of etcd that has no true equivalent in holdfast is left out.
 
 use etcd::{API_VERSION, CLUSTER_VERSION, Code, MethodStats, method_stats};
@@ -6,10 +6,15 @@ use protocol::{MemberRole, Role};
 use replica::Report;
 
 use super::Snapshot;
-use super::list::{Kind, Metric, Sample, Value, from_report, from_stat, one, samples, seconds};
-use crate::peer::Traffic;
+use super::list::{
+    Kind, Metric, Sample, Value, from_peers, from_report, from_stat, one, samples, seconds,
+};
 
-/// The metrics of the etcd port, in export order.
+/// The unary methods that wait for another client by design. Their duration says nothing about the
+/// node, and would make alerts on slow calls fire.
+const BLOCKING_METHODS: [&str; 2] = ["Lock", "Campaign"];
+
+/// The metrics for etcd's dashboards and alerts, in export order.
 pub(crate) const ETCD_METRICS: &[Metric] = &[
     Metric {
         name: "etcd_server_version",
@@ -38,8 +43,8 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         name: "etcd_server_has_leader",
         kind: Kind::Gauge,
         labels: &[],
-        help: "1 if the node knows the current leader, otherwise 0",
-        read: |snapshot| from_report(snapshot, |report| u64::from(report.status.leader.is_some())),
+        help: "1 if the node knows the current leader, otherwise 0, also while it is starting or hangs",
+        read: |it| one(u64::from(it.report.as_ref().is_some_and(|it| it.status.leader.is_some()))),
     },
     Metric {
         name: "etcd_server_is_leader",
@@ -96,14 +101,21 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         name: "etcd_server_quota_backend_bytes",
         kind: Kind::Gauge,
         labels: &[],
-        help: "The value of `--etcd-quota-bytes`; only if a quota is set",
-        read: |it| samples(Some(it.node.etcd_quota_bytes).filter(|bytes| *bytes > 0), Sample::from),
+        help: "The value of `--etcd-quota-bytes`. Without a quota, the size that the data can reach: its size plus the free disk space, or just its size while writes are refused",
+        read: |snapshot| samples(quota_bytes(snapshot), Sample::from),
     },
     Metric {
         name: "etcd_disk_wal_fsync_duration_seconds",
         kind: Kind::Histogram,
         labels: &[],
         help: "Latency of durable log writes",
+        read: |snapshot| from_report(snapshot, |report| report.engine.writes),
+    },
+    Metric {
+        name: "etcd_disk_backend_commit_duration_seconds",
+        kind: Kind::Histogram,
+        labels: &[],
+        help: "Also the latency of durable log writes, because the log is the storage backend",
         read: |snapshot| from_report(snapshot, |report| report.engine.writes),
     },
     Metric {
@@ -131,8 +143,8 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         name: "etcd_debugging_mvcc_keys_total",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Number of keys in the store",
-        read: |snapshot| from_report(snapshot, |report| report.status.keys),
+        help: "Number of application keys",
+        read: |snapshot| from_stat(snapshot, "application_keys", Value::Integer),
     },
     Metric {
         name: "etcd_debugging_mvcc_current_revision",
@@ -188,14 +200,28 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         kind: Kind::Counter,
         labels: &["From"],
         help: "Bytes received from the peer",
-        read: |snapshot| peer_bytes(snapshot, |traffic| traffic.received.get()),
+        read: |snapshot| from_peers(snapshot, hex, |traffic| traffic.received.get()),
     },
     Metric {
         name: "etcd_network_peer_sent_bytes_total",
         kind: Kind::Counter,
         labels: &["To"],
         help: "Bytes sent to the peer",
-        read: |snapshot| peer_bytes(snapshot, |traffic| traffic.sent.get()),
+        read: |snapshot| from_peers(snapshot, hex, |traffic| traffic.sent.get()),
+    },
+    Metric {
+        name: "etcd_network_peer_sent_failures_total",
+        kind: Kind::Counter,
+        labels: &["To"],
+        help: "Failed attempts to connect to the peer, and lost connections",
+        read: |snapshot| from_peers(snapshot, hex, |traffic| traffic.failures.get()),
+    },
+    Metric {
+        name: "etcd_network_peer_round_trip_time_seconds",
+        kind: Kind::Histogram,
+        labels: &["To"],
+        help: "Round-trip time to the peer, as in `holdfast_raft_peer_round_trip_seconds`",
+        read: |snapshot| from_peers(snapshot, hex, |traffic| traffic.round_trips.load()),
     },
     Metric {
         name: "etcd_network_client_grpc_received_bytes_total",
@@ -228,6 +254,13 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         labels: &["grpc_code", "grpc_method", "grpc_service", "grpc_type"],
         help: "Calls completed, by status code. A code other than `OK` appears once it has occurred",
         read: handled_calls,
+    },
+    Metric {
+        name: "grpc_server_handling_seconds",
+        kind: Kind::Histogram,
+        labels: &["grpc_method", "grpc_service", "grpc_type"],
+        help: "Latency of unary calls, except Lock and Campaign, which wait for other clients. A method appears once it has been called",
+        read: call_durations,
     },
     Metric {
         name: "process_start_time_seconds",
@@ -283,10 +316,22 @@ fn active_peers(snapshot: &Snapshot) -> Vec<Sample> {
     })
 }
 
-fn peer_bytes(snapshot: &Snapshot, bytes: fn(&Traffic) -> u64) -> Vec<Sample> {
-    samples(snapshot.node.peer_traffic.all(), |(peer, traffic)| {
-        Sample::labelled([&hex(peer.0)], bytes(&traffic))
-    })
+fn quota_bytes(snapshot: &Snapshot) -> Option<u64> {
+    if snapshot.node.etcd_quota_bytes > 0 {
+        return Some(snapshot.node.etcd_quota_bytes);
+    }
+    let report = snapshot.report.as_ref()?;
+    let free_bytes = if report.refuses_data { 0 } else { snapshot.free_bytes? };
+    Some(report.data_bytes.saturating_add(free_bytes))
+}
+
+fn call_durations(_: &Snapshot) -> Vec<Sample> {
+    let timed = method_stats().filter(|stats| !BLOCKING_METHODS.contains(&stats.method));
+    let sample = |MethodStats { method, service, shape, counters, .. }| {
+        let durations = counters.durations().load();
+        (durations.count() > 0).then(|| Sample::labelled([&method, &service, &shape], durations))
+    };
+    timed.filter_map(sample).collect()
 }
 
 fn failed_proposals() -> u64 {

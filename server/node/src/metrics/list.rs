@@ -8,6 +8,7 @@ use service::counters::LatencyClass;
 use support::json::{memory_use, role_name};
 
 use super::Snapshot;
+use crate::peer::Traffic;
 
 /// One metric, with one sample per combination of label values.
 pub(crate) struct Metric {
@@ -106,6 +107,17 @@ pub(super) fn from_stat(snapshot: &Snapshot, name: &str, value: fn(u64) -> Value
     samples(figures.filter(|figure| figure.name == name), |figure| value(figure.value).into())
 }
 
+/// One sample for each peer, labelled with the peer's ID in the form that `label` gives it.
+pub(super) fn from_peers<V: Into<Value>>(
+    snapshot: &Snapshot,
+    label: fn(u64) -> String,
+    value: fn(&Traffic) -> V,
+) -> Vec<Sample> {
+    samples(snapshot.node.peer_traffic.all(), |(peer, traffic)| {
+        Sample::labelled([&label(peer.0)], value(&traffic))
+    })
+}
+
 fn requests(snapshot: &Snapshot) -> Vec<Sample> {
     samples(snapshot.node.counters.requests.counts(), |ended| {
         Sample::labelled([&ended.kind, &ended.result], ended.count)
@@ -148,6 +160,20 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &["version"],
         help: "Always 1. The label holds the version of the server",
         read: |_| vec![Sample::labelled([&env!("CARGO_PKG_VERSION")], 1)],
+    },
+    Metric {
+        name: "holdfast_feature_level",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "The cluster's feature level, as far as this node has applied the log",
+        read: |snapshot| from_stat(snapshot, "feature_level", Value::Integer),
+    },
+    Metric {
+        name: "holdfast_feature_level_max",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "The highest feature level that this node's release supports",
+        read: |snapshot| from_stat(snapshot, "feature_level_max", Value::Integer),
     },
     Metric {
         name: "holdfast_requests_total",
@@ -461,10 +487,24 @@ pub(crate) const METRICS: &[Metric] = &[
         },
     },
     Metric {
+        name: "holdfast_raft_peer_round_trip_seconds",
+        kind: Kind::Histogram,
+        labels: &["peer"],
+        help: "Round-trip time to the peer through both event loops, sampled about once per second. A peer older than 0.1.4 yields no samples",
+        read: |snapshot| from_peers(snapshot, |id| id.to_string(), |peer| peer.round_trips.load()),
+    },
+    Metric {
+        name: "holdfast_application_keys",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Number of application keys, as `holdfast count` reports it",
+        read: |snapshot| from_stat(snapshot, "application_keys", Value::Integer),
+    },
+    Metric {
         name: "holdfast_keys",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Number of keys in the store",
+        help: "Number of keys in the store, including the records of users, roles and znodes",
         read: |snapshot| from_report(snapshot, |report| report.status.keys),
     },
     Metric {

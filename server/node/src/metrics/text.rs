@@ -14,20 +14,15 @@ use super::Snapshot;
 use super::etcd::ETCD_METRICS;
 use super::list::{Kind, METRICS, Value, seconds};
 
-/// Encodes all metrics of a snapshot.
-pub(crate) fn text(snapshot: Snapshot) -> String {
-    Scrape { snapshot, is_for_etcd: false }.into_text()
-}
-
-/// Encodes all metrics of a snapshot, followed by the metrics that only the etcd port serves.
-pub(crate) fn etcd_text(snapshot: Snapshot) -> String {
-    Scrape { snapshot, is_for_etcd: true }.into_text()
+/// Encodes all metrics of a snapshot. If the node serves etcd's API, etcd's metrics follow.
+pub(crate) fn text(snapshot: Snapshot, serves_etcd: bool) -> String {
+    Scrape { snapshot, serves_etcd }.into_text()
 }
 
 #[derive(Debug)]
 struct Scrape {
     snapshot: Snapshot,
-    is_for_etcd: bool,
+    serves_etcd: bool,
 }
 
 impl Scrape {
@@ -41,7 +36,7 @@ impl Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let etcd_metrics = if self.is_for_etcd { ETCD_METRICS } else { &[] };
+        let etcd_metrics = if self.serves_etcd { ETCD_METRICS } else { &[] };
         for metric in METRICS.iter().chain(etcd_metrics) {
             let samples = (metric.read)(&self.snapshot);
             if samples.is_empty() {

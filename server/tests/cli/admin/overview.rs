@@ -65,6 +65,27 @@ fn history_has_requests_from_before_the_console_was_opened() {
     assert_eq!(get(&metrics, "/console/members").0, 404);
 }
 
+/// Regression test: no page or command showed the versions of a cluster or its feature level, and
+/// a follower's plots hid the writes that other nodes served.
+#[test]
+fn follower_shows_all_versions_the_feature_level_and_the_writes_of_the_cluster() {
+    let (cluster, version) = (Cluster::start(), env!("CARGO_PKG_VERSION"));
+    let (admin, level) = (&cluster.admins[VIEWER], state::SUPPORTED_LEVEL);
+    let line = format!("\nversions: {version} (nodes 1, 2, 3); feature level {level}\n");
+    wait_until("the versions and the level are shown", || {
+        cluster.members(VIEWER, "version").1 == json!([version, version, version])
+            && cluster.members(VIEWER, "feature_level_max").1 == json!([level, level, level])
+            && cluster.machines.run(VIEWER, &["status"]).text().contains(&line)
+            && get(admin, "/metrics").1.contains(&format!("\nholdfast_feature_level {level}\n"))
+    });
+    wait_until("a sample has a write of another node", || {
+        cluster.machines.run(0, &["put", "a", "1"]);
+        let (_, history) = get_console(admin, "history", "");
+        let last = history["samples"].as_array().unwrap().last().cloned().unwrap_or_default();
+        last["cluster"]["count"].as_u64() > Some(0) && last["write"]["count"] == 0
+    });
+}
+
 /// Regression test: the console showed no role for followers, and showed lag only on the leader.
 #[test]
 fn members_have_a_role_and_a_lag_while_there_is_a_leader() {

@@ -39,7 +39,7 @@ impl Session {
     }
 
     /// Creates a znode with the open ACL, and returns its path. A TTL znode lives for an hour.
-    pub(super) fn create(&mut self, path: &str, data: Option<&[u8]>, mode: i32) -> String {
+    pub(crate) fn create(&mut self, path: &str, data: Option<&[u8]>, mode: i32) -> String {
         let operation = match mode {
             CONTAINER => 19,
             TTL => 21,
@@ -67,11 +67,16 @@ impl Session {
         });
     }
 
-    pub(super) fn set_acl(&mut self, path: &str, acl: &[AclEntry]) {
+    pub(crate) fn set_acl(&mut self, path: &str, acl: &[AclEntry]) {
         self.call(7, path, |out| {
             put_acl(out, acl);
             out.put_i32(-1);
         });
+    }
+
+    /// Sets a watch on the data of `path`.
+    pub(crate) fn watch(&mut self, path: &str) {
+        self.call(4, path, |out| out.put_u8(1));
     }
 
     /// Adds the `digest` identity of `USER:PASSWORD`.

@@ -9,8 +9,9 @@ const LINES = [
   { name: 'reads', series: 'read', color: 'first' },
   { name: 'writes', series: 'write', color: 'second' },
   { name: 'locks', series: 'lock', color: 'third' },
-  { name: 'log writes', series: 'disk', color: 'fourth' },
 ]
+const CLUSTER_LINE = { name: 'writes of all nodes', series: 'cluster', color: 'fourth cluster' }
+const DISK_LINE = { name: 'log writes', series: 'disk', color: 'fourth' }
 
 // The upper bound of the last finite histogram bucket.
 const LATENCY_US_MAX = 2 ** 23
@@ -75,6 +76,46 @@ const escaped = (object, name) =>
     : encodeURIComponent(object[name])
 
 const named = (text) => element('span', { text, className: 'name' })
+
+const counted = (count, one, many = `${one}s`) => `${count.toLocaleString('en')} ${count === 1 ? one : many}`
+
+const printable = (bytes) => bytes.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : '.')).join('')
+
+// Formats bytes in rows with their offset, their hexadecimal digits and their text.
+function hex_dump(bytes) {
+  const width = document.body.clientWidth < 720 ? 8 : 16
+  const hex = (number, digits) => number.toString(16).padStart(digits, '0')
+  const lines = []
+  for (let at = 0; at < bytes.length; at += width) {
+    const row = bytes.slice(at, at + width)
+    lines.push(`${hex(at, 4)}  ${row.map((byte) => hex(byte, 2)).join(' ').padEnd(3 * width)} ${printable(row)}`)
+  }
+  return lines.join('\n')
+}
+
+// Names a value that Kubernetes has stored. Its protobuf envelope starts with the API version and the kind.
+function kubernetes_format(bytes) {
+  if (printable(bytes.slice(0, 8)) === 'k8s:enc:') return 'encrypted Kubernetes object'
+  const has_envelope = [0x6b, 0x38, 0x73, 0, 0x0a].every((byte, at) => bytes[at] === byte) && bytes[6] === 0x0a
+  const kind_at = 8 + bytes[7]
+  if (!has_envelope || bytes[kind_at] !== 0x12) return undefined
+  const text = (length_at) => printable(bytes.slice(length_at + 1, length_at + 1 + bytes[length_at]))
+  return `Kubernetes ${text(7)} ${text(kind_at + 1)} in protobuf`
+}
+
+// Shows a value as text, or as a dump if it is binary. Returns a description of its size and format.
+function show_value(pre, object, name, size) {
+  const text = object[name]
+  // Protobuf can be valid UTF-8, so control characters also mark a value as binary.
+  const is_binary = text === undefined || /[\0-\x08\x0b\x0e-\x1f]/.test(text)
+  const bytes = !is_binary ? [] : text === undefined
+    ? object[`${name}_hex`].match(/../g).map((digits) => parseInt(digits, 16))
+    : [...new TextEncoder().encode(text)]
+  pre.textContent = is_binary ? hex_dump(bytes) : text
+  pre.className = is_binary ? 'dump' : ''
+  const format = is_binary ? `, ${kubernetes_format(bytes) ?? 'binary'}` : ''
+  return `${counted(size, 'byte')}${object.is_whole ? '' : ' (truncated to 64 KiB)'}${format}`
+}
 
 // The Swedish locale formats dates as YYYY-MM-DD.
 const when = (ms) => new Date(ms).toLocaleString('sv')
@@ -170,11 +211,15 @@ function show_members({ source, members }) {
     const is_active = member.role === 'leader' || source === 'local'
     const text = !member.connected ? 'unreachable' : is_active ? 'connected' : MEMBER_STATES[member.state] ?? member.state
     const is_healthy = member.connected && (is_active || member.state === 'replicate')
-    const lag = member.lag === null ? 'unknown' : `${member.lag.toLocaleString('en')} ${member.lag === 1 ? 'entry' : 'entries'}`
+    const lag = member.lag === null ? 'unknown' : counted(member.lag, 'entry', 'entries')
     const node = member.node === status.node ? `${member.node} (this node)` : String(member.node)
-    return [node, member.address, member.role, lag, element('span', { text, className: is_healthy ? 'good' : 'bad' })]
+    // An older release announces its feature level, but not its version.
+    const version = member.version ?? (member.feature_level_max === null ? 'unknown' : 'before 0.1.4')
+    const holds_back = member.feature_level_max !== null && member.feature_level_max < status.feature_level_max
+    const release = holds_back ? `${version} (feature level ${member.feature_level_max})` : version
+    return [node, member.address, member.role, release, lag, element('span', { text, className: is_healthy ? 'good' : 'bad' })]
   }
-  table('#members', ['Node', 'Address', 'Role', 'Replication lag', 'Status'], members.map(row), '')
+  table('#members', ['Node', 'Address', 'Role', 'Version', 'Replication lag', 'Status'], members.map(row), '')
   $('#hint').textContent =
     source === 'leader' ? ''
       : status.leader_address
@@ -187,16 +232,16 @@ let samples = []
 
 async function refresh_status() {
   status = await request('/status')
-  $('#node').textContent = `node ${status.node}, ${status.role}, ${status.availability}, version ${status.version}, cluster ${status.cluster_id.slice(0, 8)}`
+  $('#node').textContent = `node ${status.node}, ${status.role}, ${status.availability}, version ${status.version}, cluster ${status.cluster_id.slice(0, 8)}, feature level ${status.feature_level}`
   document.title = `${status.role} ${status.node} · holdfast`
 }
 
 function show_plots(history) {
   samples = history.samples
   const rate = (point, sample) => (point.count * 1000) / Math.max(sample.duration_ms, 1)
-  plot('#throughput', LINES.slice(0, 3), rate, (it) => `${Math.round(it).toLocaleString('en')}/s`, 10)
+  plot('#throughput', [...LINES, CLUSTER_LINE], rate, (it) => `${Math.round(it).toLocaleString('en')}/s`, 10)
   const latency = (us) => `${us === LATENCY_US_MAX ? '≥ ' : ''}${span(us / 1e6)}`
-  plot('#latency', LINES, (point) => point.p99_us, latency, 1000)
+  plot('#latency', [...LINES, DISK_LINE], (point) => point.p99_us, latency, 1000)
 }
 
 // Draw each part when its data arrives, because the members and metrics requests block while the leader hangs.
@@ -215,9 +260,11 @@ function show_stats(metrics) {
     return mib < 10240 ? `${Math.round(mib)} MiB` : `${Math.round(mib / 1024).toLocaleString('en')} GiB`
   }
   const figures = {
-    Keys: status.keys.toLocaleString('en'),
+    Keys: status.application_keys.toLocaleString('en'),
+    Znodes: (metric(metrics, 'holdfast_znodes') ?? 0).toLocaleString('en'),
     Revision: status.revision.toLocaleString('en'),
     Sessions: status.sessions.toLocaleString('en'),
+    Leases: (metric(metrics, 'holdfast_leases') ?? 0).toLocaleString('en'),
     Locks: status.locks.toLocaleString('en'),
     Connections: status.connections.toLocaleString('en'),
     Memory: size('holdfast_process_resident_memory_bytes'),
@@ -261,7 +308,7 @@ class List {
 }
 
 const ends = (item) =>
-  item.session ? `with session ${item.session}` : item.expires_ms ? when(item.expires_ms) : ''
+  item.lease ? `with lease ${item.lease}` : item.session ? `with session ${item.session}` : item.expires_ms ? when(item.expires_ms) : ''
 
 const keys = new List('#keys', '/console/keys', 'items', (item) => escaped(item, 'key'), (rows) => {
   const row = (item) => [
@@ -276,10 +323,8 @@ async function open_key(item) {
   const value = $('#value')
   value.hidden = false
   $('h2', value).textContent = shown(item, 'key')
-  $('p', value).textContent = key
-    ? `${key.value_bytes.toLocaleString('en')} ${key.value_bytes === 1 ? 'byte' : 'bytes'}${key.is_whole ? '' : ' (truncated to 64 KiB)'}`
-    : 'The key has been deleted.'
-  $('pre', value).textContent = key ? shown(key, 'value') : ''
+  $('pre', value).hidden = !key
+  $('p', value).textContent = key ? show_value($('pre', value), key, 'value', key.value_bytes) : 'The key has been deleted.'
   value.scrollIntoView({ block: 'nearest' })
 }
 
@@ -296,14 +341,17 @@ function open_znode(path) {
   return znodes.begin()
 }
 
-function describe_znode(znode) {
+// Shows the data of a znode, and returns a description of the znode.
+function show_znode(znode) {
+  $('#znode-data').hidden = !znode?.data_length
   if (!znode) return znode_path === '/' ? 'No ZooKeeper client has used this cluster.' : 'The znode has been deleted.'
   const owner = znode.ephemeral_owner ? ` (session ${znode.ephemeral_owner})` : ''
-  const size = `${znode.data_length.toLocaleString('en')} ${znode.data_length === 1 ? 'byte' : 'bytes'}${znode.is_whole ? '' : ' (truncated to 64 KiB)'}`
+  const size = show_value($('#znode-data'), znode, 'data', znode.data_length)
   return `${znode.mode}${owner}, version ${znode.version}, ${size}, ACL ${znode.acl.join(', ')}`
 }
 
-const znodes = new List('#znodes', '/console/znodes', 'children', (it) => escaped(it, 'path'), (rows, { znode }) => {
+const znodes = new List('#znodes', '/console/znodes', 'children', (it) => escaped(it, 'path'), (rows, { znode, are_acls_bypassed }) => {
+  $('#acl-warning').hidden = !are_acls_bypassed
   // Redraw only after a change, so that a refresh keeps the user's text selection.
   const drawn = JSON.stringify([znode_path, znode, rows])
   if (drawn === znode_drawn) return
@@ -311,9 +359,7 @@ const znodes = new List('#znodes', '/console/znodes', 'children', (it) => escape
   const names = znode_path.split('/').filter((name) => name)
   const ancestor = (name, depth) => znode_link(`${depth ? '/' : ''}${name}`, `/${names.slice(0, depth + 1).join('/')}`)
   $('#znode-path').replaceChildren(znode_link('/', '/'), ...names.map(ancestor))
-  $('#znode-note').textContent = describe_znode(znode)
-  $('#znode-data').hidden = !znode?.data_length
-  $('#znode-data').textContent = znode ? shown(znode, 'data') : ''
+  $('#znode-note').textContent = show_znode(znode)
   const row = (child) => [
     znode_link(child.path.slice(child.path.lastIndexOf('/') + 1), child.path),
     child.mode, child.num_children, child.data_length, child.version, child.mtime ? when(child.mtime) : '',
@@ -342,14 +388,22 @@ const locks = new List('#locks', '/console/locks', 'locks', (lock) => escaped(lo
   table('#lock-rows', ['Lock', 'Holders', 'Waiters, in queue order'], rows.map(row), 'No matching locks are held or awaited.')
 })
 
-const sessions = new List('#sessions', '/console/sessions', 'sessions', (it) => it.session, (rows) => {
+const sessions = new List('#session-list', '/console/sessions', 'sessions', (it) => it.session, (rows) => {
   const row = (session) => [String(session.session), shown(session, 'label'), session.user ?? '', span(session.ttl_ms / 1000)]
   table('#session-rows', ['Session', 'Label', 'User', 'TTL'], rows.map(row), 'No open sessions.')
 })
 
-const watches = new List('#watches', '/console/watches', 'watches', undefined, (rows) => {
+const leases = new List('#lease-list', '/console/leases', 'leases', (it) => it.session, (rows) => {
+  const row = (lease) => [named(lease.lease), span(lease.ttl_ms / 1000), lease.expires_ms ? when(lease.expires_ms) : 'within its TTL']
+  table('#lease-rows', ['Lease', 'TTL', 'Expires unless renewed'], rows.map(row), 'No leases.')
+})
+
+const watches = new List('#watches', '/console/watches', 'watches', undefined, (rows, answer) => {
   const row = (watch) => [named(shown(watch, 'from') || '(first key)'), named(shown(watch, 'to') || '(no end)'), watch.count]
-  table('#watch-rows', ['Range start', 'Range end (exclusive)', 'Watchers'], rows.map(row), 'No watches on this node.')
+  table('#watch-rows', ['Range start', 'Range end (exclusive)', 'Watchers'], rows.map(row), 'No key watches on this node.')
+  const paths = answer.znodes.map((watch) => [named(watch.path), watch.count])
+  table('#znode-watch-rows', ['Path', 'Watchers'], paths, 'No ZooKeeper watches on this node.')
+  $('#more-znode-watches').hidden = !answer.more_znodes
 })
 
 // Navigation and error display.
@@ -360,7 +414,7 @@ const PARTS = {
   // Stop refreshing once the user has loaded more pages, because a refresh would discard them.
   locks: { show: () => locks.begin(), is_live: () => !locks.is_paged },
   znodes: { show: () => znodes.begin(), is_live: () => !znodes.is_paged },
-  sessions: { show: () => sessions.begin(), is_live: () => false },
+  sessions: { show: () => sessions.begin().then(() => leases.begin()), is_live: () => false },
   watches: { show: () => watches.begin(), is_live: () => true },
 }
 

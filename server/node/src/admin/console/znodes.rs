@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use service::Handle;
 use support::json::insert_bytes;
 use znode::keys::{self, Key};
-use znode::{DataForm, Entry, Node};
+use znode::{AclEntry, DataForm, Entry, Node, Scheme};
 
 use super::{ROWS_MAX, truncated, unexpected_response};
 
@@ -45,7 +45,15 @@ pub(super) async fn page(
     }
     let (items, more) = reader.scan(KeyRange::between(start.into_vec(), end.into_vec())).await?;
     let children: Vec<_> = items.iter().filter_map(describe).map(|(_, child)| child).collect();
-    Ok(json!({ "znode": znode, "children": children, "more": more, "revision": reader.revision }))
+    let is_open = !reader.handle.is_authentication_enabled();
+    let are_acls_bypassed = is_open && reader.has_restrictive_acl().await?;
+    Ok(json!({
+        "znode": znode,
+        "children": children,
+        "more": more,
+        "revision": reader.revision,
+        "are_acls_bypassed": are_acls_bypassed,
+    }))
 }
 
 impl Reader<'_> {
@@ -58,13 +66,23 @@ impl Reader<'_> {
         self.get(keys::staged_data(&stored)).await.map(value)
     }
 
-    /// Returns the first [`ROWS_MAX`] entries of an ACL.
+    /// Returns the first [`ROWS_MAX`] entries of an ACL, without password hashes.
     async fn acl(&mut self, id: u32) -> Result<Vec<String>, Error> {
         let (start, end) = keys::acl_entries(id);
         let (items, more) = self.scan(KeyRange::between(start.into_vec(), end.into_vec())).await?;
         let encoded: Vec<_> = items.iter().map(|item| keys::acl_entry_of(&item.key)).collect();
         let entries = znode::decode_acl(&encoded.concat());
-        Ok(entries.iter().map(ToString::to_string).chain(more.then(|| "…".to_owned())).collect())
+        Ok(entries.into_iter().map(masked).chain(more.then(|| "…".to_owned())).collect())
+    }
+
+    /// Whether an ACL in the tree names an identity. ACLs that name only `world` have few distinct
+    /// forms, so one page of entries decides.
+    async fn has_restrictive_acl(&mut self) -> Result<bool, Error> {
+        let (start, end) = keys::all_acls();
+        let (items, more) = self.scan(KeyRange::between(start.into_vec(), end.into_vec())).await?;
+        let mut entries =
+            items.iter().flat_map(|it| znode::decode_acl(keys::acl_entry_of(&it.key)));
+        Ok(more || entries.any(|entry| entry.scheme != Scheme::World))
     }
 
     async fn get(&mut self, key: Key) -> Result<Option<RangeItem>, Error> {
@@ -84,6 +102,14 @@ impl Reader<'_> {
         self.revision = revision;
         Ok((items, more))
     }
+}
+
+/// Formats an ACL entry, and replaces a password hash with `x`, as `getACL` does.
+fn masked(mut entry: AclEntry) -> String {
+    if entry.scheme == Scheme::Digest {
+        entry.id = format!("{}:x", entry.id.split(':').next().unwrap_or_default());
+    }
+    entry.to_string()
 }
 
 /// Decodes a record key, and describes its znode.
