@@ -173,7 +173,7 @@ backup:
   enabled: false
   # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or file:///backups with existingClaim.
   url: ""
-  # One follower is active, and the others are spares.
+  # One backup agent is active, and the others are spares.
   replicas: 2
   every: 10s
   baseEvery: 24h
@@ -196,7 +196,7 @@ backup:
     # Asks the instance metadata service for credentials.
     instanceCredentials: false
   spool:
-    # How much a follower buffers while the store is down.
+    # How much a backup agent buffers while the store is down.
     size: 1Gi
     # The volume source for the spool, and for the temporary files of verification and restore. The default is an emptyDir.
     volume: {}

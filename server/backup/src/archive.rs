@@ -172,7 +172,7 @@ impl Archive {
 
     /// Returns the revision at a wall clock time, if all clocks that may have been right agree on it.
     fn revision_at_wall_time(&self, wanted: WallTime) -> Result<u64, ReadError> {
-        let WallTime { time_ms, trusts_follower, now_ms } = wanted;
+        let WallTime { time_ms, trusts_agent, now_ms } = wanted;
         let (offsets, time) = (self.catalog.offsets(), format_time(time_ms));
         let recorded_ms = Offset::after(offsets).0.max(0);
         let newest_ms = self.catalog.newest_ms();
@@ -185,12 +185,12 @@ impl Archive {
             return Err(Failure::failed(message).hint(CLUSTER_TIME_HINT).into());
         }
         let times @ [earliest_ms, latest_ms] = cluster_times(offsets, time_ms);
-        if earliest_ms == latest_ms && (trusts_follower || latest_ms == time_ms) {
+        if earliest_ms == latest_ms && (trusts_agent || latest_ms == time_ms) {
             return self.revision_at(latest_ms);
         }
         let at = |ms| self.span_at(ms).map(|_| self.revision_at(ms)).transpose();
         let (earliest, latest, by_cluster) = (at(earliest_ms)?, at(latest_ms)?, at(time_ms)?);
-        let is_certain = earliest == latest && (trusts_follower || latest == by_cluster);
+        let is_certain = earliest == latest && (trusts_agent || latest == by_cluster);
         if let Some(revision) = latest.filter(|_| is_certain) {
             return Ok(revision);
         }
@@ -198,16 +198,16 @@ impl Archive {
             revision
                 .map_or("outside the restorable spans".to_owned(), |it| format!("revision {it}"))
         };
-        let (by_follower, hint) = if earliest == latest {
-            (name(latest), "pass --clock follower or --clock cluster, whichever clock was right")
+        let (by_agent, hint) = if earliest == latest {
+            (name(latest), "pass --clock agent or --clock cluster, whichever clock was right")
         } else {
             (format!("between {} and {}", name(earliest), name(latest)), CLUSTER_TIME_HINT)
         };
         let offsets = times.map(|ms| Offset::between(ms, time_ms));
         let offset = std::cmp::max_by_key(offsets[0], offsets[1], |it| it.0.unsigned_abs());
         let message = format!(
-            "cannot tell the state at {time}: the cluster time was {offset} the follower's clock; \
-             that time is {by_follower} by the follower's clock, and {} by the cluster's",
+            "cannot tell the state at {time}: the cluster time was {offset} the backup agent's \
+             clock; that time is {by_agent} by the agent's clock, and {} by the cluster's",
             name(by_cluster)
         );
         Err(Failure::failed(message).hint(hint).into())
@@ -293,7 +293,7 @@ impl Archive {
             (None, _) => "it precedes the oldest base".to_owned(),
             (Some(_), Some(gap)) => format!("the archive has a gap: {gap}"),
             (Some(_), None) => "the archive ends earlier, because the cluster has not changed \
-                since, the changes are not uploaded yet, or the follower has stopped"
+                since, the changes are not uploaded yet, or the backup agent has stopped"
                 .to_owned(),
         };
         let failure =

@@ -76,7 +76,7 @@ pub(crate) fn audit(archive: &mut Archive, args: &AuditArgs) -> Result<Report, F
         if report.problems.is_empty() {
             return Ok(report);
         }
-        // Start again if the follower's retention has deleted objects since they were listed.
+        // Start again if the agent's retention has deleted objects since they were listed.
         let Stored { store, cluster } = &archive.stored;
         let catalog = archive::list(store, *cluster).map_err(store_failure)?;
         if catalog.bases().first().copied() <= oldest {

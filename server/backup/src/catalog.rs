@@ -4,7 +4,7 @@
 //! names. The code that reads an object checks the object's header against its name.
 //!
 //! A revision is restorable if a base precedes or equals it, and change files cover every revision
-//! between the two. Change files may overlap, because two followers write the same facts.
+//! between the two. Change files may overlap, because two agents write the same facts.
 
 use std::fmt;
 
@@ -50,7 +50,7 @@ pub(crate) struct Span {
 }
 
 /// Revisions that are not restorable, although the archive has later ones. Either an object was
-/// lost, or the cluster compacted its history before the follower had read it.
+/// lost, or the cluster compacted its history before the agent had read it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Gap {
     /// The last restorable point before the gap.
@@ -83,7 +83,7 @@ pub(crate) struct Catalog {
     retention: Option<Retention>,
 }
 
-/// How far back the followers keep every revision restorable. The greatest record applies.
+/// How far back the agents keep every revision restorable. The greatest record applies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Retention {
     pub(crate) sequence: u64,
@@ -217,12 +217,12 @@ impl Catalog {
         &self.changes
     }
 
-    /// The changes of the offset between the cluster time and the follower's clock, oldest first.
+    /// The changes of the offset between the cluster time and the agent's clock, oldest first.
     pub(crate) fn offsets(&self) -> &[OffsetChange] {
         &self.offsets
     }
 
-    /// The recorded retention. Followers of earlier releases record none.
+    /// The recorded retention. Agents of earlier releases record none.
     pub(crate) fn retention(&self) -> Option<Retention> {
         self.retention
     }

@@ -1,7 +1,7 @@
 //! Deep verification: folds the previous base up to the revision of a base, and compares the two.
 //!
 //! A base is read from the cluster's state, and the changes from its history. If both agree, the
-//! follower, the stored objects and the fold are all correct for that stretch of the archive.
+//! agent, the stored objects and the fold are all correct for that stretch of the archive.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -9,11 +9,11 @@
 //! ```
 //!
 //! Invariants:
-//! - Every object states facts about the cluster's history, so two followers cannot contradict each
+//! - Every object states facts about the cluster's history, so two agents cannot contradict each
 //!   other. Nothing depends on the lock or on conditional writes.
 //! - The reader cursor never passes a revision that is only in memory or in the spool, unless the
 //!   history after that revision is already lost.
-//! - If no base and chain of changes leads to the follower's position, a base is due.
+//! - If no base and chain of changes leads to the agent's position, a base is due.
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -59,12 +59,12 @@ mod znodes;
 const LONG_ABOUT: &str = "\
 Archive a cluster continuously, for a restore to any point in time.
 
-The follower writes a base backup, and then a file with the latest changes at each interval. It \
-verifies each new base against the previous one, and deletes what is older than --keep. Writes to \
-the cluster never wait for it. A second follower with the same URL waits as a spare.
+This runs the backup agent. It writes a base backup, and then a file with the latest changes at \
+each interval. It verifies each new base against the previous one, and deletes what is older than \
+--keep. Writes to the cluster never wait for it. A second agent with the same URL waits as a spare.
 
-SIGTERM or ctrl-C uploads the remaining changes and stops the follower. After a fatal error, the \
-follower exits only once the store has every change that it has read. It ignores SIGHUP.";
+SIGTERM or ctrl-C uploads the remaining changes and stops the agent. After a fatal error, the \
+agent exits only once the store has every change that it has read. It ignores SIGHUP.";
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -22,7 +22,7 @@ use protocol::{
 use state::{ImportMarker, RESERVED_KEYS};
 
 pub use self::marker::Unfinished;
-pub(crate) use self::marker::{FOLLOWER_LOCKS, marker_key};
+pub(crate) use self::marker::{AGENT_LOCKS, marker_key};
 use self::tree::TreeBatch;
 pub(crate) use self::tree::encoded_bytes_max;
 pub use self::tree::znode_problem;
@@ -122,16 +122,16 @@ impl ImportTarget {
         Ok(leases)
     }
 
-    /// Begins an import into an empty cluster. Backup followers lose their lock.
+    /// Begins an import into an empty cluster. Backup agents lose their lock.
     pub async fn begin(
         self,
         scope: ImportScope,
         interrupts: &Interrupts,
     ) -> Result<Importer, Failure> {
-        let has_followers = self.has_only_follower_locks().await?;
+        let has_agents = self.has_only_agent_locks().await?;
         let mut importer = Importer::new(self, scope, interrupts);
-        if has_followers {
-            // A follower would lock again at once, so the marker must come first.
+        if has_agents {
+            // An agent would lock again at once, so the marker must come first.
             importer.target.place_marker(importer.marker).await?;
             importer.send(ImportStep::Continue).await?;
             importer.target.release_locks().await?;

@@ -70,7 +70,7 @@ pub(crate) fn lines(catalog: &Catalog) -> Vec<String> {
     }
     if let Some(change) = catalog.offsets().last() {
         let (offset, time) = (change.offset(), format_time(change.time_ms));
-        lines.push(format!("  clock       from {time} on, {offset} the follower's clock"));
+        lines.push(format!("  clock       from {time} on, {offset} the backup agent's clock"));
     }
     lines
 }

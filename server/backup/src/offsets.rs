@@ -1,7 +1,7 @@
-//! The offset between the cluster time and the follower's clock. This module does no I/O.
+//! The offset between the cluster time and the agent's clock. This module does no I/O.
 //!
 //! Changes carry the cluster time, which stays ahead for good once a leader's clock has been ahead.
-//! The follower therefore records each change of the offset, and a restore uses these records to
+//! The agent therefore records each change of the offset, and a restore uses these records to
 //! convert a wall clock time. Neither can tell which of the two clocks was right.
 
 use std::fmt;
@@ -17,11 +17,11 @@ pub(crate) struct OffsetChange {
     pub(crate) time_ms: u64,
     /// The cluster time at which the previous offset last held, or 0 if it was never measured.
     pub(crate) since_ms: u64,
-    /// The follower's time of the measurement.
+    /// The agent's time of the measurement.
     pub(crate) local_ms: u64,
 }
 
-/// How far the cluster time is ahead of the follower's clock, in milliseconds.
+/// How far the cluster time is ahead of the agent's clock, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Offset(pub(crate) i64);
 
@@ -70,7 +70,7 @@ impl fmt::Display for Offset {
 }
 
 impl Tracker {
-    /// Continues after `changes`. An earlier follower has measured up to the cluster time
+    /// Continues after `changes`. An earlier agent has measured up to the cluster time
     /// `measured_ms`, or that is 0.
     pub(crate) fn resume(changes: &[OffsetChange], measured_ms: u64) -> Tracker {
         let confirmed_ms = measured_ms.max(changes.last().map_or(0, |change| change.time_ms));
@@ -100,7 +100,7 @@ impl Tracker {
     }
 }
 
-/// Returns the earliest and the latest cluster time at which the follower's clock may have shown
+/// Returns the earliest and the latest cluster time at which the agent's clock may have shown
 /// `local_ms`. They differ while the offset changed, and if that clock was set back. `changes` must
 /// be sorted.
 pub(crate) fn cluster_times(changes: &[OffsetChange], local_ms: u64) -> [u64; 2] {

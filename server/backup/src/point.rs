@@ -21,8 +21,8 @@ pub(crate) enum Wanted {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct WallTime {
     pub(crate) time_ms: u64,
-    /// Whether the user has stated that the follower's clock was right.
-    pub(crate) trusts_follower: bool,
+    /// Whether the user has stated that the agent's clock was right.
+    pub(crate) trusts_agent: bool,
     /// This machine's time when the user asked.
     pub(crate) now_ms: u64,
 }
@@ -30,7 +30,7 @@ pub(crate) struct WallTime {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 enum TrustedClock {
     Cluster,
-    Follower,
+    Agent,
 }
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -39,7 +39,7 @@ pub(crate) struct PointArgs {
     /// [default: the latest state]
     #[arg(long, value_name = "TIME", value_parser = time_arg, conflicts_with = "revision")]
     at: Option<u64>,
-    /// The clock that --at refers to, if the cluster's and the follower's clocks disagree
+    /// The clock that --at refers to, if the cluster's and the backup agent's clocks disagree
     #[arg(long, value_name = "CLOCK", requires = "at")]
     clock: Option<TrustedClock>,
     /// Use the state at this revision
@@ -54,7 +54,7 @@ impl PointArgs {
             Some(time_ms) if self.clock == Some(TrustedClock::Cluster) => Wanted::Time(time_ms),
             Some(time_ms) => Wanted::WallTime(WallTime {
                 time_ms,
-                trusts_follower: self.clock.is_some(),
+                trusts_agent: self.clock.is_some(),
                 now_ms: Clock::start().wall_ms(),
             }),
         }

@@ -273,7 +273,7 @@ async fn check_target(args: &Args, client: &Client) -> Result<Option<ImportTarge
         target => target?,
     };
     if args.restart && target.unfinished().await?.is_some()
-        || target.has_only_follower_locks().await? && target.count_znodes().await? == 0
+        || target.has_only_agent_locks().await? && target.count_znodes().await? == 0
     {
         return Ok(Some(target));
     }

@@ -16,10 +16,10 @@ use crate::support::{Node, Process, free_port, holdfast, run, run_with_input};
 const POLL: Duration = Duration::from_millis(20);
 const POLLS_MAX: usize = 3_000;
 
-/// A directory with an archive and the logs of its followers.
+/// A directory with an archive and the logs of its agents.
 pub(crate) struct Archive(TempDir);
 
-pub(crate) struct Follower {
+pub(crate) struct Agent {
     process: Process,
     http: String,
     log: PathBuf,
@@ -38,7 +38,7 @@ impl Archive {
         self.path("archive")
     }
 
-    pub(crate) fn follow(&self, node: &Node, flags: &[&str]) -> Follower {
+    pub(crate) fn follow(&self, node: &Node, flags: &[&str]) -> Agent {
         let http = format!("127.0.0.1:{}", free_port());
         let log = self.0.path().join(&http);
         let mut command = node.client(&["backup", "follow", &self.url(), "--http", &http]);
@@ -46,9 +46,9 @@ impl Archive {
             command.args(["--every", "100ms"]);
         }
         let process = Process::spawn(command.args(flags).stderr(File::create(&log).unwrap()));
-        let follower = Follower { process, http, log };
-        follower.wait_until("it listens", |it| TcpStream::connect(&it.http).is_ok());
-        follower
+        let agent = Agent { process, http, log };
+        agent.wait_until("it listens", |it| TcpStream::connect(&it.http).is_ok());
+        agent
     }
 
     /// Restores a point of the archive into a new node, and returns its keys.
@@ -59,7 +59,7 @@ impl Archive {
     }
 }
 
-impl Follower {
+impl Agent {
     fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
@@ -69,7 +69,7 @@ impl Follower {
         text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
     }
 
-    fn wait_until(&self, claim: &str, holds: impl Fn(&Follower) -> bool) {
+    fn wait_until(&self, claim: &str, holds: impl Fn(&Agent) -> bool) {
         for _ in 0..POLLS_MAX {
             if holds(self) {
                 return;
@@ -100,7 +100,7 @@ pub(crate) fn put(node: &Node, key: &str, value: &str) -> u64 {
 }
 
 #[test]
-fn spare_takes_over_and_a_stopping_follower_uploads_its_last_changes() {
+fn spare_takes_over_and_a_stopping_agent_uploads_its_last_changes() {
     let (mut node, archive) = (Node::start(), Archive::new());
     let first = archive.follow(&node, &["--exclude", "tmp/"]);
     put(&node, "tmp/base", "x");
@@ -131,9 +131,9 @@ fn base_alone_tells_a_restore_which_keys_it_excludes() {
     let (node, archive) = (Node::start(), Archive::new());
     put(&node, "app/tmp/kept", "x");
     let revision = put(&node, "app/city", "Berlin");
-    let follower = archive.follow(&node, &["--exclude", "app/tmp/"]);
-    follower.wait_for(revision);
-    follower.stop();
+    let agent = archive.follow(&node, &["--exclude", "app/tmp/"]);
+    agent.wait_for(revision);
+    agent.stop();
     node.run(&["del", "app/city"]).expect(0, &[]);
     node.run(&["backup", "restore", &archive.url(), "--into-live", "--yes", "--prefix", "app/"])
         .expect(0, &["excludes the prefix `app/tmp/`"]);
@@ -143,8 +143,8 @@ fn base_alone_tells_a_restore_which_keys_it_excludes() {
 #[test]
 fn delete_that_spans_many_pages_is_one_revision() {
     let (node, archive) = (Node::start(), Archive::new());
-    let follower = archive.follow(&node, &[]);
-    follower.wait_for(put(&node, "city", "Berlin"));
+    let agent = archive.follow(&node, &[]);
+    agent.wait_for(put(&node, "city", "Berlin"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let deleted = runtime.block_on(async {
         let client =
@@ -156,7 +156,7 @@ fn delete_that_spans_many_pages_is_one_revision() {
         }
         client.delete_range(client::KeyRange::prefix("many/")).await.unwrap().revision
     });
-    follower.wait_for(deleted);
+    agent.wait_for(deleted);
     for (revision, keys) in [(deleted - 1, 36_001), (deleted, 1)] {
         let (file, revision) = (archive.path(&format!("{revision}.hfb")), revision.to_string());
         let make = ["backup", "make", &archive.url(), &file, "--revision", &revision, "-o", "json"];
@@ -165,21 +165,21 @@ fn delete_that_spans_many_pages_is_one_revision() {
 }
 
 #[test]
-fn follower_lets_an_import_fill_an_empty_cluster_and_reports_lost_history() {
+fn agent_lets_an_import_fill_an_empty_cluster_and_reports_lost_history() {
     let (node, archive) = (Node::start(), Archive::new());
-    let follower = archive.follow(&node, &[]);
-    follower.wait_for_log("waiting for the cluster's first key");
+    let agent = archive.follow(&node, &[]);
+    agent.wait_for_log("waiting for the cluster's first key");
     node.run(&["import", "etcd", SNAPSHOT, "--without-users"]).expect(0, &[]);
-    follower.wait_for(put(&node, "city", "Berlin"));
+    agent.wait_for(put(&node, "city", "Berlin"));
 
-    follower.process.signal(Signal::STOP);
+    agent.process.signal(Signal::STOP);
     let lost = put(&node, "city", "Bonn").to_string();
     let newest = put(&node, "city", "Ulm");
     node.run(&["compact", &newest.to_string()]).expect(0, &[]);
-    follower.process.signal(Signal::CONT);
-    follower.wait_for(newest);
-    assert_eq!([follower.metric("gaps"), follower.metric("history_losses_total")], [Some(1); 2]);
-    assert!(follower.stop().contains("the archive has a gap"));
+    agent.process.signal(Signal::CONT);
+    agent.wait_for(newest);
+    assert_eq!([agent.metric("gaps"), agent.metric("history_losses_total")], [Some(1); 2]);
+    assert!(agent.stop().contains("the archive has a gap"));
 
     assert_eq!(archive.restored_keys(&[]), "city\tUlm\nleased\tx\n");
     run(&mut holdfast(&["backup", "make", &archive.url(), "-", "--revision", &lost]))
@@ -187,7 +187,7 @@ fn follower_lets_an_import_fill_an_empty_cluster_and_reports_lost_history() {
 }
 
 #[test]
-fn follower_needs_its_permissions_and_archives_users_encrypted() {
+fn agent_needs_its_permissions_and_archives_users_encrypted() {
     let (node, archive) = (Node::start(), Archive::new());
     let (password, key) = (archive.path("password"), archive.path("key"));
     fs::write(&password, "correct horse\n").unwrap();
@@ -205,10 +205,10 @@ fn follower_needs_its_permissions_and_archives_users_encrypted() {
     refused.expect(1, &["ROLE backup,tail"]);
 
     as_root(&["role", "grant", "archiver", "backup"]);
-    let follower = archive.follow(&node, &[&login("archiver")[..], &["--key-file", &key]].concat());
-    follower.wait_for(1);
+    let agent = archive.follow(&node, &[&login("archiver")[..], &["--key-file", &key]].concat());
+    agent.wait_for(1);
     as_root(&add("second", "admin"));
-    follower.stop();
+    agent.stop();
 
     run(node.client(&["backup", "follow", &archive.url()]).args(login("archiver")))
         .expect(1, &["--key-file"]);
@@ -245,7 +245,7 @@ fn mistyped_url_and_missing_parent_are_rejected() {
         (" s3://bucket/p", 2, "a quote or a space"),
         ("mnt/holdfast", 1, "--create-parents"),
     ] {
-        // The address cannot be bound, so a follower that accepts the URL exits too.
+        // The address cannot be bound, so an agent that accepts the URL exits too.
         let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let http = taken.local_addr().unwrap().to_string();
         run(holdfast(&["backup", "follow", url, "--http", &http]).current_dir(&dir))
@@ -254,71 +254,68 @@ fn mistyped_url_and_missing_parent_are_rejected() {
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 }
 
-/// Regression: the follower exited when its cluster was replaced, and discarded the only copy of the
+/// Regression: the agent exited when its cluster was replaced, and discarded the only copy of the
 /// changes that waited for the store.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the renames stand for an outage of the store")]
-fn follower_of_a_lost_cluster_uploads_its_spool_or_names_the_lost_revisions() {
+fn agent_of_a_lost_cluster_uploads_its_spool_or_names_the_lost_revisions() {
     for does_store_return in [true, false] {
         let (mut node, archive) = (Node::start(), Archive::new());
-        let mut follower = archive.follow(&node, &[]);
-        follower.wait_for(put(&node, "city", "Berlin"));
+        let mut agent = archive.follow(&node, &[]);
+        agent.wait_for(put(&node, "city", "Berlin"));
         fs::rename(archive.url(), archive.path("away")).unwrap();
         fs::write(archive.url(), "not a directory").unwrap();
         let revision = put(&node, "town", "Ulm");
-        follower.wait_until("it spools", |it| it.metric("spool_bytes") > Some(0));
+        agent.wait_until("it spools", |it| it.metric("spool_bytes") > Some(0));
         node.process.signal(Signal::KILL);
         node.process.wait();
         fs::remove_dir_all(node.directory()).unwrap();
         node.start_again();
         let unsaved = format!("uploading the changes of revisions {revision} to {revision}");
-        follower.wait_for_log(&format!("{unsaved} before exiting"));
+        agent.wait_for_log(&format!("{unsaved} before exiting"));
         if does_store_return {
-            // The follower's earlier limit was 20 s, and each failure is followed by at most 1 s.
-            follower.wait_until("it keeps trying", |it| it.metric("store_errors_total") > Some(30));
+            // The agent's earlier limit was 20 s, and each failure is followed by at most 1 s.
+            agent.wait_until("it keeps trying", |it| it.metric("store_errors_total") > Some(30));
             fs::remove_file(archive.url()).unwrap();
             fs::rename(archive.path("away"), archive.url()).unwrap();
         } else {
-            follower.process.signal(Signal::TERM);
-            follower.process.signal(Signal::INT);
+            agent.process.signal(Signal::TERM);
+            agent.process.signal(Signal::INT);
         }
-        assert_eq!(follower.process.wait().code(), Some(1));
-        assert_eq!(
-            follower.log().contains(&format!("stopped before {unsaved}")),
-            !does_store_return
-        );
+        assert_eq!(agent.process.wait().code(), Some(1));
+        assert_eq!(agent.log().contains(&format!("stopped before {unsaved}")), !does_store_return);
         if does_store_return {
             assert_eq!(archive.restored_keys(&[]), "city\tBerlin\ntown\tUlm\n");
         }
     }
 }
 
-/// Regression: SIGHUP stopped the follower with exit code 0, so systemd did not restart it.
+/// Regression: SIGHUP stopped the agent with exit code 0, so systemd did not restart it.
 #[test]
-fn follower_survives_sighup() {
+fn agent_survives_sighup() {
     let (node, archive) = (Node::start(), Archive::new());
-    let follower = archive.follow(&node, &[]);
-    follower.wait_for(put(&node, "city", "Berlin"));
-    follower.process.signal(Signal::HUP);
+    let agent = archive.follow(&node, &[]);
+    agent.wait_for(put(&node, "city", "Berlin"));
+    agent.process.signal(Signal::HUP);
     for city in ["Bonn", "Ulm", "Au"] {
-        follower.wait_for(put(&node, "city", city));
+        agent.wait_for(put(&node, "city", city));
     }
-    follower.stop();
+    agent.stop();
 }
 
-/// Regression: the follower took only one address, so it could not serve both families.
+/// Regression: the agent took only one address, so it could not serve both families.
 #[test]
-fn follower_listens_on_several_addresses() {
+fn agent_listens_on_several_addresses() {
     let (node, archive) = (Node::start(), Archive::new());
     let second = format!("127.0.0.1:{}", free_port());
-    let follower = archive.follow(&node, &["--http", &second]);
-    follower.wait_for_log("waiting for the cluster's first key");
-    assert_eq!([&follower.http, &second].map(|address| get(address, "/livez").0), [200; 2]);
+    let agent = archive.follow(&node, &["--http", &second]);
+    agent.wait_for_log("waiting for the cluster's first key");
+    assert_eq!([&agent.http, &second].map(|address| get(address, "/livez").0), [200; 2]);
 }
 
-/// Regression: the follower waited for its lock, which a full cluster cannot store.
+/// Regression: the agent waited for its lock, which a full cluster cannot store.
 #[test]
-fn follower_archives_a_cluster_whose_disk_is_full() {
+fn agent_archives_a_cluster_whose_disk_is_full() {
     let (node, archive) = (Node::start_with(&["--space-max", "128MiB"]), Archive::new());
     let value = vec![b'x'; 1 << 20];
     let fill =
@@ -326,7 +323,7 @@ fn follower_archives_a_cluster_whose_disk_is_full() {
     // The first rejections may only mean that the node is still freeing its log.
     let is_full = || node.run(&["status", "--ready", "--timeout", "3s"]).code != Some(0);
     (0..1_000).find(|key| fill(key).code != Some(0) && is_full()).unwrap();
-    let follower = archive.follow(&node, &[]);
-    follower.wait_for(1);
-    follower.wait_for_log("locking failed");
+    let agent = archive.follow(&node, &[]);
+    agent.wait_for(1);
+    agent.wait_for_log("locking failed");
 }

@@ -16,9 +16,9 @@ use crate::support::{Node, Process, Run, holdfast, run, run_with_input};
 /// A backup in which `city` has the lease `0x1234`, and `empty` has expired.
 const LEASED: &[u8] = include_bytes!("../../backup/tests/golden_backup/version_2.hfb");
 
-/// An archive in a temporary directory, and the follower that writes it.
+/// An archive in a temporary directory, and the agent that writes it.
 pub(crate) struct Archive {
-    _follower: Process,
+    _agent: Process,
     dir: TempDir,
 }
 
@@ -28,8 +28,8 @@ impl Archive {
         let dir = tempfile::tempdir().unwrap();
         let mut command = node.client(&["backup", "follow", "--every", "100ms"]);
         command.arg(dir.path().join("archive")).env("TMPDIR", dir.path());
-        let follower = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
-        let archive = Archive { _follower: follower, dir };
+        let agent = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
+        let archive = Archive { _agent: agent, dir };
         archive.catch_up(node);
         archive
     }

@@ -125,7 +125,7 @@ fn restore(node: &Node, flags: &[&str], backup: &[u8]) -> Run {
 #[test]
 fn interrupted_restore_is_not_served_and_restarts_with_one_command() {
     let (backup, mut target, archive) = (backup(), Target::start(), Archive::new());
-    let follower = archive.follow(&target.node, &[]);
+    let agent = archive.follow(&target.node, &[]);
     let mut stalled = stalled_restore(&target.node, &backup);
     stalled.signal(Signal::TERM);
     let report = stalled.read_stderr();
@@ -137,14 +137,14 @@ fn interrupted_restore_is_not_served_and_restarts_with_one_command() {
     target.node.start_without_waiting();
     target.node.run(&["import", "status", "--timeout", "60s"]).expect(4, &[]);
     target.node.run(&["get", "city", "--timeout", "2s"]).expect(5, &[REASON]);
-    assert!(!Path::new(&archive.url()).exists(), "the follower has archived the fragment");
+    assert!(!Path::new(&archive.url()).exists(), "the agent has archived the fragment");
 
     restore(&target.node, &[], &backup).expect(4, &["--restart"]);
     restore(&target.node, &["--restart"], &backup).expect(0, &[]);
     assert_eq!(target.node.run(&["range"]).text(), "city\tBerlin\ncountry\tGermany\n");
     assert_eq!(get(target.admin, "/readyz").0, 200);
     Session::open(target.zookeeper, 0);
-    follower.wait_for(put(&target.node, "town", "Ulm"));
+    agent.wait_for(put(&target.node, "town", "Ulm"));
 }
 
 /// Regression: a half-imported cluster was ready, served keys before it had their users, and
@@ -176,9 +176,9 @@ fn terminated_import_reports_what_it_has_written() {
     assert_eq!(import.wait().code(), Some(143));
 }
 
-/// Regression: the lock of a follower blocked the restore into an emptied cluster.
+/// Regression: the lock of an agent blocked the restore into an emptied cluster.
 #[test]
-fn restore_and_import_take_the_lock_from_backup_followers() {
+fn restore_and_import_take_the_lock_from_backup_agents() {
     let (backup, node, archive) = (backup(), Node::start(), Archive::new());
     let first = put(&node, "old", "x");
     let active = archive.follow(&node, &[]);
@@ -231,7 +231,7 @@ fn restore_passes_authentication_on_every_node() {
     std::fs::write(&file, backup).unwrap();
     std::fs::write(&password, "correct horse\n").unwrap();
     let [file, password] = [&file, &password].map(|path| path.to_str().unwrap());
-    // Clients cannot reach the advertised address, so a follower forwards their requests.
+    // Clients cannot reach the advertised address, so an agent forwards their requests.
     let unreachable = dead_endpoint();
     let _nodes = [0, 1, 2].map(|index| machines.start(index, &["--advertise", &unreachable]));
     machines.run(0, &["status", "--ready", "--timeout", "60s"]).expect(0, &[]);

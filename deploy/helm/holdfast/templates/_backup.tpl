@@ -1,4 +1,4 @@
-{{/* The fields that the pods of the backup follower and of the restore Job share. Takes the root context and the cluster user. */}}
+{{/* The fields that the pods of the backup agent and of the restore Job share. Takes the root context and the cluster user. */}}
 {{- define "holdfast.backupPod" -}}
 {{- $root := first . -}}
 {{- $backup := $root.Values.backup -}}

@@ -19,7 +19,7 @@ The mounts come last, so that the caller can append one.
 {{/*
 A Job. Takes the root context, a name and the Job's spec.
 The spec of a Job is immutable, so its hash is part of the name: a change replaces the Job. Hooks would not do, because
-`helm install --wait` runs them only after the backup follower is ready, and the follower needs the user that a Job creates.
+`helm install --wait` runs them only after the backup agent is ready, and the agent needs the user that a Job creates.
 */}}
 {{- define "holdfast.job" -}}
 {{- $spec := last . -}}

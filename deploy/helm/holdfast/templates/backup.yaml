@@ -25,7 +25,7 @@ kind: Deployment
 metadata:
   {{- include "holdfast.metadata" $metadata | nindent 2 }}
 spec:
-  # One follower holds a lock in the cluster, and the others wait as spares. None runs during a restore.
+  # One backup agent holds a lock in the cluster, and the others wait as spares. None runs during a restore.
   replicas: {{ .Values.restore.enabled | ternary 0 $backup.replicas }}
   {{- if and $backup.existingClaim (eq (int $backup.replicas) 1) }}
   # The old pod stops first, because a new one on another host cannot attach a ReadWriteOnce claim before that.
@@ -43,7 +43,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      # A follower uploads its spool before it exits.
+      # A backup agent uploads its spool before it exits.
       terminationGracePeriodSeconds: 30
       {{- include "holdfast.backupPod" (list . "backup") | nindent 6 }}
       {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromYaml $selector)) }}
@@ -72,7 +72,7 @@ spec:
           ports:
             - {name: metrics, containerPort: 7490}
           # Both probes only ask whether the process runs. A restart during an outage of the store would discard the spool, and an
-          # unready follower would stall rollouts; alerts report a stale backup instead.
+          # unready backup agent would stall rollouts; alerts report a stale backup instead.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10

@@ -18,7 +18,7 @@ template:
       {{- toYaml . | nindent 6 }}
     {{- end }}
     initContainers:
-      # No follower runs during a restore, so this log shows what the archive can restore.
+      # No backup agent runs during a restore, so this log shows what the archive can restore.
       - name: list
         {{- include "holdfast.backupContainer" . | nindent 8 }}
         args: [backup, list, {{ .Values.backup.url | quote }}]

@@ -121,7 +121,7 @@ impl<C: Cluster> BaseTaker<C> {
             let code = Some(ErrorCode::WrongCluster);
             return Err(Fault::of_cluster(Failure { code, ..Failure::failed(message) }));
         }
-        // The reader will end the follower, but this base must not join the archive first.
+        // The reader will end the agent, but this base must not join the archive first.
         if Some(header.revision) < state.lock().base_pin {
             let message = format!("the cluster has gone back to revision {}", header.revision);
             return Err(Fault::Cluster(Failure::failed(message)));

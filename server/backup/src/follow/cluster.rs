@@ -1,4 +1,4 @@
-//! What the follower needs from a cluster, and how the client library provides it.
+//! What the agent needs from a cluster, and how the client library provides it.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -58,7 +58,7 @@ pub(super) struct Status {
     pub(super) token: u64,
     /// The cluster's clock, in milliseconds since the Unix epoch.
     pub(super) time_ms: u64,
-    /// The follower's clock at that time, and how far off it may be because of the round trip.
+    /// The agent's clock at that time, and how far off it may be because of the round trip.
     pub(super) local_ms: u64,
     pub(super) local_error_ms: u64,
 }
@@ -75,7 +75,7 @@ pub(super) struct Remote {
     connect: ConnectArgs,
     client: Client,
     bulk: BulkClient,
-    /// The name of the follower's reader cursor.
+    /// The name of the agent's reader cursor.
     reader: Bytes,
 }
 
@@ -142,7 +142,8 @@ impl Cluster for Remote {
         let saving = save(&self.client, bulk, options, |_| Ok(to));
         let (saved, _) = self.runtime.block_on(saving)?;
         if !saved.is_complete {
-            let failure = Failure::failed("the follower may not read the users, roles and znodes");
+            let failure =
+                Failure::failed("the backup agent may not read the users, roles and znodes");
             return Err(Failure { code: Some(ErrorCode::PermissionDenied), ..failure });
         }
         Ok(saved.header)

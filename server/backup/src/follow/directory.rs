@@ -1,4 +1,4 @@
-//! Checks the path of a directory archive before the follower creates it.
+//! Checks the path of a directory archive before the agent creates it.
 //!
 //! A mistyped URL is also a valid path, and an archive in the wrong place looks healthy until it is
 //! needed.

@@ -1,4 +1,4 @@
-//! The follower's HTTP listener, which serves metrics and health probes.
+//! The agent's HTTP listener, which serves metrics and health probes.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -49,7 +49,7 @@ pub(super) async fn listen(address: &str) -> io::Result<Vec<TcpListener>> {
 
 /// Serves one request per connection, forever.
 pub(super) async fn serve(listener: TcpListener, state: Arc<Mutex<State>>, settings: Settings) {
-    let (follower, mut connections) = (Arc::new((state, settings)), JoinSet::new());
+    let (agent, mut connections) = (Arc::new((state, settings)), JoinSet::new());
     loop {
         if connections.len() >= CONNECTIONS_MAX {
             connections.join_next().await;
@@ -58,9 +58,9 @@ pub(super) async fn serve(listener: TcpListener, state: Arc<Mutex<State>>, setti
             sleep(ACCEPT_DELAY).await;
             continue;
         };
-        let follower = Arc::clone(&follower);
+        let agent = Arc::clone(&agent);
         let service = service_fn(move |request| {
-            let (state, settings) = (&*follower.0.lock(), &follower.1);
+            let (state, settings) = (&*agent.0.lock(), &agent.1);
             let sample = Sample { state, settings, now_ms: Clock::start().wall_ms() };
             std::future::ready(Ok::<_, Infallible>(respond(
                 request.method(),
@@ -95,13 +95,15 @@ fn respond(method: &Method, path: &str, sample: &Sample<'_>) -> Response<String>
     response.body(text).expect("all headers are constants")
 }
 
-/// Returns why the follower is not ready. A spare that waits for the lock is ready.
+/// Returns why the agent is not ready. A spare that waits for the lock is ready.
 pub(super) fn problem(sample: &Sample<'_>) -> Option<String> {
     if sample.state.role == Role::Starting {
-        return Some("the follower has not yet reached the cluster and the store\n".to_owned());
+        return Some("the backup agent has not yet reached the cluster and the store\n".to_owned());
     }
     if sample.state.role == Role::Spare && sample.state.restorable().is_none() {
-        return Some("another follower holds the lock, but the archive has no base\n".to_owned());
+        return Some(
+            "another backup agent holds the lock, but the archive has no base\n".to_owned(),
+        );
     }
     let state = sample.active()?;
     let age_ms = state.restorable_age_ms(sample.now_ms);

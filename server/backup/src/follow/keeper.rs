@@ -39,8 +39,8 @@ impl Worker for Keeper {
                 self.shared.list(now_ms)?;
                 if self.shared.state.lock().restorable().is_none() {
                     tracing::warn!(
-                        "another follower holds the lock, but this archive has no base; if that \
-                         follower writes to another store, give the two different URLs"
+                        "another backup agent holds the lock, but this archive has no base; if \
+                         that agent writes to another store, give the two different URLs"
                     );
                 }
             }
@@ -113,7 +113,7 @@ impl Keeper {
         let is_verified = match catalog.bases().iter().find(|base| base.point() == point) {
             Some(base) if fresh_start == Some(point) => self.check_alone(*base)?,
             Some(base) => self.check(&catalog, *base)?,
-            // Another follower's retention has deleted the base.
+            // Another agent's retention has deleted the base.
             None => false,
         };
         let mut state = self.shared.state.lock();

@@ -17,7 +17,7 @@ use crate::format::changes::LeaseState;
 /// responses, so it varies slightly between listings.
 const RENEWAL_MS_MIN: u64 = 1_000;
 
-/// The leases that the follower has seen, by session.
+/// The leases that the agent has seen, by session.
 #[derive(Default)]
 pub(super) struct Leases {
     by_session: BTreeMap<u64, Lease>,

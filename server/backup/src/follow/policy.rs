@@ -1,4 +1,4 @@
-//! The follower's decisions: where to resume, when to take a base, and what to delete. They are
+//! The agent's decisions: where to resume, when to take a base, and what to delete. They are
 //! functions of the catalog, and do no I/O.
 
 use std::path::PathBuf;
@@ -46,10 +46,10 @@ pub(super) struct Expired {
     pub(super) changes: Vec<ChangeFile>,
 }
 
-/// Returns the revision after which a follower reads. `lost` is the end of its previous run, if that
+/// Returns the revision after which an agent reads. `lost` is the end of its previous run, if that
 /// run broke off.
 ///
-/// A follower reads from the first revision that the history has and the archive lacks. It so closes
+/// An agent reads from the first revision that the history has and the archive lacks. It so closes
 /// the gap that arises if its predecessor died just after uploading a base.
 ///
 /// | the archive | read after |
@@ -67,7 +67,7 @@ pub(super) fn resume_after(catalog: &Catalog, status: &Status, lost: Option<u64>
     ends.find(|end| *end >= oldest && Some(*end) > lost).unwrap_or(status.revision)
 }
 
-/// Returns why a base is due, provided that the archive reaches the follower's position.
+/// Returns why a base is due, provided that the archive reaches the agent's position.
 ///
 /// | the newest base | a base is due |
 /// | --- | --- |
@@ -96,9 +96,9 @@ pub(super) fn base_due(
     }
 }
 
-/// Returns the retention period that a follower applies. Only a confirmation shortens it.
+/// Returns the retention period that an agent applies. Only a confirmation shortens it.
 ///
-/// An archive of an earlier release records no retention. Its follower has left nothing to delete,
+/// An archive of an earlier release records no retention. Its agent has left nothing to delete,
 /// so the period must have been longer if several bases would expire at once.
 pub(super) fn keep_ms(catalog: &Catalog, settings: &Settings) -> u64 {
     let was_longer = || {
@@ -117,7 +117,7 @@ pub(super) fn keep_ms(catalog: &Catalog, settings: &Settings) -> u64 {
 /// The anchor is the newest good base from before the cutoff that another good base follows.
 /// Everything from the anchor on remains. A base is good unless it is `doubtful`.
 pub(super) fn expired(catalog: &Catalog, doubtful: &[Point], cutoff_ms: u64) -> Option<Expired> {
-    // Stop at the first recent base, because the clocks of two followers may disagree.
+    // Stop at the first recent base, because the clocks of two agents may disagree.
     let old = catalog.bases().iter().take_while(|base| base.time_ms <= cutoff_ms).last()?;
     let good = catalog.bases().iter().rev().filter(|base| !doubtful.contains(&base.point()));
     let anchor = *good.skip(1).find(|base| *base <= old)?;

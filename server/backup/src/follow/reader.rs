@@ -1,7 +1,7 @@
 //! The worker that reads the cluster's changes, and passes change files to the spool.
 //!
 //! It polls instead of holding a watch open, so that the cluster sends large pages and does no work
-//! for the follower on its write path. When the spool is full, it stops reading.
+//! for the agent on its write path. When the spool is full, it stops reading.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::stored;
 
 /// The size at which a change file is closed before `--every` has passed.
 const FILE_BYTES: usize = 16 << 20;
-/// How long a stopping follower keeps reading if it cannot catch up.
+/// How long a stopping agent keeps reading if it cannot catch up.
 const STOP_READING_MS: u64 = 5_000;
 /// The least time between two updates of the reader cursor, each of which is a replicated write.
 const CURSOR_INTERVAL_MS: u64 = 1_000;
@@ -53,7 +53,7 @@ pub(super) struct Reader<C> {
     asked_ms: u64,
     /// A time before which every change has been recorded.
     current_ms: u64,
-    /// When the reader first saw that the follower is stopping.
+    /// When the reader first saw that the agent is stopping.
     stopping_ms: Option<u64>,
     /// The stored reader cursor, and the time of the last attempt to move it.
     cursor: u64,
@@ -165,7 +165,7 @@ impl<C: Cluster> Reader<C> {
         let base_wanted = if is_first { self.check_archive()? } else { None };
         let after = policy::resume_after(&catalog, &status, self.lost);
         if is_first {
-            // A follower that records the retention also compares the clocks.
+            // An agent that records the retention also compares the clocks.
             let measured_ms = catalog.retention().map_or(0, |_| catalog.newest_ms());
             self.offsets = Tracker::resume(catalog.offsets(), measured_ms);
         }
@@ -201,7 +201,7 @@ impl<C: Cluster> Reader<C> {
     }
 
     /// Returns why the archive's newest objects cannot be continued with the current settings. Fails
-    /// if they need a key that the follower lacks, so that a forgotten `--key-file` cannot cause
+    /// if they need a key that the agent lacks, so that a forgotten `--key-file` cannot cause
     /// unencrypted uploads.
     fn check_archive(&self) -> Result<Option<&'static str>, Fault> {
         let Shared { cluster, store, settings, state, .. } = &*self.shared;

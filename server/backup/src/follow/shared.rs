@@ -1,4 +1,4 @@
-//! The state that the follower's workers share.
+//! The state that the agent's workers share.
 //!
 //! No worker holds the lock on [`State`] during I/O, so a slow store or cluster delays only the
 //! worker that waits for it.
@@ -22,7 +22,7 @@ use crate::stored::Stored;
 /// How long an upload may be missing from a listing before the object counts as lost.
 const LISTING_DELAY_MS_MAX: u64 = 60_000;
 
-/// One follower of one cluster.
+/// One agent of one cluster.
 pub(super) struct Shared {
     pub(super) cluster: u128,
     pub(super) store: Store,
@@ -31,24 +31,24 @@ pub(super) struct Shared {
     pub(super) spool: Mutex<Spool>,
 }
 
-/// What a follower is doing.
+/// What an agent is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Role {
-    /// The follower has not yet reached the cluster and the store.
+    /// The agent has not yet reached the cluster and the store.
     Starting,
     /// The cluster has neither data nor an archive.
     Waiting,
-    /// The follower does not hold the lock.
+    /// The agent does not hold the lock.
     Spare,
     Active,
-    /// The follower uploads its last changes.
+    /// The agent uploads its last changes.
     Stopping,
 }
 
-/// What the follower knows about the archive.
+/// What the agent knows about the archive.
 pub(super) struct State {
     pub(super) role: Role,
-    /// Whether the reader has found its position since the follower became active.
+    /// Whether the reader has found its position since the agent became active.
     pub(super) is_following: bool,
     catalog: Catalog,
     /// The recent uploads, with the time of each.
@@ -58,9 +58,9 @@ pub(super) struct State {
     /// The newest restorable point of the catalog, and the number of gaps before it.
     restorable: Option<Point>,
     gaps: usize,
-    /// The revision up to which this follower has nothing left to upload.
+    /// The revision up to which this agent has nothing left to upload.
     archived: u64,
-    /// The last revision that this follower has read.
+    /// The last revision that this agent has read.
     pub(super) read: u64,
     /// A time before which the cluster made no change after `archived`.
     archived_ms: u64,
@@ -79,13 +79,13 @@ pub(super) struct State {
     pub(super) staged_base: Option<u64>,
     /// The changes of the clock offset that wait for their upload, oldest first.
     pub(super) offsets: VecDeque<OffsetChange>,
-    /// Whether the store has rejected a follower that it has never accepted.
+    /// Whether the store has rejected an agent that it has never accepted.
     pub(super) is_rejected: bool,
     /// The bases that await their deep verification, oldest first.
     pub(super) unverified: VecDeque<Point>,
     /// The bases that have failed a check.
     pub(super) failed: Vec<Point>,
-    /// When a deep verification last succeeded, or else when the follower became active.
+    /// When a deep verification last succeeded, or else when the agent became active.
     pub(super) verified_ms: u64,
     pub(super) counters: Counters,
 }
@@ -132,7 +132,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Describes the data that this follower has read, and without which the archive is incomplete.
+    /// Describes the data that this agent has read, and without which the archive is incomplete.
     pub(super) fn unsaved(&self) -> Option<String> {
         let spooled = self.spool.lock().first_revision();
         let state = self.state.lock();
@@ -199,7 +199,7 @@ impl State {
     }
 
     /// Returns how far back the writes may reach that a restore would lose. Without any base, it
-    /// counts from the time when the follower became active.
+    /// counts from the time when the agent became active.
     pub(super) fn restorable_age_ms(&self, now_ms: u64) -> u64 {
         let since_ms =
             if self.restorable.is_some() { self.restorable_ms } else { self.verified_ms };
@@ -216,12 +216,12 @@ impl State {
         self.skew_ms = cluster_ms.wrapping_sub(now_ms).cast_signed();
     }
 
-    /// Whether this follower is responsible for bases, verification and retention.
+    /// Whether this agent is responsible for bases, verification and retention.
     pub(super) fn is_in_charge(&self) -> bool {
         self.role == Role::Active && self.is_following
     }
 
-    /// Whether a base and an unbroken chain of changes lead to the follower's position.
+    /// Whether a base and an unbroken chain of changes lead to the agent's position.
     pub(super) fn is_unbroken(&self) -> bool {
         self.restorable.is_some_and(|point| point.revision >= self.archived)
     }
@@ -289,7 +289,7 @@ impl State {
         self.update();
     }
 
-    /// Counts a failed step, and returns the failure if it ends the follower.
+    /// Counts a failed step, and returns the failure if it ends the agent.
     pub(super) fn count(&mut self, fault: &Fault) -> Option<Failure> {
         let counters = &mut self.counters;
         match fault {

@@ -3,8 +3,8 @@
 //! A file that finds the queue empty stays in memory, so the disk is unused while the store keeps
 //! up. Later files go to a ring buffer in a temporary file. That file has no name, and its key is
 //! never stored, so the spool ends with the process. The cluster retains its history until the
-//! upload, and the next follower reads it again. If the cluster is gone, the spool is the only copy,
-//! so the follower empties it before it exits.
+//! upload, and the next agent reads it again. If the cluster is gone, the spool is the only copy,
+//! so the agent empties it before it exits.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Runs a follower: connects, competes for the lock, schedules the workers, and stops cleanly.
+//! Runs an agent: connects, competes for the lock, schedules the workers, and stops cleanly.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -35,9 +35,9 @@ use super::reader::Reader;
 use super::shared::{Role, Shared, State};
 use super::uploader::Uploader;
 use super::worker::{Fault, Step, Worker};
-use crate::import::{FOLLOWER_LOCKS, Unfinished};
+use crate::import::{AGENT_LOCKS, Unfinished};
 
-/// How long a spare waits after the active follower has died.
+/// How long a spare waits after the active agent has died.
 const SESSION_TTL: Duration = Duration::from_secs(10);
 /// The pause of an idle worker. It determines the size of the reader's pages.
 const IDLE: Duration = Duration::from_millis(100);
@@ -45,14 +45,14 @@ const IDLE: Duration = Duration::from_millis(100);
 const SHORT_BACKOFF: Duration = Duration::from_secs(1);
 /// The time between two checks whether an empty cluster has data.
 const WAIT_FOR_DATA: Duration = Duration::from_millis(250);
-/// How long a follower waits for its last uploads after a signal.
+/// How long an agent waits for its last uploads after a signal.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The least time between two log lines about the failures of one job.
 const LOG_EVERY_MS: u64 = 30_000;
 /// The scheduling priority of the verification, which must not slow down a node on this machine.
 const KEEPER_NICENESS: i32 = 10;
 
-/// A follower process.
+/// An agent process.
 pub(super) struct Supervisor {
     pub(super) connect: ConnectArgs,
     pub(super) client: Client,
@@ -78,7 +78,7 @@ impl Supervisor {
     /// Follows the cluster until a signal or a fatal error, and then uploads the remaining changes.
     pub(super) async fn run(&self) -> Result<(), Failure> {
         let mut signals = Signals::catch_all(&[Signal::INT, Signal::TERM])?;
-        // Like a node, a follower survives the SIGHUP of a log rotation or a closed terminal.
+        // Like a node, an agent survives the SIGHUP of a log rotation or a closed terminal.
         let _ignored = Signals::catch_all(&[Signal::HUP])?;
         let shared = tokio::select! {
             shared = self.prepare() => shared?,
@@ -92,7 +92,7 @@ impl Supervisor {
         };
         self.state.lock().role = Role::Stopping;
         if let Err(failure) = &outcome {
-            // A spare may be able to continue, and must not wait for the store with this follower.
+            // A spare may be able to continue, and must not wait for the store with this agent.
             close(session.take()).await;
             if let Some(unsaved) = shared.unsaved() {
                 tracing::error!("{}; uploading {unsaved} before exiting", failure.message);
@@ -117,7 +117,7 @@ impl Supervisor {
             (Ok(()), unsaved) => {
                 let unsaved = unsaved.unwrap_or(format!("the changes after revision {archived}"));
                 Failure::failed(stopped(unsaved)).hint(
-                    "start a follower again soon: it resumes while the cluster retains these changes",
+                    "restart the backup agent soon: it resumes while the cluster has these changes",
                 )
             }
         })
@@ -125,8 +125,8 @@ impl Supervisor {
 
     /// Waits for the last uploads, and returns whether they have succeeded.
     ///
-    /// After a fatal error, the follower may hold the only copy of some changes, so only a signal
-    /// limits the wait. A store that has never accepted this follower ends it at once.
+    /// After a fatal error, the agent may hold the only copy of some changes, so only a signal
+    /// limits the wait. A store that has never accepted this agent ends it at once.
     async fn flush(
         &self,
         ended: &mut mpsc::UnboundedReceiver<Ended>,
@@ -153,13 +153,13 @@ impl Supervisor {
         }
     }
 
-    /// The name of the lock and of the reader cursor, which all followers with this URL share.
+    /// The name of the lock and of the reader cursor, which all agents with this URL share.
     fn name(&self) -> Bytes {
-        format!("{FOLLOWER_LOCKS}{:08x}", crc32fast::hash(self.store.url("").as_bytes())).into()
+        format!("{AGENT_LOCKS}{:08x}", crc32fast::hash(self.store.url("").as_bytes())).into()
     }
 
     /// Waits until the cluster and the store respond, and until there is something to archive. The
-    /// restore of an earlier release refuses a cluster with locks, so a follower leaves an empty
+    /// restore of an earlier release refuses a cluster with locks, so an agent leaves an empty
     /// cluster alone.
     async fn prepare(&self) -> Result<Arc<Shared>, Failure> {
         let mut retries = Retries::new("starting", &self.state, SHORT_BACKOFF);
@@ -245,8 +245,8 @@ impl Supervisor {
 
     /// Holds the lock or waits for it, and sets the role accordingly.
     ///
-    /// The lock only avoids duplicate work. A follower whose session has expired therefore stays
-    /// active until it sees that another one holds the lock. For the same reason, a follower works
+    /// The lock only avoids duplicate work. An agent whose session has expired therefore stays
+    /// active until it sees that another one holds the lock. For the same reason, an agent works
     /// without the lock while the cluster has no space to store it.
     async fn compete(&self, session: &mut Option<Session>) -> Result<Infallible, Failure> {
         let mut retries = Retries::new("locking", &self.state, SHORT_BACKOFF);
@@ -276,7 +276,7 @@ impl Supervisor {
                 self.state.lock().activate(Clock::start().wall_ms());
                 return Ok(lock.lost().await);
             }
-            tracing::info!("another follower holds the lock: waiting as a spare");
+            tracing::info!("another backup agent holds the lock: waiting as a spare");
             (self.state.lock().role, wait) = (Role::Spare, Wait::Forever);
         }
     }

@@ -1,4 +1,4 @@
-//! Runs the follower's workers step by step, in a seeded order, against a simulated cluster and a
+//! Runs the agent's workers step by step, in a seeded order, against a simulated cluster and a
 //! faulty store. The archive is then folded, and compared with the cluster's state at each revision.
 
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ mod model;
 const STEP_MS: u64 = 50;
 const FAULTS: Faults = Faults { fail: 0.1, lose_answer: 0.1, list_late: 0.3, hang: 0.05 };
 
-/// A cluster, a store, and the settings of the next follower.
+/// A cluster, a store, and the settings of the next agent.
 struct Site {
     model: Model,
     memory: Memory,
@@ -35,8 +35,8 @@ struct Site {
     settings: Settings,
 }
 
-/// A follower process. Dropping it kills it.
-struct Follower {
+/// An agent process. Dropping it kills it.
+struct Agent {
     shared: Arc<Shared>,
     /// The reader comes first.
     workers: [Box<dyn Worker>; 4],
@@ -75,7 +75,7 @@ impl Site {
         archive::list(&self.store(), self.world().cluster).unwrap()
     }
 
-    fn start(&self) -> Follower {
+    fn start(&self) -> Agent {
         let state = Arc::new(Mutex::new(State::new()));
         state.lock().activate(self.world().now_ms);
         let cluster = self.world().cluster;
@@ -87,26 +87,26 @@ impl Site {
             Box::new(BaseTaker::new(Arc::clone(&shared), self.model.clone())),
             Box::new(Keeper::new(Arc::clone(&shared))),
         ];
-        Follower { shared, workers }
+        Agent { shared, workers }
     }
 
-    /// Runs one step of a random worker. The reader gets half of the steps. Fails if the follower
+    /// Runs one step of a random worker. The reader gets half of the steps. Fails if the agent
     /// would exit.
-    fn step(&self, follower: &mut Follower) -> Result<Step, Failure> {
+    fn step(&self, agent: &mut Agent) -> Result<Step, Failure> {
         self.world().now_ms += STEP_MS;
         let worker = usize::try_from(self.world().below(6).saturating_sub(2)).unwrap();
         let now_ms = self.world().now_ms;
-        let step = follower.workers[worker].step(now_ms);
-        step.or_else(|fault| follower.shared.state.lock().count(&fault).map_or(Ok(Step::Idle), Err))
+        let step = agent.workers[worker].step(now_ms);
+        step.or_else(|fault| agent.shared.state.lock().count(&fault).map_or(Ok(Step::Idle), Err))
     }
 
-    fn run(&self, follower: &mut Follower, steps: usize) -> Result<(), Failure> {
-        (0..steps).try_for_each(|_| self.step(follower).map(drop))
+    fn run(&self, agent: &mut Agent, steps: usize) -> Result<(), Failure> {
+        (0..steps).try_for_each(|_| self.step(agent).map(drop))
     }
 
-    /// Ends all faults and writes, and runs `follower` until the current revision is restorable and
+    /// Ends all faults and writes, and runs `agent` until the current revision is restorable and
     /// every base is verified.
-    fn settle(&self, follower: &mut Follower) {
+    fn settle(&self, agent: &mut Agent) {
         self.memory.set_faults(Faults::default());
         let revision = {
             let mut world = self.world();
@@ -114,20 +114,20 @@ impl Site {
             world.revision()
         };
         for _ in 0..100 {
-            self.run(follower, 100).unwrap();
-            let state = follower.shared.state.lock();
+            self.run(agent, 100).unwrap();
+            let state = agent.shared.state.lock();
             if state.archived() == revision && state.is_unbroken() && state.unverified.is_empty() {
                 return assert_eq!(self.catalog().latest().unwrap().revision, revision);
             }
         }
-        panic!("the follower does not catch up");
+        panic!("the agent does not catch up");
     }
 
-    /// Starts a follower that has taken its first base.
-    fn settled(&self) -> Follower {
-        let mut follower = self.start();
-        self.settle(&mut follower);
-        follower
+    /// Starts an agent that has taken its first base.
+    fn settled(&self) -> Agent {
+        let mut agent = self.start();
+        self.settle(&mut agent);
+        agent
     }
 
     /// Folds the ends of each span, and every `stride`-th revision. Returns the number of spans.
@@ -159,9 +159,9 @@ impl Site {
     }
 
     /// Returns the revision that a restore selects for a true time, or its error.
-    fn revision_at(&self, time_ms: u64, trusts_follower: bool) -> Result<u64, String> {
+    fn revision_at(&self, time_ms: u64, trusts_agent: bool) -> Result<u64, String> {
         let wanted =
-            Wanted::WallTime(WallTime { time_ms, trusts_follower, now_ms: self.world().now_ms });
+            Wanted::WallTime(WallTime { time_ms, trusts_agent, now_ms: self.world().now_ms });
         let mut archive = Archive::new(&self.store(), self.catalog());
         archive.workspace.memory_bytes = 64 << 10;
         archive.fold(wanted, None).map(|it| it.header.revision).map_err(|it| it.to_string())
@@ -206,42 +206,42 @@ fn for_seeds(test: impl Fn(Site)) {
 fn kills_and_faults_leave_no_gap_while_the_cursor_holds_the_history() {
     for_seeds(|mut site| {
         site.settings.base_every_ms = 15_000;
-        let mut follower = site.settled();
+        let mut agent = site.settled();
         site.begin_faults();
         for _ in 0..40 {
             let steps = usize::try_from(site.world().below(60)).unwrap();
-            site.run(&mut follower, steps).unwrap();
+            site.run(&mut agent, steps).unwrap();
             site.compact();
-            follower = site.start();
+            agent = site.start();
         }
-        site.settle(&mut follower);
+        site.settle(&mut agent);
         assert_eq!(site.check(7), 1);
     });
 }
 
 #[test]
-fn two_active_followers_and_lost_history_never_yield_a_wrong_restore() {
+fn two_active_agents_and_lost_history_never_yield_a_wrong_restore() {
     for_seeds(|mut site| {
         (site.settings.base_every_ms, site.settings.spool_bytes_max) = (20_000, 4_000);
-        let mut followers = [site.start(), site.start()];
+        let mut agents = [site.start(), site.start()];
         site.begin_faults();
         site.world().compaction_percent = 3;
         for _ in 0..1_500 {
-            let follower = &mut followers[usize::from(site.world().below(2) == 0)];
+            let agent = &mut agents[usize::from(site.world().below(2) == 0)];
             let event = site.world().below(300);
             match event {
-                0 => *follower = site.start(),
+                0 => *agent = site.start(),
                 1 => site.compact_all(),
-                2 => follower.shared.state.lock().role = Role::Spare,
-                3..=9 => follower.shared.state.lock().activate(0),
-                _ => drop(site.step(follower).unwrap()),
+                2 => agent.shared.state.lock().role = Role::Spare,
+                3..=9 => agent.shared.state.lock().activate(0),
+                _ => drop(site.step(agent).unwrap()),
             }
         }
-        followers[0].shared.state.lock().activate(0);
-        site.settle(&mut followers[0]);
+        agents[0].shared.state.lock().activate(0);
+        site.settle(&mut agents[0]);
         site.check(3);
-        for follower in followers {
-            assert_eq!(follower.shared.state.lock().counters.verification_failures, 0);
+        for agent in agents {
+            assert_eq!(agent.shared.state.lock().counters.verification_failures, 0);
         }
     });
 }
@@ -251,17 +251,17 @@ fn retention_keeps_the_whole_period_restorable_across_kills() {
     const KEEP_MS: u64 = 20_000;
     for_seeds(|mut site| {
         (site.settings.base_every_ms, site.settings.keep_ms) = (8_000, KEEP_MS);
-        let mut follower = site.settled();
+        let mut agent = site.settled();
         let first = site.catalog().bases()[0];
         for _ in 0..12 {
             site.begin_faults();
-            site.run(&mut follower, 150).unwrap();
-            follower = site.start();
+            site.run(&mut agent, 150).unwrap();
+            agent = site.start();
             site.memory.set_faults(Faults::default());
             let (catalog, cutoff_ms) = (site.catalog(), site.world().now_ms - KEEP_MS);
             assert!(catalog.bases()[0].time_ms <= cutoff_ms.max(first.time_ms));
         }
-        site.settle(&mut follower);
+        site.settle(&mut agent);
         assert_eq!(site.check(5), 1);
         let catalog = site.catalog();
         assert!(catalog.bases()[0] > first && catalog.changes()[0].first > first.revision + 1);
@@ -274,18 +274,18 @@ fn spool_bridges_an_outage_that_outlasts_the_history_until_it_is_full() {
     for (spool_bytes_max, spans) in [(1 << 20, 1), (2_000, 2)] {
         let mut site = Site::new(1);
         site.settings.spool_bytes_max = spool_bytes_max;
-        let mut follower = site.settled();
+        let mut agent = site.settled();
         site.memory.set_faults(Faults { fail: 1.0, ..Faults::default() });
         for _ in 0..20 {
             site.write(5);
-            site.run(&mut follower, 60).unwrap();
+            site.run(&mut agent, 60).unwrap();
             site.compact_all();
         }
         assert_eq!(site.world().cursor, 5, "the cursor waits for the upload");
-        assert!(follower.shared.state.lock().restorable_age_ms(site.world().now_ms) >= 60_000);
-        site.settle(&mut follower);
+        assert!(agent.shared.state.lock().restorable_age_ms(site.world().now_ms) >= 60_000);
+        site.settle(&mut agent);
         assert_eq!(site.check(1), spans);
-        let state = follower.shared.state.lock();
+        let state = agent.shared.state.lock();
         assert_eq!((state.gaps(), state.counters.history_losses), (spans - 1, spans as u64 - 1));
         assert!(state.restorable_age_ms(site.world().now_ms) < 1_000);
     }
@@ -294,31 +294,31 @@ fn spool_bridges_an_outage_that_outlasts_the_history_until_it_is_full() {
 #[test]
 fn idle_cluster_stays_current_without_new_objects() {
     let site = Site::new(1);
-    let mut follower = site.settled();
+    let mut agent = site.settled();
     let names = site.memory.names();
-    site.run(&mut follower, 1_000).unwrap();
+    site.run(&mut agent, 1_000).unwrap();
     assert_eq!(site.memory.names(), names);
-    assert!(follower.shared.state.lock().restorable_age_ms(site.world().now_ms) < 1_000);
+    assert!(agent.shared.state.lock().restorable_age_ms(site.world().now_ms) < 1_000);
 }
 
 #[test]
-fn changes_in_memory_are_uploaded_when_the_cluster_dies_or_the_follower_stops() {
+fn changes_in_memory_are_uploaded_when_the_cluster_dies_or_the_agent_stops() {
     for is_stopping in [false, true] {
         let mut site = Site::new(1);
         site.settings.every_ms = DAY_MS;
-        let mut follower = site.settled();
+        let mut agent = site.settled();
         for _ in 0..2 {
             site.write(10);
-            site.run(&mut follower, 100).unwrap();
+            site.run(&mut agent, 100).unwrap();
         }
         assert!(site.catalog().latest().unwrap().revision < 25);
         if is_stopping {
             site.write(10);
-            follower.shared.state.lock().role = Role::Stopping;
-            assert!((0..1_000).any(|_| site.step(&mut follower).unwrap() == Step::Finished));
+            agent.shared.state.lock().role = Role::Stopping;
+            assert!((0..1_000).any(|_| site.step(&mut agent).unwrap() == Step::Finished));
         } else {
             site.world().failure_percent = 100;
-            site.run(&mut follower, 100).unwrap();
+            site.run(&mut agent, 100).unwrap();
         }
         assert_eq!(site.catalog().latest().unwrap().revision, site.world().revision());
     }
@@ -329,9 +329,9 @@ fn corrupt_or_deleted_change_file_leads_to_a_new_base() {
     for is_deleted in [false, true] {
         let mut site = Site::new(1);
         site.settings.base_every_ms = if is_deleted { DAY_MS } else { 60_000 };
-        let mut follower = site.settled();
+        let mut agent = site.settled();
         site.write(10);
-        site.settle(&mut follower);
+        site.settle(&mut agent);
         let name = site.catalog().changes()[0].name(CLUSTER);
         if is_deleted {
             site.memory.remove(&name);
@@ -339,8 +339,8 @@ fn corrupt_or_deleted_change_file_leads_to_a_new_base() {
             site.memory.set_raw(&name, b"hfchange".to_vec());
         }
         site.world().now_ms += 3_600_000;
-        site.settle(&mut follower);
-        let counters = follower.shared.state.lock().counters;
+        site.settle(&mut agent);
+        let counters = agent.shared.state.lock().counters;
         let expected = if is_deleted { (2, 0) } else { (3, 1) };
         assert_eq!((counters.bases, counters.verification_failures), expected);
         assert_eq!(counters.object_losses, u64::from(is_deleted));
@@ -351,11 +351,11 @@ fn corrupt_or_deleted_change_file_leads_to_a_new_base() {
 fn retention_spares_the_predecessor_of_a_corrupt_base() {
     let mut site = Site::new(1);
     site.settings.base_every_ms = 100_000;
-    let mut follower = site.settled();
+    let mut agent = site.settled();
     for _ in 0..2 {
         site.write(10);
         site.world().now_ms += 100_000;
-        site.settle(&mut follower);
+        site.settle(&mut agent);
     }
     let bases = site.catalog().bases().to_vec();
     site.memory.set_raw(&bases[1].name(CLUSTER), b"hfbackup".to_vec());
@@ -367,9 +367,9 @@ fn retention_spares_the_predecessor_of_a_corrupt_base() {
 #[test]
 fn changed_exclusions_or_new_encryption_start_a_new_base() {
     let mut site = Site::new(1);
-    let mut follower = site.settled();
+    let mut agent = site.settled();
     site.write(10);
-    site.settle(&mut follower);
+    site.settle(&mut agent);
     let new_bases = |site: &Site| site.settled().shared.state.lock().counters.bases;
     assert_eq!(new_bases(&site), 0);
     site.settings.excluded.push(SKIPPED.into());
@@ -379,7 +379,7 @@ fn changed_exclusions_or_new_encryption_start_a_new_base() {
     assert_eq!(new_bases(&site), 1);
 }
 
-/// Regression: a follower that died between its first change file and its new base left the old
+/// Regression: an agent that died between its first change file and its new base left the old
 /// base in use, and restores silently lacked the older keys of a prefix that was no longer excluded.
 #[test]
 fn exclusions_are_compared_with_those_of_the_newest_base() {
@@ -401,7 +401,7 @@ fn exclusions_are_compared_with_those_of_the_newest_base() {
 }
 
 #[test]
-fn follower_refuses_a_wrong_key_a_missing_permission_and_a_rolled_back_cluster() {
+fn agent_refuses_a_wrong_key_a_missing_permission_and_a_rolled_back_cluster() {
     let mut site = Site::new(1);
     let keys = Some(Keys::ephemeral());
     site.keys.clone_from(&keys);
@@ -425,9 +425,9 @@ fn follower_refuses_a_wrong_key_a_missing_permission_and_a_rolled_back_cluster()
     assert_eq!(site.memory.names(), names);
 }
 
-/// Regression: the follower refused a rolled-back cluster only until new writes passed the archive.
+/// Regression: the agent refused a rolled-back cluster only until new writes passed the archive.
 #[test]
-fn follower_never_appends_the_history_that_follows_a_rollback() {
+fn agent_never_appends_the_history_that_follows_a_rollback() {
     for writes in [0, 20] {
         let site = Site::new(1);
         let mut running = site.settled();
@@ -448,15 +448,15 @@ fn follower_never_appends_the_history_that_follows_a_rollback() {
 fn local_clock_that_jumps_ahead_causes_one_base_and_no_delete() {
     let mut site = Site::new(1);
     (site.settings.base_every_ms, site.settings.keep_ms) = (100_000, DAY_MS);
-    let mut follower = site.settled();
+    let mut agent = site.settled();
     for _ in 0..2 {
         site.world().now_ms += 100_000;
-        site.settle(&mut follower);
+        site.settle(&mut agent);
     }
     for _ in 0..50 {
         site.world().now_ms += STEP_MS;
         let now_ms = site.world().now_ms + 365 * DAY_MS;
-        for worker in &mut follower.workers {
+        for worker in &mut agent.workers {
             worker.step(now_ms).unwrap();
         }
     }
@@ -477,24 +477,24 @@ fn rollback_is_detected_in_an_archive_that_ends_with_a_base() {
 #[test]
 fn stall_is_reported_if_the_local_clock_is_behind() {
     let site = Site::new(1);
-    let mut follower = site.start();
+    let mut agent = site.start();
     let mut run = |steps| {
         for _ in 0..steps {
             site.write(1);
             site.world().now_ms += STEP_MS;
             let now_ms = site.world().now_ms - DAY_MS;
-            for worker in &mut follower.workers {
+            for worker in &mut agent.workers {
                 worker.step(now_ms).ok();
             }
         }
-        follower.shared.state.lock().restorable_age_ms(site.world().now_ms - DAY_MS)
+        agent.shared.state.lock().restorable_age_ms(site.world().now_ms - DAY_MS)
     };
     assert!(run(100) < 3_000);
     site.memory.set_faults(Faults { fail: 1.0, ..Faults::default() });
     assert!(run(100) >= 100 * STEP_MS);
 }
 
-/// Regression: a follower that shared its lock with the follower of another store looked healthy.
+/// Regression: an agent that shared its lock with the agent of another store looked healthy.
 #[test]
 fn spare_is_ready_only_once_its_archive_has_a_base() {
     let site = Site::new(1);
@@ -528,10 +528,10 @@ fn base_of_a_rolled_back_cluster_is_not_uploaded() {
 #[test]
 fn time_selects_the_true_state_or_fails_with_the_offset_of_the_clocks() {
     let site = Site::new(1);
-    let mut follower = site.settled();
+    let mut agent = site.settled();
     let mut write_and_wait = || {
         site.write(1);
-        site.settle(&mut follower);
+        site.settle(&mut agent);
         let world = site.world();
         (world.now_ms - 2_000, world.revision())
     };
@@ -549,7 +549,7 @@ fn time_selects_the_true_state_or_fails_with_the_offset_of_the_clocks() {
         "{error}"
     );
 
-    // The follower of an earlier release has recorded no offset.
+    // The agent of an earlier release has recorded no offset.
     site.remove_notes();
     assert!(site.revision_at(good_ms, false).unwrap_err().contains("the archive ends 359"));
     site.world().now_ms += DAY_MS;
@@ -562,27 +562,27 @@ fn time_selects_the_true_state_or_fails_with_the_offset_of_the_clocks() {
 fn new_base_never_opens_a_gap() {
     for_seeds(|mut site| {
         (site.settings.every_ms, site.settings.base_every_ms) = (DAY_MS, 3_000);
-        let mut follower = site.settled();
+        let mut agent = site.settled();
         site.world().write_percent = 10;
         for _ in 0..400 {
-            site.step(&mut follower).unwrap();
+            site.step(&mut agent).unwrap();
             assert_eq!(site.catalog().gaps(), []);
         }
         assert!(site.catalog().bases().len() > 3);
     });
 }
 
-/// Regression: a follower with a shorter `--keep`, or with none, deleted most of an archive at once.
+/// Regression: an agent with a shorter `--keep`, or with none, deleted most of an archive at once.
 #[test]
 fn only_a_confirmation_shortens_the_retention() {
     for is_recorded in [true, false] {
         let mut site = Site::new(1);
         site.settings.base_every_ms = 100_000;
-        let mut follower = site.settled();
+        let mut agent = site.settled();
         for _ in 0..4 {
             site.write(3);
             site.world().now_ms += 100_000;
-            site.settle(&mut follower);
+            site.settle(&mut agent);
         }
         if !is_recorded {
             site.remove_notes();
@@ -600,17 +600,17 @@ fn only_a_confirmation_shortens_the_retention() {
 }
 
 #[test]
-fn stopping_follower_waits_for_a_first_base_that_it_has_read() {
+fn stopping_agent_waits_for_a_first_base_that_it_has_read() {
     let site = Site::new(1);
-    let mut follower = site.start();
-    while follower.shared.state.lock().staged_base.is_none() {
-        site.step(&mut follower).unwrap();
+    let mut agent = site.start();
+    while agent.shared.state.lock().staged_base.is_none() {
+        site.step(&mut agent).unwrap();
     }
     site.memory.set_faults(Faults { fail: 1.0, ..Faults::default() });
-    follower.shared.state.lock().role = Role::Stopping;
-    assert!((0..200).all(|_| site.step(&mut follower).unwrap() != Step::Finished));
-    assert_eq!(follower.shared.unsaved().unwrap(), "the base at revision 5");
+    agent.shared.state.lock().role = Role::Stopping;
+    assert!((0..200).all(|_| site.step(&mut agent).unwrap() != Step::Finished));
+    assert_eq!(agent.shared.unsaved().unwrap(), "the base at revision 5");
     site.memory.set_faults(Faults::default());
-    assert!((0..200).any(|_| site.step(&mut follower).unwrap() == Step::Finished));
-    assert_eq!((follower.shared.unsaved(), site.check(1)), (None, 1));
+    assert!((0..200).any(|_| site.step(&mut agent).unwrap() == Step::Finished));
+    assert_eq!((agent.shared.unsaved(), site.check(1)), (None, 1));
 }

@@ -40,7 +40,7 @@ impl Worker for Uploader {
     }
 }
 
-/// Creates a change file. A valid file of the same name is as good: another follower has recorded
+/// Creates a change file. A valid file of the same name is as good: another agent has recorded
 /// the same revisions, and saw the leases and the fencing token at another time.
 fn put(store: &Store, name: &str, contents: &[u8]) -> Result<(), Error> {
     let checked = match store.put(name, contents) {

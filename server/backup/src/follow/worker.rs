@@ -1,4 +1,4 @@
-//! The contract between the follower's workers and the code that schedules them.
+//! The contract between the agent's workers and the code that schedules them.
 //!
 //! A worker never waits for another worker, and reads no clock. The command runs each worker on a
 //! thread, and the simulation interleaves their steps.
@@ -8,11 +8,11 @@ use protocol::ErrorCode;
 
 use crate::store::store_failure;
 
-const PERMISSION_HINT: &str = "a follower needs `holdfast role grant ROLE backup,tail`, \
+const PERMISSION_HINT: &str = "a backup agent needs `holdfast role grant ROLE backup,tail`, \
     `holdfast role grant ROLE watch --all` and \
     `holdfast role grant ROLE write --locks --prefix holdfast/backup/`";
 
-/// One of the follower's concurrent jobs.
+/// One of the agent's concurrent jobs.
 pub(super) trait Worker {
     /// Does one unit of work, which may block. `now_ms` is the wall clock.
     fn step(&mut self, now_ms: u64) -> Result<Step, Fault>;
@@ -25,7 +25,7 @@ pub(super) enum Step {
     Busy,
     /// The worker has nothing to do for now.
     Idle,
-    /// The follower is stopping, and all changes that the worker has read are in the store.
+    /// The agent is stopping, and all changes that the worker has read are in the store.
     Finished,
 }
 
@@ -38,10 +38,10 @@ pub(super) enum Fault {
     Store(Failure),
     /// A local temporary file failed.
     Disk(Failure),
-    /// The store rejects the follower. This is fatal unless the follower has written to the store
+    /// The store rejects the agent. This is fatal unless the agent has written to the store
     /// before, because exiting would then discard the spool.
     Rejected(Failure),
-    /// The follower cannot continue without the operator.
+    /// The agent cannot continue without the operator.
     Fatal(Failure),
 }
 
@@ -64,7 +64,7 @@ impl Fault {
                 failure.hint("continuous backup needs a newer release on all nodes of the cluster"),
             ),
             Some(ErrorCode::WrongCluster) => Fault::Fatal(
-                failure.hint("start the follower again to archive that cluster in its own folder"),
+                failure.hint("restart the backup agent to archive that cluster in its own folder"),
             ),
             Some(ErrorCode::Unauthenticated) => Fault::Fatal(failure),
             _ => Fault::Cluster(failure),

@@ -9,8 +9,8 @@ use state::{ImportMarker, Record};
 
 use super::{ImportTarget, TREE_BIT, application_keys};
 
-/// The prefix of the locks of backup followers.
-pub(crate) const FOLLOWER_LOCKS: &str = "holdfast/backup/";
+/// The prefix of the locks of backup agents.
+pub(crate) const AGENT_LOCKS: &str = "holdfast/backup/";
 
 /// A restore or an import that is running or was interrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,12 +80,12 @@ impl ImportTarget {
     }
 
     /// Returns whether the cluster has no keys, and is kept from an import only by the locks of
-    /// backup followers.
-    pub(crate) async fn has_only_follower_locks(&self) -> Result<bool, Failure> {
+    /// backup agents.
+    pub(crate) async fn has_only_agent_locks(&self) -> Result<bool, Failure> {
         let page = self.client.locks(KeyRange::all(), 0).await?;
         Ok(!page.locks.is_empty()
             && !page.more
-            && page.locks.iter().all(|lock| lock.name.starts_with(FOLLOWER_LOCKS.as_bytes()))
+            && page.locks.iter().all(|lock| lock.name.starts_with(AGENT_LOCKS.as_bytes()))
             && self.count_keys().await? == 0)
     }
 

@@ -304,7 +304,7 @@ fn upload_gets_a_checksum_if_the_bucket_requires_one() {
     assert!(server.methods().ends_with("post put delete post put put post"));
 }
 
-/// Regression: a follower kept its expired keys, although an agent had renewed the file.
+/// Regression: a backup agent kept its expired keys, although the file had been renewed.
 #[test]
 fn credentials_file_is_read_again_after_a_refusal() {
     let keys = |id| format!("[default]\naws_access_key_id={id}\naws_secret_access_key=s\n");

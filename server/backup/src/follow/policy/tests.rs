@@ -22,7 +22,7 @@ fn points(revisions: &[u64]) -> Vec<Point> {
 }
 
 #[test]
-fn follower_resumes_at_the_first_gap_that_the_history_can_close() {
+fn agent_resumes_at_the_first_gap_that_the_history_can_close() {
     let catalog = catalog(&[5, 20, 40], &[(6, 9), (21, 30)]);
     let resume = |oldest_revision, lost| {
         resume_after(&catalog, &Status { revision: 50, oldest_revision, ..Status::default() }, lost)

@@ -1,11 +1,11 @@
-//! Draws seeded chains of saves, followers, restores, imports, forced new clusters, wrong clocks,
+//! Draws seeded chains of saves, agents, restores, imports, forced new clusters, wrong clocks,
 //! store outages and interruptions.
 //!
-//! The follower's workers, the archive, the selection of a point and the choice of counters are the
+//! The agent's workers, the archive, the selection of a point and the choice of counters are the
 //! production code. The cluster, and the loading of records into it, are simulated. Over any chain:
 //!
 //! - A restored point equals a read at that point, or the restore fails.
-//! - A follower that stops has stored every revision that it has read, or names those that it lost.
+//! - An agent that stops has stored every revision that it has read, or names those that it lost.
 //! - A recovery with a right clock or a floor starts above every number of every earlier cluster.
 //! - A clock that is earlier than the data is refused.
 
@@ -26,7 +26,7 @@ type History = BTreeMap<u64, (u64, Vec<KeyRecord>)>;
 
 struct Chain {
     site: Site,
-    follower: Option<Follower>,
+    agent: Option<Agent>,
     histories: BTreeMap<u128, History>,
     backups: Vec<Vec<u8>>,
     /// The highest revision or token of any cluster so far.
@@ -40,8 +40,8 @@ impl Chain {
         let mut site = Site::new(seed);
         site.keys = seed.is_multiple_of(5).then(Keys::ephemeral);
         site.settings.base_every_ms = 20_000;
-        let (follower, histories, backups, issued, outcomes) = Default::default();
-        let mut chain = Chain { site, follower, histories, backups, issued, outcomes };
+        let (agent, histories, backups, issued, outcomes) = Default::default();
+        let mut chain = Chain { site, agent, histories, backups, issued, outcomes };
         chain.observe();
         chain.save();
         // The chain begins with the recoveries of release 2b420b19, by its rule.
@@ -77,8 +77,8 @@ impl Chain {
         match self.below(20) {
             0..=6 => self.serve(),
             7 => self.save(),
-            8 => self.follower = Some(self.site.start()),
-            9 => self.stop_follower(),
+            8 => self.agent = Some(self.site.start()),
+            9 => self.stop_agent(),
             10 => {
                 let outage = Faults { fail: 1.0, ..Faults::default() };
                 self.site.memory.set_faults(*self.pick(&[outage, FAULTS, Faults::default()]));
@@ -106,16 +106,16 @@ impl Chain {
         }
     }
 
-    /// Lets clients write while the follower works.
+    /// Lets clients write while the agent works.
     fn serve(&mut self) {
-        let mut follower = self.follower.take().unwrap_or_else(|| self.site.start());
+        let mut agent = self.agent.take().unwrap_or_else(|| self.site.start());
         for _ in 0..=self.below(4) {
-            self.site.run(&mut follower, 25).unwrap();
+            self.site.run(&mut agent, 25).unwrap();
             self.site.write(1);
             self.observe();
         }
-        self.site.run(&mut follower, 25).unwrap();
-        self.follower = Some(follower);
+        self.site.run(&mut agent, 25).unwrap();
+        self.agent = Some(agent);
     }
 
     /// Reads the revisions that are new.
@@ -150,25 +150,25 @@ impl Chain {
         (header, keys)
     }
 
-    /// Stops the follower with a limited time for its uploads, and checks what it reports.
-    fn stop_follower(&mut self) {
-        let Some(mut follower) = self.follower.take() else { return };
-        follower.shared.state.lock().role = Role::Stopping;
-        let is_flushed = (0..150).any(|_| self.site.step(&mut follower).unwrap() == Step::Finished);
+    /// Stops the agent with a limited time for its uploads, and checks what it reports.
+    fn stop_agent(&mut self) {
+        let Some(mut agent) = self.agent.take() else { return };
+        agent.shared.state.lock().role = Role::Stopping;
+        let is_flushed = (0..150).any(|_| self.site.step(&mut agent).unwrap() == Step::Finished);
         let (archived, read) = {
-            let state = follower.shared.state.lock();
+            let state = agent.shared.state.lock();
             (state.archived(), state.read)
         };
-        let (cluster, unsaved) = (follower.shared.cluster, follower.shared.unsaved());
+        let (cluster, unsaved) = (agent.shared.cluster, agent.shared.unsaved());
         assert!(!is_flushed || unsaved.is_none(), "{unsaved:?}");
         let catalog =
             Catalog::from_listing(cluster, self.site.memory.names().iter().map(|it| (it, 0)));
         let has_read_changes =
-            read > archived || follower.shared.state.lock().counters.change_files > 0;
+            read > archived || agent.shared.state.lock().counters.change_files > 0;
         if has_read_changes && catalog.highest_revision() < Some(read) {
-            // Without a report, the run has broken off, and the follower has counted that.
+            // Without a report, the run has broken off, and the agent has counted that.
             let is_reported = unsaved.is_some_and(|it| it.contains(&read.to_string()));
-            assert!(is_reported || !follower.shared.state.lock().is_unbroken());
+            assert!(is_reported || !agent.shared.state.lock().is_unbroken());
             self.count("reported loss");
         }
     }
@@ -197,8 +197,8 @@ impl Chain {
         let revisions: Vec<_> = history.keys().copied().collect();
         let revision = *self.pick(&revisions);
         let time_ms = history[&revision].0 + self.below(1_000);
-        let (trusts_follower, now_ms) = (self.below(2) == 0, self.site.world().now_ms);
-        let at = Wanted::WallTime(WallTime { time_ms, trusts_follower, now_ms });
+        let (trusts_agent, now_ms) = (self.below(2) == 0, self.site.world().now_ms);
+        let at = Wanted::WallTime(WallTime { time_ms, trusts_agent, now_ms });
         let wanted = *self.pick(&[Wanted::Latest, Wanted::Revision(revision), at, at]);
         let folded = match archive.fold(wanted, None) {
             Ok(folded) => folded,
@@ -254,9 +254,9 @@ impl Chain {
     }
 
     fn replace_cluster(&mut self, records: Vec<KeyRecord>, first: u64) {
-        // The old cluster is gone, and its follower has only what it has read.
+        // The old cluster is gone, and its agent has only what it has read.
         self.site.world().failure_percent = 100;
-        self.stop_follower();
+        self.stop_agent();
         {
             let mut world = self.site.world();
             (world.failure_percent, world.ahead_ms) = (0, 0);

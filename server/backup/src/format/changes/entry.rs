@@ -39,7 +39,7 @@ pub(crate) struct Stamp {
     pub(crate) user: Bytes,
 }
 
-/// A lease as the follower saw it when it closed a file. Grants and renewals create no revision, so
+/// A lease as the agent saw it when it closed a file. Grants and renewals create no revision, so
 /// they have no exact place among the changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeaseState {
