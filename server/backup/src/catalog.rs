@@ -14,6 +14,9 @@ use crate::point::format_time;
 /// The retention period of an archive from which nothing is deleted.
 pub(crate) const FOREVER_MS: u64 = u64::MAX;
 
+/// What follows the name of a base in the name of its exclusions.
+const EXCLUSIONS_SUFFIX: &str = ".excluded";
+
 /// A complete backup at one revision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Base {
@@ -76,6 +79,9 @@ pub(crate) struct Catalog {
     cluster: u128,
     /// Sorted.
     bases: Vec<Base>,
+    /// The bases of which only the exclusions are listed, because their upload or their deletion
+    /// has not finished.
+    orphans: Vec<Base>,
     /// Sorted.
     changes: Vec<ChangeFile>,
     /// Sorted.
@@ -117,7 +123,7 @@ impl Base {
     /// Returns the name of the object that lists the key prefixes which the base omits. A base that
     /// omits none has no such object.
     pub(crate) fn exclusions_name(&self, cluster: u128) -> String {
-        format!("{}.excluded", self.name(cluster))
+        format!("{}{EXCLUSIONS_SUFFIX}", self.name(cluster))
     }
 
     pub(crate) fn point(&self) -> Point {
@@ -173,8 +179,8 @@ impl fmt::Display for Gap {
 
 impl Catalog {
     pub(crate) fn new(cluster: u128) -> Catalog {
-        let (bases, changes, offsets, retention) = Default::default();
-        Catalog { cluster, bases, changes, offsets, retention }
+        let (bases, orphans, changes, offsets, retention) = Default::default();
+        Catalog { cluster, bases, orphans, changes, offsets, retention }
     }
 
     /// Returns the catalog of `cluster`, given the name and the size of each object. Ignores all
@@ -185,6 +191,11 @@ impl Catalog {
     ) -> Catalog {
         let mut catalog = Catalog::new(cluster);
         for (name, bytes) in listing {
+            if let Some(base_name) = name.as_ref().strip_suffix(EXCLUSIONS_SUFFIX)
+                && let Some(Object::Base(base)) = parse(cluster, base_name, 0)
+            {
+                catalog.orphans.push(base);
+            }
             match parse(cluster, name.as_ref(), bytes) {
                 Some(Object::Base(base)) => catalog.bases.push(base),
                 Some(Object::Changes(file)) => catalog.changes.push(file),
@@ -197,6 +208,7 @@ impl Catalog {
                 },
             }
         }
+        catalog.orphans.retain(|it| !catalog.bases.iter().any(|base| base.point() == it.point()));
         catalog.offsets.sort_unstable();
         catalog.bases.sort_unstable();
         catalog.changes.sort_unstable();
@@ -210,6 +222,11 @@ impl Catalog {
     /// The bases, oldest first.
     pub(crate) fn bases(&self) -> &[Base] {
         &self.bases
+    }
+
+    /// The bases of which only the exclusions are listed. They restore nothing.
+    pub(crate) fn orphans(&self) -> &[Base] {
+        &self.orphans
     }
 
     /// The change files, in the order of their first revisions.
@@ -247,6 +264,7 @@ impl Catalog {
 
     pub(crate) fn remove_base(&mut self, base: &Base) {
         self.bases.retain(|other| other != base);
+        self.orphans.retain(|other| other != base);
     }
 
     pub(crate) fn remove_changes(&mut self, file: &ChangeFile) {

@@ -42,6 +42,7 @@ pub(super) enum KeepSource {
 pub(super) struct Expired {
     /// The oldest base that remains.
     pub(super) anchor: Base,
+    /// The earlier bases, including those of which only the exclusions remain.
     pub(super) bases: Vec<Base>,
     pub(super) changes: Vec<ChangeFile>,
 }
@@ -102,8 +103,8 @@ pub(super) fn base_due(
 /// so the period must have been longer if several bases would expire at once.
 pub(super) fn keep_ms(catalog: &Catalog, settings: &Settings) -> u64 {
     let was_longer = || {
-        let expired = expired(catalog, &[], catalog.newest_ms().saturating_sub(settings.keep_ms));
-        expired.is_some_and(|expired| expired.bases.len() > 1).then_some(FOREVER_MS)
+        let expired = expired(catalog, &[], catalog.newest_ms().saturating_sub(settings.keep_ms))?;
+        (catalog.bases().partition_point(|base| *base < expired.anchor) > 1).then_some(FOREVER_MS)
     };
     match (catalog.retention().map(|it| it.keep_ms).or_else(was_longer), settings.keep_source) {
         (Some(previous_ms), KeepSource::Default) => previous_ms,
@@ -121,7 +122,10 @@ pub(super) fn expired(catalog: &Catalog, doubtful: &[Point], cutoff_ms: u64) -> 
     let old = catalog.bases().iter().take_while(|base| base.time_ms <= cutoff_ms).last()?;
     let good = catalog.bases().iter().rev().filter(|base| !doubtful.contains(&base.point()));
     let anchor = *good.skip(1).find(|base| *base <= old)?;
-    let bases: Vec<_> = catalog.bases().iter().copied().take_while(|base| *base < anchor).collect();
+    // An orphan has no size, so it would precede the anchor even if it had the same name.
+    let orphans = catalog.orphans().iter().filter(|it| **it < Base { bytes: 0, ..anchor });
+    let bases = catalog.bases().iter().take_while(|base| **base < anchor);
+    let bases: Vec<_> = orphans.chain(bases).copied().collect();
     let before = catalog.changes().iter().take_while(|file| file.first <= anchor.revision);
     let changes: Vec<_> = before.filter(|file| file.last <= anchor.revision).copied().collect();
     (!bases.is_empty() || !changes.is_empty()).then_some(Expired { anchor, bases, changes })

@@ -269,6 +269,29 @@ fn retention_keeps_the_whole_period_restorable_across_kills() {
     });
 }
 
+/// Regression: if an agent died between the two objects of a base, the exclusions stayed forever.
+#[test]
+fn retention_deletes_exclusions_whose_base_is_gone() {
+    let mut site = Site::new(1);
+    site.settings.excluded.push(SKIPPED.into());
+    site.settings.base_every_ms = 100_000;
+    let mut agent = site.settled();
+    for _ in 0..3 {
+        site.write(3);
+        site.world().now_ms += 100_000;
+        site.settle(&mut agent);
+    }
+    // The first base was being deleted, and the last one may still be on its way to the store.
+    let bases = site.catalog().bases().to_vec();
+    site.memory.remove(&bases[0].name(CLUSTER));
+    site.memory.remove(&bases[3].name(CLUSTER));
+    (site.settings.base_every_ms, site.settings.keep_ms) = (DAY_MS, 1_000);
+    site.run(&mut site.settled(), 100).unwrap();
+    let names = site.memory.names();
+    let remain = bases.iter().map(|base| names.contains(&base.exclusions_name(CLUSTER)));
+    assert_eq!(remain.collect::<Vec<_>>(), [false, true, true, true]);
+}
+
 #[test]
 fn spool_bridges_an_outage_that_outlasts_the_history_until_it_is_full() {
     for (spool_bytes_max, spans) in [(1 << 20, 1), (2_000, 2)] {
