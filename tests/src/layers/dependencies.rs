@@ -25,7 +25,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/etcd-api", &[]),
     ("server/support", &["engine", "raft", "protocol", "tls"]),
     ("server/mutant", &[]),
-    ("server/objects", &[]),
+    ("server/objects", &["server/support"]),
     ("server/znode", &["protocol", "server/mutant"]),
     ("server/state", &["engine", "protocol", "server/mutant", "server/znode"]),
     ("server/access", &["protocol", "server/support", "server/state"]),
