@@ -17,6 +17,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey}
 use object_store::{
     BackoffConfig, Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
 };
+use support::text::{self, ReadError};
 
 use super::classify::{CA_HINT, root_cause};
 use super::listing::Connector;
@@ -24,6 +25,9 @@ use super::profile::{Profile, azure_settings};
 use crate::error::Error;
 use crate::location::{Bucket, Provider};
 use crate::options::Options;
+
+/// The size limit of a credentials file or a CA bundle.
+const FILE_MIB_MAX: u32 = 16;
 
 const RETRIES_MAX: usize = 5;
 
@@ -297,9 +301,13 @@ impl Setup<'_> {
         let invalid = |problem: &dyn std::fmt::Display| {
             self.invalid(format!("cannot read the CA file {}: {problem}", path.display()), None)
         };
-        let pem = fs::read(&path).map_err(|error| invalid(&error))?;
-        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-        let certificates = Certificate::from_pem_bundle(pem).unwrap_or_default();
+        let pem = match text::read(&path, FILE_MIB_MAX) {
+            // The comments of a bundle may be in any encoding.
+            Err(ReadError::Encoding(_)) => fs::read(&path).map_err(ReadError::Io),
+            text => text.map(String::into_bytes),
+        };
+        let pem = pem.map_err(|error| invalid(&error))?;
+        let certificates = Certificate::from_pem_bundle(&pem).unwrap_or_default();
         if certificates.is_empty() {
             return Err(invalid(&"it contains no valid PEM certificate"));
         }
@@ -316,8 +324,11 @@ impl Setup<'_> {
             let Some(path) = path.or_else(|| self.env.home_file(default)) else {
                 return Ok(String::new());
             };
-            fs::read_to_string(&path).map_err(|error| {
-                self.invalid(format!("cannot read {}: {error}", path.display()), None)
+            text::read(&path, FILE_MIB_MAX).map_err(|error| {
+                // The decoder's message quotes a byte, which may be part of a secret.
+                let is_encoding = matches!(error, ReadError::Encoding(_));
+                let cause = if is_encoding { "it is not UTF-8 text" } else { &error.to_string() };
+                self.invalid(format!("cannot read {}: {cause}", path.display()), None)
             })
         };
         let config = read("AWS_CONFIG_FILE", ".aws/config").unwrap_or_default();

@@ -38,7 +38,7 @@ impl Profile {
 
 fn section(text: &str, wanted: &str) -> BTreeMap<String, String> {
     let (mut is_selected, mut parent, mut settings) = (false, None, BTreeMap::new());
-    for line in text.trim_start_matches('\u{feff}').lines() {
+    for line in text.lines() {
         let (is_indented, line) = (line.starts_with([' ', '\t']), line.trim());
         if let Some((name, _)) = line.strip_prefix('[').and_then(|it| it.split_once(']')) {
             (is_selected, parent) = (name.trim() == wanted, None);

@@ -315,7 +315,9 @@ fn credentials_file_is_read_again_after_a_refusal() {
     });
     let store = open(URLS[0], &server.options, &variable).unwrap();
     assert!(matches!(store.delete("name"), Err(Error::Denied { .. })));
-    std::fs::write(&file, keys("new")).unwrap();
+    // PowerShell's `>` writes UTF-16 with a byte order mark.
+    let text = format!("\u{feff}{}", keys("new").replace('\n', "\r\n"));
+    std::fs::write(&file, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
     store.delete("name").unwrap();
 }
 
