@@ -577,6 +577,7 @@ impl Operation {
 /// Validates a transaction's operations and checks its totals against the limits.
 pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), Error> {
     operations.iter().try_for_each(|operation| operation.validate(limits))?;
+    let exempt_bytes = put_condition_bytes(operations);
     let Tally { branches, operations, ordered, bytes } = Tally::of(operations);
     require(branches <= TRANSACTION_BRANCHES_MAX, || {
         format!(
@@ -594,7 +595,23 @@ pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), 
             return Err(Error::not_done(ErrorCode::TooLarge, message));
         }
     }
-    check_length("a transaction", bytes, limits.value_bytes_max)
+    check_length("a transaction", bytes - exempt_bytes, limits.value_bytes_max)
+}
+
+/// Returns the size of the condition if the transaction is one put that requires a version or a
+/// revision of its key, and otherwise 0. Only a transaction sets a TTL, so without this exemption
+/// the largest value with a TTL could not be written conditionally. A request has room for the two
+/// bounds of the condition in addition to the value limit.
+fn put_condition_bytes(operations: &[Operation]) -> usize {
+    match operations {
+        [
+            Operation::Require(Condition::Number { start, end: Some(end), .. }),
+            Operation::Put { key, .. },
+        ] if start == key && end.strip_suffix(&[0]) == Some(key) => {
+            OPERATION_BYTES + start.len() + end.len()
+        }
+        _ => 0,
+    }
 }
 
 /// The totals that count towards a transaction's limits, including nested operations.
@@ -748,6 +765,16 @@ mod tests {
         let error = validate(&operations, &Limits::default()).unwrap_err();
         assert_eq!(error.code, ErrorCode::TooLarge);
         assert!(error.message.contains("1048576"), "{error}");
+    }
+
+    #[test]
+    fn condition_of_a_single_put_on_its_own_key_is_not_counted() {
+        let fits = |key, value_bytes| {
+            let absent = Operation::Require(Condition::absent(key));
+            let operations = [absent, Operation::put("a", vec![0; value_bytes])];
+            validate(&operations, &Limits::with_value_bytes_max(1_049)).is_ok()
+        };
+        assert!(fits("a", 1_000) && !fits("a", 1_001) && !fits("b", 1_000));
     }
 
     /// Regression: a few kilobytes of nested `If` operations could use a megabyte of stack.

@@ -234,7 +234,7 @@ fn values_at_the_size_limit_are_restored() {
     let (source, target) = (Node::start_with(flags), Node::start_with(flags));
     put_all(&source, &[("app/big", &"x".repeat(65_536)), ("app/z", "last")]);
     let put_ttl = |bytes| source.run(&["put", "app/ttl", &"x".repeat(bytes), "--ttl", "1h"]);
-    (65_400..65_536).rev().step_by(8).find(|bytes| put_ttl(*bytes).code == Some(0)).unwrap();
+    (65_400..65_490).rev().find(|bytes| put_ttl(*bytes).code == Some(0)).unwrap();
     let (backup, keys) = (save(&source), source.run(&["range"]).stdout);
     run_with_input(&mut target.client(&["backup", "restore", "-"]), &backup).expect(0, &[]);
     assert!(target.run(&["range"]).stdout == keys);
@@ -244,8 +244,13 @@ fn values_at_the_size_limit_are_restored() {
     into_live(&source, &backup, &["--prefix", "app/", "--yes"]).expect(0, &[]);
     assert!(source.run(&["range"]).stdout == keys);
     source.run(&["del", "--all"]).expect(0, &[]);
-    into_live(&source, &backup, &["--prefix", "app/", "--yes"])
-        .expect(1, &["restored 2 keys", "`app/ttl`", "--value-bytes-max"]);
+    into_live(&source, &backup, &["--prefix", "app/", "--yes"]).expect(0, &[]);
+    assert!(source.run(&["range"]).stdout == keys);
+    assert!(source.run(&["get", "app/ttl", "-o", "json"]).json()["expires_ms"].is_u64());
+
+    let smaller = Node::start_with(&["--value-bytes-max", "65500"]);
+    into_live(&smaller, &backup, &["--prefix", "app/", "--yes"])
+        .expect(1, &["restored 1 key", "`app/big`", "`app/ttl`", "--value-bytes-max"]);
 }
 
 /// Regression: the backup of one cluster deleted the keys of another without a word.
