@@ -6,13 +6,14 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output};
 use objects::Store;
 use serde_json::json;
+use support::text::counted;
 
 use crate::archive::{self, Archive, ClusterArgs};
 use crate::deep::{Verdict, verify_base};
+use crate::list;
 use crate::progress::Progress;
 use crate::store::store_failure;
 use crate::stored::{BaseRecords, ChangeEntries, ReadError, Stored};
-use crate::{counted, list};
 
 /// The flags of `verify` that apply only to an archive.
 #[derive(Debug, Default, clap::Args)]

@@ -28,7 +28,7 @@ use objects::Location;
 use parking_lot::Mutex;
 use protocol::KEY_BYTES_MAX;
 use state::RESERVED_KEYS;
-use support::address::check_address;
+use support::address::parse_endpoint;
 use support::units::parse_bytes;
 
 use self::policy::{KeepSource, Settings};
@@ -218,7 +218,11 @@ fn spool_bytes_arg(text: &str) -> Result<u64, String> {
 }
 
 fn address_arg(text: &str) -> Result<String, String> {
-    check_address(text).map_err(|allowed| format!("expected {allowed}"))
+    let endpoint = parse_endpoint(text).map_err(|allowed| format!("expected {allowed}"))?;
+    if endpoint.wants_tls == Some(true) {
+        return Err("the backup agent serves only plain HTTP".to_owned());
+    }
+    Ok(endpoint.address)
 }
 
 #[cfg(test)]

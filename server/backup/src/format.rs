@@ -24,6 +24,8 @@ mod record;
 mod tree;
 
 const MAGIC: [u8; 8] = *b"hfbackup";
+/// Bytes 16 to 19 of an etcd snapshot, which is a bbolt database.
+const ETCD_SNAPSHOT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 /// The newest format version. Only a backup with a znode tree has it.
 const VERSION: u32 = 3;
 /// The format version of a backup without a znode tree, which older releases can read.
@@ -106,6 +108,8 @@ impl Totals {
 pub(crate) enum BackupError {
     #[error("not a holdfast backup")]
     NotABackup,
+    #[error("an etcd snapshot, not a holdfast backup")]
+    EtcdSnapshot,
     #[error(
         "the backup has format version {found}, but this release reads only versions 1 to {VERSION}"
     )]
@@ -231,7 +235,11 @@ impl<R: Read> Reader<R> {
     }
 
     fn read_header(&mut self) -> Result<Header, BackupError> {
-        let fields = self.from.header(MAGIC, HEADER_BYTES)?.ok_or(BackupError::NotABackup)?;
+        let Some(fields) = self.from.header(MAGIC, HEADER_BYTES)? else {
+            let rest = self.from.read_up_to(20 - MAGIC.len())?;
+            let is_etcd = rest.ends_with(&ETCD_SNAPSHOT_MAGIC);
+            return Err(if is_etcd { BackupError::EtcdSnapshot } else { BackupError::NotABackup });
+        };
         let mut fields = fields.as_slice();
         match fields.get_u32_le() {
             version @ 1..=VERSION => self.version = version,

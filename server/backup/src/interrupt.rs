@@ -11,6 +11,7 @@ use ctl::output::notice;
 use ctl::signals::{Signals, exit_of};
 use parking_lot::Mutex;
 use rustix::process::Signal;
+use support::text::counted;
 
 /// What to do after a restore or an import has stopped partway.
 pub const RESTART_HINT: &str = "the data is incomplete; run the command again with --restart";
@@ -102,11 +103,11 @@ impl Shared {
             return None;
         }
         let failure = |message: &str| Failure::new(exit_of(signal.as_raw()), message);
-        let Shared { keys, znodes, .. } = self;
+        let (keys, znodes) = (counted(self.keys, "key"), counted(self.znodes, "znode"));
         Some(match self.stage {
             Stage::Checking => failure("interrupted; nothing was written"),
             Stage::Writing => {
-                failure(&format!("interrupted after writing about {keys} keys and {znodes} znodes"))
+                failure(&format!("interrupted after writing about {keys} and {znodes}"))
                     .hint(RESTART_HINT)
             }
             Stage::WritingLive => failure("interrupted; only a part of the range may be restored")

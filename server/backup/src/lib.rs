@@ -13,6 +13,7 @@ use clap::Subcommand;
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output};
 use serde_json::{Value, json};
+use support::text::counted;
 
 pub use self::counters::{CLOCK_HINT, CounterArgs};
 use self::format::{Header, Totals};
@@ -128,11 +129,6 @@ fn needs_archive(flags: &str, place: &Place) -> Failure {
         .hint("pass the URL that `holdfast backup follow` writes to")
 }
 
-/// Formats a count with its noun, such as `1 key` or `2 keys`.
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 /// Reports a backup that has been written.
 fn print_saved(
     format: Format,
@@ -168,12 +164,13 @@ fn summary_json(header: &Header, totals: Totals) -> Value {
 /// Formats a backup's key and znode counts for the user. `reserved_keys` counts the keys that store
 /// users and roles. They are shown separately, because key listings omit them.
 fn format_counts(totals: Totals, reserved_keys: u64) -> String {
-    let keys = match reserved_keys {
-        0 => format!("{} keys", totals.keys),
-        _ => format!(
-            "{} keys (plus {reserved_keys} for users and roles)",
-            totals.keys - reserved_keys
-        ),
-    };
-    if totals.znodes == 0 { keys } else { format!("{keys} and {} znodes", totals.znodes) }
+    let mut text = counted(totals.keys - reserved_keys, "key");
+    if reserved_keys > 0 {
+        text = format!("{text} (plus {reserved_keys} for users and roles)");
+    }
+    if totals.znodes == 0 {
+        text
+    } else {
+        format!("{text} and {}", counted(totals.znodes, "znode"))
+    }
 }

@@ -5,10 +5,10 @@ use ctl::output::{Format, Output, OutputArgs};
 use indicatif::HumanBytes;
 use objects::Location;
 use serde_json::{Value, json};
+use support::text::counted;
 
 use crate::archive::ClusterArgs;
 use crate::catalog::{Catalog, Gap, Point, Span, folder};
-use crate::counted;
 use crate::point::format_time;
 use crate::store::StoreArgs;
 

@@ -16,13 +16,14 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, notice};
 use protocol::{Request, Response};
 use serde_json::json;
+use support::text::counted;
 
 use self::difference::{Applied, Backup, Difference, Recorder};
+use crate::RETRY_TIMEOUT;
 use crate::fold::Excluded;
 use crate::interrupt::{Interrupts, Stage};
 use crate::scratch::Scratch;
 use crate::source::Source;
-use crate::{RETRY_TIMEOUT, counted};
 
 mod difference;
 mod keys;
@@ -202,7 +203,7 @@ fn apply(
 fn size_failure(applied: &Applied) -> Failure {
     let names: Vec<_> = applied.too_large.iter().map(|name| escaped(name)).collect();
     let message = format!(
-        "restored {}, but these exceed the cluster's size limit in a conditional write: `{}`",
+        "restored {}, but these exceed the cluster's size limit: `{}`",
         counted(applied.done, "key"),
         names.join("`, `")
     );

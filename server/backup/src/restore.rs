@@ -16,6 +16,7 @@ use ctl::tree::count_znodes;
 use protocol::{ErrorCode, Tally};
 use serde_json::json;
 use state::{CounterSource, RESERVED_KEYS};
+use support::text::counted;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -48,12 +49,12 @@ const BLOCKS_AHEAD: usize = 2;
 /// Delay between retries while a new cluster is still forming.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const NOT_EMPTY_HINT: &str =
-    "restore into a new cluster, or run `holdfast del --all` if its keys are not needed";
+const NOT_EMPTY_HINT: &str = "restore into a new cluster; to get data back into this one, \
+    preview the change with `--into-live --dry-run` and --prefix P or --znode PATH";
 const UNFINISHED_HINT: &str =
     "an unfinished restore or import has left this data; --restart deletes it and starts again";
 const UNMARKED_WARNING: &str = "warning: the cluster's release cannot mark an unfinished restore; \
-    keep clients away, and after an interruption run `holdfast del --all` before you restore again";
+    keep clients away, and after an interruption restore into a new cluster";
 const INCOMPLETE_BACKUP_WARNING: &str =
     "warning: the backup was saved during an unfinished import, so its data may be incomplete";
 
@@ -331,12 +332,13 @@ async fn bump_revision(client: &Client, number: u64) -> Result<u64, Failure> {
     if let Error::Refused(rejection) = &error
         && rejection.code == ErrorCode::NotEmpty
     {
-        let (contents, hint) = match count_znodes(client).await? {
-            0 => (rejection.message.clone(), NOT_EMPTY_HINT),
-            znodes => (format!("the cluster holds {znodes} znodes"), "restore into a new cluster"),
+        let contents = match count_znodes(client).await? {
+            0 => rejection.message.clone(),
+            znodes => format!("the cluster holds {}", counted(znodes, "znode")),
         };
-        let is_unfinished = Unfinished::visible(client, 0).await?.is_some();
-        let hint = if is_unfinished { UNFINISHED_HINT } else { hint };
+        // Clients may have written since an earlier release left its marker.
+        let is_unused = Unfinished::visible(client, 0).await?.is_some_and(Unfinished::is_blocking);
+        let hint = if is_unused { UNFINISHED_HINT } else { NOT_EMPTY_HINT };
         let message = format!("{contents}; a backup can be restored only into an empty cluster");
         return Err(Failure::new(Exit::ConditionFalse, message).hint(hint));
     }
@@ -530,7 +532,6 @@ impl Restorer {
         self.interrupts.count_key();
         self.done.add_key(&record);
         let (session, now_ms) = (self.session.clone(), self.clock.now_ms());
-        let limit = self.importer.as_ref().map_or(usize::MAX, |it| it.target().value_bytes_max());
         self.in_flight.spawn(async move {
             let key = &record.key;
             let revision = if record.expires_ms == 0 {
@@ -539,12 +540,7 @@ impl Restorer {
                 put.swapped.then_some(put.revision)
             } else {
                 let absent = Operation::Require(Condition::absent(key.clone()));
-                let mut operations = vec![absent, reserved::put(&record, now_ms)];
-                if Tally::of(&operations).bytes > limit {
-                    // The condition does not fit, but the import marker keeps other writers away.
-                    operations.remove(0);
-                }
-                match session.transaction(operations).await {
+                match session.transaction([absent, reserved::put(&record, now_ms)]).await {
                     Err(error) if error.code() == ErrorCode::ConditionFailed => None,
                     put => Some(put?.revision),
                 }
@@ -627,7 +623,8 @@ fn needs_imports() -> Failure {
 }
 
 fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
-    let message = format!("the restore failed after about {} keys: {}", done.keys, failure.message);
+    let keys = counted(done.keys, "key");
+    let message = format!("the restore failed after about {keys}: {}", failure.message);
     let hint = match &failure.hint {
         Some(hint) => format!("{hint}; {RESTART_HINT}"),
         None => RESTART_HINT.to_owned(),

@@ -132,8 +132,8 @@ pub(crate) async fn save<W: Write>(
     };
     // The first reads are linearizable and have the user's `--timeout`. Without a quorum, the
     // backup fails here, instead of retrying for the `RETRY_TIMEOUT` that applies to the scan.
-    if Unfinished::visible(client, 0).await?.is_some() {
-        return Err(Unfinished::refuse("a backup"));
+    if let Some(unfinished) = Unfinished::visible(client, 0).await? {
+        return Err(unfinished.refuse_backup());
     }
     let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
@@ -143,8 +143,8 @@ pub(crate) async fn save<W: Write>(
     let mut page = pages.next().await?;
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
     let unfinished = Unfinished::visible(&retrying, revision).await;
-    if unfinished.map_err(|error| scan_failure(revision, error))?.is_some() {
-        return Err(Unfinished::refuse("a backup"));
+    if let Some(unfinished) = unfinished.map_err(|error| scan_failure(revision, error))? {
+        return Err(unfinished.refuse_backup());
     }
     let (token, created_ms) = token_and_time(&retrying).await?;
     let mut is_denied = false;

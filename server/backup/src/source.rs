@@ -152,6 +152,9 @@ impl Source {
                 "if the file is compressed, decompress it: `zstd -dc FILE | holdfast \
                      backup verify -`",
             ),
+            BackupError::EtcdSnapshot => {
+                failure.hint("`holdfast import etcd FILE` loads it into an empty cluster")
+            }
             BackupError::Version { .. } => {
                 failure.hint("use the holdfast release that wrote the backup")
             }

@@ -209,6 +209,7 @@ impl Origin {
             },
             BackupError::Version { .. } => self.too_new(error),
             BackupError::NotABackup
+            | BackupError::EtcdSnapshot
             | BackupError::Truncated { .. }
             | BackupError::Corrupt { .. } => self.damaged(&error.to_string()),
         }

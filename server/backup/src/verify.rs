@@ -3,6 +3,7 @@
 use ctl::date;
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
+use support::text::counted;
 
 use crate::audit::{self, AuditArgs};
 use crate::progress::Progress;
@@ -52,13 +53,13 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     drop(progress);
     let header = reader.header();
     let znodes =
-        if header.has_tree { format!("{} znodes, ", totals.znodes) } else { String::new() };
+        if header.has_tree { counted(totals.znodes, "znode") + ", " } else { String::new() };
     let mut output = Output::stdout();
     match args.output.format {
         Format::Plain => output.line(&format!(
-            "{} keys, {} bytes, {znodes}revision {}, cluster {:032x}, saved at {}",
-            totals.keys,
-            totals.bytes,
+            "{}, {}, {znodes}revision {}, cluster {:032x}, saved at {}",
+            counted(totals.keys, "key"),
+            counted(totals.bytes, "byte"),
             header.revision,
             header.cluster,
             date::utc(header.created_ms)

@@ -62,7 +62,8 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
     assert!(verified.text().starts_with("3 keys, 22 bytes, revision 4, "), "{verified:?}");
 
     let rejected = node.run(&["backup", "restore", &backup]);
-    rejected.expect(4, &["3 keys", "empty", "hint: ", "`holdfast del --all`"]);
+    let rejected = rejected.expect(4, &["3 keys", "empty", "hint: ", "--into-live"]);
+    assert!(!rejected.stderr.contains("del --all"), "the hint would delete live data");
     let restore =
         |input: &[u8]| run_with_input(&mut node.client(&["backup", "restore", "-"]), input);
     node.run(&["del", "--all"]).expect(0, &[]);
@@ -79,6 +80,15 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
     cut.expect(1, &["after about 3 keys", "truncated", "hint: ", "--restart"]);
     node.run(&["backup", "restore", &backup, "--restart"]).expect(0, &[]);
     assert_eq!(node.run(&["count"]).text(), "3\n");
+}
+
+/// Regression: the hint suggested decompressing the file.
+#[test]
+fn etcd_snapshot_is_referred_to_the_import() {
+    for command in ["restore", "verify"] {
+        run(&mut holdfast(&["backup", command, crate::migrate::SNAPSHOT]))
+            .expect(1, &["an etcd snapshot", "`holdfast import etcd FILE`"]);
+    }
 }
 
 #[test]

@@ -193,6 +193,21 @@ fn restore_and_import_take_the_lock_from_backup_agents() {
     active.wait_for(put(&node, "town", "Ulm"));
 }
 
+/// Regression: hints suggested `--restart`, which would delete what clients have written since.
+#[test]
+fn no_hint_suggests_a_restart_while_the_cluster_serves_its_data() {
+    let (backup, node) = (backup(), Node::start());
+    let marker = ImportMarker { import: 1, sequence: 1 }.to_bytes().to_vec();
+    as_importer(&node, async |client| {
+        client.put(state::Record::Import.to_key(), marker).await.unwrap();
+    });
+    put(&node, "live", "data");
+    for refused in [restore(&node, &[], &backup), node.run(&["backup", "save", "-"])] {
+        let refused = refused.expect(4, &["hint: "]);
+        assert!(!refused.stderr.contains("--restart"), "{refused:?}");
+    }
+}
+
 #[test]
 fn clear_serves_the_partial_data_and_stops_the_restore() {
     let (backup, node) = (backup(), Node::start());

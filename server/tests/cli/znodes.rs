@@ -106,7 +106,7 @@ fn backup_restores_the_tree_without_its_ephemeral_znodes() {
     let expected = without_ephemeral(populate(from).tree("/"));
     let backup = save();
     let verified = run_with_input(&mut holdfast(&["backup", "verify", "-"]), &backup);
-    assert!(verified.text().starts_with("1 keys, 10 bytes, 12 znodes, "), "{verified:?}");
+    assert!(verified.text().starts_with("1 key, 10 bytes, 12 znodes, "), "{verified:?}");
     let restore = |flags: &[&str], input: &[u8]| {
         run_with_input(target.client(&["backup", "restore", "-"]).args(flags), input)
     };
@@ -114,7 +114,7 @@ fn backup_restores_the_tree_without_its_ephemeral_znodes() {
     target.run(&["import", "status"]).expect(4, &[]);
     restore(&[], &backup).expect(4, &["znodes", "--restart"]);
     let restored = restore(&["--restart"], &backup).expect(0, &[]);
-    assert_eq!(restored.text(), "restored 1 keys and 12 znodes\n");
+    assert_eq!(restored.text(), "restored 1 key and 12 znodes\n");
 
     let mut session = Session::open(to, 0);
     assert_eq!(session.tree("/"), expected);
@@ -141,7 +141,7 @@ fn refused_restore_leaves_no_import_marker() {
     let (backup, (target, address)) = (tree_backup(), start(&[]));
     Session::open(address, 0).create("/kept", None, PERSISTENT);
     run_with_input(&mut target.client(&["backup", "restore", "-"]), &backup[..100])
-        .expect(4, &["1 znodes"]);
+        .expect(4, &["1 znode;"]);
     target.run(&["import", "status"]).expect(0, &[]);
 }
 

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use support::text::counted;
+
 use super::policy::{self, Expired, KeepSource};
 use super::shared::{Role, Shared};
 use super::worker::{Fault, Step, Worker};
 use crate::catalog::{Base, Catalog, FOREVER_MS, Note, Point, Retention};
-use crate::counted;
 use crate::deep::{Verdict, verify_base};
 
 /// The time between listings, which reveal objects that another program has deleted.

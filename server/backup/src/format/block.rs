@@ -115,7 +115,7 @@ impl<R: Read> BlockReader<R> {
 
     /// Reads up to `bytes` bytes, returning fewer only at the end of the file. The buffer grows as
     /// data arrives, so a corrupt length cannot cause a large allocation.
-    fn read_up_to(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
+    pub(super) fn read_up_to(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
         let mut taken = Vec::new();
         self.from.by_ref().take(bytes as u64).read_to_end(&mut taken)?;
         self.offset += taken.len() as u64;

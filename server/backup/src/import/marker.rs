@@ -58,6 +58,15 @@ impl Unfinished {
              import clear` accepts the data as it is",
         )
     }
+
+    /// The failure of a backup. It does not suggest a restart if clients may have written since.
+    pub(crate) fn refuse_backup(self) -> Failure {
+        let failure = Unfinished::refuse("a backup");
+        if self.is_blocking() {
+            return failure;
+        }
+        failure.hint("the cluster serves this data; `holdfast import clear` accepts it as complete")
+    }
 }
 
 impl ImportTarget {

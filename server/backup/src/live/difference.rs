@@ -10,8 +10,8 @@ use ctl::output::{Escaping, Format, ListFormat, Listing, notice};
 use ctl::signals::{Signals, exit_of};
 use serde_json::Map;
 use support::json::insert_bytes;
+use support::text::counted;
 
-use crate::counted;
 use crate::format::changes::Change;
 use crate::format::{Header, Reader, Record};
 use crate::progress::Progress;
