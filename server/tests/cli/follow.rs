@@ -20,7 +20,7 @@ const POLLS_MAX: usize = 3_000;
 pub(crate) struct Archive(TempDir);
 
 pub(crate) struct Agent {
-    process: Process,
+    pub(crate) process: Process,
     http: String,
     log: PathBuf,
 }
@@ -30,7 +30,7 @@ impl Archive {
         Archive(tempfile::tempdir().unwrap())
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.0.path().join(name).to_str().unwrap().to_owned()
     }
 
@@ -51,6 +51,19 @@ impl Archive {
         agent
     }
 
+    /// Begins an outage of the store.
+    #[expect(clippy::disallowed_methods, reason = "the rename stands for an unmount")]
+    pub(crate) fn unmount(&self) {
+        fs::rename(self.url(), self.path("away")).unwrap();
+        fs::write(self.url(), "not a directory").unwrap();
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the rename stands for a mount")]
+    pub(crate) fn mount(&self) {
+        fs::remove_file(self.url()).unwrap();
+        fs::rename(self.path("away"), self.url()).unwrap();
+    }
+
     /// Restores a point of the archive into a new node, and returns its keys.
     fn restored_keys(&self, flags: &[&str]) -> String {
         let node = Node::start();
@@ -60,7 +73,7 @@ impl Archive {
 }
 
 impl Agent {
-    fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
 
@@ -81,6 +94,11 @@ impl Agent {
 
     pub(crate) fn wait_for_log(&self, text: &str) {
         self.wait_until(text, |it| it.log().contains(text));
+    }
+
+    /// Waits until a change that the store has not taken is in the spool.
+    pub(crate) fn wait_for_spool(&self) {
+        self.wait_until("it spools", |it| it.metric("spool_bytes") > Some(0));
     }
 
     /// Waits until `revision` is restorable.
@@ -227,6 +245,7 @@ fn bad_flags_are_rejected_before_anything_is_written() {
     follow(&["--every", "1ms"]).expect(2, &["100ms to 1h"]);
     follow(&["--exclude", ""]).expect(2, &["empty"]);
     follow(&["--spool-dir", &archive.path("missing")]).expect(1, &["--spool-dir"]);
+    follow(&["--http", &format!("https://{}", node.endpoint)]).expect(2, &["only plain HTTP"]);
     follow(&["--http", &node.endpoint]).expect(1, &["cannot listen"]);
     node.run(&["backup", "follow", &archive.path("one.hfb")]).expect(2, &["a folder"]);
     assert_eq!(fs::read_dir(archive.0.path()).unwrap().count(), 0);
@@ -257,16 +276,14 @@ fn mistyped_url_and_missing_parent_are_rejected() {
 /// Regression: the agent exited when its cluster was replaced, and discarded the only copy of the
 /// changes that waited for the store.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the renames stand for an outage of the store")]
 fn agent_of_a_lost_cluster_uploads_its_spool_or_names_the_lost_revisions() {
     for does_store_return in [true, false] {
         let (mut node, archive) = (Node::start(), Archive::new());
         let mut agent = archive.follow(&node, &[]);
         agent.wait_for(put(&node, "city", "Berlin"));
-        fs::rename(archive.url(), archive.path("away")).unwrap();
-        fs::write(archive.url(), "not a directory").unwrap();
+        archive.unmount();
         let revision = put(&node, "town", "Ulm");
-        agent.wait_until("it spools", |it| it.metric("spool_bytes") > Some(0));
+        agent.wait_for_spool();
         node.process.signal(Signal::KILL);
         node.process.wait();
         fs::remove_dir_all(node.directory()).unwrap();
@@ -276,8 +293,7 @@ fn agent_of_a_lost_cluster_uploads_its_spool_or_names_the_lost_revisions() {
         if does_store_return {
             // The agent's earlier limit was 20 s, and each failure is followed by at most 1 s.
             agent.wait_until("it keeps trying", |it| it.metric("store_errors_total") > Some(30));
-            fs::remove_file(archive.url()).unwrap();
-            fs::rename(archive.path("away"), archive.url()).unwrap();
+            archive.mount();
         } else {
             agent.process.signal(Signal::TERM);
             agent.process.signal(Signal::INT);

@@ -3,8 +3,10 @@
 use rustix::process::Signal;
 
 use crate::follow::put;
-use crate::migrate::SNAPSHOT;
-use crate::support::{Node, Run, free_port, holdfast, run, run_with_input};
+use crate::support::{Node, Run, holdfast, run, run_with_input};
+
+mod chains;
+mod command;
 
 /// The offsets of the revision, the time and the checksum in a backup's header.
 const REVISION_AT: usize = 28;
@@ -25,12 +27,6 @@ fn restore(node: &Node, backup: &[u8], flags: &[&str]) -> Run {
     run_with_input(node.client(&["backup", "restore", "-"]).args(flags), backup)
 }
 
-fn restored(backup: &[u8]) -> Node {
-    let node = Node::start();
-    restore(&node, backup, &[]).expect(0, &[]);
-    node
-}
-
 fn force_new_cluster(node: &mut Node, flags: &[&str]) {
     node.process.signal(Signal::TERM);
     node.process.wait();
@@ -44,40 +40,6 @@ fn with_field(mut backup: Vec<u8>, at: usize, value: u64) -> Vec<u8> {
     let checksum = engine::crc(&backup[..CHECKSUM_AT]);
     backup[CHECKSUM_AT..][..4].copy_from_slice(&checksum.to_le_bytes());
     backup
-}
-
-/// Regression: a cluster restored from a restored cluster's backup was twelve days ahead, so later
-/// recoveries reused its numbers. An import started its tokens at 1.
-#[test]
-fn each_recovery_starts_above_all_earlier_clusters() {
-    let mut issued = 0;
-    let mut check = |step: &str, node: &Node| {
-        let [revision, token] = counters(node);
-        assert!(
-            revision.min(token) > issued,
-            "{step}: {revision} or {token} is not above {issued}"
-        );
-        issued = revision.max(token);
-    };
-    let address: &str = format!("127.0.0.1:{}", free_port()).leak();
-    let origin = Node::start_with(vec!["--zookeeper-listen", address].leak());
-    check("origin", &origin);
-    let first = save(&origin);
-    let second = save(&restored(&first));
-    check("second generation", &restored(&second));
-    let mut repeated = restored(&second);
-    check("repeated restore", &repeated);
-    force_new_cluster(&mut repeated, &[]);
-    check("forced new cluster", &repeated);
-    check("older backup", &restored(&first));
-    for import in
-        [&["etcd", SNAPSHOT, "--without-users"][..], &["zookeeper", "--from", address, "--once"]]
-    {
-        let node = Node::start();
-        run(node.client(&["import"]).args(import)).expect(0, &[]);
-        check(import[0], &node);
-    }
-    check("restore after imports", &restored(&second));
 }
 
 #[test]

@@ -1,0 +1,64 @@
+//! Runs a recovery command with a wrong clock, or kills it partway.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use state::Record;
+
+use crate::support::{Node, Process};
+use crate::unfinished::as_importer;
+
+/// How long a command runs between two checks of its progress.
+const SLICE: Duration = Duration::from_millis(1);
+
+/// The `libfaketime` library.
+pub(super) struct FakeTime(String);
+
+impl FakeTime {
+    /// Returns `None` if the library is not installed.
+    pub(super) fn find() -> Option<FakeTime> {
+        let mut probe = Command::new("faketime");
+        let output = probe.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().ok()?;
+        let library = String::from_utf8(output.stdout).ok()?.trim().to_owned();
+        output.status.success().then_some(FakeTime(library))
+    }
+
+    /// Sets the wall clock of `command` to an offset such as `+1h`, or to `@DATE TIME`.
+    pub(super) fn apply(&self, command: &mut Command, clock: &str) {
+        command.env("LD_PRELOAD", &self.0).env("FAKETIME", clock);
+        command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    }
+}
+
+/// Runs a restore or an import in short slices until it has marked the cluster, and for `slices`
+/// more. Then kills the command and the node, like a power failure. The command may have finished.
+pub(super) fn kill_partway(node: &mut Node, command: &mut Command, mut slices: u64) {
+    let mut process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    as_importer(node, async |client| {
+        let client = client.with_timeout(Duration::from_mins(1));
+        while process.0.try_wait().unwrap().is_none() {
+            process.signal(Signal::STOP);
+            if client.get(Record::Import.to_key()).await.unwrap().item.is_some() {
+                let Some(left) = slices.checked_sub(1) else { break };
+                slices = left;
+            }
+            process.signal(Signal::CONT);
+            tokio::time::sleep(SLICE).await;
+        }
+    });
+    drop(process);
+    kill(node);
+    node.start_without_waiting();
+}
+
+/// Kills a command that needs no node after `slices`, unless it has finished by then.
+pub(super) fn kill_after(command: &mut Command, slices: u32) {
+    let _process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    std::thread::park_timeout(SLICE * slices);
+}
+
+pub(super) fn kill(node: &mut Node) {
+    node.process.0.kill().unwrap();
+    node.process.wait();
+}
