@@ -44,6 +44,7 @@ class S3:
 
     def __init__(self, program: Path, root: Path = WORK, tls: bool = False) -> None:
         self.program, self.data, self.tls = program, root / "s3", tls
+        self.secret, self.region = SECRET_KEY, "us-east-1"
         self.endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{S3_PORT}"
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]
@@ -63,7 +64,8 @@ class S3:
         certificates.mkdir(exist_ok=True)
         for source, target in {"server.crt": "public.crt", "server.key": "private.key"}.items() if self.tls else ():
             shutil.copy(WORK / source, certificates / target)
-        settings = [f"MINIO_ROOT_USER={ACCESS_KEY}", f"MINIO_ROOT_PASSWORD={SECRET_KEY}", "MINIO_UPDATE=off", "MINIO_BROWSER=off"]
+        settings = [f"MINIO_ROOT_USER={ACCESS_KEY}", f"MINIO_ROOT_PASSWORD={self.secret}", f"MINIO_SITE_REGION={self.region}"]
+        settings += ["MINIO_UPDATE=off", "MINIO_BROWSER=off"]
         return ["env", *settings, self.program, "server", f"--address=127.0.0.1:{S3_PORT}", f"--certs-dir={certificates}", self.data]
 
     def seaweedfs_command(self) -> list[str | Path]:
@@ -78,7 +80,7 @@ class S3:
 
     def request(self, method: str, path: str, *flags: str | Path) -> str:
         """Sends a request for the bucket with curl, so that it does not depend on holdfast's client."""
-        signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]
+        signature = ["--aws-sigv4", f"aws:amz:{self.region}:s3", "--user", f"{ACCESS_KEY}:{self.secret}"]
         signature += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", *(["--cacert", f"{WORK}/ca.crt"] if self.tls else [])]
         return run(
             "curl", "-sS", "--fail-with-body", "--max-time", "60", *signature, "-X", method, *flags, f"{self.endpoint}/{BUCKET}{path}"

@@ -10,6 +10,7 @@ from suites import Options, script
 
 MINIO = "minio-server=2025.01.20.14.49.07"
 SEAWEEDFS = "seaweedfs=4.18"
+AZURITE = "azurite@3.37.0"
 ENV = {"PYTHONPATH": os.fspath(tools.ROOT / "clients" / "python")}
 
 
@@ -17,9 +18,16 @@ def minio() -> Path:
     return tools.conda(MINIO) / "bin" / "minio"
 
 
+def azurite() -> Path:
+    install = ["npm", "install", "--silent", "--ignore-scripts", AZURITE, "--prefix"]
+    prefix = tools.cached(AZURITE.replace("@", "-"), lambda prefix: tools.output(*install, prefix, downloads=True))
+    return prefix / "node_modules" / ".bin" / "azurite-blob"
+
+
 def stores(_: Options) -> list[Job]:
     programs = {"minio": minio(), "seaweedfs": tools.conda(SEAWEEDFS) / "bin" / "weed"}
-    return [Job(name, script("backup_stores.py", program), 900, env=ENV) for name, program in programs.items()]
+    jobs = [Job(name, script("backup_stores.py", program), 900, env=ENV) for name, program in programs.items()]
+    return [*jobs, Job("providers", script("backup_providers.py", minio(), azurite()), 900, env=ENV)]
 
 
 def faults(options: Options) -> list[Job]:
