@@ -193,8 +193,8 @@ def listeners(objects: dict[str, Object]) -> None:
     """Regression: on an IPv6-only cluster, no probe reached a pod."""
     variables = node_variables(objects)
     addresses = [variables.get(f"HOLDFAST_{port}LISTEN", "") for port in ("", "METRICS_", "ETCD_", "ZOOKEEPER_")]
-    [follower] = objects["Deployment/holdfast-backup"]["spec"]["template"]["spec"]["containers"]
-    addresses += [flag.removeprefix("--http=") for flag in follower["args"] if flag.startswith("--http=")]
+    [agent] = objects["Deployment/holdfast-backup"]["spec"]["template"]["spec"]["containers"]
+    addresses += [flag.removeprefix("--http=") for flag in agent["args"] if flag.startswith("--http=")]
     addresses += re.findall(r"_LISTEN=(\S+)", (ROOT / "deploy/docker/Dockerfile").read_text())
     require(all(address.startswith("[::]:") for address in addresses), f"not all of {addresses} have both address families")
     passed("the chart and the image listen on IPv4 and IPv6")
@@ -209,11 +209,11 @@ def authentication(objects: dict[str, Object]) -> None:
     passed("with authentication, a new cluster admits only root")
 
 
-def followers() -> None:
+def agents() -> None:
     deployment = render(VALUE_SETS["minimal"])["Deployment/holdfast-backup"]["spec"]
     require(deployment.get("strategy", {}).get("rollingUpdate", {}).get("maxSurge") == 0, "two pods would need one claim")
-    require("initContainers" not in deployment["template"]["spec"], "a follower waits until the cluster accepts writes")
-    passed("a follower starts without the cluster, and a single one frees its claim first")
+    require("initContainers" not in deployment["template"]["spec"], "an agent waits until the cluster accepts writes")
+    passed("an agent starts without the cluster, and a single one frees its claim first")
 
 
 def names() -> None:
@@ -290,7 +290,7 @@ def check() -> None:
     settings(everything)
     listeners(everything)
     authentication(everything)
-    followers()
+    agents()
     monitoring(everything)
 
 

@@ -1,10 +1,12 @@
 """Installs the chart as the manual says, and takes it under load through an upgrade, a lost volume, growth, shrinking and disasters.
 
-The control plane is real; kubelet.py has the stand-ins for the rest.
+The disaster recoveries run with a pause after every command, and with every command interrupted once. The control plane is real;
+kubelet.py has the stand-ins for the rest.
 """
 
 import itertools
 import json
+import signal
 import socket
 import ssl
 import subprocess
@@ -12,16 +14,18 @@ import threading
 import time
 from pathlib import Path
 
+import yaml
 from cluster import METRICS_PORT, Cluster
 from control_plane import Object
 from holdfast_client import Client, HoldfastError, KeyRange
+from interruption import interrupt
 from kubelet import Pod, background, http_get
 from sandbox import TIMEOUT_S, documented, main, passed, require, run, wait_until
 
 CHART = "deploy/helm/holdfast"
-FOLLOWER_PORT = 7490
+AGENT_PORT = 7490
 # Long enough for the controllers and the pods to act on a command before the next one.
-PAUSE_S = 3
+PAUSE_S = 12
 BACKUP_CLAIM = {
     "apiVersion": "v1",
     "kind": "PersistentVolumeClaim",
@@ -115,7 +119,7 @@ def require_refused(changes: str, error: str) -> None:
 
 
 def voters(cluster: Cluster) -> list[int]:
-    return sorted(node["node"] for node in cluster.status() if node.get("role") in ("leader", "follower"))
+    return sorted(node["node"] for node in cluster.status() if node.get("role") in ("leader", "agent"))
 
 
 def cluster_id(cluster: Cluster) -> str:
@@ -126,12 +130,12 @@ def readiness(number: int) -> tuple[int, str]:
     return http_get(number, METRICS_PORT, "/readyz", 5)
 
 
-def followers(cluster: Cluster) -> list[Pod]:
+def agents(cluster: Cluster) -> list[Pod]:
     return cluster.kubelet.ready({"app.kubernetes.io/name": "holdfast-backup"})
 
 
 def metric(pod: Pod, name: str) -> float:
-    lines = http_get(pod.number, FOLLOWER_PORT, "/metrics", 5)[1].splitlines()
+    lines = http_get(pod.number, AGENT_PORT, "/metrics", 5)[1].splitlines()
     return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), 0)
 
 
@@ -139,21 +143,73 @@ def wait_for_backup(cluster: Cluster) -> None:
     with connect("app") as client:
         revision = client.put("app/last", "1")
     name = "holdfast_backup_restorable_revision"
-    wait_until("the backup has the last write", lambda: any(metric(pod, name) >= revision for pod in followers(cluster)))
+    wait_until("the backup has the last write", lambda: any(metric(pod, name) >= revision for pod in agents(cluster)))
 
 
 def in_claim(recipe: str) -> str:
     return recipe.replace("s3://backups/holdfast", "file:///backups")
 
 
-def restore(cluster: Cluster, lost: str, *, deletes_claims: bool) -> str:
-    """Follows the manual, with a pause after every command. Returns the state of the restore Job."""
-    set_values(clusterId="", restore={"enabled": True, "cluster": lost})
-    markers = ["--cascade=foreground", *(["kubectl delete pvc --selector"] if deletes_claims else []), "kubectl wait job"]
-    for line in "".join(map(documented, markers)).splitlines():
+def follow_slowly(cluster: Cluster, recipe: str, *, interrupts: bool = False) -> str:
+    """Follows a recipe with a pause after every command, and returns the last output.
+
+    With `interrupts`, every command is killed once, and then repeated as the manual says.
+    """
+    for line in recipe.splitlines():
+        if interrupts:
+            interrupt(cluster.api, line)
+            time.sleep(PAUSE_S)
+        if interrupts and line.startswith("helm"):
+            require_refused("", "another operation")
+            cluster.follow(documented("status=pending-upgrade"))
         output = cluster.follow(line)
         time.sleep(PAUSE_S)
     return output
+
+
+def prepare_restore(cluster: Cluster, lost: str) -> None:
+    """Follows steps 1 and 2 of the manual's recovery."""
+    wait_until("a backup agent runs", lambda: agents(cluster))
+    listing = cluster.follow(in_claim(documented("kubectl exec deployment/holdfast-backup -- holdfast backup list")))
+    require(f"cluster {lost}" in listing, f"the listing lacks the lost cluster: {listing}")
+    set_values(**yaml.safe_load(documented("OLD-CLUSTER-ID", "yaml").replace("OLD-CLUSTER-ID", lost)))
+
+
+def restore(cluster: Cluster, *, deletes_claims: bool, interrupts: bool = False) -> str:
+    """Follows steps 3 to 5, and returns the state of the restore Job."""
+    markers = ["--cascade=foreground", *(["kubectl delete pvc --selector"] if deletes_claims else []), "kubectl wait job"]
+    jobs = follow_slowly(cluster, "".join(map(documented, markers)), interrupts=interrupts)
+    [state] = (line.split()[1] for line in jobs.splitlines() if line.startswith("holdfast-restore-"))
+    return state
+
+
+def finish_restore(cluster: Cluster, load: Load, lost: str, *, interrupts: bool = False) -> None:
+    """Follows the last step, and requires that the data, the users and the backup are back."""
+    load.require_no_lost_write()
+    require(cluster_id(cluster) != lost, "the restored cluster has the old ID")
+    set_values(clusterId=cluster_id(cluster), restore={"enabled": False})
+    follow_slowly(cluster, documented("helm upgrade holdfast"), interrupts=interrupts)
+    cluster.wait_for_rollout()
+    wait_for_backup(cluster)
+    load.require_no_lost_write()
+
+
+def kill_next_restore(cluster: Cluster) -> None:
+    """Kills the next restore Job's process once it has begun to write. The process runs in short slices until then."""
+    earlier = set(cluster.kubelet.pods.copy())
+
+    def running() -> list[subprocess.Popen[bytes]]:
+        pods = (pod for name, pod in cluster.kubelet.pods.copy().items() if name.startswith("holdfast-restore-") and name not in earlier)
+        return [pod.container.process for pod in pods if pod.phase == "Running" and pod.container.process]
+
+    while not running():
+        time.sleep(0.01)
+    [process] = running()
+    while process.poll() is None:
+        process.send_signal(signal.SIGSTOP)
+        is_writing = "unfinished restore" in readiness(1)[1]
+        process.send_signal(signal.SIGKILL if is_writing else signal.SIGCONT)
+        time.sleep(0.01)
 
 
 def install(cluster: Cluster) -> None:
@@ -162,7 +218,7 @@ def install(cluster: Cluster) -> None:
     run("kubectl", "create", "secret", "generic", "root-password", "--from-literal=password=secret")
     run("kubectl", "create", "-f", "-", stdin=json.dumps(BACKUP_CLAIM))
     cluster.follow(documented("helm install holdfast"))
-    wait_until("both followers are ready", lambda: len(followers(cluster)) == 2)
+    wait_until("both agents are ready", lambda: len(agents(cluster)) == 2)
     require(all(cluster.pod(number).restarts == 0 for number in (1, 2, 3)), "a node exited during the bootstrap")
     passed("`helm install` is accepted under the restricted Pod Security Standard, the pods bootstrap, and `helm test` passes")
 
@@ -232,18 +288,18 @@ def shrinking(cluster: Cluster, load: Load) -> None:
 
 
 def backup(cluster: Cluster, load: Load) -> None:
-    wait_until("one follower is active", lambda: sorted(metric(pod, "holdfast_backup_active") for pod in followers(cluster)) == [0, 1])
-    spare, active = sorted(followers(cluster), key=lambda pod: metric(pod, "holdfast_backup_active"))
+    wait_until("one agent is active", lambda: sorted(metric(pod, "holdfast_backup_active") for pod in agents(cluster)) == [0, 1])
+    spare, active = sorted(agents(cluster), key=lambda pod: metric(pod, "holdfast_backup_active"))
     [container] = spare.spec["containers"]
     require(spare.probe(container, container["livenessProbe"]), "the spare fails its liveness probe")
     run("kubectl", "delete", "pod", active.name)
-    wait_until("another follower takes over", lambda: any(metric(pod, "holdfast_backup_active") for pod in followers(cluster)))
+    wait_until("another agent takes over", lambda: any(metric(pod, "holdfast_backup_active") for pod in agents(cluster)))
     load.stop()
     wait_for_backup(cluster)
     cluster.follow(in_claim(documented("kubectl exec deployment/holdfast-backup -- holdfast backup list")))
     objects = [path for path in cluster.kubelet.volume("backups").path.rglob("*") if path.is_file()]
     require(objects and not any(b"app/first" in path.read_bytes() for path in objects), "the backup is missing or not encrypted")
-    passed("a spare follower takes over, and the encrypted backup has the last write")
+    passed("a spare agent takes over, and the encrypted backup has the last write")
 
 
 def mistaken_delete(cluster: Cluster, load: Load) -> None:
@@ -266,12 +322,10 @@ def all_volumes_lost(cluster: Cluster, load: Load) -> None:
     require(all(readiness(number)[0] == 503 for number in (1, 2, 3)), "a pod came back empty")
     passed("with all volumes lost, the pods refuse to bootstrap an empty cluster")
 
-    require("Failed" not in restore(cluster, lost, deletes_claims=False), "the restore has failed")
-    load.require_no_lost_write()
-    require(cluster_id(cluster) != lost, "the restored cluster has the old ID")
-    upgrade(cluster, clusterId=cluster_id(cluster), restore={"enabled": False})
-    wait_until("the backup resumes", lambda: any(metric(pod, "holdfast_backup_restorable_revision") for pod in followers(cluster)))
-    passed("the documented steps restore every acknowledged write and the users, and the backup resumes")
+    prepare_restore(cluster, lost)
+    require(restore(cluster, deletes_claims=False) == "Complete", "the restore has failed")
+    finish_restore(cluster, load, lost)
+    passed("the documented steps, with pauses, restore every acknowledged write and the users, and the backup resumes")
 
 
 def majority_lost(cluster: Cluster, load: Load) -> None:
@@ -281,11 +335,11 @@ def majority_lost(cluster: Cluster, load: Load) -> None:
     require(not any(cluster.pod(number).is_ready for number in (1, 2, 3)), "a node was replaced without a quorum")
     Path("recover.yaml").write_text(documented("force-new-cluster", "yaml"))
     set_values(clusterId="")
-    cluster.follow(documented("kubectl create -f recover.yaml"))
+    follow_slowly(cluster, documented("-f recover.yaml"), interrupts=True)
     cluster.wait_for_rollout()
     require(voters(cluster) == [1, 2, 3], f"the voters are {voters(cluster)}")
     load.require_no_lost_write()
-    passed("with two volumes lost, nothing is replaced, and the documented steps rebuild the cluster from the survivor")
+    passed("with two volumes lost, nothing is replaced, and the documented steps, each interrupted once, rebuild the cluster")
 
 
 def volumes_lost_without_cluster_id(cluster: Cluster, load: Load) -> None:
@@ -302,11 +356,18 @@ def volumes_lost_without_cluster_id(cluster: Cluster, load: Load) -> None:
     passed("a cluster that returns empty admits only root, and an upgrade enables authentication again")
 
     cluster.must("put", "written", "1")
-    require("Failed" in restore(cluster, lost, deletes_claims=False), "a restore into a cluster with keys does not fail")
-    require("Failed" not in restore(cluster, lost, deletes_claims=True), "the second attempt has failed")
-    load.require_no_lost_write()
-    set_values(restore={"enabled": False})
-    passed("a failed restore shows at once, and the same steps succeed with new claims")
+    prepare_restore(cluster, lost)
+    require(restore(cluster, deletes_claims=False) == "Failed", "a restore into a cluster with keys does not fail")
+    passed("a restore into a cluster with keys fails at once")
+
+    background(lambda: kill_next_restore(cluster))
+    require(restore(cluster, deletes_claims=True) == "Failed", "a restore that was killed does not fail")
+    cluster.wait_for_endpoints()
+    passed("a restore that is killed partway fails at once, and its cluster serves no data")
+
+    require(restore(cluster, deletes_claims=True, interrupts=True) == "Complete", "the last attempt has failed")
+    finish_restore(cluster, load, lost, interrupts=True)
+    passed("the same steps, each interrupted once, then restore every acknowledged write and the users")
 
 
 def reinstall(cluster: Cluster, load: Load) -> None:

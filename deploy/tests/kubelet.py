@@ -63,6 +63,7 @@ class Pod:
         self.name: str = self.metadata["name"]
         self.uid: str = self.metadata["uid"]
         self.labels: Object = self.metadata.get("labels", {})
+        self.phase = "Pending"
         self.is_deleted = False
         self.is_ready = False
         self.probes = 0
@@ -166,6 +167,7 @@ class Pod:
             self.report("Running")
 
     def report(self, phase: str) -> None:
+        self.phase = phase
         now, ip = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"), address(self.number)
         conditions = [{"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": now}]
         status = {"phase": phase, "podIP": ip, "podIPs": [{"ip": ip}], "conditions": conditions}
