@@ -349,8 +349,13 @@ def volumes_lost_without_cluster_id(cluster: Cluster, load: Load) -> None:
     cluster.lose_volumes(1, 2, 3)
     cluster.wait_for_endpoints(1, 2, 3)
     put = ["holdfast", "put", "app/a", "1", "--endpoints=holdfast:7400", "--cacert=ca.crt", "--cert=app.crt", "--key=app.key"]
-    done = subprocess.run(put, check=False, capture_output=True, text=True)
-    require(done.returncode != 0 and "--initial-admin" in done.stderr, f"the empty cluster admits a client: {done}")
+
+    def is_refused() -> bool:
+        done = subprocess.run(put, check=False, capture_output=True, text=True)
+        require(done.returncode != 0, "the empty cluster admits a client")
+        return "--initial-admin" in done.stderr
+
+    wait_until("a node says why it refuses the client", is_refused)
     upgrade(cluster)
     require("root" in cluster.must("user", "list"), "the upgrade has not enabled authentication")
     passed("a cluster that returns empty admits only root, and an upgrade enables authentication again")
