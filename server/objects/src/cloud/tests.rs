@@ -317,7 +317,8 @@ fn credentials_file_is_read_again_after_a_refusal() {
     assert!(matches!(store.delete("name"), Err(Error::Denied { .. })));
     // PowerShell's `>` writes UTF-16 with a byte order mark.
     let text = format!("\u{feff}{}", keys("new").replace('\n', "\r\n"));
-    std::fs::write(&file, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    std::fs::write(&file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+        .unwrap();
     store.delete("name").unwrap();
 }
 

@@ -330,17 +330,16 @@ impl Chain {
 
     /// Restores the archive of any cluster so far, at its end, a revision or a time.
     fn restore_archive(&mut self) {
-        self.archive();
-        self.archive();
+        (0..4).for_each(|_| self.archive());
         self.write();
         self.lose_cluster();
         let archived =
             (0..self.clusters.len()).filter(|it| !self.clusters[*it].restorable.is_empty());
         let archived: Vec<_> = archived.collect();
         let cluster = archived[self.below(archived.len())];
-        let revisions = Vec::from_iter(self.clusters[cluster].restorable.clone());
-        let revision = revisions[self.below(revisions.len())];
-        let choice = self.below(3);
+        let revisions: Vec<_> = self.clusters[cluster].restorable.iter().copied().collect();
+        let (index, choice) = (self.below(revisions.len()), self.below(3));
+        let revision = revisions[index];
         if choice == 0 {
             self.count("latest point");
             let made = self.make(&["--cluster", &self.clusters[cluster].id]).expect(0, &[]);
@@ -348,14 +347,16 @@ impl Chain {
             assert!(Some(&latest) >= revisions.last());
             self.restore_point(cluster, latest, &[]);
         } else if choice == 1
-            && let Some((selected, flags)) = self.select_by_time(cluster, revision)
+            && let Some((selected, flags)) = revisions
+                .iter()
+                .cycle()
+                .skip(index)
+                .take(revisions.len())
+                .find_map(|it| self.select_by_time(cluster, *it))
         {
             self.count("point by time");
-            self.restore_point(
-                cluster,
-                selected,
-                &Vec::from_iter(flags.iter().map(String::as_str)),
-            );
+            let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+            self.restore_point(cluster, selected, &flags);
         } else {
             self.count("point by revision");
             self.restore_point(cluster, revision, &["--revision", &revision.to_string()]);
