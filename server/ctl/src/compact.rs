@@ -1,15 +1,23 @@
 //! `holdfast compact`: discards the MVCC history before a revision.
 
+use protocol::ConsumerOffset;
 use serde_json::json;
 
-use crate::connect::{ConnectArgs, block_on, revision_arg};
+use crate::connect::{ConnectArgs, block_on, escaped, revision_arg};
 use crate::outcome::{Exit, Failure};
-use crate::output::{Format, Output, OutputArgs};
+use crate::output::{Format, Output, OutputArgs, notice};
+
+/// The prefix of the reader names of backup followers.
+pub const BACKUP_READERS: &str = "holdfast/backup/";
 
 const LONG_ABOUT: &str = "\
 Discards the MVCC history before a revision to free its space, and prints the oldest revision \
 that is still readable. The current value of every key is kept. Compaction is idempotent, so it \
-is safe to retry.";
+is safe to retry.
+
+Unlike automatic compaction, this command does not wait for backup followers or other named \
+readers. It warns if it discards revisions that one of them still needs. To avoid that, compact \
+at most one revision past the lowest position in `holdfast tail --readers`.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -31,12 +39,47 @@ pub struct Args {
 
 /// Runs `holdfast compact`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let compacting = async { Ok(args.connect.cluster()?.client.compact(args.revision).await?) };
-    let revision = block_on(compacting)?;
+    let (readers, revision) = block_on(async {
+        let client = args.connect.cluster()?.client;
+        // The compaction frees space, so it must not depend on the success of the read.
+        let (readers, revision) =
+            tokio::join!(biased; client.readers(), client.compact(args.revision));
+        Ok((readers, revision?))
+    })?;
+    match readers {
+        Ok(readers) => {
+            for warning in readers.iter().filter_map(|it| loss_warning(it, args.revision)) {
+                notice(&warning);
+            }
+        }
+        Err(error) => notice(&format!(
+            "warning: cannot check whether a backup follower needed the discarded history: {error}"
+        )),
+    }
     let mut output = Output::stdout();
     match args.output.format {
         Format::Plain => output.line(&format!("revision {revision}"))?,
         Format::Json => output.json(&json!({ "revision": revision }))?,
     };
     Ok(Exit::Done)
+}
+
+/// Describes what `reader` loses when the changes before revision `oldest` are discarded.
+fn loss_warning(reader: &ConsumerOffset, oldest: u64) -> Option<String> {
+    // Revision 1 is the empty store, and has no changes.
+    let (first, last) = (reader.revision.saturating_add(1).max(2), oldest - 1);
+    let revisions = match last.checked_sub(first)? {
+        0 => format!("revision {first}"),
+        _ => format!("revisions {first} to {last}"),
+    };
+    let name = escaped(&reader.name);
+    Some(if name.starts_with(BACKUP_READERS) {
+        format!(
+            "warning: discarded {revisions}, which the backup follower `{name}` has not archived \
+             yet; unless it has already read that far, its archive has a gap until its next base \
+             (see `holdfast backup list URL`)"
+        )
+    } else {
+        format!("warning: discarded {revisions}, which the reader `{name}` has not consumed yet")
+    })
 }

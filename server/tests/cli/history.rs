@@ -46,6 +46,23 @@ fn history_lists_the_newest_change_first() {
     node.run(&["history", "village"]).expect(3, &["key `village` does not exist"]);
 }
 
+/// Regression test: `compact` left a gap in the archive of a healthy follower without a warning.
+#[test]
+fn compaction_warns_if_it_discards_changes_that_a_reader_needs() {
+    let node = node_with_history();
+    for (reader, position) in [("holdfast/backup/0a", "2"), ("search", "3")] {
+        node.run(&["tail", "--as", reader, "--from", position, "--limit", "1"]).expect(0, &[]);
+    }
+    assert_eq!(node.run(&["compact", "3"]).expect(0, &[]).stderr, "");
+    let follower = "warning: discarded revision 3, which the backup follower `holdfast/backup/0a`";
+    let first = node.run(&["compact", "4"]).expect(0, &[follower, "gap"]);
+    assert!(first.text() == "revision 4\n" && !first.stderr.contains("search"), "{first:?}");
+    node.run(&["compact", "5"]).expect(
+        0,
+        &["revisions 3 to 4, which the backup", "revision 4, which the reader `search`"],
+    );
+}
+
 #[test]
 fn compacted_and_future_revisions_are_rejected_with_the_valid_range() {
     let node = node_with_history();
