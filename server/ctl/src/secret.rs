@@ -10,6 +10,7 @@ use client::{secret_in, secret_of};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr};
 
 use crate::outcome::Failure;
+use crate::output::notice;
 
 const BYTES_MAX: u64 = 2_048;
 /// The file name that stands for standard input.
@@ -45,6 +46,17 @@ pub fn token_from_file(path: &Path) -> Result<String, Failure> {
 /// `None` for standard input, which can be read only once.
 pub fn reloadable_path(path: PathBuf) -> Option<PathBuf> {
     (path != Path::new(STDIN)).then_some(path)
+}
+
+/// Warns if `name` looks like etcdctl's `NAME:PASSWORD`. A colon is valid in a name, so the word is
+/// never split. `flag` is the option that takes the password.
+pub(crate) fn warn_if_password_in_name(name: &str, flag: &str) {
+    if name.contains(':') {
+        notice(&format!(
+            "warning: the text after `:` is part of the user name, not a password; pass a \
+             password with {flag}"
+        ));
+    }
 }
 
 /// Prompts for a password at the terminal, with echo turned off.

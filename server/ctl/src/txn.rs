@@ -1,11 +1,10 @@
 //! `holdfast txn`: runs several reads and writes as one atomic transaction.
 
-use std::fs::File;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
 use protocol::Operation;
-use support::text;
+use support::text::{self, ReadError};
 
 use self::script::Script;
 use crate::connect::{ConnectArgs, block_on};
@@ -16,6 +15,10 @@ mod json;
 mod line;
 mod report;
 mod script;
+
+/// The size limit of the input. The largest transaction has 8 MiB, and a byte that JSON escapes takes
+/// 12 bytes in UTF-16.
+const INPUT_MIB_MAX: u32 = 128;
 
 const LONG_ABOUT: &str = "\
 Runs several reads and writes as one atomic transaction: either all of them take effect or none \
@@ -98,16 +101,16 @@ fn prompt() -> Result<Vec<Operation>, Failure> {
 }
 
 fn read(args: &Args) -> Result<Vec<Operation>, Failure> {
-    let mut bytes = Vec::new();
-    let (name, read) = match &args.file {
-        Some(path) => (
-            path.display().to_string(),
-            File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
-        ),
-        None => ("stdin".to_owned(), io::stdin().read_to_end(&mut bytes)),
+    let (name, text) = match &args.file {
+        Some(path) => (path.display().to_string(), text::read(path, INPUT_MIB_MAX)),
+        None => ("stdin".to_owned(), text::read_from(io::stdin(), INPUT_MIB_MAX)),
     };
-    read.map_err(|error| unreadable(&name, &error))?;
-    let text = text::decode(&bytes).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
+    let text = text.map_err(|error| match &error {
+        ReadError::Io(error) => unreadable(&name, error),
+        ReadError::TooLarge(_) | ReadError::Encoding(_) => {
+            Failure::usage(format!("{name}: {error}"))
+        }
+    })?;
     if text.trim().is_empty() {
         return Err(Failure::usage(format!("{name} is empty; expected a transaction")));
     }

@@ -162,7 +162,7 @@ impl fmt::Display for Validity {
             Validity::Early => f.write_str("not valid yet"),
             Validity::Ended => f.write_str("expired"),
             Validity::Good { left } | Validity::Due { left } if left < 2 * 86_400 => {
-                write!(f, "expires in {} hours", left / 3_600)
+                write!(f, "expires in {}", crate::text::counted(left / 3_600, "hour"))
             }
             Validity::Good { left } | Validity::Due { left } => {
                 write!(f, "expires in {} days", left / 86_400)

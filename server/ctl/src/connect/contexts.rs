@@ -5,7 +5,7 @@ use std::env::home_dir;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use support::text;
+use support::text::{self, ReadError};
 use support::toml_syntax;
 use toml::{Table, Value};
 
@@ -15,6 +15,8 @@ use crate::outcome::Failure;
 /// command-line flag.
 const KEYS: [&str; 7] =
     ["endpoints", "cacert", "cert", "key", "user", "password_file", "token_file"];
+
+const FILE_MIB_MAX: u32 = 16;
 
 /// The connection settings of one named cluster.
 #[derive(Debug, Default)]
@@ -43,8 +45,10 @@ impl Context {
             "the file is TOML; define a context with a [{name}] header followed by a line such \
              as endpoints = \"10.0.0.1:7400\""
         );
-        let bytes = std::fs::read(path).map_err(|error| invalid(&error).hint(&example))?;
-        let text = text::decode(&bytes).map_err(|error| invalid(&error))?;
+        let text = text::read(path, FILE_MIB_MAX).map_err(|error| match error {
+            ReadError::Io(_) => invalid(&error).hint(&example),
+            ReadError::TooLarge(_) | ReadError::Encoding(_) => invalid(&error),
+        })?;
         let table = parse(&text).map_err(|error| invalid(&error))?;
         let Some(found) = table.get(name) else {
             let names = table.keys().cloned().collect::<Vec<_>>().join(", ");
@@ -91,11 +95,8 @@ impl Context {
 
 /// Parses the contexts file as TOML. Errors include the line number.
 fn parse(text: &str) -> Result<Table, String> {
-    // If the file has no line feeds, treat carriage returns as line endings. TOML does not accept a
-    // bare carriage return.
-    let text = if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
-    toml::from_str(&text).map_err(|error| {
-        let mistakes = toml_syntax::explain_errors(&text, &[error]).into_iter();
+    toml::from_str(text).map_err(|error| {
+        let mistakes = toml_syntax::explain_errors(text, &[error]).into_iter();
         let lines = mistakes.map(|(line, message)| format!("line {line}: {message}"));
         lines.collect::<Vec<_>>().join("\n")
     })

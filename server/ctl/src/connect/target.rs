@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use client::{BulkClient, Client, ClientOptions, Login, Tls};
 use serde::{Deserialize, Serialize};
-use support::address::check_address;
+use support::address::{Endpoint, parse_endpoint};
+use support::text::visible;
 
 use super::contexts::Context;
 use super::{Cluster, ConnectArgs};
@@ -79,9 +80,11 @@ impl Target {
             Some(name) => Context::named(&name)?,
             None => Context::default(),
         };
+        let (endpoints, tls) = (endpoints(flags, &context)?, tls(flags, &context)?);
+        check_schemes(&endpoints, tls.is_some())?;
         Ok(Target {
-            endpoints: endpoints(flags, &context)?,
-            tls: tls(flags, &context)?,
+            endpoints: endpoints.into_iter().map(|endpoint| endpoint.address).collect(),
+            tls,
             adapts_timeout: flags.timeout_source.is_default,
             // Resolve the credentials last, so that all other errors are reported before the
             // password prompt.
@@ -153,7 +156,7 @@ impl Identity {
     }
 }
 
-fn endpoints(flags: &ConnectArgs, context: &Context) -> Result<Vec<String>, Failure> {
+fn endpoints(flags: &ConnectArgs, context: &Context) -> Result<Vec<Endpoint>, Failure> {
     if let Some(list) = &flags.endpoints {
         return parse_endpoints("--endpoints", list);
     }
@@ -165,13 +168,40 @@ fn endpoints(flags: &ConnectArgs, context: &Context) -> Result<Vec<String>, Fail
         // `HOLDFAST_ENDPOINTS` may list a subset of the endpoints in the selected context. Any
         // other endpoint is an error, because it may belong to another cluster.
         (Some(configured), Some(inherited))
-            if !inherited.iter().all(|endpoint| configured.contains(endpoint)) =>
+            if !addresses(&inherited).iter().all(|it| addresses(&configured).contains(it)) =>
         {
-            let setting = format!("endpoints {}", configured.join(","));
+            let setting = format!("endpoints {}", addresses(&configured).join(","));
             Err(conflict(context, &setting, ENDPOINTS_VARIABLE, "--endpoints"))
         }
-        (_, Some(endpoints)) | (Some(endpoints), None) => Ok(endpoints),
-        (None, None) => Ok(vec![ENDPOINT_DEFAULT.to_owned()]),
+        // An address without a scheme must not turn off the TLS that the context asks for.
+        (Some(configured), Some(mut inherited)) => {
+            for endpoint in &mut inherited {
+                let same = configured.iter().find(|it| it.address == endpoint.address);
+                endpoint.wants_tls = endpoint.wants_tls.max(same.and_then(|it| it.wants_tls));
+            }
+            Ok(inherited)
+        }
+        (None, Some(endpoints)) | (Some(endpoints), None) => Ok(endpoints),
+        (None, None) => parse_endpoints("the default", ENDPOINT_DEFAULT),
+    }
+}
+
+fn addresses(endpoints: &[Endpoint]) -> Vec<&str> {
+    endpoints.iter().map(|endpoint| endpoint.address.as_str()).collect()
+}
+
+/// Fails if the scheme of an endpoint contradicts the CA certificate, which turns TLS on.
+fn check_schemes(endpoints: &[Endpoint], has_tls: bool) -> Result<(), Failure> {
+    match endpoints.iter().find(|endpoint| endpoint.wants_tls == Some(!has_tls)) {
+        None => Ok(()),
+        Some(Endpoint { address, .. }) if has_tls => Err(Failure::usage(format!(
+            "http://{address} asks for plaintext, but a CA certificate is set"
+        ))
+        .hint("write https://, or remove --cacert, HOLDFAST_CACERT and the context's cacert")),
+        Some(Endpoint { address, .. }) => Err(Failure::usage(format!(
+            "https://{address} asks for TLS, but no CA certificate is set"
+        ))
+        .hint("pass the CA certificate that signed the node certificates with --cacert")),
     }
 }
 
@@ -201,9 +231,11 @@ fn credentials(flags: &ConnectArgs, context: &Context) -> Result<Option<Credenti
         Some(Identity::User(user)) => {
             let flag = flags.password_file.as_deref();
             let path = file(flag, context, "password_file", "HOLDFAST_PASSWORD_FILE")?;
-            let password = match &path {
-                Some(path) => secret::from_file(path)?,
-                None => secret::prompt_password(&format!("Password of {user}"))?,
+            let password = if let Some(path) = &path {
+                secret::from_file(path)?
+            } else {
+                secret::warn_if_password_in_name(&user, "--password-file");
+                secret::prompt_password(&format!("Password of {user}"))?
             };
             (Some(user), password, path)
         }
@@ -277,13 +309,16 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn parse_endpoints(origin: &str, list: &str) -> Result<Vec<String>, Failure> {
+fn parse_endpoints(origin: &str, list: &str) -> Result<Vec<Endpoint>, Failure> {
     if list.is_empty() {
         return Err(Failure::usage(format!("{origin} is empty; is a variable not set?")));
     }
     let parse = |endpoint: &str| {
-        check_address(endpoint.trim())
-            .map_err(|allowed| Failure::usage(format!("{origin}: `{endpoint}` is not {allowed}")))
+        parse_endpoint(endpoint).map_err(|allowed| {
+            // Omit what precedes an `@`, which may be a password.
+            let shown = visible(endpoint.rfind('@').map_or(endpoint, |at| &endpoint[at..]));
+            Failure::usage(format!("{origin}: `{shown}` is not {allowed}"))
+        })
     };
     list.split(',').map(parse).collect()
 }
@@ -294,8 +329,8 @@ mod tests {
 
     #[test]
     fn endpoints_are_a_list_of_addresses() {
-        let parsed = parse_endpoints("--endpoints", "a:1, b:2,[::1]:3").unwrap();
-        assert_eq!(parsed, ["a:1", "b:2", "[::1]:3"]);
+        let parsed = parse_endpoints("--endpoints", "a:1, http://b:2/,[::1]:3").unwrap();
+        assert_eq!(addresses(&parsed), ["a:1", "b:2", "[::1]:3"]);
     }
 
     #[test]
