@@ -165,6 +165,12 @@ fn wait_arg(text: &str) -> Result<Duration, String> {
     }
 }
 
+impl HoldArgs {
+    pub(crate) fn has_command(&self) -> bool {
+        !self.command.is_empty()
+    }
+}
+
 impl WaitArgs {
     /// The part of `--wait` that remains after `waited` has elapsed.
     fn after(self, waited: Duration) -> Wait {

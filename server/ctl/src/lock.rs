@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{LockGuard, LockOptions, Session};
 use protocol::{LOCK_DELAY_MS_MAX, LOCK_HOLDERS_MAX, LOCK_SET_MAX, Wait};
+use rustix::fs::{Access, access};
 
 use crate::connect::{bytes_of, duration_within, escaped, word_parser};
 use crate::hold::{self, HoldArgs, Resource, WaitArgs};
 use crate::outcome::{Exit, Failure};
+use crate::shell;
 
 const LONG_ABOUT: &str = "\
 Acquires the distributed lock NAME, runs COMMAND while holding it, and releases it when COMMAND \
@@ -26,6 +29,9 @@ Without COMMAND, `holdfast lock` prints the fencing token to stdout once it has 
 locks ({\"token\":N} with -o json). The process holds the locks until ctrl-C or SIGTERM, or until \
 the reader of stdout closes the pipe, so `$(holdfast lock job)` never returns. If the locks are \
 lost earlier, it reports the loss and exits with code 5.
+
+COMMAND always follows `--`, unlike in etcdctl. If there is no `--` and the second NAME is a \
+program, as in `holdfast lock job echo hi`, the command fails unless --hold is given.
 
 COMMAND receives the fencing token in HOLDFAST_FENCE, the name of the first lock in \
 HOLDFAST_LOCK, and all names in HOLDFAST_LOCKS, one per line. One token covers all locks of a \
@@ -80,6 +86,9 @@ pub struct Args {
     /// --shared holders
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = delay_arg)]
     delay: Duration,
+    /// Hold the locks without a command, even if the second NAME is also a program
+    #[arg(long = "hold", conflicts_with = "command")]
+    is_hold: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -92,11 +101,29 @@ fn delay_arg(text: &str) -> Result<Duration, String> {
 
 /// Runs `holdfast lock`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
+    args.check_no_command_among_names()?;
     args.check_names()?;
     hold::run(args, args.wait, &args.hold)
 }
 
 impl Args {
+    /// Rejects etcdctl's form `lock NAME COMMAND`, which would hold a lock for each word forever and
+    /// run nothing.
+    fn check_no_command_among_names(&self) -> Result<(), Failure> {
+        let [name, program, ..] = &self.names[..] else { return Ok(()) };
+        if self.is_hold || self.hold.has_command() || !is_program(program) {
+            return Ok(());
+        }
+        let command: Vec<_> = self.names[1..].iter().map(|it| shell::word(it.display())).collect();
+        let (name, command) = (shell::word(name.display()), command.join(" "));
+        let message =
+            format!("{} can be a command or a second lock; nothing was run", quoted(program));
+        Err(Failure::usage(message).hint(format!(
+            "to run the command, put `--` before it: `holdfast lock {name} -- {command}`; to \
+             hold every word as a lock, add --hold"
+        )))
+    }
+
     fn check_names(&self) -> Result<(), Failure> {
         if self.names.len() > LOCK_SET_MAX {
             let message = format!("cannot acquire {} locks in one set", self.names.len());
@@ -157,6 +184,17 @@ impl Resource for Args {
         let names: Vec<_> = self.names.iter().map(|name| name.to_string_lossy()).collect();
         format!("holdfast lock {}", names.join(" "))
     }
+}
+
+/// Whether `word` is an explicit relative path, or names an executable file as a shell finds it.
+fn is_program(word: &OsStr) -> bool {
+    let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    let path = Path::new(word);
+    if word.as_bytes().contains(&b'/') {
+        return path.starts_with(".") || path.starts_with("..") || is_executable(path);
+    }
+    let dirs = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&dirs).any(|dir| is_executable(&dir.join(path)))
 }
 
 fn quoted(name: &OsStr) -> String {
