@@ -53,11 +53,20 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         // Suggest `--prefix=P` if the prefix begins with a dash, because clap accepts such a value
         // only after an equals sign.
         let separator = if prefix.trim_start_matches('\'').starts_with('-') { '=' } else { ' ' };
-        return Err(Failure::usage("a value is required for --prefix; nothing was deleted").hint(
-            format!("to delete by prefix, put the prefix after the flag: `holdfast del --prefix{separator}{prefix}`"),
-        ));
+        let hint = format!(
+            "the prefix must follow the flag; `holdfast count --prefix{separator}{prefix}` shows \
+             how many keys it selects"
+        );
+        return Err(
+            Failure::usage("a value is required for --prefix; nothing was deleted").hint(hint)
+        );
     }
-    let range = args.range.select(args.key.as_ref(), KeyRange::key, "holdfast del --all")?;
+    // An empty argument usually comes from an unset variable, so the hint must not offer `--all`.
+    let range = args.range.select(args.key.as_ref(), KeyRange::key, "holdfast range").map_err(
+        |failure| {
+            failure.hint("nothing was deleted; give one key, or one non-empty prefix or range")
+        },
+    )?;
     let key = args.key.map(bytes_of);
     let reply = block_on(async {
         let client = args.connect.cluster()?.client;

@@ -68,8 +68,8 @@ fn prefix_may_follow_its_value_except_for_del() {
     for key in ["app/a", "app/b", "other"] {
         node.run(&["put", key, "v"]).expect(0, &[]);
     }
-    node.run(&["del", "app/", "--prefix"]).expect(2, &["hint: ", "`holdfast del --prefix app/`"]);
-    node.run(&["del", "--prefix", "-o", "json", "a b"]).expect(2, &["del --prefix 'a b'"]);
+    node.run(&["del", "app/", "--prefix"]).expect(2, &["hint: ", "`holdfast count --prefix app/`"]);
+    node.run(&["del", "--prefix", "-o", "json", "a b"]).expect(2, &["count --prefix 'a b'"]);
     let text = |line: &str| {
         node.run(&line.split(' ').collect::<Vec<_>>()).expect(0, &[]).text().to_owned()
     };

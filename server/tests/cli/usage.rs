@@ -129,7 +129,9 @@ fn empty_argument_never_selects_every_key() {
         [&["--prefix", ""][..], &["--from", ""], &["--to", ""], &["--from", "a", "--to", ""]]
     {
         let parts = ["error: ", flags[flags.len() - 2], "empty", "hint: "];
-        run(holdfast(&["del"]).args(flags)).expect(2, &parts).expect(2, &["holdfast del --all"]);
+        // The hint used to suggest `holdfast del --all`.
+        let rejected = run(holdfast(&["del"]).args(flags)).expect(2, &parts);
+        assert!(!rejected.stderr.contains("--all"), "{rejected:?}");
         run(holdfast(&["range"]).args(flags)).expect(2, &parts);
         run(holdfast(&["count"]).args(flags)).expect(2, &parts);
     }
