@@ -18,6 +18,7 @@ use ctl::{
 use crate::commands::{config, debug, dev, doctor, member, serve, wal};
 pub use crate::version::version;
 
+mod equivalents;
 mod groups;
 
 const LONG_ABOUT: &str = "\
@@ -69,6 +70,7 @@ enum Command {
     Range(range::Args),
     Count(count::Args),
     History(history::Args),
+    #[command(alias = "compaction")]
     Compact(compact::Args),
     Watch(watch::Args),
     Tail(tail::Args),
@@ -99,12 +101,15 @@ enum Command {
 pub fn main() -> ExitCode {
     let mut root = groups::with_grouped_help(Cli::command());
     let words = move_leading_options(std::env::args_os().collect(), &root);
-    let parsed = root.try_get_matches_from_mut(words).and_then(|mut matches| {
+    let parsed = root.try_get_matches_from_mut(&words).and_then(|mut matches| {
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))
     });
     let outcome = match parsed {
         Ok(cli) => cli.command.run(),
-        Err(error) => return usage(&error),
+        Err(error) => match equivalents::explain(&error, &words, &root) {
+            Some(failure) => Err(failure),
+            None => return usage(&error),
+        },
     };
     match outcome {
         Ok(exit) => exit.into(),

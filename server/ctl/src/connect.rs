@@ -23,7 +23,7 @@ mod target;
 pub use leading_options::move_leading_options;
 pub use target::Target;
 
-const ENDPOINTS_HELP: &str = "Client addresses of cluster nodes; one is enough [env: \
+const ENDPOINTS_HELP: &str = "Client addresses or URLs of cluster nodes; one is enough [env: \
     HOLDFAST_ENDPOINTS] [default: 127.0.0.1:7400]";
 
 const PASSWORD_HELP: &str = "Read the password from the first line of this file, or from stdin \
@@ -73,6 +73,7 @@ pub struct ConnectArgs {
     /// Maximum time to wait for the cluster, for example 500ms or 5s; the default grows to 30s
     /// while the cluster is slow
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration_arg)]
+    #[arg(alias = "command-timeout")]
     pub timeout: Duration,
     /// The cached endpoints and credentials from the first call to [`ConnectArgs::target`]. All
     /// clones share the cache.
@@ -172,7 +173,7 @@ pub fn needs_upgrade(error: &Error) -> bool {
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct RevisionArgs {
     /// Read at revision R [default: the current revision]
-    #[arg(long, value_name = "R", value_parser = revision_arg)]
+    #[arg(long, alias = "rev", value_name = "R", value_parser = revision_arg)]
     revision: Option<u64>,
 }
 

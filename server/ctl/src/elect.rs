@@ -54,6 +54,7 @@ pub struct Args {
     )]
     value: Option<OsString>,
     /// Print each leader's value instead of campaigning
+    #[arg(short_alias = 'l', alias = "listen")]
     #[arg(long, conflicts_with_all = ["value", "wait", "try_once", "command"])]
     observe: bool,
     #[command(flatten)]

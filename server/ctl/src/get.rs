@@ -35,6 +35,8 @@ Examples:
   holdfast get --prefix user/      read all keys with the prefix user/, and their values
   holdfast get user/ --prefix      the same, in etcdctl's argument order";
 
+const ZNODE_HINT: &str = "znodes are separate from keys; `holdfast znode get PATH` reads a znode";
+
 /// Read a key
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
@@ -47,6 +49,16 @@ pub struct Args {
     /// Print only the value, without escaping or a trailing newline
     #[arg(long, conflicts_with_all = ["format", "prefix"])]
     raw: bool,
+    /// With --prefix: maximum number of keys to print
+    #[arg(long, value_name = "N", requires = "prefix", conflicts_with = "raw")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// With --prefix: print only keys, without values
+    #[arg(long, requires = "prefix", conflicts_with = "raw")]
+    keys_only: bool,
+    /// etcdctl's flag for the default output of one key
+    #[arg(long, hide = true)]
+    print_value_only: bool,
     #[command(flatten)]
     revision: RevisionArgs,
     #[command(flatten)]
@@ -61,9 +73,18 @@ pub struct Args {
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let (consistency, revision) = (args.freshness.consistency(), args.revision.revision());
     if let Some(prefix) = args.prefix.resolve(args.key.as_ref(), "holdfast range")? {
-        let range = KeyRange::prefix(prefix);
-        let scan = Scan { consistency, revision, ..Scan::new(range) };
-        return range::list(scan, u64::MAX, &args.connect, args.output.format);
+        if args.print_value_only {
+            return Err(Failure::usage("--print-value-only cannot be used with --prefix")
+                .hint("each line has a key, a tab and the value; `-o json` has them as fields"));
+        }
+        let (range, keys_only) = (KeyRange::prefix(prefix), args.keys_only);
+        let scan = Scan { consistency, revision, keys_only, ..Scan::new(range) };
+        return range::list(
+            scan,
+            args.limit.unwrap_or(u64::MAX),
+            &args.connect,
+            args.output.format,
+        );
     }
     let key = bytes_of(args.key.expect("clap requires a key without --prefix"));
     let request = match revision {
@@ -75,7 +96,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     let Response::Get { revision, item } = response else { return Err(unexpected(&response)) };
     let Some(item) = item else {
         let message = format!("key `{}` does not exist at revision {revision}", escaped(&key));
-        return Err(Failure::new(Exit::NotFound, message));
+        let hint = key.starts_with(b"/").then(|| ZNODE_HINT.to_owned());
+        return Err(Failure { hint, ..Failure::new(Exit::NotFound, message) });
     };
     if args.raw {
         Output::stdout().write(&item.value)?;

@@ -22,6 +22,7 @@ use crate::table::Table;
 pub enum Format {
     /// Plain text
     #[default]
+    #[value(alias = "simple")]
     Plain,
     /// JSON; data that is not UTF-8 is hex-encoded in a field whose name ends in `_hex`
     Json,
@@ -32,6 +33,7 @@ pub enum Format {
 pub enum ListFormat {
     /// Plain text
     #[default]
+    #[value(alias = "simple")]
     Plain,
     /// JSON; data that is not UTF-8 is hex-encoded in a field whose name ends in `_hex`
     Json,
@@ -45,6 +47,7 @@ pub struct OutputArgs {
     /// Output format
     #[arg(short = 'o', long = "output", value_name = "FORMAT")]
     #[arg(value_parser = FormatParser, default_value = "plain")]
+    #[arg(short_alias = 'w', alias = "write-out")]
     pub format: Format,
 }
 
@@ -53,6 +56,7 @@ pub struct OutputArgs {
 pub struct ListOutputArgs {
     /// Output format
     #[arg(short = 'o', long = "output", value_enum, default_value_t, value_name = "FORMAT")]
+    #[arg(short_alias = 'w', alias = "write-out")]
     pub format: ListFormat,
 }
 

@@ -61,7 +61,7 @@ pub struct Args {
     #[command(flatten)]
     range: RangeArgs,
     /// Start at revision R (inclusive) [default: the next revision]
-    #[arg(long, value_name = "R", value_parser = revision_arg)]
+    #[arg(long, alias = "rev", value_name = "R", value_parser = revision_arg)]
     revision: Option<u64>,
     /// Report the current keys first, then watch for changes
     #[arg(long, conflicts_with_all = ["revision", "only", "previous"])]
@@ -70,7 +70,7 @@ pub struct Args {
     #[arg(long, value_enum, value_name = "KIND")]
     only: Option<Only>,
     /// Include the previous value of each key (with -o json or COMMAND)
-    #[arg(long)]
+    #[arg(long, alias = "prev-kv")]
     previous: bool,
     /// Report only keys, without values
     #[arg(long)]

@@ -61,6 +61,7 @@ enum Command {
         last_admin: LastAdminArgs,
     },
     /// Remove a role, and revoke it from all users
+    #[command(alias = "delete")]
     Remove {
         #[command(flatten)]
         named: NameArgs,
@@ -75,6 +76,7 @@ enum Command {
         output: OutputArgs,
     },
     /// Show the permissions of a role
+    #[command(alias = "get")]
     Show(NameArgs),
 }
 

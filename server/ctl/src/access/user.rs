@@ -81,6 +81,7 @@ enum Command {
         if_absent: bool,
     },
     /// Change a user's password
+    #[command(alias = "passwd")]
     Password {
         #[command(flatten)]
         named: NameArgs,
@@ -100,8 +101,10 @@ enum Command {
         revoke: Option<String>,
     },
     /// Grant a role to a user
+    #[command(alias = "grant-role")]
     Grant(UserRoleArgs),
     /// Revoke a role from a user
+    #[command(alias = "revoke-role")]
     Revoke {
         #[command(flatten)]
         role_of: UserRoleArgs,
@@ -109,6 +112,7 @@ enum Command {
         last_admin: LastAdminArgs,
     },
     /// Remove a user and its tokens
+    #[command(alias = "delete")]
     Remove {
         #[command(flatten)]
         named: NameArgs,
@@ -123,6 +127,7 @@ enum Command {
         output: OutputArgs,
     },
     /// Show a user's roles, permissions and tokens
+    #[command(alias = "get")]
     Show(NameArgs),
 }
 
@@ -218,6 +223,9 @@ fn add(
     if_absent: bool,
 ) -> Result<Exit, Failure> {
     check_name("user", name)?;
+    if password.is_some_and(|password| password.new_password_file.is_none()) {
+        secret::warn_if_password_in_name(name, "--new-password-file");
+    }
     roles.iter().try_for_each(|role| check_name("role", role))?;
     block_on(async {
         let client = connect.cluster()?.client;

@@ -4,8 +4,8 @@ use std::ffi::{OsStr, OsString};
 
 use clap::Command;
 
-/// The connection options that every client command accepts. Each takes a value.
-const OPTIONS: [&str; 8] = [
+/// The options of client commands that `etcdctl` takes before the subcommand. Each takes a value.
+const OPTIONS: [&str; 14] = [
     "--endpoints",
     "--cacert",
     "--cert",
@@ -14,6 +14,12 @@ const OPTIONS: [&str; 8] = [
     "--password-file",
     "--token-file",
     "--context",
+    "--timeout",
+    "--command-timeout",
+    "--output",
+    "--write-out",
+    "-o",
+    "-w",
 ];
 
 /// Reorders the command line so that connection options, such as `--endpoints`, come after the
@@ -32,6 +38,10 @@ pub fn move_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<OsS
     while let Some(next) = words.peek().and_then(|word| command.find_subcommand(word)) {
         command = next;
         reordered.extend(words.next());
+    }
+    // Without a known subcommand, the error must be about the next word, not about an option.
+    if command.is_subcommand_required_set() {
+        reordered.extend(words.by_ref());
     }
     reordered.extend(leading);
     reordered.extend(words);
@@ -52,6 +62,7 @@ mod tests {
 
     fn reordered(line: &str) -> String {
         let commands = Command::new("holdfast")
+            .subcommand_required(true)
             .subcommand(Command::new("get"))
             .subcommand(Command::new("member").subcommand(Command::new("list")));
         let words = line.split(' ').map(OsString::from).collect();
@@ -69,6 +80,7 @@ mod tests {
                 "holdfast member list --key=k --cert c -o json",
             ),
             ("holdfast --endpoints a:1 get get", "holdfast get --endpoints a:1 get"),
+            ("holdfast -w json lease list", "holdfast lease list -w json"),
             ("holdfast --help", "holdfast --help"),
             ("holdfast --endpoints", "holdfast --endpoints"),
             ("holdfast --endpoints a:1", "holdfast --endpoints a:1"),
