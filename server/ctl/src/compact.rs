@@ -7,7 +7,7 @@ use crate::connect::{ConnectArgs, block_on, escaped, revision_arg};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs, notice};
 
-/// The prefix of the reader names of backup followers.
+/// The prefix of the reader names of backup agents.
 pub const BACKUP_READERS: &str = "holdfast/backup/";
 
 const LONG_ABOUT: &str = "\
@@ -15,7 +15,7 @@ Discards the MVCC history before a revision to free its space, and prints the ol
 that is still readable. The current value of every key is kept. Compaction is idempotent, so it \
 is safe to retry.
 
-Unlike automatic compaction, this command does not wait for backup followers or other named \
+Unlike automatic compaction, this command does not wait for backup agents or other named \
 readers. It warns if it discards revisions that one of them still needs. To avoid that, compact \
 at most one revision past the lowest position in `holdfast tail --readers`.";
 
@@ -53,7 +53,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
             }
         }
         Err(error) => notice(&format!(
-            "warning: cannot check whether a backup follower needed the discarded history: {error}"
+            "warning: cannot check whether a backup agent needed the discarded history: {error}"
         )),
     }
     let mut output = Output::stdout();
@@ -75,7 +75,7 @@ fn loss_warning(reader: &ConsumerOffset, oldest: u64) -> Option<String> {
     let name = escaped(&reader.name);
     Some(if name.starts_with(BACKUP_READERS) {
         format!(
-            "warning: discarded {revisions}, which the backup follower `{name}` has not archived \
+            "warning: discarded {revisions}, which the backup agent `{name}` has not archived \
              yet; unless it has already read that far, its archive has a gap until its next base \
              (see `holdfast backup list URL`)"
         )

@@ -46,7 +46,7 @@ fn history_lists_the_newest_change_first() {
     node.run(&["history", "village"]).expect(3, &["key `village` does not exist"]);
 }
 
-/// Regression test: `compact` left a gap in the archive of a healthy follower without a warning.
+/// Regression test: `compact` left a gap in the archive of a healthy agent without a warning.
 #[test]
 fn compaction_warns_if_it_discards_changes_that_a_reader_needs() {
     let node = node_with_history();
@@ -54,8 +54,8 @@ fn compaction_warns_if_it_discards_changes_that_a_reader_needs() {
         node.run(&["tail", "--as", reader, "--from", position, "--limit", "1"]).expect(0, &[]);
     }
     assert_eq!(node.run(&["compact", "3"]).expect(0, &[]).stderr, "");
-    let follower = "warning: discarded revision 3, which the backup follower `holdfast/backup/0a`";
-    let first = node.run(&["compact", "4"]).expect(0, &[follower, "gap"]);
+    let agent = "warning: discarded revision 3, which the backup agent `holdfast/backup/0a`";
+    let first = node.run(&["compact", "4"]).expect(0, &[agent, "gap"]);
     assert!(first.text() == "revision 4\n" && !first.stderr.contains("search"), "{first:?}");
     node.run(&["compact", "5"]).expect(
         0,
