@@ -104,11 +104,9 @@ pub mod connection {
     pub use service::admission::adjust_limits as admit;
     pub use service::authorizer::Authorizer as Guard;
     pub use service::budget::{Budget, Work};
-    pub use service::compat::{Frames, ask, check_admin, serve};
+    pub use service::compat::{Frames, ask, check_admin, enter, serve};
     pub use service::inline_slots::InlineSlots as Seats;
-    pub use service::native::{
-        Connection as Conversation, accept_tls as enter, answer_hello, reject as refuse,
-    };
+    pub use service::native::{Connection as Conversation, answer_hello, reject as refuse};
 
     #[cfg(feature = "simulated")]
     pub mod fuzzing {

@@ -12,10 +12,10 @@ use parking_lot::RwLock;
 use protocol::{Error, ErrorCode, frame};
 use service::Availability;
 use service::Service;
+use service::incoming::{Incoming, Listener};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
-use tls::{Arrival, Port, Stream};
+use tls::{Arrival, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -32,9 +32,8 @@ mod writer;
 
 /// The first bytes of every HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The time limit for the TLS handshake. The same limit applies again to the first bytes after the
-/// handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for the first bytes after the TLS handshake.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an HTTP/2 connection waits for a starting or stopping node before it is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -45,7 +44,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 pub struct Server {
     options: Arc<Options>,
     metrics: Option<MetricsPage>,
-    port: Port,
     phase: Arc<RwLock<Phase>>,
     /// Tracks the open connections. Each connection that serves requests holds a receiver, so that
     /// a shutdown can wait until all receivers are dropped.
@@ -66,24 +64,23 @@ impl Server {
     /// Without `metrics`, the server has no `/metrics` route.
     pub fn new(
         options: Options,
-        port: Port,
         phase: Arc<RwLock<Phase>>,
         metrics: Option<MetricsPage>,
     ) -> Arc<Server> {
         let (options, connections) = (Arc::new(options), watch::Sender::new(()));
-        Arc::new(Server { options, metrics, port, phase, connections })
+        Arc::new(Server { options, metrics, phase, connections })
     }
 
-    /// Accepts clients on `listeners`, within the connection limit of `acceptor`. Never returns.
+    /// Accepts clients within the connection limit of `acceptor`. Never returns.
     pub fn accept(
         self: Arc<Self>,
-        listeners: Vec<TcpListener>,
+        listener: Listener,
         acceptor: Arc<Acceptor>,
     ) -> BoxFuture<'static, ()> {
         // Box the future, so that the transport is compiled in this crate, in parallel with the
         // caller's crate. The body of an `async fn` would be compiled in the caller's crate.
-        let serve = move |stream, slot| Arc::clone(&self).serve(stream, slot);
-        Box::pin(async move { acceptor.run(listeners, serve).await })
+        let serve = move |incoming, slot| Arc::clone(&self).serve(incoming, slot);
+        Box::pin(async move { acceptor.run(listener, serve).await })
     }
 
     /// Waits until all connections have sent their last responses, after the replica has stopped.
@@ -91,16 +88,17 @@ impl Server {
         self.connections.closed().await;
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream, mut slot: ConnectionSlot) -> io::Result<()> {
-        service::socket::prepare(&stream)?;
-        // Box the future, so that the handshake's memory is freed when the handshake completes.
-        let arrival = timeout(HANDSHAKE_TIMEOUT, Box::pin(self.port.accept(stream))).await??;
-        let (mut stream, lacks_tls) = match arrival {
+    async fn serve(
+        self: Arc<Self>,
+        incoming: Incoming,
+        mut slot: ConnectionSlot,
+    ) -> io::Result<()> {
+        let (mut stream, lacks_tls) = match incoming.handshake().await? {
             Arrival::Taken(stream) => (stream, false),
             Arrival::Bare(stream) => (Stream::Plain(stream), true),
         };
         let mut input = BytesMut::with_capacity(PREFACE.len());
-        let protocol = timeout(HANDSHAKE_TIMEOUT, detect(&mut stream, &mut input)).await??;
+        let protocol = timeout(FIRST_BYTES_TIMEOUT, detect(&mut stream, &mut input)).await??;
         if protocol == Protocol::Other {
             return reject(stream, &wrong_port()).await;
         }

@@ -8,20 +8,21 @@
 //! event-loop iterations. The console reads keys and locks through the same path as a client.
 
 use std::io;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use service::incoming::Listener;
 use service::listener::Phase;
 use support::certificates::Certificate;
 use support::clock::Clock;
-use tls::{Arrival, Port};
+use tls::Arrival;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, PortKind};
 use crate::metrics;
 use crate::ports::host_of;
 
@@ -38,15 +39,11 @@ pub use console::Transport;
 use history::History;
 pub use http::serve;
 
-/// Maximum number of concurrent connections per listener. Further connections wait in the backlog.
+/// Maximum number of concurrent connections per port. Further connections wait in the backlog.
 const CONNECTIONS_MAX: usize = 64;
 
-/// Timeout for the TLS handshake.
-const TLS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Backoff after a failed accept. If the process has run out of file descriptors, an immediate
-/// retry would fail too.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// How long a plaintext client of a TLS port gets to finish its request.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The HTTP port on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,9 +81,6 @@ pub struct Admin {
     /// Whether the node has an etcd port, and so also serves etcd's metrics and probes here.
     serves_etcd: bool,
     history: Mutex<History>,
-    /// Starts the task that records the console's metric history. Only one such task runs, even if
-    /// the admin port has several listeners.
-    sampler: Once,
 }
 
 impl Admin {
@@ -97,42 +91,33 @@ impl Admin {
         clock: Clock,
         node: metrics::Node,
     ) -> Admin {
-        let addresses = config.admin_listen.iter().chain([&config.advertise]);
+        let addresses = config.addresses(PortKind::Admin).into_iter().map(|it| it.address);
+        let addresses = addresses.chain([config.advertise.as_str()]);
         let names = addresses.map(|address| host_of(address).to_owned()).collect();
         let (id, address) = (config.id, config.advertise.clone());
-        let (history, sampler) = (Mutex::default(), Once::new());
         let serves_etcd = config.etcd.listen.is_some();
-        Admin { phase, clock, node, id, address, names, serves_etcd, history, sampler }
+        Admin { phase, clock, node, id, address, names, serves_etcd, history: Mutex::default() }
     }
 }
 
 /// Accepts and serves HTTP connections until the runtime stops.
-pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>, kind: AdminPort) {
+pub(crate) async fn accept(mut listener: Listener, admin: Arc<Admin>, kind: AdminPort) {
     if kind == AdminPort::Admin {
-        admin.sampler.call_once(|| drop(tokio::spawn(history::sample(Arc::clone(&admin)))));
+        tokio::spawn(history::sample(Arc::clone(&admin)));
     }
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::warn!(%error, door = kind.name(), "failed to accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-                continue;
-            }
-        };
-        let (admin, port) = (Arc::clone(&admin), port.clone());
+        let (incoming, admin) = (listener.accept().await, Arc::clone(&admin));
         tokio::spawn(async move {
-            let served = match timeout(TLS_TIMEOUT, port.accept(stream)).await {
-                Ok(Ok(Arrival::Taken(stream))) => {
+            let served = match incoming.handshake().await {
+                Ok(Arrival::Taken(stream)) => {
                     let certificate = stream.certificate().and_then(Certificate::parse);
                     let transport = Transport::of_stream(&stream);
                     serve(stream, (transport, certificate), admin, kind).await
                 }
-                Ok(Ok(Arrival::Bare(stream))) => reject_plaintext(stream).await,
-                Ok(Err(error)) => Err(error),
-                Err(_) => Ok(()),
+                Ok(Arrival::Bare(stream)) => reject_plaintext(stream).await,
+                Err(error) => Err(error),
             };
             if let Err(error) = served {
                 tracing::debug!(%error, door = kind.name(), "HTTP connection failed");
@@ -149,5 +134,5 @@ async fn reject_plaintext(mut stream: TcpStream) -> io::Result<()> {
     stream.shutdown().await?;
     // Drain the request. Closing a socket with unread data resets the connection, and the client
     // could lose the response.
-    timeout(TLS_TIMEOUT, copy(&mut stream.take(16 << 10), &mut sink())).await?.map(|_| ())
+    timeout(DRAIN_TIMEOUT, copy(&mut stream.take(16 << 10), &mut sink())).await?.map(|_| ())
 }

@@ -4,11 +4,12 @@
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use raft::NodeId;
 use replica::membership::LocalMembership;
 use tls::{FileError, Role, Stream};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::config::{ConfigErrors, Loaded, Origin, Setting, TlsConfig};
 use crate::peer::Links;
@@ -46,6 +47,10 @@ impl TlsConfig {
 
 #[doc(hidden)]
 impl Links {
+    pub async fn run(self: Arc<Links>, listener: TcpListener) {
+        self.serve(vec![listener]).await;
+    }
+
     pub fn chartered(&self, record: &LocalMembership) {
         self.become_member(record);
     }

@@ -21,7 +21,9 @@ mod effective;
 mod error;
 mod etcd;
 mod file;
+mod foreign;
 mod layers;
+mod listen;
 mod memory;
 mod origin;
 mod settings;
@@ -34,8 +36,11 @@ pub use self::api_tls::ApiTls;
 pub use self::etcd::EtcdConfig;
 pub use self::zookeeper::ZooKeeperConfig;
 pub use error::{ConfigError, ConfigErrors};
+pub use foreign::etcd_flag_hint;
+pub(crate) use foreign::existing_data;
 use layers::Layers;
 pub use layers::{ExplicitValue, Loaded};
+pub use listen::{ListenAddress, PortKind};
 pub use memory::default_memory_limits;
 pub(crate) use memory::log_cache_bytes;
 pub use origin::Origin;
@@ -135,24 +140,29 @@ impl std::fmt::Display for LogFormat {
 }
 
 /// The complete configuration of one node.
+///
+/// Each listen setting is a comma-separated list; [`NodeConfig::addresses`] returns its items.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each one is an independent setting")]
 pub struct NodeConfig {
     /// The node's id in the cluster. Never 0.
     pub id: u64,
-    /// The `host:port` to listen on for clients.
+    /// The addresses to listen on for clients.
     pub listen: String,
-    /// The `host:port` to listen on for peers.
+    /// The addresses to listen on for peers.
     pub peer_listen: String,
-    /// The `host:port` of the HTTP server for health, metrics, status and the console. `None`
+    /// The addresses of the HTTP server for health, metrics, status and the console. `None`
     /// disables the server.
     pub admin_listen: Option<String>,
-    /// The `host:port` of the HTTP server that serves only health and metrics. `None` disables the
+    /// The addresses of the HTTP server that serves only health and metrics. `None` disables the
     /// server.
     pub metrics_listen: Option<String>,
     /// The `host:port` at which clients reach this node. It is advertised to clients and peers.
     pub advertise: String,
     /// The data directory. It is created if it does not exist.
     pub data: PathBuf,
+    /// Whether a new store may be created in a data directory of etcd or ZooKeeper.
+    pub ignore_foreign_data: bool,
     /// The peer addresses of all members by id, including this node. Empty for a single-node
     /// cluster.
     pub peers: BTreeMap<u64, String>,
@@ -302,13 +312,6 @@ impl Loaded {
             layers.set(setting, Origin::Flag, value);
         }
         layers.finish()
-    }
-}
-
-impl NodeConfig {
-    /// The address at which peers reach this node.
-    pub fn peer_address(&self) -> &str {
-        self.peers.get(&self.id).unwrap_or(&self.peer_listen)
     }
 }
 

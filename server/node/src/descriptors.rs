@@ -4,6 +4,7 @@
 //! the limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use support::text::counted;
 
 /// The minimum number of file descriptors reserved for the log, peers and rejected connections. The
 /// reserve is a quarter of the limit on open files, clamped to `RESERVE_MIN..=RESERVE_MAX`.
@@ -20,7 +21,8 @@ pub(crate) fn connections_max(wanted: usize) -> usize {
     if allowed < wanted {
         tracing::warn!(
             "--connections-max {wanted} is too high for the limit of {limit} open files (ulimit \
-             -n): at most {allowed} clients can connect"
+             -n): at most {} can connect",
+            counted(allowed, "client")
         );
     }
     allowed

@@ -10,7 +10,7 @@ use engine::disk::offline::OfflineDisk;
 use replica::membership::LocalMembership;
 use tls::Callers;
 
-use crate::config::{ApiTls, NodeConfig, is_local};
+use crate::config::{ApiTls, NodeConfig, PortKind, is_local};
 
 /// The result of the check for ports that are reachable without TLS. It decides whether the node
 /// may start.
@@ -27,18 +27,11 @@ pub enum Verdict {
 /// Checks whether any listen address is reachable from other machines without TLS, and whether the
 /// flags or the data directory permit that.
 pub fn check(config: &NodeConfig) -> Verdict {
-    // Collect the listen addresses that other machines can reach. `--metrics-listen` is exempt,
-    // because it serves only public data. `check_api` covers the etcd and ZooKeeper ports.
-    let open: Vec<String> = config
-        .listeners()
-        .into_iter()
-        .filter(|(flag, address)| {
-            !["--metrics-listen", "--etcd-listen", "--zookeeper-listen"].contains(flag)
-                && !is_local(address)
-        })
-        .map(|(flag, address)| format!("{flag} {address}"))
-        .collect();
-    let open = open.join(" and ");
+    // `--metrics-listen` is exempt, because it serves only public data. `check_api` covers the etcd
+    // and ZooKeeper ports.
+    let kinds = [PortKind::Client, PortKind::Peer, PortKind::Admin];
+    let open = kinds.into_iter().filter_map(|kind| reachable(config, kind, |_| true));
+    let open = open.collect::<Vec<_>>().join(" and ");
     match &config.tls {
         _ if open.is_empty() => Verdict::None,
         Some(tls) if tls.takes_both => Verdict::Warned(format!(
@@ -61,40 +54,57 @@ pub fn check(config: &NodeConfig) -> Verdict {
 /// Checks the exposure of the etcd port.
 pub fn check_etcd(config: &NodeConfig) -> Verdict {
     let etcd = &config.etcd;
-    check_api("etcd", etcd.listen.as_deref(), etcd.tls.as_ref(), etcd.plaintext)
+    check_api(config, PortKind::Etcd, etcd.tls.as_ref(), etcd.plaintext)
 }
 
 /// Checks the exposure of the ZooKeeper port.
 pub fn check_zookeeper(config: &NodeConfig) -> Verdict {
-    let port = &config.zookeeper;
-    if let Some(address) = port.listen.as_ref().filter(|it| port.tls_optional && !is_local(it)) {
-        return Verdict::Warned(format!(
-            "--zookeeper-tls-optional: anyone who can reach --zookeeper-listen {address} can \
-             connect without TLS; remove the flag once all clients use TLS"
-        ));
+    let (port, kind) = (&config.zookeeper, PortKind::ZooKeeper);
+    let verdict = check_api(config, kind, port.tls.as_ref(), port.plaintext);
+    match reachable(config, kind, |has_tls| has_tls) {
+        Some(open) if port.tls_optional && !matches!(verdict, Verdict::Refused(_)) => {
+            Verdict::Warned(format!(
+                "--zookeeper-tls-optional: anyone who can reach {open} can connect without TLS; \
+                 remove the flag once all clients use TLS"
+            ))
+        }
+        Some(_) | None => verdict,
     }
-    check_api("zookeeper", port.listen.as_deref(), port.tls.as_ref(), port.plaintext)
 }
 
-/// Checks whether other machines can reach the port of `api` without TLS or without a client
-/// certificate. The exemptions of the native ports do not apply.
-fn check_api(api: &str, listen: Option<&str>, tls: Option<&ApiTls>, is_plaintext: bool) -> Verdict {
-    let Some(address) = listen.filter(|address| !is_local(address)) else { return Verdict::None };
-    match tls {
-        Some(tls) if matches!(tls.callers, Callers::Certified(_)) => Verdict::None,
-        Some(_) => Verdict::Warned(format!(
+/// Checks whether other machines can reach the etcd or ZooKeeper port without TLS or without a
+/// client certificate. The exemptions of the native ports do not apply.
+fn check_api(
+    config: &NodeConfig,
+    kind: PortKind,
+    tls: Option<&ApiTls>,
+    is_plaintext: bool,
+) -> Verdict {
+    let api = kind.name();
+    let requires_certificate = tls.is_some_and(|tls| matches!(tls.callers, Callers::Certified(_)));
+    match (reachable(config, kind, |has_tls| !has_tls), reachable(config, kind, |has_tls| has_tls))
+    {
+        (Some(open), _) if is_plaintext => Verdict::Warned(format!(
+            "--{api}-plaintext: anyone who can reach {open} can connect, and traffic is not \
+             encrypted"
+        )),
+        (Some(open), _) => Verdict::Refused(format!(
+            "refusing to listen without TLS: {open} would be reachable from other machines"
+        )),
+        (None, Some(open)) if !requires_certificate => Verdict::Warned(format!(
             "the {api} port does not require client certificates: until authentication is enabled, \
-             anyone who can reach --{api}-listen {address} has full access"
+             anyone who can reach {open} has full access"
         )),
-        None if is_plaintext => Verdict::Warned(format!(
-            "--{api}-plaintext: anyone who can reach --{api}-listen {address} can connect, and \
-             traffic is not encrypted"
-        )),
-        None => Verdict::Refused(format!(
-            "refusing to listen without TLS: --{api}-listen {address} would be reachable from other \
-             machines"
-        )),
+        (None, _) => Verdict::None,
     }
+}
+
+/// The flag of a port with those of its addresses that other machines can reach; `None` if there
+/// are none. `select` gets whether an address has TLS.
+fn reachable(config: &NodeConfig, kind: PortKind, select: fn(bool) -> bool) -> Option<String> {
+    let addresses = config.addresses(kind).into_iter().filter(|it| select(it.has_tls));
+    let open: Vec<&str> = addresses.map(|it| it.address).filter(|it| !is_local(it)).collect();
+    (!open.is_empty()).then(|| format!("{} {}", kind.flag(), open.join(",")))
 }
 
 /// Whether the data directory allows running without TLS and without `--insecure`. This applies if
@@ -133,6 +143,26 @@ mod tests {
         assert_eq!(check_etcd(&migrating), Verdict::None);
         let optional = config(&[open, cert, key, ca, ("etcd-client-certs", "optional")]);
         assert!(matches!(check_etcd(&optional), Verdict::Warned(_)));
+    }
+
+    #[test]
+    fn every_address_of_a_list_is_checked() {
+        let [cert, key, ca] = CERTIFICATES;
+        let verdict = |list, plaintext| {
+            check_etcd(&config(&[
+                ("etcd-listen", list),
+                ("etcd-plaintext", plaintext),
+                cert,
+                key,
+                ca,
+            ]))
+        };
+        assert_eq!(verdict("http://127.0.0.1:1,https://10.0.0.1:1", "false"), Verdict::None);
+        let exposed = "https://10.0.0.1:1,http://10.0.0.1:2";
+        assert!(matches!(verdict(exposed, "false"), Verdict::Refused(_)));
+        assert!(matches!(verdict(exposed, "true"), Verdict::Warned(_)));
+        let native = config(&[("listen", "127.0.0.1:1,10.0.0.1:1")]);
+        assert!(matches!(check(&native), Verdict::Refused(_)));
     }
 
     #[test]

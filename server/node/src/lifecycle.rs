@@ -14,7 +14,6 @@ mod startup;
 
 use self::startup::ClientSide;
 use std::io;
-use std::net::TcpListener as StdListener;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -25,8 +24,6 @@ use service::counters::ClientCounters;
 use service::listener::{Acceptor, Phase};
 use support::certificates::{self, EarliestExpiry};
 use support::clock::Clock;
-use tls::Port;
-use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -35,7 +32,7 @@ pub use self::error::{Ids, NodeError};
 use self::listeners::{Listeners, look_up};
 use self::replica_thread::{CLOSE_TIMEOUT, ReplicaRun};
 use crate::admin::{self, Admin, AdminPort};
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, PortKind};
 use crate::descriptors;
 use crate::metrics;
 use crate::notify::{self, Stage};
@@ -58,7 +55,7 @@ pub fn run_with(config: &NodeConfig, ports: &Ports, stop: Stop) -> Result<(), No
 /// Runs a node on sockets that are already bound, and publishes its startup progress in `phase`.
 fn run_on(
     config: &NodeConfig,
-    (ports, listeners): (&Ports, Listeners),
+    (ports, mut listeners): (&Ports, Listeners),
     stop: Stop,
     phase: &Arc<RwLock<Phase>>,
 ) -> Result<(), NodeError> {
@@ -91,33 +88,30 @@ fn run_on(
     let acceptor = Acceptor::new(connections_max, Arc::clone(&counters));
     let etcd = etcd::Server::new(
         config.etcd.options.clone(),
-        ports.etcd.clone(),
         Arc::clone(phase),
         Some(Arc::clone(&admin).etcd_metrics()),
     );
     let mut accepting = JoinSet::new();
     {
         let _guard = runtime.enter();
-        if !listeners.etcd.is_empty() {
-            let sockets = register(listeners.etcd)?;
-            accepting.spawn(Arc::clone(&etcd).accept(sockets, Arc::clone(&acceptor)));
+        let mut take = |kind| listeners.take(kind, ports);
+        if let Some(listener) = take(PortKind::Etcd)? {
+            accepting.spawn(Arc::clone(&etcd).accept(listener, Arc::clone(&acceptor)));
         }
-        if !listeners.zookeeper.is_empty() {
-            let (options, port) = (config.zookeeper.options.clone(), ports.zookeeper.clone());
-            let server =
-                zookeeper::Server::new(options, zookeeper_counters, port, Arc::clone(phase));
-            accepting.spawn(server.accept(register(listeners.zookeeper)?, Arc::clone(&acceptor)));
+        if let Some(listener) = take(PortKind::ZooKeeper)? {
+            let options = config.zookeeper.options.clone();
+            let server = zookeeper::Server::new(options, zookeeper_counters, Arc::clone(phase));
+            accepting.spawn(server.accept(listener, Arc::clone(&acceptor)));
         }
-        let sockets = register(listeners.clients)?;
-        accepting.spawn(acceptor.run_native(sockets, ports.clients.clone(), Arc::clone(phase)));
-    }
-    let admin_sockets = listeners.admin.into_iter().map(|socket| (socket, AdminPort::Admin));
-    let metrics_sockets = listeners.metrics.into_iter().map(|socket| (socket, AdminPort::Metrics));
-    for (listener, kind) in admin_sockets.chain(metrics_sockets) {
-        let _guard = runtime.enter();
-        let listener = TcpListener::from_std(listener)?;
-        let port = if kind == AdminPort::Admin { ports.admin.clone() } else { Port::default() };
-        runtime.spawn(admin::accept(listener, port, Arc::clone(&admin), kind));
+        if let Some(listener) = take(PortKind::Client)? {
+            accepting.spawn(acceptor.run_native(listener, Arc::clone(phase)));
+        }
+        if let Some(listener) = take(PortKind::Admin)? {
+            runtime.spawn(admin::accept(listener, Arc::clone(&admin), AdminPort::Admin));
+        }
+        if let Some(listener) = take(PortKind::Metrics)? {
+            runtime.spawn(admin::accept(listener, Arc::clone(&admin), AdminPort::Metrics));
+        }
     }
     let mut stopping = Box::pin(async {
         let requested = stop.requested().await;
@@ -129,8 +123,7 @@ fn run_on(
         ClientSide { runtime: runtime.handle().clone(), budget, counters, peer_traffic };
     let mut reloads = StateReloads::default();
     loop {
-        let peers =
-            listeners.peers.iter().map(StdListener::try_clone).collect::<io::Result<_>>()?;
+        let peers = listeners.duplicate(PortKind::Peer)?;
         let replica_run =
             ReplicaRun::spawn(config, (ports, peers), phase, reloads, (clock, &client_side))?;
         let outcome = runtime.block_on(replica_run.run(&mut stopping))?;
@@ -147,11 +140,6 @@ fn run_on(
         runtime.shutdown_background();
         return result;
     }
-}
-
-/// Registers listening sockets with the current runtime.
-fn register(sockets: Vec<StdListener>) -> io::Result<Vec<TcpListener>> {
-    sockets.into_iter().map(TcpListener::from_std).collect()
 }
 
 fn client_runtime(config: &NodeConfig) -> io::Result<Runtime> {
@@ -293,8 +281,7 @@ mod tests {
         };
         let two = |_: &str| Ok(vec![([127, 0, 0, 1], 0).into(), ([127, 0, 0, 2], 0).into()]);
         let listeners = Listeners::bind(&config, &two).unwrap();
-        let Listeners { clients, peers, admin, metrics, etcd, zookeeper } = &listeners;
-        let sockets = [clients, peers, admin, metrics, etcd, zookeeper].into_iter().flatten();
+        let sockets = PortKind::ALL.into_iter().flat_map(|kind| listeners.duplicate(kind).unwrap());
         let addresses: Vec<_> = sockets.map(|socket| socket.local_addr().unwrap()).collect();
         assert_eq!(addresses.len(), 12);
         let ((handle, stop), phase) = (Stop::manual(), Arc::new(RwLock::new(Phase::Opening)));

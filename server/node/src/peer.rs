@@ -28,10 +28,11 @@ use replica::link::{
 use replica::membership::{LocalMembership, MemberTable};
 use replica::peer_message::Hello;
 use service::inbox::Inbox;
+use service::incoming::{Incoming, Listener};
 use service::socket;
 use tls::{Arrival, Port, Stream};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -45,10 +46,8 @@ use crate::ports::{Dialler, Ports, host_of};
 
 /// Timeout for the TCP and TLS handshakes together.
 const CONNECT_TIMEOUT: Duration = Duration::from_micros(HANDSHAKE_TIMEOUT_US);
-/// Backoff after a failed accept.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(20);
-/// Maximum number of inbound connections per listener, including those still in the handshake.
-/// Further connections are closed.
+/// Maximum number of inbound connections, including those still in the handshake. Further
+/// connections are closed.
 const ACCEPTED_MAX: usize = 64;
 
 /// Events for the startup code while it waits for this node to become a member.
@@ -99,7 +98,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates the links of a node. Nothing is dialled or accepted until [`Links::run`].
+    /// Creates the links of a node. Nothing is dialled or accepted until [`Links::serve`].
     pub fn new(
         gate: Arc<Mutex<MembershipGate>>,
         advertise: String,
@@ -147,27 +146,21 @@ impl Links {
     }
 
     /// Accepts connections and starts dial tasks until the runtime stops.
-    pub async fn run(self: Arc<Links>, listener: TcpListener) {
+    pub async fn serve(self: Arc<Links>, sockets: Vec<TcpListener>) {
+        let sockets = sockets.into_iter().map(|socket| (socket, self.port.clone()));
+        let mut listener = Listener::new("peer", sockets.collect());
         let permits = Arc::new(Semaphore::new(ACCEPTED_MAX));
         loop {
             for dial in self.with(|manager, gate| manager.schedule_dials(gate, self.epoch.now())) {
                 tokio::spawn(Arc::clone(&self).dial(dial));
             }
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
+            let incoming = tokio::select! {
+                incoming = listener.accept() => incoming,
                 () = self.changed.notified() => continue,
                 () = sleep(Duration::from_micros(SEARCH_AFTER_US)) => continue,
             };
-            match accepted {
-                Ok((stream, from)) => {
-                    if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
-                        tokio::spawn(Arc::clone(&self).accept(stream, from, permit));
-                    }
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a peer connection");
-                    sleep(ACCEPT_BACKOFF).await;
-                }
+            if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
+                tokio::spawn(Arc::clone(&self).accept(incoming, permit));
             }
         }
     }
@@ -242,25 +235,20 @@ impl Links {
         }
     }
 
-    async fn accept(
-        self: Arc<Links>,
-        stream: TcpStream,
-        from: SocketAddr,
-        _permit: OwnedSemaphorePermit,
-    ) {
+    async fn accept(self: Arc<Links>, incoming: Incoming, _permit: OwnedSemaphorePermit) {
+        let from = incoming.remote_address();
         let mut connection = Connection::inbound(self.epoch.now());
-        let Err(error) = self.run_inbound(stream, &mut connection).await;
+        let Err(error) = self.run_inbound(incoming, &mut connection).await;
         tracing::debug!(%from, %error, "link");
         self.close(connection, &error);
     }
 
     async fn run_inbound(
         &self,
-        stream: TcpStream,
+        incoming: Incoming,
         connection: &mut Connection,
     ) -> Result<Infallible, LinkError> {
-        socket::prepare(&stream)?;
-        let arrived = timeout(CONNECT_TIMEOUT, self.port.accept(stream)).await;
+        let arrived = timeout(CONNECT_TIMEOUT, incoming.handshake()).await;
         let Arrival::Taken(mut stream) = arrived.map_err(|_| LinkError::Silent)?? else {
             return Err(LinkError::Plaintext);
         };

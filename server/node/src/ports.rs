@@ -5,7 +5,7 @@ use std::io;
 use tls::{ClientAuth, Connector, Credentials, FileError, Port, Role, Stream};
 use tokio::net::TcpStream;
 
-use crate::config::{ApiTls, NodeConfig, TlsConfig, is_wildcard};
+use crate::config::{ApiTls, NodeConfig, PortKind, TlsConfig, is_wildcard};
 
 /// The loaded and verified TLS configuration for each port.
 #[derive(Clone, Debug, Default)]
@@ -55,6 +55,18 @@ impl Ports {
         let own = config.peers.get(&config.id);
         let peer = Role::Peer { host: own.map(host), has_peers: config.peers.len() > 1 };
         Ok(Ports { etcd, zookeeper, ..Ports::with_roles(tls, server, peer)? })
+    }
+
+    /// The TLS configuration of one address of a port.
+    pub(crate) fn of(&self, kind: PortKind, has_tls: bool) -> Port {
+        match kind {
+            PortKind::Client => self.clients.clone(),
+            PortKind::Peer => self.peers.clone(),
+            PortKind::Admin => self.admin.clone(),
+            PortKind::Etcd if has_tls => self.etcd.clone(),
+            PortKind::ZooKeeper if has_tls => self.zookeeper.clone(),
+            PortKind::Metrics | PortKind::Etcd | PortKind::ZooKeeper => Port::default(),
+        }
     }
 
     /// Loads the certificates for clients and for peers, and verifies each for its role.

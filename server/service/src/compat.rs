@@ -15,14 +15,15 @@ use replica::{Answer, ClientId, ReplyTo};
 use state::State;
 use support::certificates::Certificate;
 use tls::{Port, Stream};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::authenticator::{Authenticator, Caller};
 use crate::authorizer::Authorizer;
 use crate::budget::Budget;
 use crate::clients::{ClientRegistration, Clients};
 use crate::counters::ClientCounters;
-use crate::listener::{self, ConnectionSlot, Phase};
+use crate::incoming::{Incoming, Listener};
+use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
 use crate::queries::Fetch;
 use crate::{ClientQueue, Credentials, Handle, Order, ReplySink, Service};
@@ -62,7 +63,13 @@ pub async fn accept(
     _: Arc<Budget>,
     counters: Arc<ClientCounters>,
 ) {
-    listener::accept(vec![listener], port, phase, connections_max, counters).await;
+    let listener = Listener::new("client", vec![(listener, port)]);
+    Acceptor::new(connections_max, counters).run_native(listener, phase).await;
+}
+
+pub async fn enter(stream: TcpStream, port: &Port) -> io::Result<Option<Stream>> {
+    let from = stream.peer_addr()?;
+    native::accept_tls(Incoming::new(stream, from, port.clone())).await
 }
 
 pub async fn serve(

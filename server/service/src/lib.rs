@@ -27,6 +27,7 @@ pub mod compat;
 mod dispatcher;
 mod handle;
 pub mod inbox;
+pub mod incoming;
 pub mod inline_slots;
 pub mod kv;
 pub mod lease;

@@ -1,29 +1,21 @@
 //! Accepts client connections, subject to the connection limit.
 
-use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Poll;
-use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use protocol::{Error, ErrorCode};
 use replica::bootstrap::MembershipGate;
 use replica::{Check, ClientId};
-use tls::Port;
-use tokio::net::{TcpListener, TcpStream};
 
-use crate::audit;
 use crate::counters::{ClientCounters, Rejection};
+use crate::incoming::{Incoming, Listener};
 use crate::native;
 use crate::service::Service;
 
 use crate::connection_slots::ConnectionSlots;
 pub use crate::connection_slots::{ConnectionSlot, EvictionClass};
-
-/// Backoff after a failed accept. A shortage of file descriptors lasts until connections close.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The startup phase of a node, which determines whether it serves clients.
 pub enum Phase {
@@ -77,88 +69,49 @@ impl Acceptor {
         Arc::new(Acceptor { slots, counters, next_id: AtomicU64::new(1) })
     }
 
-    /// Accepts clients on all `listeners`, and runs `serve` for each in a new task. The task is
-    /// aborted if the connection is evicted. Never returns.
+    /// Accepts clients, and runs `serve` for each in a new task. The task is aborted if the
+    /// connection is evicted. Never returns.
     pub async fn run<Served>(
         &self,
-        mut listeners: Vec<TcpListener>,
-        serve: impl Fn(TcpStream, ConnectionSlot) -> Served + Clone + Send + 'static,
+        mut listener: Listener,
+        serve: impl Fn(Incoming, ConnectionSlot) -> Served + Clone + Send + 'static,
     ) where
         Served: Future<Output = io::Result<()>> + Send + 'static,
     {
         loop {
-            let stream = match accept_any(&mut listeners).await {
-                Ok(stream) => stream,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a client connection");
-                    tokio::time::sleep(ACCEPT_BACKOFF).await;
-                    continue;
-                }
-            };
+            let (incoming, serve) = (listener.accept().await, serve.clone());
             let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
-            let (from, serve) = (stream.peer_addr().ok(), serve.clone());
             self.slots.serve(id, move |slot| async move {
-                if let Err(error) = serve(stream, slot).await {
-                    if let Some((reason, from)) = tls::refusal(&error).zip(from) {
-                        audit::rejected("nobody", format_args!("connection from {from}: {reason}"));
-                    }
-                    tracing::debug!(%error, client = id.0, "client connection closed");
+                let from = incoming.remote_address();
+                if let Err(error) = serve(incoming, slot).await {
+                    tracing::debug!(%error, %from, client = id.0, "client connection closed");
                 }
             });
         }
     }
 
-    /// Accepts clients of the native protocol on all `listeners`. Never returns.
-    pub async fn run_native(
-        self: Arc<Self>,
-        listeners: Vec<TcpListener>,
-        port: Port,
-        phase: Arc<RwLock<Phase>>,
-    ) {
-        let shared = Arc::new((port, phase, Arc::clone(&self.counters)));
-        let serve = move |stream, slot| {
+    /// Accepts clients of the native protocol. Never returns.
+    pub async fn run_native(self: Arc<Self>, listener: Listener, phase: Arc<RwLock<Phase>>) {
+        let shared = Arc::new((phase, Arc::clone(&self.counters)));
+        let serve = move |incoming, slot| {
             let shared = Arc::clone(&shared);
             async move {
-                let (port, phase, counters) = &*shared;
-                serve(stream, slot, port, phase, counters).await
+                let (phase, counters) = &*shared;
+                serve(incoming, slot, phase, counters).await
             }
         };
-        self.run(listeners, serve).await;
+        self.run(listener, serve).await;
     }
 }
 
-/// Accepts clients of the native protocol, with a connection limit that is not shared with any
-/// other port. Never returns.
-pub async fn accept(
-    listeners: Vec<TcpListener>,
-    port: Port,
-    phase: Arc<RwLock<Phase>>,
-    connections_max: usize,
-    counters: Arc<ClientCounters>,
-) {
-    Acceptor::new(connections_max, counters).run_native(listeners, port, phase).await;
-}
-
-/// Accepts a connection from any listener. Rotates the listeners, so that a busy one does not
-/// starve the others.
-async fn accept_any(listeners: &mut [TcpListener]) -> io::Result<TcpStream> {
-    listeners.rotate_left(listeners.len().min(1));
-    poll_fn(|context| {
-        let mut polls = listeners.iter().map(|listener| listener.poll_accept(context));
-        polls.find(Poll::is_ready).unwrap_or(Poll::Pending).map_ok(|(stream, _)| stream)
-    })
-    .await
-}
-
 async fn serve(
-    stream: TcpStream,
+    incoming: Incoming,
     slot: ConnectionSlot,
-    port: &Port,
     phase: &RwLock<Phase>,
     counters: &ClientCounters,
 ) -> io::Result<()> {
     // Boxed, so that the handshake's memory is freed when it completes.
-    let accepted = Box::pin(native::accept_tls(stream, port)).await?;
+    let accepted = Box::pin(native::accept_tls(incoming)).await?;
     let Some(stream) = accepted else { return Ok(()) };
     let service = phase.read().service();
     match service {

@@ -22,13 +22,22 @@ Runs one node of a cluster until it receives SIGTERM or SIGINT (Ctrl-C).
 
 Settings come from four sources, in increasing order of precedence: defaults, the --config file, \
 HOLDFAST_* environment variables, and flags. The file is TOML, and its keys are the flag names \
-with _ instead of -. The node validates all settings before it starts.
+with _ instead of -. A list of addresses may be comma-separated, a repeated flag or a TOML array. \
+The node validates all settings before it starts. `holdfast config from-etcd` and \
+`from-zookeeper` translate an existing configuration.
 
 Give every node the same --peers list. The nodes bootstrap the cluster once all of them are \
 running for the first time. With --join, a node does not bootstrap a cluster: it waits for \
 `holdfast member add` and then learns the membership from the cluster.
 
 The node logs to stderr. HOLDFAST_LOG sets the log level: error, warn, info or debug.";
+
+const AFTER_SHORT_HELP: &str = "\
+Examples:
+  holdfast serve --data /var/lib/holdfast       run a single node on loopback
+  holdfast serve --config /etc/holdfast.toml    read the settings from a file
+
+`holdfast serve --help` lists all settings, with their defaults and environment variables.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -47,7 +56,7 @@ Examples:
 
 /// Run a node
 #[derive(Debug, clap::Args)]
-#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_SHORT_HELP, after_long_help = AFTER_HELP)]
 pub struct Args {
     #[command(flatten)]
     settings: ConfigArgs,

@@ -3,14 +3,17 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Arg, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches};
 use ctl::outcome::Failure;
-use node::config::{ConfigErrors, Loaded, SETTINGS};
+use node::config::{ConfigErrors, Loaded, SETTINGS, Setting};
+
+mod help;
 
 /// The `--config` flag and one flag for each node setting.
 #[derive(Debug, clap::Args)]
 pub struct ConfigArgs {
-    #[arg(long, value_name = "FILE", help = "TOML configuration file [env: HOLDFAST_CONFIG]")]
+    #[arg(long, value_name = "FILE", help = "TOML configuration file")]
+    #[arg(long_help = "TOML configuration file [env: HOLDFAST_CONFIG]")]
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
@@ -48,14 +51,7 @@ struct Settings(Vec<(&'static str, String)>);
 
 impl clap::Args for Settings {
     fn augment_args(command: clap::Command) -> clap::Command {
-        SETTINGS.iter().fold(command, |command, setting| {
-            let help = format!("{} [env: {}]", setting.help, setting.env_name());
-            let arg = Arg::new(setting.flag).long(setting.flag).help(help);
-            command.arg(match setting.value_name {
-                "" => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-                value_name => arg.value_name(value_name),
-            })
-        })
+        command.args(help::in_group_order().into_iter().map(argument))
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
@@ -63,9 +59,26 @@ impl clap::Args for Settings {
     }
 }
 
+fn argument(setting: &'static Setting) -> Arg {
+    let long_help = format!("{} [env: {}]", setting.help, setting.env_name());
+    let arg = Arg::new(setting.flag).long(setting.flag).help_heading(help::heading(setting));
+    let arg = match help::summary(setting) {
+        Some(summary) => arg.help(summary).long_help(long_help),
+        None => arg.help(long_help).hide_short_help(true),
+    };
+    match setting.value_name {
+        "" => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        value_name if setting.is_list() => arg.value_name(value_name).action(ArgAction::Append),
+        value_name => arg.value_name(value_name),
+    }
+}
+
 impl clap::FromArgMatches for Settings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Settings, clap::Error> {
-        let given = |flag| Some((flag, matches.get_one::<String>(flag)?.clone()));
+        let given = |flag| {
+            let values: Vec<&str> = matches.get_many::<String>(flag)?.map(String::as_str).collect();
+            Some((flag, values.join(",")))
+        };
         Ok(Settings(SETTINGS.iter().filter_map(|setting| given(setting.flag)).collect()))
     }
 

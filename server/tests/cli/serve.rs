@@ -10,6 +10,8 @@ use tempfile::TempDir;
 
 use crate::support::{Process, free_port, holdfast, run};
 
+mod foreign;
+mod listeners;
 mod sources;
 
 /// A running single-node cluster.
@@ -175,5 +177,16 @@ fn examples_of_the_help_pass_validation() {
         run_there(
             &["config", "check"].into_iter().chain(flags.split_whitespace()).collect::<Vec<_>>(),
         );
+    }
+}
+
+/// Regression test: `serve -h` had 289 lines without groups.
+#[test]
+fn short_help_is_grouped_and_fits_one_screen() {
+    let help = run(&mut holdfast(&["serve", "-h"])).expect(0, &[]);
+    let help = help.text();
+    assert!(help.lines().count() <= 50, "{help}");
+    for part in ["\nAddresses:\n", "\nSecurity:\n", "--etcd-listen", "holdfast serve --help"] {
+        assert!(help.contains(part), "`{part}` is not in: {help}");
     }
 }

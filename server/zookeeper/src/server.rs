@@ -11,11 +11,11 @@ use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use protocol::{Error, ErrorCode, frame};
 use service::clients::closed;
+use service::incoming::{Incoming, Listener};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
 use service::{Credentials, Service};
-use tls::{Arrival, Port, Stream};
+use tls::{Arrival, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::connection::{Connection, Peer};
@@ -23,8 +23,8 @@ use crate::counters::Counters;
 use crate::options::Options;
 use crate::words::Subject;
 
-/// The time limit for the TLS handshake, and again for the first bytes after it.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for the first bytes after the TLS handshake.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client gets to read each [`READ_BYTES_MAX`] of the last replies, and then to close its
 /// side.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +40,6 @@ const OUTPUT_BYTES_KEPT: usize = 64 << 10;
 pub struct Server {
     options: Arc<Options>,
     counters: Arc<Counters>,
-    port: Port,
     phase: Arc<RwLock<Phase>>,
     started: Instant,
 }
@@ -50,36 +49,36 @@ impl Server {
     pub fn new(
         options: Options,
         counters: Arc<Counters>,
-        port: Port,
         phase: Arc<RwLock<Phase>>,
     ) -> Arc<Server> {
         let (options, started) = (Arc::new(options), Instant::now());
-        Arc::new(Server { options, counters, port, phase, started })
+        Arc::new(Server { options, counters, phase, started })
     }
 
-    /// Accepts clients on `listeners`, within the connection limit of `acceptor`. Never returns.
+    /// Accepts clients within the connection limit of `acceptor`. Never returns.
     pub fn accept(
         self: Arc<Self>,
-        listeners: Vec<TcpListener>,
+        listener: Listener,
         acceptor: Arc<Acceptor>,
     ) -> BoxFuture<'static, ()> {
         // Box the future, so that the transport is compiled in this crate and not in the caller's.
-        let serve = move |stream, slot| Arc::clone(&self).serve(stream, slot);
-        Box::pin(async move { acceptor.run(listeners, serve).await })
+        let serve = move |incoming, slot| Arc::clone(&self).serve(incoming, slot);
+        Box::pin(async move { acceptor.run(listener, serve).await })
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream, mut slot: ConnectionSlot) -> io::Result<()> {
-        service::socket::prepare(&stream)?;
+    async fn serve(
+        self: Arc<Self>,
+        incoming: Incoming,
+        mut slot: ConnectionSlot,
+    ) -> io::Result<()> {
         // Without this limit, a slow reader's progress would show only in steps of megabytes.
-        service::socket::limit_unsent_bytes(&stream);
-        let (address, local) = (stream.peer_addr()?, stream.local_addr()?);
-        // Box the future, so that the handshake's memory is freed when the handshake completes.
-        let arrival = timeout(HANDSHAKE_TIMEOUT, Box::pin(self.port.accept(stream))).await??;
-        let Arrival::Taken(mut stream) = arrival else {
+        service::socket::limit_unsent_bytes(incoming.socket());
+        let (address, local) = (incoming.remote_address(), incoming.socket().local_addr()?);
+        let Arrival::Taken(mut stream) = incoming.handshake().await? else {
             return Err(io::Error::other("the ZooKeeper port requires TLS"));
         };
         let mut first = [0; 4];
-        timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut first)).await??;
+        timeout(FIRST_BYTES_TIMEOUT, stream.read_exact(&mut first)).await??;
         let service = self.phase.read().service();
         if let Some(answer) = Box::pin(self.answer(first, service.as_deref().ok(), local)).await {
             return finish(&mut stream, &answer).await;

@@ -16,6 +16,7 @@ use prost::Message;
 use protocol::Limits;
 use service::budget::Reservation;
 use service::cluster::{Attributes, Upkeep};
+use service::incoming::Listener;
 use service::listener::{Acceptor, Phase};
 use service::simulated::{self, STEP_US};
 use tls::Port;
@@ -87,8 +88,9 @@ impl Cluster {
                 client_urls: options.advertise.clone(),
             };
             tasks.spawn(Upkeep::new(Arc::clone(simulated.service(id)), Some(attributes)).run());
-            let server = Server::new(options, Port::default(), phase, None);
-            tasks.spawn(server.accept(vec![listener], Acceptor::new(1_000, Arc::default())));
+            let server = Server::new(options, phase, None);
+            let listener = Listener::new("etcd", vec![(listener, Port::default())]);
+            tasks.spawn(server.accept(listener, Acceptor::new(1_000, Arc::default())));
             addresses.push(address);
         }
         let simulated = Arc::new(Mutex::new(simulated));

@@ -210,6 +210,7 @@ mod tests {
         let without_default = [
             "admin_listen",
             "metrics_listen",
+            "ignore_foreign_data",
             "join",
             "tls_cert",
             "tls_key",

@@ -62,6 +62,19 @@ pub enum ConfigError {
         /// The line number and a description of the error.
         message: String,
     },
+    /// The configuration file belongs to etcd or ZooKeeper.
+    #[error(
+        "--config {file}: this is {format}; translate it with `holdfast config {command} {file}`",
+        file = path.display()
+    )]
+    Foreign {
+        /// The configuration file.
+        path: PathBuf,
+        /// A description of the file's format.
+        format: &'static str,
+        /// The subcommand of `holdfast config` that translates the file.
+        command: &'static str,
+    },
     /// Individually valid settings conflict with each other.
     #[error("{0}")]
     Conflict(String),

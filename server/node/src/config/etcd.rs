@@ -2,14 +2,16 @@
 
 use std::path::PathBuf;
 
+use support::address::{is_local, is_wildcard};
 use tls::IdentityFiles;
 
 use super::api_tls::{ApiTls, ApiTlsFiles};
+use super::listen::{ListenAddress, has_tls_url, scheme};
 
 /// The configuration of the port that serves etcd's API.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EtcdConfig {
-    /// The `host:port` to listen on. `None` disables the port.
+    /// The comma-separated addresses to listen on. `None` disables the port.
     pub listen: Option<String>,
     /// The node's name in the member list. `None` derives it from the node ID.
     pub name: Option<String>,
@@ -28,28 +30,37 @@ impl EtcdConfig {
     }
 
     /// Resolves the defaults that depend on other settings, and appends inconsistencies to
-    /// `conflicts`. `native` is the certificate and the client CA of the native port, and
-    /// `advertise` is that port's advertised address.
+    /// `conflicts`. `native` is the certificate and the client CA of the native port.
     pub(super) fn finish(
         &mut self,
         files: ApiTlsFiles,
         native: Option<(&IdentityFiles, &PathBuf)>,
-        advertise: &str,
         conflicts: &mut Vec<String>,
     ) {
         let Some(listen) = &self.listen else { return };
-        self.tls = files.finish("etcd", self.plaintext, native, conflicts);
-        if self.options.advertise.is_empty() {
-            let scheme = if self.tls.is_some() { "https" } else { "http" };
-            self.options.advertise = vec![format!("{scheme}://{}", reachable(listen, advertise))];
+        let is_plaintext = self.plaintext && !has_tls_url(listen);
+        self.tls = files.finish("etcd", is_plaintext, native, conflicts);
+    }
+}
+
+/// The default of `--etcd-advertise`: a URL for each address that other machines can reach, or for
+/// every address if all are on loopback. `advertise` is the native port's advertised address.
+pub(super) fn default_urls(addresses: &[ListenAddress<'_>], advertise: &str) -> Vec<String> {
+    let is_all_local = addresses.iter().all(|it| is_local(it.address));
+    let mut urls = Vec::new();
+    for listed in addresses.iter().filter(|it| is_all_local || !is_local(it.address)) {
+        let url = scheme(Some(listed.has_tls)).to_owned() + &reachable(listed.address, advertise);
+        if !urls.contains(&url) {
+            urls.push(url);
         }
     }
+    urls
 }
 
 /// Replaces a wildcard host in `listen` with the host of `advertise`.
 fn reachable(listen: &str, advertise: &str) -> String {
     match (listen.rsplit_once(':'), advertise.rsplit_once(':')) {
-        (Some((_, port)), Some((host, _))) if support::address::is_wildcard(listen) => {
+        (Some((_, port)), Some((host, _))) if is_wildcard(listen) => {
             format!("{host}:{port}")
         }
         _ => listen.to_owned(),

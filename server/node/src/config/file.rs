@@ -2,32 +2,37 @@
 
 use std::path::Path;
 
-use support::text;
+use support::text::{self, ReadError};
 use support::toml_syntax::{self, line_at};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
+use super::foreign::{etcd_equivalent, foreign_format};
 use super::layers::Layers;
 use super::origin::Origin;
 use super::settings::{SETTINGS, Setting};
 use super::variables::nearest;
 
-const ALLOWED: &str =
-    "an integer, a string, a boolean or, for peers, a table that maps IDs to addresses";
+const ALLOWED: &str = "an integer, a string or a boolean; a list may be an array of strings, \
+    and peers a table that maps IDs to addresses";
+
+const FILE_MIB_MAX: u32 = 16;
 
 /// Reads the file at `path` into `layers`.
 pub(super) fn apply(path: &Path, layers: &mut Layers) {
     let syntax = |message| ConfigError::Syntax { path: path.to_owned(), message };
-    let text = match std::fs::read(path).map(|bytes| text::decode(&bytes)) {
-        Ok(Ok(text)) => text,
-        Ok(Err(error)) => return layers.add_file_error(syntax(error.to_string())),
-        Err(source) => {
+    let text = match text::read(path, FILE_MIB_MAX) {
+        Ok(text) => text,
+        Err(ReadError::Io(source)) => {
             return layers.add_file_error(ConfigError::Read { path: path.to_owned(), source });
         }
+        Err(error) => return layers.add_file_error(syntax(error.to_string())),
     };
-    // TOML does not accept the CR line endings of classic Mac OS.
-    let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
+    if let Some((format, command)) = foreign_format(&text) {
+        let path = path.to_owned();
+        return layers.add_file_error(ConfigError::Foreign { path, format, command });
+    }
     let (table, errors) = DeTable::parse_recoverable(&text);
     let errors = toml_syntax::explain_errors(&text, &errors);
     let broken: Vec<usize> = errors.iter().map(|(line, _)| *line).collect();
@@ -62,7 +67,14 @@ impl File<'_> {
             return;
         }
         let origin = Origin::File { path: self.path.to_owned(), line };
-        match as_text(value) {
+        let text = match value.as_array().filter(|_| setting.is_list()) {
+            Some(items) => {
+                let items = items.iter().map(|item| item.get_ref().as_str());
+                items.collect::<Option<Vec<_>>>().map(|items| items.join(","))
+            }
+            None => as_text(value),
+        };
+        match text {
             Some(text) => layers.set(setting, origin, &text),
             None => layers.reject_value(setting, &origin, &shown(value), ALLOWED.to_owned()),
         }
@@ -74,7 +86,9 @@ impl File<'_> {
             return layers.add_file_error(ConfigError::UnknownKey { path, line, key, meant: None });
         }
         let known: Vec<String> = SETTINGS.iter().map(Setting::key).collect();
-        let meant = nearest(known.iter().map(String::as_str), &key.to_lowercase());
+        let equivalent = etcd_equivalent(&key.replace('_', "-")).and_then(Setting::by_flag);
+        let name = equivalent.map_or_else(|| key.to_lowercase(), Setting::key);
+        let meant = nearest(known.iter().map(String::as_str), &name);
         let setting = meant.and_then(Setting::by_key);
         let meant = meant.map(str::to_owned);
         layers.add_key_error(setting, ConfigError::UnknownKey { path, line, key, meant });

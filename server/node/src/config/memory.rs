@@ -27,14 +27,13 @@ pub fn default_memory_limits() -> MemoryLimits {
 
 /// Parses `--memory-max`: a size, which is a strict limit, or a percentage of the default limits.
 pub(super) fn parse_memory_limits(text: &str) -> Result<MemoryLimits, String> {
-    let limits = match text.strip_suffix('%') {
-        Some(percent) => {
-            let percent = percent.parse().ok().filter(|percent| (1..=100).contains(percent));
-            percent.map(|percent| share_of(default_memory_limits(), percent))
-        }
-        None => {
-            parse_bytes(text).ok().filter(|it| *it >= MEMORY_BYTES_MIN).map(MemoryLimits::strict)
-        }
+    let limits = if let Some(percent) = text.strip_suffix('%') {
+        let percent = percent.parse().ok().filter(|percent| (1..=100).contains(percent));
+        percent.map(|percent| share_of(default_memory_limits(), percent))
+    } else {
+        let bytes =
+            parse_bytes(text).map_err(|it| format!("{it}; or a percentage from 1% to 100%"))?;
+        (bytes >= MEMORY_BYTES_MIN).then(|| MemoryLimits::strict(bytes))
     };
     limits.ok_or_else(|| "a size of at least 256MiB, or a percentage from 1% to 100%".to_owned())
 }

@@ -2,28 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
 use engine::disk::offline::OfflineDisk;
 use replica::{HistoryLimits, MemoryLimits};
 use service::budget::Budget;
-use support::address::{check_address, is_local, is_name, wildcard_of};
-use support::units::{parse_bytes, parse_duration};
+use support::address::{is_local, is_name, parse_endpoint, wildcard_of};
+use support::units::parse_duration;
 
+use self::values::{memory, number, path, peers, size, switch};
 use super::api_tls::ApiTlsFiles;
-use super::etcd::EtcdConfig;
+use super::etcd::{EtcdConfig, default_urls};
+use super::listen::{PortKind, parse_list};
 use super::memory::{
     default_memory_limits, history_limits_for, log_cache_bytes, parse_memory_limits,
 };
 use super::tls_files::TlsFiles;
 use super::zookeeper::ZooKeeperConfig;
-use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
+use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NodeConfig};
 
 mod etcd;
 mod members;
+mod values;
 mod zookeeper;
 
 /// One setting of a node.
@@ -62,6 +63,12 @@ impl Setting {
         format!("HOLDFAST_{}", self.key().to_uppercase())
     }
 
+    /// Whether the value is a comma-separated list. Such a setting also takes a repeated flag and a
+    /// TOML array.
+    pub fn is_list(&self) -> bool {
+        self.value_name.ends_with(",…")
+    }
+
     /// Parses `value` and stores it in `draft`, the configuration being built. On failure, returns
     /// a description of the valid values.
     pub(super) fn set_in(&self, draft: &mut Draft, value: &str) -> Result<(), String> {
@@ -85,6 +92,8 @@ pub(super) struct Draft {
     config: NodeConfig,
     id: Option<u64>,
     peer_listen: Option<String>,
+    /// For each URL in `--peers`, whether it asks for TLS.
+    peer_schemes: Vec<bool>,
     advertise: Option<String>,
     slot_bytes: Option<u64>,
     checkpoint_interval_bytes: Option<u64>,
@@ -110,6 +119,7 @@ impl Default for Draft {
             metrics_listen: None,
             advertise: String::new(),
             data: PathBuf::from("holdfast-data"),
+            ignore_foreign_data: false,
             peers: BTreeMap::new(),
             join: false,
             replace_wiped_after: None,
@@ -149,6 +159,7 @@ impl Default for Draft {
             config,
             id: None,
             peer_listen: None,
+            peer_schemes: Vec::new(),
             advertise: None,
             slot_bytes: None,
             checkpoint_interval_bytes: None,
@@ -183,6 +194,7 @@ impl Draft {
         let first = config.peers.keys().next().copied();
         config.id = id.or(first).unwrap_or(config.id);
         config.tls = self.tls.finish(conflicts);
+        conflicts.extend(scheme_conflict(&self.peer_schemes, &config));
         if let Some(peer_listen) = peer_listen {
             config.peer_listen = peer_listen;
         } else if let Some(own) = config.peers.get(&config.id) {
@@ -192,10 +204,15 @@ impl Draft {
             // loopback address.
             config.peer_listen = if is_name(own) { wildcard_of(own) } else { own.clone() };
         }
-        config.advertise = advertise.unwrap_or_else(|| config.listen.clone());
+        config.advertise =
+            advertise.unwrap_or_else(|| config.main_address(PortKind::Client).to_owned());
         let native_tls = config.tls.as_ref().map(|tls| (&tls.identity, &tls.ca));
-        config.etcd.finish(self.etcd_tls, native_tls, &config.advertise, conflicts);
+        config.etcd.finish(self.etcd_tls, native_tls, conflicts);
         config.zookeeper.finish(self.zookeeper_tls, native_tls, conflicts);
+        if config.etcd.options.advertise.is_empty() {
+            let urls = default_urls(&config.addresses(PortKind::Etcd), &config.advertise);
+            config.etcd.options.advertise = urls;
+        }
         let slot_bytes = self.slot_bytes.or_else(|| slot_bytes_of(&config.data));
         if config.space_bytes_max > 0 {
             // Limit the default log file size to 1/32 of the quota, but not below 8 MiB. Space is
@@ -290,6 +307,20 @@ fn loopback_conflict(own: &str, config: &NodeConfig) -> Option<String> {
     ))
 }
 
+/// Returns a conflict message if a URL in `--peers` disagrees with the TLS settings.
+fn scheme_conflict(schemes: &[bool], config: &NodeConfig) -> Option<String> {
+    let message = match &config.tls {
+        None if schemes.contains(&true) => {
+            "--peers has a URL that asks for TLS: set --tls-cert, --tls-key and --tls-ca"
+        }
+        Some(tls) if schemes.contains(&false) && !tls.takes_both => {
+            "--peers has a URL that asks for plaintext, but --tls-cert enables TLS between peers"
+        }
+        Some(_) | None => return None,
+    };
+    Some(message.to_owned())
+}
+
 /// All settings of a node, in the order in which the help lists them.
 pub const SETTINGS: &[Setting] = &{
     const OF_PORTS: usize = etcd::SETTINGS.len() + zookeeper::SETTINGS.len();
@@ -315,38 +346,39 @@ const GENERAL: &[Setting] = &[
     },
     Setting {
         flag: "listen",
-        value_name: "ADDR",
-        help: "Address to listen on for client connections [default: 127.0.0.1:7400]",
-        set: |draft, text| check_address(text).map(|addr| draft.config.listen = addr),
+        value_name: "ADDR,…",
+        help: "Addresses to listen on for client connections [default: 127.0.0.1:7400]",
+        set: |draft, text| parse_list(text).map(|list| draft.config.listen = list),
     },
     Setting {
         flag: "peer-listen",
-        value_name: "ADDR",
-        help: "Address to listen on for peer connections [default: this node's address in --peers, \
-               or all interfaces on that port if the address is a host name; 127.0.0.1:7410 \
-               without --peers]",
-        set: |draft, text| check_address(text).map(|addr| draft.peer_listen = Some(addr)),
+        value_name: "ADDR,…",
+        help: "Addresses to listen on for peer connections [default: this node's address in \
+               --peers, or all interfaces on that port if the address is a host name; \
+               127.0.0.1:7410 without --peers]",
+        set: |draft, text| parse_list(text).map(|list| draft.peer_listen = Some(list)),
     },
     Setting {
         flag: "advertise",
         value_name: "ADDR",
-        help: "Address that this node advertises to clients [default: --listen]",
-        set: |draft, text| check_address(text).map(|addr| draft.advertise = Some(addr)),
+        help: "Address that this node advertises to clients [default: --listen; of several \
+               addresses, the first that is not loopback]",
+        set: |draft, text| parse_endpoint(text).map(|it| draft.advertise = Some(it.address)),
     },
     Setting {
         flag: "admin-listen",
-        value_name: "ADDR",
-        help: "Address of the admin HTTP server, which serves the web console at /, and /livez, \
+        value_name: "ADDR,…",
+        help: "Addresses of the admin HTTP server, which serves the web console at /, and /livez, \
                /readyz, /metrics and /status [default: disabled]",
-        set: |draft, text| check_address(text).map(|addr| draft.config.admin_listen = Some(addr)),
+        set: |draft, text| parse_list(text).map(|list| draft.config.admin_listen = Some(list)),
     },
     Setting {
         flag: "metrics-listen",
-        value_name: "ADDR",
-        help: "Address of an HTTP server for health probes and Prometheus. Unlike --admin-listen, \
-               it never uses TLS and serves neither /status nor other sensitive data [default: \
-               disabled]",
-        set: |draft, text| check_address(text).map(|addr| draft.config.metrics_listen = Some(addr)),
+        value_name: "ADDR,…",
+        help: "Addresses of an HTTP server for health probes and Prometheus. Unlike \
+               --admin-listen, it never uses TLS and serves neither /status nor other sensitive \
+               data [default: disabled]",
+        set: |draft, text| parse_list(text).map(|list| draft.config.metrics_listen = Some(list)),
     },
     Setting {
         flag: "data",
@@ -356,11 +388,18 @@ const GENERAL: &[Setting] = &[
         set: |draft, text| path(text).map(|dir| draft.config.data = dir),
     },
     Setting {
+        flag: "ignore-foreign-data",
+        value_name: "",
+        help: "Create an empty store even if --data is a data directory of etcd or ZooKeeper. The \
+               node neither reads nor changes their files",
+        set: |draft, text| switch(text).map(|is_set| draft.config.ignore_foreign_data = is_set),
+    },
+    Setting {
         flag: "peers",
         value_name: "ID=ADDR,…",
         help: "IDs and peer addresses of all nodes in the cluster, including this one. Use the \
                same list on every node [default: a single-node cluster]",
-        set: |draft, text| peers(text).map(|peers| draft.config.peers = peers),
+        set: |draft, text| peers(text).map(|it| (draft.config.peers, draft.peer_schemes) = it),
     },
     Setting {
         flag: "join",
@@ -495,7 +534,7 @@ const GENERAL: &[Setting] = &[
                of the default, which applies only while the system is short of memory. Near the \
                limit, the node first shrinks its caches, then compacts history, and then rejects \
                new data [default: the machine's memory or the cgroup limit; the caches \
-               stop growing at 1/2 or 3/4 of it]",
+               then grow only to half of the machine's memory, or 3/4 of the cgroup limit]",
         set: |draft, text| parse_memory_limits(text).map(|limits| draft.memory = Some(limits)),
     },
     Setting {
@@ -679,71 +718,6 @@ fn history(text: &str) -> Result<Option<HistoryLimits>, String> {
     let age = parse_duration(text).map_err(|allowed| format!("{allowed}; or `keep` or `auto`"))?;
     let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
     Ok(Some(HistoryLimits { age_ms, ..HistoryLimits::default() }))
-}
-
-/// Parses a boolean setting.
-fn switch(text: &str) -> Result<bool, String> {
-    text.parse().map_err(|_| "true or false".to_owned())
-}
-
-fn number<T: FromStr + PartialOrd + Display>(
-    text: &str,
-    allowed: RangeInclusive<T>,
-) -> Result<T, String> {
-    let parsed = text.parse().ok().filter(|number| allowed.contains(number));
-    parsed.ok_or_else(|| format!("an integer from {} to {}", allowed.start(), allowed.end()))
-}
-
-fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
-    let bytes = parse_bytes(text)?;
-    if allowed.contains(&bytes) {
-        return Ok(bytes);
-    }
-    Err(format!("a size from {} to {} bytes", allowed.start(), allowed.end()))
-}
-
-/// Parses a memory size.
-fn memory(text: &str) -> Result<usize, String> {
-    usize::try_from(size(text, 0..=1 << 40)?).map_err(|error| error.to_string())
-}
-
-/// Parses a path. Rejects control characters, surrounding quotes and a leading `~` or `$`, which a
-/// shell should have removed or expanded. With such a path, the node would start with an empty
-/// store in the wrong directory.
-fn path(text: &str) -> Result<PathBuf, String> {
-    let is_quoted = text.starts_with(['"', '\'']) && text.ends_with(['"', '\'']);
-    let expected = if text.is_empty() {
-        "a path"
-    } else if text.contains(char::is_control) {
-        "a valid path: it contains control characters, such as a Windows line ending"
-    } else if is_quoted {
-        "a valid path: remove the quotes, which would become part of the file name"
-    } else if text.starts_with(['~', '$']) {
-        "a valid path: only a shell expands ~ and $; write the full path"
-    } else {
-        return Ok(PathBuf::from(text));
-    };
-    Err(expected.to_owned())
-}
-
-fn peers(text: &str) -> Result<BTreeMap<u64, String>, String> {
-    let mut peers = BTreeMap::new();
-    for pair in text.split(',') {
-        let (id, addr) = pair
-            .split_once('=')
-            .ok_or_else(|| format!("a list `ID=ADDR,ID=ADDR,…`; `{pair}` has no `=`"))?;
-        let id = number(id.trim(), 1..=u64::MAX)
-            .map_err(|allowed| format!("a list `ID=ADDR,…`; the ID `{id}` is not {allowed}"))?;
-        let addr = check_address(addr.trim())
-            .map_err(|allowed| format!("a list `ID=ADDR,…`; `{addr}` is not {allowed}"))?;
-        if peers.insert(id, addr).is_some() {
-            return Err(format!("a list of distinct nodes; ID {id} appears twice"));
-        }
-    }
-    if peers.len() > NODES_MAX {
-        return Err(format!("a list of at most {NODES_MAX} nodes; it has {}", peers.len()));
-    }
-    Ok(peers)
 }
 
 /// Formats items as a comma-separated list, such as `1, 2, 3`.

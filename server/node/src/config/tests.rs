@@ -371,3 +371,38 @@ fn history_has_an_automatic_age_limit_unless_a_time_is_set() {
     assert!(is_automatic(&[]) && is_automatic(&[("history", "auto")]));
     assert!(!is_automatic(&[("history", "10m")]));
 }
+
+#[test]
+fn lists_are_strings_or_arrays_of_addresses_and_urls() {
+    let array = "listen = ['127.0.0.1:1', '[::1]:1', '10.0.0.1:1']\n\
+        etcd_listen = ['HTTP://localhost:2/', '[::]:3']\npeers = ['1=http://10.0.0.1:4']\nid = 1";
+    let string = "listen = '127.0.0.1:1, [::1]:1, 10.0.0.1:1'\n\
+        etcd_listen = 'http://localhost:2,[::]:3'\npeers = '1=10.0.0.1:4'\nid = 1";
+    let config = file(array, &[], &[]).unwrap();
+    assert_eq!(config, file(string, &[], &[]).unwrap());
+    assert_eq!(config.addresses(PortKind::Client).len(), 3);
+    assert_eq!(config.advertise, "10.0.0.1:1");
+    assert_eq!(config.etcd.options.advertise, ["http://10.0.0.1:3"]);
+    assert_rejected(file("listen = []", &[], &[]), &["listen in "]);
+    assert_rejected(file("data = ['a']", &[], &[]), &["data in "]);
+    assert_rejected(flags(&[("listen", "a:1,b")]), &["`b` is not", "the port is missing"]);
+    assert_rejected(flags(&[("listen", "a:1,a:1")]), &["--listen lists a:1 twice"]);
+}
+
+#[test]
+fn url_never_gets_another_transport_than_its_scheme_states() {
+    for kind in PortKind::ALL {
+        let flag = kind.flag().trim_start_matches('-');
+        assert_rejected(flags(&[(flag, "https://127.0.0.1:1")]), &[flag, "asks for TLS"]);
+    }
+    assert_rejected(flags(&[("id", "1"), ("peers", "1=https://a:1")]), &["asks for TLS"]);
+    let with_tls = |more: &[(&str, &str)]| {
+        flags(&[&[("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")], more].concat())
+    };
+    assert_rejected(with_tls(&[("listen", "http://a:1")]), &["asks for plaintext"]);
+    assert_rejected(with_tls(&[("id", "1"), ("peers", "1=http://a:1")]), &["asks for plaintext"]);
+    let mixed = [("zookeeper-listen", "a:1,tls://a:2"), ("zookeeper-plaintext", "true")];
+    let config = with_tls(&mixed).unwrap();
+    let addresses = config.addresses(PortKind::ZooKeeper);
+    assert_eq!(addresses.iter().map(|it| it.has_tls).collect::<Vec<_>>(), [false, true]);
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use support::address::is_wildcard;
 
+use super::listen::PortKind;
 use super::settings::join;
 use super::{FRAME_SLACK_BYTES, MIB, NODES_MAX, NodeConfig};
 
@@ -26,6 +27,7 @@ impl NodeConfig {
         self.check_peers(&mut violations);
         self.check_auto_add(&mut violations);
         self.check_addresses(&mut violations);
+        self.check_schemes(&mut violations);
         self.check_sizes(&mut violations);
         self.check_times(&mut violations);
         violations.0
@@ -81,6 +83,9 @@ impl NodeConfig {
             let taken = listeners[..at].iter().find(|(_, other)| other == address);
             violations.require(taken.is_none(), || {
                 let other = taken.map_or("", |(other, _)| other);
+                if other == *flag {
+                    return format!("{flag} lists {address} twice");
+                }
                 format!("{other} and {flag} are both {address}; use different ports")
             });
         }
@@ -93,15 +98,34 @@ impl NodeConfig {
         });
     }
 
-    /// The configured listen addresses, each with its flag.
-    pub fn listeners(&self) -> Vec<(&'static str, &str)> {
-        let always = [("--listen", &self.listen), ("--peer-listen", &self.peer_listen)];
-        let admin = self.admin_listen.iter().map(|address| ("--admin-listen", address));
-        let metrics = self.metrics_listen.iter().map(|address| ("--metrics-listen", address));
-        let etcd = self.etcd.listen.iter().map(|address| ("--etcd-listen", address));
-        let zookeeper = self.zookeeper.listen.iter().map(|address| ("--zookeeper-listen", address));
-        let all = always.into_iter().chain(admin).chain(metrics).chain(etcd).chain(zookeeper);
-        all.map(|(flag, address)| (flag, address.as_str())).collect()
+    /// Checks that each port can serve what the schemes of its URLs state. Only the etcd and
+    /// ZooKeeper ports can mix addresses with and without TLS.
+    fn check_schemes(&self, violations: &mut Violations) {
+        for kind in PortKind::ALL {
+            let native = (self.tls.is_some(), "set --tls-cert, --tls-key and --tls-ca");
+            let (is_configured, remedy) = match kind {
+                PortKind::Client | PortKind::Peer | PortKind::Admin => native,
+                PortKind::Metrics => (false, "it never has TLS; --admin-listen does"),
+                PortKind::Etcd => (self.etcd.tls.is_some(), "set --etcd-tls-cert and its key"),
+                PortKind::ZooKeeper => {
+                    (self.zookeeper.tls.is_some(), "set --zookeeper-tls-cert and its key")
+                }
+            };
+            let (flag, may_mix) =
+                (kind.flag(), matches!(kind, PortKind::Etcd | PortKind::ZooKeeper));
+            for listed in self.addresses(kind) {
+                let address = listed.address;
+                violations.require(!listed.has_tls || is_configured, || {
+                    format!("{flag}: the URL of {address} asks for TLS, but the port has no certificate: {remedy}")
+                });
+                violations.require(listed.has_tls || !is_configured || may_mix, || {
+                    format!(
+                        "{flag}: the URL of {address} asks for plaintext, but --tls-cert enables TLS \
+                         on all addresses of the port; remove the scheme"
+                    )
+                });
+            }
+        }
     }
 
     fn check_sizes(&self, violations: &mut Violations) {

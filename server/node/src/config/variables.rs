@@ -1,7 +1,9 @@
-//! Detects `HOLDFAST_*` environment variables that are not settings, which are usually typos.
+//! Detects environment variables that look like settings but have no effect: misspelled
+//! `HOLDFAST_*` variables, and etcd's.
 
 use std::ffi::{OsStr, OsString};
 
+use super::foreign::etcd_flag_of_variable;
 use super::settings::SETTINGS;
 
 const PREFIX: &str = "HOLDFAST_";
@@ -34,13 +36,16 @@ const NON_SETTINGS: [&str; 23] = [
     "INSTANCE_CREDENTIALS",
 ];
 
-/// Returns a warning for each `HOLDFAST_*` variable that the program does not recognize.
+/// Returns a warning for each `HOLDFAST_*` variable that the program does not recognize, and one
+/// for all `ETCD_*` variables that configure an etcd server.
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let ours: Vec<String> = SETTINGS.iter().map(|setting| setting.key().to_uppercase()).collect();
     let known = || ours.iter().map(String::as_str).chain(NON_SETTINGS);
+    let mut of_etcd = Vec::new();
     let mut warnings: Vec<String> = variables
         .filter_map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
+            of_etcd.extend(etcd_flag_of_variable(&name).map(|_| name.clone()));
             let rest = name.strip_prefix(PREFIX)?;
             if known().any(|known| known == rest) || is_service_variable(rest, &value) {
                 return None;
@@ -52,6 +57,13 @@ pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) 
         })
         .collect();
     warnings.sort_unstable();
+    if !of_etcd.is_empty() {
+        of_etcd.sort_unstable();
+        warnings.push(format!(
+            "holdfast ignores etcd's variables, here {}; `holdfast config from-etcd` translates them",
+            of_etcd.join(", ")
+        ));
+    }
     warnings
 }
 

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use tls::IdentityFiles;
 
 use super::api_tls::{ApiTls, ApiTlsFiles};
+use super::listen::has_tls_url;
 
 /// The configuration of the port that serves ZooKeeper's client protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ZooKeeperConfig {
-    /// The `host:port` to listen on. `None` disables the port.
+    /// The comma-separated addresses to listen on. `None` disables the port.
     pub listen: Option<String>,
     /// The TLS configuration. `None` makes the port plain TCP.
     pub tls: Option<ApiTls>,
@@ -30,10 +31,9 @@ impl ZooKeeperConfig {
         native: Option<(&IdentityFiles, &PathBuf)>,
         conflicts: &mut Vec<String>,
     ) {
-        if self.listen.is_none() {
-            return;
-        }
-        self.tls = files.finish("zookeeper", self.plaintext, native, conflicts);
+        let Some(listen) = &self.listen else { return };
+        let is_plaintext = self.plaintext && !has_tls_url(listen);
+        self.tls = files.finish("zookeeper", is_plaintext, native, conflicts);
         if self.tls_optional && self.tls.is_none() {
             conflicts
                 .push("--zookeeper-tls-optional requires TLS on the ZooKeeper port".to_owned());

@@ -4,10 +4,12 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use rustix::io::Errno;
+use service::incoming::Listener;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::error::NodeError;
-use crate::config::{NodeConfig, is_local};
+use crate::config::{ListenAddress, NodeConfig, PortKind, is_local};
+use crate::ports::Ports;
 
 /// Length of the kernel's queue of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
@@ -20,78 +22,108 @@ pub(super) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     address.to_socket_addrs().map(Iterator::collect)
 }
 
-/// One socket for each address of each listen setting.
-pub(super) struct Listeners {
-    pub(super) clients: Vec<TcpListener>,
-    pub(super) peers: Vec<TcpListener>,
-    /// The sockets of the admin port. Empty without `--admin-listen`.
-    pub(super) admin: Vec<TcpListener>,
-    /// The sockets of the metrics port. Empty without `--metrics-listen`.
-    pub(super) metrics: Vec<TcpListener>,
-    /// The sockets of the etcd port. Empty without `--etcd-listen`.
-    pub(super) etcd: Vec<TcpListener>,
-    /// The sockets of the ZooKeeper port. Empty without `--zookeeper-listen`.
-    pub(super) zookeeper: Vec<TcpListener>,
+/// The listening sockets of all ports.
+pub(super) struct Listeners(Vec<(Target, TcpListener)>);
+
+/// A resolved listen address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Target {
+    kind: PortKind,
+    at: SocketAddr,
+    has_tls: bool,
+    /// Whether `[::]` also covers IPv4. It does, unless the same port has an IPv4 address too.
+    is_dual_stack: bool,
 }
 
 impl Listeners {
     /// Binds all listeners. The node calls this before it writes any file, so that a port conflict
     /// leaves nothing on disk.
     pub(super) fn bind(config: &NodeConfig, look_up: LookUp<'_>) -> Result<Listeners, NodeError> {
-        let bind = |address: Option<&String>, flag: &'static str| {
-            let Some(address) = address else { return Ok(Vec::new()) };
-            let addresses = addresses(config, (address, flag), look_up)?;
-            let listeners = bind_all((address, flag), &addresses, listen_at)?;
-            for listener in &listeners {
-                let name = flag.trim_start_matches('-');
-                tracing::info!(listener = %name, address = %listener.local_addr()?, "listening");
+        let mut sockets = Vec::new();
+        for kind in PortKind::ALL {
+            for (target, socket) in bind_port(config, kind, look_up, &mut listen_at)? {
+                let name = kind.flag().trim_start_matches('-');
+                tracing::info!(listener = %name, address = %socket.local_addr()?, "listening");
+                sockets.push((target, socket));
             }
-            Ok::<_, NodeError>(listeners)
+        }
+        Ok(Listeners(sockets))
+    }
+
+    /// Removes the sockets of a port, and registers them with the current runtime. Returns `None`
+    /// if the port is disabled.
+    pub(super) fn take(&mut self, kind: PortKind, ports: &Ports) -> io::Result<Option<Listener>> {
+        let mut sockets = Vec::new();
+        for (target, socket) in self.0.extract_if(.., |(target, _)| target.kind == kind) {
+            let socket = tokio::net::TcpListener::from_std(socket)?;
+            sockets.push((socket, ports.of(kind, target.has_tls)));
+        }
+        Ok((!sockets.is_empty()).then(|| Listener::new(kind.name(), sockets)))
+    }
+
+    /// Duplicates the sockets of a port, which then stays bound when the duplicates are closed.
+    pub(super) fn duplicate(&self, kind: PortKind) -> io::Result<Vec<TcpListener>> {
+        let sockets = self.0.iter().filter(|(target, _)| target.kind == kind);
+        sockets.map(|(_, socket)| socket.try_clone()).collect()
+    }
+}
+
+impl Target {
+    /// Whether only one of two addresses can be bound.
+    fn collides_with(self, other: Target) -> bool {
+        let covers = |wide: Target, narrow: SocketAddr| {
+            let has_family = wide.at.is_ipv4() == narrow.is_ipv4() || wide.is_dual_stack;
+            wide.at.ip() == narrow.ip() || wide.at.ip().is_unspecified() && has_family
         };
-        Ok(Listeners {
-            clients: bind(Some(&config.listen), "--listen")?,
-            peers: bind(Some(&config.peer_listen), "--peer-listen")?,
-            admin: bind(config.admin_listen.as_ref(), "--admin-listen")?,
-            metrics: bind(config.metrics_listen.as_ref(), "--metrics-listen")?,
-            etcd: bind(config.etcd.listen.as_ref(), "--etcd-listen")?,
-            zookeeper: bind(config.zookeeper.listen.as_ref(), "--zookeeper-listen")?,
-        })
+        self.at.port() == other.at.port() && (covers(self, other.at) || covers(other, self.at))
     }
 }
 
 /// Predicts the errors of [`Listeners::bind`] without binding the configured ports. Conflicts with
 /// other processes are not detected.
 pub(super) fn dry_run(config: &NodeConfig, look_up: LookUp<'_>) -> Vec<NodeError> {
-    let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
-    let mut check = |(flag, address)| {
-        let addresses = addresses(config, (address, flag), look_up)?;
-        let usable = bind_all((address, flag), &addresses, |at| {
-            if let Some((other, _)) = taken.iter().find(|(_, other)| collide(at, *other)) {
-                return Err(io::Error::new(
-                    ErrorKind::AddrInUse,
-                    format!("{other} uses that port"),
-                ));
-            }
-            // Bind port 0 instead of the configured port. This tests whether the address belongs to
-            // this machine, and leaves the configured port free.
-            let mut probe = at;
-            probe.set_port(0);
-            listen_at(probe).map(|_| at)
-        })?;
-        taken.extend(usable.into_iter().map(|at| (flag, at)));
-        Ok(())
+    let mut taken: Vec<Target> = Vec::new();
+    let mut probe = |target: Target| {
+        if let Some(other) = taken.iter().find(|other| target.collides_with(**other)) {
+            let message = format!("{} uses that port", other.kind.flag());
+            return Err(io::Error::new(ErrorKind::AddrInUse, message));
+        }
+        // Bind port 0 instead of the configured port. This tests whether the address belongs to
+        // this machine, and leaves the configured port free.
+        let mut at = target.at;
+        at.set_port(0);
+        listen_at(Target { at, ..target }).map(|_| taken.push(target))
     };
-    config.listeners().into_iter().filter_map(|listener| check(listener).err()).collect()
+    let check = |kind| bind_port(config, kind, look_up, &mut probe).err();
+    PortKind::ALL.into_iter().filter_map(check).collect()
 }
 
-/// Whether two listen addresses conflict, so that only one of them can be bound. `[::]` covers IPv4
-/// too.
-fn collide(one: SocketAddr, other: SocketAddr) -> bool {
-    let covers = |wide: SocketAddr, narrow: SocketAddr| {
-        wide.ip() == narrow.ip()
-            || wide.ip().is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4())
-    };
-    one.port() == other.port() && (covers(one, other) || covers(other, one))
+/// Resolves the addresses of a port, and calls `bind` once for each distinct result.
+fn bind_port<T>(
+    config: &NodeConfig,
+    kind: PortKind,
+    look_up: LookUp<'_>,
+    bind: &mut impl FnMut(Target) -> io::Result<T>,
+) -> Result<Vec<(Target, T)>, NodeError> {
+    let mut resolved = Vec::new();
+    for listed in config.addresses(kind) {
+        resolved.push((listed, addresses(config, (listed.address, kind.flag()), look_up)?));
+    }
+    let all: Vec<SocketAddr> = resolved.iter().flat_map(|(_, found)| found).copied().collect();
+    let mut sockets: Vec<(Target, T)> = Vec::new();
+    for (ListenAddress { address, has_tls }, found) in resolved {
+        let added = bind_all((address, kind.flag()), &found, |at| {
+            let has_ipv4 = all.iter().any(|other| other.is_ipv4() && other.port() == at.port());
+            let target = Target { kind, at, has_tls, is_dual_stack: !has_ipv4 };
+            // A name and an IP address in one list may resolve to the same socket.
+            if sockets.iter().any(|(other, _)| *other == target) {
+                return Ok(None);
+            }
+            bind(target).map(|socket| Some((target, socket)))
+        })?;
+        sockets.extend(added.into_iter().flatten());
+    }
+    Ok(sockets)
 }
 
 /// Resolves a listen address, and checks that other machines can reach it.
@@ -143,7 +175,7 @@ fn addresses(
 fn bind_all<T>(
     (address, flag): (&str, &'static str),
     addresses: &[SocketAddr],
-    bind: impl Fn(SocketAddr) -> io::Result<T>,
+    mut bind: impl FnMut(SocketAddr) -> io::Result<T>,
 ) -> Result<Vec<T>, NodeError> {
     let failed = |source| NodeError::Listen { address: address.to_owned(), flag, source };
     let (mut bound, mut skipped) = (Vec::new(), Vec::new());
@@ -178,14 +210,14 @@ fn is_unavailable(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
 }
 
-/// Creates a listening socket. `[::]` also covers IPv4, regardless of the system default, and falls
-/// back to `0.0.0.0` on a machine without IPv6.
-fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+/// Creates a listening socket. A dual-stack `[::]` covers IPv4 regardless of the system default, and
+/// falls back to `0.0.0.0` on a machine without IPv6.
+fn listen_at(Target { at: address, is_dual_stack, .. }: Target) -> io::Result<TcpListener> {
     let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
     let listen = |address: SocketAddr| -> io::Result<TcpListener> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         if is_any && address.is_ipv6() {
-            socket.set_only_v6(false)?;
+            socket.set_only_v6(!is_dual_stack)?;
         }
         // Allow binding while connections of a previous process are still in `TIME_WAIT`.
         socket.set_reuse_address(true)?;
@@ -195,7 +227,7 @@ fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
         Ok(socket.into())
     };
     match listen(address) {
-        Err(error) if is_any && error.kind() != ErrorKind::AddrInUse => {
+        Err(error) if is_any && is_dual_stack && error.kind() != ErrorKind::AddrInUse => {
             listen((Ipv4Addr::UNSPECIFIED, address.port()).into())
         }
         result => result,
@@ -265,6 +297,26 @@ mod tests {
         let refused = peers_at("1=debian:7410,2=far:7410", &[("peer-listen", "nowhere:7410")]);
         let refused = refused.unwrap_err();
         assert!(refused.contains("nowhere:7410") && refused.contains("not known"), "{refused}");
+    }
+
+    fn targets(list: &str) -> Vec<Target> {
+        let config = config(&[("etcd-listen", list)]);
+        let bound = bind_port(&config, PortKind::Etcd, &hosts, &mut |_| Ok(())).unwrap();
+        bound.into_iter().map(|(target, ())| target).collect()
+    }
+
+    #[test]
+    fn address_that_a_list_names_twice_is_bound_once() {
+        assert_eq!(targets("localhost:1,127.0.0.1:1"), targets("127.0.0.1:1"));
+        assert_eq!(targets("localhost:1,127.0.0.1:2").len(), 2);
+    }
+
+    #[test]
+    fn ipv6_wildcard_leaves_ipv4_to_a_listed_ipv4_address() {
+        let [ipv6, ipv4] = targets("[::]:1,0.0.0.0:1").try_into().unwrap();
+        assert!(!ipv6.is_dual_stack && !ipv6.collides_with(ipv4));
+        let [alone, _] = targets("[::]:1,0.0.0.0:2").try_into().unwrap();
+        assert!(alone.is_dual_stack && alone.collides_with(ipv4));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use replica::membership::LocalMembership;
 use super::bootstrap::check_cluster_id;
 use super::error::NodeError;
 use super::listeners::{dry_run, look_up};
-use crate::config::{NodeConfig, unknown_variables};
+use crate::config::{NodeConfig, existing_data, unknown_variables};
 use crate::insecure_check::{self, Verdict};
 use crate::log_output;
 use crate::ports::{Ports, host_of};
@@ -64,8 +64,8 @@ impl Report {
     }
 }
 
-/// Runs the checks before a node starts: unknown environment variables, the log filter, ports that
-/// are open without TLS, and the certificates.
+/// Runs the checks before a node starts: unknown environment variables, the log filter, another
+/// system's data directory, ports that are open without TLS, and the certificates.
 pub fn check(config: &NodeConfig) -> Report {
     let mut issues = Vec::new();
     let mut add = |check, severity, message: String, hint: &str| {
@@ -80,6 +80,22 @@ pub fn check(config: &NodeConfig) -> Report {
     }
     if let Err(error) = log_output::filter() {
         add("settings", Severity::Fatal, error, "set it to error, warn, info or debug");
+    }
+    let is_new = !config.data.join("META").exists();
+    if is_new
+        && !config.ignore_foreign_data
+        && let Some((system, import)) = existing_data(&config.data)
+    {
+        let message = format!(
+            "{} is a data directory of {system}, which holdfast cannot open; the node would start \
+             without any data",
+            config.data.display()
+        );
+        let hint = format!(
+            "start the node with another --data, then {import}; --ignore-foreign-data creates an \
+             empty store beside {system}'s files"
+        );
+        add("data", Severity::Fatal, message, &hint);
     }
     let make = "`holdfast cert --help` shows how to create certificates for --tls-cert, --tls-key \
         and --tls-ca";
@@ -122,7 +138,7 @@ pub fn check(config: &NodeConfig) -> Report {
             add("certificate", Severity::Error, problem.error.to_string(), &replace);
         }
     }
-    Report { issues, ports, is_new: !config.data.join("META").exists() }
+    Report { issues, ports, is_new }
 }
 
 /// Predicts the errors that a node would get when it binds its addresses and opens its data

@@ -148,11 +148,8 @@ impl Startup {
             self.client_side.peer_traffic.clone(),
         );
         if !self.stop_requested.load(Ordering::Relaxed) {
-            // Start one accept task per peer listener. Each task also starts the tasks that dial
-            // peers, but even with several listeners, each peer gets at most one dial task.
-            for listener in self.peers {
-                tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
-            }
+            let sockets = self.peers.into_iter().map(TcpListener::from_std);
+            tokio::spawn(Arc::clone(&links).serve(sockets.collect::<Result<_, _>>()?));
         }
         *self.phase.write() = Phase::Founding(Arc::clone(&gate));
         // Report readiness to the service manager now, although the node cannot serve requests yet.

@@ -10,6 +10,7 @@ use replica::bootstrap::LocalNode;
 use replica::membership::{InitialMembership, Member, MemberInfo};
 use replica::peer_message::{PeerMessage, encode, keep_alive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::*;
 
@@ -62,8 +63,8 @@ async fn moved_peer_is_linked_at_its_configured_address_and_receives_messages() 
     let moved = MemberInfo { member: member(2), address: old_address, becomes_voter: false };
     let table = one.founder.lock().view().unwrap().roster.with(moved);
     one.members(LogIndex(9), &table, table.clone());
-    tokio::spawn(Arc::clone(&one).run(listen().await.0));
-    tokio::spawn(Arc::clone(&two).run(new));
+    tokio::spawn(Arc::clone(&one).serve(vec![listen().await.0]));
+    tokio::spawn(Arc::clone(&two).serve(vec![new]));
     drop(old.accept().await.unwrap());
     let [Input::PeerUp { peer, link, .. }] = inputs(&one).await[..] else { panic!("no link") };
     assert!(matches!(inputs(&two).await[..], [Input::PeerUp { peer: NodeId(1), .. }]));
@@ -90,7 +91,7 @@ async fn idle_link_sends_a_keep_alive() {
         let to = to.me();
         encode(&PeerMessage::Hello(from.founder.lock().hello(to, ""))).concat()
     };
-    tokio::spawn(Arc::clone(&two).run(listener));
+    tokio::spawn(Arc::clone(&two).serve(vec![listener]));
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(&hello(&one, &two)).await.unwrap();
     // The version and the first ping come before the keep-alive, and have its size.
@@ -121,7 +122,7 @@ async fn new_link_is_published_while_the_link_manager_is_locked() {
     let waker = Waker::from(Arc::new(Observer(Arc::clone(&one), sender)));
     let mut filled = pin!(one.inbox.filled());
     assert!(filled.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-    tokio::spawn(Arc::clone(&one).run(listen().await.0));
-    tokio::spawn(two.run(listener));
+    tokio::spawn(Arc::clone(&one).serve(vec![listen().await.0]));
+    tokio::spawn(two.serve(vec![listener]));
     assert_eq!(timeout(TIMEOUT, seen.recv()).await.unwrap(), Some((true, true)));
 }

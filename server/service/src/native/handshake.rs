@@ -7,13 +7,12 @@ use bytes::BytesMut;
 use protocol::{
     Error, ErrorCode, Frame, FrameError, HANDSHAKE_BODY_BYTES_MAX, Hello, Welcome, frame,
 };
-use tls::{Arrival, Port, Stream};
+use tls::{Arrival, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::incoming::Incoming;
 use crate::service::Service;
-use crate::socket;
 
 /// The time limit for each step of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,18 +34,15 @@ impl Service {
 
 /// Performs the TLS handshake if the port has TLS. A client that omits required TLS gets an error
 /// in plaintext, and the result is `None`.
-pub async fn accept_tls(stream: TcpStream, port: &Port) -> io::Result<Option<Stream>> {
-    socket::prepare(&stream)?;
-    match timeout(HANDSHAKE_TIMEOUT, port.accept(stream)).await {
-        Ok(Ok(Arrival::Taken(stream))) => Ok(Some(stream)),
-        Ok(Ok(Arrival::Bare(stream))) => {
+pub async fn accept_tls(incoming: Incoming) -> io::Result<Option<Stream>> {
+    match incoming.handshake().await? {
+        Arrival::Taken(stream) => Ok(Some(stream)),
+        Arrival::Bare(stream) => {
             let message = "this port requires TLS: give the client the cluster's CA certificate \
                 (--cacert) and a client certificate";
             let error = Error::not_done(ErrorCode::Unauthenticated, message);
             reject(Stream::Plain(stream), error).await.map(|()| None)
         }
-        Ok(Err(error)) => Err(error),
-        Err(_) => Ok(None),
     }
 }
 

@@ -3,25 +3,28 @@
 use std::time::Duration;
 
 use protocol::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
-use support::address::check_address;
+use support::address::parse_endpoint;
 use support::units::parse_duration;
 
-use super::{Setting, number, path, size, switch};
+use super::Setting;
+use super::values::{number, path, size, switch};
+use crate::config::listen::{parse_list, scheme};
 
 /// The settings of the etcd port, in the order in which the help lists them.
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "etcd-listen",
-        value_name: "ADDR",
-        help: "Address to listen on for etcd clients: gRPC, the JSON gateway and etcd's HTTP \
-               routes [default: disabled]",
-        set: |draft, text| check_address(text).map(|addr| draft.config.etcd.listen = Some(addr)),
+        value_name: "ADDR,…",
+        help: "Addresses or URLs to listen on for etcd clients: gRPC, the JSON gateway and etcd's \
+               HTTP routes. An http:// address has no TLS [default: disabled]",
+        set: |draft, text| parse_list(text).map(|list| draft.config.etcd.listen = Some(list)),
     },
     Setting {
         flag: "etcd-advertise",
         value_name: "URL,…",
         help: "URLs at which etcd clients reach this node, as the member list reports them \
-               [default: --etcd-listen, with the host of --advertise in place of a wildcard]",
+               [default: --etcd-listen, without loopback addresses if it has others, and with the \
+               host of --advertise in place of a wildcard]",
         set: |draft, text| urls(text).map(|urls| draft.config.etcd.options.advertise = urls),
     },
     Setting {
@@ -78,8 +81,9 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "etcd-plaintext",
         value_name: "",
-        help: "Serve the etcd port without TLS, even on a non-loopback address or with --tls-cert. \
-               Until authentication is enabled, anyone who can reach the port has full access",
+        help: "Serve the etcd port without TLS, even on a non-loopback address or with --tls-cert; \
+               https:// addresses keep TLS. Until authentication is enabled, anyone who can reach \
+               the port has full access",
         set: |draft, text| switch(text).map(|plaintext| draft.config.etcd.plaintext = plaintext),
     },
     Setting {
@@ -150,10 +154,10 @@ fn token_ttl(text: &str) -> Result<Duration, String> {
 /// Parses a comma-separated list of `http://HOST:PORT` or `https://HOST:PORT`.
 fn urls(text: &str) -> Result<Vec<String>, String> {
     let url = |url: &str| {
-        let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        address.and_then(|address| check_address(address).ok()).map(|_| url.to_owned())
+        let endpoint = parse_endpoint(url).ok().filter(|it| it.wants_tls.is_some())?;
+        Some(scheme(endpoint.wants_tls).to_owned() + &endpoint.address)
     };
-    let urls: Option<_> = text.split(',').map(|it| url(it.trim())).collect();
+    let urls: Option<_> = text.split(',').map(url).collect();
     let allowed = "a list of URLs such as https://db-1.example.org:2379, of at most 2048 bytes";
     urls.filter(|_| text.len() <= 2_048).ok_or_else(|| allowed.to_owned())
 }

@@ -1,22 +1,22 @@
 //! The settings of the ZooKeeper port.
 
 use protocol::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
-use support::address::check_address;
-use support::units::parse_duration;
+use support::text::{self, ReadError};
+use support::units::{parse_bytes, parse_duration};
 use zookeeper::{Ensemble, SaslUsers};
 
-use super::{Setting, path, size, switch};
+use super::Setting;
+use super::values::{path, peers, size, switch};
+use crate::config::listen::parse_list;
 
 /// The settings of the ZooKeeper port, in the order in which the help lists them.
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "zookeeper-listen",
-        value_name: "ADDR",
-        help: "Address to listen on for ZooKeeper clients and four-letter words [default: \
-               disabled]",
-        set: |draft, text| {
-            check_address(text).map(|address| draft.config.zookeeper.listen = Some(address))
-        },
+        value_name: "ADDR,…",
+        help: "Addresses to listen on for ZooKeeper clients and four-letter words. A tls:// \
+               address always has TLS [default: disabled]",
+        set: |draft, text| parse_list(text).map(|list| draft.config.zookeeper.listen = Some(list)),
     },
     Setting {
         flag: "zookeeper-tls-cert",
@@ -47,7 +47,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         flag: "zookeeper-plaintext",
         value_name: "",
         help: "Serve the ZooKeeper port without TLS, even on a non-loopback address or with \
-               --tls-cert",
+               --tls-cert; tls:// addresses keep TLS",
         set: |draft, text| switch(text).map(|is_set| draft.config.zookeeper.plaintext = is_set),
     },
     Setting {
@@ -125,8 +125,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         help: "The ZooKeeper ports of all nodes, to list in /zookeeper/config; Curator replaces \
                its connect string with them [default: none]",
         set: |draft, text| {
-            super::peers(text)
-                .map(|it| draft.config.zookeeper.options.ensemble = Ensemble::new(&it))
+            peers(text).map(|(it, _)| draft.config.zookeeper.options.ensemble = Ensemble::new(&it))
         },
     },
     Setting {
@@ -135,9 +134,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         help: "Maximum size of a ZooKeeper request, from 64 to 4MiB; ZooKeeper's jute.maxbuffer \
                [default: 1048575]",
         set: |draft, text| {
-            let bytes = usize::try_from(size(text, 64..=4 << 20)?).expect("at most 4 MiB");
-            draft.config.zookeeper.options.packet_bytes_max = bytes;
-            Ok(())
+            packet_bytes(text).map(|bytes| draft.config.zookeeper.options.packet_bytes_max = bytes)
         },
     },
     Setting {
@@ -169,9 +166,22 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
 ];
 
+fn packet_bytes(text: &str) -> Result<usize, String> {
+    parse_bytes(text)?;
+    let bytes = size(text, 64..=4 << 20).map_err(|_| {
+        "a size from 64 bytes to 4MiB: the log stores a request with its client's identities, in at \
+         most 8MiB, so a larger jute.maxbuffer has no equivalent"
+    })?;
+    Ok(usize::try_from(bytes).expect("at most 4 MiB"))
+}
+
 fn sasl_users(file: &str) -> Result<SaslUsers, String> {
     let expected = |problem| format!("a file with one NAME:PASSWORD per line ({problem})");
-    let text = std::fs::read_to_string(path(file)?).map_err(|error| expected(error.to_string()))?;
+    let text = text::read(&path(file)?, 16).map_err(|error| {
+        // The description of an encoding error would quote a byte of a password.
+        let is_encoding = matches!(error, ReadError::Encoding(_));
+        expected(if is_encoding { "save the file as UTF-8".to_owned() } else { error.to_string() })
+    })?;
     text.parse().map_err(expected)
 }
 

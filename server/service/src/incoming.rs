@@ -1,0 +1,97 @@
+//! Accepts TCP connections and performs the TLS handshake, for every port of a node.
+//!
+//! The module knows nothing of a port's protocol or of its connection limit.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tls::{Arrival, Port};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use crate::{audit, socket};
+
+/// Backoff after a failed accept. A shortage of file descriptors lasts until connections close.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// The time limit for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The listening sockets of one port, each with its TLS configuration.
+#[derive(Debug)]
+pub struct Listener {
+    name: &'static str,
+    sockets: Vec<(TcpListener, Port)>,
+}
+
+/// An accepted connection, before its TLS handshake.
+#[derive(Debug)]
+pub struct Incoming {
+    stream: TcpStream,
+    from: SocketAddr,
+    port: Port,
+}
+
+impl Listener {
+    /// Creates a listener. `name` identifies the port in log lines.
+    pub fn new(name: &'static str, sockets: Vec<(TcpListener, Port)>) -> Listener {
+        Listener { name, sockets }
+    }
+
+    /// Waits for a connection on any socket, and retries after errors. Never returns if the
+    /// listener has no socket. This function is cancel safe.
+    pub async fn accept(&mut self) -> Incoming {
+        loop {
+            // Rotate the sockets, so that a busy one does not starve the others.
+            let shift = self.sockets.len().min(1);
+            self.sockets.rotate_left(shift);
+            match poll_fn(|context| self.poll_accept(context)).await {
+                Ok(incoming) => return incoming,
+                Err(error) => {
+                    tracing::warn!(%error, door = self.name, "cannot accept a connection");
+                    sleep(ACCEPT_BACKOFF).await;
+                }
+            }
+        }
+    }
+
+    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<Incoming>> {
+        let mut polls = self.sockets.iter().map(|(socket, port)| {
+            let accepted = socket.poll_accept(context);
+            accepted.map_ok(|(stream, from)| Incoming::new(stream, from, port.clone()))
+        });
+        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    }
+}
+
+impl Incoming {
+    pub(crate) fn new(stream: TcpStream, mut from: SocketAddr, port: Port) -> Incoming {
+        from.set_ip(from.ip().to_canonical());
+        Incoming { stream, from, port }
+    }
+
+    /// The client's address. An IPv4 client of a dual-stack socket has its IPv4 address.
+    pub fn remote_address(&self) -> SocketAddr {
+        self.from
+    }
+
+    /// The connection's socket.
+    pub fn socket(&self) -> &TcpStream {
+        &self.stream
+    }
+
+    /// Sets the socket options, and performs the TLS handshake if the port has TLS. A refused
+    /// handshake is written to the audit log.
+    pub async fn handshake(self) -> io::Result<Arrival> {
+        let Incoming { stream, from, port } = self;
+        socket::prepare(&stream)?;
+        // Box the future, so that the handshake's memory is freed when the handshake completes.
+        let arrival = timeout(HANDSHAKE_TIMEOUT, Box::pin(port.accept(stream))).await?;
+        if let Some(reason) = arrival.as_ref().err().and_then(tls::refusal) {
+            audit::rejected("nobody", format_args!("connection from {from}: {reason}"));
+        }
+        arrival
+    }
+}
