@@ -16,6 +16,11 @@ pub(super) fn text(plan: &Plan, cluster_dir: &ClusterDir, nodes: &Nodes) -> Stri
     let holdfast = shell::word(program());
     let endpoints = plan.client_addresses().join(",");
     let admin = plan.admin_address(1);
+    let others = plan.ids().skip(1).map(|id| format!(" http://{}/", plan.admin_address(id)));
+    let others = match others.collect::<Vec<_>>().concat() {
+        urls if urls.is_empty() => urls,
+        urls => format!("Consoles of the other nodes:{urls}\n"),
+    };
     let addresses = |api| {
         let addresses: Vec<String> =
             plan.ids().filter_map(|id| plan.api_address(api, id)).collect();
@@ -43,7 +48,7 @@ Try it in another terminal:
   {holdfast} status
 {etcdctl}{zookeeper_cli}
 Web console: http://{admin}/
-Prometheus metrics: http://{admin}/metrics
+{others}Prometheus metrics: http://{admin}/metrics
 
 Data and logs: {} ({fate}). Ctrl-C stops the cluster.
 To test failover, kill a node: {}.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ctl::outcome::Failure;
 use node::config::NODES_MAX;
+use support::text::counted;
 use tempfile::TempDir;
 
 /// The default number of nodes.
@@ -46,8 +47,8 @@ impl ClusterDir {
         match wanted {
             Some(wanted) if wanted != existing => {
                 let path = self.path.display();
-                let message =
-                    format!("--nodes {wanted}: {path} contains a cluster of {existing} nodes");
+                let existing = counted(existing, "node");
+                let message = format!("--nodes {wanted}: {path} contains a cluster of {existing}");
                 Err(Failure::usage(message).hint("omit --nodes, or choose another --dir"))
             }
             _ => Ok(existing),

@@ -8,6 +8,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
 use node::force_new_cluster::{self, ConversionError, NewCluster};
 use serde_json::json;
+use support::text::counted;
 
 use super::offline::check_data_dir;
 use super::owner::OwnerArgs;
@@ -71,8 +72,9 @@ pub(super) fn run(args: &ForceNewClusterArgs) -> Result<Exit, Failure> {
 }
 
 fn report(NewCluster { node, cluster, last, keys, revision }: &NewCluster) -> Report {
+    let count = counted(*keys, "key");
     let plain = format!(
-        "node {node} is now the only member of cluster {cluster}, with {keys} keys as of log \
+        "node {node} is now the only member of cluster {cluster}, with {count} as of log \
          entry {last}; revisions and fencing tokens continue from {revision}\n\
          start the node with its usual flags, and it becomes the leader; to add nodes, start them \
          with --join and run `holdfast member add`"

@@ -6,6 +6,7 @@ use client::{MemberStatus, Members};
 use ctl::output::notice;
 use indicatif::{ProgressBar, ProgressStyle};
 use protocol::PeerState;
+use support::text::counted;
 use tokio::time::Instant;
 
 /// How long a node may stay disconnected before a warning. A newly added node connects well within
@@ -40,7 +41,7 @@ impl Progress {
             }
             Some(member) if member.peer.lag_entries > 0 => {
                 let (has, lacks) = (member.peer.match_index, member.peer.lag_entries);
-                format!("node {node}: replicated {has} of {} entries", has + lacks)
+                format!("node {node}: replicated {has} of {}", counted(has + lacks, "entry"))
             }
             Some(_) if members.changing => format!("node {node}: becoming a voter"),
             Some(_) => format!("node {node}: caught up"),
