@@ -18,5 +18,6 @@ pub mod peer;
 pub mod ports;
 pub mod shutdown;
 mod system_memory;
+pub mod translate;
 
 pub use lifecycle::{Ids, NodeError, force_new_cluster, preflight, run, run_with};

@@ -1,4 +1,7 @@
-//! `holdfast config`: validates or prints a node's configuration without starting the node.
+//! `holdfast config`: validates, prints or translates a node's configuration without starting the
+//! node.
+
+mod translate;
 
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
@@ -17,21 +20,25 @@ use super::settings::ConfigArgs;
 const LONG_ABOUT: &str = "\
 Validates or prints the configuration that `holdfast serve` would use, without starting a node.
 
-Both subcommands take the same file, environment variables and flags as `serve`. `check` reports \
+`check` and `print` take the same file, environment variables and flags as `serve`. `check` reports \
 every error, with its location and the allowed values, and exits with code 2 if there are any. \
 `print` writes the effective configuration as a file for --config, with the source of each value.
 
 `check` runs the same validation as `serve`, and verifies the certificates as clients and peers \
 do. A listen address that this machine does not have is only a warning, so that a file can be \
-checked on another machine.";
+checked on another machine.
+
+`from-etcd` and `from-zookeeper` translate the configuration of an existing deployment.";
 
 const AFTER_HELP: &str = "\
 Examples:
   holdfast config check --config /etc/holdfast.toml        validate before a restart
   holdfast config print --config /etc/holdfast.toml        show the effective configuration
-  holdfast config print --id 1 --data /var/lib/holdfast > holdfast.toml";
+  holdfast config print --id 1 --data /var/lib/holdfast > holdfast.toml
+  holdfast config from-etcd /etc/default/etcd > holdfast.toml
+  holdfast config from-zookeeper zoo.cfg > holdfast.toml";
 
-/// Validate or print a node's configuration
+/// Validate, print or translate a node's configuration
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 pub struct Args {
@@ -45,6 +52,9 @@ enum Action {
     Check(Box<ActionArgs>),
     /// Print the effective configuration and the source of each value
     Print(Box<ActionArgs>),
+    FromEtcd(translate::EtcdArgs),
+    #[command(name = "from-zookeeper")]
+    FromZooKeeper(translate::ZooKeeperArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -57,21 +67,22 @@ struct ActionArgs {
 
 /// Runs `holdfast config`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let (Action::Check(action) | Action::Print(action)) = &args.action;
-    let loaded = action.settings.load()?;
-    let mut output = Output::stdout();
-    match args.action {
-        Action::Check(_) => {
-            let warnings = check(&loaded.config)?;
-            output.line(&summary(&loaded.config, &warnings, action.output.format))?;
+    match &args.action {
+        Action::Check(action) => {
+            let config = action.settings.load()?.config;
+            let warnings = check(&config)?;
+            Output::stdout().line(&summary(&config, &warnings, action.output.format))?;
         }
-        Action::Print(_) => {
+        Action::Print(action) => {
+            let loaded = action.settings.load()?;
             unknown_variables(std::env::vars_os()).iter().for_each(warn);
             match action.output.format {
-                Format::Plain => output.write(loaded.to_file().as_bytes())?,
-                Format::Json => output.json(&loaded.to_json())?,
+                Format::Plain => Output::stdout().write(loaded.to_file().as_bytes())?,
+                Format::Json => Output::stdout().json(&loaded.to_json())?,
             };
         }
+        Action::FromEtcd(args) => return translate::from_etcd(args),
+        Action::FromZooKeeper(args) => return translate::from_zookeeper(args),
     }
     Ok(Exit::Done)
 }

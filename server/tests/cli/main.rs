@@ -33,6 +33,7 @@ mod support;
 mod systemd;
 mod tables;
 mod tls;
+mod translate;
 mod txn;
 mod unfinished;
 mod usage;

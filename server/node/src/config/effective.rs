@@ -135,7 +135,7 @@ fn size(bytes: u64) -> String {
 }
 
 /// Converts a value in flag syntax to a TOML literal.
-fn literal(value_text: &str) -> String {
+pub(crate) fn literal(value_text: &str) -> String {
     let number = value_text.parse::<i64>().ok().filter(|number| number.to_string() == value_text);
     match (number, value_text) {
         (Some(number), _) => number.to_string(),

@@ -147,7 +147,8 @@ pub(crate) fn etcd_flag_of_variable(variable: &str) -> Option<String> {
     is_etcd_flag(name).then(|| name.to_owned())
 }
 
-fn is_etcd_flag(name: &str) -> bool {
+/// Whether etcd's server has a flag of this name.
+pub(crate) fn is_etcd_flag(name: &str) -> bool {
     etcd_equivalent(name).is_some() || etcd_absence(name).is_some()
 }
 
