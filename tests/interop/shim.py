@@ -1,18 +1,18 @@
-"""Starts holdfast from etcd's flags. It only translates flags and answers no request.
+"""Starts holdfast from etcd's flags. `holdfast config from-etcd` translates them; the shim answers no request.
 
 usage: shim.py HOLDFAST STATE_DIRECTORY [ETCD_FLAG...]
 
 The process becomes holdfast, so that signals reach the server itself. A child prints the line that etcd logs when it is ready.
-A flag that is not listed here is an error.
+The shim adds only what a test cluster needs: private addresses, the IDs of members that join, and generated certificates.
 """
 
 import fcntl
 import os
-import re
 import socket
 import subprocess
 import sys
 import time
+import tomllib
 from pathlib import Path
 
 VERSION = "3.7.4"
@@ -21,37 +21,8 @@ READY_LINE = "ready to serve client requests"
 NATIVE_HOST, METRICS_HOST = "127.0.0.2", "127.0.0.3"
 # The longest time that a new member waits for its peers to listen; a test may start them later or never.
 PEER_WAIT_S = 5
-RENAMED = {
-    "name": "etcd-name",
-    "data-dir": "data",
-    "advertise-client-urls": "etcd-advertise",
-    "cert-file": "etcd-tls-cert",
-    "key-file": "etcd-tls-key",
-    "trusted-ca-file": "etcd-tls-ca",
-    "peer-cert-file": "tls-cert",
-    "peer-key-file": "tls-key",
-    "peer-trusted-ca-file": "tls-ca",
-    "max-request-bytes": "etcd-request-bytes-max",
-    "max-txn-ops": "etcd-txn-ops-max",
-    "max-concurrent-streams": "etcd-streams-max",
-    "quota-backend-bytes": "etcd-quota-bytes",
-    "watch-progress-notify-interval": "etcd-watch-progress-interval",
-    "heartbeat-interval": "heartbeat-ms",
-    "election-timeout": "election-timeout-ms",
-}
-# These flags tune etcd's storage, logs, password hashing or internal features, or ask for what holdfast always does.
-IGNORED = {
-    "bcrypt-cost",
-    "compaction-batch-limit",
-    "compaction-sleep-interval",
-    "enable-grpc-gateway",
-    "feature-gates",
-    "initial-cluster-token",
-    "log-level",
-    "peer-client-cert-auth",
-    "snapshot-catchup-entries",
-    "snapshot-count",
-}
+# The suites use a CA without --client-cert-auth, and client certificates without TLS between peers.
+ACCEPTED_WEAKER = "client-cert-auth,listen-peer-urls"
 
 Flags = dict[str, str]
 
@@ -71,22 +42,6 @@ def address(urls: str) -> str:
     return urls.split(",")[0].partition("://")[2]
 
 
-def listeners(flags: Flags) -> Flags:
-    urls = flags.pop("listen-client-urls")
-    port = address(urls).rpartition(":")[2]
-    settings = {
-        "etcd-listen": address(urls),
-        "peer-listen": address(flags.pop("listen-peer-urls")),
-        "listen": f"{NATIVE_HOST}:{port}",
-        "metrics-listen": f"{METRICS_HOST}:{port}",
-    }
-    if "," in urls or not urls.startswith("http"):
-        sys.exit(f"shim: holdfast has one etcd port, on TCP, and cannot listen on {urls}")
-    if urls.startswith("http://"):
-        settings["etcd-plaintext"] = "true"
-    return settings
-
-
 def has_data(directory: str) -> bool:
     data = Path(directory)
     return data.is_dir() and any(data.iterdir())
@@ -94,9 +49,9 @@ def has_data(directory: str) -> bool:
 
 def membership(flags: Flags, state: Path) -> Flags:
     """Numbers the initial members from 1. A member that joins gets the next ID, as MemberAdd has reserved it."""
-    own = address(flags.pop("initial-advertise-peer-urls"))
-    peers = [address(member.partition("=")[2]) for member in flags.pop("initial-cluster").split(",")]
-    is_joining = flags.pop("initial-cluster-state", "new") == "existing"
+    own = address(flags["initial-advertise-peer-urls"])
+    peers = [address(member.partition("=")[2]) for member in flags["initial-cluster"].split(",")]
+    is_joining = flags.get("initial-cluster-state", "new") == "existing"
     if not has_data(flags["data-dir"]):
         if is_joining:
             highest = max(int(path.read_text()) for peer in peers if (path := state / f"{peer}.id").exists())
@@ -130,32 +85,25 @@ def generated_certificate(state: Path) -> tuple[str, str, str]:
     return certificate, key, ca
 
 
-def security(flags: Flags, state: Path) -> Flags:
-    settings: Flags = {}
+def translate(holdfast: str, flags: Flags, state: Path) -> Path:
+    """Writes the member's configuration file, and returns its path."""
     if flags.pop("auto-tls", None):
         flags["cert-file"], flags["key-file"], _ = generated_certificate(state)
     if flags.pop("peer-auto-tls", None):
         flags["peer-cert-file"], flags["peer-key-file"], flags["peer-trusted-ca-file"] = generated_certificate(state)
-    # etcd requires client certificates as soon as it has a CA.
-    is_required = flags.pop("client-cert-auth", None) or "trusted-ca-file" in flags
-    if "cert-file" in flags:
-        settings["etcd-client-certs"] = "required" if is_required else "off"
-    if ttl := flags.pop("auth-token-ttl", None):
-        settings["etcd-token-ttl"] = f"{ttl}s"
-    if jwt_ttl := re.search(r"\bttl=(\w+)", flags.pop("auth-token", "")):
-        settings["etcd-token-ttl"] = jwt_ttl[1]
-    return settings
-
-
-def translate(flags: Flags, state: Path) -> Flags:
-    settings = listeners(flags) | membership(flags, state) | security(flags, state)
+    port = address(flags["listen-client-urls"]).rpartition(":")[2]
     # Small log files keep the data directories, which are on tmpfs, small.
-    settings["slot-bytes"] = "16MiB"
-    if flags.pop("strict-reconfig-check", "true") == "false":
-        settings["etcd-reconfig-stable-ms"] = "0"
-    if unknown := flags.keys() - RENAMED.keys() - IGNORED:
-        sys.exit(f"shim: holdfast has no counterpart of --{min(unknown)}")
-    return settings | {RENAMED[name]: value for name, value in flags.items() if name in RENAMED}
+    own = {"data": flags["data-dir"], "slot_bytes": "16MiB", "listen": f"{NATIVE_HOST}:{port}", "metrics_listen": f"{METRICS_HOST}:{port}"}
+    options = [f"--set={key}={value}" for key, value in (own | membership(flags, state)).items()]
+    command = [holdfast, "config", "from-etcd", f"--accept-weaker={ACCEPTED_WEAKER}", *options]
+    result = subprocess.run(
+        [*command, "--", *(f"--{name}={value}" for name, value in flags.items())], check=False, capture_output=True, text=True
+    )
+    if result.returncode != 0:
+        sys.exit(f"shim: {result.stderr}")
+    file = state / f"{port}.toml"
+    file.write_text(result.stdout)
+    return file
 
 
 def is_ready(metrics_address: str) -> bool:
@@ -186,9 +134,9 @@ def wait_for_higher_ids(settings: Flags, state: Path) -> None:
     """
     peers = dict(peer.split("=") for peer in settings["peers"].split(","))
     own = peers[settings["id"]]
-    if own == settings["peer-listen"] or has_data(settings["data"]):
+    if own == settings["peer_listen"] or has_data(settings["data"]):
         return
-    (state / f"{own}.listen").write_text(settings["peer-listen"])
+    (state / f"{own}.listen").write_text(settings["peer_listen"])
     higher = [state / f"{peer}.listen" for number, peer in peers.items() if int(number) > int(settings["id"])]
     deadline = time.monotonic() + PEER_WAIT_S
     while not all(map(is_listening, higher)) and time.monotonic() < deadline:
@@ -211,14 +159,15 @@ def main() -> None:
     # The members of a cluster start concurrently and share the state directory.
     with (state / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        settings = translate(flags, state)
+        file = translate(holdfast, flags, state)
+    values = tomllib.loads(file.read_text())
+    settings = {key: ",".join(value) if isinstance(value, list) else str(value) for key, value in values.items()}
     wait_for_higher_ids(settings, state)
     server = os.getpid()
     if os.fork() == 0:
-        announce_readiness(server, settings["metrics-listen"])
+        announce_readiness(server, settings["metrics_listen"])
         return
-    arguments = [f"--{name}" if value == "true" else f"--{name}={value}" for name, value in settings.items() if value != "false"]
-    os.execv(holdfast, [holdfast, "serve", *arguments])
+    os.execv(holdfast, [holdfast, "serve", "--config", str(file)])
 
 
 if __name__ == "__main__":
