@@ -182,3 +182,15 @@ fn every_troubleshooting_message_exists_in_the_source() {
     }
     assert!(count > 50, "only {count} messages were found");
 }
+
+/// Regression test: a restore into a live cluster, and a delete with an unset variable, both
+/// suggested the command that deletes all keys.
+#[test]
+fn no_message_suggests_a_command_that_deletes_keys() {
+    // Split the text, so that this test does not find itself.
+    let command = ["`holdfast", "del "].join(" ");
+    let sources = sources();
+    let lines = sources.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let suggestions: Vec<&str> = lines.filter(|line| line.contains(&command)).collect();
+    assert!(suggestions.is_empty(), "{suggestions:#?}");
+}
