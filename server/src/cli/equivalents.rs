@@ -1,4 +1,4 @@
-//! Names holdfast's equivalent when a command line of `etcdctl` or `zkCli.sh` does not parse.
+//! Names holdfast's equivalent when a command line of `etcdctl`, `zkCli.sh` or etcd does not parse.
 //!
 //! Spellings with the same meaning in holdfast are aliases of the commands and flags themselves.
 //! This module only explains, so it never changes what a valid command line does. A hint never
@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use ctl::outcome::Failure;
+use node::config::etcd_flag_hint;
 
 /// Stands for a positional argument that the command does not take.
 const EXTRA: &str = "<extra>";
@@ -161,9 +162,10 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString], root: &Command) -
         && error.get(ContextKind::SuggestedArg).is_none();
     let hint = match path.split(' ').next() {
         // The flags of a node are settings, to which the rules for clients do not apply.
-        Some("serve" | "config" | "doctor" | "dev" | "wal") => return None,
-        Some("lock") if is_unknown_flag && has_command(rest) => LOCK_COMMAND_HINT,
-        _ => ETCDCTL.iter().chain(ZKCLI).find(applies)?.2,
+        Some("serve" | "config" | "doctor") => etcd_flag_hint(rejected.strip_prefix("--")?)?,
+        Some("dev" | "wal") => return None,
+        Some("lock") if is_unknown_flag && has_command(rest) => LOCK_COMMAND_HINT.to_owned(),
+        _ => ETCDCTL.iter().chain(ZKCLI).find(applies)?.2.to_owned(),
     };
     let text = error.render().to_string();
     let message = text.split("\n\n").next()?.trim_start_matches("error: ").trim_end();

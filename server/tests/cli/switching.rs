@@ -85,6 +85,8 @@ fn other_command_lines_name_their_equivalent() {
         ("lock job sh -c true", "holdfast lock NAME -- COMMAND"),
         ("--user root --password=x get a", "--password-file"),
         ("--endpoints a:1 --dial-timeout=2s get a", "--timeout"),
+        ("config check --listen-client-urls=http://a:1", "--etcd-listen"),
+        ("serve --data-dir absent", "holdfast config from-etcd"),
         ("-server a:2181 ls /", "--endpoints"),
         ("ls /", "holdfast znode ls"),
         ("stat /a", "holdfast znode stat"),
