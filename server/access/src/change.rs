@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Only [`Change::Enable`] and [`Change::Disable`] switch authentication on or off.
 //! - While authentication is enabled, an administrator remains, and no native administrator is
-//!   removed. A native administrator is an administrator through any role other than `root`.
+//!   removed or given a password that matches nothing. A native administrator is an administrator through any role other than `root`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -260,6 +260,10 @@ impl<'a> Edit<'a> {
 
     fn change_password(&mut self, user: &str, password: &NewPassword) -> Result<(), AccessError> {
         let old = self.read(Record::User(user)).ok_or(AccessError::UserNotFound)?;
+        let locks_out = self.is_enabled && !old.is_empty() && password.0 == LOCKED;
+        if locks_out && native_administrators(self.catalog).contains(user) {
+            return Err(AccessError::NativeAdministrator);
+        }
         let new = if old.is_empty() { Bytes::new() } else { password.0.clone() };
         self.put(Record::User(user).to_key(), new);
         Ok(())

@@ -120,8 +120,12 @@ impl ChangeSlice {
     }
 
     /// Iterates over the amounts, modulo 2^128, that the changes added to the state hash.
-    pub fn hash_differences(&self) -> impl Iterator<Item = u128> {
-        self.resolved().map(|Resolved { key, before, after, .. }| {
+    /// A change to a key from `end` on counts as 0.
+    pub fn hash_differences(&self, end: Option<&[u8]>) -> impl Iterator<Item = u128> {
+        self.resolved().map(move |Resolved { key, before, after, .. }| {
+            if end.is_some_and(|end| *key.bytes() >= *end) {
+                return 0;
+            }
             let key = hash_key(&key.bytes());
             let hash = |item: Option<&Item>| item.map_or(0, |item| item.hash(key));
             hash(after).wrapping_sub(hash(before))

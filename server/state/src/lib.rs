@@ -87,7 +87,7 @@ pub use level::{
     TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
-pub use machine::{ApplyError, MemoryUsage, State};
+pub use machine::{ApplyError, MemoryUsage, ReservedKeys, State};
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,
 };

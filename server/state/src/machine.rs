@@ -29,6 +29,7 @@ mod view;
 
 pub use apply::ApplyError;
 pub use memory::MemoryUsage;
+pub use verify::ReservedKeys;
 
 /// The replicated state. All reads take `&State`.
 #[derive(Clone)]

@@ -12,8 +12,8 @@ use std::time::Duration;
 use protocol::{Certainty, Error, ErrorCode, MemberChange, MemberRole, MemberStatus, PeerState};
 use raft::{LEARNERS_MAX, NodeId, VOTERS_MAX};
 use replica::{Answer, Input, MembersRequest};
-use state::State;
 use state::{ADMINISTRATOR, Credential, MetadataChange, MetadataKey, MetadataKind, Permission};
+use state::{RESERVED_KEYS, State};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -244,20 +244,26 @@ impl Administrator {
         self.poll_state(|state| (state.unpurged() == 0).then(|| read(state))).await?
     }
 
-    /// Hashes all keys at a revision that etcd clients can read; 0 selects the current revision.
-    /// The cost is proportional to the number of later changes, which are processed without the
-    /// state lock. Like [`Self::hash_state`], the call waits for the purge of a large delete.
+    /// Hashes the keys that etcd clients can read, at a revision; 0 selects the current revision.
+    /// The cost is proportional to the number of reserved keys and later changes, which are
+    /// processed without the state lock.
+    /// Like [`Self::hash_state`], the call waits for the purge of a large delete.
     pub async fn hash_keys(&self, revision: u64) -> Result<KeysHash, Error> {
         let read = |state: &State| {
             check_restored(state)?;
             let revision = state.visible(revision).map_err(|error| revision_error(&error))?;
             let hidden_below = state.hidden_below();
             let keys = KeysHash { hash: state.hash_keys(), revision, hidden_below };
-            Ok::<_, Error>((keys, state.change_slice(revision.into(), usize::MAX)))
+            Ok::<_, Error>((
+                keys,
+                state.reserved_keys(),
+                state.change_slice(revision.into(), usize::MAX),
+            ))
         };
-        let (mut keys, later) =
+        let (mut keys, reserved, later) =
             self.poll_state(|state| (state.unpurged() == 0).then(|| read(state))).await??;
-        for (count, difference) in later.hash_differences().enumerate() {
+        let differences = reserved.hashes().chain(later.hash_differences(Some(RESERVED_KEYS)));
+        for (count, difference) in differences.enumerate() {
             keys.hash = keys.hash.wrapping_sub(difference);
             if (count + 1) % HASHED_CHANGES == 0 {
                 yield_now().await;

@@ -165,6 +165,11 @@ fn confine(keys: &mut Keys) {
             *end = Some(end.as_ref().map_or(Bytes::from_static(RESERVED_KEYS), confined_bound));
         }
     }
+    // An empty range needs the permission for its start. Move it before the reserved keys, where a
+    // permission for all keys covers it.
+    if matches!(keys, Keys::Range(range) if range.start == RESERVED_KEYS) {
+        *keys = Keys::Range(KeyRange::between(&RESERVED_KEYS[1..], &RESERVED_KEYS[1..]));
+    }
 }
 
 fn confined_bound(bound: &Bytes) -> Bytes {

@@ -3,9 +3,21 @@
 use super::State;
 use crate::hash::{Domain, ItemHash};
 use crate::history::History;
+use crate::item::{ItemTree, hash_key};
+use crate::rbac::RESERVED_KEYS;
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
 use crate::self_check::CheckStatus;
+
+/// A point-in-time copy of the keys that store users, roles and the znode tree.
+pub struct ReservedKeys(ItemTree);
+
+impl ReservedKeys {
+    /// Iterates over the contribution of each key to [`State::hash_keys`].
+    pub fn hashes(&self) -> impl Iterator<Item = u128> {
+        self.0.range(RESERVED_KEYS, None).map(|(key, item)| item.hash(hash_key(&key.bytes())))
+    }
+}
 
 /// The table that the memory self-check is currently verifying.
 #[derive(Clone, Copy, Default)]
@@ -54,6 +66,13 @@ impl State {
     /// the contribution at that revision.
     pub fn hash_keys(&self) -> u128 {
         self.store.keys.sum()
+    }
+
+    /// Returns the reserved keys, in constant time, so that they can be hashed without the state.
+    ///
+    /// Requires: no key is [unpurged](State::unpurged).
+    pub fn reserved_keys(&self) -> ReservedKeys {
+        ReservedKeys(self.store.keys.view())
     }
 
     /// Returns the contribution of keys, sessions and locks to the state hash.

@@ -123,7 +123,10 @@ impl Trial {
         let mut readable = self.key_hashes.range(state.oldest_revision()..=state.revision());
         let Some((&revision, &expected)) = readable.next() else { return };
         let later = state.change_slice(revision.into(), usize::MAX);
-        assert_eq!(later.hash_differences().fold(state.hash_keys(), u128::wrapping_sub), expected);
+        assert_eq!(
+            later.hash_differences(None).fold(state.hash_keys(), u128::wrapping_sub),
+            expected
+        );
     }
 
     fn check(&mut self) {
