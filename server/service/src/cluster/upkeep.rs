@@ -11,8 +11,9 @@ use protocol::{Error, MemberChange};
 use raft::NodeId;
 use replica::membership::{Member, MemberTable};
 use replica::{Answer, Input, MembersRequest};
-use state::{LEASE_LEVEL, Metadata, MetadataChange, MetadataKey, MetadataKind};
+use state::{LEASE_LEVEL, Metadata, MetadataChange, MetadataKey, MetadataKind, State};
 use tokio::time::sleep;
+use znode::{Scheme, decode_acl, keys};
 
 use super::records::{self, Attributes, Record, peer_address};
 use super::{Author, Cluster};
@@ -24,9 +25,13 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The pause between the first rounds, so that a starting node announces itself promptly.
 const STARTUP_PAUSE: Duration = Duration::from_millis(20);
 const STARTUP_ROUNDS: u64 = 250;
+/// The number of ACL keys that a round examines. Equal ACLs are stored once, so few keys belong to
+/// ACLs that name no identity.
+const ACL_KEYS_MAX: usize = 256;
 
 /// Announces this node's attributes, and passes updated peer URLs to the peer transport. On the
-/// leader, also admits reserved nodes and deletes the records of former members.
+/// leader, also admits reserved nodes and deletes the records of former members. Warns about
+/// ACLs that other ports bypass.
 pub struct Upkeep {
     service: Arc<Service>,
     attributes: Option<Attributes>,
@@ -42,7 +47,9 @@ impl Upkeep {
     /// Runs rounds until the replica stops or fails.
     pub async fn run(self) {
         let mut closing = self.service.closing();
+        let mut has_warned = false;
         for round in 0_u64.. {
+            has_warned = self.warn_about_acls(has_warned);
             if let Err(error) = self.round().await {
                 tracing::debug!(%error, "cannot update the cluster metadata yet");
             }
@@ -77,6 +84,24 @@ impl Upkeep {
             self.admit_reserved(&cluster.metadata(), &roster).await?;
         }
         Ok(())
+    }
+
+    /// Warns once while znodes have restrictive ACLs and authentication is disabled. Returns whether
+    /// the warning has been logged.
+    fn warn_about_acls(&self, has_warned: bool) -> bool {
+        let state = self.service.replica.state.read();
+        if state.access_control().is_enforced() || !self.service.is_known(&state) {
+            return false;
+        }
+        let must_warn = !has_warned && has_restrictive_acl(&state);
+        if must_warn {
+            tracing::warn!(
+                "znodes have restrictive ACLs, but authentication is disabled: clients of the \
+                 native and admin ports can read every znode, whatever its ACL; enable \
+                 authentication, or restrict access to those ports"
+            );
+        }
+        has_warned || must_warn
     }
 
     fn publish_moved(&self, metadata: &Metadata, roster: &MemberTable) {
@@ -159,4 +184,13 @@ impl Upkeep {
         let key = MetadataKey { kind, node };
         Cluster::of(&self.service).set(Author::Node, key, change).await.map(drop)
     }
+}
+
+/// Returns whether the ACL of a znode names an identity.
+fn has_restrictive_acl(state: &State) -> bool {
+    let (start, end) = keys::all_acls();
+    state.scan(&start, Some(&end)).take(ACL_KEYS_MAX).any(|(key, _)| {
+        let entries = decode_acl(keys::acl_entry_of(&key.bytes()));
+        entries.iter().any(|entry| entry.scheme != Scheme::World)
+    })
 }
