@@ -50,7 +50,8 @@ pub(crate) async fn authenticate(
     call: Call,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
-    let log_in = || auth::log_in(call.service(), &name, &password, call.options().token_ttl);
+    let ttl = call.options().token_ttl;
+    let log_in = || auth::log_in(call.service(), call.address(), &name, &password, ttl);
     let token = call.retry_auth(log_in).await?;
     Ok(AuthenticateResponse { header: header(&call), token })
 }

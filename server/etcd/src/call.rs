@@ -1,5 +1,6 @@
 //! The context of one remote procedure call, which is passed to the call's handler.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use etcd_api::ResponseHeader;
@@ -50,6 +51,11 @@ impl Call {
 
     pub(crate) fn options(&self) -> &Options {
         &self.connection.options
+    }
+
+    /// The client's address.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.connection.identities.address
     }
 
     /// The memory account of the call's connection.

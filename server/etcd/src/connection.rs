@@ -1,6 +1,7 @@
 //! The state that the calls of one client connection share.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -39,6 +40,7 @@ impl Connection {
         service: Arc<Service>,
         options: Arc<Options>,
         metrics: Option<MetricsPage>,
+        address: Option<SocketAddr>,
         certificate: Option<&CertificateDer<'_>>,
     ) -> Arc<Connection> {
         let view = service.view();
@@ -47,7 +49,7 @@ impl Connection {
             service,
             options,
             metrics,
-            identities: Identities::new(certificate),
+            identities: Identities::new(address, certificate),
             cluster_id: short_cluster_id(view.cluster_id),
             member_id: view.node,
             sequential: Sequential::default(),

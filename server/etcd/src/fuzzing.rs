@@ -41,7 +41,7 @@ pub fn etcd_requests(mut data: &[u8]) {
     let mut cluster = Cluster::start(1);
     runtime.block_on(async {
         let connection =
-            Connection::new(Arc::clone(cluster.service(1)), Arc::default(), None, None);
+            Connection::new(Arc::clone(cluster.service(1)), Arc::default(), None, None, None);
         let mut calls = JoinSet::new();
         for _ in 0..CALLS_MAX {
             let Some(selector) = data.split_off_first() else { break };

@@ -4,10 +4,11 @@
 //! most calls cost one comparison of the token.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 
 use parking_lot::Mutex;
-use service::Service;
-use service::auth::{AuthError, Claims, Identity, common_name};
+use service::auth::{AuthError, Claims, Identity};
+use service::{ClientCertificate, Service};
 use tls::CertificateDer;
 
 /// The most tokens for which a connection keeps the identity. A proxy may send the calls of many
@@ -19,16 +20,20 @@ const TOKEN_BYTES_MAX: usize = 64;
 
 /// A cache of the verified identities of one connection's calls.
 pub(crate) struct Identities {
-    /// The common name of the client certificate.
-    common_name: Option<String>,
+    pub(crate) address: Option<SocketAddr>,
+    certificate: Option<ClientCertificate>,
     /// The identity for each token, oldest first.
     verified: Mutex<VecDeque<(Option<Vec<u8>>, Identity)>>,
 }
 
 impl Identities {
     /// Creates the cache of a connection. The TLS handshake must have verified `certificate`.
-    pub(crate) fn new(certificate: Option<&CertificateDer<'_>>) -> Identities {
-        Identities { common_name: certificate.and_then(common_name), verified: Mutex::default() }
+    pub(crate) fn new(
+        address: Option<SocketAddr>,
+        certificate: Option<&CertificateDer<'_>>,
+    ) -> Identities {
+        let certificate = certificate.and_then(ClientCertificate::parse);
+        Identities { address, certificate, verified: Mutex::default() }
     }
 
     /// Identifies the user of a call. `header` is the call's `token` or `authorization` header.
@@ -44,7 +49,8 @@ impl Identities {
         if let Some(identity) = self.find(service, token) {
             return Ok(identity);
         }
-        let claims = Claims { token, common_name: self.common_name.as_deref() };
+        let claims =
+            Claims { token, certificate: self.certificate.as_ref(), address: self.address };
         // Box the future, so that this rare step does not enlarge the future of every call.
         let identity = Box::pin(Identity::verify(service, claims)).await?;
         if token.is_none_or(|token| token.len() <= TOKEN_BYTES_MAX) {

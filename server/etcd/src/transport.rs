@@ -93,6 +93,7 @@ impl Server {
         incoming: Incoming,
         mut slot: ConnectionSlot,
     ) -> io::Result<()> {
+        let address = Some(incoming.remote_address());
         let (mut stream, lacks_tls) = match incoming.handshake().await? {
             Arrival::Taken(stream) => (stream, false),
             Arrival::Bare(stream) => (Stream::Plain(stream), true),
@@ -117,6 +118,7 @@ impl Server {
                 service,
                 Arc::clone(&self.options),
                 self.metrics.clone(),
+                address,
                 certificate.as_ref(),
             )
         };

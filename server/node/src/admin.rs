@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use service::ClientCertificate;
 use service::incoming::Listener;
 use service::listener::Phase;
-use support::certificates::Certificate;
 use support::clock::Clock;
 use tls::Arrival;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
@@ -110,11 +110,12 @@ pub(crate) async fn accept(mut listener: Listener, admin: Arc<Admin>, kind: Admi
         let permit = Arc::clone(&permits).acquire_owned().await;
         let (incoming, admin) = (listener.accept().await, Arc::clone(&admin));
         tokio::spawn(async move {
+            let address = Some(incoming.remote_address());
             let served = match incoming.handshake().await {
                 Ok(Arrival::Taken(stream)) => {
-                    let certificate = stream.certificate().and_then(Certificate::parse);
+                    let certificate = stream.certificate().and_then(ClientCertificate::parse);
                     let transport = Transport::of_stream(&stream);
-                    serve(stream, (transport, certificate), admin, kind).await
+                    serve(stream, (transport, certificate, address), admin, kind).await
                 }
                 Ok(Arrival::Bare(stream)) => reject_plaintext(stream).await,
                 Err(error) => Err(error),

@@ -185,6 +185,8 @@ pub struct NodeConfig {
     pub insecure: bool,
     /// The only user whose certificate is admitted while authentication is disabled.
     pub initial_admin: Option<String>,
+    /// Which names in a client certificate identify its user. `None` selects the cluster's default.
+    pub certificate_rule: Option<service::CertificateRule>,
     /// The port that serves etcd's API.
     pub etcd: EtcdConfig,
     /// The port that serves ZooKeeper's client protocol.

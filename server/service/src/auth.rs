@@ -14,8 +14,6 @@ mod identity;
 mod token;
 mod users;
 
-pub use support::certificates::common_name;
-
 pub use self::error::AuthError;
 pub use self::identity::{Claims, Identity};
 pub use self::token::log_in;

@@ -4,6 +4,7 @@
 //! applied; the second check is authoritative. A read is checked when it is answered, so a watch
 //! ends when its permission is revoked.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -21,6 +22,7 @@ use crate::kv::{Keys, KvOp};
 use crate::lease::LeaseQuery;
 use crate::queries::Query;
 use crate::service::Service;
+use crate::source::Source;
 
 pub(crate) mod restoring;
 
@@ -29,6 +31,7 @@ pub(crate) mod restoring;
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent fact about the client")]
 pub struct Authorizer {
     caller: Caller,
+    source: Source,
     /// Whether the client claims to run a restore or an import.
     is_importer: bool,
     /// Whether the client has no access while access control is disabled.
@@ -73,6 +76,7 @@ impl Authorizer {
         Authorizer {
             credential: caller.credential(),
             caller,
+            source: Source::default(),
             is_importer: false,
             needs_enforcement: false,
             access_control: Arc::default(),
@@ -153,9 +157,17 @@ impl Authorizer {
         if self.is_open() { 0 } else { self.user }
     }
 
-    /// Returns the client's user name for the audit log.
-    pub(crate) fn name(&self) -> &str {
-        self.caller.name()
+    pub(crate) fn source(&self) -> Source {
+        self.source
+    }
+
+    pub(crate) fn set_source(&mut self, source: Source) {
+        self.source = source;
+    }
+
+    /// Writes an audit line that says that the client was refused `what`.
+    pub(crate) fn audit(&self, what: impl Display) {
+        audit::rejected(self.source, self.caller.name(), what);
     }
 
     /// Returns the credential that the client's commands carry.
@@ -191,15 +203,12 @@ impl Authorizer {
     /// Requires: the authorizer was refreshed after the command was applied.
     #[cold]
     pub(crate) fn explain(&self, denial: Denial) -> Error {
-        match (denial, self.check_user()) {
+        match (denial, self.is_logged_in()) {
             // The client's login is valid, yet its command was denied. The command was built before
             // authentication was enabled, or before the cluster supported credentials, so it lacks
             // a user or a credential. A retry will carry both.
-            (Denial::Everything | Denial::Credential, Ok(())) => permissions_changed(),
-            (Denial::Credential, Err(error)) => {
-                audit::rejected(self.caller.name(), format_args!("no permission to {denial}"));
-                error
-            }
+            (Denial::Everything | Denial::Credential, true) => permissions_changed(),
+            (Denial::Credential, false) => self.not_logged_in(),
             _ => self.deny(denial),
         }
     }
@@ -218,14 +227,27 @@ impl Authorizer {
 
     #[cold]
     fn not_logged_in(&self) -> Error {
+        let error = self.login_error();
+        if error.code == ErrorCode::Unauthenticated {
+            self.audit(&error.message);
+        }
+        error
+    }
+
+    /// Returns the error for a client that is not logged in, without an audit line.
+    #[cold]
+    pub(crate) fn login_error(&self) -> Error {
         if self.trust == Trust::None {
             return users_not_loaded();
         }
         let Caller::User { name, .. } = &self.caller else { return authentication_required() };
-        let message = format!(
-            "the login of {name} is no longer valid: the user, password or token has changed; log \
-             in again"
-        );
+        let message = self.caller.ambiguity(&self.access_control).unwrap_or_else(|| {
+            format!(
+                "the login of {} is no longer valid: the user, password or token has changed; log \
+                 in again",
+                name.escape_debug()
+            )
+        });
         Error::not_done(ErrorCode::Unauthenticated, message)
     }
 
@@ -398,7 +420,7 @@ impl Authorizer {
     #[cold]
     pub(crate) fn deny(&self, denial: Denial) -> Error {
         let name = self.caller.name();
-        audit::rejected(name, format_args!("no permission to {denial}"));
+        self.audit(format_args!("no permission to {denial}"));
         let message = format!("permission denied: user {name} may not {denial}");
         Error::not_done(ErrorCode::PermissionDenied, message)
     }

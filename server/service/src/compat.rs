@@ -17,7 +17,7 @@ use support::certificates::Certificate;
 use tls::{Port, Stream};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::authenticator::{Authenticator, Caller};
+use crate::authenticator::{Authenticator, Caller, CertificateRule};
 use crate::authorizer::Authorizer;
 use crate::budget::Budget;
 use crate::clients::{ClientRegistration, Clients};
@@ -26,6 +26,7 @@ use crate::incoming::{Incoming, Listener};
 use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
 use crate::queries::Fetch;
+use crate::source::{Api, Source};
 use crate::{ClientQueue, Credentials, Handle, Order, ReplySink, Service};
 
 /// Carries the bytes that followed a client's hello to [`Connection::begin`].
@@ -104,7 +105,13 @@ impl Service {
         certificate: Option<Certificate>,
         is_tls: bool,
     ) -> Result<Caller, Error> {
-        self.authenticate(Credentials { login, certificate, is_tls }).await
+        self.authenticate(Credentials {
+            login,
+            certificate: certificate.map(Into::into),
+            is_tls,
+            source: Source::default(),
+        })
+        .await
     }
 }
 
@@ -171,7 +178,7 @@ impl Clients {
 #[doc(hidden)]
 impl Caller {
     pub fn of_certificate(certificate: Certificate) -> Caller {
-        Self::from_certificate(certificate)
+        CertificateRule::PerPort.caller(Api::Native, &certificate.into())
     }
 
     pub fn number(&mut self, state: &State) -> u64 {
@@ -187,7 +194,7 @@ impl Authenticator {
         state: &RwLock<State>,
         has_loaded_users: bool,
     ) -> Result<Caller, Error> {
-        self.authenticate(login, state, has_loaded_users).await
+        self.authenticate((login, Source::default()), state, has_loaded_users).await
     }
 }
 

@@ -8,7 +8,6 @@
 //! [`Budget`](crate::budget::Budget) bounds the sum over all connections.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -31,6 +30,7 @@ use crate::output::{Output, OutputQueue};
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
 use crate::sink::ReplySink;
+use crate::source::Source;
 use crate::value::Value;
 
 mod answers;
@@ -71,8 +71,6 @@ const COMMANDS_BYTES_MAX: usize = 32 << 10;
 pub struct Dispatcher<S> {
     service: Arc<Service>,
     registration: ClientRegistration,
-    /// The client's address, for the log.
-    peer: Option<SocketAddr>,
     authorizer: Authorizer,
     /// Whether the client's credential has become invalid.
     is_logged_out: bool,
@@ -126,7 +124,6 @@ impl Service {
         Dispatcher {
             service: Arc::clone(self),
             registration: self.clients.register(),
-            peer: None,
             authorizer: Authorizer::new(caller),
             is_logged_out: false,
             has_ordinary_writes: false,
@@ -153,9 +150,14 @@ impl Service {
 }
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Sets the client's address, which the log shows for slow requests.
-    pub fn set_peer(&mut self, peer: Option<SocketAddr>) {
-        self.peer = peer;
+    /// Sets the client's API and address, which the log shows for refused and slow requests.
+    pub fn set_source(&mut self, source: Source) {
+        self.authorizer.set_source(source);
+    }
+
+    /// The client's API and address.
+    pub fn source(&self) -> Source {
+        self.authorizer.source()
     }
 
     /// Records the name in a native client's handshake, by which an importer identifies itself.
@@ -170,7 +172,9 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Replaces the authenticated client. Requires: no operation is in flight.
     pub fn set_caller(&mut self, caller: Caller) {
+        let source = self.source();
         self.authorizer = Authorizer::new(caller);
+        self.set_source(source);
     }
 
     /// The service that the connection belongs to.
@@ -386,6 +390,12 @@ impl<S: ReplySink> Dispatcher<S> {
         self.closing != Closing::No && self.confirmed.is_empty()
     }
 
+    /// Whether the client's login is currently valid, or it needs none.
+    pub(crate) fn is_logged_in(&mut self) -> bool {
+        self.authorizer.refresh(&self.service);
+        self.authorizer.is_logged_in()
+    }
+
     /// Fails unless the client has administrator permissions.
     pub(crate) fn check_admin(&mut self) -> Result<(), Error> {
         self.authorizer.refresh(&self.service);
@@ -567,7 +577,10 @@ impl Dispatcher<OutputQueue> {
     /// The reason why the connection has ended, if it has.
     fn end(&self) -> Option<Error> {
         match self.closing {
-            Closing::No => self.authorizer.check_user().err().filter(|_| self.is_logged_out()),
+            Closing::No => {
+                let has_ended = self.is_logged_out() && !self.authorizer.is_logged_in();
+                has_ended.then(|| self.authorizer.login_error())
+            }
             _ if !self.is_drained() => None,
             Closing::Stopped => Some(shutting_down()),
             Closing::Failed => Some(Error::unknown(ErrorCode::Unavailable, "this node has failed")),

@@ -17,6 +17,7 @@ use crate::login::Credentials;
 use crate::op::{Busy, Op, Order};
 use crate::output::{Output, OutputQueue};
 use crate::service::Service;
+use crate::source::Source;
 
 mod inspect;
 
@@ -52,14 +53,20 @@ impl Service {
         credentials: Credentials,
         order: Order,
     ) -> Result<Handle, Error> {
-        Ok(Handle::new(self, self.authenticate(credentials).await?, order))
+        let source = credentials.source;
+        Ok(Handle::new(self, (self.authenticate(credentials).await?, source), order))
     }
 }
 
 impl Handle {
     /// Opens a connection for a caller that [`Service::authenticate`] has returned.
-    pub(crate) fn new(service: &Arc<Service>, caller: Caller, order: Order) -> Handle {
-        let dispatcher = service.open(caller, order, OutputQueue::default());
+    pub(crate) fn new(
+        service: &Arc<Service>,
+        (caller, source): (Caller, Source),
+        order: Order,
+    ) -> Handle {
+        let mut dispatcher = service.open(caller, order, OutputQueue::default());
+        dispatcher.set_source(source);
         Handle { dispatcher, closing: service.closing(), _charge: service.budget.connection() }
     }
 

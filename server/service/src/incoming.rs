@@ -12,8 +12,11 @@ use tls::{Arrival, Port};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
+use crate::source::Api;
 use crate::{audit, socket};
 
+/// The name of the listener for the native protocol.
+const NATIVE_PORT: &str = "client";
 /// Backoff after a failed accept. A shortage of file descriptors lasts until connections close.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The time limit for the TLS handshake.
@@ -32,6 +35,8 @@ pub struct Incoming {
     stream: TcpStream,
     from: SocketAddr,
     port: Port,
+    /// The name of the listener.
+    name: &'static str,
 }
 
 impl Listener {
@@ -60,7 +65,10 @@ impl Listener {
     fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<Incoming>> {
         let mut polls = self.sockets.iter().map(|(socket, port)| {
             let accepted = socket.poll_accept(context);
-            accepted.map_ok(|(stream, from)| Incoming::new(stream, from, port.clone()))
+            accepted.map_ok(|(stream, from)| Incoming {
+                name: self.name,
+                ..Incoming::new(stream, from, port.clone())
+            })
         });
         polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
     }
@@ -69,7 +77,7 @@ impl Listener {
 impl Incoming {
     pub(crate) fn new(stream: TcpStream, mut from: SocketAddr, port: Port) -> Incoming {
         from.set_ip(from.ip().to_canonical());
-        Incoming { stream, from, port }
+        Incoming { stream, from, port, name: NATIVE_PORT }
     }
 
     /// The client's address. An IPv4 client of a dual-stack socket has its IPv4 address.
@@ -85,12 +93,13 @@ impl Incoming {
     /// Sets the socket options, and performs the TLS handshake if the port has TLS. A refused
     /// handshake is written to the audit log.
     pub async fn handshake(self) -> io::Result<Arrival> {
-        let Incoming { stream, from, port } = self;
+        let Incoming { stream, from, port, name } = self;
         socket::prepare(&stream)?;
         // Box the future, so that the handshake's memory is freed when the handshake completes.
         let arrival = timeout(HANDSHAKE_TIMEOUT, Box::pin(port.accept(stream))).await?;
         if let Some(reason) = arrival.as_ref().err().and_then(tls::refusal) {
-            audit::rejected("nobody", format_args!("connection from {from}: {reason}"));
+            let api = if name == NATIVE_PORT { Api::Native.name() } else { name };
+            audit::rejected_handshake(api, from, reason);
         }
         arrival
     }

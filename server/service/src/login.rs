@@ -1,22 +1,26 @@
-//! Decides whether a client may connect, and as which user.
+//! Decides whether a client may connect, and as which user. Audits every refusal.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::{Error, ErrorCode, Login};
 use state::State;
-use support::certificates::Certificate;
 use tokio::time::sleep;
 
-use crate::authenticator::{Caller, Proof, REJECTION_DELAY, permissions_changed, users_not_loaded};
+use crate::audit::{self, UNKNOWN_USER};
+use crate::authenticator::{
+    Caller, CertificateRule, ClientCertificate, Disclosure, REJECTION_DELAY, permissions_changed,
+    users_not_loaded,
+};
 use crate::service::Service;
+use crate::source::Source;
 
 /// How long the node tries to catch up with the leader before it rejects a login, before
 /// the [extension](Service::extend) for slow disks and links.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_USER_NAME: &str = "the client certificate contains no user name: the name must be a subject \
-    alternative name (DNS, email or URI); the common name is ignored";
+    alternative name (DNS, email or URI); the common name counts only with --certificate-names unified";
 
 /// The credentials that a client presented when it connected. The default is an anonymous client
 /// without TLS.
@@ -25,9 +29,11 @@ pub struct Credentials {
     /// A password or a token. If present, it takes precedence over the client certificate.
     pub login: Option<Login>,
     /// The client certificate, which the TLS handshake must have verified.
-    pub certificate: Option<Certificate>,
+    pub certificate: Option<ClientCertificate>,
     /// Whether the client came over TLS. A TLS port never admits anonymous clients.
     pub is_tls: bool,
+    /// The client's API and address.
+    pub source: Source,
 }
 
 impl Service {
@@ -37,12 +43,39 @@ impl Service {
         self.initial_admin.set(name.to_owned()).expect("the initial administrator is set once");
     }
 
+    /// Selects the names that identify the user of a client certificate. Requires: no client has
+    /// connected, and this is the first call.
+    pub fn set_certificate_rule(&self, rule: CertificateRule) {
+        self.authenticator.set_certificate_rule(rule);
+    }
+
+    /// Returns who a client with this certificate claims to be. Each of its operations checks that
+    /// claim against the current users.
+    pub fn identify_certificate(&self, source: Source, certificate: &ClientCertificate) -> Caller {
+        let access_control = self.replica.state.read().access_control().clone();
+        self.authenticator.identify(source, certificate, &access_control)
+    }
+
+    /// Decides when a front end may tell a client the result of a SASL exchange, which the front
+    /// end has checked against its own secrets. Failures are paced and audited like wrong passwords.
+    ///
+    /// `user` is the claimed name and whether it exists. `times_ms` are the arrival of the proof and
+    /// the current time, on one monotonic clock for all connections.
+    pub fn disclose(
+        &self,
+        source: Source,
+        user: (&str, bool),
+        is_correct: bool,
+        times_ms: (u64, u64),
+    ) -> Disclosure {
+        self.authenticator.disclose(source, user, is_correct, times_ms)
+    }
+
     /// Returns whether `caller` is kept out until authentication is enabled.
     pub(crate) fn needs_authentication_enabled(&self, caller: &Caller) -> bool {
-        self.initial_admin.get().is_some_and(|admin| match caller {
-            Caller::Administrator => false,
-            Caller::User { proof: Proof::Certificate { names }, .. } => !names.contains(admin),
-            Caller::User { .. } | Caller::Nobody => true,
+        self.initial_admin.get().is_some_and(|admin| {
+            *caller != Caller::Administrator
+                && !caller.certified_names().is_some_and(|names| names.contains(admin))
         })
     }
 
@@ -59,31 +92,47 @@ impl Service {
     /// Checks a client's credentials. Anonymous clients are admitted only without TLS, and only
     /// while the cluster does not enforce permissions.
     pub async fn authenticate(&self, credentials: Credentials) -> Result<Caller, Error> {
-        let has_name = |certificate: &Certificate| !certificate.names.is_empty();
-        let has_credential =
-            credentials.login.is_some() || credentials.certificate.as_ref().is_some_and(has_name);
-        match self.authenticate_locally(credentials).await {
-            Err(error) if has_credential && error.code == ErrorCode::Unauthenticated => {
-                Err(self.confirm_rejection(error).await)
-            }
-            identified => identified,
+        let Credentials { login, certificate, is_tls, source } = credentials;
+        let certificate = certificate.filter(|_| login.is_none());
+        let certified = certificate.map(|it| self.identify_certificate(source, &it));
+        let claimed = match (&login, &certified) {
+            (Some(Login::Password { user, .. }), _) => Some(user.clone()),
+            (Some(Login::Token(_)), _) => Some(UNKNOWN_USER.to_owned()),
+            (None, None | Some(Caller::Nobody)) => None,
+            (None, Some(caller)) => Some(caller.name().to_owned()),
+        };
+        let login = login.map(|login| (login, source));
+        let mut error = match self.authenticate_locally(login, certified, is_tls).await {
+            Ok(caller) => return Ok(caller),
+            Err(error) => error,
+        };
+        if matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::TooManyRequests) {
+            let user = claimed.as_deref().unwrap_or(Caller::Nobody.name());
+            audit::rejected(source, user, &error.message);
         }
+        if claimed.is_some() && error.code == ErrorCode::Unauthenticated {
+            error = self.confirm_rejection(error).await;
+        }
+        Err(error)
     }
 
     /// Checks credentials against this node's state, which may lag.
-    async fn authenticate_locally(&self, credentials: Credentials) -> Result<Caller, Error> {
-        let Credentials { login, certificate, is_tls } = credentials;
+    async fn authenticate_locally(
+        &self,
+        login: Option<(Login, Source)>,
+        certified: Option<Caller>,
+        is_tls: bool,
+    ) -> Result<Caller, Error> {
         let state = &self.replica.state;
         let has_loaded_users = self.is_known(&state.read());
-        let mut caller = match (login, certificate) {
+        let mut caller = match (login, certified) {
             (Some(login), _) => {
                 self.authenticator.authenticate(login, state, has_loaded_users).await?
             }
-            (None, Some(certificate)) if certificate.names.is_empty() => {
+            (None, Some(Caller::Nobody)) => {
                 return Err(Error::not_done(ErrorCode::Unauthenticated, NO_USER_NAME));
             }
-            (None, Some(certificate)) => Caller::from_certificate(certificate),
-            (None, None) => Caller::Nobody,
+            (None, certified) => certified.unwrap_or_default(),
         };
         self.check_initial_admin(&caller, &state.read())?;
         if self.rejection(&mut caller, is_tls).is_none() {
@@ -128,11 +177,13 @@ impl Service {
                     .to_owned(),
             ),
             Caller::User { .. } if is_enforced && !is_user => {
-                let name = caller.name();
-                Some(format!(
-                    "user {name} does not exist; an administrator can add it with `holdfast user \
-                     add {name}`"
-                ))
+                let name = caller.name().escape_debug();
+                Some(caller.ambiguity(state.access_control()).unwrap_or_else(|| {
+                    format!(
+                        "user {name} does not exist; an administrator can add it with `holdfast \
+                         user add {name}`"
+                    )
+                }))
             }
             Caller::Nobody | Caller::User { .. } | Caller::Administrator => None,
         }

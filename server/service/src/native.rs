@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{Error, Hello, Login};
-use support::certificates::Certificate;
 use tls::Stream;
 
 use self::handshake::{first_frame, greet};
 use self::intake::FIRST_READ_BYTES;
 use self::task::Task;
-use crate::authenticator::Caller;
+use crate::authenticator::{Caller, ClientCertificate};
 use crate::connection_slots::{ConnectionSlot, EvictionClass};
 use crate::login::Credentials;
 use crate::service::Service;
+use crate::source::{Api, Source};
 
 mod connection;
 mod frames;
@@ -70,7 +70,7 @@ pub async fn serve(
     }
     let mut connection = Connection::new(&service, caller.unwrap_or_default(), input);
     connection.set_client_name(&hello.map(|hello| hello.client).unwrap_or_default());
-    connection.dispatcher.set_peer(stream.socket().peer_addr().ok());
+    connection.dispatcher.set_source(source_of(&stream));
     Box::new(Task { connection, stream }).run().await
 }
 
@@ -84,7 +84,8 @@ async fn log_in(
 ) -> Result<Caller, Error> {
     let credentials = Credentials {
         login: Login::of_hello(hello)?,
-        certificate: stream.certificate().and_then(Certificate::parse),
+        certificate: stream.certificate().and_then(ClientCertificate::parse),
+        source: source_of(stream),
         is_tls: matches!(stream, Stream::Tls(_)),
     };
     let caller = service.authenticate(credentials).await?;
@@ -92,4 +93,8 @@ async fn log_in(
     slot.admit(if is_anonymous { EvictionClass::Nobody } else { EvictionClass::Known })?;
     slot.count_accepted();
     Ok(caller)
+}
+
+fn source_of(stream: &Stream) -> Source {
+    Source { api: Api::Native, address: stream.socket().peer_addr().ok() }
 }

@@ -13,6 +13,7 @@ use state::{
     AbortReason, CommandRef, ExpectRef, LeaseCommand, LockTerms, Origin, Outcome, Wait,
     encode_command_ref, encode_lock_names, encode_operations,
 };
+use support::text::counted;
 
 use crate::queries::{Count, Query};
 use crate::{authorizer::Authorizer, budget::Work};
@@ -396,7 +397,11 @@ pub fn reply_for(outcome: Outcome) -> Response {
         }
         Outcome::JumpedAhead { revision } => Response::JumpedAhead { revision },
         Outcome::NotEmpty { keys, locks } => {
-            let message = format!("the cluster holds {keys} keys and {locks} locks");
+            let message = format!(
+                "the cluster holds {} and {}",
+                counted(keys, "key"),
+                counted(locks, "lock")
+            );
             error_reply(ErrorCode::NotEmpty, Certainty::NotDone, &message)
         }
         Outcome::PlaceKept => Response::PlaceKept,

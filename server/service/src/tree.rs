@@ -8,11 +8,7 @@
 use std::sync::Arc;
 
 use protocol::kind;
-use support::certificates::{Certificate, subject};
-use tls::CertificateDer;
 use znode::{Error, Failure, Found, Identities, Read, Write, Written};
-
-use crate::authenticator::Caller;
 
 /// Who a ZooKeeper client is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -33,7 +29,8 @@ pub enum TreeOp {
         /// The session timeout, in milliseconds.
         timeout_ms: u64,
     },
-    /// Moves a session to this connection. Its previous connection can no longer write.
+    /// Moves a session to this connection. Its previous connection can no longer write. The client
+    /// must be admitted to the tree.
     Resume {
         /// The session ID.
         session: u64,
@@ -128,13 +125,6 @@ impl TreeOp {
             TreeOp::Read { .. } => kind::GET,
         }
     }
-}
-
-/// Returns the user that a verified client certificate names, and the certificate's subject, which
-/// is its identity in the `x509` scheme.
-pub fn identify(certificate: &CertificateDer<'_>) -> (Caller, Option<String>) {
-    let caller = Certificate::parse(certificate).map(Caller::from_certificate);
-    (caller.unwrap_or_default(), subject(certificate))
 }
 
 /// The error for a command that would create the tree while other keys occupy its range.

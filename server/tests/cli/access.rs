@@ -15,6 +15,7 @@ use crate::support::{Node, Process, Run, free_port, holdfast, run};
 
 mod admins;
 mod contexts;
+mod ports;
 mod secrets;
 
 /// A single-node cluster with users, and a directory for their password files.
@@ -125,8 +126,6 @@ fn users_have_exactly_the_permissions_of_their_roles() {
     assert_eq!(root(&["user", "list"]).expect(0, &[]).text(), "root admin\n");
 }
 
-/// The test triggers only one denial, because the audit log may suppress lines in a rapid series of
-/// denials.
 #[test]
 fn denied_request_is_audited_with_its_user() {
     let dir = tempfile::tempdir().unwrap();
@@ -281,11 +280,10 @@ fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
         secured.run_as("root", &["get", "app/a", "--timeout", "900ms"])
     };
     (0..4).for_each(|number| drop(guess(number).expect(1, &["wrong user or password"])));
-    // Keep guessing until the user is locked out. Each further wrong password lengthens the
-    // lockout.
+    // Keep guessing until the client is throttled.
     let paused = (4..24).map(guess).find(|run| run.code != Some(1));
-    paused.expect("a lockout").expect(5, &["too many wrong passwords for root"]);
-    // The lockout does not affect a password that has already been used successfully.
+    paused.expect("a throttled guess").expect(5, &["too many wrong passwords for root"]);
+    // Throttling does not affect the right password.
     std::fs::write(&right, kept).unwrap();
     secured.run_as("root", &["get", "app/a"]).expect(0, &[]);
     let root = |arguments: &[&str]| secured.run_as("root", arguments);

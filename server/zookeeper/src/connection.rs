@@ -8,20 +8,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use protocol::{Error, ErrorCode, Login};
+use protocol::{Error, ErrorCode};
 use service::authenticator::Caller;
 use service::budget::{Reservation, SMALL_BYTES, Work};
 use service::clients::Closing;
-use service::tree::{TreeClient, TreeOp, TreeReply};
-use service::{ClientQueue, Dispatcher, Op, Order, OutputQueue, Service, Value};
+use service::tree::{TreeOp, TreeReply};
+use service::{
+    Api, ClientCertificate, ClientQueue, Dispatcher, Op, Order, OutputQueue, Service, Source, Value,
+};
+use tls::CertificateDer;
 use znode::codes::{Code, op};
 use znode::jute::Decoder;
-use znode::{Failure, Overflow, Scheme, Write};
+use znode::{Failure, Overflow, Write};
 
+use self::admission::Awaited;
 use self::backoff::{RETRY_MS, Reaction};
 use self::handshake::Handshake;
 use self::heartbeat::Heartbeat;
-use self::login::{Authentication, Verdict};
+use self::login::Authentication;
 use self::output::Output;
 use self::pipeline::{Call, Outcome, Pipeline, State};
 use self::silence::Buffers;
@@ -31,6 +35,7 @@ use crate::options::Options;
 use crate::reply::Header;
 use crate::request::{Context, Request};
 
+mod admission;
 mod backoff;
 mod handshake;
 mod heartbeat;
@@ -94,9 +99,10 @@ pub struct Connection {
     heartbeat: Heartbeat,
     authentication: Authentication,
     admission: Admission,
-    /// The login that the transport has yet to take, and the `auth` request that waits for it.
-    login: Option<Login>,
-    awaited_login: Option<(Header, bool)>,
+    /// The `auth` or `sasl` request that waits for its result. No later request is read meanwhile.
+    awaited_login: Option<Awaited>,
+    /// Whether the node could not check a `digest` identity that may be a user's login.
+    has_unchecked_login: bool,
     new_password: u128,
     timeout_ms: u64,
     /// When the connection closes unless the client makes progress.
@@ -129,6 +135,21 @@ enum Admission {
     Granted,
 }
 
+impl Peer {
+    /// Describes a client. The TLS handshake must have verified `certificate`.
+    pub fn new(
+        service: &Service,
+        address: SocketAddr,
+        certificate: Option<&CertificateDer<'_>>,
+        random: [u8; 32],
+    ) -> Peer {
+        let certificate = certificate.and_then(ClientCertificate::parse).unwrap_or_default();
+        let source = Source { api: Api::ZooKeeper, address: Some(address) };
+        let caller = service.identify_certificate(source, &certificate);
+        Peer { address, caller, subject: certificate.subject, random }
+    }
+}
+
 impl Connection {
     /// Creates a connection at the monotonic time `now_ms`.
     pub fn new(
@@ -138,7 +159,7 @@ impl Connection {
         now_ms: u64,
     ) -> Connection {
         let mut dispatcher = service.open(peer.caller.clone(), Order::Any, OutputQueue::default());
-        dispatcher.set_peer(Some(peer.address));
+        dispatcher.set_source(Source { api: Api::ZooKeeper, address: Some(peer.address) });
         let mut random = &peer.random[..];
         let mut connection = Connection {
             dispatcher,
@@ -154,8 +175,8 @@ impl Connection {
             new_password: random.get_u128(),
             authentication: Authentication::new(peer, random),
             admission: Admission::Pending { owns_session: false },
-            login: None,
             awaited_login: None,
+            has_unchecked_login: false,
             timeout_ms: HANDSHAKE_MS,
             deadline_ms: now_ms + HANDSHAKE_MS,
             previous: Buffers::default(),
@@ -199,31 +220,9 @@ impl Connection {
     pub fn due_ms(&self) -> u64 {
         let handshake = self.handshake.as_ref().and_then(Handshake::due_ms);
         let retry = self.pipeline.retry_at_ms().filter(|_| self.may_start());
-        let timers = [handshake, self.heartbeat.due_ms(), self.throttled_until_ms.or(retry)];
+        let login = self.awaited_login.as_ref().and_then(Awaited::due_ms);
+        let timers = [handshake, login, self.heartbeat.due_ms(), self.throttled_until_ms.or(retry)];
         timers.into_iter().flatten().fold(self.deadline_ms, u64::min)
-    }
-
-    /// Takes credentials that the transport must check with [`Service::authenticate`]. It passes the
-    /// result to [`Connection::logged_in`].
-    pub fn take_login(&mut self) -> Option<Login> {
-        self.login.take()
-    }
-
-    /// Completes the `auth` request whose credentials [`Connection::take_login`] has returned.
-    pub fn logged_in(&mut self, result: Result<Caller, Error>) {
-        let Some((header, is_required)) = self.awaited_login.take() else { return };
-        let code = match result {
-            Ok(caller) => {
-                self.dispatcher.set_caller(caller);
-                Code::Ok
-            }
-            Err(error) if error.code != ErrorCode::Unauthenticated => {
-                return self.close(&error.message);
-            }
-            Err(_) if is_required => Code::AuthFailed,
-            Err(_) => Code::Ok,
-        };
-        self.finish_authentication(header, code);
     }
 
     /// Handles a stop or failure of the replica.
@@ -242,6 +241,7 @@ impl Connection {
         if now_ms >= self.deadline_ms {
             self.close("the client has timed out");
         }
+        self.continue_sasl(now_ms);
         while !self.is_closed() {
             let has_input = self.read_packets(now_ms);
             let has_started = self.start_operations(now_ms);
@@ -363,11 +363,14 @@ impl Connection {
             self.heartbeat.heard();
         }
         if matches!(opcode, op::AUTH | op::SASL) {
-            return self.authenticate(Header { xid, opcode, zxid: 0 }, &mut body);
+            return self.authenticate(Header { xid, opcode, zxid: 0 }, &mut body, now_ms);
         }
         let is_admitted = self.is_admitted() || self.admit(opcode);
         if is_admitted {
             self.deadline_ms = now_ms + self.timeout_ms;
+        } else if self.has_unchecked_login && opcode != op::CLOSE_SESSION {
+            // Clients give up after an authentication error, but reconnect after a closed socket.
+            return self.close("the client's login could not be checked");
         }
         if self.overtakes(Some((xid, opcode))) {
             return self.heartbeat.push_ping(now_ms);
@@ -417,67 +420,6 @@ impl Connection {
             Ok(Request::Write(_) | Request::Read(_) | Request::Sync(_)) => return State::Waiting,
         };
         State::Done { revision: 0, result }
-    }
-}
-
-/// Authentication.
-impl Connection {
-    /// Checks whether a client that sends this operation has authenticated as the cluster requires.
-    fn admit(&mut self, opcode: i32) -> bool {
-        let lacks_sasl = self.options.requires_sasl && !self.authentication.has(Scheme::Sasl);
-        if !lacks_sasl && self.dispatcher.is_admitted_to_tree() {
-            self.admission = Admission::Granted;
-        } else if !matches!(opcode, op::PING | op::CLOSE_SESSION) {
-            let needed =
-                if lacks_sasl { "SASL" } else { "a user's certificate, password or token" };
-            self.dispatcher.audit_rejection(format_args!("authentication by {needed} is required"));
-        }
-        self.is_admitted()
-    }
-
-    fn authenticate(&mut self, header: Header, body: &mut Decoder) {
-        if header.opcode == op::SASL {
-            let token =
-                body.string().ok().and_then(|it| self.authentication.sasl(&it, &self.options));
-            let code = match (&token, self.options.requires_sasl) {
-                (Some(_), _) => Code::Ok,
-                (None, false) => Code::AuthFailed,
-                (None, true) => Code::AuthenticationRequired,
-            };
-            header.put_bytes(code, token.as_ref().map(String::as_bytes), &mut self.output.bytes);
-            return self.conclude_authentication(code);
-        }
-        let needs_user = !self.dispatcher.is_admitted_to_tree();
-        match self.authentication.authenticate(body, needs_user, &self.options) {
-            Ok(Verdict::Accepted) => self.finish_authentication(header, Code::Ok),
-            Ok(Verdict::Failed) => self.finish_authentication(header, Code::AuthFailed),
-            Ok(Verdict::Check { login, is_required }) => {
-                (self.login, self.awaited_login) = (Some(login), Some((header, is_required)));
-            }
-            Err(_) => self.close("an auth request is malformed"),
-        }
-    }
-
-    fn finish_authentication(&mut self, header: Header, code: Code) {
-        header.put_code(code, &mut self.output.bytes);
-        self.conclude_authentication(code);
-    }
-
-    fn conclude_authentication(&mut self, code: Code) {
-        self.output.tally.reply(0);
-        if code == Code::Ok {
-            self.publish_identities();
-            self.admit(op::PING);
-        } else {
-            self.dispatcher.audit_rejection("authentication failed");
-            self.close("authentication failed");
-        }
-    }
-
-    fn publish_identities(&mut self) {
-        let identities = self.authentication.identities.clone();
-        let may_be_anonymous = self.options.admits_anonymous;
-        self.dispatcher.set_tree_client(TreeClient { identities, may_be_anonymous });
     }
 }
 
@@ -569,7 +511,16 @@ impl Connection {
             Ok(_) if matches!(self.phase, Phase::Connecting | Phase::Draining) => {
                 self.heartbeat.succeed();
             }
+            // A session that was accepted before the login cannot be renewed until it is resumed.
+            Ok(_) if self.handshake.is_some() => self.heartbeat.postpone(now_ms),
             Ok(_) => return Err("the session has expired".to_owned()),
+            Err(error) if error.code == ErrorCode::Unauthenticated => {
+                // A client without a valid login may still close its session.
+                if !matches!(self.phase, Phase::Draining) {
+                    return Err(error.message);
+                }
+                self.heartbeat = Heartbeat::default();
+            }
             // A keep-alive is idempotent, so it is retried even if its outcome is unknown.
             Err(error) if !self.heartbeat.fail(now_ms, self.retrying_ms()) => {
                 return Err(error.message);

@@ -30,6 +30,8 @@ pub struct Options {
     pub super_digest: Option<String>,
     /// The users that SASL authenticates.
     pub sasl_users: SaslUsers,
+    /// The SASL user that bypasses all ACLs.
+    pub sasl_superuser: Option<String>,
     /// Whether every client must authenticate through SASL.
     pub requires_sasl: bool,
     /// Whether the four-letter words `stat` and `cons` list the connections.
@@ -49,6 +51,7 @@ impl Default for Options {
             admits_anonymous: false,
             super_digest: None,
             sasl_users: SaslUsers::default(),
+            sasl_superuser: Some("super".to_owned()),
             requires_sasl: false,
             lists_clients: false,
         }

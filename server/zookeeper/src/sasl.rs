@@ -15,6 +15,22 @@ const FIRST_NONCE_COUNT: &[u8] = b"00000001";
 /// The maximum size of a client's response, from the RFC.
 const RESPONSE_BYTES_MAX: usize = 4_096;
 
+/// The directives that the RFC defines for a response. Servers ignore all others.
+const DIRECTIVES: [&str; 12] = [
+    "username",
+    "realm",
+    "nonce",
+    "cnonce",
+    "nc",
+    "qop",
+    "digest-uri",
+    "response",
+    "maxbuf",
+    "charset",
+    "cipher",
+    "authzid",
+];
+
 /// The names and passwords of the users that SASL authenticates.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct SaslUsers(BTreeMap<String, String>);
@@ -30,11 +46,13 @@ pub(crate) struct Exchange {
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     Challenge(String),
-    /// The client is this user. The token proves that the server knows the password, too.
-    Authenticated {
+    /// The client claims to be `user`. If its response is valid, there is a token, which proves that
+    /// the server knows the password, too.
+    Checked {
         user: String,
-        token: String,
+        token: Option<String>,
     },
+    /// The token is malformed or unexpected.
     Failed,
 }
 
@@ -52,6 +70,10 @@ impl SaslUsers {
     /// Returns whether there are no users.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(crate) fn contains(&self, user: &str) -> bool {
+        self.0.contains_key(user)
     }
 }
 
@@ -95,15 +117,27 @@ impl Exchange {
                     r#"realm="{REALM}",nonce="{nonce}",qop="auth",charset=utf-8,algorithm=md5-sess"#
                 ))
             }
-            Stage::Challenged => self.verify(token, users).unwrap_or(Step::Failed),
+            Stage::Challenged => self.check(token, users).unwrap_or(Step::Failed),
             Stage::New | Stage::Finished => Step::Failed,
         }
     }
 
-    fn verify(&self, token: &[u8], users: &SaslUsers) -> Option<Step> {
+    fn check(&self, token: &[u8], users: &SaslUsers) -> Option<Step> {
         let response = Directives::parse(token).filter(|_| token.len() <= RESPONSE_BYTES_MAX)?;
         let user = std::str::from_utf8(response.get("username")?).ok()?;
+        Some(Step::Checked { user: user.to_owned(), token: self.verify(&response, user, users) })
+    }
+
+    /// Returns the server's proof if the response is valid for `user`.
+    fn verify(&self, response: &Directives, user: &str, users: &SaslUsers) -> Option<String> {
+        let is_size = |text: &[u8]| {
+            let size = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u32>().ok());
+            size.is_some() && text.iter().all(u8::is_ascii_digit)
+        };
         let is_expected = response.get("nonce")? == self.nonce.as_bytes()
+            && response.get("realm")? == REALM.as_bytes()
+            && response.get("charset").is_none_or(|name| name.eq_ignore_ascii_case(b"utf-8"))
+            && response.get("maxbuf").is_none_or(is_size)
             && response.get("nc")? == FIRST_NONCE_COUNT
             && response.get("digest-uri")?.eq_ignore_ascii_case(DIGEST_URI)
             && response.get("qop").is_none_or(|protection| protection == b"auth")
@@ -114,21 +148,23 @@ impl Exchange {
             let proof = |method| response.proof((&encode(user), &encode(password)), method);
             let expected = proof("AUTHENTICATE")?;
             verify_slices_are_equal(expected.as_bytes(), response.get("response")?).ok()?;
-            let token = format!("rspauth={}", proof("")?);
-            Some(Step::Authenticated { user: user.to_owned(), token })
+            Some(format!("rspauth={}", proof("")?))
         })
     }
 }
 
 impl Directives {
-    /// Returns `None` if the syntax is invalid or a name occurs twice.
+    /// Returns `None` if the syntax is invalid or a known directive occurs twice.
     fn parse(mut text: &[u8]) -> Option<Directives> {
         let mut directives = BTreeMap::new();
         while let Some(start) = text.iter().position(|byte| !b", \t\r\n".contains(byte)) {
             let equals = text.iter().position(|byte| *byte == b'=')?;
             let name = text.get(start..equals)?.trim_ascii().to_ascii_lowercase();
             text = text[equals + 1..].trim_ascii_start();
-            if directives.insert(name, take_value(&mut text)?).is_some() {
+            let value = take_value(&mut text)?;
+            let is_separated = text.trim_ascii_start().first().is_none_or(|byte| *byte == b',');
+            let is_known = DIRECTIVES.iter().any(|known| known.as_bytes() == name);
+            if !is_separated || is_known && directives.insert(name, value).is_some() {
                 return None;
             }
         }
@@ -214,7 +250,7 @@ mod tests {
     #[test]
     fn right_password_authenticates_once() {
         let (mut exchange, response, step) = log_in("s3:cret", r#",authzid="ann""#);
-        assert!(matches!(step, Step::Authenticated { user, .. } if user == "ann"));
+        assert!(matches!(step, Step::Checked { user, token: Some(_) } if user == "ann"));
         assert_eq!(
             exchange.step(response.as_bytes(), &"ann:s3:cret".parse().unwrap()),
             Step::Failed
@@ -223,9 +259,10 @@ mod tests {
 
     #[test]
     fn wrong_password_other_user_and_other_protection_fail() {
-        assert_eq!(log_in("wrong", "").2, Step::Failed);
-        assert_eq!(log_in("s3:cret", r#",authzid="super""#).2, Step::Failed);
-        assert_eq!(log_in("s3:cret", ",qop=auth-conf").2, Step::Failed);
+        let rejected = Step::Checked { user: "ann".to_owned(), token: None };
+        assert_eq!(log_in("wrong", "").2, rejected);
+        assert_eq!(log_in("s3:cret", r#",authzid="super""#).2, rejected);
+        assert_eq!(log_in("s3:cret", ",qop=auth-conf").2, rejected);
     }
 
     #[test]

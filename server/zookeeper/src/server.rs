@@ -10,10 +10,10 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use protocol::{Error, ErrorCode, frame};
+use service::Service;
 use service::clients::closed;
 use service::incoming::{Incoming, Listener};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
-use service::{Credentials, Service};
 use tls::{Arrival, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -84,13 +84,13 @@ impl Server {
             return finish(&mut stream, &answer).await;
         }
         let service = service.map_err(io::Error::other)?;
-        let (caller, subject) =
-            stream.certificate().map(service::tree::identify).unwrap_or_default();
-        let class = if subject.is_some() { EvictionClass::Known } else { EvictionClass::Nobody };
+        let mut random = [0; 32];
+        getrandom::fill(&mut random).map_err(|_| io::Error::other("no random bytes"))?;
+        let peer = Peer::new(&service, address, stream.certificate(), random);
+        let class =
+            if peer.subject.is_some() { EvictionClass::Known } else { EvictionClass::Nobody };
         slot.admit(class).map_err(io::Error::other)?;
         slot.count_accepted();
-        let mut peer = Peer { address, caller, subject, random: [0; 32] };
-        getrandom::fill(&mut peer.random).map_err(|_| io::Error::other("no random bytes"))?;
         let shared = (Arc::clone(&self.options), Arc::clone(&self.counters));
         let mut connection = Connection::new(&service, shared, &peer, self.now_ms());
         connection.buffers().0.extend_from_slice(&first);
@@ -136,8 +136,7 @@ impl Server {
             if connection.is_closed() {
                 return Ok(());
             }
-            if let Some(login) = connection.take_login() {
-                let credentials = Credentials { login: Some(login), ..Credentials::default() };
+            if let Some(credentials) = connection.take_login() {
                 let caller = Box::pin(service.authenticate(credentials)).await;
                 if caller.is_ok() {
                     slot.admit(EvictionClass::Known).map_err(io::Error::other)?;

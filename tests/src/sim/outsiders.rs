@@ -18,6 +18,7 @@ use std::task::{self, Poll, Waker};
 
 use protocol::{Consistency, EventKind, KeyRange, Request, Scan, Watch};
 use replica::membership::Member;
+use service::ClientCertificate;
 use service::auth::{Claims, Identity};
 use service::authenticator::{Caller, Proof};
 use service::kv::{Keys, KvOp, Range, Transaction};
@@ -119,9 +120,10 @@ impl Outsiders {
         }
         if self.random.chance(100_000) {
             let service = Arc::clone(&self.service);
-            let common_name = self.random.chance(500_000).then_some(USER);
+            let common_name = self.random.chance(500_000).then(|| USER.to_owned());
             return Connection::Admin(Box::pin(async move {
-                let claims = Claims { token: None, common_name };
+                let certificate = ClientCertificate { common_name, ..ClientCertificate::default() };
+                let claims = Claims { certificate: Some(&certificate), ..Claims::default() };
                 let Ok(identity) = Identity::verify(&service, claims).await else { return false };
                 identity.require_admin(&service).await.is_ok()
             }));

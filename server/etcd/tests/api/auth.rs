@@ -12,21 +12,21 @@ use etcd_api::{
     AuthRoleListResponse, AuthRoleRevokePermissionRequest, AuthStatusResponse, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserGrantRoleRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
-    DeleteRangeRequest, DeleteRangeResponse, Permission, PutRequest, RangeRequest, RangeResponse,
-    UserAddOptions, WatchCreateRequest, WatchRequest, WatchResponse,
+    DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse, Permission, PutRequest,
+    RangeRequest, RangeResponse, UserAddOptions, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use futures_util::future::join_all;
 use prost::Message;
-use protocol::Login;
+use protocol::{ErrorCode, Login, Origin, Request};
 use service::auth::{AuthError, Claims, Identity};
-use service::{Credentials, Order};
+use service::{Api, ClientCertificate, Credentials, Order, Source};
 
 use crate::harness::{Client, Cluster, Stream};
 
 /// The password of every user in these tests.
-const PASSWORD: &str = "secret";
+pub(crate) const PASSWORD: &str = "secret";
 /// The bcrypt hash of the test users' password, at the lowest cost so that logins are fast.
-const HASH: &str = "$2a$04$sn/7tQKnNykVlcuocRIB1.OLP/a3ZoFeRZNZXebxU/uYqv6eC5cwu";
+pub(crate) const HASH: &str = "$2a$04$sn/7tQKnNykVlcuocRIB1.OLP/a3ZoFeRZNZXebxU/uYqv6eC5cwu";
 
 /// Makes an Auth call, and discards its response.
 async fn auth(client: &Client, method: &str, request: impl Message) -> Result<(), Status> {
@@ -274,8 +274,10 @@ async fn native_port_enforces_the_same_users() {
 async fn certificate_identifies_only_the_user_in_its_common_name() {
     let cluster = Cluster::start(1).await;
     let service = cluster.simulated().service(1).clone();
-    let is_admin = async |name| {
-        let claims = Claims { token: None, common_name: Some(name) };
+    let is_admin = async |name: &str| {
+        let certificate =
+            ClientCertificate { common_name: Some(name.into()), ..Default::default() };
+        let claims = Claims { certificate: Some(&certificate), ..Claims::default() };
         Identity::verify(&service, claims).await?.require_admin(&service).await
     };
     assert_eq!(is_admin("kube-apiserver").await, Ok(()), "authentication is disabled");
@@ -357,4 +359,101 @@ async fn administrator_cannot_reach_the_reserved_keys() {
     let progress = RequestUnion::ProgressRequest(etcd_api::WatchProgressRequest::default());
     within.send(WatchRequest { request_union: Some(progress) });
     assert!(within.message().await.events.is_empty());
+}
+
+/// Regression test: the backoff belonged to the user, so two clients with outdated passwords denied
+/// every login with the right one.
+#[tokio::test]
+async fn outdated_passwords_do_not_lock_out_the_right_one() {
+    let cluster = Cluster::start(1).await;
+    let client = enable(&cluster).await;
+    let service = cluster.simulated().service(1).clone();
+    // Fail through the service, because the etcd port would wait for the end of a backoff.
+    for outdated in ["old1", "old2"].repeat(4) {
+        let login = Some(Login::Password { user: "app".into(), password: outdated.into() });
+        let source = Source { api: Api::Etcd, address: Some(([127, 0, 0, 1], 1).into()) };
+        let failed = service.authenticate(Credentials { login, source, ..Credentials::default() });
+        assert_eq!(failed.await.unwrap_err().code, ErrorCode::Unauthenticated);
+    }
+    // Keep both clients failing while the third one logs in.
+    let fail = async |outdated| {
+        while authenticate(&client, "app", outdated).await.is_err() {}
+    };
+    tokio::select! {
+        biased;
+        _ = join_all(["old1", "old2"].map(fail)) => panic!("an outdated password was accepted"),
+        token = authenticate(&client, "app", PASSWORD) => drop(token.unwrap()),
+    }
+}
+
+/// Regression test: a watch without events stayed open after its user was deleted.
+#[tokio::test]
+async fn quiet_watch_ends_after_its_user_is_deleted() {
+    let cluster = Cluster::start(1).await;
+    let client = enable(&cluster).await;
+    let (mut app, _) = watch(&log_in(&client, "app").await, "app/k".into(), "").await;
+    let delete = AuthUserDeleteRequest { name: "app".into() };
+    auth(&log_in(&client, "root").await, "UserDelete", delete).await.unwrap();
+    cluster.advance(Duration::from_secs(65)).await;
+    assert_eq!(app.next().await.unwrap_err().message(), errors::INVALID_AUTH_TOKEN.message());
+}
+
+/// Regression test: `HashKV` covered the keys that store users and roles.
+#[tokio::test]
+async fn hash_of_the_keys_ignores_users_and_roles() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let hash = async |client: &Client, revision| {
+        let response = client.call("Maintenance/HashKV", HashKvRequest { revision }).await;
+        response.map(|it: HashKvResponse| (it.hash, it.hash_revision)).unwrap()
+    };
+    put(&client, "k").await.unwrap();
+    let (before, revision) = hash(&client, 0).await;
+    let root = log_in(&enable(&cluster).await, "root").await;
+    for revision in [0, revision, revision + 2] {
+        assert_eq!(hash(&root, revision).await.0, before);
+    }
+    put(&root, "k").await.unwrap();
+    assert_ne!(hash(&root, 0).await.0, before);
+}
+
+/// Regression test: an empty password locked a native administrator out.
+#[tokio::test]
+async fn native_administrator_cannot_get_a_password_that_matches_nothing() {
+    let cluster = Cluster::start(1).await;
+    let root = log_in(&enable(&cluster).await, "root").await;
+    let service = cluster.simulated().service(1).clone();
+    let login = Some(Login::Password { user: "root".into(), password: PASSWORD.into() });
+    let native = service.connect(Credentials { login, ..Credentials::default() }, Order::Any);
+    let key = Bytes::from([&[0xff; 33][..], b"mapp\0admin"].concat());
+    let grant = Request::Put { origin: Origin::NONE, key, value: Bytes::new() };
+    native.await.unwrap().call(grant).await.unwrap();
+
+    let clear = AuthUserChangePasswordRequest { name: "app".into(), ..Default::default() };
+    assert_eq!(auth(&root, "UserChangePassword", clear).await, Err(errors::INVALID_AUTH_MGMT));
+    log_in(&root, "app").await;
+}
+
+/// Regression test: a user with a permission for all keys was denied the reserved keys, which must
+/// appear not to exist.
+#[tokio::test]
+async fn range_without_keys_needs_the_permission_for_its_start() {
+    let cluster = Cluster::start(1).await;
+    let client = enable(&cluster).await;
+    let (root, app) = (log_in(&client, "root").await, log_in(&client, "app").await);
+    assert_eq!(keys(&app, "app/z".into(), "a").await, Ok(Vec::new()));
+    assert_eq!(keys(&app, "z".into(), "a").await, Err(errors::PERMISSION_DENIED));
+
+    let perm = Some(Permission { key: "\0".into(), range_end: "\0".into(), ..app_permission() });
+    let grant = AuthRoleGrantPermissionRequest { name: "app".into(), perm };
+    auth(&root, "RoleGrantPermission", grant).await.unwrap();
+    put(&root, vec![0xff; 32]).await.unwrap();
+    let record = Bytes::from([&[0xff; 33][..], b"uroot"].concat());
+    for end in ["", "\0"] {
+        assert_eq!(keys(&app, record.clone(), end).await, Ok(Vec::new()));
+        let delete =
+            DeleteRangeRequest { key: record.clone(), range_end: end.into(), prev_kv: true };
+        let response: DeleteRangeResponse = app.call("KV/DeleteRange", delete).await.unwrap();
+        assert_eq!(response.deleted, 0);
+    }
 }

@@ -5,6 +5,8 @@
 //! and znodes the `backup` permission. All reads are local and may be stale, so that an operator can
 //! also inspect a partitioned node.
 
+use std::net::SocketAddr;
+
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -13,8 +15,7 @@ use protocol::{
     Scan,
 };
 use serde_json::{Map, Value, json};
-use service::{Credentials, Handle, Order};
-use support::certificates::Certificate;
+use service::{Api, ClientCertificate, Credentials, Handle, Order, Source};
 use support::json::Values;
 use support::json::insert_bytes;
 use support::json::item_json;
@@ -41,7 +42,8 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The credentials of one HTTP request, and how its client is connected to the node.
 #[derive(Debug, Default)]
 pub(super) struct HttpClient {
-    pub(super) certificate: Option<Certificate>,
+    pub(super) certificate: Option<ClientCertificate>,
+    pub(super) address: Option<SocketAddr>,
     /// The value of the `Authorization` header.
     pub(super) authorization: Option<String>,
     /// How the client is connected, which determines whether passwords and tokens are accepted.
@@ -145,6 +147,7 @@ impl Admin {
             login: http_client.login()?,
             certificate: http_client.certificate.clone(),
             is_tls: http_client.transport == Transport::Tls,
+            source: Source { api: Api::Admin, address: http_client.address },
         };
         let mut handle = service.connect(credentials, Order::Any).await.map_err(|error| {
             let needs_login = error.code == ErrorCode::Unauthenticated;

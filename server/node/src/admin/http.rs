@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,7 +19,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use protocol::{Error, ErrorCode, frame};
-use support::certificates::Certificate;
+use service::ClientCertificate;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy, sink};
 use tokio::time::timeout;
 
@@ -41,13 +42,15 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 /// system does not hold a connection between polls. The caller only logs a returned error.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    (transport, certificate): (Transport, Option<Certificate>),
+    (transport, certificate, address): (Transport, Option<ClientCertificate>, Option<SocketAddr>),
     admin: Arc<Admin>,
     kind: AdminPort,
 ) -> io::Result<()> {
     let (admin, certificate) = (&*admin, &certificate);
     let service = service_fn(move |request| async move {
-        Ok::<_, Infallible>(handle(admin, kind, (transport, certificate.clone()), &request).await)
+        Ok::<_, Infallible>(
+            handle(admin, kind, (transport, certificate.clone(), address), &request).await,
+        )
     });
     let mut http = Builder::new();
     http.keep_alive(false).header_read_timeout(None);
@@ -80,7 +83,7 @@ async fn reject_native_client(mut stream: impl AsyncRead + AsyncWrite + Unpin) -
 async fn handle(
     admin: &Admin,
     kind: AdminPort,
-    (transport, certificate): (Transport, Option<Certificate>),
+    (transport, certificate, address): (Transport, Option<ClientCertificate>, Option<SocketAddr>),
     request: &Request<Incoming>,
 ) -> Response<FullBody> {
     let hosts = request.headers().get_all(HOST).into_iter();
@@ -107,7 +110,7 @@ async fn handle(
     let authorization = request.headers().get(AUTHORIZATION);
     let authorization = authorization
         .map(|credentials| String::from_utf8_lossy(credentials.as_bytes()).into_owned());
-    let http_client = HttpClient { certificate, authorization, transport };
+    let http_client = HttpClient { certificate, address, authorization, transport };
     respond(admin.route(kind, uri.path(), uri.query().unwrap_or(""), &http_client).await)
 }
 
@@ -184,7 +187,7 @@ mod tests {
         let admin = Arc::new(Admin::new(&config, phase, Clock::start(), node));
         let (mut client, stream) = duplex(1 << 20);
         client.write_all(request.as_bytes()).await.unwrap();
-        let served = serve(stream, (Transport::Local, None), admin, kind).await;
+        let served = serve(stream, (Transport::Local, None, None), admin, kind).await;
         let mut response = String::new();
         client.read_to_string(&mut response).await.unwrap();
         (served, response)

@@ -128,6 +128,7 @@ impl Default for Draft {
             tls: None,
             insecure: false,
             initial_admin: None,
+            certificate_rule: None,
             etcd: EtcdConfig::default(),
             zookeeper: ZooKeeperConfig::default(),
             io: IoBackend::Auto,
@@ -478,6 +479,15 @@ const GENERAL: &[Setting] = &[
             name.map(|name| draft.config.initial_admin = Some(name))
                 .ok_or("one user name".to_owned())
         },
+    },
+    Setting {
+        flag: "certificate-names",
+        value_name: "unified|per-port",
+        help: "Which names in a client certificate identify its user: all of them on every port, \
+               refusing an ambiguous certificate, or the common name on the etcd port and the \
+               alternative names elsewhere [default: unified, or per-port in a cluster created \
+               before 0.1.4]",
+        set: |draft, text| text.parse().map(|rule| draft.config.certificate_rule = Some(rule)),
     },
     Setting {
         flag: "io",

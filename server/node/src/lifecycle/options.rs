@@ -19,7 +19,7 @@ use crate::config::{NodeConfig, log_cache_bytes};
 const FURTHER_FRAME_BYTES: usize = 256 << 10;
 
 pub(super) fn identity(node: u64) -> io::Result<Identity> {
-    let incarnation = u128::from_le_bytes(random()?);
+    let incarnation = service::CertificateRule::Unified.mark(u128::from_le_bytes(random()?));
     Ok(Identity { node, incarnation, log_id: u128::from_le_bytes(random()?) })
 }
 

@@ -12,7 +12,7 @@ pub enum AuthError {
     /// Authentication is enabled, and the client presented no credentials.
     #[error("authentication is required")]
     Anonymous,
-    /// The common name of the client's certificate is not a user.
+    /// The client's certificate names no user, or several users.
     #[error("the client certificate does not name a user")]
     UnknownUser,
     /// The token is malformed, has expired, or was invalidated.

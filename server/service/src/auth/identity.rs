@@ -1,27 +1,31 @@
-//! Identifies a client by its login token or by the common name of its certificate.
+//! Identifies a client by its login token or by its certificate.
 
+use std::fmt::Display;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use access::Namespace;
 use state::{Permission, State};
 use tokio::time::Instant;
 
 use super::error::AuthError;
 use super::token::Token;
-use crate::audit;
-use crate::authenticator::{Caller, Proof};
+use crate::audit::{self, UNKNOWN_USER};
+use crate::authenticator::{Caller, ClientCertificate};
 use crate::handle::Handle;
 use crate::op::Order;
 use crate::service::Service;
+use crate::source::{Api, Source};
 
 /// The credentials that a client presented with a call.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Claims<'a> {
     /// A token from [`log_in`](super::log_in). It takes precedence over the certificate.
     pub token: Option<&'a [u8]>,
-    /// The common name of a client certificate that the TLS handshake has verified.
-    pub common_name: Option<&'a str>,
+    /// A client certificate that the TLS handshake has verified.
+    pub certificate: Option<&'a ClientCertificate>,
+    /// The client's address.
+    pub address: Option<SocketAddr>,
 }
 
 /// A client that may use the cluster: a user, or anyone while authentication is disabled.
@@ -29,9 +33,9 @@ pub struct Claims<'a> {
 /// A front end may reuse an identity for the same claims while [`Identity::is_current`] is true.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The client's user and credential. They are in an `Arc`, because a front end clones the
-    /// identity for every call.
-    caller: Arc<Caller>,
+    /// The client's user, credential and address. They are in an `Arc`, because a front end clones
+    /// the identity for every call.
+    client: Arc<(Caller, Source)>,
     /// The node's permissions version when the claims were verified.
     permissions_version: u64,
     /// When the token must be verified and renewed again.
@@ -59,9 +63,7 @@ impl Identity {
             return Ok(identity);
         }
         service.catch_up().await?;
-        Identity::verify_locally(service, claims).inspect_err(|error| {
-            audit::rejected(claims.common_name.unwrap_or("unknown"), error);
-        })
+        Identity::verify_locally(service, claims).inspect_err(|error| claims.audit(service, error))
     }
 
     /// Returns whether the identity can be used without verifying the claims again. This check
@@ -74,13 +76,13 @@ impl Identity {
     /// Returns whether both identities can share a connection, because their operations carry the
     /// same user and credential.
     pub fn is_same_caller(&self, other: &Identity) -> bool {
-        self.caller == other.caller
+        self.caller() == other.caller()
     }
 
     /// Opens a connection. If the user is deleted or changes its password, the connection's
     /// operations and streams fail. The expiry of a token does not affect the connection.
     pub fn connect(&self, service: &Arc<Service>, order: Order) -> Handle {
-        Handle::new(service, Caller::clone(&self.caller), order)
+        Handle::new(service, (self.caller().clone(), self.source()), order)
     }
 
     /// Fails unless the client is an administrator, or authentication is disabled.
@@ -93,7 +95,8 @@ impl Identity {
             return Ok(());
         }
         service.catch_up().await?;
-        let is_admin = self.is_admin(&service.replica.state.read())?;
+        let is_admin = self.is_admin(&service.replica.state.read());
+        let is_admin = is_admin.inspect_err(|error| self.audit(error))?;
         if is_admin { Ok(()) } else { Err(self.deny("perform administrative operations")) }
     }
 
@@ -104,7 +107,7 @@ impl Identity {
         if !access_control.is_enforced() {
             return Ok(true);
         }
-        match Caller::clone(&self.caller).user_id(state) {
+        match self.caller().clone().user_id(state) {
             0 => Err(self.rejection()),
             user => Ok(access_control.permits(user, &Permission::ADMIN)),
         }
@@ -112,19 +115,32 @@ impl Identity {
 
     /// The stored name of the user, or `nobody`.
     pub(super) fn name(&self) -> &str {
-        self.caller.name()
+        self.caller().name()
     }
 
     /// Writes an audit line about a denied action, and returns the error for the client.
     pub(super) fn deny(&self, action: &str) -> AuthError {
-        audit::rejected(self.name(), format_args!("no permission to {action}"));
+        self.audit(format_args!("no permission to {action}"));
         AuthError::Denied
+    }
+
+    /// Writes an audit line that says that the client was refused `what`.
+    pub(super) fn audit(&self, what: impl Display) {
+        audit::rejected(self.source(), self.name(), what);
+    }
+
+    pub(super) fn source(&self) -> Source {
+        self.client.1
+    }
+
+    fn caller(&self) -> &Caller {
+        &self.client.0
     }
 
     /// Returns the error for a caller that is not a valid user while authentication is enabled.
     fn rejection(&self) -> AuthError {
-        match &*self.caller {
-            Caller::User { proof: Proof::Certificate { .. }, .. } => AuthError::UnknownUser,
+        match self.caller() {
+            caller if caller.certified_names().is_some() => AuthError::UnknownUser,
             Caller::User { .. } => AuthError::InvalidToken,
             Caller::Nobody | Caller::Administrator => AuthError::Anonymous,
         }
@@ -140,18 +156,52 @@ impl Identity {
         if let Some(login) = token.and_then(|token| token.verify(&state)) {
             drop(state);
             let renew_at = Some(login.renew(service));
-            return Ok(Identity { caller: login.caller.into(), permissions_version, renew_at });
+            let client = Arc::new((login.caller, claims.source()));
+            return Ok(Identity { client, permissions_version, renew_at });
         }
         if claims.token.is_some() && state.access_control().is_enforced() {
             return Err(AuthError::InvalidToken);
         }
-        let caller = claims.common_name.map_or(Caller::Nobody, |name| {
-            let name = Namespace::Users.to_stored(name).into_owned();
-            Caller::User { proof: Proof::Certificate { names: vec![name.clone()] }, name }
-        });
+        let caller = claims.certified(service, &state);
         service.check_initial_admin(&caller, &state)?;
-        let identity = Identity { caller: caller.into(), permissions_version, renew_at: None };
-        identity.is_admin(&state).map(|_| identity)
+        let identity = Identity {
+            client: Arc::new((caller, claims.source())),
+            permissions_version,
+            renew_at: None,
+        };
+        // etcd treats a certificate without a common name as no credential, and its clients log in
+        // only after that error.
+        let has_common_name = claims.certificate.is_some_and(|it| it.common_name.is_some());
+        match identity.is_admin(&state) {
+            Err(AuthError::UnknownUser) if !has_common_name => Err(AuthError::Anonymous),
+            result => result.map(|_| identity),
+        }
+    }
+}
+
+impl Claims<'_> {
+    fn source(&self) -> Source {
+        Source { api: Api::Etcd, address: self.address }
+    }
+
+    /// Returns who the certificate claims that the client is.
+    fn certified(&self, service: &Service, state: &State) -> Caller {
+        let identify =
+            |it| service.authenticator.identify(self.source(), it, state.access_control());
+        self.certificate.map(identify).unwrap_or_default()
+    }
+
+    fn audit(&self, service: &Service, error: &AuthError) {
+        let state = service.replica.state.read();
+        let caller = self.certified(service, &state);
+        let (user, ambiguity) = match self.token {
+            Some(token) => {
+                let owner = Token::parse(token).and_then(|token| token.claimed_user(&state));
+                (owner.unwrap_or(UNKNOWN_USER), None)
+            }
+            None => (caller.name(), caller.ambiguity(state.access_control())),
+        };
+        audit::rejected(self.source(), user, ambiguity.unwrap_or_else(|| error.to_string()));
     }
 }
 

@@ -12,6 +12,7 @@
 //!   password hash.
 
 use std::fmt::{self, Write};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use access::Namespace;
@@ -29,8 +30,10 @@ use support::random::random;
 use tokio::time::Instant;
 
 use super::error::AuthError;
+use crate::audit;
 use crate::authenticator::{Caller, Proof};
 use crate::service::Service;
+use crate::source::{Api, Source};
 
 /// How many times per TTL a token in use is renewed. The interval between renewals never exceeds
 /// `RENEWAL_INTERVAL_MAX`.
@@ -54,18 +57,17 @@ pub(super) struct VerifiedLogin {
 /// Checks a password, and returns a token that expires after `ttl` without use.
 pub async fn log_in(
     service: &Service,
+    address: Option<SocketAddr>,
     user: &str,
     password: &str,
     ttl: Duration,
 ) -> Result<String, AuthError> {
     service.catch_up().await?;
-    let user = Namespace::Users.to_stored(user).into_owned();
-    check_has_password(&service.replica.state.read(), &user)?;
-    let login = Login::Password { user, password: password.to_owned() };
-    let caller = service.authenticator.authenticate(login, &service.replica.state, true).await;
-    let caller = caller.map_err(|error| {
-        let is_wrong = error.code == ErrorCode::Unauthenticated;
-        if is_wrong { AuthError::WrongPassword } else { error.into() }
+    let (user, source) = (Namespace::Users.to_stored(user), Source { api: Api::Etcd, address });
+    let caller = check_password(service, source, &user, password).await.inspect_err(|error| {
+        if *error != AuthError::NotEnabled {
+            audit::rejected(source, &user, error);
+        }
     })?;
     let secret = random_number()?;
     let session = open_session(service, caller, secret, ttl).await?;
@@ -77,6 +79,11 @@ impl Token {
         let (secret, session) = std::str::from_utf8(text).ok()?.split_once('.')?;
         let secret = u128::from_str_radix(secret, 16).ok()?;
         Some(Token { secret, session: session.parse().ok()? })
+    }
+
+    /// Returns the user of the session that the token names, whether or not the token is valid.
+    pub(super) fn claimed_user(self, state: &State) -> Option<&str> {
+        state.access_control().user_name(state.session(self.session)?.user)
     }
 
     /// Returns the token's login, or `None` if the token is not valid in `state`.
@@ -106,6 +113,21 @@ impl VerifiedLogin {
         service.inbox.push(Input::KeepAlive { reply_to, if_not_leader, session });
         Instant::now() + (self.ttl / RENEWALS_PER_TTL).min(RENEWAL_INTERVAL_MAX)
     }
+}
+
+async fn check_password(
+    service: &Service,
+    source: Source,
+    user: &str,
+    password: &str,
+) -> Result<Caller, AuthError> {
+    let state = &service.replica.state;
+    check_has_password(&state.read(), user)?;
+    let login = Login::Password { user: user.to_owned(), password: password.to_owned() };
+    service.authenticator.authenticate((login, source), state, true).await.map_err(|error| {
+        let is_wrong = error.code == ErrorCode::Unauthenticated;
+        if is_wrong { AuthError::WrongPassword } else { error.into() }
+    })
 }
 
 /// Fails if no password could log in `user`: authentication is disabled, the name is invalid, or

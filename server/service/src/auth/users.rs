@@ -100,12 +100,12 @@ impl Users {
             let plan = change.plan(&self.read(|_| false).await?);
             let plan = plan.inspect_err(|error| {
                 if *change == Change::Disable {
-                    audit::rejected(self.identity.name(), format_args!("{change}: {error}"));
+                    self.identity.audit(format_args!("{change}: {error}"));
                 }
             });
             let Some(operations) = plan? else { return Ok(()) };
             if let Some(revision) = self.commit(operations).await? {
-                tracing::info!(target: "audit", user = self.identity.name(), revision, "{change}");
+                audit::changed(self.identity.source(), self.identity.name(), revision, change);
                 return Ok(());
             }
         }

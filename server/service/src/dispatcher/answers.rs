@@ -213,7 +213,7 @@ impl<S: ReplySink> Dispatcher<S> {
         tracing::warn!(
             request = Requests::name_of(pending.kind),
             bytes = pending.bytes,
-            client = self.peer.map(tracing::field::display),
+            client = self.source().address.map(tracing::field::display),
             took_ms = ms(now.0.saturating_sub(since.0)),
             turn_ms = ms(breakdown.turn),
             disk_ms = ms(breakdown.disk),

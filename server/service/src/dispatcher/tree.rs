@@ -11,7 +11,6 @@ use znode::{Command, Event, Overflow, Read, Ticket, Watches, Write, Writer};
 
 use super::inflight::{PendingRequest, Slot, TreeStage};
 use super::{Dispatcher, no_memory};
-use crate::audit;
 use crate::authorizer::restoring::check_restored;
 use crate::budget::SMALL_BYTES;
 use crate::clients::{Clients, Closing};
@@ -38,6 +37,9 @@ pub(super) struct TreeLink {
     subscription: Option<Arc<Subscription>>,
     /// The session that keep-alives renew, or 0. It is set from the start of a resume.
     renewed: u64,
+    /// Whether the connection has opened its session and has never been admitted to the tree. Such a
+    /// session holds nothing, and is renewed while the client logs in.
+    awaits_login: bool,
     /// Whether the connection may have a watch or an event.
     has_watches: bool,
     /// The estimated memory of the connection's watches.
@@ -83,6 +85,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 client: TreeClient::default(),
                 subscription: None,
                 renewed: 0,
+                awaits_login: false,
                 has_watches: false,
                 watch_bytes: 0,
                 encoded: Vec::new(),
@@ -114,8 +117,9 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Returns whether the client may use the tree. If not, it must log in as a user.
     pub fn is_admitted_to_tree(&mut self) -> bool {
-        self.authorizer.refresh(&self.service);
-        self.authorizer.is_logged_in() || self.link().client.may_be_anonymous
+        let is_admitted = self.is_logged_in() || self.link().client.may_be_anonymous;
+        self.link().awaits_login &= !is_admitted;
+        is_admitted
     }
 
     /// Returns whether the connection must close once its pending operations are answered, because
@@ -147,8 +151,12 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Writes an audit line that says that the client was refused `what`.
     pub fn audit_rejection(&self, what: impl Display) {
-        let from = self.peer.map(|peer| peer.to_string()).unwrap_or_default();
-        audit::rejected(self.authorizer.name(), format_args!("ZooKeeper client {from}: {what}"));
+        self.authorizer.audit(what);
+    }
+
+    /// Writes an audit line that says why the client is not admitted to the tree.
+    pub fn audit_missing_login(&self) {
+        self.authorizer.audit(self.authorizer.login_error().message);
     }
 
     pub(super) fn start_tree(&mut self, pending: PendingRequest, op: TreeOp) {
@@ -161,15 +169,20 @@ impl<S: ReplySink> Dispatcher<S> {
         {
             return self.fail(pending, error);
         }
-        if matches!(op, TreeOp::Write { .. })
-            && let Err(error) = self.check_tree_user()
-        {
+        // A client that may not use the tree cannot renew a session, so its ephemeral znodes expire.
+        let needs_user = match op {
+            TreeOp::Write { .. } | TreeOp::Resume { .. } => true,
+            TreeOp::KeepAlive => self.link().renewed != 0 && !self.link().awaits_login,
+            TreeOp::Open { .. } | TreeOp::Close | TreeOp::Read { .. } => false,
+        };
+        if needs_user && let Err(error) = self.check_tree_user() {
             return self.fail(pending, error);
         }
         let (session, generation) = self.link().session();
         match op {
             TreeOp::Open { password, timeout_ms } => {
-                let from = self.peer.map(|peer| format!(" {peer}")).unwrap_or_default();
+                self.link().awaits_login = !self.is_admitted_to_tree();
+                let from = self.source().address.map(|peer| format!(" {peer}")).unwrap_or_default();
                 let label = format!("zookeeper{from}");
                 let open: Command<'_, &[Write]> =
                     Command::Open { password, timeout_ms, label: label.as_bytes() };

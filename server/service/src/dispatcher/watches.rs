@@ -176,7 +176,14 @@ impl<S: ReplySink> Dispatcher<S> {
                 cursor.until = until;
                 self.cursors.push_ready(key);
             }
-            WakeReason::Idle if cursor.is_local => self.park(key),
+            // A quiet watch must not outlive its permission.
+            WakeReason::Idle if cursor.is_local => {
+                let service = Arc::clone(&self.service);
+                let is_allowed = self.authorize_watch(key, &service.replica.state.read()).is_some();
+                if is_allowed {
+                    self.park(key);
+                }
+            }
             // An idle watch reports progress after a read-index confirmation. A node that cannot
             // keep up with its leader fails the confirmation, which sends the client to another
             // node.

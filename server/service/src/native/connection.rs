@@ -124,10 +124,14 @@ impl Connection {
         !self.dispatcher.sink().renewals.is_empty() && !self.dispatcher.has_capacity()
     }
 
-    /// Renews the client's sessions on its behalf, unless it has replies to read and reads none.
+    /// Renews the client's sessions on its behalf, unless it has replies to read and reads none, or
+    /// its login is no longer valid.
     /// Call it every 250 ms while the connection [holds back
     /// keep-alives](Connection::holds_back_keep_alives).
     pub fn renew_sessions(&mut self, now_ms: u64) {
+        if !self.dispatcher.is_logged_in() {
+            return;
+        }
         let is_alive = std::mem::take(&mut self.reading.has_moved) || !self.has_unsent_output();
         for session in self.dispatcher.sink_mut().renewals.take_due(now_ms, is_alive) {
             // No client has the ID 0, so the answer is discarded.

@@ -199,7 +199,7 @@ async fn token_that_cannot_be_checked_is_not_treated_as_absent() {
     cluster.isolate(node);
     enable_authentication(&mut cluster);
     let service = cluster.service(node).clone();
-    let claims = Claims { token: Some(b"0123.7"), common_name: None };
+    let claims = Claims { token: Some(b"0123.7"), ..Claims::default() };
     let error = cluster.drive(Identity::verify(&service, claims)).await.unwrap_err();
     let AuthError::Service(error) = error else { panic!("{error:?}") };
     assert!(matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader), "{error:?}");

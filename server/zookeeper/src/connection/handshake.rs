@@ -7,6 +7,11 @@
 //! handshake. If the commit is slow, the node therefore replies once the leader has renewed the
 //! session, which needs no disk. It then answers pings, and starts no request until the commit. So
 //! no write of the previous connection takes effect after a request of this one.
+//!
+//! Moving a session also renews it, which only a client that may use the tree can do. But a client
+//! sends its password or SASL proof only after the handshake. For such a client, the node catches up
+//! with the leader and replies if the session exists. It moves the session after the login, and
+//! answers no ping before that.
 
 use std::sync::Arc;
 
@@ -28,6 +33,9 @@ const STARTING_MS_MAX: u64 = 1_000;
 /// The time after which the commit that moves a session counts as slow, in milliseconds.
 const SLOW_COMMIT_MS: u64 = 100;
 
+/// The interval between checks that a session still exists while its client has not logged in.
+const SESSION_CHECK_MS: u64 = 100;
+
 /// A handshake in progress.
 #[derive(Debug)]
 pub(super) struct Handshake {
@@ -38,6 +46,8 @@ pub(super) struct Handshake {
     password: u128,
     in_flight: Option<TreeOp>,
     backoff: Backoff,
+    /// While the client has its reply but has not logged in: when to check the session again.
+    check_at_ms: Option<u64>,
 }
 
 impl Handshake {
@@ -49,12 +59,13 @@ impl Handshake {
             password: if request.session == 0 { new_password.max(1) } else { request.password },
             in_flight: None,
             backoff: Backoff::default(),
+            check_at_ms: None,
         }
     }
 
     /// Returns when the next operation may start.
     pub(super) fn due_ms(&self) -> Option<u64> {
-        self.in_flight.is_none().then(|| self.backoff.retry_at_ms())
+        self.in_flight.is_none().then(|| self.check_at_ms.unwrap_or(self.backoff.retry_at_ms()))
     }
 
     /// Returns whether the session is new, or this node knows it and its password.
@@ -66,14 +77,14 @@ impl Handshake {
         matches!(self.in_flight, Some(TreeOp::Resume { .. }))
     }
 
-    fn next_op(&self, service: &Service) -> TreeOp {
+    fn next_op(&self, service: &Service, may_resume: bool) -> TreeOp {
         let Handshake { request, timeout_ms, password, .. } = *self;
+        let catch_up = TreeOp::Read { reads: Vec::new(), catches_up: true };
         match request.session {
-            _ if request.seen > service.view().revision || !self.is_known(service) => {
-                TreeOp::Read { reads: Vec::new(), catches_up: true }
-            }
+            _ if request.seen > service.view().revision || !self.is_known(service) => catch_up,
             0 => TreeOp::Open { password, timeout_ms },
-            session => TreeOp::Resume { session, password, timeout_ms },
+            session if may_resume => TreeOp::Resume { session, password, timeout_ms },
+            _ => catch_up,
         }
     }
 
@@ -120,12 +131,20 @@ impl Connection {
 
     /// Returns the handshake's next operation if one is due. The caller must submit it.
     pub(super) fn next_handshake_op(&mut self, now_ms: u64) -> Option<TreeOp> {
+        let may_resume = self.handshake.is_some() && self.qualifies();
+        if let Some(handshake) = self.handshake.as_mut().filter(|it| it.check_at_ms.is_some()) {
+            if !handshake.is_known(self.dispatcher.service()) {
+                self.close("the session has expired before the client logged in");
+                return None;
+            }
+            handshake.check_at_ms = (!may_resume).then_some(now_ms + SESSION_CHECK_MS);
+        }
         let is_due = |it: &&mut Handshake| it.due_ms().is_some_and(|due_ms| due_ms <= now_ms);
         let handshake = self.handshake.as_mut().filter(is_due)?;
         let service = self.dispatcher.service();
         match service.availability() {
             Availability::Serving | Availability::Leaderless => {
-                handshake.in_flight = Some(handshake.next_op(service));
+                handshake.in_flight = Some(handshake.next_op(service, may_resume));
                 if handshake.is_resuming() && matches!(self.phase, Phase::Connecting) {
                     self.heartbeat.want_at(now_ms + SLOW_COMMIT_MS);
                 }
@@ -142,7 +161,7 @@ impl Connection {
 
     /// Handles the result of the handshake's operation.
     pub(super) fn continue_handshake(&mut self, result: Result<TreeReply, Error>, now_ms: u64) {
-        let retrying_ms = self.retrying_ms();
+        let (retrying_ms, may_resume) = (self.retrying_ms(), self.qualifies());
         let Some(handshake) = &mut self.handshake else { return };
         handshake.in_flight = None;
         let ConnectRequest { seen, session: resumed, .. } = handshake.request;
@@ -155,7 +174,14 @@ impl Connection {
             Ok(TreeReply::Found { revision, .. }) if seen > revision => {
                 format!("it has seen zxid {seen:#x}, and the cluster is at {revision:#x}")
             }
-            Ok(TreeReply::Found { .. }) if handshake.is_known(self.dispatcher.service()) => return,
+            Ok(TreeReply::Found { .. }) if handshake.is_known(self.dispatcher.service()) => {
+                if resumed != 0 && !may_resume {
+                    handshake.check_at_ms = Some(now_ms + SESSION_CHECK_MS);
+                    let timeout_ms = handshake.timeout_ms;
+                    self.accept(resumed, timeout_ms, now_ms);
+                }
+                return;
+            }
             Ok(_) => {
                 if matches!(self.phase, Phase::Connecting) {
                     handshake.expired().encode(&mut self.output.bytes);

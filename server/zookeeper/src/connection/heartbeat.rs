@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use super::backoff::Backoff;
+use super::backoff::{Backoff, RETRY_MS};
 
 /// The maximum interval between the keep-alives of a busy connection, in milliseconds.
 const INTERVAL_MS_MAX: u64 = 1_000;
@@ -98,6 +98,12 @@ impl Heartbeat {
     pub(super) fn succeed(&mut self) {
         (self.confirmed, self.is_in_flight) = (self.sent, false);
         self.backoff.succeed();
+    }
+
+    /// Repeats a keep-alive that came too early. That is not a failure.
+    pub(super) fn postpone(&mut self, now_ms: u64) {
+        self.is_in_flight = false;
+        self.want_at(now_ms + RETRY_MS);
     }
 
     /// Schedules a retry; see [`Backoff::fail`].

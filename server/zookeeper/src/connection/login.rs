@@ -3,7 +3,6 @@
 //! These requests add identities for ACLs. A `digest` or `token` request may also log the client in
 //! as a user of the cluster, which a cluster with an administrator requires.
 
-use bytes::Bytes;
 use protocol::Login;
 use znode::jute::{Decoder, Malformed};
 use znode::{Identities, Scheme};
@@ -11,16 +10,13 @@ use znode::{Identities, Scheme};
 use super::Peer;
 use crate::auth::{add_digest, add_identity};
 use crate::options::Options;
-use crate::sasl::{Exchange, Step};
-
-/// The SASL user that bypasses all ACLs, as in ZooKeeper.
-const SASL_SUPERUSER: &str = "super";
+use crate::sasl::Exchange;
 
 /// What a client has proven about itself.
 #[derive(Debug)]
 pub(super) struct Authentication {
     pub(super) identities: Identities,
-    sasl: Exchange,
+    pub(super) sasl: Exchange,
 }
 
 /// The result of an `auth` request.
@@ -79,17 +75,10 @@ impl Authentication {
         })
     }
 
-    /// Handles a `sasl` request. Returns the token for the client, or `None` if the exchange fails.
-    pub(super) fn sasl(&mut self, token: &Bytes, options: &Options) -> Option<String> {
-        match self.sasl.step(token, &options.sasl_users) {
-            Step::Challenge(token) => Some(token),
-            Step::Authenticated { user, token } => {
-                let is_added = add_identity(&mut self.identities, Scheme::Sasl, &user)
-                    && (user != SASL_SUPERUSER
-                        || add_identity(&mut self.identities, Scheme::Super, ""));
-                is_added.then_some(token)
-            }
-            Step::Failed => None,
-        }
+    /// Adds the identities of a user that SASL has proven. Returns `false` if there is no room.
+    pub(super) fn add_sasl(&mut self, user: &str, options: &Options) -> bool {
+        let is_superuser = options.sasl_superuser.as_deref() == Some(user);
+        add_identity(&mut self.identities, Scheme::Sasl, user)
+            && (!is_superuser || add_identity(&mut self.identities, Scheme::Super, ""))
     }
 }

@@ -25,21 +25,32 @@ pub(crate) fn certified(user: &str) -> Caller {
 }
 
 /// Runs the client's side of DIGEST-MD5, and returns the code of the last reply.
-fn sasl(client: &mut Client, user: &str, password: &str) -> i32 {
+pub(crate) fn sasl(client: &mut Client, user: &str, password: &str) -> i32 {
+    sasl_with(client, (user, password), "zk-sasl-md5", "")
+}
+
+/// Like [`sasl`], with another realm and `extra` directives. An empty realm is omitted.
+pub(crate) fn sasl_with(
+    client: &mut Client,
+    (user, password): (&str, &str),
+    realm: &str,
+    extra: &str,
+) -> i32 {
     let challenge = text(&mut client.ok(&Request::new(102).string("")));
     let nonce = challenge.split("nonce=\"").nth(1).unwrap().split('"').next().unwrap();
     let hex = |bytes: &[u8]| {
         Md5::digest(bytes).iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat()
     };
-    let secret = Md5::digest(format!("{user}:zk-sasl-md5:{password}"));
+    let secret = Md5::digest(format!("{user}:{realm}:{password}"));
     let key = hex(&[&secret[..], format!(":{nonce}:abc").as_bytes()].concat());
     let proof = |method: &str| {
         let request = hex(format!("{method}:zookeeper/zk-sasl-md5").as_bytes());
         hex(format!("{key}:{nonce}:00000001:abc:auth:{request}").as_bytes())
     };
+    let realm = if realm.is_empty() { String::new() } else { format!("realm=\"{realm}\",") };
     let response = format!(
-        "username=\"{user}\",realm=\"zk-sasl-md5\",nonce=\"{nonce}\",nc=00000001,cnonce=\"abc\",\
-         digest-uri=\"zookeeper/zk-sasl-md5\",qop=auth,response={}",
+        "username=\"{user}\",{realm}nonce=\"{nonce}\",nc=00000001,cnonce=\"abc\",\
+         digest-uri=\"zookeeper/zk-sasl-md5\",qop=auth,{extra}response={}",
         proof("AUTHENTICATE")
     );
     let mut reply = client.call(&Request::new(102).string(&response));
@@ -52,7 +63,7 @@ fn sasl(client: &mut Client, user: &str, password: &str) -> i32 {
 /// Sends an `auth` request, and answers its login with `result` in place of the transport.
 fn log_in(client: &mut Client, request: &Request, result: Option<Caller>) -> (Login, i32) {
     client.send(request);
-    let login = client.raw.connection.take_login().unwrap();
+    let login = client.raw.connection.take_login().unwrap().login.unwrap();
     let rejection = Error::not_done(ErrorCode::Unauthenticated, "wrong credentials");
     client.raw.connection.logged_in(result.ok_or(rejection));
     (login, client.reply().unwrap().code)
@@ -167,6 +178,22 @@ fn sasl_proves_a_user_only_with_the_right_password() {
     assert_eq!(guesser.code(&Request::get_data("/a", false)), NO_AUTH);
     assert_eq!(sasl(&mut guesser, "ann", "guess"), AUTH_FAILED);
     guesser.assert_closes();
+}
+
+#[test]
+fn sasl_superuser_can_be_renamed_and_disabled() {
+    let mut ensemble = Ensemble::start(1);
+    ensemble.options.sasl_users = "ann:secret\nsuper:secret".parse().unwrap();
+    ensemble.open(1).ok(&Request::create_with_acl("/a", &[(31, "digest", DIGEST)]));
+    for (superuser, codes) in [(Some("ann"), [OK, NO_AUTH]), (None, [NO_AUTH, NO_AUTH])] {
+        ensemble.options.sasl_superuser = superuser.map(str::to_owned);
+        let read = |user| {
+            let mut client = ensemble.open(1);
+            assert_eq!(sasl(&mut client, user, "secret"), OK);
+            client.code(&Request::get_data("/a", false))
+        };
+        assert_eq!(["ann", "super"].map(read), codes);
+    }
 }
 
 #[test]

@@ -157,6 +157,10 @@ impl Client {
         xid
     }
 
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.cluster.borrow().now_ms()
+    }
+
     /// Runs the connection, but not the cluster.
     pub(crate) fn run(&mut self) {
         self.raw.run(self.cluster.borrow().now_ms());

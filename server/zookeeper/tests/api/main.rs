@@ -6,6 +6,7 @@ mod acls;
 mod bad_input;
 mod guarantees;
 mod harness;
+mod logins;
 mod nodes;
 mod other_apis;
 mod sessions;

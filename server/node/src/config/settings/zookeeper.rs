@@ -78,10 +78,19 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "zookeeper-sasl-users",
         value_name: "FILE",
-        help: "File with one NAME:PASSWORD per line, for SASL DIGEST-MD5. The user `super` \
-               bypasses all ACLs [default: none]",
+        help: "File with one NAME:PASSWORD per line, for SASL DIGEST-MD5 [default: none]",
         set: |draft, text| {
             sasl_users(text).map(|users| draft.config.zookeeper.options.sasl_users = users)
+        },
+    },
+    Setting {
+        flag: "zookeeper-sasl-superuser",
+        value_name: "NAME",
+        help: "SASL user that bypasses all ACLs, or `none`; ZooKeeper's superUser [default: super]",
+        set: |draft, text| {
+            let name = (text != "none").then(|| text.to_owned());
+            draft.config.zookeeper.options.sasl_superuser = name;
+            Ok(())
         },
     },
     Setting {

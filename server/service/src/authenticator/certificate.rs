@@ -1,0 +1,179 @@
+//! Derives the user from a client certificate, for every port.
+//!
+//! | rule | port | names that count | several users match | `holdfast:admin` |
+//! | --- | --- | --- | --- | --- |
+//! | unified | native, admin | all | refused | built-in administrator |
+//! | unified | etcd, ZooKeeper | all | refused | the ordinary user `admin` |
+//! | per-port | native, admin, ZooKeeper | alternative names | the first | built-in administrator |
+//! | per-port | etcd | common name | not possible | ignored |
+
+use std::fmt;
+use std::str::FromStr;
+
+use access::Namespace;
+use replica::membership::{InitialMembership, Member};
+use state::{ADMINISTRATOR_NAME, AccessControl};
+use support::certificates::{Certificate, USER_SCHEME, common_name, subject};
+use tls::CertificateDer;
+
+use super::caller::{Caller, Proof, users_among};
+use crate::source::Api;
+
+/// The bits of an incarnation that record the [`CertificateRule`], and their value for
+/// [`CertificateRule::Unified`]. Releases before 0.1.4 chose all bits at random.
+const MARK_BITS: u128 = 0xffff_ffff << 48;
+const UNIFIED_MARK: u128 = 0x756e_6966 << 48;
+
+/// The names in a client certificate that the TLS handshake has verified.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClientCertificate {
+    /// The subject alternative names.
+    pub alternative_names: Vec<String>,
+    /// The common name (CN) in the subject.
+    pub common_name: Option<String>,
+    /// The whole subject, which is an identity in ZooKeeper's `x509` scheme.
+    pub subject: Option<String>,
+}
+
+/// Which names in a client certificate identify its user.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum CertificateRule {
+    /// The etcd port reads the common name, and the other ports read the alternative names.
+    #[default]
+    PerPort,
+    /// Every port reads all names, and refuses a certificate that names several users.
+    Unified,
+}
+
+impl ClientCertificate {
+    /// Parses a DER certificate. Returns `None` if it is malformed.
+    pub fn parse(der: &CertificateDer<'_>) -> Option<ClientCertificate> {
+        let alternative_names = Certificate::parse(der).map(|certificate| certificate.names);
+        let (common_name, subject) = (common_name(der), subject(der));
+        (alternative_names.is_some() || subject.is_some() || common_name.is_some()).then(|| {
+            let alternative_names = alternative_names.unwrap_or_default();
+            ClientCertificate { alternative_names, common_name, subject }
+        })
+    }
+
+    /// Returns the users that the certificate names in any field.
+    pub(crate) fn users(&self, access_control: &AccessControl) -> Vec<String> {
+        let names = distinct(self.common().chain(self.alternatives()));
+        let builtin = self.is_administrator().then(|| ADMINISTRATOR_NAME.to_owned());
+        distinct(users_among(&names, access_control).cloned().chain(builtin))
+    }
+
+    fn is_administrator(&self) -> bool {
+        let mut names = self.alternative_names.iter();
+        names.any(|name| name.strip_prefix(USER_SCHEME) == Some(ADMINISTRATOR_NAME))
+    }
+
+    fn alternatives(&self) -> impl Iterator<Item = String> {
+        let names = self.alternative_names.iter();
+        names.map(|name| name.strip_prefix(USER_SCHEME).unwrap_or(name).to_owned())
+    }
+
+    /// The common name may contain spaces, which a stored user name escapes.
+    fn common(&self) -> impl Iterator<Item = String> {
+        self.common_name.iter().map(|name| Namespace::Users.to_stored(name).into_owned())
+    }
+}
+
+impl From<Certificate> for ClientCertificate {
+    fn from(certificate: Certificate) -> ClientCertificate {
+        ClientCertificate { alternative_names: certificate.names, ..ClientCertificate::default() }
+    }
+}
+
+impl CertificateRule {
+    /// Returns the default rule of a cluster: [`Unified`](CertificateRule::Unified) if the
+    /// incarnations of all initial members are [marked](CertificateRule::mark) with it. Every member
+    /// knows the initial membership, and it never changes.
+    pub fn of_cluster(founding: &InitialMembership) -> CertificateRule {
+        let is_marked = |member: &Member| member.incarnation & MARK_BITS == UNIFIED_MARK;
+        let is_unified = founding.members().iter().all(is_marked);
+        if is_unified { CertificateRule::Unified } else { CertificateRule::PerPort }
+    }
+
+    /// Records this rule in the random incarnation of a new data directory.
+    pub fn mark(self, incarnation: u128) -> u128 {
+        match self {
+            CertificateRule::PerPort => incarnation,
+            CertificateRule::Unified => incarnation & !MARK_BITS | UNIFIED_MARK,
+        }
+    }
+
+    /// Returns who a client of `api` with this certificate claims to be.
+    pub fn caller(self, api: Api, certificate: &ClientCertificate) -> Caller {
+        let has_administrator = match api {
+            Api::Native | Api::Admin => true,
+            Api::ZooKeeper => self == CertificateRule::PerPort,
+            Api::Etcd => false,
+        };
+        if has_administrator && certificate.is_administrator() {
+            return Caller::Administrator;
+        }
+        let (common, alternatives) = (certificate.common(), certificate.alternatives());
+        let names = match (self, api) {
+            (CertificateRule::PerPort, Api::Etcd) => distinct(common),
+            (CertificateRule::PerPort, _) => distinct(alternatives),
+            // The order decides only which name the messages show if none belongs to a user.
+            (CertificateRule::Unified, Api::Etcd) => distinct(common.chain(alternatives)),
+            (CertificateRule::Unified, _) => distinct(alternatives.chain(common)),
+        };
+        let Some(name) = names.first().cloned() else { return Caller::Nobody };
+        let proof = match self {
+            CertificateRule::PerPort => Proof::Certificate { names },
+            CertificateRule::Unified => Proof::SoleName { names },
+        };
+        Caller::User { name, proof }
+    }
+}
+
+impl FromStr for CertificateRule {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<CertificateRule, String> {
+        let mut rules = [CertificateRule::Unified, CertificateRule::PerPort].into_iter();
+        rules.find(|rule| rule.to_string() == text).ok_or_else(|| "unified or per-port".to_owned())
+    }
+}
+
+impl fmt::Display for CertificateRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            CertificateRule::PerPort => "per-port",
+            CertificateRule::Unified => "unified",
+        })
+    }
+}
+
+fn distinct(names: impl Iterator<Item = String>) -> Vec<String> {
+    let mut distinct = Vec::new();
+    for name in names {
+        if !distinct.contains(&name) {
+            distinct.push(name);
+        }
+    }
+    distinct
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn cluster_is_unified_only_if_all_initial_members_are_marked() {
+        let rule = |incarnations: [u128; 2]| {
+            let members = (1..).zip(incarnations);
+            let members = members.map(|(id, incarnation)| Member { id: NodeId(id), incarnation });
+            CertificateRule::of_cluster(&InitialMembership::new(members.collect()).unwrap())
+        };
+        let marked = CertificateRule::Unified.mark(u128::MAX);
+        assert_eq!(marked, 0xffff_ffff_ffff_756e_6966_ffff_ffff_ffff);
+        assert_eq!(rule([marked, CertificateRule::Unified.mark(1)]), CertificateRule::Unified);
+        assert_eq!(rule([marked, CertificateRule::PerPort.mark(1)]), CertificateRule::PerPort);
+    }
+}
