@@ -33,6 +33,7 @@ const HANG_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) struct Cluster {
     simulated: Arc<Mutex<simulated::Cluster>>,
     addresses: Vec<SocketAddr>,
+    phases: Vec<Arc<RwLock<Phase>>>,
     _tasks: JoinSet<()>,
 }
 
@@ -75,11 +76,12 @@ impl Cluster {
     }
 
     async fn serve(simulated: simulated::Cluster, nodes: u64, options: Options) -> Cluster {
-        let (mut addresses, mut tasks) = (Vec::new(), JoinSet::new());
+        let (mut addresses, mut phases, mut tasks) = (Vec::new(), Vec::new(), JoinSet::new());
         for id in 1..=nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let phase = Arc::new(RwLock::new(Phase::Serving(Arc::clone(simulated.service(id)))));
+            phases.push(Arc::clone(&phase));
             let options =
                 Options { advertise: vec![format!("http://{address}")], ..options.clone() };
             let attributes = Attributes {
@@ -95,12 +97,20 @@ impl Cluster {
         }
         let simulated = Arc::new(Mutex::new(simulated));
         tasks.spawn(run(Arc::clone(&simulated)));
-        Cluster { simulated, addresses, _tasks: tasks }
+        Cluster { simulated, addresses, phases, _tasks: tasks }
     }
 
     /// Gives access to the nodes, for example to isolate one. Drop the guard before an `await`.
     pub(crate) fn simulated(&self) -> MutexGuard<'_, simulated::Cluster> {
         self.simulated.lock()
+    }
+
+    /// Cuts the power of a node and starts it again, without links to its peers.
+    pub(crate) fn restart(&self, node: u64) {
+        let mut simulated = self.simulated();
+        simulated.restart(node);
+        let phase = &self.phases[usize::try_from(node).unwrap() - 1];
+        *phase.write() = Phase::Serving(Arc::clone(simulated.service(node)));
     }
 
     pub(crate) fn leader(&self) -> u64 {

@@ -11,6 +11,7 @@ mod health;
 mod kv;
 mod lease;
 mod maintenance;
+mod permissions;
 mod snapshot;
 mod transport;
 mod watch;
