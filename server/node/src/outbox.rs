@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use protocol::LeaderHint;
+use protocol::{LeaderHint, Response, Stat};
 use raft::{Lane, Link, LogIndex, NodeId};
 use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
@@ -11,6 +11,7 @@ use replica::{Answer, Notice, Outbox, ReplyTo};
 use service::clients::Clients;
 use service::outbox::ClientOutbox;
 
+use crate::config::NodeConfig;
 use crate::peer::{Links, PeerQueue};
 
 /// The replica's outbox in a real node. Routes peer messages to peer links, and replies to client
@@ -22,13 +23,39 @@ pub struct NetworkOutbox {
     /// queue.
     peers: BTreeMap<NodeId, Arc<PeerQueue>>,
     touched_peers: Vec<Arc<PeerQueue>>,
+    /// The settings that the node adds to its figures.
+    limits: Vec<Stat>,
 }
 
 impl NetworkOutbox {
     /// Creates an outbox that delivers to `clients` and `links`.
     pub fn new(clients: Arc<Clients>, links: Arc<Links>) -> NetworkOutbox {
         let clients = ClientOutbox::new(clients);
-        NetworkOutbox { clients, links, peers: BTreeMap::new(), touched_peers: Vec::new() }
+        let (peers, touched_peers, limits) = Default::default();
+        NetworkOutbox { clients, links, peers, touched_peers, limits }
+    }
+
+    /// Adds the settings against which an import checks its data to the node's figures. A limit
+    /// that does not apply is omitted.
+    #[must_use]
+    pub fn with_limits(self, config: &NodeConfig) -> NetworkOutbox {
+        let etcd = config.etcd.listen.as_ref().map(|_| &config.etcd.options);
+        let zookeeper = config.zookeeper.listen.as_ref().map(|_| &config.zookeeper.options);
+        let limits = [
+            (
+                "space_bytes_max",
+                Some(config.space_bytes_max).filter(|max| (1..u64::MAX).contains(max)),
+            ),
+            ("etcd_request_bytes_max", etcd.map(|it| it.request_bytes_max as u64)),
+            ("etcd_quota_bytes", etcd.map(|it| it.quota_bytes).filter(|max| *max > 0)),
+            ("zookeeper_packet_bytes_max", zookeeper.map(|it| it.packet_bytes_max as u64)),
+            ("zookeeper_anonymous", zookeeper.map(|it| it.admits_anonymous.into())),
+            ("zookeeper_sasl", zookeeper.map(|it| (!it.sasl_users.is_empty()).into())),
+        ];
+        let stat = |(name, value): (&str, Option<u64>)| {
+            Some(Stat { name: name.to_owned(), value: value? })
+        };
+        NetworkOutbox { limits: limits.into_iter().filter_map(stat).collect(), ..self }
     }
 }
 
@@ -45,7 +72,12 @@ impl Outbox for NetworkOutbox {
         self.links.disconnect(peer, link);
     }
 
-    fn answer(&mut self, to: ReplyTo, answer: Answer) {
+    fn answer(&mut self, to: ReplyTo, mut answer: Answer) {
+        if let Answer::Reply(reply) = &mut answer
+            && let Response::Figures(figures) = &mut **reply
+        {
+            figures.extend_from_slice(&self.limits);
+        }
         self.clients.answer(to, answer);
     }
 

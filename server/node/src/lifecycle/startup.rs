@@ -168,7 +168,7 @@ impl Startup {
             return Err(NodeError::CutOff { path: self.config.data.clone() });
         }
         let ClientSide { runtime, budget, counters, .. } = self.client_side;
-        let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links);
+        let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links).with_limits(&self.config);
         let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
         let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
         replica.resume(self.reloads);
