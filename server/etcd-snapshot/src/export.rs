@@ -13,7 +13,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use prost::Message;
 use protocol::{Filter, KeyRange, LeaseStatus, RangeItem, Scan};
-use state::RESERVED_KEYS;
+use state::{Grant, RESERVED_KEYS, Record, ResourceKind, Verb};
 
 use self::histogram::Histogram;
 use self::leases::LeaseTable;
@@ -63,6 +63,8 @@ pub struct ExportOptions {
     pub with_users: bool,
     /// The version of etcd's storage schema that the file declares, such as `3.7.0`.
     pub storage_version: &'static str,
+    /// The number of the cluster's znodes, which the file omits.
+    pub znodes: u64,
 }
 
 /// What an exported file contains.
@@ -82,6 +84,12 @@ pub struct ExportSummary {
     pub file_bytes: u64,
     /// The number of ephemeral keys of native sessions, which the file omits.
     pub omitted_keys: u64,
+    /// The number of znodes, which the file omits.
+    pub omitted_znodes: u64,
+    /// The number of native tokens, which the file omits.
+    pub omitted_tokens: u64,
+    /// The number of permissions that etcd cannot express, such as those on locks.
+    pub omitted_permissions: u64,
     /// The users whose passwords etcd cannot verify, because they are hashed with Argon2.
     pub users_without_password: Vec<String>,
 }
@@ -110,6 +118,29 @@ enum Stage {
     Done,
 }
 
+impl ExportSummary {
+    /// What to do about [`ExportSummary::omissions`].
+    pub const ADVICE: &str =
+        "`holdfast backup save` includes znodes and all data of users and roles";
+
+    /// Describes the data that the file omits, if there is any.
+    pub fn omissions(&self) -> Option<String> {
+        let kinds = [
+            (self.omitted_znodes, "znode", ""),
+            (self.omitted_keys, "ephemeral key", " of native sessions"),
+            (self.omitted_tokens, "token", ""),
+            (self.omitted_permissions, "permission", " without an equivalent in etcd"),
+            (self.users_without_password.len() as u64, "password", " that etcd cannot verify"),
+        ];
+        let describe = |(count, noun, rest): (u64, &str, &str)| {
+            (count > 0)
+                .then(|| format!("{count} {noun}{}{rest}", if count == 1 { "" } else { "s" }))
+        };
+        let parts: Vec<_> = kinds.into_iter().filter_map(describe).collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
+}
+
 impl<S: Source> Export<S> {
     /// Chooses the current revision, and reads all keys once to measure the file.
     pub async fn begin(mut source: S, options: ExportOptions) -> Result<Export<S>, S::Error> {
@@ -118,9 +149,9 @@ impl<S: Source> Export<S> {
         // The lease list covers `revision` as long as that revision is readable, which the scans
         // that follow confirm.
         let mut leases = LeaseTable::new(source.leases().await?, options.now_ms);
-        let auth_store = read_auth_store(&mut source, revision, options.with_users).await?;
+        let (auth_store, users) = read_users(&mut source, revision, options.with_users).await?;
 
-        let mut summary = ExportSummary { revision, ..summarize_users(&auth_store) };
+        let mut summary = ExportSummary { revision, omitted_znodes: options.znodes, ..users };
         let (mut histogram, mut window) = (Histogram::default(), Window::new(options.window_bytes));
         let mut keys_size = BucketSize::default();
         // Reserve space for the record that `finish_keys` may add.
@@ -143,6 +174,7 @@ impl<S: Source> Export<S> {
         let writer = buckets::begin(
             revision,
             options.storage_version,
+            summary.omissions(),
             &exported_leases,
             &auth_store,
             keys_size,
@@ -260,11 +292,12 @@ async fn next_page<S: Source>(
     Ok(Some(items))
 }
 
-async fn read_auth_store<S: Source>(
+/// Reads the users and roles, and summarizes them.
+async fn read_users<S: Source>(
     source: &mut S,
     revision: u64,
     with_users: bool,
-) -> Result<AuthStore, S::Error> {
+) -> Result<(AuthStore, ExportSummary), S::Error> {
     let mut records = Vec::new();
     let reserved = Scan { revision, ..Scan::new(KeyRange::from(RESERVED_KEYS)) };
     let mut scan = with_users.then_some(reserved);
@@ -272,15 +305,26 @@ async fn read_auth_store<S: Source>(
         let record = |RangeItem { key, item }| (key, item.value, item.mod_revision);
         records.extend(items.into_iter().map(record));
     }
-    Ok(Catalog::new(records).export())
-}
-
-fn summarize_users(auth_store: &AuthStore) -> ExportSummary {
-    let native = auth_store.users.iter().filter(|user| matches!(user.password, Password::Native));
-    ExportSummary {
-        users: auth_store.users.len() as u64,
-        roles: auth_store.roles.len() as u64,
+    let count = |is_counted: fn(Record<'_>) -> bool| {
+        records.iter().filter(|(key, ..)| Record::of(key).is_some_and(is_counted)).count() as u64
+    };
+    let omitted_tokens = count(|record| matches!(record, Record::Token { .. }));
+    let omitted_permissions =
+        count(|record| matches!(record, Record::Grant { grant, .. } if !is_exported(&grant)));
+    let store = Catalog::new(records).export();
+    let native = store.users.iter().filter(|user| matches!(user.password, Password::Native));
+    let summary = ExportSummary {
+        users: store.users.len() as u64,
+        roles: store.roles.len() as u64,
+        omitted_tokens,
+        omitted_permissions,
         users_without_password: native.map(|user| user.name.clone()).collect(),
         ..ExportSummary::default()
-    }
+    };
+    Ok((store, summary))
+}
+
+/// Returns whether etcd has a permission for `grant`, which it has only for reading or writing keys.
+fn is_exported(Grant { verbs, over, .. }: &Grant<'_>) -> bool {
+    *over == ResourceKind::Keys && (verbs.has(Verb::Read) || verbs.has(Verb::Write))
 }

@@ -82,6 +82,15 @@ impl<R: Read + Seek> Snapshot<R> {
         Ok(Changes { database: &mut self.database, cursor, revision })
     }
 
+    /// Describes the data that holdfast omitted when it wrote this file, whose revision is
+    /// `revision`. An etcd that was restored from such a file keeps the note in its own snapshots,
+    /// so a note about another revision does not count.
+    pub fn omissions(&mut self, revision: u64) -> Result<Option<String>, SnapshotError> {
+        let value = self.get(schema::META, schema::OMISSIONS)?.unwrap_or_default();
+        let text = value.strip_prefix(&schema::big_endian(revision)[..]);
+        Ok(text.map(|text| String::from_utf8_lossy(text).into_owned()))
+    }
+
     /// Reads all leases.
     pub fn leases(&mut self) -> Result<Vec<Lease>, SnapshotError> {
         self.decode_all(schema::LEASES, |value| Lease::decode(value).ok())

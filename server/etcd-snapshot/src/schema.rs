@@ -28,6 +28,8 @@ pub(crate) const AUTH_REVISION: &str = "authRevision";
 pub(crate) const FINISHED_COMPACTION: &str = "finishedCompactRev";
 pub(crate) const SCHEDULED_COMPACTION: &str = "scheduledCompactRev";
 pub(crate) const STORAGE_VERSION_KEY: &str = "storageVersion";
+/// holdfast's own key in the `meta` bucket, which etcd ignores.
+pub(crate) const OMISSIONS: &str = "holdfastOmissions";
 
 /// A lease as etcd stores it.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -59,6 +59,7 @@ async fn export(cluster: FakeCluster, window_bytes: usize) -> (Vec<u8>, ExportSu
         window_bytes,
         with_users: true,
         storage_version: crate::STORAGE_VERSION_MIN,
+        znodes: 0,
     };
     let Ok(mut export) = Export::begin(cluster, options).await;
     let mut file = Vec::new();

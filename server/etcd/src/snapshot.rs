@@ -6,7 +6,7 @@
 use std::time::SystemTime;
 
 use etcd_api::{SnapshotRequest, SnapshotResponse};
-use etcd_snapshot::{Export, ExportOptions, ScanPage, Source};
+use etcd_snapshot::{Export, ExportOptions, ExportSummary, ScanPage, Source};
 use futures_util::stream;
 use protocol::{BulkRequest, BulkResponse, LeaseStatus, Request, Response, Scan};
 use service::Value;
@@ -23,6 +23,8 @@ const WINDOW_BYTES: usize = 32 << 20;
 /// The size of the SHA-256 digest that ends the file. etcd does not include the digest in
 /// `remaining_bytes`.
 const DIGEST_BYTES: u64 = 32;
+/// The root, `/zookeeper` and its two children, which every tree has.
+const BUILT_IN_ZNODES: u64 = 4;
 
 pub(crate) async fn snapshot(
     call: Call,
@@ -35,20 +37,22 @@ pub(crate) async fn snapshot(
         window_bytes: WINDOW_BYTES,
         with_users: true,
         storage_version: CLUSTER_VERSION,
+        znodes: call.service().tree_stats().znodes.saturating_sub(BUILT_IN_ZNODES),
     };
-    if call.service().tree_stats().znodes > 0 {
-        tracing::warn!(
-            "the etcd snapshot omits the znode tree; `holdfast backup save` includes it"
-        );
-    }
     let export = Export::begin(Node(call), options).await?;
     let summary = export.summary();
-    if !summary.users_without_password.is_empty() {
+    if let Some(omitted) = summary.omissions() {
         let users = summary.users_without_password.join(", ");
-        tracing::warn!(users, "the etcd snapshot omits passwords that etcd cannot verify");
+        tracing::warn!(users, "the etcd snapshot omits {omitted}; {}", ExportSummary::ADVICE);
     }
+    // The version is the only text of a response that `etcdctl snapshot save` prints. Semantic
+    // versioning ignores what follows the plus sign.
+    let version = match summary.omitted_znodes {
+        0 => CLUSTER_VERSION.to_owned(),
+        _ => format!("{CLUSTER_VERSION}+snapshot-omits-znodes"),
+    };
     let remaining_bytes = summary.file_bytes - DIGEST_BYTES;
-    let transfer = Transfer { export, remaining_bytes, _memory: memory };
+    let transfer = Transfer { export, remaining_bytes, version, _memory: memory };
     Ok(Box::pin(stream::try_unfold(transfer, Transfer::next)))
 }
 
@@ -56,6 +60,7 @@ pub(crate) async fn snapshot(
 struct Transfer {
     export: Export<Node>,
     remaining_bytes: u64,
+    version: String,
     /// Charges the export's window to the node's memory budget.
     _memory: Charge,
 }
@@ -69,7 +74,7 @@ impl Transfer {
             header: None,
             remaining_bytes: self.remaining_bytes,
             blob,
-            version: CLUSTER_VERSION.to_owned(),
+            version: self.version.clone(),
         };
         Ok(Some((response, self)))
     }

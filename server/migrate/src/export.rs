@@ -16,6 +16,7 @@ use etcd_snapshot::{Export, ExportOptions, ExportSummary, STORAGE_VERSION_MIN, S
 use protocol::{ErrorCode, LeaseStatus, Request, Response};
 use serde_json::json;
 use support::clock::Clock;
+use support::text::counted;
 
 /// The memory for sorting keys by revision. The export scans the cluster once per this many bytes.
 const WINDOW_BYTES: usize = 256 << 20;
@@ -25,8 +26,8 @@ Writes all keys at one revision as an etcd snapshot file, with their revisions, 
 roles. `etcdutl snapshot restore` of etcd 3.6 or later creates an etcd data directory from the \
 file, and `holdfast import etcd` reads it, too.
 
-A key with a TTL gets a lease. Locks, znodes and the ephemeral keys of native sessions are omitted. \
-etcd verifies only passwords that were set through the etcd API; the other users need a new password.
+A key with a TTL gets a lease. Locks, znodes, the ephemeral keys of native sessions, tokens and \
+permissions on locks are omitted. etcd verifies only passwords that were set through the etcd API; the other users need a new password.
 
 If FILE is `-`, the snapshot is written to stdout.";
 
@@ -112,7 +113,7 @@ async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, F
         None => {}
     }
     let keys = client.count(0, KeyRange::all()).await.map_err(explain)?.count;
-    warn_of_znodes(&client).await?;
+    let znodes = omitted_znodes(&client).await?;
     let timeout = client.timeout().max(RETRY_TIMEOUT);
     let bulk = args.connect.target()?.bulk_client(timeout);
     let cluster = Cluster { client: client.with_timeout(timeout), bulk };
@@ -121,15 +122,17 @@ async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, F
         window_bytes: WINDOW_BYTES,
         with_users: !args.without_users,
         storage_version: STORAGE_VERSION_MIN,
+        znodes,
     };
     let progress = Progress::new("exporting", None);
-    progress.show_text(&format!("{keys} keys"));
+    let keys = counted(keys, "key");
+    progress.show_text(&keys);
     let mut export = Export::begin(cluster, options).await?;
     let (mut written, total) = (0, export.summary().file_bytes);
     while let Some(piece) = export.next().await? {
         target.write_all(&piece).map_err(target.failure())?;
         written += piece.len();
-        progress.show_text(&format!("{keys} keys, {} of {} MiB", written >> 20, total >> 20));
+        progress.show_text(&format!("{keys}, {} of {} MiB", written >> 20, total >> 20));
     }
     Ok(export.summary().clone())
 }
@@ -172,24 +175,20 @@ fn explain(error: client::Error) -> Failure {
         )
 }
 
-/// Warns that the file omits the znode tree, for which etcd has no equivalent.
-async fn warn_of_znodes(client: &Client) -> Result<(), Failure> {
-    let omitted = match count_znodes(client).await {
-        Ok(0) => return Ok(()),
-        Ok(znodes) => format!("{znodes} znodes"),
+/// Counts the znodes, for which etcd has no equivalent. Warns if the user may not count them.
+async fn omitted_znodes(client: &Client) -> Result<u64, Failure> {
+    match count_znodes(client).await {
         Err(failure) if failure.code == Some(ErrorCode::PermissionDenied) => {
-            "any znodes".to_owned()
+            notice("warning: the file omits any znodes; `holdfast backup save` includes them");
+            Ok(0)
         }
-        Err(failure) => return Err(failure),
-    };
-    notice(&format!("warning: the file omits {omitted}; `holdfast backup save` includes them"));
-    Ok(())
+        result => result,
+    }
 }
 
 fn warn_of_losses(summary: &ExportSummary) {
-    if summary.omitted_keys > 0 {
-        let keys = summary.omitted_keys;
-        notice(&format!("warning: the file omits {keys} ephemeral keys of native sessions"));
+    if let Some(omitted) = summary.omissions() {
+        notice(&format!("warning: the file omits {omitted}; {}", ExportSummary::ADVICE));
     }
     if !summary.users_without_password.is_empty() {
         let users = summary.users_without_password.join(", ");
@@ -204,8 +203,11 @@ fn report(summary: &ExportSummary, format: Format) -> Result<bool, Failure> {
     let ExportSummary { revision, keys, leases, users, roles, file_bytes, .. } = summary;
     match format {
         Format::Plain => Output::stdout().line(&format!(
-            "exported {keys} keys, {leases} leases, {users} users and {roles} roles at revision \
-             {revision}"
+            "exported {}, {}, {} and {} at revision {revision}",
+            counted(*keys, "key"),
+            counted(*leases, "lease"),
+            counted(*users, "user"),
+            counted(*roles, "role")
         )),
         Format::Json => Output::stdout().json(&json!({
             "revision": revision,
@@ -215,6 +217,9 @@ fn report(summary: &ExportSummary, format: Format) -> Result<bool, Failure> {
             "roles": roles,
             "file_bytes": file_bytes,
             "omitted_keys": summary.omitted_keys,
+            "omitted_znodes": summary.omitted_znodes,
+            "omitted_tokens": summary.omitted_tokens,
+            "omitted_permissions": summary.omitted_permissions,
             "users_without_password": summary.users_without_password,
         })),
     }

@@ -16,6 +16,7 @@ type Bucket = BTreeMap<Bytes, Bytes>;
 pub(super) fn begin(
     revision: u64,
     storage_version: &'static str,
+    omissions: Option<String>,
     leases: &[Lease],
     auth_store: &AuthStore,
     keys_size: BucketSize,
@@ -25,7 +26,7 @@ pub(super) fn begin(
     let users = auth_store.users.iter().map(|it| (it.name.clone().into(), schema::encode_user(it)));
     let roles = auth_store.roles.iter().map(|it| (it.name.clone().into(), schema::encode_role(it)));
     let mut buckets: Vec<(&'static str, Bucket)> = vec![
-        (schema::META, meta(revision, storage_version)),
+        (schema::META, meta(revision, storage_version, omissions)),
         (schema::LEASES, leases.iter().map(lease).collect()),
         (schema::AUTH, auth(auth_store)),
         (schema::USERS, users.collect()),
@@ -45,13 +46,18 @@ pub(super) fn begin(
 
 /// Builds the `meta` bucket, which marks `revision` as compacted, so that etcd rejects reads and
 /// watches of earlier revisions.
-fn meta(revision: u64, storage_version: &'static str) -> Bucket {
+fn meta(revision: u64, storage_version: &'static str, omissions: Option<String>) -> Bucket {
     let compacted = RevisionKey::first_of(revision).encode();
-    Bucket::from([
+    let mut meta = Bucket::from([
         (schema::FINISHED_COMPACTION.into(), compacted.clone()),
         (schema::SCHEDULED_COMPACTION.into(), compacted),
         (schema::STORAGE_VERSION_KEY.into(), storage_version.into()),
-    ])
+    ]);
+    if let Some(text) = omissions {
+        let value = [&big_endian(revision)[..], text.as_bytes()].concat();
+        meta.insert(schema::OMISSIONS.into(), value.into());
+    }
+    meta
 }
 
 fn auth(auth_store: &AuthStore) -> Bucket {

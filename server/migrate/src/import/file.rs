@@ -9,6 +9,7 @@ use std::path::Path;
 use access::AuthStore;
 use backup::{Importer, LeaseRecord, Progress};
 use ctl::outcome::Failure;
+use ctl::output::notice;
 use etcd_snapshot::{Change, Lease, Snapshot, SnapshotError};
 use state::LEASE_TTL_S_MAX;
 
@@ -62,7 +63,16 @@ impl SnapshotFile {
                 progress.show_text(&format!("{} changes", self.changes));
             }
         }
-        Ok(changes.revision())
+        let revision = changes.revision();
+        if let Some(omitted) = self.snapshot.omissions(revision).map_err(failure)? {
+            notice(&format!(
+                "warning: {} comes from a holdfast cluster, and omits {}; a backup from `holdfast \
+                 backup save` is more complete",
+                self.name,
+                support::text::visible(&omitted)
+            ));
+        }
+        Ok(revision)
     }
 
     /// Imports all keys, and returns the file's revision.
