@@ -55,7 +55,13 @@ impl EtcdClient {
                     return Ok(value);
                 }
                 Err(error) if has_tried_all && started.elapsed() >= self.retry_timeout => {
-                    return Err(self.failure(&error));
+                    let endpoint = self.settings.endpoint(self.failures);
+                    let refusal = if matches!(error, EtcdError::Io(_) | EtcdError::Http(_)) {
+                        channel::tls_refusal(endpoint, &self.settings).await
+                    } else {
+                        None
+                    };
+                    return Err(self.failure(&refusal.unwrap_or(error)));
                 }
                 Err(error) => self.recover(error).await?,
             }

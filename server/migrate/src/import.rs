@@ -9,7 +9,9 @@ use serde_json::json;
 
 mod etcd;
 mod file;
+mod limits;
 mod live;
+mod revisions;
 mod screen;
 mod target;
 mod users;

@@ -3,6 +3,7 @@
 //! The client uses one server at a time. After a transient failure it opens a new session on the
 //! next server, which accepts the client only if it has every change that the client has seen.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use backup::RETRY_TIMEOUT;
@@ -20,6 +21,8 @@ mod connection;
 mod message;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The number of consecutive failures after which the client stops asking for a watch.
+const WATCH_ATTEMPTS: u32 = 3;
 
 pub(crate) struct ZooKeeperClient {
     settings: Settings,
@@ -29,6 +32,8 @@ pub(crate) struct ZooKeeperClient {
     /// The highest zxid in any reply.
     zxid: u64,
     has_succeeded: bool,
+    /// The number of further attempts to set a recursive watch, which releases before 3.6 reject.
+    watch_attempts: u32,
 }
 
 impl ZooKeeperClient {
@@ -41,6 +46,7 @@ impl ZooKeeperClient {
             failures: 0,
             zxid: 0,
             has_succeeded: false,
+            watch_attempts: WATCH_ATTEMPTS,
         })
     }
 
@@ -52,6 +58,32 @@ impl ZooKeeperClient {
     /// Waits until the server has caught up with the ensemble's leader.
     pub(crate) async fn sync(&mut self) -> Result<(), Failure> {
         self.read_all::<message::Synced>(&[Bytes::from_static(znode::path::ROOT)]).await.map(drop)
+    }
+
+    pub(crate) fn can_watch(&self) -> bool {
+        self.watch_attempts > 0
+    }
+
+    /// Starts to collect the paths of the znodes that are created, written or deleted. A failure
+    /// shows in [`ZooKeeperClient::take_events`].
+    pub(crate) async fn watch_tree(&mut self) {
+        if !self.can_watch() {
+            return;
+        }
+        let Some(mut connection) = self.connection.take() else { return };
+        match connection.watch_tree().await {
+            Ok(()) => (self.connection, self.watch_attempts) = (Some(connection), WATCH_ATTEMPTS),
+            Err(error) if error.is_transient() => self.watch_attempts -= 1,
+            Err(_) => self.watch_attempts = 0,
+        }
+    }
+
+    /// Returns the paths of all acknowledged changes since the last call of this method or of
+    /// [`ZooKeeperClient::watch_tree`]. Returns `None` if no watch has covered that whole time.
+    pub(crate) async fn take_events(&mut self) -> Result<Option<BTreeSet<Bytes>>, Failure> {
+        // A server sends the event of a change before any reply that follows the change.
+        self.sync().await?;
+        Ok(self.connection.as_mut().and_then(Connection::take_events))
     }
 
     /// Sends the read `R` for each of the `paths`, and returns the replies in the same order.

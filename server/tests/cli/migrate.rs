@@ -66,7 +66,7 @@ fn snapshot_is_imported_with_its_revisions_leases_and_users() {
 fn leases_survive_a_backup_and_an_export() {
     let (first, dir) = (with_snapshot_keys(Node::start()), tempfile::tempdir().unwrap());
     assert_eq!(describe(&first, "city"), json!(["Berlin", 2, 3, 2, false]));
-    first.run(&["import", "etcd", SNAPSHOT]).expect(4, &["2 keys and 1 leases"]);
+    first.run(&["import", "etcd", SNAPSHOT]).expect(4, &["2 keys and 1 lease;"]);
     let (backup, export) = (path(&dir, "backup"), path(&dir, "export"));
     first.run(&["backup", "save", &backup]).expect(0, &[]);
 
@@ -94,6 +94,60 @@ fn live_import_follows_the_source_until_the_switch() {
         assert_eq!(describe(&target, key), describe(&source, key));
     }
     target.run(&["get", "city"]).expect(3, &[]);
+}
+
+/// Regression: every import jumped to a revision of 16 digits, which Lua's JSON library rounds.
+#[test]
+fn revision_continues_after_a_live_switch_and_follows_the_clock_otherwise() {
+    let address: &'static str = format!("127.0.0.1:{}", free_port()).leak();
+    let source = Node::start_with(vec!["--etcd-listen", address].leak());
+    let write = |node: &Node| {
+        node.run(&["put", "city", "Ulm"]).expect(0, &[]);
+        describe(node, "city")[2].as_u64().unwrap()
+    };
+    let target = Node::start();
+    let mut import = follow(&target, address);
+    let last = (0..20).map(|_| write(&source)).max().unwrap();
+    import.signal(Signal::USR1);
+    assert!(import.wait().success(), "{}", import.read_stderr());
+    assert!((last + 1..last + 1_000).contains(&write(&target)));
+
+    let file = ["import", "etcd", SNAPSHOT, "--without-users"];
+    for (command, flags, expected) in [
+        (&["import", "etcd", "--from", address][..], &["--once"][..], 1 << 50..1 << 53),
+        (&file, &[], 1 << 50..1 << 53),
+        (&file, &["--first-revision", "source"], 7..100),
+        (&file, &["--first-revision", "source", "--counter-floor", "5000"], 5_001..5_100),
+    ] {
+        let target = Node::start();
+        target.run(&[command, flags].concat()).expect(0, &[]);
+        assert!(expected.contains(&write(&target)), "{flags:?}");
+    }
+}
+
+/// Regression: an import accepted data that etcd's clients could not write afterward.
+#[test]
+fn import_names_the_request_limit_and_the_quota_that_the_keys_exceed() {
+    let (source, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    source.run(&["put", "large", &"v".repeat(5_000)]).expect(0, &[]);
+    let file = path(&dir, "export");
+    source.run(&["export", "etcd", &file]).expect(0, &[]);
+    let dry_run = |request, quota| {
+        let address: &'static str = format!("127.0.0.1:{}", free_port()).leak();
+        let flags = vec![
+            "--etcd-listen",
+            address,
+            "--etcd-request-bytes-max",
+            request,
+            "--etcd-quota-bytes",
+            quota,
+        ];
+        Node::start_with(flags.leak()).run(&["import", "etcd", &file, "--dry-run"])
+    };
+    let request =
+        "key `large` again: the request has 5010 bytes, and --etcd-request-bytes-max is 5009";
+    dry_run("5009", "4096").expect(0, &[request, "--etcd-quota-bytes is 4096"]);
+    assert_eq!(dry_run("5010", "0").expect(0, &[]).stderr, "");
 }
 
 /// Regression: the import compared only the numbers of keys, so it missed an overwritten key.
@@ -205,6 +259,31 @@ fn keys_that_do_not_fit_are_listed_before_anything_is_copied() {
     assert_eq!(target.run(&["range"]).text(), "");
     target.run(&["import", "etcd", &file, "--skip-incompatible"]).expect(0, &[listed]);
     assert_eq!(target.run(&["range"]).text(), "small\tv\n");
+}
+
+/// Regression: a self-signed source failed with `CaUsedAsEndEntity`, and a rejected client
+/// certificate with a broken pipe.
+#[test]
+fn import_trusts_a_self_signed_source_and_explains_a_rejected_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, stranger] = ["source", "stranger"].map(|name| {
+        let (key, file) = (rcgen::KeyPair::generate().unwrap(), path(&dir, name));
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        std::fs::write(&file, params.self_signed(&key).unwrap().pem() + &key.serialize_pem())
+            .unwrap();
+        &*file.leak()
+    });
+    let address: &'static str = format!("127.0.0.1:{}", free_port()).leak();
+    let tls = ["--etcd-tls-cert", source, "--etcd-tls-key", source, "--etcd-tls-ca", source];
+    let _source = Node::start_with([&["--etcd-listen", address][..], &tls].concat().leak());
+    let target = Node::start();
+    let import = |identity| {
+        let tls = ["--from-cacert", source, "--from-cert", identity, "--from-key", identity];
+        target.run(&[&["import", "etcd", "--dry-run", "--from", address][..], &tls].concat())
+    };
+    import(source).expect(0, &[]);
+    import(stranger).expect(5, &["rejected the local certificate"]);
 }
 
 #[test]

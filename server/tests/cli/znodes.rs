@@ -18,6 +18,7 @@ use crate::support::{Node, Process, Run, dead_endpoint, free_port, holdfast, run
 
 mod archive;
 mod golden;
+mod import;
 mod restore;
 pub(crate) mod session;
 
@@ -257,7 +258,7 @@ fn import_follows_its_source_until_the_switchover() {
     import.signal(Signal::USR1);
     writer.set_data("/queue/item-0000000002", b"last");
     assert!(import.read_until(|_| true).starts_with("imported 8 znodes"));
-    assert!(stderr.any(|line| line.contains("do not move (1 ephemeral znodes of 1 sessions)")));
+    assert!(stderr.any(|line| line.contains("do not move (1 ephemeral znode of 1 session)")));
     assert!(import.wait().success());
 
     // A client is accepted even if it has seen ZooKeeper's next epoch.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use ctl::connect::non_empty_arg;
 use ctl::outcome::Failure;
 use etcd_api::AuthenticateRequest;
-use http::Uri;
 use http::uri::Authority;
+use support::address::parse_endpoint;
 use tls::Connector;
 
 use crate::credentials::{connector, name_and_password};
@@ -83,17 +83,10 @@ impl Settings {
     }
 }
 
-fn endpoint_arg(text: &str) -> Result<Endpoint, &'static str> {
-    const EXPECTED: &str = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT";
-    let uri: Uri = text.trim().parse().map_err(|_| EXPECTED)?;
-    let is_https = match uri.scheme_str() {
-        None => None,
-        Some("http") => Some(false),
-        Some("https") => Some(true),
-        Some(_) => return Err(EXPECTED),
-    };
-    let authority = uri.authority().filter(|authority| authority.port().is_some());
-    Ok(Endpoint { authority: authority.ok_or(EXPECTED)?.clone(), is_https })
+fn endpoint_arg(text: &str) -> Result<Endpoint, String> {
+    let endpoint = parse_endpoint(text).map_err(|allowed| format!("expected {allowed}"))?;
+    let authority = endpoint.address.parse().map_err(|error| format!("invalid host: {error}"))?;
+    Ok(Endpoint { authority, is_https: endpoint.wants_tls })
 }
 
 #[cfg(test)]
@@ -105,7 +98,7 @@ mod tests {
         let parse = |text| endpoint_arg(text).map(|it| (it.authority.to_string(), it.is_https));
         assert_eq!(parse("https://etcd-1:2379/"), Ok(("etcd-1:2379".to_owned(), Some(true))));
         assert_eq!(parse("[::1]:2379"), Ok(("[::1]:2379".to_owned(), None)));
-        for text in ["", "etcd-1", "http://etcd-1", "unix://etcd:1"] {
+        for text in ["", "etcd-1", "http://etcd-1", "unix://etcd:1", "http://etcd:1/v3"] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

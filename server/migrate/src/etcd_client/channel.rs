@@ -13,7 +13,8 @@ use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
 use http::Request;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tls::Stream;
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -23,6 +24,8 @@ use super::grpc::{self, Responses};
 
 /// The time limit of one call. It allows for a large page from a busy member.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long [`tls_refusal`] waits for an alert.
+const ALERT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2's flow control window of a stream. The connection's window is twice as large, so that
 /// unread watch events cannot block the other calls.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
@@ -169,21 +172,28 @@ impl Watch {
     }
 }
 
-async fn dial(endpoint: &Endpoint, settings: &Settings) -> Result<SendRequest<Bytes>, EtcdError> {
-    let stream = TcpStream::connect(endpoint.authority.as_str()).await?;
-    stream.set_nodelay(true)?;
-    let Some(tls) = &settings.tls else { return handshake(stream).await };
-    let host = endpoint.authority.host().trim_start_matches('[').trim_end_matches(']');
-    handshake(tls.connect(host, stream).await?).await
+/// Returns the alert with which etcd rejects the client's certificate, if it does.
+///
+/// In TLS 1.3, that alert follows the handshake, and h2 reports it only as a broken connection.
+pub(super) async fn tls_refusal(endpoint: &Endpoint, settings: &Settings) -> Option<EtcdError> {
+    let probe = async { Ok(open(endpoint, settings).await?.read_u8().await?) };
+    settings.tls.as_ref()?;
+    within(ALERT_TIMEOUT, probe).await.err().filter(|error| matches!(error, EtcdError::Tls(_)))
 }
 
-async fn handshake(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<SendRequest<Bytes>, EtcdError> {
+async fn open(endpoint: &Endpoint, settings: &Settings) -> Result<Stream, EtcdError> {
+    let stream = TcpStream::connect(endpoint.authority.as_str()).await?;
+    stream.set_nodelay(true)?;
+    let Some(tls) = &settings.tls else { return Ok(Stream::Plain(stream)) };
+    let host = endpoint.authority.host().trim_start_matches('[').trim_end_matches(']');
+    Ok(tls.connect(host, stream).await?)
+}
+
+async fn dial(endpoint: &Endpoint, settings: &Settings) -> Result<SendRequest<Bytes>, EtcdError> {
     let (sender, connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
-        .handshake(stream)
+        .handshake(open(endpoint, settings).await?)
         .await?;
     // Run the connection in the background. If the connection fails, its calls report the error.
     tokio::spawn(connection);

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
-use backup::{
-    CounterArgs, ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished,
-};
+use backup::{ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished};
 use clap::ArgGroup;
 use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use serde_json::json;
-use state::CounterSource;
+use support::text::counted;
 
 use super::file::SnapshotFile;
+use super::limits::Limits;
 use super::live::LiveCluster;
+use super::revisions::{RevisionArgs, Rule};
 use super::screen::Screen;
 use super::target::{check_target, interrupted};
 use super::users::Users;
@@ -22,7 +22,8 @@ use crate::etcd_client::{EtcdArgs, EtcdClient};
 const LONG_ABOUT: &str = "\
 Copies an etcd snapshot file or a live etcd cluster into an empty cluster. Keys keep their create \
 revision, mod revision, version and lease, and the revision continues above that of etcd. Older \
-revisions are not copied. Anything that does not fit is listed before anything is copied.
+revisions are not copied. Anything that does not fit is listed before anything is copied, and so is \
+each limit of the cluster that would hinder the clients.
 
 With --from, the command copies the cluster at one revision, and then follows its changes and \
 shows the lag. To switch, stop the clients of etcd, then press Ctrl-C or send SIGUSR1. The command \
@@ -76,7 +77,7 @@ pub(super) struct Args {
     #[arg(long)]
     skip_hash_check: bool,
     #[command(flatten)]
-    counters: CounterArgs,
+    revisions: RevisionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -116,9 +117,14 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         require_complete_tree(&target).await?;
         let is_restart = check_target(&mut target, args.restart, "keys and leases").await?;
         let existing = target.reserved_keys().await?;
-        let users = Users::new(auth_store.unwrap_or_default(), &existing, target.value_bytes_max());
-        let revision = check_source(args, &mut source, &target, &users).await?;
-        let first = args.counters.first_counter(CounterSource { highest: revision, time_ms: 0 })?;
+        let value_bytes_max = target.value_bytes_max();
+        let users = Users::new(auth_store.unwrap_or_default(), &existing, value_bytes_max);
+        let limits = Limits::read(&args.connect).await?;
+        let screen = || Screen::new(value_bytes_max, args.skip_incompatible, limits.clone());
+        let revision = check_source(args, &mut source, screen().measuring(), &users).await?;
+        let is_followed = args.file.is_none() && !args.once;
+        let default = if is_followed { Rule::Source } else { Rule::Clock };
+        let start = args.revisions.start(default, revision)?;
         if args.dry_run {
             return report_dry_run(revision, args.output.format);
         }
@@ -128,9 +134,10 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         } else {
             target.begin(scope, interrupts).await?
         };
-        importer.raise_counters(first).await.map_err(interrupted)?;
-        let summary =
-            copy(args, source, importer, &users, interrupts).await.map_err(interrupted)?;
+        start.apply(&mut importer).await.map_err(interrupted)?;
+        let summary = copy(args, source, importer, screen(), &users, interrupts)
+            .await
+            .map_err(interrupted)?;
         report(&summary, &users, args.output.format)
     })
 }
@@ -142,8 +149,9 @@ async fn require_complete_tree(target: &ImportTarget) -> Result<(), Failure> {
         && let znodes @ 1.. = target.count_znodes().await?
     {
         let message = format!(
-            "the cluster holds {znodes} znodes of an import or a restore that is running or was \
-             interrupted, and `import etcd` cannot complete the tree"
+            "the cluster holds {} of an import or a restore that is running or was interrupted, \
+             and `import etcd` cannot complete the tree",
+            counted(znodes, "znode")
         );
         return Err(Failure::new(Exit::ConditionFalse, message).hint(
             "repeat the interrupted command: `holdfast import zookeeper --restart` or `holdfast \
@@ -158,10 +166,9 @@ async fn require_complete_tree(target: &ImportTarget) -> Result<(), Failure> {
 async fn check_source(
     args: &Args,
     source: &mut Source,
-    target: &ImportTarget,
+    mut screen: Screen,
     users: &Users,
 ) -> Result<u64, Failure> {
-    let mut screen = Screen::new(target.value_bytes_max(), args.skip_incompatible);
     let revision = match source {
         Source::File(file) => file.check(&mut screen)?,
         Source::Live(cluster) => cluster.check(&mut screen).await?,
@@ -171,6 +178,7 @@ async fn check_source(
     }
     screen.require_fit()?;
     users.require_fit()?;
+    warn_of_limits(&screen);
     if let Source::Live(cluster) = source {
         if args.users_from.is_some() {
             cluster.check_users(users.auth_revision()).await?;
@@ -187,10 +195,10 @@ async fn copy(
     args: &Args,
     source: Source,
     mut importer: Importer,
+    mut screen: Screen,
     users: &Users,
     interrupts: &Interrupts,
 ) -> Result<Summary, Failure> {
-    let mut screen = Screen::new(importer.target().value_bytes_max(), args.skip_incompatible);
     let mut cluster = match source {
         Source::File(mut file) => {
             let revision = file.copy(&mut screen, &mut importer).await?;
@@ -208,6 +216,8 @@ async fn copy(
     if args.users_from.is_some() {
         cluster.check_users(users.auth_revision()).await?;
     }
+    // A key may have grown since the first check.
+    warn_of_limits(&screen);
     finish(importer, cluster.revision(), leases, &screen, users).await
 }
 
@@ -228,6 +238,12 @@ async fn finish(
     Ok(Summary { source_revision, revision, keys, leases: lease_count, skipped_keys })
 }
 
+fn warn_of_limits(screen: &Screen) {
+    for warning in screen.warnings() {
+        notice(&format!("warning: {warning}"));
+    }
+}
+
 fn report_dry_run(revision: u64, format: Format) -> Result<Exit, Failure> {
     let mut output = Output::stdout();
     match format {
@@ -240,7 +256,7 @@ fn report_dry_run(revision: u64, format: Format) -> Result<Exit, Failure> {
 fn report(summary: &Summary, users: &Users, format: Format) -> Result<Exit, Failure> {
     let Summary { source_revision, revision, keys, leases, skipped_keys } = summary;
     if *skipped_keys > 0 {
-        notice(&format!("warning: omitted {skipped_keys} keys that do not fit"));
+        notice(&format!("warning: omitted {} that did not fit", counted(*skipped_keys, "key")));
     }
     if users.enables_authentication() {
         notice(
@@ -250,8 +266,8 @@ fn report(summary: &Summary, users: &Users, format: Format) -> Result<Exit, Fail
     let (mut output, (users, roles)) = (Output::stdout(), users.counts());
     match format {
         Format::Plain => output.line(&format!(
-            "imported {keys} keys, {leases} leases, {users} users and {roles} roles from revision \
-             {source_revision}; the cluster is at revision {revision}"
+            "imported {}, {}, {} and {} from revision {source_revision}; the cluster is at revision \
+             {revision}", counted(*keys, "key"), counted(*leases, "lease"), counted(users, "user"), counted(roles, "role")
         ))?,
         Format::Json => output.json(&json!({
             "source_revision": source_revision,

@@ -14,6 +14,7 @@ use ctl::output::notice;
 use etcd_api::event::EventType;
 use etcd_api::{KeyValue, LeaseTimeToLiveResponse, RangeRequest, WatchResponse};
 use etcd_snapshot::Change;
+use support::text::counted;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep_until};
 
@@ -374,7 +375,7 @@ impl Lag {
             watch.request_progress()?;
         }
         let lag = newest.saturating_sub(revision);
-        let text = format!("etcd at revision {revision}, lag {lag} revisions");
+        let text = format!("etcd at revision {revision}, lag {}", counted(lag, "revision"));
         self.progress.show_text(&text);
         if !stderr().is_terminal() && self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());

@@ -2,6 +2,7 @@
 
 use backup::{ImportTarget, RESTART_HINT};
 use ctl::outcome::{Exit, Failure};
+use support::text::counted;
 
 /// Fails unless the cluster has no keys and leases, or holds an unfinished import and `may_restart`
 /// is set. Returns whether the cluster holds an unfinished import. `deleted` names the data that a
@@ -22,8 +23,9 @@ pub(super) async fn check_target(
     let (keys, leases) = (target.count_keys().await?, target.live_leases().await?.len());
     if keys > 0 || leases > 0 {
         let message = format!(
-            "the cluster holds {keys} keys and {leases} leases; data can be imported only into an \
-             empty cluster"
+            "the cluster holds {} and {}; data can be imported only into an empty cluster",
+            counted(keys, "key"),
+            counted(leases, "lease")
         );
         return Err(Failure::new(Exit::ConditionFalse, message));
     }

@@ -1,32 +1,44 @@
 //! `holdfast import zookeeper`: checks the source and the target, and then copies the znode tree.
 //!
-//! ZooKeeper cannot read a tree at one zxid, and its watches miss changes of ACLs. The import
-//! therefore walks the tree repeatedly, and writes the differences. It ends after a walk that finds
-//! none. Every change of a znode raises one of its counters, so each znode was then unchanged
-//! between its last two reads, and the copy is the tree as it was between those two walks.
+//! ZooKeeper cannot read a tree at one zxid. The import walks the tree once, and then follows a
+//! recursive watch. That watch misses changes of ACLs, so the switch walks the metadata once more.
+//! The import ends if neither that walk nor the watch has found a client's write.
+//!
+//! Before release 3.6, ZooKeeper has no recursive watch, and the import repeats its walk instead.
+//! It ends after a walk that finds no write: each znode was then unchanged between its last two
+//! reads, so the copy is the tree as it was between those two walks.
 
 use std::time::Duration;
 
-use backup::{CounterArgs, ImportScope, ImportTarget, Importer, Interrupts};
+use backup::{ImportScope, ImportTarget, Importer, Interrupts};
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use serde_json::json;
-use state::CounterSource;
+use support::text::counted;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::mirror::{Depth, Mirror};
 use self::walk::{Survey, Walk};
+use super::limits::Limits;
+use super::revisions::{RevisionArgs, Rule, Start};
 use super::target::{check_target, interrupted};
 use crate::zookeeper_client::{ZooKeeperArgs, ZooKeeperClient};
 
 mod mirror;
+mod needs;
 mod walk;
 
-/// How long the tree must be unchanged before the import finishes.
+/// How far the cluster's revision starts above ZooKeeper's zxid under [`Rule::Source`]. A client
+/// can see later zxids than the import, because sessions and leader elections also use them. The
+/// gap is 256 epochs.
+const ZXID_GAP: u64 = 1 << 40;
+/// How long ZooKeeper must have had no writes before the import finishes.
 const QUIET: Duration = Duration::from_secs(3);
-/// The minimum pause between two walks while the import follows ZooKeeper.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The pause between two reads of the watch's events.
+const REFRESH_PAUSE: Duration = Duration::from_millis(200);
+/// The minimum pause between two walks while the import follows ZooKeeper without a watch.
+const WALK_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How often a pause checks whether the switchover was requested.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of walks with changes after which `--once` gives up.
@@ -35,11 +47,12 @@ const ONCE_WALKS_MAX: u32 = 3;
 const LONG_ABOUT: &str = "\
 Copies the znode tree of a live ZooKeeper ensemble into an empty cluster. Znodes keep their data, \
 ACLs, zxids, times, versions and sequence counters, and the revision continues above ZooKeeper's \
-zxid. Anything that does not fit is listed before anything is copied.
+zxid. Anything that does not fit is listed before anything is copied, and so is each setting of the \
+cluster that would hinder the clients.
 
 The command copies the tree, and then follows its changes. To switch, stop the clients that write \
-to ZooKeeper, then press Ctrl-C or send SIGUSR1. The command follows until the tree has not changed \
-for 3 s, compares both trees and exits. Start the clients on holdfast after that.
+to ZooKeeper, then press Ctrl-C or send SIGUSR1. The command follows until ZooKeeper has had no \
+writes for 3 s, compares the metadata of both trees and exits. Start the clients on holdfast after that.
 
 Sessions, ephemeral znodes and quotas do not move. Containers and TTL znodes become persistent, \
 because ZooKeeper does not reveal these modes to a client. If ACLs restrict reading, authenticate \
@@ -75,7 +88,7 @@ pub(super) struct Args {
     #[arg(long)]
     skip_incompatible: bool,
     #[command(flatten)]
-    counters: CounterArgs,
+    revisions: RevisionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -103,8 +116,16 @@ async fn import(
     let survey = Walk::survey(source, target.value_bytes_max()).await?;
     survey.report_problems();
     survey.require_fit(args.skip_incompatible)?;
-    let first =
-        args.counters.first_counter(CounterSource { highest: source.zxid(), time_ms: 0 })?;
+    let limits = Limits::read(&args.connect).await?;
+    let is_authenticated = !target.reserved_keys().await?.administrators().is_empty();
+    let warn = |last: &Survey| {
+        let of_acls = survey.acls.warnings(&limits, is_authenticated);
+        for warning in last.sizes.warnings(&limits).into_iter().chain(of_acls) {
+            notice(&format!("warning: {warning}"));
+        }
+    };
+    warn(&survey);
+    let start = args.revisions.start(Rule::clock_if_above(source.zxid()), source.zxid())?;
     if args.dry_run {
         return report(&survey, source.zxid(), None, args.output.format);
     }
@@ -117,11 +138,12 @@ async fn import(
     } else {
         target.begin(scope, interrupts).await?
     };
-    let (survey, revision) =
-        copy(args, source, importer, first, interrupts).await.map_err(interrupted)?;
-    // A znode may have stopped fitting since the first survey.
-    survey.report_problems();
-    report(&survey, source.zxid(), Some(revision), args.output.format)
+    let (last, revision) =
+        copy(args, source, importer, start, interrupts).await.map_err(interrupted)?;
+    // A znode may have grown or stopped fitting since the first survey.
+    last.report_problems();
+    warn(&last);
+    report(&last, source.zxid(), Some(revision), args.output.format)
 }
 
 /// Fails unless the cluster is empty, or holds an unfinished import of znodes and `may_restart` is
@@ -132,41 +154,53 @@ async fn check_tree_target(target: &mut ImportTarget, may_restart: bool) -> Resu
         // Keys come from an import of etcd or from a restore, which this command cannot complete.
         return match target.count_keys().await? {
             0 => Ok(true),
-            keys => refuse(format!("the cluster holds {keys} keys, which a restart would delete")),
+            keys => refuse(format!(
+                "the cluster holds {}, which a restart would delete",
+                counted(keys, "key")
+            )),
         };
     }
     match target.count_znodes().await? {
         0 => Ok(false),
         znodes => refuse(format!(
-            "the cluster holds {znodes} znodes; data can be imported only into an empty cluster"
+            "the cluster holds {}; data can be imported only into an empty cluster",
+            counted(znodes, "znode")
         )),
     }
 }
 
 /// Copies the tree and follows it until the switchover. Returns the survey of the last walk, and
-/// the cluster's revision. The cluster's counters start at `first_counter`.
+/// the cluster's revision.
 async fn copy(
     args: &Args,
     source: &mut ZooKeeperClient,
     mut importer: Importer,
-    first_counter: u64,
+    start: Start,
     interrupts: &Interrupts,
 ) -> Result<(Survey, u64), Failure> {
     let is_switching = || args.once || interrupts.is_switching();
     importer.clear_tree().await?;
-    importer.raise_counters(first_counter).await?;
+    start.apply(&mut importer).await?;
+    let gap = if start.rule == Rule::Source { ZXID_GAP } else { 0 };
+    importer.advance(source.zxid().saturating_add(gap)).await?;
+    importer.flush().await?;
     let mut mirror = Mirror::new(source, &mut importer, args.skip_incompatible);
     let mut started = Instant::now();
-    let znodes = mirror.update(Depth::Contents).await?.survey.znodes;
+    let znodes = counted(mirror.walk().await?.znodes, "znode");
+    mirror.compare_target(Depth::Contents).await?;
+    // Catch up with the writes during the copy, before the operator stops the clients.
+    mirror.refresh().await?;
     if !is_switching() {
         notice(&format!(
-            "copied {znodes} znodes, and following changes; to switch, stop the clients that write \
-             to ZooKeeper, then press Ctrl-C or send SIGUSR1"
+            "copied {znodes}, and following changes; to switch, stop the clients that write to \
+             ZooKeeper, then press Ctrl-C or send SIGUSR1"
         ));
     }
     loop {
-        // Pause for as long as the last walk took, which halves the load on ZooKeeper.
-        let resume = Instant::now() + started.elapsed().max(PAUSE_MIN);
+        // Without a watch, pause for as long as the last walk took, which halves ZooKeeper's load.
+        let pause =
+            if mirror.can_watch() { REFRESH_PAUSE } else { started.elapsed().max(WALK_PAUSE_MIN) };
+        let resume = Instant::now() + pause;
         while Instant::now() < resume && !is_switching() {
             sleep(POLL_INTERVAL).await;
         }
@@ -174,23 +208,38 @@ async fn copy(
             break;
         }
         started = Instant::now();
-        mirror.update(Depth::Metadata).await?;
+        if !mirror.refresh().await? {
+            mirror.walk().await?;
+        }
     }
     let survey = wait_until_quiet(&mut mirror, args.once).await?;
-    mirror.compare_target().await?;
-    importer.advance(source.zxid()).await?;
+    drop(mirror);
+    importer.advance(source.zxid().saturating_add(gap)).await?;
     Ok((survey, importer.finish(&[]).await?))
 }
 
-/// Follows the source until a walk that starts [`QUIET`] after the last change finds no difference.
+/// Follows the source until it has had no writes for [`QUIET`], nor during a walk of its tree.
 async fn wait_until_quiet(mirror: &mut Mirror<'_>, is_once: bool) -> Result<Survey, Failure> {
     let mut walks = 0;
+    mirror.refresh().await?;
     loop {
-        sleep_until(mirror.changed_at() + QUIET).await;
-        let update = mirror.update(Depth::Contents).await?;
-        let Some(path) = update.last_changed else { return Ok(update.survey) };
-        let message =
-            format!("ZooKeeper's tree is still changing, for example `{}`", escaped(&path));
+        // With a watch, the walk and the comparison overlap the quiet period.
+        let is_watched = mirror.can_watch();
+        if !is_watched {
+            sleep_until(mirror.written_at() + QUIET).await;
+        }
+        mirror.take_change();
+        let survey = mirror.walk().await?;
+        mirror.compare_target(Depth::Metadata).await?;
+        sleep_until(mirror.written_at() + QUIET).await;
+        let is_complete = !is_watched || mirror.refresh().await?;
+        let message = match mirror.take_change() {
+            None if is_complete => return Ok(survey),
+            None => "the connection to ZooKeeper was lost during the last check".to_owned(),
+            Some(path) => {
+                format!("ZooKeeper's tree is still changing, for example `{}`", escaped(&path))
+            }
+        };
         walks += 1;
         if is_once && walks == ONCE_WALKS_MAX {
             return Err(Failure::failed(message).hint("stop the clients that write to ZooKeeper"));
@@ -207,19 +256,19 @@ fn report(
     format: Format,
 ) -> Result<(), Failure> {
     survey.report_omissions();
-    let (znodes, mut output) = (survey.znodes, Output::stdout());
+    let (znodes, mut output) = (counted(survey.znodes, "znode"), Output::stdout());
     match (format, revision) {
         (Format::Plain, None) => {
-            output.line(&format!("{znodes} znodes at zxid {zxid:#x} can be imported"))?
+            output.line(&format!("{znodes} at zxid {zxid:#x} can be imported"))?
         }
         (Format::Plain, Some(revision)) => output.line(&format!(
-            "imported {znodes} znodes from zxid {zxid:#x}, and both trees are equal; the cluster \
+            "imported {znodes} from zxid {zxid:#x}, and both trees are equal; the cluster \
              is at revision {revision}"
         ))?,
         (Format::Json, _) => output.json(&json!({
             "source_zxid": zxid,
             "revision": revision,
-            "znodes": znodes,
+            "znodes": survey.znodes,
             "ephemeral_znodes": survey.ephemerals,
             "skipped_znodes": survey.misfits,
         }))?,

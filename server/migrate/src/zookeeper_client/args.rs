@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ctl::connect::non_empty_arg;
 use ctl::outcome::Failure;
+use support::address::parse_endpoint;
 use tls::Connector;
 
 use crate::credentials::{connector, name_and_password};
@@ -64,11 +65,14 @@ impl Settings {
     }
 }
 
-fn server_arg(text: &str) -> Result<String, &'static str> {
-    if text.contains('/') {
-        return Err("expected HOST:PORT without a scheme or chroot; the whole tree is imported");
+fn server_arg(text: &str) -> Result<String, String> {
+    if text.trim().trim_end_matches('/').contains('/') {
+        return Err(
+            "expected HOST:PORT without a scheme or chroot; the whole tree is imported".into()
+        );
     }
-    support::address::check_address(text.trim()).map_err(|_| "expected HOST:PORT")
+    let endpoint = parse_endpoint(text).map_err(|allowed| format!("expected {allowed}"))?;
+    Ok(endpoint.address)
 }
 
 #[cfg(test)]

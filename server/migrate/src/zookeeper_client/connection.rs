@@ -1,5 +1,6 @@
 //! One session on one ZooKeeper server.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -19,7 +20,10 @@ const SESSION_TIMEOUT_MS: i32 = 30_000;
 /// The size limit for a reply. It allows for a znode with millions of children.
 const PACKET_BYTES_MAX: u32 = 256 << 20;
 
+const EVENT_XID: i32 = -1;
 const AUTH_XID: i32 = -4;
+/// The mode of `addWatch` for a persistent watch of a whole subtree.
+const RECURSIVE: i32 = 1;
 
 const OK: i32 = Code::Ok as i32;
 const NO_NODE: i32 = Code::NoNode as i32;
@@ -54,6 +58,8 @@ pub(super) struct Connection {
     stream: BufReader<Box<dyn Stream>>,
     /// The highest zxid in any reply.
     zxid: u64,
+    /// The paths of the events that the caller has not taken, or `None` without a watch.
+    events: Option<BTreeSet<Bytes>>,
 }
 
 impl ConnectionError {
@@ -83,7 +89,7 @@ impl Connection {
     ) -> Result<Connection, ConnectionError> {
         let opened = timeout(settings.timeout, async {
             let stream = BufReader::new(dial(server, settings).await?);
-            let mut connection = Connection { stream, zxid };
+            let mut connection = Connection { stream, zxid, events: None };
             connection.open_session().await?;
             if let Some(digest) = &settings.digest {
                 connection.authenticate(digest).await?;
@@ -95,6 +101,31 @@ impl Connection {
 
     pub(super) fn zxid(&self) -> u64 {
         self.zxid
+    }
+
+    /// Watches the whole tree, unless this connection already does, and discards earlier events.
+    pub(super) async fn watch_tree(&mut self) -> Result<(), ConnectionError> {
+        if self.events.replace(BTreeSet::new()).is_some() {
+            return Ok(());
+        }
+        let mut request = BytesMut::new();
+        put_packet(&mut request, |out| {
+            out.put_i32(1);
+            out.put_i32(op::ADD_WATCH);
+            put_string(out, znode::path::ROOT);
+            out.put_i32(RECURSIVE);
+        });
+        send(&mut self.stream, &request).await?;
+        let mut reply = read_reply(&mut self.stream, &mut self.events).await?;
+        match read_header(&mut reply, 1, &mut self.zxid)? {
+            OK => Ok(()),
+            code => Err(ConnectionError::Code(code)),
+        }
+    }
+
+    /// Takes the paths of the events that have arrived. Returns `None` without a watch.
+    pub(super) fn take_events(&mut self) -> Option<BTreeSet<Bytes>> {
+        self.events.as_mut().map(std::mem::take)
     }
 
     /// Pipelines the read `R` for each of the `paths`.
@@ -113,10 +144,11 @@ impl Connection {
         }
         // Read while writing, because a server stops reading while its replies are not taken.
         let ((mut reader, mut writer), zxid) = (split(&mut self.stream), &mut self.zxid);
+        let events = &mut self.events;
         let receive = async {
             let mut replies = Vec::with_capacity(paths.len());
             for (xid, _) in (1..).zip(paths) {
-                let mut packet = read_packet(&mut reader).await?;
+                let mut packet = read_reply(&mut reader, events).await?;
                 replies.push(match read_header(&mut packet, xid, zxid)? {
                     OK => Reply::Found(R::decode(&mut packet)?),
                     NO_NODE => Reply::Missing,
@@ -197,6 +229,26 @@ async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), Co
     Ok(to.flush().await?)
 }
 
+/// Reads the next reply, and adds the paths of the events before it to `events`.
+async fn read_reply(
+    from: &mut (impl AsyncRead + Unpin),
+    events: &mut Option<BTreeSet<Bytes>>,
+) -> Result<Decoder, ConnectionError> {
+    loop {
+        let packet = read_packet(from).await?;
+        let mut event = Decoder(packet.0.clone());
+        if event.i32()? != EVENT_XID {
+            return Ok(packet);
+        }
+        let (_zxid, _code, _kind, _state) =
+            (event.i64()?, event.i32()?, event.i32()?, event.i32()?);
+        // An event about the session's state has no path.
+        if let Some(path) = event.buffer()?.filter(|path| !path.is_empty()) {
+            events.as_mut().ok_or(Malformed)?.insert(path);
+        }
+    }
+}
+
 /// Reads one packet. The buffer grows as data arrives, so a wrong length allocates nothing.
 async fn read_packet(from: &mut (impl AsyncRead + Unpin)) -> Result<Decoder, ConnectionError> {
     let packet = timeout(REPLY_TIMEOUT, async {
@@ -250,7 +302,8 @@ mod tests {
         replies: &[u8],
     ) -> Result<(Vec<Reply<Data>>, u64), ConnectionError> {
         let stream = tokio::io::join(io::Cursor::new(replies.to_vec()), tokio::io::sink());
-        let mut connection = Connection { stream: BufReader::new(Box::new(stream)), zxid: 0 };
+        let mut connection =
+            Connection { stream: BufReader::new(Box::new(stream)), zxid: 0, events: None };
         let replies = connection.read_all(&vec![Bytes::from_static(b"/a"); count]).await?;
         Ok((replies, connection.zxid()))
     }
@@ -261,6 +314,28 @@ mod tests {
             [reply(1, 7, OK, &[0xff; 4]), reply(2, 9, NO_NODE, &[]), reply(3, -1, NO_AUTH, &[])];
         let expected = vec![Reply::Found(None), Reply::Missing, Reply::Denied];
         assert_eq!(read(3, &replies.concat()).await.unwrap(), (expected, 9));
+    }
+
+    #[tokio::test]
+    async fn events_between_replies_are_collected() {
+        let event = |path: &[u8]| reply(EVENT_XID, -1, OK, &[&[0; 11], &[2][..], path].concat());
+        let null = [0xff; 4];
+        let replies = [
+            reply(1, 7, OK, &[]),
+            event(b"/b"),
+            reply(1, 8, OK, &null),
+            event(b"/c"),
+            event(b"/b"),
+        ];
+        let replies = [replies.concat(), reply(2, 9, OK, &null)].concat();
+        let stream = tokio::io::join(io::Cursor::new(replies), tokio::io::sink());
+        let mut connection =
+            Connection { stream: BufReader::new(Box::new(stream)), zxid: 0, events: None };
+        assert_eq!(connection.take_events(), None);
+        connection.watch_tree().await.unwrap();
+        connection.read_all::<Data>(&["/a".into(), "/a".into()]).await.unwrap();
+        assert_eq!(connection.take_events(), Some(["/b".into(), "/c".into()].into()));
+        assert_eq!(connection.take_events(), Some(BTreeSet::new()));
     }
 
     #[tokio::test]

@@ -35,6 +35,26 @@ pub(crate) struct Children {
 /// The result of `sync`.
 pub(super) struct Synced;
 
+impl<R> Reply<R> {
+    pub(crate) fn map<T>(self, convert: impl FnOnce(R) -> T) -> Reply<T> {
+        match self {
+            Reply::Found(found) => Reply::Found(convert(found)),
+            Reply::Missing => Reply::Missing,
+            Reply::Denied => Reply::Denied,
+        }
+    }
+}
+
+/// The result of `exists`.
+impl Read for Stat {
+    const OPERATION: i32 = op::EXISTS;
+    const HAS_WATCH_FLAG: bool = true;
+
+    fn decode(body: &mut Decoder) -> Result<Stat, Malformed> {
+        body.stat()
+    }
+}
+
 impl Read for Children {
     const OPERATION: i32 = op::GET_CHILDREN2;
     const HAS_WATCH_FLAG: bool = true;

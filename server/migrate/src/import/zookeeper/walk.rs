@@ -1,4 +1,4 @@
-//! Reads ZooKeeper's whole tree once, and decides which znodes can be imported.
+//! Reads ZooKeeper's whole tree or selected znodes once, and decides which znodes can be imported.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +7,17 @@ use bytes::Bytes;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use ctl::output::notice;
+use support::text::counted;
 use znode::jute::RawAclEntry;
 use znode::{AclEntry, Permissions, Record, Scheme, Stat, Write, path};
 
+use super::needs::{Acls, Sizes};
 use crate::zookeeper_client::{Children, Reply, ZooKeeperClient};
 
 /// The number of znodes that are read concurrently.
-const STEP_ZNODES: usize = 128;
+const STEP_ZNODES: usize = 512;
+/// The size of the data at which a step takes no further znode.
+const STEP_BYTES: u64 = 64 << 20;
 /// The number of problems that are listed individually.
 const PROBLEMS_MAX: usize = 100;
 
@@ -27,8 +31,10 @@ const MASKED: &str = "ZooKeeper hides the password hashes in its ACL from a clie
 
 /// A walk of the tree in which a parent precedes its children.
 pub(super) struct Walk {
-    /// The paths that are still to be read.
+    /// The paths that are still to be read, the next one last.
     pending: Vec<Bytes>,
+    /// Whether the walk continues with the children of each znode.
+    is_recursive: bool,
     value_bytes_max: usize,
     survey: Survey,
 }
@@ -41,6 +47,9 @@ pub(super) struct Survey {
     pub(super) ephemerals: u64,
     /// The number of znodes that do not fit, without their descendants.
     pub(super) misfits: u64,
+    pub(super) sizes: Sizes,
+    /// The ACLs of the znodes whose contents were read.
+    pub(super) acls: Acls,
     /// The sessions that own the ephemeral znodes.
     sessions: BTreeSet<u64>,
     has_quotas: bool,
@@ -74,7 +83,14 @@ impl Walk {
     ) -> Result<Walk, Failure> {
         source.sync().await?;
         let pending = vec![Bytes::from_static(path::ROOT)];
-        Ok(Walk { pending, value_bytes_max, survey: Survey::default() })
+        Ok(Walk { pending, is_recursive: true, value_bytes_max, survey: Survey::default() })
+    }
+
+    /// Starts a walk of only these paths.
+    pub(super) fn of(paths: &BTreeSet<Bytes>, value_bytes_max: usize) -> Walk {
+        let is_quota = |path: &&Bytes| path.starts_with(&child_path(QUOTA_PATH, b""));
+        let pending = paths.iter().rev().filter(|path| !is_quota(path)).cloned().collect();
+        Walk { pending, is_recursive: false, value_bytes_max, survey: Survey::default() }
     }
 
     /// Reads the whole tree, and returns only what the walk has found.
@@ -85,7 +101,7 @@ impl Walk {
         let (mut walk, progress) =
             (Walk::start(source, value_bytes_max).await?, Progress::new("checked", None));
         while walk.next(source, |_, _| true).await?.is_some() {
-            progress.show_text(&format!("{} znodes", walk.survey.znodes));
+            progress.show_text(&counted(walk.survey.znodes, "znode"));
         }
         Ok(walk.survey)
     }
@@ -105,31 +121,44 @@ impl Walk {
         source: &mut ZooKeeperClient,
         needs_contents: impl Fn(&[u8], &Record) -> bool,
     ) -> Result<Option<Vec<Visit>>, Failure> {
-        let paths = self.pending.split_off(self.pending.len().saturating_sub(STEP_ZNODES));
+        let mut paths = self.pending.split_off(self.pending.len().saturating_sub(STEP_ZNODES));
         if paths.is_empty() {
             return Ok(None);
         }
-        let listings = source.read_all::<Children>(&paths).await?;
-        let (mut visits, mut incomplete) = (Vec::new(), Vec::new());
-        for (path, listing) in paths.into_iter().zip(listings) {
-            let Some(Children { names, stat }) = self.screen(&path, listing) else { continue };
-            let visit = Visit { path, record: Record::from_stat(&stat), contents: None };
+        paths.reverse();
+        let listings = if self.is_recursive {
+            source.read_all::<Children>(&paths).await?
+        } else {
+            let stats = source.read_all::<Stat>(&paths).await?.into_iter();
+            stats.map(|reply| reply.map(|stat| Children { names: Vec::new(), stat })).collect()
+        };
+        let (mut visits, mut incomplete, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut listed = paths.into_iter().zip(listings);
+        while bytes < STEP_BYTES
+            && let Some((path, listing)) = listed.next()
+        {
+            let Some(children) = self.screen(&path, listing) else { continue };
+            let visit = Visit { path, record: Record::from_stat(&children.stat), contents: None };
             if needs_contents(&visit.path, &visit.record) {
-                incomplete.push((visit, names));
+                bytes += u64::from(children.stat.data_length);
+                incomplete.push((visit, children));
             } else {
-                visits.push(self.descend(visit, &names));
+                visits.push(self.descend(visit, &children));
             }
         }
+        self.pending.extend(listed.rev().map(|(path, _)| path));
         let paths: Vec<_> = incomplete.iter().map(|(visit, _)| visit.path.clone()).collect();
         let (data, acls) = (source.read_all(&paths).await?, source.read_all(&paths).await?);
-        for ((visit, names), replies) in incomplete.into_iter().zip(data.into_iter().zip(acls)) {
+        for ((visit, children), replies) in incomplete.into_iter().zip(data.into_iter().zip(acls)) {
             let contents = match replies {
                 (Reply::Found(data), Reply::Found(acl)) => self.convert(&visit, data, acl),
                 (Reply::Missing, _) | (_, Reply::Missing) => continue,
                 (Reply::Denied, _) | (_, Reply::Denied) => Err(DENIED.to_owned()),
             };
             match contents {
-                Ok(it) => visits.push(self.descend(Visit { contents: Some(it), ..visit }, &names)),
+                Ok(it) => {
+                    visits.push(self.descend(Visit { contents: Some(it), ..visit }, &children))
+                }
                 Err(problem) => self.survey.reject(&visit.path, &problem),
             }
         }
@@ -182,10 +211,13 @@ impl Walk {
     }
 
     /// Counts a znode, and queues its children.
-    fn descend(&mut self, visit: Visit, names: &[Bytes]) -> Visit {
+    fn descend(&mut self, visit: Visit, Children { names, stat }: &Children) -> Visit {
         self.survey.znodes += 1;
-        let parent = if visit.path == path::ROOT { &[] } else { &visit.path[..] };
-        self.pending.extend(names.iter().map(|name| [parent, b"/", name].concat().into()));
+        self.survey.sizes.add(&visit.path, stat.data_length);
+        if let Some(contents) = &visit.contents {
+            self.survey.acls.add(&contents.acl);
+        }
+        self.pending.extend(names.iter().map(|name| child_path(&visit.path, name)));
         visit
     }
 }
@@ -197,14 +229,17 @@ impl Survey {
             notice(&format!("does not fit: {problem}"));
         }
         if let more @ 1.. = self.misfits - self.problems.len() as u64 {
-            notice(&format!("does not fit: {more} more znodes"));
+            notice(&format!("does not fit: {}", counted(more, "more znode")));
         }
     }
 
     /// Fails if a znode does not fit, unless such znodes may be skipped.
     pub(super) fn require_fit(&self, may_skip: bool) -> Result<(), Failure> {
         let Some(first) = self.problems.first().filter(|_| !may_skip) else { return Ok(()) };
-        let message = format!("{} znodes do not fit; the first is {first}", self.misfits);
+        let message = match self.misfits {
+            1 => format!("1 znode does not fit: {first}"),
+            misfits => format!("{misfits} znodes do not fit; the first is {first}"),
+        };
         Err(Failure::failed(message).hint("--skip-incompatible omits them and their descendants"))
     }
 
@@ -212,7 +247,8 @@ impl Survey {
     pub(super) fn report_omissions(&self) {
         if let misfits @ 1.. = self.misfits {
             notice(&format!(
-                "warning: omitting {misfits} znodes that do not fit, with their subtrees"
+                "warning: omitting {} and any descendants, which do not fit",
+                counted(misfits, "znode")
             ));
         }
         if self.has_quotas {
@@ -221,10 +257,10 @@ impl Survey {
             );
         }
         notice(&format!(
-            "note: sessions and ephemeral znodes do not move ({} ephemeral znodes of {} sessions); \
-             each client finds its session expired, and must open a new one",
-            self.ephemerals,
-            self.sessions.len()
+            "note: sessions and ephemeral znodes do not move ({} of {}); each \
+             client finds its session expired, and must open a new one",
+            counted(self.ephemerals, "ephemeral znode"),
+            counted(self.sessions.len(), "session")
         ));
         notice("note: containers and TTL znodes become persistent znodes");
     }
@@ -235,6 +271,10 @@ impl Survey {
             self.problems.push(format!("`{}`: {problem}", escaped(path)));
         }
     }
+}
+
+pub(super) fn child_path(parent: &[u8], name: &[u8]) -> Bytes {
+    [if parent == path::ROOT { &[] } else { parent }, b"/", name].concat().into()
 }
 
 fn is_ephemeral(stat: &Stat) -> bool {
