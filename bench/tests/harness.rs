@@ -6,6 +6,8 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use kit::disk::FileSystem;
+use kit::{Capability, require};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -163,7 +165,7 @@ fn installed_rivals_run_every_supported_workload() {
 fn client_library_is_measured_in_every_part() {
     let report = Workdir::new()
         .report("clients --rounds 1 --tasks 8 --batch 4 --overload-seconds 0 --lock-seconds 0.2");
-    let cases = if report["notes"].to_string().contains("redis is skipped") { 4 } else { 5 };
+    let cases = if require(Capability::Program("redis-server")) { 5 } else { 4 };
     let speed = report["speed"].as_array().unwrap().iter();
     assert_all_worked(&speed.map(|row| row["rounds"][0].clone()).collect(), 2 * cases);
     assert_all_worked(&report["overload"], 1);
@@ -222,6 +224,11 @@ fn kubernetes_load_reaches_the_watch_caches_and_matches_the_lists() {
     assert!(run["events"].as_u64() > Some(0) && run["lists"].as_u64() > Some(0), "{run}");
 }
 
+fn can_degrade_disks() -> bool {
+    let disk = FileSystem::Ext4WithoutJournal.needs();
+    require(Capability::Namespaces) && disk.into_iter().all(require)
+}
+
 /// Runs `degraded` on a single node whose disk stalls for 4 s. Returns the exit code and the runs.
 fn long_stall(flags: &[&str]) -> (Option<i32>, Vec<Value>) {
     let (workdir, node) = (Workdir::new(), Path::new(BENCH).with_file_name("holdfast-node"));
@@ -236,8 +243,11 @@ fn long_stall(flags: &[&str]) -> (Option<i32>, Vec<Value>) {
 }
 
 #[test]
-#[ignore = "needs root, FUSE and loop devices: scripts/soak runs it"]
+#[ignore = "long: scripts/soak runs it"]
 fn stalled_disk_pauses_every_api_with_both_backends() {
+    if !(can_degrade_disks() && require(Capability::IoUring)) {
+        return;
+    }
     let (_, runs) = long_stall(&[]);
     let apis = runs.iter().flat_map(|run| run["apis"].as_array().unwrap());
     let paused = apis.filter(|api| api["pause_ms"].as_u64() >= Some(3000));
@@ -245,8 +255,11 @@ fn stalled_disk_pauses_every_api_with_both_backends() {
 }
 
 #[test]
-#[ignore = "needs root, FUSE and loop devices: scripts/soak runs it"]
+#[ignore = "long: scripts/soak runs it"]
 fn exit_status_of_the_command_decides_a_degraded_run() {
+    if !can_degrade_disks() {
+        return;
+    }
     let command = r#"--command=[ "$ETCD_ENDPOINTS" ] && echo ready && cat; exit 3"#;
     let (code, runs) = long_stall(&["--backends=syscall", command]);
     assert_eq!(code, Some(1));

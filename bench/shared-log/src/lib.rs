@@ -391,14 +391,14 @@ mod tests {
         indices
     }
 
-    fn check_real(disk: impl Fn(&Path) -> Option<AnyDisk>) {
+    fn check_real(disk: impl Fn(&Path) -> AnyDisk) {
         const ENTRIES: u64 = 16 * 100;
         let dir = tempfile::tempdir().unwrap();
-        let Some(first) = disk(dir.path()) else { return };
+        let first = disk(dir.path());
         let log = SharedLog::new(opened(first), 3, ticking());
         assert_eq!(indices(&log, 16, 100), (1..=ENTRIES).collect::<Vec<_>>());
         drop(log.into_engine());
-        let again = disk(dir.path()).unwrap();
+        let again = disk(dir.path());
         let Opened { engine, recovered } = opened(again);
         let Recovered { last, terms, .. } = &recovered;
         assert_eq!((last.index, terms.as_slice()), (ENTRIES, [(3, 1)].as_slice()));
@@ -408,20 +408,22 @@ mod tests {
 
     #[test]
     fn concurrent_appends_are_recovered_with_system_calls() {
-        check_real(|dir| Some(open_disk(dir, Backend::Syscall).unwrap().0));
+        check_real(|dir| open_disk(dir, Backend::Syscall).unwrap().0);
     }
 
     #[test]
     fn concurrent_appends_are_recovered_with_inline_system_calls() {
         let options = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
-        check_real(|dir| Some(AnyDisk::Syscall(SyscallDisk::open(dir, options).unwrap())));
+        check_real(|dir| AnyDisk::Syscall(SyscallDisk::open(dir, options).unwrap()));
     }
 
     /// Only the submitting thread can complete an `io_uring` operation. The log would fail if a
     /// thread handed over the engine with its operations still in flight.
     #[test]
     fn concurrent_appends_are_recovered_with_io_uring() {
-        check_real(|dir| Some(open_disk(dir, Backend::Uring).ok()?.0));
+        if kit::require(kit::Capability::IoUring) {
+            check_real(|dir| open_disk(dir, Backend::Uring).unwrap().0);
+        }
     }
 
     fn simulated(sim: &SimDisk) -> SharedLog<SimHandle, impl FnMut() -> u64 + Send + use<>> {

@@ -13,8 +13,8 @@ use std::time::Duration;
 use std::{env, fmt, thread};
 
 use clap::{Args, ValueEnum, value_parser};
+use kit::tool::NAMESPACES;
 use parking_lot::Mutex;
-use tests::chaos::sandbox::NAMESPACES;
 
 pub use self::condition::Condition;
 use self::condition::Fault;
@@ -295,8 +295,7 @@ impl DegradedOptions {
         {
             return Err(usage(format!("cannot find `{name}` (Debian package: {package})")));
         }
-        let probe =
-            tests::chaos::sandbox::run(Command::new("unshare").args(NAMESPACES).arg("true"));
+        let probe = kit::tool::run(Command::new("unshare").args(NAMESPACES).arg("true"));
         probe
             .map_err(|reason| usage(format!("cannot create namespaces; run as root: {reason}")))?;
         self.logs.iter().try_for_each(|dir| fs::create_dir_all(dir).map_err(Error::file(dir)))

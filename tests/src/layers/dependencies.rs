@@ -61,6 +61,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "server/replica", "server/service", "server/node", "server/ctl", "server/backup",
         "server/migrate", "server/znode",
     ]),
+
+    ("tests/kit", &[]),
 ];
 
 /// Unpublished test and benchmark packages, which may depend on any package.

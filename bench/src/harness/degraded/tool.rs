@@ -8,7 +8,7 @@ use crate::error::Error;
 
 /// Runs a command to completion.
 pub(super) fn run(command: &mut Command) -> Result<(), Error> {
-    tests::chaos::sandbox::run(command).map_err(failure("fault injection"))
+    kit::tool::run(command).map_err(failure("fault injection"))
 }
 
 /// The path of this executable.
