@@ -70,7 +70,9 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { slots, segments, frames, bytes_scanned, .. } = self;
-        write!(f, "{frames} frames in {segments} segments of {slots} log files, ")?;
+        let s = |is_one: bool| if is_one { "" } else { "s" };
+        write!(f, "{frames} frame{} in {segments} segment{}", s(*frames == 1), s(*segments == 1))?;
+        write!(f, " of {slots} log file{}, ", s(*slots == 1))?;
         write!(f, "{bytes_scanned} bytes read")?;
         if let Some(TornTail { slot, offset, seq, check }) = self.torn {
             write!(
