@@ -15,6 +15,8 @@ use crate::buffer::{AlignedBuf, Frame};
 use crate::format::BLOCK_BYTES;
 
 pub(crate) mod blocking;
+#[cfg(test)]
+mod contract;
 mod data_dir;
 mod file_system;
 pub(crate) mod limited;

@@ -19,6 +19,7 @@ use engine::disk::uring::{UringDisk, UringOptions};
 use engine::disk::{
     Class, Completion, Disk, Done, FileId, Op, OpenMode, PageCache, Tag, WriteBuf, WriteSync,
 };
+use kit::{Capability, require};
 use tempfile::TempDir;
 
 const PAGE: usize = 4096;
@@ -33,16 +34,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Returns `None` and prints a notice if the backend is unavailable.
-    fn new(make: fn(&Path) -> io::Result<AnyDisk>) -> Option<Fixture> {
+    fn new(make: fn(&Path) -> io::Result<AnyDisk>) -> Fixture {
         let dir = tempfile::tempdir().unwrap();
-        match make(dir.path()) {
-            Ok(disk) => Some(Fixture { disk, dir, tags: 0 }),
-            Err(error) => {
-                eprintln!("skipped: {error}");
-                None
-            }
-        }
+        Fixture { disk: make(dir.path()).unwrap(), dir, tags: 0 }
     }
 
     fn submit(&mut self, class: Class, op: Op) -> Tag {
@@ -190,7 +184,7 @@ fn allocate_grows_and_shrinks_file(mut fixture: Fixture) {
 #[test]
 fn sparse_file_does_not_count_as_preallocated() {
     let make = |dir: &Path| Ok(Box::new(open_disk(dir, Backend::Auto).unwrap().0) as AnyDisk);
-    let mut fixture = Fixture::new(make).unwrap();
+    let mut fixture = Fixture::new(make);
     let sparse = std::fs::File::create(fixture.dir.path().join("a")).unwrap();
     sparse.set_len(1 << 20).unwrap();
     let (file, _) = fixture.try_open("a", OpenMode::Existing).unwrap();
@@ -400,9 +394,10 @@ fn dropped_disk_leaves_no_partial_writes(mut fixture: Fixture) {
 }
 
 macro_rules! suite {
-    ($backend:ident, $make:expr) => {
+    ($backend:ident, $make:expr $(, $needs:expr)?) => {
         mod $backend {
             use super::*;
+            const NEEDS: &[Capability] = &[$($needs)?];
             suite!(@tests $make;
                 written_bytes_are_read_back
                 each_concurrent_operation_completes_once
@@ -428,8 +423,8 @@ macro_rules! suite {
         $(
             #[test]
             fn $name() {
-                if let Some(fixture) = Fixture::new($make) {
-                    super::$name(fixture);
+                if NEEDS.iter().copied().all(require) {
+                    super::$name(Fixture::new($make));
                 }
             }
         )*
@@ -445,13 +440,18 @@ fn syscall(dir: &Path, page_cache: PageCache) -> io::Result<AnyDisk> {
     Ok(Box::new(SyscallDisk::open(dir, options)?))
 }
 
+/// The constructors of the real backends that this machine can run.
+fn real_backends() -> Vec<fn(&Path, PageCache) -> io::Result<AnyDisk>> {
+    if require(Capability::IoUring) { vec![uring, syscall] } else { vec![syscall] }
+}
+
 fn syscall_inline(dir: &Path) -> io::Result<AnyDisk> {
     let options = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
     Ok(Box::new(SyscallDisk::open(dir, options)?))
 }
 
-suite!(uring_direct, |dir| uring(dir, PageCache::Avoid));
-suite!(uring_buffered, |dir| uring(dir, PageCache::Use));
+suite!(uring_direct, |dir| uring(dir, PageCache::Avoid), Capability::IoUring);
+suite!(uring_buffered, |dir| uring(dir, PageCache::Use), Capability::IoUring);
 suite!(syscall_direct, |dir| syscall(dir, PageCache::Avoid));
 suite!(syscall_buffered, |dir| syscall(dir, PageCache::Use));
 suite!(syscall_inline_commits, syscall_inline);
@@ -460,9 +460,9 @@ suite!(simulated, |_| Ok(Box::new(SimDisk::new(1, SimFaults::none()).handle())))
 #[test]
 fn files_are_owner_only_and_symlinks_are_not_followed() {
     use std::os::unix::fs::{MetadataExt, symlink};
-    for make in [uring, syscall] {
+    for make in real_backends() {
         let dir = tempfile::tempdir().unwrap();
-        let Ok(disk) = make(dir.path(), PageCache::Avoid) else { continue };
+        let disk = make(dir.path(), PageCache::Avoid).unwrap();
         let mut fixture = Fixture { disk, dir, tags: 0 };
         fixture.create("a");
         let mode = fixture.dir.path().join("a").metadata().unwrap().mode();
@@ -477,16 +477,17 @@ fn disk_reports_backend_and_direct_io() {
     let dir = tempfile::tempdir().unwrap();
     let disk = syscall(dir.path(), PageCache::Use).unwrap();
     assert_eq!((disk.backend(), disk.is_direct()), ("syscall", false));
-    if let Ok(disk) = uring(dir.path(), PageCache::Use) {
+    if require(Capability::IoUring) {
+        let disk = uring(dir.path(), PageCache::Use).unwrap();
         assert_eq!((disk.backend(), disk.is_direct()), ("uring", false));
     }
 }
 
 #[test]
 fn disk_works_on_another_thread_after_may_move() {
-    for make in [uring, syscall] {
+    for make in real_backends() {
         let dir = tempfile::tempdir().unwrap();
-        let Ok(mut disk) = make(dir.path(), PageCache::Avoid) else { continue };
+        let mut disk = make(dir.path(), PageCache::Avoid).unwrap();
         for number in 0..2_u64 {
             let path = format!("file-{number}");
             disk = thread::spawn(move || {

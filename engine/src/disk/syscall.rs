@@ -473,3 +473,6 @@ fn read(file: &OpenFile, offset: u64, mut buf: AlignedBuf) -> io::Result<Done> {
     }
     Ok(Done::Read { buf, read })
 }
+
+#[cfg(test)]
+mod tests;

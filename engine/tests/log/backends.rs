@@ -186,21 +186,17 @@ fn all_backends_write_identical_files() {
     let expected: Files =
         paths.map(|path| (path.clone(), simulated.read_file(&path).unwrap())).collect();
     check_coverage(&expected);
-    let mut tried = 0;
     for backend in [Backend::Syscall, Backend::Uring] {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let _lock = DirLock::acquire(dir.path()).unwrap();
-        if open_disk(dir.path(), backend).is_err() {
-            // io_uring is unavailable here, so compare only the other backends.
+        if backend == Backend::Uring && !kit::require(kit::Capability::IoUring) {
             continue;
         }
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let _lock = DirLock::acquire(dir.path()).unwrap();
         work(|| open_disk(dir.path(), backend).unwrap().0);
         let found = files_of(dir.path());
         assert!(found.keys().eq(expected.keys()), "{backend:?}: {:?}", found.keys());
         for (path, bytes) in &expected {
             assert!(&found[path] == bytes, "{path} of {backend:?} differs");
         }
-        tried += 1;
     }
-    assert!(tried > 0);
 }

@@ -179,8 +179,7 @@ mod tests {
 
     #[test]
     fn first_accepted_setup_flags_are_used() {
-        if let Err(error) = create_ring(8) {
-            eprintln!("skipped: {error}");
+        if !kit::require(kit::Capability::IoUring) {
             return;
         }
         for setup_flags in SETUP_ORDER {

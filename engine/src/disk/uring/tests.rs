@@ -1,17 +1,19 @@
 //! Tests specific to io_uring: setup flags, thread affinity, and memory that the kernel still uses.
 
+use kit::{Capability, require};
+
 use super::*;
 use crate::DirLock;
 use crate::buffer::AlignedBuf;
 use crate::disk::file_system::DurableBy;
 use crate::disk::{FileId, OpenMode, WriteBuf, WriteSync, data_dir};
 
+mod contract;
+
 const PAGE: usize = 4096;
 
 fn disk(dir: &Path) -> Option<UringDisk> {
-    UringDisk::open(dir, UringOptions::default())
-        .inspect_err(|error| eprintln!("skipped: {error}"))
-        .ok()
+    require(Capability::IoUring).then(|| UringDisk::open(dir, UringOptions::default()).unwrap())
 }
 
 fn run(disk: &mut UringDisk, op: Op) -> io::Result<Done> {
@@ -46,12 +48,22 @@ fn disk_on(setup_flags: SetupFlags, dir: &Path) -> Option<UringDisk> {
             Err(Errno::INVAL.into())
         }
     });
-    let dir = DataDir::open(dir, PageCache::Avoid).unwrap();
-    UringDisk::with_ring(new_ring.ok()?, dir).ok()
+    let new_ring = match new_ring {
+        // Kernels before Linux 6.1 reject some of the flags.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            assert_ne!(setup_flags, SetupFlags::Plain, "{error}");
+            return None;
+        }
+        new_ring => new_ring.unwrap(),
+    };
+    Some(UringDisk::with_ring(new_ring, DataDir::open(dir, PageCache::Avoid).unwrap()).unwrap())
 }
 
 #[test]
 fn all_setup_flags_support_write_wake_and_wait() {
+    if !require(Capability::IoUring) {
+        return;
+    }
     for setup_flags in [SetupFlags::Deferred, SetupFlags::Cooperative, SetupFlags::Plain] {
         let dir = tempfile::tempdir().unwrap();
         let Some(mut disk) = disk_on(setup_flags, dir.path()) else { continue };

@@ -1,0 +1,137 @@
+//! What each operation must ask of the kernel, in both real backends.
+//!
+//! The simulator replaces these backends, and no read can tell whether a write was synced. The
+//! tests of each backend therefore observe its requests to the kernel, make each one fail, and
+//! compare the result with [`CASES`].
+
+use std::fs::{self, File};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use super::data_dir::{DataDir, PageCache};
+use super::file_system::DurableBy::{self, Flag};
+use super::{FileId, Op, OpenMode, WriteBuf, WriteSync};
+use crate::buffer::AlignedBuf;
+use crate::format::BLOCK_BYTES;
+
+/// A request to the kernel, with the flags and the target that durability depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Call {
+    /// A write to the operation's file, without flags.
+    Write,
+    /// A write to the operation's file, with `RWF_DSYNC`.
+    WriteDsync,
+    /// A read of the operation's file.
+    Read,
+    /// `fdatasync` of the operation's file.
+    Fdatasync,
+    /// `fsync` of a descriptor that the operation has opened.
+    Fsync,
+    /// `fallocate` of the operation's file, without flags.
+    Fallocate,
+    /// `ftruncate` of the operation's file.
+    Truncate,
+    /// An open of an existing file, without `O_TRUNC`.
+    Open,
+    /// An open with `O_CREAT` and `O_EXCL`.
+    Create,
+    /// An open with `O_DIRECTORY`.
+    OpenDirectory,
+    /// `fadvise` with `POSIX_FADV_DONTNEED`.
+    DropCache,
+    /// A rename without flags, which replaces its target.
+    Rename,
+    Unlink,
+    MakeDirectory,
+}
+
+/// An operation in a new [`Directory`], and its requests to the kernel in order.
+pub(super) struct Case {
+    /// How writes to the open file become durable.
+    pub(super) durable_by: DurableBy,
+    /// Builds the operation, given the open file.
+    pub(super) op: fn(FileId) -> Op,
+    pub(super) calls: &'static [Call],
+}
+
+const fn case(durable_by: DurableBy, op: fn(FileId) -> Op, calls: &'static [Call]) -> Case {
+    Case { durable_by, op, calls }
+}
+
+pub(super) const CASES: &[Case] = &[
+    case(Flag, |file| write(file, WriteSync::Durable), &[Call::WriteDsync]),
+    case(DurableBy::Sync, |file| write(file, WriteSync::Durable), &[Call::Write, Call::Fdatasync]),
+    case(Flag, |file| write(file, WriteSync::Deferred), &[Call::Write]),
+    case(DurableBy::Sync, |file| write(file, WriteSync::Deferred), &[Call::Write]),
+    case(Flag, |file| Op::Sync { file }, &[Call::Fdatasync]),
+    case(DurableBy::Sync, |file| Op::Sync { file }, &[Call::Fdatasync]),
+    case(Flag, |_| Op::SyncDir { path: String::new() }, &[Call::OpenDirectory, Call::Fsync]),
+    case(Flag, |_| Op::SyncDir { path: "dir".into() }, &[Call::OpenDirectory, Call::Fsync]),
+    case(Flag, |_| Op::Rename { from: "file".into(), to: "new".into() }, &[Call::Rename]),
+    case(Flag, |_| Op::Remove { path: "file".into() }, &[Call::Unlink]),
+    case(Flag, |_| Op::MakeDir { path: "new".into() }, &[Call::MakeDirectory]),
+    case(Flag, |_| Op::MakeDir { path: "dir".into() }, &[Call::MakeDirectory, Call::OpenDirectory]),
+    case(Flag, |_| open("new", OpenMode::CreateNew), &[Call::Create, Call::DropCache]),
+    case(Flag, |_| open("file", OpenMode::Existing), &[Call::Open, Call::DropCache]),
+    case(Flag, |file| allocate(file, 4), &[Call::Fallocate]),
+    case(Flag, |file| allocate(file, 1), &[Call::Fallocate, Call::Truncate]),
+    case(Flag, read, &[Call::Read]),
+];
+
+impl Case {
+    /// Describes the case in the message of a failed assertion.
+    pub(super) fn name(&self) -> String {
+        let op = (self.op)(FileId(0));
+        if let Op::Write { sync, .. } = op {
+            format!("{sync:?} write, durable by {:?}", self.durable_by)
+        } else {
+            format!("{op:?}")
+        }
+    }
+}
+
+fn write(file: FileId, sync: WriteSync) -> Op {
+    let buf = WriteBuf::Owned(Arc::new(AlignedBuf::zeroed(BLOCK_BYTES)));
+    Op::Write { file, offset: 0, buf, sync }
+}
+
+fn read(file: FileId) -> Op {
+    Op::Read { file, offset: 0, buf: AlignedBuf::zeroed(BLOCK_BYTES) }
+}
+
+fn open(path: &str, mode: OpenMode) -> Op {
+    Op::Open { path: path.to_owned(), mode }
+}
+
+fn allocate(file: FileId, blocks: u64) -> Op {
+    Op::Allocate { file, bytes: blocks * BLOCK_BYTES as u64 }
+}
+
+/// A data directory with the subdirectory `dir`, and the open file `file` of two blocks.
+///
+/// The tests use it with the page cache, so that the requests are the same on every file system.
+pub(super) struct Directory {
+    pub(super) dir: TempDir,
+    pub(super) file: OwnedFd,
+}
+
+impl Directory {
+    pub(super) fn new() -> Directory {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        fs::create_dir(dir.path().join("dir")).unwrap();
+        fs::write(&path, [1; 2 * BLOCK_BYTES]).unwrap();
+        Directory { dir, file: File::options().read(true).write(true).open(path).unwrap().into() }
+    }
+}
+
+#[test]
+fn dsync_is_not_trusted_for_buffered_files_or_on_other_devices() {
+    let Directory { dir, file } = Directory::new();
+    let dir = DataDir::open(dir.path(), PageCache::Avoid).unwrap();
+    assert_eq!(dir.file_info(&file, false).unwrap().durable_by, DurableBy::Sync);
+    let elsewhere = File::open("/dev/null").unwrap().into();
+    assert_eq!(dir.file_info(&elsewhere, true).unwrap().durable_by, DurableBy::Sync);
+}
