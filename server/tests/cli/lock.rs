@@ -337,21 +337,20 @@ fn killing_lock_kills_all_descendants_and_releases_the_lock() {
 /// `docker exec`.
 #[test]
 fn killing_lock_kills_the_command_in_a_pid_namespace() {
+    if !kit::require(kit::Capability::UserNamespaces) {
+        return;
+    }
     let node = Node::start();
     let pipe = pipe(node.directory());
     let works_in_container = |script: &str| {
         let mut container = Command::new("unshare");
-        container.args(["--user", "--map-root-user", "--pid", "--fork", "--mount-proc"]);
+        container.args(kit::tool::USER_NAMESPACES);
         container.args(["sh", "-c", script]).stdin(Stdio::null());
         container
             .env("HOLDFAST_ENDPOINTS", &node.endpoint)
             .env("H", env!("CARGO_BIN_EXE_holdfast"));
         container.env("SPREAD", SPAWN_DESCENDANTS).env("PIPE", &pipe).status().unwrap().success()
     };
-    if !works_in_container("true") {
-        eprintln!("skipped: cannot create a PID namespace");
-        return;
-    }
     // The shell, and not `holdfast lock`, must be PID 1 in the container, because killing PID 1
     // would kill all other processes.
     assert!(works_in_container(

@@ -6,7 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::process::{Signal, geteuid};
+use kit::{Capability, require};
+use rustix::process::Signal;
 
 use crate::support::{Node, holdfast, run};
 
@@ -44,13 +45,13 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns a stopped node whose files belong to [`OWNER`]. Returns `None` if the tests do not run
-/// as root or cannot change file owners.
+/// as root.
 fn node_of_another_user() -> Option<Node> {
-    let mut node = geteuid().is_root().then(Node::start)?;
+    let mut node = require(Capability::Root).then(Node::start)?;
     node.process.signal(Signal::TERM);
     assert!(node.process.wait().success());
     for path in tree(node.directory()) {
-        chown(path, Some(OWNER), Some(OWNER)).ok()?;
+        chown(path, Some(OWNER), Some(OWNER)).unwrap();
     }
     Some(node)
 }

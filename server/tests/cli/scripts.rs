@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::{Node, run, run_with_input};
+use crate::support::{Node, run_with_input};
 
 #[test]
 fn raw_values_round_trip() {
@@ -89,10 +89,10 @@ fn control_sequences_are_escaped_on_a_terminal_only() {
     node.run(&["put", "k\x1b[H", value]).expect(0, &[]);
     node.run(&["put", "k", value]).expect(0, &[]);
     let on_terminal = |line: &str| {
-        let mut script = Command::new("script");
-        script.args(["--quiet", "--return", "--command", line, "/dev/null"]);
-        script.env("H", env!("CARGO_BIN_EXE_holdfast")).env("HOLDFAST_ENDPOINTS", &node.endpoint);
-        run(&mut script).expect(0, &[]).text().replace("\r\n", "\n")
+        let (mut shell, terminal) = node.on_terminal(std::path::Path::new("."), &[], line);
+        let shown = std::io::read_to_string(terminal).unwrap();
+        assert!(shell.wait().success(), "{line}: {shown}");
+        shown.replace("\r\n", "\n")
     };
     assert_eq!(on_terminal("$H get k"), "\\u{1b}[2J\\u{9b}2J\n\\two\n");
     for line in [

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Once, OnceLock};
 
 use ctl::signals::is_ignored;
+use kit::terminal::Terminal;
 use parking_lot::{ReentrantMutex, ReentrantMutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Socket, Type};
@@ -234,6 +235,26 @@ impl Node {
 
     pub(crate) fn directory(&self) -> &Path {
         self.data.path()
+    }
+
+    /// Runs the shell command `line` in `dir` on a new terminal. In it, `$H` is the `holdfast`
+    /// binary, which connects to this node.
+    pub(crate) fn on_terminal(
+        &self,
+        dir: &Path,
+        variables: &[(&str, &str)],
+        line: &str,
+    ) -> (Process, Terminal) {
+        let (terminal, mut shell) = Terminal::with_shell(line).unwrap();
+        let client = self.client(&[]);
+        for (name, value) in client.get_envs() {
+            match value {
+                Some(value) => shell.env(name, value),
+                None => shell.env_remove(name),
+            };
+        }
+        shell.env("H", client.get_program()).envs(variables.iter().copied()).current_dir(dir);
+        (Process::spawn(&mut shell), terminal)
     }
 
     /// Builds a `holdfast` command that connects to this node.

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 
+use kit::{Capability, require};
 use rustix::process::Signal;
 
 use crate::support::{Process, free_port, free_ports, holdfast, run};
@@ -69,8 +70,8 @@ fn first_node_of_a_new_cluster_reports_ready_before_its_peers_start() {
 /// break its build.
 #[test]
 fn debian_package_builds_with_all_its_files() {
-    if Command::new("dpkg-deb").arg("--version").output().is_err() {
-        return; // Skip the test on a system without `dpkg-deb`.
+    if !require(Capability::Program("dpkg-deb")) {
+        return;
     }
     let target = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/deb");

@@ -1,13 +1,12 @@
 //! Tests of reading passwords and tokens from pipes, terminals and files in other encodings.
 
 use std::fs;
-use std::io::{BufReader, Read, Write};
-use std::process::Stdio;
+use std::io::{Read, Write};
 
 use serde_json::json;
 
 use super::AuthCluster;
-use crate::support::{Process, run};
+use crate::support::run;
 
 const PASSWORD: &str = "correct horse";
 
@@ -57,21 +56,18 @@ fn password_is_prompted_for_once_at_the_terminal() {
         "$H user grant root other --user root",
         "setsid --wait $H get app/b --user root",
     ] {
-        let arguments = ["--quiet", "--return", "--command", command, "/dev/null"];
-        let mut script = secured.wrapped("script", &arguments);
-        script.env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut script = Process::spawn(&mut script);
-        let mut keyboard = script.0.stdin.take().unwrap();
-        let (mut screen, mut prompts) = (Vec::new(), 0);
-        for byte in BufReader::new(script.0.stdout.take().unwrap()).bytes() {
-            screen.push(byte.unwrap());
+        let (mut shell, mut terminal) =
+            secured.node.on_terminal(secured.secrets.path(), &[], command);
+        let (mut screen, mut prompts, mut byte) = (Vec::new(), 0, [0]);
+        while terminal.read(&mut byte).unwrap() == 1 {
+            screen.extend(byte);
             if screen.ends_with(b"Password of root: ") {
                 prompts += 1;
-                writeln!(keyboard, "{PASSWORD}").unwrap();
+                writeln!(terminal, "{PASSWORD}").unwrap();
             }
         }
         let screen = String::from_utf8_lossy(&screen);
-        assert!(script.wait().success() && prompts == 1, "{command}: {screen}");
+        assert!(shell.wait().success() && prompts == 1, "{command}: {screen}");
         assert!(!screen.contains(PASSWORD), "{command}: {screen}");
     }
 }

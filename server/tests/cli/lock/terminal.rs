@@ -1,7 +1,7 @@
 //! A test harness that types into an interactive shell on a pseudoterminal.
 
 use std::io::{Read, Write};
-use std::process::{Command, Stdio};
+use std::path::Path;
 
 use crate::support::{Node, Process};
 
@@ -9,8 +9,9 @@ pub(crate) const CTRL_C: &str = "\x03";
 pub(crate) const CTRL_Z: &str = "\x1a";
 
 pub(crate) struct Terminal {
-    /// The `script` process, which connects the shell's pseudoterminal to its own stdin and stdout.
-    script: Process,
+    /// Declared before the shell, so that the terminal hangs up before the shell is killed.
+    device: kit::terminal::Terminal,
+    _shell: Process,
     /// Terminal output that has not been matched yet.
     shown: Vec<u8>,
 }
@@ -20,20 +21,17 @@ impl Terminal {
     /// `$JOB`. The script is not typed, because the terminal's echo could be mistaken for the
     /// script's output.
     pub(crate) fn start(node: &Node, job: &str) -> Terminal {
-        let mut script = Command::new("script");
-        let shell = "PS1='$ ' exec bash --norc --noprofile -i";
-        script.args(["--quiet", "--command", shell, "/dev/null"]);
-        script.env("H", env!("CARGO_BIN_EXE_holdfast")).env("JOB", job);
-        script.env("HOLDFAST_ENDPOINTS", &node.endpoint).env("TERM", "dumb");
-        script.env("LC_ALL", "C").env("HISTFILE", "/dev/null");
-        let script = Process::spawn(script.stdin(Stdio::piped()).stdout(Stdio::piped()));
-        let mut terminal = Terminal { script, shown: Vec::new() };
+        let variables =
+            [("JOB", job), ("TERM", "dumb"), ("LC_ALL", "C"), ("HISTFILE", "/dev/null")];
+        let line = "PS1='$ ' exec bash --norc --noprofile -i";
+        let (shell, device) = node.on_terminal(Path::new("."), &variables, line);
+        let mut terminal = Terminal { device, _shell: shell, shown: Vec::new() };
         terminal.until("$ ");
         terminal
     }
 
     pub(crate) fn type_keys(&mut self, keys: &str) {
-        self.script.0.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+        self.device.write_all(keys.as_bytes()).unwrap();
     }
 
     /// Reads terminal output through the next occurrence of `text`.
@@ -45,7 +43,7 @@ impl Terminal {
                 return;
             }
             let mut bytes = [0; 4096];
-            let count = self.script.0.stdout.as_mut().unwrap().read(&mut bytes).unwrap();
+            let count = self.device.read(&mut bytes).unwrap();
             let shown = String::from_utf8_lossy(&self.shown);
             assert!(
                 count > 0,
