@@ -3,6 +3,7 @@
 A command finds the binary in $HOLDFAST, the other programs in $PROGRAMS, and its first seed in $SEED.
 """
 
+import itertools
 import os
 import re
 import subprocess
@@ -27,7 +28,9 @@ PACKAGES = {
     "java": "default-jre-headless",
     "javac": "default-jdk-headless",
     "mkfs.ext4": "e2fsprogs",
+    "mkfs.xfs": "xfsprogs",
     "mvn": "maven",
+    "redis-server": "redis-server",
     "strace": "strace",
     "valgrind": "valgrind",
     "xz": "xz-utils",
@@ -64,7 +67,8 @@ def all_checks() -> list[Check]:
 def project_checks() -> Iterator[Check]:
     sizes = "PROPTEST_RNG_SEED=$SEED HOLDFAST_CRASH_IMAGES=20000 HOLDFAST_LOG_SCRIPTS=200 RAFT_SEEDS=2000"
     skips = f"--skip {MUTANT_TEST} --skip {ETCD_TEST}"
-    yield Check("tests", f"{sizes} cargo test --workspace --no-fail-fast -- --include-ignored {skips}", 1500, ["xz"])
+    tests = f"HOLDFAST_TEST_EXTRAS=1 {sizes} cargo test --workspace --no-fail-fast -- --include-ignored {skips}"
+    yield Check("tests", f"{NEEDS_ROOT}; {tests}", 1500, ["faketime", "ip", "mkfs.ext4", "redis-server", "strace", "xz"])
     has_etcd = "etcd --version | grep -F 'Version: 3.4.' || { echo 'skipped: etcd 3.4 is not installed'; exit 77; }"
     yield Check("etcd-3.4", f"{has_etcd}; cargo test --workspace --test processes -- --include-ignored {ETCD_TEST}", 60)
     yield Check("upgrade", 'scripts/upgrade --new "$HOLDFAST"', 180, ["etcdctl"])
@@ -98,6 +102,10 @@ def searches() -> Iterator[Check]:
         yield Check(f"simulator-{profile}", command, 60, is_search=True)
     for nodes in (3, 5):
         yield Check(f"chaos-{nodes}", f'"$PROGRAMS/holdfast-chaos" --seed $SEED --seconds 180 --nodes {nodes}', 220, is_search=True)
+    for file_system, io, nodes in itertools.product(("ext4", "xfs"), ("uring", "syscall"), (1, 3)):
+        flags = f"--seed $SEED --cuts {90 // nodes} --nodes {nodes} --io {io} --file-system {file_system}"
+        name = f"power-{file_system}-{io}-{nodes}"
+        yield Check(name, f'"$PROGRAMS/holdfast-chaos" power {flags}', 150, [f"mkfs.{file_system}"], is_search=True)
     for target in sorted(Path(ROOT, "fuzz/fuzz_targets").glob("*.rs")):
         yield Check(f"fuzz-{target.stem}", f"scripts/fuzz 1 {target.stem}", 70, ["g++"], is_search=True)
 

@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kit::tool::run;
+use kit::{Capability, require};
 use rustix::fs::{FallocateFlags, fallocate, major, minor};
 use rustix::io::Errno;
 use tempfile::TempDir;
@@ -22,19 +24,21 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Creates and mounts a file system of `bytes` bytes. If this machine does not allow that,
-    /// prints a notice and returns `None`.
+    /// reports the skip and returns `None`.
     pub fn mount(bytes: u64) -> Option<SmallDisk> {
+        if !(require(Capability::LoopDevices) && require(Capability::Program("mkfs.ext4"))) {
+            return None;
+        }
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
         let mut disk = SmallDisk { dir, is_mounted: false };
         let image = disk.dir.path().join("image");
         File::create(&image).and_then(|file| file.set_len(bytes)).expect("the disk has free space");
         fs::create_dir(disk.path()).expect("the directory is writable");
-        disk.is_mounted = ran(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))
-            && ran(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(disk.path()));
-        if !disk.is_mounted {
-            eprintln!("skipped: cannot create and mount a file system on this machine");
-        }
-        disk.is_mounted.then_some(disk)
+        run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))
+            .and_then(|()| run(Command::new("mount").arg("-oloop").arg(&image).arg(disk.path())))
+            .expect("this machine can mount an ext4 image");
+        disk.is_mounted = true;
+        Some(disk)
     }
 
     /// The mount point.
@@ -55,12 +59,11 @@ impl SmallDisk {
         }
     }
 
-    /// Blocks a process's writes to this disk until the returned guard is dropped. If cgroups
-    /// cannot do that, prints a notice and returns `None`.
-    pub fn hold_writes(&self, pid: u32) -> Option<HeldWrites> {
-        let held = HeldWrites::begin(&self.path(), pid);
-        held.inspect_err(|error| eprintln!("skipped: cannot stall writes on this machine: {error}"))
-            .ok()
+    /// Blocks a process's writes to this disk until the returned guard is dropped.
+    ///
+    /// Requires: [`Capability::IoThrottling`].
+    pub fn hold_writes(&self, pid: u32) -> HeldWrites {
+        HeldWrites::begin(&self.path(), pid).expect("a cgroup can throttle the loop device")
     }
 
     fn filler(&self) -> PathBuf {
@@ -71,9 +74,10 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, because a process that was just killed may still have files open.
-        let goes = !self.is_mounted || ran(Command::new("umount").arg("--lazy").arg(self.path()));
-        if !goes {
-            eprintln!("cannot unmount {}", self.path().display());
+        if self.is_mounted
+            && let Err(error) = run(Command::new("umount").arg("--lazy").arg(self.path()))
+        {
+            eprintln!("{error}");
         }
     }
 }
@@ -128,8 +132,4 @@ pub fn fill(filler: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn ran(command: &mut Command) -> bool {
-    command.output().is_ok_and(|output| output.status.success())
 }

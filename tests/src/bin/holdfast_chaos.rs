@@ -1,23 +1,28 @@
 //! Chaos testing with real processes and real faults: `holdfast-chaos --seconds 120 --seed 1`.
 //!
-//! Requires root, `ip` and `unshare`. If the program cannot create namespaces, it prints the reason
-//! and skips the run. With `serve` as the first argument the program runs a node, so no other
+//! `holdfast-chaos power --seed 1` cuts the power of the nodes' disks instead.
+//!
+//! Requires root, `ip` and `unshare`. If the machine lacks something, the program prints the reason
+//! and exits with code 77. With `serve` as the first argument the program runs a node, so no other
 //! binary has to be built first.
 
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use kit::{Capability, require};
 use tests::chaos::journal::Journal;
 use tests::chaos::run::{Options, run};
-use tests::chaos::sandbox;
+use tests::chaos::{power, sandbox};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Injects faults into a cluster of real processes and checks the client history. On failure,
 /// prints the seed and exits with code 1.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "holdfast-chaos", version)]
+#[command(after_help = "For power cuts, see `holdfast-chaos power --help`.")]
 struct Args {
     /// Seed of the fault schedule and the workload.
     #[arg(long)]
@@ -30,43 +35,73 @@ struct Args {
     nodes: u64,
 }
 
+/// The exit code of a run that this machine cannot do.
+const SKIPPED: u8 = 77;
+
 fn main() -> ExitCode {
-    if std::env::args().nth(1).is_some_and(|first| first == "serve") {
-        return server::cli::main();
+    match std::env::args().nth(1).as_deref() {
+        Some("serve") => server::cli::main(),
+        Some(power::DISK_SERVER) => {
+            kit::disk::serve().expect("the disk server keeps its connections");
+            ExitCode::SUCCESS
+        }
+        Some("power") => {
+            let options = power::Options::parse_from(std::env::args().skip(1));
+            run_in_sandbox(options.seed, &options.needs(), async {
+                Ok(power::run(&options, &this_program()).await?.to_string())
+            })
+        }
+        _ => {
+            let Args { seed, seconds, nodes } = Args::parse();
+            run_in_sandbox(seed, &[], async {
+                let journal = Journal::new(seed);
+                journal.exit_on_panic();
+                let length = Duration::from_secs(seconds);
+                let options = Options { program: this_program(), seed, nodes, length };
+                Ok(run(options, journal).await?.to_string())
+            })
+        }
     }
-    let args = Args::parse();
-    if !sandbox::is_inside() {
-        let reason = sandbox::enter();
-        print_line(&format!("skipped: cannot create namespaces on this machine: {reason}"));
-        return ExitCode::SUCCESS;
-    }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    runtime.expect("a runtime can be built").block_on(run_until_signal(&args))
 }
 
-async fn run_until_signal(args: &Args) -> ExitCode {
-    let journal = Journal::new(args.seed);
-    journal.exit_on_panic();
-    let program = std::env::current_exe().expect("the running executable has a path");
-    let length = Duration::from_secs(args.seconds);
-    let options = Options { program, seed: args.seed, nodes: args.nodes, length };
-    // This process is PID 1 of its namespace, and PID 1 ignores any signal for which it has no
-    // handler.
-    let mut terminate = signal(SignalKind::terminate()).expect("signal handlers can be installed");
-    tokio::select! {
-        ran = run(options, journal) => match ran {
-            Ok(report) => {
-                print_line(&format!("seed       {}\n{report}", args.seed));
-                ExitCode::SUCCESS
-            }
-            Err(reason) => {
-                print_line(&format!("skipped: cannot create the virtual hosts: {reason}"));
-                ExitCode::SUCCESS
-            }
-        },
-        _ = tokio::signal::ctrl_c() => ExitCode::from(130),
-        _ = terminate.recv() => ExitCode::from(143),
+fn this_program() -> PathBuf {
+    std::env::current_exe().expect("the running executable has a path")
+}
+
+/// Runs `test` in private namespaces until it ends or a signal arrives, and prints its result.
+fn run_in_sandbox(
+    seed: u64,
+    needs: &[Capability],
+    test: impl Future<Output = Result<String, String>>,
+) -> ExitCode {
+    if !sandbox::is_inside() {
+        if !(require(Capability::Namespaces) && needs.iter().copied().all(require)) {
+            return ExitCode::from(SKIPPED);
+        }
+        print_line(&format!("FAILED: {}", sandbox::enter()));
+        return ExitCode::FAILURE;
     }
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    runtime.expect("a runtime can be built").block_on(async {
+        // This process is PID 1 of its namespace, and PID 1 ignores any signal for which it has no
+        // handler.
+        let mut terminate =
+            signal(SignalKind::terminate()).expect("signal handlers can be installed");
+        tokio::select! {
+            result = test => match result {
+                Ok(report) => {
+                    print_line(&format!("seed       {seed}\n{report}"));
+                    ExitCode::SUCCESS
+                }
+                Err(reason) => {
+                    print_line(&format!("FAILED with seed {seed}: {reason}"));
+                    ExitCode::FAILURE
+                }
+            },
+            _ = tokio::signal::ctrl_c() => ExitCode::from(130),
+            _ = terminate.recv() => ExitCode::from(143),
+        }
+    })
 }
 
 /// Prints a line to standard output, ignoring write errors such as a closed pipe.

@@ -11,10 +11,10 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kit::{Capability, require};
 use tempfile::TempDir;
 
 use super::network;
-use super::strace::Tracer;
 use super::wall_clock::WallClock;
 use crate::cluster::{Site, clusters_dir};
 use crate::small_disk::SmallDisk;
@@ -46,16 +46,8 @@ impl Hosts {
     /// skipped because one of them is missing.
     pub fn new() -> Hosts {
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
-        let clock = WallClock::new(dir.path());
-        if clock.is_none() {
-            eprintln!("skipped: faketime is not installed, so no clock skew is injected");
-        }
-        let has_tracer = Tracer::is_available();
-        if !has_tracer {
-            eprintln!(
-                "skipped: strace is unavailable, so no system call delays or errors are injected"
-            );
-        }
+        let clock = require(Capability::Program("faketime")).then(|| WallClock::new(dir.path()));
+        let has_tracer = require(Capability::Strace);
         Hosts { _dir: dir, disk: SmallDisk::mount(DISK_BYTES), has_tracer, clock }
     }
 }

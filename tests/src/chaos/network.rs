@@ -14,7 +14,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 
-use super::sandbox::{run, tool};
+use kit::tool::run;
+
+use super::sandbox::tool;
 
 /// A host number. Each node runs on the host whose number equals its node id.
 pub type Host = u64;

@@ -56,12 +56,6 @@ pub struct Tracer {
 struct Strace(Child);
 
 impl Tracer {
-    /// Whether `strace` is installed and can inject faults on this machine.
-    pub fn is_available() -> bool {
-        let mut command = Injection::SlowWrites.command(Path::new("/dev/null"));
-        command.arg("true").output().is_ok_and(|output| output.status.success())
-    }
-
     /// Attaches to a child of this process, and returns once all its threads are traced.
     pub async fn attach(pid: u32, injection: Injection) -> io::Result<Tracer> {
         let log = NamedTempFile::new()?;

@@ -11,14 +11,16 @@ pub struct WallClock {
 }
 
 impl WallClock {
-    /// Creates a clock with zero offset, stored in `dir`. `None` if `libfaketime` is not installed.
-    pub fn new(dir: &Path) -> Option<WallClock> {
-        let mut probe = Command::new("faketime");
-        let output = probe.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().ok()?;
-        let library = String::from_utf8(output.stdout).ok()?.trim().to_owned();
+    /// Creates a clock with zero offset, stored in `dir`. Requires: `faketime` is installed.
+    pub fn new(dir: &Path) -> WallClock {
+        let mut faketime = Command::new("faketime");
+        let output = faketime.args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
+        let output = output.expect("faketime is installed");
+        assert!(output.status.success(), "faketime failed: {output:?}");
+        let library = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         let clock = WallClock { library, file: dir.join("clock") };
         clock.set("+0");
-        output.status.success().then_some(clock)
+        clock
     }
 
     /// Makes `command` use this clock and reload its offset every second.

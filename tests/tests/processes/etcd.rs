@@ -50,6 +50,9 @@ type Reply = Result<Response, ErrorCode>;
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn replies_match_etcd() {
+    if !kit::require(kit::Capability::Program("etcd")) {
+        return;
+    }
     for seed in SEEDS {
         run(compare(seed));
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kit::{Capability, require};
 use tests::chaos::strace::{Injection, Tracer};
 use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use tests::small_disk::SmallDisk;
@@ -21,6 +22,9 @@ const LARGE_BYTES: usize = 190_000;
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
+    if !(require(Capability::IoUring) && require(Capability::IoThrottling)) {
+        return;
+    }
     let Some(disk) = SmallDisk::mount(200 << 20) else { return };
     run(async {
         let mut cluster = Cluster::start_with_data(Some(&disk.path()), PROGRAM, 1, &FLAGS);
@@ -30,7 +34,7 @@ fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
             client.put(format!("first-{number}"), vec![1; bytes]).await.expect("the put succeeds");
         }
         let pid = cluster.pid(1).expect("the node is running");
-        let Some(held) = disk.hold_writes(pid) else { return };
+        let held = disk.hold_writes(pid);
         // The disk blocks this put, so it ends with an error when the leader steps down, or with
         // the timeout.
         let put = client.put("last", vec![2; LARGE_BYTES]);
@@ -75,8 +79,8 @@ fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
-    if !Tracer::is_available() {
-        return eprintln!("skipped: strace is not installed");
+    if !require(Capability::Strace) {
+        return;
     }
     run(async {
         let flags = [&FLAGS[..4], &["--io", "syscall", "--checkpoint-interval-bytes", "8MiB"]];

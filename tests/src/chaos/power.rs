@@ -1,0 +1,241 @@
+//! Cuts the power under real nodes, on a real file system whose disk has a volatile cache.
+//!
+//! Each round writes, cuts the power of all disks, mounts what is left, restarts the nodes and reads
+//! every acknowledged write back. A disk without power fails all I/O, so the nodes must stop by
+//! themselves. They are not killed first, and an acknowledgement counts even if it follows the cut.
+//!
+//! The seed selects the values and the losses. Timing decides which writes a cut interrupts, but
+//! not the verdict: a correct node passes with any timing.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Parser, ValueEnum};
+use kit::Capability;
+use kit::disk::{Disk, FileSystem, Loss};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use self::ledger::Ledger;
+use super::sandbox::tool;
+use crate::cluster::{Cluster, POLL, Site, WAIT_TIMEOUT, clusters_dir};
+use crate::sim::random::Random;
+
+mod ledger;
+
+/// The argument with which this executable must run [`kit::disk::serve`].
+pub const DISK_SERVER: &str = "disk-server";
+
+/// Small log files, frequent checkpoints and a short history, so that cuts also interrupt
+/// checkpoints, garbage collection and the reuse of log files.
+const FLAGS: &str = "--slot-bytes 1MiB --value-bytes-max 64KiB --checkpoint-interval-bytes 4MiB \
+                     --history-bytes-max 1MiB";
+const WRITERS: usize = 8;
+
+/// Cuts the power of all nodes' disks under load, and checks that no acknowledged write is lost.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "holdfast-chaos power", bin_name = "holdfast-chaos power")]
+pub struct Options {
+    /// Seed of the workload and of the blocks that each cut loses.
+    #[arg(long)]
+    pub seed: u64,
+    /// Number of power cuts under load. Every third is followed by another during startup.
+    #[arg(long, default_value_t = 100)]
+    cuts: u64,
+    /// Number of nodes. With three or more, the writes must survive without the old leader's disk.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=9))]
+    nodes: u64,
+    /// The nodes' disk backend.
+    #[arg(long, default_value = "uring", value_parser = ["uring", "syscall"])]
+    io: String,
+    /// The file system on the disks.
+    #[arg(long, value_enum, default_value_t = Format::Ext4)]
+    file_system: Format,
+    /// Make the disks ignore flushes once the nodes run. This control must report lost writes.
+    #[arg(long)]
+    ignore_flushes: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Format {
+    Ext4,
+    Xfs,
+}
+
+impl Options {
+    /// What the run needs from the machine, besides namespaces.
+    pub fn needs(&self) -> Vec<Capability> {
+        let ring = (self.io == "uring").then_some(Capability::IoUring);
+        self.file_system().needs().into_iter().chain(ring).collect()
+    }
+
+    fn file_system(&self) -> FileSystem {
+        match self.file_system {
+            Format::Ext4 => FileSystem::Ext4,
+            Format::Xfs => FileSystem::Xfs,
+        }
+    }
+}
+
+/// Statistics of a run that lost nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Report {
+    cuts: u64,
+    /// The number of blocks that the cuts found in the disks' caches.
+    cached_blocks: u64,
+    acknowledged: u64,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Report { cuts, cached_blocks, acknowledged } = self;
+        writeln!(f, "faults     {cuts} power cuts, with {cached_blocks} blocks not flushed")?;
+        write!(f, "writes     {acknowledged} acknowledged, no data lost")
+    }
+}
+
+/// Runs nodes of `program` through the power cuts. The error describes the first violation, and
+/// includes the nodes' logs.
+///
+/// Requires: this process runs in private namespaces, inside a Tokio runtime.
+pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
+    tool("ip", "link set lo up")?;
+    let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
+    let count = usize::try_from(options.nodes).expect("there are at most nine nodes");
+    let disks = Disk::mount_all(dir.path(), count, options.file_system(), DISK_SERVER);
+    let disks = disks.map_err(disk_error)?;
+
+    let site = Arc::new(Mounts(disks.iter().map(|disk| disk.path().to_owned()).collect()));
+    let flags: Vec<&str> = FLAGS.split_whitespace().chain(["--io", &options.io]).collect();
+    let cluster = Cluster::at(site, program, options.nodes, &flags);
+    let mut random = Random::new(options.seed);
+    let ledger = Arc::new(Mutex::new(Ledger::new(random.split())));
+    let mut test = PowerTest { cluster, disks, ledger, random, report: Report::default() };
+    for round in 0..options.cuts {
+        if let Err(reason) = test.round(round, options.ignore_flushes).await {
+            let log = |id| format!("\n--- log of node {id}\n{}", test.cluster.log(id));
+            let logs: String = test.cluster.ids().into_iter().map(log).collect();
+            return Err(format!("round {round}: {reason}{logs}"));
+        }
+    }
+    let acknowledged = test.ledger.lock().acknowledged();
+    Ok(Report { acknowledged, ..test.report })
+}
+
+struct PowerTest {
+    /// Declared before the disks, so that the nodes are killed first.
+    cluster: Cluster,
+    disks: Vec<Disk>,
+    ledger: Arc<Mutex<Ledger>>,
+    random: Random,
+    report: Report,
+}
+
+impl PowerTest {
+    async fn round(&mut self, round: u64, ignore_flushes: bool) -> Result<(), String> {
+        self.cluster.start_all();
+        // Wait for every node: a cut during the bootstrap is not the subject of this test.
+        self.cluster.leader().await;
+        while self.cluster.converged().await == 0 {}
+        if ignore_flushes {
+            self.disks.iter().try_for_each(Disk::ignore_flushes).map_err(disk_error)?;
+        }
+        // Losing the whole cache exposes a missing flush most surely; random loss tears frames.
+        let leader = self.cut_under_load(round.is_multiple_of(2)).await?;
+        if round % 3 == 2 {
+            self.cut_during_startup(leader).await?;
+        }
+        // The other nodes are a quorum, so at least one of them has every acknowledged write.
+        let absent = (self.disks.len() >= 3).then_some(leader);
+        for id in self.cluster.ids().into_iter().filter(|id| Some(*id) != absent) {
+            self.cluster.start_node(id);
+        }
+        self.cluster.leader().await;
+        ledger::check(&self.ledger, &self.cluster.client().with_timeout(WAIT_TIMEOUT)).await
+    }
+
+    /// Writes, cuts the power and restores it. Returns the node that led when the writes began.
+    async fn cut_under_load(&mut self, loses_all: bool) -> Result<u64, String> {
+        let leader = self.cluster.leader().await;
+        let (client, mut writers) = (self.cluster.client(), JoinSet::new());
+        let goal = self.ledger.lock().acknowledged() + self.random.within(&(100..=500));
+        for _ in 0..WRITERS {
+            writers.spawn(ledger::write(Arc::clone(&self.ledger), client.clone()));
+        }
+        wait_until("the writes make progress", || self.ledger.lock().acknowledged() >= goal)
+            .await?;
+        self.cut_power(leader, loses_all)?;
+
+        // A minority may keep running, because it cannot elect a leader and so never writes.
+        let (cluster, mut exited) = (&mut self.cluster, Vec::new());
+        let ids = cluster.ids();
+        let has_stopped = || {
+            exited.extend(ids.iter().filter_map(|id| cluster.try_exit_status(*id)));
+            exited.len() * 2 >= ids.len()
+        };
+        wait_until("the nodes stop after their writes fail", has_stopped).await?;
+        if let Some(status) = exited.iter().find(|status| status.success()) {
+            return Err(format!("a node whose disk failed reported success: {status}"));
+        }
+        writers.shutdown().await;
+        self.restore_power()?;
+        Ok(leader)
+    }
+
+    async fn cut_during_startup(&mut self, leader: u64) -> Result<(), String> {
+        self.cluster.start_all();
+        sleep(Duration::from_millis(self.random.skewed(&(5..=400)))).await;
+        self.cut_power(leader, false)?;
+        self.restore_power()
+    }
+
+    /// The leader's disk fails last, so that the leader has time to acknowledge a write wrongly.
+    fn cut_power(&mut self, leader: u64, loses_all: bool) -> Result<(), String> {
+        let mut disks: Vec<(u64, &Disk)> = (1..).zip(&self.disks).collect();
+        disks.sort_by_key(|(id, _)| *id == leader);
+        for (_, disk) in disks {
+            let seed = self.random.number();
+            let loss = if loses_all { Loss::All } else { Loss::Random { seed } };
+            self.report.cached_blocks += disk.cut_power(loss).map_err(disk_error)?;
+        }
+        self.report.cuts += 1;
+        Ok(())
+    }
+
+    fn restore_power(&mut self) -> Result<(), String> {
+        self.cluster.kill_all();
+        self.disks.iter_mut().try_for_each(Disk::restore_power).map_err(disk_error)
+    }
+}
+
+/// Puts each node's data on its own disk. The network namespace is private, so ports are free.
+struct Mounts(Vec<PathBuf>);
+
+impl Site for Mounts {
+    fn address(&self, _id: u64) -> Ipv4Addr {
+        Ipv4Addr::LOCALHOST
+    }
+
+    fn data(&self, id: u64) -> Option<PathBuf> {
+        Some(self.0[usize::try_from(id - 1).ok()?].join("node"))
+    }
+}
+
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result<(), String> {
+    let polling = async {
+        while !condition() {
+            sleep(POLL).await;
+        }
+    };
+    let waited = timeout(WAIT_TIMEOUT, polling).await;
+    waited.map_err(|_| format!("expected within {WAIT_TIMEOUT:?}: {what}"))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "the argument of `map_err`")]
+fn disk_error(error: std::io::Error) -> String {
+    format!("cannot set up a disk: {error}")
+}
