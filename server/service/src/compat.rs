@@ -88,7 +88,7 @@ pub async fn ask(
     (_, caller): (ClientId, Caller),
     request: Request,
 ) -> Result<Response, Error> {
-    Handle::new(service, caller, Order::Any).call(request).await
+    Handle::new(service, (caller, Source::default()), Order::Any).call(request).await
 }
 
 pub fn check_admin(service: &Service, caller: Caller) -> Result<(), Error> {
