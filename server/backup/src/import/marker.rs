@@ -10,7 +10,7 @@ use state::{ImportMarker, Record};
 use super::{ImportTarget, TREE_BIT, application_keys};
 
 /// The prefix of the locks of backup agents.
-pub(crate) const AGENT_LOCKS: &str = "holdfast/backup/";
+pub(crate) const AGENT_LOCKS: &str = ctl::compact::BACKUP_READERS;
 
 /// A restore or an import that is running or was interrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
