@@ -42,13 +42,15 @@ fn summary(nodes: &[Rates]) -> String {
         return led;
     };
     // Releases before 0.1.4 report only a count that includes the records of users and znodes.
-    let node = nodes.iter().find(|it| it.node.id == Some(status.node));
-    let keys = node.and_then(|it| it.node.figures.get("application_keys")).unwrap_or(&status.keys);
+    let counts = nodes.iter().filter_map(|Rates { node, .. }| {
+        Some((node.status.as_ref().ok()?.applied_index, *node.figures.get("application_keys")?))
+    });
+    let keys = counts.max().map_or(status.keys, |(_, keys)| keys);
     format!(
         "{} of {} reachable, {led}; {}, {}, {}\n",
         reported.len(),
         counted(nodes.len(), "node"),
-        counted(*keys, "key"),
+        counted(keys, "key"),
         counted(status.sessions, "session"),
         counted(status.locks, "lock"),
     )
@@ -138,6 +140,16 @@ NODE  READ P50/P99  WRITE P50/P99  LOCK P50/P99  DISK P50/P99
 node 3: c:1 refused
 ";
         assert_eq!(text, expected);
+    }
+
+    #[test]
+    fn key_count_comes_from_a_node_that_excludes_internal_records() {
+        let rate = Rate { per_second: 0.0, p50_us: None, p99_us: None };
+        let mut nodes = nodes();
+        nodes[0].figures.insert("application_keys".to_owned(), 1);
+        let rates = |node| Rates { node, reads: rate, writes: rate, locks: rate, disk: rate };
+        let summary = summary(&nodes.into_iter().map(rates).collect::<Vec<_>>());
+        assert!(summary.contains("; 1 key, "), "{summary}");
     }
 
     #[test]
