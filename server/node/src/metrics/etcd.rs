@@ -220,8 +220,8 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         name: "etcd_network_peer_round_trip_time_seconds",
         kind: Kind::Histogram,
         labels: &["To"],
-        help: "Round-trip time to the peer, as in `holdfast_raft_peer_round_trip_seconds`",
-        read: |snapshot| from_peers(snapshot, hex, |traffic| traffic.round_trips.load()),
+        help: "Moving average of `holdfast_raft_peer_round_trip_seconds`, recorded at each sample",
+        read: |snapshot| from_peers(snapshot, hex, |traffic| traffic.smoothed_round_trips.load()),
     },
     Metric {
         name: "etcd_network_client_grpc_received_bytes_total",
@@ -252,7 +252,7 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         name: "grpc_server_handled_total",
         kind: Kind::Counter,
         labels: &["grpc_code", "grpc_method", "grpc_service", "grpc_type"],
-        help: "Calls completed, by status code. A code other than `OK` appears once it has occurred",
+        help: "Calls completed, by status code. A code other than `OK` and `Unavailable` appears once it has occurred",
         read: handled_calls,
     },
     Metric {
@@ -345,7 +345,9 @@ fn handled_calls(_: &Snapshot) -> Vec<Sample> {
     let sample = |stats: MethodStats, code| {
         let MethodStats { method, service, shape, counters, .. } = stats;
         let count = counters.handled(code);
-        let is_shown = code == Code::Ok || count > 0;
+        // With one failure code always present, a failure rate is 0 instead of absent, and the first
+        // failures of an outage count.
+        let is_shown = matches!(code, Code::Ok | Code::Unavailable) || count > 0;
         is_shown.then(|| Sample::labelled([&code, &method, &service, &shape], count))
     };
     method_stats().flat_map(|stats| Code::ALL.map(|code| sample(stats, code))).flatten().collect()

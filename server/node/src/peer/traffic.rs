@@ -23,6 +23,10 @@ pub(crate) struct Traffic {
     /// The failed dials and the lost links.
     pub(crate) failures: Counter,
     pub(crate) round_trips: AtomicLatencies,
+    /// The moving average after each round trip. etcd's alert thresholds assume such an average,
+    /// and would fire on a few outliers among the raw samples.
+    pub(crate) smoothed_round_trips: AtomicLatencies,
+    smoothed_us: AtomicU64,
     /// The version that the peer announced on its newest link. Releases before 0.1.4 announce none.
     pub(crate) release: Mutex<Option<Release>>,
 }
@@ -42,6 +46,19 @@ impl PeerTraffic {
     }
 }
 
+impl Traffic {
+    pub(super) fn record_round_trip(&self, us: u64) {
+        self.round_trips.record(us, 1);
+        // The newest sample has a weight of 1/8, as in TCP.
+        let smoothed_us = match self.smoothed_us.load(Ordering::Relaxed) {
+            0 => us,
+            before => (7 * before + us) / 8,
+        };
+        self.smoothed_us.store(smoothed_us, Ordering::Relaxed);
+        self.smoothed_round_trips.record(smoothed_us, 1);
+    }
+}
+
 impl Counter {
     pub(super) fn add(&self, count: usize) {
         self.0.fetch_add(count as u64, Ordering::Relaxed);
@@ -49,5 +66,19 @@ impl Counter {
 
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outlier_has_an_eighth_of_its_weight_in_the_smoothed_round_trips() {
+        let traffic = Traffic::default();
+        traffic.record_round_trip(800);
+        traffic.record_round_trip(800_000);
+        assert_eq!(traffic.round_trips.load().sum_us(), 800_800);
+        assert_eq!(traffic.smoothed_round_trips.load().sum_us(), 800 + 100_700);
     }
 }

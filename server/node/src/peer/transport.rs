@@ -101,7 +101,7 @@ pub(super) async fn receive(
             queue.answer_ping(link, pong);
         }
         if let Some(us) = round_trip_us {
-            traffic.round_trips.record(us, 1);
+            traffic.record_round_trip(us);
         }
         if release.is_some() {
             *traffic.release.lock() = release;
