@@ -249,8 +249,9 @@ fn frame_line(frame: &FrameView) -> String {
         frame;
     let kind = if *is_note { "note" } else { "frame" };
     let HardState { term, vote } = hard_state;
+    let records = support::text::counted(*records, "record");
     format!(
-        "  {offset:>10}  {kind} {seq}, {bytes} bytes, {records} records, last entry {last}, term {term}, vote {vote}, durable up to frame {durable_seq}"
+        "  {offset:>10}  {kind} {seq}, {bytes} bytes, {records}, last entry {last}, term {term}, vote {vote}, durable up to frame {durable_seq}"
     )
 }
 
