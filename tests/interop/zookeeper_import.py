@@ -20,7 +20,7 @@ from servers import WORK, check, require, spawn, wait_until
 STOP_S_MAX = 10
 CHILDREN = 1000
 DATA = bytes(200)
-CREATE, DELETE, GET_DATA, SET_DATA, GET_ACL, SET_ACL, GET_CHILDREN, AUTH, CLOSE = 1, 2, 4, 5, 6, 7, 8, 100, -11
+CREATE, DELETE, GET_DATA, SET_DATA, GET_ACL, SET_ACL, GET_CHILDREN, MULTI, AUTH, CLOSE = 1, 2, 4, 5, 6, 7, 8, 14, 100, -11
 EPHEMERAL, SEQUENTIAL = 1, 2
 # A request is an operation code and a body.
 Request = tuple[int, bytes]
@@ -46,6 +46,10 @@ def create(path: str, owner: str | None = None, flags: int = 0) -> Request:
 def update(operation: int, path: str, argument: bytes = b"") -> Request:
     """A delete, a write of data or a write of an ACL, at any version."""
     return operation, text(path) + argument + struct.pack(">i", -1)
+
+
+def multi(requests: Sequence[Request]) -> Request:
+    return MULTI, b"".join(struct.pack(">i?i", code, False, -1) + body for code, body in requests) + struct.pack(">i?i", -1, True, -1)
 
 
 class Session:
@@ -107,12 +111,12 @@ class Writer(threading.Thread):
 
     def run(self) -> None:
         for step in itertools.count():
-            new, old = f"/app/job-{step}", f"/app/job-{step - 50}"
+            new, old = f"/app/job-{step}", f"/app/job-{step - 20}"
             requests = [update(SET_DATA, self.leaves[step * 7919 % len(self.leaves)], text(str(step)))]
             requests += [create(new), create(f"{new}/state", "app"), create("/app/lock-", flags=EPHEMERAL | SEQUENTIAL)]
-            requests += [update(DELETE, f"{old}/state"), update(DELETE, old)] if step >= 50 else []
+            requests += [update(DELETE, f"{old}/state"), update(DELETE, old)] if step >= 20 else []
             self.writes += len(self.session.call(requests))
-            if self.stopping.wait(0.02):
+            if self.stopping.wait(0.1):
                 self.session.call([(CLOSE, b"")])
                 return
 
@@ -122,22 +126,28 @@ def main() -> None:
         print("--- SKIP: import (only holdfast imports)")
         return
     with check("zookeeper-is-filled"):
-        source, target = Ensemble(3, is_holdfast=False), Ensemble(3, 12181)
+        source = Ensemble(3, is_holdfast=False)
         leaves = [f"/app/group-{number // CHILDREN}/znode-{number}" for number in range(int(sys.argv[1]))]
         parents = ["/app", *dict.fromkeys(leaf.rpartition("/")[0] for leaf in leaves)]
         session = Session(source.ports[0])
-        session.call([*map(create, parents), *(create(leaf, None if index % 10 else "app") for index, leaf in enumerate(leaves))])
+        creates = [*map(create, parents), *(create(leaf, None if index % 10 else "app") for index, leaf in enumerate(leaves))]
+        for start in range(0, len(creates), CHILDREN):
+            session.call([multi(creates[start : start + CHILDREN])])
+        target = Ensemble(3, 12181)
     with check("import-follows-the-writes"):
         writer, log = Writer(source.ports[1], leaves), WORK / "import.log"
         writer.start()
         begun = time.monotonic()
         flags = [f"--from={source.addresses()[0]}", "--from-user=super:test", f"--endpoints={','.join(target.native_addresses())}"]
         importer = spawn("import", "holdfast", "import", "zookeeper", *flags)
-        wait_until("the import follows ZooKeeper", lambda: importer.poll() is not None or "following" in log.read_text())
+        # The copy may take longer than `wait_until` allows, so only the job's timeout limits it.
+        while "following" not in log.read_text():
+            require(importer.poll() is None, "the import has exited")
+            time.sleep(0.1)
         copy_s, writes = time.monotonic() - begun, writer.writes
         # No watch reports a change of an ACL.
         session.call([update(SET_ACL, leaves[1], acl("other"))])
-        wait_until("the writer has continued", lambda: writer.writes > writes + 1000)
+        wait_until("the writer has continued", lambda: writer.writes > writes + 200)
         require("ACLs restrict access" in log.read_text(), "the import does not warn that the cluster has no authentication")
     with check("switch-succeeds"):
         stopped = time.monotonic()

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use self::args::Settings;
 pub(crate) use self::args::ZooKeeperArgs;
 use self::connection::{Connection, ConnectionError};
+use self::message::Listings;
 pub(crate) use self::message::{Children, Read, Reply};
 
 mod args;
@@ -23,6 +24,10 @@ mod message;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The number of consecutive failures after which the client stops asking for a watch.
 const WATCH_ATTEMPTS: u32 = 3;
+/// The number of znodes in one multi-read.
+const MULTI_ZNODES: usize = 128;
+/// The longest path in a multi-read, which keeps the request far below ZooKeeper's default limit.
+const MULTI_PATH_BYTES_MAX: usize = 1 << 10;
 
 pub(crate) struct ZooKeeperClient {
     settings: Settings,
@@ -84,6 +89,36 @@ impl ZooKeeperClient {
         // A server sends the event of a change before any reply that follows the change.
         self.sync().await?;
         Ok(self.connection.as_mut().and_then(Connection::take_events))
+    }
+
+    /// Lists the children of each of the `paths`. A server's time goes into requests, not into
+    /// znodes, so the znodes for which `has_little_data` returns `true` share multi-reads.
+    pub(crate) async fn list_all(
+        &mut self,
+        paths: &[Bytes],
+        has_little_data: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<Reply<Children>>, Failure> {
+        // Multi-reads came in the same release as recursive watches.
+        let has_multi = self.connection.as_ref().is_some_and(Connection::is_watching);
+        let is_shared =
+            |path: &Bytes| has_multi && path.len() <= MULTI_PATH_BYTES_MAX && has_little_data(path);
+        let choices: Vec<bool> = paths.iter().map(is_shared).collect();
+        let select = |choice: bool| -> Vec<Bytes> {
+            let chosen = paths.iter().zip(&choices).filter(|(_, it)| **it == choice);
+            chosen.map(|(path, _)| path.clone()).collect()
+        };
+        let subjects: Vec<_> = select(true).chunks(MULTI_ZNODES).map(Listings::subject).collect();
+        let mut shared = Vec::new();
+        for reply in self.read_all(&subjects).await? {
+            if let Reply::Found(Listings(listings)) = reply {
+                shared.extend(listings);
+            }
+        }
+        let mut single = self.read_all::<Children>(&select(false)).await?.into_iter();
+        let mut shared = shared.into_iter();
+        let next = |is_shared: &bool| if *is_shared { shared.next() } else { single.next() };
+        let listings: Option<Vec<_>> = choices.iter().map(next).collect();
+        listings.ok_or_else(|| Failure::failed("ZooKeeper's reply to a multi-read is incomplete"))
     }
 
     /// Sends the read `R` for each of the `paths`, and returns the replies in the same order.

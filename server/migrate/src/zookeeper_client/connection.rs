@@ -123,6 +123,10 @@ impl Connection {
         }
     }
 
+    pub(super) fn is_watching(&self) -> bool {
+        self.events.is_some()
+    }
+
     /// Takes the paths of the events that have arrived. Returns `None` without a watch.
     pub(super) fn take_events(&mut self) -> Option<BTreeSet<Bytes>> {
         self.events.as_mut().map(std::mem::take)
@@ -138,8 +142,7 @@ impl Connection {
             put_packet(&mut requests, |out| {
                 out.put_i32(xid);
                 out.put_i32(R::OPERATION);
-                put_string(out, path);
-                out.put_bytes(0, R::HAS_WATCH_FLAG.into());
+                R::encode(path, out);
             });
         }
         // Read while writing, because a server stops reading while its replies are not taken.

@@ -16,7 +16,7 @@ use support::text::counted;
 use tokio::time::Instant;
 use znode::{BUILT_IN_PATHS, Node, Record, Write, path};
 
-use super::walk::{Contents, Survey, Visit, Walk, child_path};
+use super::walk::{Contents, Known, Survey, Visit, Walk, child_path};
 use crate::zookeeper_client::ZooKeeperClient;
 
 pub(super) struct Mirror<'a> {
@@ -46,6 +46,7 @@ pub(super) enum Depth {
 /// A znode as it was written to the cluster.
 struct Imported {
     record: Record,
+    data_bytes: usize,
     contents_hash: u64,
     /// The last pass that found the znode.
     pass: u64,
@@ -164,10 +165,12 @@ impl<'a> Mirror<'a> {
     async fn copy(&mut self, mut walk: Walk) -> Result<Survey, Failure> {
         self.pass += 1;
         loop {
-            let needs_contents = |path: &[u8], record: &Record| {
-                self.znodes.get(path).is_none_or(|it| it.record != *record)
+            let known = |path: &[u8]| {
+                self.znodes
+                    .get(path)
+                    .map(|it| Known { record: it.record, data_bytes: it.data_bytes })
             };
-            let Some(visits) = walk.next(self.source, needs_contents).await? else { break };
+            let Some(visits) = walk.next(self.source, known).await? else { break };
             walk.found().require_fit(self.may_skip)?;
             for visit in visits {
                 self.apply(visit).await?;
@@ -190,8 +193,10 @@ impl<'a> Mirror<'a> {
             return Ok(());
         }
         let contents_hash = self.hasher.hash_one(&contents);
-        let old =
-            self.znodes.insert(path.clone(), Imported { record, contents_hash, pass: self.pass });
+        let data_bytes = contents.data.as_ref().map_or(0, Bytes::len);
+        let old = self
+            .znodes
+            .insert(path.clone(), Imported { record, data_bytes, contents_hash, pass: self.pass });
         // The end of a session deletes its ephemeral znodes, which changes only their parent's
         // pzxid. That is no sign of a running client.
         let old = old.map(|old| Record { pzxid: record.pzxid, ..old.record });

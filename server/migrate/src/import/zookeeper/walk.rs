@@ -18,6 +18,8 @@ use crate::zookeeper_client::{Children, Reply, ZooKeeperClient};
 const STEP_ZNODES: usize = 512;
 /// The size of the data at which a step takes no further znode.
 const STEP_BYTES: u64 = 64 << 20;
+/// The size up to which reading a znode's data costs less than a request for its metadata alone.
+const SMALL_BYTES: usize = 8 << 10;
 /// The number of problems that are listed individually.
 const PROBLEMS_MAX: usize = 100;
 
@@ -55,6 +57,13 @@ pub(super) struct Survey {
     has_quotas: bool,
     /// The descriptions of the first znodes that do not fit.
     problems: Vec<String>,
+}
+
+/// A znode as an earlier walk has read it.
+#[derive(Clone, Copy)]
+pub(super) struct Known {
+    pub(super) record: Record,
+    pub(super) data_bytes: usize,
 }
 
 /// A znode that can be imported.
@@ -100,7 +109,7 @@ impl Walk {
     ) -> Result<Survey, Failure> {
         let (mut walk, progress) =
             (Walk::start(source, value_bytes_max).await?, Progress::new("checked", None));
-        while walk.next(source, |_, _| true).await?.is_some() {
+        while walk.next(source, |_| None).await?.is_some() {
             progress.show_text(&counted(walk.survey.znodes, "znode"));
         }
         Ok(walk.survey)
@@ -114,12 +123,12 @@ impl Walk {
         self.survey
     }
 
-    /// Returns the next znodes, or `None` at the end. Reads the data and the ACL of those znodes
-    /// for which `needs_contents` returns `true`.
+    /// Returns the next znodes, or `None` at the end. `known` returns what the caller has of a
+    /// znode. The walk reads the data and the ACL of each znode whose metadata differs from that.
     pub(super) async fn next(
         &mut self,
         source: &mut ZooKeeperClient,
-        needs_contents: impl Fn(&[u8], &Record) -> bool,
+        known: impl Fn(&[u8]) -> Option<Known>,
     ) -> Result<Option<Vec<Visit>>, Failure> {
         let mut paths = self.pending.split_off(self.pending.len().saturating_sub(STEP_ZNODES));
         if paths.is_empty() {
@@ -127,7 +136,8 @@ impl Walk {
         }
         paths.reverse();
         let listings = if self.is_recursive {
-            source.read_all::<Children>(&paths).await?
+            let is_small = |path: &[u8]| known(path).is_some_and(|it| it.data_bytes <= SMALL_BYTES);
+            source.list_all(&paths, is_small).await?
         } else {
             let stats = source.read_all::<Stat>(&paths).await?.into_iter();
             stats.map(|reply| reply.map(|stat| Children { names: Vec::new(), stat })).collect()
@@ -139,7 +149,7 @@ impl Walk {
         {
             let Some(children) = self.screen(&path, listing) else { continue };
             let visit = Visit { path, record: Record::from_stat(&children.stat), contents: None };
-            if needs_contents(&visit.path, &visit.record) {
+            if known(&visit.path).is_none_or(|it| it.record != visit.record) {
                 bytes += u64::from(children.stat.data_length);
                 incomplete.push((visit, children));
             } else {
@@ -157,7 +167,7 @@ impl Walk {
             };
             match contents {
                 Ok(it) => {
-                    visits.push(self.descend(Visit { contents: Some(it), ..visit }, &children))
+                    visits.push(self.descend(Visit { contents: Some(it), ..visit }, &children));
                 }
                 Err(problem) => self.survey.reject(&visit.path, &problem),
             }
