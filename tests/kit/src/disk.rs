@@ -126,10 +126,10 @@ impl Disk {
         let mut mount = Command::new("mount");
         mount.args(MOUNT_FUSE.split_whitespace()).arg(&image).stdin(device.try_clone()?);
         run(&mut mount).map_err(io::Error::other)?;
-        let (control, served) = UnixStream::pair()?;
+        let (control, commands) = UnixStream::pair()?;
         let mut server = Command::new("unshare");
         server.arg("--mount").arg(std::env::current_exe()?).arg(argument);
-        let server = server.stdin(OwnedFd::from(served)).stdout(device).spawn()?;
+        let server = server.stdin(OwnedFd::from(commands)).stdout(device).spawn()?;
         let mounted = mounted.to_owned();
         Ok(Disk { file_system, image, mounted, is_mounted: false, server, control })
     }

@@ -73,13 +73,14 @@ impl Blocks {
         let count = self.durable.len() as u64;
         for (number, old) in std::mem::take(&mut self.durable) {
             // One bit per sector.
-            let lost = random.as_mut().map_or(u8::MAX, |random| {
+            let reverted = random.as_mut().map_or(u8::MAX, |random| {
                 let torn = random.u8(..);
                 [0, u8::MAX, torn][random.usize(..3)]
             });
             let block = self.current.get_mut(&number).expect("a written block exists");
             let sectors = block.chunks_mut(SECTOR_BYTES).zip(old.chunks(SECTOR_BYTES));
-            for (_, (new, old)) in sectors.enumerate().filter(|(bit, _)| lost & (1 << bit) != 0) {
+            for (_, (new, old)) in sectors.enumerate().filter(|(bit, _)| reverted & (1 << bit) != 0)
+            {
                 new.copy_from_slice(old);
             }
         }
