@@ -397,11 +397,8 @@ pub fn reply_for(outcome: Outcome) -> Response {
         }
         Outcome::JumpedAhead { revision } => Response::JumpedAhead { revision },
         Outcome::NotEmpty { keys, locks } => {
-            let message = format!(
-                "the cluster holds {} and {}",
-                counted(keys, "key"),
-                counted(locks, "lock")
-            );
+            let (keys, locks) = (counted(keys, "key"), counted(locks, "lock"));
+            let message = format!("the cluster holds {keys} and {locks}");
             error_reply(ErrorCode::NotEmpty, Certainty::NotDone, &message)
         }
         Outcome::PlaceKept => Response::PlaceKept,
