@@ -112,8 +112,8 @@ fn every_documented_flag_exists() {
     }
     let mut flags = BTreeSet::new();
     collect(&Cli::command(), &mut flags);
-    // The documentation also mentions this flag, which belongs to another program.
-    flags.insert("no-healthcheck".to_owned());
+    // The documentation also mentions these flags, which belong to other programs.
+    flags.extend(["no-healthcheck", "listen-metrics-urls"].map(str::to_owned));
     for name in PAGES {
         for span in spans(&page(name)) {
             let Some(flag) = span.strip_prefix("--").and_then(|it| it.split([' ', '=']).next())
