@@ -178,6 +178,18 @@ fn ambiguous_value_names_the_cause() {
     }
 }
 
+/// Released programs keep the whitespace of a password, so it must not be trimmed.
+#[test]
+fn whitespace_stays_part_of_a_password_and_causes_a_warning() {
+    let node = Node::start();
+    let mut add = node.client(&["user", "add", "root", "--role", "admin"]);
+    run_with_input(add.args(["--new-password-file", "-"]), b"secret \n").expect(0, &["whitespace"]);
+    for (password, code) in [("secret \r\n", 0), ("secret\n", 1)] {
+        let mut count = node.client(&["count", "--user", "root", "--password-file", "-"]);
+        run_with_input(&mut count, password.as_bytes()).expect(code, &[]);
+    }
+}
+
 /// A context that asks for TLS must not fall back to plaintext because of an inherited variable.
 #[test]
 fn variable_without_a_scheme_keeps_the_scheme_of_the_context() {

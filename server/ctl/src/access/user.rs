@@ -174,6 +174,8 @@ impl PasswordArgs {
         // with a Latin-1 character.
         if password.contains(char::is_control) {
             warn("the new password contains control characters; check its encoding");
+        } else if password.trim() != password {
+            warn("the new password starts or ends with whitespace, which is part of the password");
         }
         let salt = random().map_err(|error| Failure::failed(error.to_string()))?;
         Ok(PasswordHash::new(&password, salt).to_bytes())
