@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 pub use self::caller::{Caller, Proof};
 pub use self::certificate::{CertificateRule, ClientCertificate};
-use self::throttle::{Attempt, Throttle, WAIT_MS_MAX};
+use self::throttle::{Attempt, RETRY_AFTER_MS, Throttle, WAIT_MS_MAX};
 use crate::audit;
 use crate::source::{Api, Source};
 
@@ -27,8 +27,6 @@ mod throttle;
 const CONCURRENT_HASHES_MAX: usize = 2;
 /// Maximum time that a login waits for a hashing thread.
 const HASHING_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The retry delay that is suggested to a client that keeps failing.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The number of different warnings about certificates that a node logs.
 const WARNINGS_MAX: usize = 1_000;
 /// Delay before a failed login is reported. The delay gives a follower time to learn of a new user,
@@ -206,11 +204,12 @@ impl Authenticator {
         let hash = stored.map(|stored| stored.hash.clone());
         let bytes = hash.as_ref().map(PasswordHash::to_bytes);
         let attempt = Attempt::new(source.host(), user, bytes.as_deref(), password.as_bytes());
-        if let Some(is_correct) = self.passwords.known_result(&attempt) {
-            return Ok(is_correct);
-        }
         let epoch = *self.epoch.get_or_init(Instant::now);
         let now_ms = move || u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
+        if let Some(is_correct) = self.passwords.known_result(&attempt) {
+            let is_early = !is_correct && self.passwords.is_early_retry(&attempt, now_ms());
+            return if is_early { Err(too_many_failures(user)) } else { Ok(is_correct) };
+        }
         let turn = self.passwords.queue(&attempt).lock_owned();
         let turn = timeout(Duration::from_millis(WAIT_MS_MAX), turn).await;
         // An attempt that came earlier in the queue may have had the same password.
@@ -262,7 +261,7 @@ fn too_many_logins() -> Error {
 fn too_many_failures(user: &str) -> Error {
     let user = if state::is_valid_name(user) { user } else { "this user" };
     let message = format!("too many wrong passwords for {user} from this address; try again later");
-    retry_later(&message, RETRY_AFTER)
+    retry_later(&message, Duration::from_millis(RETRY_AFTER_MS))
 }
 
 /// A user's password record in the state.

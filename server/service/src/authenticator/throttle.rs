@@ -24,6 +24,8 @@ pub(super) const FAILURES_BEFORE_PACING: u32 = 4;
 /// The first and the longest pause after a failure. The pause doubles with each failure.
 const PAUSE_MS_MIN: u64 = 125;
 pub(super) const PAUSE_MS_MAX: u64 = 500;
+/// The retry delay that is suggested to a paced client after a failure.
+pub(super) const RETRY_AFTER_MS: u64 = 1_000;
 /// The longest time that an attempt waits behind the other attempts of its client.
 pub(super) const WAIT_MS_MAX: u64 = 3_000;
 /// A client's failures are forgotten after this time without another.
@@ -106,6 +108,13 @@ impl Throttle {
         let client = tables.clients.get(&(attempt.host, attempt.user))?;
         let excess = client.recent_failures(now_ms).checked_sub(FAILURES_BEFORE_PACING)?;
         Some(client.failed_ms + (PAUSE_MS_MIN << excess.min(8)).min(PAUSE_MS_MAX))
+    }
+
+    /// Returns whether the client is paced, and has failed within the suggested retry delay.
+    pub(super) fn is_early_retry(&self, attempt: &Attempt, now_ms: u64) -> bool {
+        self.0.lock().clients.get(&(attempt.host, attempt.user)).is_some_and(|client| {
+            client.failures >= FAILURES_BEFORE_PACING && now_ms < client.failed_ms + RETRY_AFTER_MS
+        })
     }
 
     /// Records the result of a check.

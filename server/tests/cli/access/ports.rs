@@ -255,7 +255,7 @@ fn refusal_on_each_port_is_audited_with_api_address_and_user() {
     }
 }
 
-/// Regression test: outdated passwords and digests for ACLs throttled the right password.
+/// Regression test: digests for ACLs counted as wrong passwords, and closed connections.
 #[test]
 fn outdated_passwords_and_acl_digests_deny_no_correct_login() {
     let site = Site::start(&[]);
