@@ -88,6 +88,9 @@ pub(super) const SETTINGS: &[Setting] = &[
         value_name: "NAME",
         help: "SASL user that bypasses all ACLs, or `none`; ZooKeeper's superUser [default: super]",
         set: |draft, text| {
+            if text.is_empty() || text.contains([',', ':']) {
+                return Err("one SASL user name, or `none`".to_owned());
+            }
             let name = (text != "none").then(|| text.to_owned());
             draft.config.zookeeper.options.sasl_superuser = name;
             Ok(())
