@@ -121,6 +121,7 @@ fn flags_variables_yaml_and_manifest_give_the_same_translation() {
          etcd_listen=https://127.0.0.1:2379,https://10.0.0.2:2379 etcd_client_certs=required \
          metrics_listen=127.0.0.1:2381 etcd_watch_progress_interval=5000ms insecure= etcd_plaintext=",
     );
+    assert_settings(&expected, "certificate_names=per-port");
     assert_note(&expected, "ignored", "snapshot-count");
     assert_note(&expected, "action", "listen");
     let spaced = format!("-- {}", FLAGS.replace("--name=", "-name ").replace("auth=true", "auth"));
@@ -147,6 +148,7 @@ fn restriction_of_etcd_is_never_dropped_silently() {
         "cipher-suites=A",
         "tls-min-version=TLS1.3",
         "host-whitelist=a",
+        "enable-grpc-gateway=false",
         "client-cert-auth=false",
         "flag-of-the-future=secret",
         "listen-peer-urls=http://10.0.0.2:1 --initial-cluster=a=http://a:1,b=http://b:1",
@@ -158,6 +160,22 @@ fn restriction_of_etcd_is_never_dropped_silently() {
         let accepted =
             dir.translate(&format!("from-etcd --accept-weaker {name} -- {FLAGS} --{flag}"));
         assert_note(&accepted, "weaker", name);
+    }
+}
+
+/// Regression test: the client CA on such a line was dropped, and the port admitted every client.
+#[test]
+fn shell_syntax_in_a_file_of_variables_is_rejected() {
+    for line in [
+        "export ETCD_KEY_FILE=\"/k\" ETCD_TRUSTED_CA_FILE=/ca",
+        "ETCD_KEY_FILE=/k ETCD_TRUSTED_CA_FILE=/ca",
+        "DAEMON_ARGS=\"$DAEMON_ARGS --trusted-ca-file=/ca\"",
+        ". /etc/etcd/tls.env",
+        "exec etcd --trusted-ca-file=/ca",
+    ] {
+        let dir = Dir::with(&[("env", &format!("ETCD_NAME=a # comment\n{line}\n"))]);
+        let refused = dir.run("config from-etcd env").expect(2, &["one variable per line"]);
+        assert!(!refused.stderr.contains("ETCD_NAME"), "{refused:?}");
     }
 }
 
@@ -264,6 +282,9 @@ fn restriction_of_zookeeper_is_never_dropped_silently() {
          zookeeper_tls_ca=/ca.pem zookeeper_client_certs=required tls_cert=/tls/node.crt insecure=",
     );
     assert!(!translation.to_string().contains("secret"));
+    dir.run("config from-zookeeper zoo.cfg -- -Djdk.tls.server.protocols=TLSv1.3")
+        .expect(1, &["--accept-weaker jdk.tls.server.protocols"]);
+    assert_note(&translation, "action", "Java properties");
     for property in [
         "ssl.crl=true",
         "ssl.quorum.ocsp=true",

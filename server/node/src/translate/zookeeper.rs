@@ -51,7 +51,18 @@ const ABSENT: &[(&str, &str)] = &[
 ];
 
 /// The parts of a name that suggest a restriction of access.
-const SECURITY_WORDS: [&str; 7] = ["acl", "auth", "fips", "sasl", "secure", "ssl", "tls"];
+const SECURITY_WORDS: [&str; 9] =
+    ["acl", "auth", "certpath", "fips", "ocsp", "sasl", "secur", "ssl", "tls"];
+
+/// The beginnings of the JVM's own properties that can restrict TLS.
+const JVM_SECURITY: [&str; 6] = [
+    "com.sun.net.ssl.",
+    "com.sun.security.",
+    "java.security.properties",
+    "jdk.certpath.",
+    "jdk.tls.",
+    "ocsp.",
+];
 
 /// The places that configure a ZooKeeper server.
 #[derive(Clone, Debug, Default)]
@@ -115,10 +126,11 @@ impl ZooKeeperInput {
                 None => properties.extend(java::properties_in_script(option)),
             }
         }
-        let has_properties = !properties.is_empty();
         let of_server = |(name, value): (String, String)| {
-            let unprefixed = UNPREFIXED.into_iter().find(|it| *it == name);
-            Some((name.strip_prefix("zookeeper.").or(unprefixed)?.to_owned(), value))
+            let is_kept = UNPREFIXED.contains(&name.as_str())
+                || JVM_SECURITY.iter().any(|start| name.starts_with(*start));
+            let kept = is_kept.then_some(name.as_str());
+            Some((name.strip_prefix("zookeeper.").or(kept)?.to_owned(), value))
         };
         let mut source: Source = properties.into_iter().filter_map(of_server).collect();
         let (misplaced, entries): (Vec<_>, Vec<_>) =
@@ -136,9 +148,9 @@ impl ZooKeeperInput {
             let text = "ZooKeeper ignores it in zoo.cfg; pass it as a Java option after --";
             draft.note(NoteKind::Action, &name, text);
         }
-        if !has_properties {
-            let text = "none were found; if ZooKeeper runs with -D options, such as a JAAS file or \
-                required SASL, translate again with them after --";
+        if self.java_options.is_empty() {
+            let text = "only the scripts beside zoo.cfg were read; if the service passes other -D \
+                options, such as a JAAS file or required SASL, translate again with them after --";
             draft.note(NoteKind::Action, "Java properties", text);
         }
         Ok(draft)

@@ -138,17 +138,31 @@ fn environment_file(
     if !pairs.iter().any(|(name, _)| name.starts_with("ETCD_") && !name.contains(':')) {
         return Ok(None);
     }
-    let variable = |(name, value): (&str, &str)| {
-        let (name, value) = (name.trim(), value.trim());
-        let quoted = |quote| value.strip_prefix(quote)?.split_once(quote).map(|(inside, _)| inside);
-        let bare = || value.split(" #").next().unwrap_or_default().trim_end();
-        let value = quoted('"').or_else(|| quoted('\'')).unwrap_or_else(bare);
+    pairs.into_iter().map(|pair| assignment(path, pair)).collect::<Result<_, _>>().map(Some)
+}
+
+/// Parses one `NAME=VALUE`. Any other shell syntax is an error, because it may set further flags.
+fn assignment(
+    path: &Path,
+    (name, value): (&str, &str),
+) -> Result<(String, String), TranslateError> {
+    let (name, value) = (name.trim(), value.trim());
+    let quoted = |quote: char| value.strip_prefix(quote)?.split_once(quote);
+    let bare = value.split_once(char::is_whitespace).unwrap_or((value, ""));
+    let (value, rest) = quoted('"').or_else(|| quoted('\'')).unwrap_or(bare);
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    let start = name.split_whitespace().next().unwrap_or_default();
+    let problem = if !is_name || !(rest.is_empty() || rest.trim_start().starts_with('#')) {
+        format!("the line that starts with `{start}` is not a single NAME=VALUE")
+    } else if value
+        .split_whitespace()
+        .any(|word| word.starts_with('-') && word.parse::<i64>().is_err())
+    {
         // Packages pass such a variable to etcd as its command line.
-        if value.starts_with("--") {
-            let problem = format!("{name} holds flags; remove it, and pass the flags after --");
-            return Err(invalid(path.display(), problem));
-        }
-        Ok((name.to_owned(), value.to_owned()))
+        format!("{name} holds flags")
+    } else {
+        return Ok((name.to_owned(), value.to_owned()));
     };
-    pairs.into_iter().map(variable).collect::<Result<_, _>>().map(Some)
+    let remedy = "translate a copy with one variable per line, and pass any flags after --";
+    Err(invalid(path.display(), format!("{problem}; {remedy}")))
 }

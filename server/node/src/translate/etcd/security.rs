@@ -50,6 +50,9 @@ pub(super) fn apply(
         }
     }
     restrictions(draft, has_client_tls, cluster.has_peer_tls);
+    if draft.take_switch("enable-grpc-gateway")? == Some(false) {
+        draft.note(NoteKind::Weaker, "enable-grpc-gateway", "the JSON gateway is always enabled");
+    }
     tokens(draft)
 }
 
@@ -73,6 +76,8 @@ fn client_tls(draft: &mut Draft<'_>, files: Files) -> Option<[String; 3]> {
     draft.set("etcd-client-certs", if ca.is_some() { "required" } else { "off" });
     let ca = ca?;
     draft.set("etcd-tls-ca", &ca);
+    // etcd takes the user only from the common name, never from an alternative name.
+    draft.set("certificate-names", "per-port");
     if !files.authenticates {
         let text = "without this flag, etcd takes no user from a client certificate, but holdfast \
             does: once authentication is enabled, a certificate for a user's name needs no password";
