@@ -153,9 +153,13 @@ fn early_generator_exit_closes_the_pipe() {
 #[ignore = "needs etcd, ZooKeeper and Redis: scripts/soak runs it"]
 fn installed_rivals_run_every_supported_workload() {
     let report = Workdir::new().report("compare --rounds 1 --work mixed:2x4,lock:2x4,e:2x2@200");
-    let notes = report["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
-    notes.filter(|note| note.contains("is skipped:")).for_each(|note| eprintln!("{note}"));
     let names = report["names"].as_array().unwrap();
+    let zookeeper = "/usr/share/zookeeper/bin/zkServer.sh";
+    for (name, program) in [("etcd", "etcd"), ("zookeeper", zookeeper), ("redis", "redis-server")] {
+        if require(Capability::Program(program)) {
+            assert!(names.contains(&name.into()), "{name} did not run: {report}");
+        }
+    }
     let with_ranges = 1 + usize::from(names.contains(&"etcd".into()));
     assert_all_worked(&report["rows"], 2 * names.len() + with_ranges);
     assert!(report["rows"].as_array().unwrap().iter().all(|row| row["errors"] == 0), "{report}");

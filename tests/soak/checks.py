@@ -20,6 +20,7 @@ MUTANT_PARTS = 12
 ETCD_TEST = "replies_match_etcd"
 # The Debian package of each tool.
 PACKAGES = {
+    "/usr/share/zookeeper/bin/zkServer.sh": "zookeeper",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "faketime": "faketime",

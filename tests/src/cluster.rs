@@ -174,7 +174,8 @@ impl Cluster {
             ("--data", self.data(id).display().to_string()),
         ];
         let mut command = self.site.command(id, &self.program);
-        command.arg("serve");
+        // The node would warn that this variable is not a setting.
+        command.arg("serve").env_remove(kit::NO_SKIPS);
         for (flag, value) in &flags {
             let replaced = other.iter().find(|(name, _)| name == flag);
             command.arg(flag).arg(replaced.map_or(value.as_str(), |(_, value)| value));

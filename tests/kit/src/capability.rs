@@ -16,7 +16,7 @@ use crate::tool::{NAMESPACES, USER_NAMESPACES, run};
 
 /// If this variable is `1`, a missing capability fails the test. The gate sets it, and the tests of
 /// the Python client follow it too.
-const NO_SKIPS: &str = "HOLDFAST_TEST_EXTRAS";
+pub const NO_SKIPS: &str = "HOLDFAST_TEST_EXTRAS";
 
 /// Something that not every machine or user has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +37,7 @@ pub enum Capability {
     IoThrottling,
     /// An `strace` that may inject faults into system calls.
     Strace,
-    /// An executable on the `PATH`.
+    /// An executable on the `PATH`, or at an absolute path.
     Program(&'static str),
 }
 

@@ -10,4 +10,4 @@ pub mod disk;
 pub mod terminal;
 pub mod tool;
 
-pub use capability::{Capability, require};
+pub use capability::{Capability, NO_SKIPS, require};

@@ -140,7 +140,8 @@ impl PowerTest {
         self.cluster.start_all();
         // Wait for every node: a cut during the bootstrap is not the subject of this test.
         self.cluster.leader().await;
-        while self.cluster.converged().await == 0 {}
+        let formed = async { while self.cluster.converged().await == 0 {} };
+        timeout(WAIT_TIMEOUT, formed).await.map_err(|_| "the nodes apply no entry")?;
         if ignore_flushes {
             self.disks.iter().try_for_each(Disk::ignore_flushes).map_err(disk_error)?;
         }
