@@ -7,7 +7,8 @@
 //! Invariants:
 //! - Only [`Change::Enable`] and [`Change::Disable`] switch authentication on or off.
 //! - While authentication is enabled, an administrator remains, and no native administrator is
-//!   removed or given a password that matches nothing. A native administrator is an administrator through any role other than `root`.
+//!   removed or given a password that matches nothing. A native administrator is an
+//!   administrator through any role other than `root`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Checks the credentials of all APIs: certificates, passwords, tokens and SASL proofs.
 //!
 //! Password hashing is deliberately slow. It runs on at most two blocking threads, and only for
-//! users that exist. Clients that keep failing are paced, and share one of those threads.
+//! users that exist. Clients that keep failing are paced, and their users share one of those threads.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -37,7 +37,7 @@ pub const REJECTION_DELAY: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct Authenticator {
     hashing: Arc<Semaphore>,
-    /// The part of `hashing` that paced clients may use.
+    /// The part of `hashing` for users with many recent failures.
     paced_hashing: Arc<Semaphore>,
     passwords: Arc<Throttle>,
     /// The zero of the times in `passwords`.
@@ -58,6 +58,17 @@ pub enum Disclosure {
     At(u64),
     /// Close the connection without a result, because too many attempts of this client wait.
     Never,
+}
+
+/// Audits a login whose client has canceled it, so that a guesser cannot avoid the audit log.
+struct Unanswered<'a>(Option<(Source, &'a str)>);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some((source, user)) = self.0 {
+            audit::rejected(source, user, "the client has canceled its login");
+        }
+    }
 }
 
 impl Default for Authenticator {
@@ -95,16 +106,22 @@ impl Authenticator {
             Login::Password { user, password } => (user, password),
         };
         let look_up = || PasswordRecord::load(&state.read(), &user);
-        let first = look_up();
-        if self.check(source, &user, &password, first.as_ref()).await? {
-            return Ok(caller(user, first));
-        }
-        sleep_until(reject_at).await;
-        let second = look_up();
-        if second != first && self.check(source, &user, &password, second.as_ref()).await? {
-            return Ok(caller(user, second));
-        }
-        Err(if has_loaded_users { unauthenticated(WRONG_PASSWORD) } else { users_not_loaded() })
+        let attempt = async {
+            let first = look_up();
+            if self.check(source, &user, &password, first.as_ref()).await? {
+                return Ok(caller(user.clone(), first));
+            }
+            sleep_until(reject_at).await;
+            let second = look_up();
+            if second != first && self.check(source, &user, &password, second.as_ref()).await? {
+                return Ok(caller(user.clone(), second));
+            }
+            Err(if has_loaded_users { unauthenticated(WRONG_PASSWORD) } else { users_not_loaded() })
+        };
+        let mut unanswered = Unanswered(Some((source, user.as_str())));
+        let result = attempt.await;
+        unanswered.0.take();
+        result
     }
 
     pub(crate) fn set_certificate_rule(&self, rule: CertificateRule) {
@@ -224,9 +241,11 @@ impl Authenticator {
             sleep_until(epoch + Duration::from_millis(until_ms)).await;
         }
         let is_correct = if let Some(hash) = hash {
-            let share = match paced_until_ms {
-                Some(_) => Some(hashing_permit(&self.paced_hashing).await?),
-                None => None,
+            // Guesses from many addresses must leave a thread to the other users.
+            let share = if self.passwords.has_many_failures(&attempt, now_ms()) {
+                Some(hashing_permit(&self.paced_hashing).await?)
+            } else {
+                None
             };
             let (passwords, password) = (Arc::clone(&self.passwords), password.to_owned());
             // The task records the result, so that a client cannot avoid that by disconnecting.

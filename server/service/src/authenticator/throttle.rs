@@ -1,7 +1,7 @@
 //! Paces the login attempts of clients that have failed, without I/O or a clock.
 //!
 //! A client is an IP address together with the user that it claims. Several programs can share an
-//! address, so a failing client is slowed down and never locked out:
+//! address, so a failing client is slowed down instead of locked out:
 //!
 //! | attempt | handling |
 //! | --- | --- |
@@ -77,6 +77,11 @@ impl Attempt {
         let fingerprint = hash(&[user.as_bytes(), stored.unwrap_or_default(), secret]);
         Attempt { host, user: hash(&[user.as_bytes()]), is_user: stored.is_some(), fingerprint }
     }
+
+    /// Returns the entry under which the failures of all addresses for this user are counted.
+    fn account(&self) -> Attempt {
+        Attempt { host: None, user: hash(&[&self.user, b"account"]), ..*self }
+    }
 }
 
 impl Throttle {
@@ -117,6 +122,11 @@ impl Throttle {
         })
     }
 
+    /// Returns whether the user has recently had many failures, from any addresses.
+    pub(super) fn has_many_failures(&self, attempt: &Attempt, now_ms: u64) -> bool {
+        self.paced_until_ms(&attempt.account(), now_ms).is_some()
+    }
+
     /// Records the result of a check.
     pub(super) fn record(&self, attempt: &Attempt, is_correct: bool, now_ms: u64) {
         let mut tables = self.0.lock();
@@ -124,9 +134,11 @@ impl Throttle {
             return insert_bounded(&mut tables.right, (attempt.fingerprint, attempt.host));
         }
         insert_bounded(&mut tables.wrong, attempt.fingerprint);
-        let client = tables.client(attempt);
-        client.failures = client.recent_failures(now_ms).saturating_add(1);
-        client.failed_ms = now_ms;
+        for attempt in std::iter::once(*attempt).chain(attempt.is_user.then(|| attempt.account())) {
+            let client = tables.client(&attempt);
+            client.failures = client.recent_failures(now_ms).saturating_add(1);
+            client.failed_ms = now_ms;
+        }
     }
 }
 
@@ -196,6 +208,17 @@ mod tests {
         assert_eq!([1, 2, 3, 4, 5, 6, 7].map(fail), [0, 0, 0, 125, 250, 500, 500]);
         assert_eq!(throttle.paced_until_ms(&guess("other", true, 0), 0), None);
         assert_eq!(throttle.paced_until_ms(&guess("u", true, 0), FORGET_AFTER_MS), None);
+    }
+
+    #[test]
+    fn failures_from_many_addresses_mark_the_user_but_pace_no_address() {
+        let throttle = Throttle::default();
+        let from =
+            |host: u8| Attempt { host: Some([10, 0, 0, host].into()), ..guess("u", true, 0) };
+        (0..4).for_each(|host| throttle.record(&from(host), false, 0));
+        assert!(throttle.has_many_failures(&from(9), 0));
+        assert_eq!(throttle.paced_until_ms(&from(9), 0), None);
+        assert!(!throttle.has_many_failures(&guess("other", true, 0), 0));
     }
 
     #[test]
