@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
+use kit::{Capability, require};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
@@ -19,6 +20,8 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 use tempfile::TempDir;
 use tls::{Callers, Connector, IdentityFiles, Port, refusal};
 use tokio::net::{TcpListener, TcpStream};
+
+const OPENSSL: Capability = Capability::Program("openssl");
 
 const CA: &str = "basicConstraints=critical,CA:TRUE";
 const HOST: &str = "subjectAltName=DNS:localhost";
@@ -205,6 +208,9 @@ fn assert_rejected(verdict: Result<(), String>, reason: &str) {
 
 #[tokio::test]
 async fn every_port_accepts_the_client_certificates_that_etcd_accepts() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     pki.issue("issuing", "root", &[CA, POLICY, ANY_USAGE]);
     for kind in KINDS {
@@ -222,6 +228,9 @@ async fn every_port_accepts_the_client_certificates_that_etcd_accepts() {
 
 #[tokio::test]
 async fn client_accepts_the_server_certificates_that_etcdctl_accepts() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     for kind in KINDS {
         for issuer in ["root", "node"] {
@@ -236,6 +245,9 @@ async fn client_accepts_the_server_certificates_that_etcdctl_accepts() {
 
 #[tokio::test]
 async fn certificate_in_the_ca_file_is_accepted_without_its_issuer() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     for kind in KINDS {
         pki.issue("client", "root", kind);
@@ -248,6 +260,9 @@ async fn certificate_in_the_ca_file_is_accepted_without_its_issuer() {
 
 #[tokio::test]
 async fn keys_load_in_pkcs1_sec1_and_pkcs8_format() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     for (key, label) in [
         ("genrsa -traditional 2048", "BEGIN RSA PRIVATE KEY"),
@@ -262,6 +277,9 @@ async fn keys_load_in_pkcs1_sec1_and_pkcs8_format() {
 
 #[tokio::test]
 async fn certificate_without_a_signature_of_the_trusted_ca_is_rejected() {
+    if !require(OPENSSL) {
+        return;
+    }
     let (pki, other) = (Pki::new(), Pki::new());
     pki.issue("stranger", "stranger", &[CA]);
     for kind in KINDS {
@@ -283,6 +301,9 @@ async fn certificate_without_a_signature_of_the_trusted_ca_is_rejected() {
 
 #[tokio::test]
 async fn constraints_of_issuers_apply_to_every_kind_of_certificate() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     pki.issue("last", "root", &["basicConstraints=critical,CA:TRUE,pathlen:0", POLICY]);
     for (parent, extensions, reason) in [
@@ -303,6 +324,9 @@ async fn constraints_of_issuers_apply_to_every_kind_of_certificate() {
 
 #[tokio::test]
 async fn name_constraints_apply_to_every_kind_of_certificate() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     pki.issue("issuing", "root", &[CA, POLICY, "nameConstraints=critical,permitted;DNS:good"]);
     fs::write(pki.path("anchor.crt"), pki.openssl("x509 -in issuing.crt")).unwrap();
@@ -319,6 +343,9 @@ async fn name_constraints_apply_to_every_kind_of_certificate() {
 
 #[tokio::test]
 async fn wrong_usage_and_unknown_critical_extension_are_rejected() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     let (mail, unknown) = ("extendedKeyUsage=emailProtection", "1.2.3.4=critical,ASN1:NULL");
     for (extension, reason) in [(mail, "extended key usage"), (unknown, "critical extension")] {
@@ -336,6 +363,9 @@ async fn wrong_usage_and_unknown_critical_extension_are_rejected() {
 
 #[tokio::test]
 async fn certificate_without_its_private_key_is_rejected() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     for version in [&TLS12, &TLS13] {
         for kind in KINDS {
@@ -356,6 +386,9 @@ async fn certificate_without_its_private_key_is_rejected() {
 
 #[tokio::test]
 async fn weak_key_or_signature_is_rejected_with_its_reason() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     pki.issue_with(RSA_1024, "-sha256", "weak", "root", &[CA, HOST]);
     let reason = "has an RSA key of 1024 bits";
@@ -374,6 +407,9 @@ async fn weak_key_or_signature_is_rejected_with_its_reason() {
 
 #[tokio::test]
 async fn pem_file_may_have_any_line_endings_and_encoding_or_be_a_pipe() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     pki.issue("client", "root", &[HOST]);
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
@@ -401,6 +437,9 @@ async fn pem_file_may_have_any_line_endings_and_encoding_or_be_a_pipe() {
 /// ZooKeeper's guide creates certificates that name their host only in the common name.
 #[tokio::test]
 async fn common_name_is_a_host_name_only_for_zookeeper_and_within_name_constraints() {
+    if !require(OPENSSL) {
+        return;
+    }
     let pki = Pki::new();
     let zookeeper = pki.connector("root", None).for_zookeeper();
     pki.issue("localhost", "root", &[]);
