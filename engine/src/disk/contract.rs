@@ -4,6 +4,7 @@
 //! tests of each backend therefore observe its requests to the kernel, make each one fail, and
 //! compare the result with [`CASES`].
 
+use std::fmt;
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -80,14 +81,13 @@ pub(super) const CASES: &[Case] = &[
     case(Flag, read, &[Call::Read]),
 ];
 
-impl Case {
-    /// Describes the case in the message of a failed assertion.
-    pub(super) fn name(&self) -> String {
+impl fmt::Debug for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let op = (self.op)(FileId(0));
         if let Op::Write { sync, .. } = op {
-            format!("{sync:?} write, durable by {:?}", self.durable_by)
+            write!(f, "{sync:?} write, durable by {:?}", self.durable_by)
         } else {
-            format!("{op:?}")
+            write!(f, "{op:?}")
         }
     }
 }

@@ -94,7 +94,7 @@ fn calls_of(case: &Case) -> Vec<Call> {
     while let Err(error) = execute(case, &failures) {
         let errno = error.raw_os_error().map(i32::cast_unsigned);
         let at = failures.iter().position(|(_, injected)| Some(*injected) == errno);
-        calls.push(failures.remove(at.unwrap_or_else(|| panic!("{}: {error}", case.name()))).0);
+        calls.push(failures.remove(at.unwrap_or_else(|| panic!("{case:?}: {error}"))).0);
     }
     calls
 }
@@ -102,7 +102,7 @@ fn calls_of(case: &Case) -> Vec<Call> {
 #[test]
 fn each_operation_makes_the_calls_of_the_contract() {
     for case in CASES {
-        assert_eq!(calls_of(case), case.calls, "{}", case.name());
+        assert_eq!(calls_of(case), case.calls, "{case:?}");
     }
 }
 
@@ -113,7 +113,7 @@ fn failure_of_any_call_fails_its_operation() {
             for errno in [libc::EIO, libc::ENOSPC, libc::EINTR] {
                 let result = execute(case, &[(call, errno.cast_unsigned())]);
                 let reported = result.err().and_then(|error| error.raw_os_error());
-                assert_eq!(reported, Some(errno), "{call:?} of {}", case.name());
+                assert_eq!(reported, Some(errno), "{call:?} of {case:?}");
             }
         }
     }
@@ -125,6 +125,6 @@ fn short_write_fails_its_operation() {
     {
         // With the errno 0, the call returns 0.
         let reported = execute(case, &[(case.calls[0], 0)]).err().map(|error| error.kind());
-        assert_eq!(reported, Some(io::ErrorKind::WriteZero), "{}", case.name());
+        assert_eq!(reported, Some(io::ErrorKind::WriteZero), "{case:?}");
     }
 }

@@ -102,7 +102,7 @@ fn each_operation_submits_the_entries_of_the_contract() {
     for case in cases() {
         for is_registered in [true, false] {
             let (calls, result) = execute(case, is_registered, None);
-            assert_eq!(calls, case.calls, "{}", case.name());
+            assert_eq!(calls, case.calls, "{case:?}");
             result.unwrap();
         }
     }
@@ -115,8 +115,8 @@ fn failure_of_any_entry_fails_its_operation_without_a_retry() {
             for errno in [libc::EIO, libc::ENOSPC] {
                 let (calls, result) = execute(case, true, Some((call, -errno)));
                 let reported = result.err().and_then(|error| error.raw_os_error());
-                assert_eq!(reported, Some(errno), "{call:?} of {}", case.name());
-                assert_eq!(calls, case.calls[..=step], "{}", case.name());
+                assert_eq!(reported, Some(errno), "{call:?} of {case:?}");
+                assert_eq!(calls, case.calls[..=step], "{case:?}");
             }
         }
     }
@@ -128,6 +128,6 @@ fn short_write_fails_its_operation() {
     for case in cases().into_iter().filter(is_write) {
         let (_, result) = execute(case, true, Some((case.calls[0], 512)));
         let reported = result.err().map(|error| error.kind());
-        assert_eq!(reported, Some(io::ErrorKind::WriteZero), "{}", case.name());
+        assert_eq!(reported, Some(io::ErrorKind::WriteZero), "{case:?}");
     }
 }
