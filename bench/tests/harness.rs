@@ -157,7 +157,8 @@ fn installed_rivals_run_every_supported_workload() {
     let zookeeper = "/usr/share/zookeeper/bin/zkServer.sh";
     for (name, program) in [("etcd", "etcd"), ("zookeeper", zookeeper), ("redis", "redis-server")] {
         if require(Capability::Program(program)) {
-            assert!(names.contains(&name.into()), "{name} did not run: {report}");
+            let has_run = names.iter().filter_map(Value::as_str).any(|it| it.starts_with(name));
+            assert!(has_run, "{name} did not run: {report}");
         }
     }
     let with_ranges = 1 + usize::from(names.contains(&"etcd".into()));
