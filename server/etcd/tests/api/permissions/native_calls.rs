@@ -142,7 +142,7 @@ fn streams() -> [(Need, StreamRequest); 4] {
 
 fn bulk() -> [BulkRequest; 5] {
     let (step, changes, mut command) = (ImportStep::Continue, Vec::new(), Vec::new());
-    let writes: &[znode::Write] = &[znode::Write::Fail];
+    let writes: &[znode::Write] = &[znode::Write::Remove { path: "/absent".into() }];
     znode::Command::Import(writes).encode(&mut command);
     [
         BulkRequest::Import(ImportBatch { import: 1, sequence: 1, step, changes }),

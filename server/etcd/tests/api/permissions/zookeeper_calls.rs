@@ -31,6 +31,8 @@ pub(super) fn rows() -> Vec<Row<Request>> {
         (Need::User, Request::new(op::WHO_AM_I)),
         (Need::User, Request::new(op::RECONFIG)),
         (Need::User, Request::new(op::GET_EPHEMERALS).string("/")),
+        // Outside a `multi`, a check is unimplemented.
+        (Need::User, Request::check("/closed", -1)),
         // ACLs apply to the events of these watches.
         (Need::User, Request::add_watch("/closed", true)),
         (Need::User, restore.clone()),
@@ -60,7 +62,7 @@ fn znodes(path: &str, acl: &[(i32, &str, &str)]) -> [Request; 16] {
         Request::delete(&child, 99),
         Request::set_data(path, b"", -1),
         Request::set_acl(path, acl, -1),
-        Request::check(path, -1),
+        Request::multi(&[Request::check(path, -1)]),
         Request::multi(&[Request::set_data(path, b"", -1)]),
         Request::exists(path, false),
         Request::get_data(path, false),
