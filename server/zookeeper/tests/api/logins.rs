@@ -91,6 +91,8 @@ fn client_that_logs_in_after_its_handshake_resumes_its_session() {
 fn deleted_user_can_close_its_session() {
     let ensemble = with_users(1);
     let mut holder = lock_holder(&ensemble, certified("ann"));
+    // Leave no keep-alive pending, so that only the close triggers the next one.
+    holder.ok(&Request::ping());
     ensemble.wait(1_000);
     delete_user(&ensemble, "ann");
     holder.ok(&Request::close());
