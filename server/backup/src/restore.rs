@@ -532,6 +532,7 @@ impl Restorer {
         self.interrupts.count_key();
         self.done.add_key(&record);
         let (session, now_ms) = (self.session.clone(), self.clock.now_ms());
+        let limit = self.importer.as_ref().map_or(usize::MAX, |it| it.target().value_bytes_max());
         self.in_flight.spawn(async move {
             let key = &record.key;
             let revision = if record.expires_ms == 0 {
@@ -540,7 +541,13 @@ impl Restorer {
                 put.swapped.then_some(put.revision)
             } else {
                 let absent = Operation::Require(Condition::absent(key.clone()));
-                match session.transaction([absent, reserved::put(&record, now_ms)]).await {
+                let mut operations = vec![absent, reserved::put(&record, now_ms)];
+                if Tally::of(&operations).bytes > limit {
+                    // A node of release 0.1.3 counts the condition. The import marker keeps other
+                    // writers away.
+                    operations.remove(0);
+                }
+                match session.transaction(operations).await {
                     Err(error) if error.code() == ErrorCode::ConditionFailed => None,
                     put => Some(put?.revision),
                 }
