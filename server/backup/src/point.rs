@@ -30,6 +30,7 @@ pub(crate) struct WallTime {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 enum TrustedClock {
     Cluster,
+    #[value(alias = "follower")]
     Agent,
 }
 
