@@ -16,12 +16,14 @@ const SLICE: Duration = Duration::from_millis(1);
 pub(super) struct FakeTime(String);
 
 impl FakeTime {
-    /// Returns `None` if the library is not installed.
+    /// Reports a skip and returns `None` if the library is not installed.
     pub(super) fn find() -> Option<FakeTime> {
-        let mut probe = Command::new("faketime");
-        let output = probe.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().ok()?;
-        let library = String::from_utf8(output.stdout).ok()?.trim().to_owned();
-        output.status.success().then_some(FakeTime(library))
+        kit::require(kit::Capability::Program("faketime")).then(|| {
+            let mut faketime = Command::new("faketime");
+            let output = faketime.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            FakeTime(String::from_utf8(output.stdout).unwrap().trim().to_owned())
+        })
     }
 
     /// Sets the wall clock of `command` to an offset such as `+1h`, or to `@DATE TIME`.
