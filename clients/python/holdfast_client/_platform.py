@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import queue
+import re
 import socket
 import sys
 import time
@@ -34,7 +35,7 @@ def endpoints_of(given: Endpoints) -> list[str]:
     if given is None:
         given = os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
     endpoints = [endpoint.strip() for endpoint in (given.split(",") if isinstance(given, str) else given)]
-    endpoints = [endpoint for endpoint in endpoints if endpoint]
+    endpoints = [re.sub(r"(?i)^http://", "", endpoint).rstrip("/") for endpoint in endpoints if endpoint]
     if not endpoints:
         raise ValueError("no endpoints; specify at least one node as host:port")
     for endpoint in endpoints:
@@ -44,6 +45,8 @@ def endpoints_of(given: Endpoints) -> list[str]:
 
 def split_endpoint(endpoint: str) -> tuple[str, int]:
     """Splits an endpoint into host and port. An IPv6 address is written in brackets."""
+    if "://" in endpoint:
+        raise ValueError(f"endpoint `{endpoint}` is not host:port; remove the scheme, and pass `cacert` for TLS")
     host, _, port = endpoint.rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
         raise ValueError(f"endpoint `{endpoint}` is not host:port")
