@@ -31,6 +31,7 @@ PACKAGES = {
     "mkfs.ext4": "e2fsprogs",
     "mkfs.xfs": "xfsprogs",
     "mvn": "maven",
+    "openssl": "openssl",
     "redis-server": "redis-server",
     "strace": "strace",
     "valgrind": "valgrind",
@@ -69,7 +70,7 @@ def project_checks() -> Iterator[Check]:
     sizes = "PROPTEST_RNG_SEED=$SEED HOLDFAST_CRASH_IMAGES=20000 HOLDFAST_LOG_SCRIPTS=200 RAFT_SEEDS=2000"
     skips = f"--skip {MUTANT_TEST} --skip {ETCD_TEST}"
     tests = f"HOLDFAST_TEST_EXTRAS=1 {sizes} cargo test --workspace --no-fail-fast -- --include-ignored {skips}"
-    yield Check("tests", f"{NEEDS_ROOT}; {tests}", 1500, ["faketime", "ip", "mkfs.ext4", "redis-server", "strace", "xz"])
+    yield Check("tests", f"{NEEDS_ROOT}; {tests}", 1500, ["faketime", "ip", "mkfs.ext4", "openssl", "redis-server", "strace", "xz"])
     has_etcd = "etcd --version | grep -F 'Version: 3.4.' || { echo 'skipped: etcd 3.4 is not installed'; exit 77; }"
     yield Check("etcd-3.4", f"{has_etcd}; cargo test --workspace --test processes -- --include-ignored {ETCD_TEST}", 60)
     yield Check("upgrade", 'scripts/upgrade --new "$HOLDFAST"', 180, ["etcdctl"])
