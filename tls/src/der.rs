@@ -85,7 +85,8 @@ impl<'a> Fields<'a> {
         Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
     }
 
-    /// Returns the subject's last common name, which is the most specific one.
+    /// Returns the subject's last common name, which is the most specific one. It serves only as a
+    /// host name, never as a user's identity.
     pub(crate) fn common_name(&self) -> Option<&'a str> {
         let (mut names, mut last) = (self.subject, None);
         while let Some(mut attributes) = take(SET, &mut names) {

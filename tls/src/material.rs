@@ -89,6 +89,9 @@ impl Sources {
                 trust.add(certificate).map_err(invalid)?;
             }
         }
+        if self.allows_invalid {
+            trust.allow_any_issuer();
+        }
         let mut path = Vec::new();
         if let Some((files, key)) = self.identity.as_ref().zip(identity.as_ref()) {
             let chain = Chain::new(&key.cert, &trust);

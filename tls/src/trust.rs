@@ -23,10 +23,12 @@ const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 
-/// The certificates of a CA file. Each is trusted as an issuer, and as a leaf.
+/// The certificates of a CA file. Each is trusted as a leaf, and as an issuer unless it has CA:FALSE.
 #[derive(Debug)]
 pub(crate) struct Trust {
     roots: RootCertStore,
+    /// The roots that may issue certificates.
+    issuers: Vec<TrustAnchor<'static>>,
     certificates: Vec<CertificateDer<'static>>,
 }
 
@@ -48,13 +50,21 @@ struct OverOriginal<'a> {
 
 impl Trust {
     pub(crate) fn empty() -> Trust {
-        Trust { roots: RootCertStore::empty(), certificates: Vec::new() }
+        Trust { roots: RootCertStore::empty(), issuers: Vec::new(), certificates: Vec::new() }
     }
 
     pub(crate) fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
         self.roots.add(certificate.clone())?;
+        if !View::new(&certificate, Position::Leaf).is_ok_and(|view| view.is_marked_as_leaf()) {
+            self.issuers.extend(self.roots.roots.last().cloned());
+        }
         self.certificates.push(certificate);
         Ok(())
+    }
+
+    /// Lets the certificates with CA:FALSE issue others too, as earlier releases did.
+    pub(crate) fn allow_any_issuer(&mut self) {
+        self.issuers.clone_from(&self.roots.roots);
     }
 
     pub(crate) fn subjects(&self) -> Vec<DistinguishedName> {
@@ -88,7 +98,7 @@ impl Trust {
         // Like webpki, skip a malformed certificate, because the path may not need it.
         let issuers = intermediates.iter().flat_map(|it| View::new(it, Position::Intermediate));
         let views: Vec<_> = [view].into_iter().chain(issuers).collect();
-        verify_path(&views, &self.roots.roots, Usage(Some(purpose)), now).map_err(|error| {
+        verify_path(&views, &self.issuers, Usage(Some(purpose)), now).map_err(|error| {
             let is_signature = error == webpki::Error::InvalidSignatureForPublicKey;
             match is_signature.then(|| self.unsupported_issuer_bits(&views)).flatten() {
                 Some(bits) => Defect::IssuerKeySize(bits).into(),

@@ -79,6 +79,11 @@ impl<'a> View<'a> {
         (self.signed == message).then_some(self.original.signed)
     }
 
+    /// Returns whether the original certificate has CA:FALSE.
+    pub(crate) fn is_marked_as_leaf(&self) -> bool {
+        self.original.extension(BASIC_CONSTRAINTS).is_some() && !self.is_ca()
+    }
+
     /// Returns whether the original certificate has CA:TRUE.
     pub(crate) fn is_ca(&self) -> bool {
         let constraints = self.original.extension(BASIC_CONSTRAINTS);

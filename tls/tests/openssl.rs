@@ -256,6 +256,11 @@ async fn certificate_in_the_ca_file_is_accepted_without_its_issuer() {
         pki.issue("client", "root", kind);
         assert_rejected(pki.present("client", "alone").await, "not signed by a trusted CA");
     }
+    // A trusted certificate with CA:FALSE identifies only its own holder.
+    pki.issue("alice", "alice", &["basicConstraints=CA:FALSE"]);
+    pki.issue("admin", "alice", &[]);
+    assert_eq!(pki.present("alice", "alice").await, Ok(()));
+    assert_rejected(pki.present("admin", "alice").await, "issuer that is not a CA");
 }
 
 #[tokio::test]
