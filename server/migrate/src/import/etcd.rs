@@ -123,7 +123,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         let screen = || Screen::new(value_bytes_max, args.skip_incompatible, limits.clone());
         let revision = check_source(args, &mut source, screen().measuring(), &users).await?;
         let is_followed = args.file.is_none() && !args.once;
-        let default = if is_followed { Rule::Source } else { Rule::Clock };
+        let default = if is_followed { Rule::for_followed_etcd(revision) } else { Rule::Clock };
         let start = args.revisions.start(default, revision)?;
         if args.dry_run {
             return report_dry_run(revision, args.output.format);

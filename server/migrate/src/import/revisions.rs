@@ -2,7 +2,7 @@
 //!
 //! | Source | Default | Reason |
 //! | --- | --- | --- |
-//! | etcd, followed until the switch | `source` | Its last revision is known, and some clients round numbers above 10^14 |
+//! | etcd, followed until the switch | `source`, below 10^14 | Its last revision is known, and some clients round numbers above 10^14 |
 //! | An etcd snapshot, or `--once` | `clock` | Clients may have seen later revisions than the copy has |
 //! | ZooKeeper | `clock`, unless the zxid is higher | Sessions and elections raise the zxid after the copy |
 
@@ -33,11 +33,17 @@ pub(super) struct RevisionArgs {
 #[derive(Clone, Copy)]
 pub(super) struct Start {
     pub(super) rule: Rule,
-    /// The lowest revision, fencing token and session ID, or `None` to leave them as they are.
-    first: Option<u64>,
+    /// The lowest revision, fencing token and session ID.
+    first: u64,
 }
 
 impl Rule {
+    /// Returns the default for an etcd that is followed until the switch. A revision that already
+    /// has 15 digits may come from a recovered holdfast cluster, whose tokens only the clock bounds.
+    pub(super) fn for_followed_etcd(revision: u64) -> Rule {
+        if revision < 10_u64.pow(14) { Rule::Source } else { Rule::clock_if_above(revision) }
+    }
+
     /// Returns [`Rule::Clock`], unless the source's `highest` revision is ahead of the clock.
     pub(super) fn clock_if_above(highest: u64) -> Rule {
         let source = CounterSource { highest, time_ms: 0 };
@@ -52,10 +58,10 @@ impl RevisionArgs {
         let rule = self.first_revision.unwrap_or(default);
         let first = match (rule, self.counters.bound()) {
             (Rule::Clock, _) => {
-                Some(self.counters.first_counter(CounterSource { highest, time_ms: 0 })?)
+                self.counters.first_counter(CounterSource { highest, time_ms: 0 })?
             }
-            (Rule::Source, CounterBound::Floor(floor)) => Some(floor + 1),
-            (Rule::Source, CounterBound::Clock | CounterBound::UncheckedClock) => None,
+            (Rule::Source, CounterBound::Floor(floor)) => floor.max(highest) + 1,
+            (Rule::Source, CounterBound::Clock | CounterBound::UncheckedClock) => highest + 1,
         };
         Ok(Start { rule, first })
     }
@@ -64,9 +70,6 @@ impl RevisionArgs {
 impl Start {
     /// Raises the cluster's counters. This must precede the first key or znode.
     pub(super) async fn apply(self, importer: &mut Importer) -> Result<(), Failure> {
-        match self.first {
-            Some(first) => importer.raise_counters(first).await,
-            None => Ok(()),
-        }
+        importer.raise_counters(self.first).await
     }
 }

@@ -43,6 +43,9 @@ const WALK_PAUSE_MIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of walks with changes after which `--once` gives up.
 const ONCE_WALKS_MAX: u32 = 3;
+/// The number of lost watches after which the switch relies on walks alone. The session is idle
+/// during a comparison, so it may expire in every pass over a large tree.
+const LOST_WATCHES_MAX: u32 = 1;
 
 const LONG_ABOUT: &str = "\
 Copies the znode tree of a live ZooKeeper ensemble into an empty cluster. Znodes keep their data, \
@@ -220,15 +223,16 @@ async fn copy(
 
 /// Follows the source until it has had no writes for [`QUIET`], nor during a walk of its tree.
 async fn wait_until_quiet(mirror: &mut Mirror<'_>, is_once: bool) -> Result<Survey, Failure> {
-    let mut walks = 0;
+    let (mut walks, mut lost_watches) = (0, 0);
     mirror.refresh().await?;
     loop {
         // With a watch, the walk and the comparison overlap the quiet period.
-        let is_watched = mirror.can_watch();
+        let is_watched = mirror.can_watch() && lost_watches < LOST_WATCHES_MAX;
         if !is_watched {
             sleep_until(mirror.written_at() + QUIET).await;
         }
         mirror.take_change();
+        let started = Instant::now();
         let survey = mirror.walk().await?;
         mirror.compare_target(Depth::Metadata).await?;
         sleep_until(mirror.written_at() + QUIET).await;
@@ -241,10 +245,13 @@ async fn wait_until_quiet(mirror: &mut Mirror<'_>, is_once: bool) -> Result<Surv
             }
         };
         walks += 1;
+        lost_watches += u32::from(!is_complete);
         if is_once && walks == ONCE_WALKS_MAX {
             return Err(Failure::failed(message).hint("stop the clients that write to ZooKeeper"));
         }
         notice(&message);
+        // Only two walks that are this far apart show that no client is still changing ACLs.
+        sleep_until(started + QUIET).await;
     }
 }
 
