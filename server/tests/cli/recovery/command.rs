@@ -20,8 +20,10 @@ impl FakeTime {
     pub(super) fn find() -> Option<FakeTime> {
         kit::require(kit::Capability::Program("faketime")).then(|| {
             let mut faketime = Command::new("faketime");
-            let output = faketime.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
+            faketime.args(["-m", "now", "printenv", "LD_PRELOAD"]);
+            // `faketime` fails if a killed process with the same ID has left its shared memory.
+            let output = (0..3).map(|_| faketime.output().unwrap()).find(|it| it.status.success());
+            let output = output.expect("`faketime` runs");
             FakeTime(String::from_utf8(output.stdout).unwrap().trim().to_owned())
         })
     }
