@@ -319,3 +319,25 @@ fn node_starts_with_each_translation() {
         std::net::TcpStream::connect(&first).unwrap();
     }
 }
+
+/// Regression test: the wildcards of both families became a duplicate that a node rejects, and a
+/// wildcard beside an IPv4 address became a listener for IPv6 alone.
+#[test]
+fn wildcard_replaces_the_other_addresses_with_its_port() {
+    let dir = Dir::with(&[]);
+    for other in ["[::]", "0.0.0.0", "127.0.0.1", "[::1]", "localhost"] {
+        let urls = |port: u16| format!("http://{other}:{port},http://0.0.0.0:{port}");
+        let translation = dir.translate(&format!(
+            "from-etcd -- --listen-client-urls={},http://127.0.0.1:12379 --listen-peer-urls={} \
+             --listen-metrics-urls={}",
+            urls(2379),
+            urls(2380),
+            urls(2381)
+        ));
+        assert_settings(
+            &translation,
+            "etcd_listen=http://[::]:2379,http://127.0.0.1:12379 peer_listen=[::]:2380 \
+             metrics_listen=[::]:2381",
+        );
+    }
+}

@@ -6,11 +6,11 @@ mod yaml;
 
 use std::collections::BTreeMap;
 
-use support::address::parse_endpoint;
+use support::address::{is_wildcard, parse_endpoint};
 use support::units::parse_duration;
 
 pub use self::input::EtcdInput;
-use super::cluster::{Cluster, dual_stack};
+use super::cluster::{Cluster, host};
 use super::draft::Draft;
 use super::error::{TranslateError, invalid};
 use super::output::Translation;
@@ -86,6 +86,26 @@ fn take_urls(draft: &mut Draft<'_>, name: &str, default: &str) -> Result<Vec<Url
     Ok(urls)
 }
 
+/// The address to bind for `url`, which is one of `urls`. A wildcard of Go covers both families, so
+/// it replaces every address with its port. Beside an IPv4 address, `[::]` would cover only IPv6.
+fn bound_address(url: &Url, urls: &[Url]) -> String {
+    let port = &url.address[host(&url.address).len()..];
+    let is_covered = urls.iter().any(|it| is_wildcard(&it.address) && it.address.ends_with(port));
+    if is_covered { format!("[::]{port}") } else { url.address.clone() }
+}
+
+/// The distinct addresses to bind for `urls`, in their order.
+fn bound_addresses(urls: &[Url]) -> Vec<String> {
+    let mut addresses = Vec::new();
+    for url in urls {
+        let address = bound_address(url, urls);
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
 fn client_urls(draft: &mut Draft<'_>) -> Result<Vec<Url>, TranslateError> {
     let mut listen = take_urls(draft, "listen-client-urls", CLIENT_URL_DEFAULT)?;
     if let Some(list) = draft.take("listen-client-http-urls") {
@@ -95,9 +115,10 @@ fn client_urls(draft: &mut Draft<'_>) -> Result<Vec<Url>, TranslateError> {
     }
     let mut items: Vec<String> = Vec::new();
     for url in &listen {
-        let address = dual_stack(url.address.clone());
-        let is_mixed =
-            listen.iter().any(|it| it.address == url.address && it.has_tls != url.has_tls);
+        let address = bound_address(url, &listen);
+        let is_mixed = listen
+            .iter()
+            .any(|it| bound_address(it, &listen) == address && it.has_tls != url.has_tls);
         if is_mixed {
             let text = format!("{address} serves only TLS, because an address has one scheme");
             draft.note(NoteKind::Action, "listen-client-urls", text);
@@ -162,7 +183,7 @@ fn cluster(draft: &mut Draft<'_>) -> Result<Cluster, TranslateError> {
     draft.note(NoteKind::Action, LIST, text);
     let has_peer_tls = listen.iter().chain(members.values()).any(|url| url.has_tls);
     let peers = (1..).zip(members.into_values().map(|url| url.address)).collect();
-    let peer_listen = listen.into_iter().map(|url| dual_stack(url.address)).collect();
+    let peer_listen = bound_addresses(&listen);
     Ok(Cluster { id, peers, peer_listen, has_peer_tls })
 }
 
@@ -179,8 +200,7 @@ fn metrics(draft: &mut Draft<'_>) -> Result<(), TranslateError> {
         draft.note(NoteKind::Action, NAME, text);
     }
     if !plain.is_empty() {
-        let addresses: Vec<String> = plain.into_iter().map(|url| dual_stack(url.address)).collect();
-        draft.set("metrics-listen", addresses.join(","));
+        draft.set("metrics-listen", bound_addresses(&plain).join(","));
     }
     Ok(())
 }
