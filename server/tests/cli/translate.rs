@@ -341,3 +341,14 @@ fn wildcard_replaces_the_other_addresses_with_its_port() {
         );
     }
 }
+
+/// Regression test: Booleans and numbers that etcd accepts in its YAML file were rejected.
+#[test]
+fn yaml_booleans_and_exponents_are_read_as_in_etcd() {
+    let yaml = "name: node+1\nquota-backend-bytes: 8.589934592e+09\nstrict-reconfig-check: Off\n\
+        enable-grpc-gateway: on\nclient-transport-security: {client-cert-auth: n}\n";
+    assert_settings(
+        &Dir::with(&[("etcd.yml", yaml)]).translate("from-etcd etcd.yml"),
+        "etcd_name=node+1 etcd_quota_bytes=8589934592 etcd_reconfig_stable_ms=0",
+    );
+}

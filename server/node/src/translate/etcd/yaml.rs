@@ -8,6 +8,10 @@ use serde_json::Value;
 
 use crate::translate::error::{TranslateError, invalid};
 
+/// The Boolean flags whose value affects the translation.
+const SWITCHES: [&str; 4] =
+    ["client-cert-auth", "enable-grpc-gateway", "peer-client-cert-auth", "strict-reconfig-check"];
+
 /// What a YAML file says about etcd.
 pub(super) enum Document {
     /// etcd's own file, with its keys converted to flag names.
@@ -46,7 +50,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Document, TranslateError>
         failed("expected etcd's YAML file, a pod manifest, or lines such as ETCD_NAME=…".to_owned())
     })?;
     match root["kind"].as_str() {
-        None => Ok(Document::Configuration(flags(root, ""))),
+        None => Ok(Document::Configuration(flags(root, "").into_iter().map(respell).collect())),
         Some("Pod") => container(&root["spec"]).map(Document::Pod).map_err(failed),
         Some(kind) => Err(failed(format!("expected the manifest of a Pod, not of a {kind}"))),
     }
@@ -67,6 +71,20 @@ fn flags(mapping: &Value, prefix: &str) -> Vec<(String, String)> {
         }
     }
     all
+}
+
+/// Converts the spellings that etcd accepts only in YAML: the Booleans of YAML 1.1, and the
+/// exponent with which Go's templates print large numbers.
+fn respell((name, value): (String, String)) -> (String, String) {
+    let is_switch = SWITCHES.contains(&name.as_str());
+    let lower = value.to_ascii_lowercase();
+    let value = match lower.as_str() {
+        "on" | "y" if is_switch => "true".to_owned(),
+        "off" | "n" if is_switch => "false".to_owned(),
+        text if text.contains("e+") => text.parse::<f64>().map_or(value, |it| it.to_string()),
+        _ => value,
+    };
+    (name, value)
 }
 
 /// Converts a value to flag syntax.
