@@ -352,3 +352,16 @@ fn yaml_booleans_and_exponents_are_read_as_in_etcd() {
         "etcd_name=node+1 etcd_quota_bytes=8589934592 etcd_reconfig_stable_ms=0",
     );
 }
+
+/// Regression test: a systemd drop-in was reported as invalid YAML.
+#[test]
+fn systemd_unit_is_rejected_with_the_inputs_to_use() {
+    for unit in [
+        "[Service]\r\nEnvironment=\"ETCD_NAME=a\"\r\n",
+        "[Unit]\nDescription=etcd\n\n[Service]\nExecStart=/usr/bin/etcd --name a\n",
+    ] {
+        let refused = Dir::with(&[("unit", unit)]).run("config from-etcd unit");
+        assert_eq!(refused.text(), "");
+        assert!(refused.stderr.contains("systemd unit"), "{}", refused.stderr);
+    }
+}

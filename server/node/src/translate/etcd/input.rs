@@ -54,6 +54,12 @@ impl EtcdInput {
 impl Collected {
     fn add_file(&mut self, path: &Path) -> Result<(), TranslateError> {
         let text = read(path)?;
+        if text.lines().any(|line| line.trim_end() == "[Service]") {
+            let problem = "a systemd unit or drop-in cannot be translated directly; name the files \
+                of its EnvironmentFile, copy the variables of its Environment to a file with one \
+                NAME=VALUE per line, and pass the flags of its ExecStart after --";
+            return Err(invalid(path.display(), problem));
+        }
         if let Some(variables) = environment_file(path, &text)? {
             self.add_variables(&variables);
             return Ok(());
