@@ -89,7 +89,8 @@ impl Sources {
                 trust.add(certificate).map_err(invalid)?;
             }
         }
-        if self.allows_invalid {
+        // Clients have no override, so they keep accepting what released clients accepted.
+        if self.allows_invalid || matches!(self.role, Role::Client) {
             trust.allow_any_issuer();
         }
         let mut path = Vec::new();

@@ -57,6 +57,16 @@ impl Port {
         callers: &Callers,
         allows_plaintext: bool,
     ) -> Result<Port, FileError> {
+        Port::load(identity, callers, allows_plaintext, false)
+    }
+
+    /// Like [`Port::new`], with `allows_invalid` as in [`Credentials::load`].
+    pub fn load(
+        identity: &IdentityFiles,
+        callers: &Callers,
+        allows_plaintext: bool,
+        allows_invalid: bool,
+    ) -> Result<Port, FileError> {
         let (auth, ca) = match callers {
             Callers::Anyone => (ClientAuth::Off, None),
             Callers::Clients(ca) => (ClientAuth::Optional, Some(ca.clone())),
@@ -64,7 +74,7 @@ impl Port {
             Callers::Peers(ca) => (ClientAuth::Peer, Some(ca.clone())),
         };
         let (identity, role) = (Some(identity.clone()), Role::Server { host: None });
-        let sources = Sources { identity, ca, role, allows_invalid: false };
+        let sources = Sources { identity, ca, role, allows_invalid };
         Ok(Port::with_credentials(&Credentials::from_sources(sources)?, auth, allows_plaintext))
     }
 

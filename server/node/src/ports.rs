@@ -41,7 +41,8 @@ impl Ports {
     pub fn load(config: &NodeConfig) -> Result<Ports, FileError> {
         // The clients of both APIs need TLS 1.2, which only a port for HTTP accepts.
         let load = |tls: &Option<ApiTls>, is_optional| match tls {
-            Some(tls) => Port::new(&tls.identity, &tls.callers, is_optional).map(Port::for_http),
+            Some(tls) => Port::load(&tls.identity, &tls.callers, is_optional, tls.allows_invalid)
+                .map(Port::for_http),
             None => Ok(Port::default()),
         };
         let etcd = load(&config.etcd.tls, false)?;

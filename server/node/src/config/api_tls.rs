@@ -12,6 +12,8 @@ pub struct ApiTls {
     pub identity: IdentityFiles,
     /// Whether clients present certificates, and the CA that verifies them.
     pub callers: Callers,
+    /// Whether `--tls-allow-invalid` is set.
+    pub allows_invalid: bool,
 }
 
 /// The value of `--etcd-client-certs` or `--zookeeper-client-certs`.
@@ -29,6 +31,7 @@ pub(super) struct ApiTlsFiles {
     pub(super) key: Option<PathBuf>,
     pub(super) ca: Option<PathBuf>,
     pub(super) client_certs: Option<ClientCerts>,
+    pub(super) allows_invalid: bool,
 }
 
 impl ApiTlsFiles {
@@ -41,7 +44,7 @@ impl ApiTlsFiles {
         native: Option<(&IdentityFiles, &PathBuf)>,
         conflicts: &mut Vec<String>,
     ) -> Option<ApiTls> {
-        let ApiTlsFiles { cert, key, ca, client_certs } = self;
+        let ApiTlsFiles { cert, key, ca, client_certs, allows_invalid } = self;
         let native = native.filter(|_| !is_plaintext);
         if cert.is_some() != key.is_some() {
             conflicts.push(format!("--{api}-tls-cert and --{api}-tls-key must be set together"));
@@ -69,7 +72,7 @@ impl ApiTlsFiles {
         if is_plaintext {
             conflicts.push(format!("--{api}-plaintext and --{api}-tls-cert exclude each other"));
         }
-        Some(ApiTls { identity, callers })
+        Some(ApiTls { identity, callers, allows_invalid })
     }
 }
 

@@ -194,6 +194,7 @@ impl Draft {
         // and find further errors.
         let first = config.peers.keys().next().copied();
         config.id = id.or(first).unwrap_or(config.id);
+        let allows_invalid = self.tls.allows_invalid;
         config.tls = self.tls.finish(conflicts);
         conflicts.extend(scheme_conflict(&self.peer_schemes, &config));
         if let Some(peer_listen) = peer_listen {
@@ -208,8 +209,12 @@ impl Draft {
         config.advertise =
             advertise.unwrap_or_else(|| config.main_address(PortKind::Client).to_owned());
         let native_tls = config.tls.as_ref().map(|tls| (&tls.identity, &tls.ca));
-        config.etcd.finish(self.etcd_tls, native_tls, conflicts);
-        config.zookeeper.finish(self.zookeeper_tls, native_tls, conflicts);
+        config.etcd.finish(ApiTlsFiles { allows_invalid, ..self.etcd_tls }, native_tls, conflicts);
+        config.zookeeper.finish(
+            ApiTlsFiles { allows_invalid, ..self.zookeeper_tls },
+            native_tls,
+            conflicts,
+        );
         if config.etcd.options.advertise.is_empty() {
             let urls = default_urls(&config.addresses(PortKind::Etcd), &config.advertise);
             config.etcd.options.advertise = urls;
@@ -458,7 +463,7 @@ const GENERAL: &[Setting] = &[
     Setting {
         flag: "tls-allow-invalid",
         value_name: "",
-        help: "Use this node's own certificate files even if they fail verification, and only warn; certificates of clients and peers are still verified",
+        help: "Use this node's own certificate files even if they fail verification, and only warn. Certificates of clients and peers are still verified, but their issuer in the CA file may have CA:FALSE",
         set: |draft, text| switch(text).map(|allows| draft.tls.allows_invalid = allows),
     },
     Setting {
