@@ -105,13 +105,16 @@ impl Site {
         });
         for digest in digests {
             put_packet(&mut out, |out| {
-                [-4, 100, 0].into_iter().for_each(|number| out.put_i32(number));
+                for number in [-4, 100, 0] {
+                    out.put_i32(number);
+                }
                 put_string(out, b"digest");
                 put_string(out, digest.as_bytes());
             });
         }
         put_packet(&mut out, |out| {
-            [1, 1].into_iter().for_each(|number| out.put_i32(number));
+            out.put_i32(1);
+            out.put_i32(1);
             put_string(out, b"/znode");
             put_buffer(out, None);
             put_acl(out, std::slice::from_ref(acl));

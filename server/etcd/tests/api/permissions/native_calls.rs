@@ -13,9 +13,11 @@ use service::native::Connection;
 
 use super::{Actor, Answer, Need, Row, Target, constants};
 
+type Encode = Box<dyn Fn(Origin, &mut BytesMut)>;
+
 /// Encodes a request. Each attempt gets the origin of the next write in the owner's session.
 pub(super) struct Probe {
-    encode: Box<dyn Fn(Origin, &mut BytesMut)>,
+    encode: Encode,
     session: u64,
 }
 
@@ -33,7 +35,7 @@ pub(super) fn all() -> BTreeMap<u8, String> {
 
 pub(super) fn rows(session: u64) -> Vec<Row<Probe>> {
     let (mut rows, names) = (Vec::new(), all());
-    let mut add = |need, encode: Box<dyn Fn(Origin, &mut BytesMut)>| {
+    let mut add = |need, encode: Encode| {
         let mut bytes = BytesMut::new();
         encode(Origin::NONE, &mut bytes);
         let kind = frame::decode(&mut bytes, u32::MAX).unwrap().unwrap().header.kind;
