@@ -248,7 +248,7 @@ fn ensemble_is_translated_with_its_myid_dynamic_file_and_java_options() {
     dir.run("config from-zookeeper zoo.cfg").expect(2, &["--sasl-users FILE"]);
     let translation = dir.translate(
         "from-zookeeper zoo.cfg --sasl-users users -- -Djute.maxbuffer=0xa00000 \
-         -Dzookeeper.sessionRequireClientSASLAuth=true",
+         -Dzookeeper.sessionRequireClientSASLAuth=true -Dzookeeper.fips-mode=false",
     );
     assert_settings(
         &translation,
@@ -266,6 +266,11 @@ fn ensemble_is_translated_with_its_myid_dynamic_file_and_java_options() {
     assert_settings(&dir.translate("from-zookeeper zoo.cfg --sasl-users users --myid 3"), "id=3");
     dir.run("config from-zookeeper zoo.cfg --sasl-users jaas").expect(1, &["cannot create"]);
     assert_eq!(fs::read_to_string(dir.0.path().join("jaas")).unwrap(), jaas);
+    let with_super = dir.translate(
+        "from-zookeeper zoo.cfg --sasl-users more-users -- \
+         -Dzookeeper.SASLAuthenticationProvider.superPassword=secret",
+    );
+    assert_note(&with_super, "action", "superUser");
 }
 
 #[test]

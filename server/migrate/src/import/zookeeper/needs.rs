@@ -65,10 +65,14 @@ impl Acls {
     pub(super) fn warnings(&self, limits: &Limits, is_authenticated: bool) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.restricted > 0 && !is_authenticated {
+            let first = match limits.lowest("zookeeper_anonymous") {
+                Some(1) => "",
+                _ => "set --zookeeper-anonymous on every node, and ",
+            };
             warnings.push(format!(
                 "ACLs restrict access to {}, but the cluster has no authentication, and its native \
-                 and admin ports ignore ACLs; set --zookeeper-anonymous on every node, and add an \
-                 administrator after the import: `holdfast user add NAME --role admin`",
+                 and admin ports ignore ACLs; {first}add an administrator after the import: \
+                 `holdfast user add NAME --role admin`",
                 counted(self.restricted, "znode")
             ));
         }

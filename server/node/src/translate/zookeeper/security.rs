@@ -144,6 +144,10 @@ pub(super) fn sasl(draft: &mut Draft<'_>) -> Result<Option<String>, TranslateErr
             list of schemes";
         draft.note(NoteKind::Weaker, "enforce.auth.enabled", text);
     }
+    // Users of DIGEST-MD5 turn this mode off, which restricts nothing.
+    if draft.is_on("fips-mode")? {
+        draft.note(NoteKind::Weaker, "fips-mode", "holdfast has no FIPS mode");
+    }
     let mut users = jaas_users(draft)?;
     if let Some(password) = draft.take("SASLAuthenticationProvider.superPassword") {
         users.retain(|(name, _)| name != "super");
@@ -155,6 +159,11 @@ pub(super) fn sasl(draft: &mut Draft<'_>) -> Result<Option<String>, TranslateErr
     }
     // In ZooKeeper, the user `super` passes only the `sasl` entries of ACLs.
     draft.set("zookeeper-sasl-superuser", superuser.as_deref().unwrap_or("none"));
+    if superuser.as_deref() != Some("super") && users.iter().any(|(name, _)| name == "super") {
+        let text = "the SASL user `super` no longer passes the `sasl` entries of other users; with \
+            --set zookeeper_sasl_superuser=super, it bypasses all ACLs";
+        draft.note(NoteKind::Action, "superUser", text);
+    }
     let line = |(name, password): &(String, String)| {
         let is_name = !name.is_empty() && !name.starts_with('#') && !name.contains([':', '\n']);
         if !is_name
