@@ -82,14 +82,22 @@ impl FromStr for SaslUsers {
     type Err = String;
 
     fn from_str(text: &str) -> Result<SaslUsers, String> {
-        let lines = (1..).zip(text.lines());
-        let lines = lines.filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
-        let users = lines.map(|(number, line): (u32, &str)| {
+        let mut users = BTreeMap::new();
+        for (number, line) in (1_u32..).zip(text.lines().map(str::trim_start)) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
             let user = line.split_once(':').filter(|it| !it.0.is_empty() && !it.1.is_empty());
-            let user = user.map(|(name, password)| (name.to_owned(), password.to_owned()));
-            user.ok_or_else(|| format!("line {number} is not of the form NAME:PASSWORD"))
-        });
-        users.collect::<Result<_, _>>().map(SaslUsers)
+            let (name, password) =
+                user.ok_or_else(|| format!("line {number} is not of the form NAME:PASSWORD"))?;
+            let earlier = users.insert(name.trim_end().to_owned(), password.to_owned());
+            if earlier.is_some_and(|earlier| earlier != password) {
+                return Err(format!(
+                    "line {number} gives an earlier name another password; remove one of the lines"
+                ));
+            }
+        }
+        Ok(SaslUsers(users))
     }
 }
 
@@ -143,8 +151,13 @@ impl Exchange {
             && response.get("qop").is_none_or(|protection| protection == b"auth")
             && response.get("authzid").is_none_or(|id| id == user.as_bytes());
         let password = users.0.get(user).filter(|_| is_expected)?;
+        // Spaces around a password in the file are usually layout, but may belong to it.
+        let spellings =
+            [password.as_str(), password.trim()].into_iter().filter(|it| !it.is_empty());
         // The RFC hashes texts as ISO 8859-1 if they fit, but some clients always use UTF-8.
-        [latin1_or_utf8, |text: &str| text.as_bytes().to_vec()].into_iter().find_map(|encode| {
+        let encodings = [latin1_or_utf8, |text: &str| text.as_bytes().to_vec()];
+        let mut attempts = spellings.flat_map(|it| encodings.map(|encode| (it, encode)));
+        attempts.find_map(|(password, encode)| {
             let proof = |method| response.proof((&encode(user), &encode(password)), method);
             let expected = proof("AUTHENTICATE")?;
             verify_slices_are_equal(expected.as_bytes(), response.get("response")?).ok()?;
@@ -226,7 +239,11 @@ mod tests {
 
     /// Runs an exchange for a client that uses `password` and sends the `extra` directives.
     fn log_in(password: &str, extra: &str) -> (Exchange, String, Step) {
-        let (mut exchange, users) = (Exchange::new(b"random"), "ann:s3:cret".parse().unwrap());
+        log_in_with("ann:s3:cret", password, extra)
+    }
+
+    fn log_in_with(file: &str, password: &str, extra: &str) -> (Exchange, String, Step) {
+        let (mut exchange, users) = (Exchange::new(b"random"), file.parse().unwrap());
         assert!(matches!(exchange.step(b"", &users), Step::Challenge(_)));
         let start = format!(
             r#"charset=utf-8,username="ann",realm="{REALM}",nonce="{}",nc=00000001,cnonce="a\"b",digest-uri="zookeeper/zk-sasl-md5"{extra}"#,
@@ -263,6 +280,27 @@ mod tests {
         assert_eq!(log_in("wrong", "").2, rejected);
         assert_eq!(log_in("s3:cret", r#",authzid="super""#).2, rejected);
         assert_eq!(log_in("s3:cret", ",qop=auth-conf").2, rejected);
+    }
+
+    /// Regression: such a file was accepted, but no login succeeded.
+    #[test]
+    fn spaces_around_a_name_or_password_need_not_be_sent() {
+        let succeeds = |file, password| {
+            matches!(log_in_with(file, password, "").2, Step::Checked { token: Some(_), .. })
+        };
+        for file in ["  ann:secret", "ann: secret", "ann:secret \t", "\t# a user\nann : secret"] {
+            assert!(succeeds(file, "secret"), "{file:?}");
+        }
+        assert!(succeeds("ann: secret ", " secret "), "the exact password stays valid");
+        assert!(!succeeds("ann:secret", " secret") && !succeeds("ann: ", ""));
+    }
+
+    /// Regression: the last password silently replaced the first.
+    #[test]
+    fn name_with_two_passwords_is_rejected() {
+        assert!("ann:a\nann:a".parse::<SaslUsers>().is_ok());
+        let error = "ann:a\nbob:b\nann:c".parse::<SaslUsers>().unwrap_err();
+        assert_eq!(error, "line 3 gives an earlier name another password; remove one of the lines");
     }
 
     #[test]
