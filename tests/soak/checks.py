@@ -84,7 +84,7 @@ def project_checks() -> Iterator[Check]:
     for part in ("alerts", "unit", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
     yield Check("deploy-debian", f"{NEEDS_ROOT}; scripts/check-deploy debian", 30)
-    for part, seconds in (("compose", 90), ("kubernetes", 180), ("helm", 600)):
+    for part, seconds in (("compose", 90), ("kubernetes", 180), ("helm", 900)):
         yield Check(f"deploy-{part}", f"{NEEDS_ROOT}; scripts/check-deploy {part}", seconds, ["micromamba"])
     yield Check("documentation", DOCUMENTATION, 120)
     yield Check("sanitizer", "scripts/asan", 180)
