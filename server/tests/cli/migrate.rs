@@ -105,12 +105,15 @@ fn revision_continues_after_a_live_switch_and_follows_the_clock_otherwise() {
         node.run(&["put", "city", "Ulm"]).expect(0, &[]);
         describe(node, "city")[2].as_u64().unwrap()
     };
-    let target = Node::start();
+    let (target, first) = (Node::start(), write(&source));
     let mut import = follow(&target, address);
     let last = (0..20).map(|_| write(&source)).max().unwrap();
     import.signal(Signal::USR1);
     assert!(import.wait().success(), "{}", import.read_stderr());
     assert!((last + 1..last + 1_000).contains(&write(&target)));
+    // Fencing tokens do not restart at 1.
+    let lock = target.run(&["lock", "job", "--", "sh", "-c", "echo $HOLDFAST_FENCE"]);
+    assert!(lock.expect(0, &[]).text().trim().parse::<u64>().unwrap() > first);
 
     let file = ["import", "etcd", SNAPSHOT, "--without-users"];
     for (command, flags, expected) in [
