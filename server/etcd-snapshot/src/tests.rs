@@ -167,6 +167,13 @@ async fn export_matches_golden_bytes() {
     assert!(file == corpus_file("export"));
 }
 
+/// That release did not record what an export omits.
+#[test]
+fn export_of_release_0_1_3_has_the_same_contents() {
+    let [old, new] = ["export-0.1.3", "export"].map(|name| read(&corpus_file(name)).unwrap());
+    assert_eq!((old.changes, old.revision, old.leases), (new.changes, new.revision, new.leases));
+}
+
 /// `docs/internals/etcd-snapshot.md` lists the commands that produced the file.
 #[test]
 fn snapshot_of_a_real_etcd_is_read() {
