@@ -134,12 +134,12 @@ fn without_a_command_the_lock_is_released_when_stdout_is_closed() {
     assert!(script.text().starts_with("has "), "{script:?}");
 }
 
-/// Regression test: `holdfast lock job ./job.sh` acquired two locks, without pointing out the
+/// Regression test: `holdfast lock job job.sh` acquired two locks, without pointing out the
 /// missing `--`.
 #[test]
 fn missing_double_dash_is_pointed_out() {
     let node = Node::start();
-    let mut lock = node.client(&["lock", "job", "./job.sh"]);
+    let mut lock = node.client(&["lock", "job", "job.sh"]);
     let mut lock = Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()));
     lock.read_until(|_| true);
     lock.signal(Signal::TERM);
