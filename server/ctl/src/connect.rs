@@ -23,6 +23,8 @@ mod target;
 pub use leading_options::move_leading_options;
 pub use target::Target;
 
+pub use crate::escape::escaped;
+
 const ENDPOINTS_HELP: &str = "Client addresses or URLs of cluster nodes; one is enough [env: \
     HOLDFAST_ENDPOINTS] [default: 127.0.0.1:7400]";
 
@@ -250,23 +252,6 @@ pub fn bytes_of(argument: OsString) -> Bytes {
     Bytes::from(argument.into_vec())
 }
 
-/// Formats bytes for display on one line, escaping control characters and invalid UTF-8.
-pub fn escaped(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
-                '"' | '\'' => text.push(letter),
-                _ => text.extend(letter.escape_debug()),
-            }
-        }
-        for byte in chunk.invalid() {
-            text.extend(byte.escape_ascii().map(char::from));
-        }
-    }
-    text
-}
-
 /// Runs a command's future to completion.
 ///
 /// The runtime uses the current thread. The kernel sends a child process its parent-death signal
@@ -300,12 +285,5 @@ mod tests {
         };
         assert!(is_default(&["holdfast"]));
         assert!(!is_default(&["holdfast", "--timeout", "5s"]));
-    }
-
-    #[test]
-    fn control_characters_and_invalid_utf8_are_escaped() {
-        assert_eq!(escaped(b"a\x1b[2J\n"), "a\\u{1b}[2J\\n");
-        assert_eq!(escaped("größe".as_bytes()), "größe");
-        assert_eq!(escaped(b"{\"a\": '\xff\\'}"), r#"{"a": '\xff\\'}"#);
     }
 }

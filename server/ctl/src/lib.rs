@@ -14,6 +14,7 @@ pub mod count;
 pub mod date;
 pub mod del;
 pub mod elect;
+mod escape;
 pub mod events;
 pub mod exec;
 pub mod get;

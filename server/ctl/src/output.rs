@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
-use crate::connect::escaped;
+use crate::escape::escaped;
 use crate::outcome::Failure;
 use crate::table::Table;
 

@@ -4,7 +4,7 @@ use protocol::Item;
 use support::json::Values;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-use crate::connect::escaped;
+use crate::escape::escaped;
 
 /// The maximum display width of a key or value cell.
 const CELL_WIDTH_MAX: usize = 60;
