@@ -119,7 +119,7 @@ def require_refused(changes: str, error: str) -> None:
 
 
 def voters(cluster: Cluster) -> list[int]:
-    return sorted(node["node"] for node in cluster.status() if node.get("role") in ("leader", "agent"))
+    return sorted(node["node"] for node in cluster.status() if node.get("role") in ("leader", "follower"))
 
 
 def cluster_id(cluster: Cluster) -> str:
