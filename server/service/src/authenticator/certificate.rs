@@ -89,9 +89,9 @@ impl CertificateRule {
     /// Returns the default rule of a cluster: [`Unified`](CertificateRule::Unified) if the
     /// incarnations of all initial members are [marked](CertificateRule::mark) with it. Every member
     /// knows the initial membership, and it never changes.
-    pub fn of_cluster(founding: &InitialMembership) -> CertificateRule {
+    pub fn of_cluster(initial: &InitialMembership) -> CertificateRule {
         let is_marked = |member: &Member| member.incarnation & MARK_BITS == UNIFIED_MARK;
-        let is_unified = founding.members().iter().all(is_marked);
+        let is_unified = initial.members().iter().all(is_marked);
         if is_unified { CertificateRule::Unified } else { CertificateRule::PerPort }
     }
 

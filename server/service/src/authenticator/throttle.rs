@@ -10,7 +10,8 @@
 //! | any other, before four failures | checked, one at a time |
 //! | any other, after four failures | checked, one at a time, up to 500 ms after the last failure |
 //!
-//! A success does not reset the count, or a guesser would profit from its neighbors' logins.
+//! A success does not reset the count. Otherwise a valid login would end the throttling of an
+//! attacker on the same address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

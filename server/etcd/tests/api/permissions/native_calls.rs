@@ -181,7 +181,7 @@ pub(super) fn ask(target: &Target<'_>, actor: &Actor, probe: &Probe) -> Answer {
     let Ok(Response::Error(error)) = Response::decode(reply.header.kind, reply.body) else {
         return Answer::Served;
     };
-    // Only the leader takes these requests. A follower names it, whoever the client is.
+    // Only the leader serves these requests. A follower redirects every client to it.
     let is_referral = error.code == ErrorCode::NotLeader && !target.is_cut_off;
     if [ErrorCode::Unauthenticated, ErrorCode::PermissionDenied].contains(&error.code) {
         Answer::Refused
