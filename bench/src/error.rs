@@ -50,7 +50,7 @@ pub enum Error {
         /// The path of the history file.
         path: PathBuf,
         /// The parse error.
-        source: tests::history::HistoryError,
+        source: checker::history::HistoryError,
     },
     /// The report could not be written to stdout.
     #[error("standard output: {0}")]

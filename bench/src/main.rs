@@ -22,11 +22,11 @@ use bench::load::checker::{CheckResult, check_history};
 use bench::load::run::run;
 use bench::load::scenarios::dataset::{self, Action};
 use bench::load::scenarios::{bad_clients, fanout, sessions, steady, watchers};
+use checker::Verdict;
 use clap::Parser;
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
-use tests::check::Verdict;
 
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;

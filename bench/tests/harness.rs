@@ -18,10 +18,7 @@ struct Workdir(TempDir);
 
 impl Workdir {
     fn new() -> Workdir {
-        let workdir = Workdir(
-            tempfile::tempdir_in(tests::cluster::clusters_dir())
-                .expect("the directory is writable"),
-        );
+        let workdir = Workdir(kit::scratch::dir());
         fs::create_dir(workdir.path("disk")).expect("the directory is writable");
         workdir
     }

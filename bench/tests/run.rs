@@ -16,13 +16,13 @@ use bench::load::data::key;
 use bench::load::scenarios::dataset::{Action, DatasetReport};
 use bench::report::Report;
 use bytes::{Bytes, BytesMut};
+use checker::Verdict;
 use clap::Parser;
 use parking_lot::Mutex;
 use protocol::{
     DiskStatus, Expect, HANDSHAKE_BODY_BYTES_MAX, Hello, Item, LeaderHint, Limits, NodeStatus,
     RangeItem, Request, Response, Role, Welcome, frame,
 };
-use tests::check::Verdict;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

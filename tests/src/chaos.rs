@@ -7,10 +7,10 @@
 //!
 //! - [`run`]: the main loop and its coverage thresholds;
 //! - [`nemesis`], [`fault`]: fault injection; [`hosts`]: the per-node setup that faults need;
-//! - [`network`], [`strace`], [`wall_clock`]: wrappers for the system tools;
+//! - [`strace`], [`wall_clock`]: wrappers for the system tools;
 //! - [`locks`]: the lock workload (the key workload is in [`crate::workload`]);
 //! - [`power`]: a separate run that cuts the power of the nodes' disks;
-//! - [`journal`]: diagnostics of a failed run; [`sandbox`]: isolation and cleanup.
+//! - [`journal`]: diagnostics of a failed run.
 //!
 //! Runs use real time and real scheduling, so a seed reproduces the faults but not the history.
 
@@ -19,9 +19,7 @@ pub mod hosts;
 pub mod journal;
 pub mod locks;
 pub mod nemesis;
-pub mod network;
 pub mod power;
 pub mod run;
-pub mod sandbox;
 pub mod strace;
 pub mod wall_clock;

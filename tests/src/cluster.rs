@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use client::{Client, ClientOptions};
+use kit::cluster::Site;
 use protocol::{NodeStatus, Role};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -26,28 +27,6 @@ pub const POLL: Duration = Duration::from_millis(5);
 
 const CLIENT_PORT: u64 = 7400;
 const PEER_PORT: u64 = 7410;
-
-/// The environment in which a cluster's nodes run: their addresses, launch commands, extra flags
-/// and data directories.
-pub trait Site: Send + Sync {
-    /// The IP address of a node.
-    fn address(&self, id: u64) -> Ipv4Addr;
-
-    /// The command that runs `program` on a node's host. The caller appends the arguments.
-    fn command(&self, _id: u64, program: &Path) -> Command {
-        Command::new(program)
-    }
-
-    /// Flags for this node in addition to the cluster-wide flags.
-    fn flags(&self, _id: u64) -> &[&str] {
-        &[]
-    }
-
-    /// A node's data directory, if it differs from the default.
-    fn data(&self, _id: u64) -> Option<PathBuf> {
-        None
-    }
-}
 
 /// Runs all nodes on one loopback address.
 struct Loopback(Ipv4Addr);
@@ -105,7 +84,7 @@ impl Cluster {
         count: u64,
         flags: &[&str],
     ) -> Cluster {
-        let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
+        let dir = kit::scratch::dir();
         Cluster {
             program: program.into(),
             site,
@@ -386,13 +365,6 @@ impl Cluster {
     pub fn data_bytes(&self, id: u64) -> io::Result<u64> {
         bytes_below(&self.data(id))
     }
-}
-
-/// The parent directory of all cluster data, which is on a real disk.
-pub fn clusters_dir() -> PathBuf {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clusters");
-    fs::create_dir_all(&dir).expect("the build directory is writable");
-    dir
 }
 
 impl Drop for Cluster {

@@ -4,13 +4,10 @@
 #![forbid(unsafe_code)]
 
 pub mod chaos;
-pub mod check;
 pub mod cluster;
-pub mod history;
 #[cfg(test)]
 mod layers;
 #[cfg(test)]
 mod packages;
 pub mod sim;
-pub mod small_disk;
 pub mod workload;

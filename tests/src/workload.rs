@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use checker::history::{Op, Outcome, Record, Reply};
 use client::{Client, ClientOptions, Error};
 use parking_lot::Mutex;
 use protocol::{Certainty, Expect};
 use tokio::task::JoinSet;
 
 use crate::cluster::WAIT_TIMEOUT;
-use crate::history::{Op, Outcome, Record, Reply};
 use crate::sim::random::Random;
 
 /// Parameters of the workload.

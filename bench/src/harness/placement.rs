@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use tests::cluster::Site;
+use kit::cluster::Site;
 
 use super::sandbox::{Sandbox, free_addresses};
 use crate::error::Error;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::PathBuf;
 
-use tests::check::{Verdict, linearizable, lock};
-use tests::history::{self, Op, Record};
+use checker::history::{self, Op, Record};
+use checker::{Verdict, linearizable, lock};
 
 use crate::error::Error;
 

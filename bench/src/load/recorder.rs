@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ::tests::history::{Op, Outcome, Record, Reply};
+use checker::history::{Op, Outcome, Record, Reply};
 use parking_lot::Mutex;
 
 use crate::error::{Error, Failure};
@@ -146,7 +146,7 @@ mod tests {
         recorder.complete(first, completion(Err(Failure::lost("disconnected", "gone"))));
         file.finish().unwrap();
         let text = std::fs::read_to_string(&path).unwrap();
-        let records = ::tests::history::read(text.as_bytes()).unwrap();
+        let records = checker::history::read(text.as_bytes()).unwrap();
         assert_eq!((records[0].client, records[0].seq, records[0].node), (13, 2, Some(2)));
         assert_eq!(records[1].op, Op::Put { value: "13-1".to_owned() });
         assert_eq!(records[1].outcome, Outcome::Unknown);

@@ -6,7 +6,12 @@
 #![forbid(unsafe_code)]
 
 mod capability;
+pub mod cluster;
 pub mod disk;
+pub mod namespaces;
+pub mod network;
+pub mod scratch;
+pub mod small_disk;
 pub mod terminal;
 pub mod tool;
 

@@ -26,3 +26,8 @@ pub fn run(command: &mut Command) -> Result<(), String> {
         Err(error) => Err(describe(&error)),
     }
 }
+
+/// Runs a tool with whitespace-separated `arguments`.
+pub fn tool(program: &str, arguments: &str) -> Result<(), String> {
+    run(Command::new(program).args(arguments.split_whitespace()))
+}

@@ -12,10 +12,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use kit::{Capability, require};
+use kit::{Capability, namespaces, require};
 use tests::chaos::journal::Journal;
+use tests::chaos::power;
 use tests::chaos::run::{Options, run};
-use tests::chaos::{power, sandbox};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Injects faults into a cluster of real processes and checks the client history. On failure,
@@ -74,11 +74,11 @@ fn run_in_sandbox(
     needs: &[Capability],
     test: impl Future<Output = Result<String, String>>,
 ) -> ExitCode {
-    if !sandbox::is_inside() {
+    if !namespaces::is_inside() {
         if !(require(Capability::Namespaces) && needs.iter().copied().all(require)) {
             return ExitCode::from(SKIPPED);
         }
-        print_line(&format!("FAILED: {}", sandbox::enter()));
+        print_line(&format!("FAILED: {}", namespaces::enter()));
         return ExitCode::FAILURE;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::network::{CLIENTS, Host, Link};
+use kit::network::{CLIENTS, Host, Link};
+
 use crate::sim::random::Random;
 
 /// A fault type. For most faults the seed chooses the target node, which is the leader at least

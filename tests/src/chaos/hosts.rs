@@ -11,13 +11,13 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kit::cluster::Site;
+use kit::network;
+use kit::small_disk::SmallDisk;
 use kit::{Capability, require};
 use tempfile::TempDir;
 
-use super::network;
 use super::wall_clock::WallClock;
-use crate::cluster::{Site, clusters_dir};
-use crate::small_disk::SmallDisk;
 
 /// The id of the node whose data is on a small disk that a fault can fill.
 pub const SMALL_DISK: u64 = 1;
@@ -45,7 +45,7 @@ impl Hosts {
     /// Probes for `faketime`, `strace` and a mountable small disk, and reports which faults are
     /// skipped because one of them is missing.
     pub fn new() -> Hosts {
-        let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
+        let dir = kit::scratch::dir();
         let clock = require(Capability::Program("faketime")).then(|| WallClock::new(dir.path()));
         let has_tracer = require(Capability::Strace);
         Hosts { _dir: dir, disk: SmallDisk::mount(DISK_BYTES), has_tracer, clock }

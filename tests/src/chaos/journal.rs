@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use checker::history::Record;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::history::Record;
 use crate::workload::History;
 
 /// Number of lines printed from the end of each node's log.

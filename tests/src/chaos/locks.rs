@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use checker::history::{Op, Outcome, Record, Reply};
 use client::{Client, Error, Session, Wait};
 use protocol::{Certainty, LockMode};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::history::{Op, Outcome, Record, Reply};
 use crate::workload::History;
 
 const LOCKS: u64 = 2;

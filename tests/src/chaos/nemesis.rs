@@ -9,12 +9,12 @@ use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kit::network::{Host, Network};
 use rustix::process::Signal;
 
 use super::fault::Fault;
 use super::hosts::{Hosts, SKEWED_CLOCK, SMALL_DISK, TRACED};
 use super::journal::Journal;
-use super::network::{Host, Network};
 use super::strace::{Injection, Tracer};
 use crate::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use crate::sim::random::Random;

@@ -15,14 +15,15 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use kit::Capability;
+use kit::cluster::Site;
 use kit::disk::{Disk, FileSystem, Loss};
+use kit::tool::tool;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::ledger::Ledger;
-use super::sandbox::tool;
-use crate::cluster::{Cluster, POLL, Site, WAIT_TIMEOUT, clusters_dir};
+use crate::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use crate::sim::random::Random;
 
 mod ledger;
@@ -104,7 +105,7 @@ impl fmt::Display for Report {
 /// Requires: this process runs in private namespaces, inside a Tokio runtime.
 pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
     tool("ip", "link set lo up")?;
-    let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
+    let dir = kit::scratch::dir();
     let count = usize::try_from(options.nodes).expect("there are at most nine nodes");
     let disks = Disk::mount_all(dir.path(), count, options.file_system(), DISK_SERVER);
     let disks = disks.map_err(disk_error)?;

@@ -7,7 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use checker::history::{Outcome, Record, Reply};
+use checker::{Verdict, linearizable, lock};
 use client::Client;
+use kit::network::Network;
 use tokio::time::Instant;
 
 use super::fault::Fault;
@@ -15,10 +18,7 @@ use super::hosts::Hosts;
 use super::journal::Journal;
 use super::locks::Locks;
 use super::nemesis::Nemesis;
-use super::network::Network;
-use crate::check::{Verdict, linearizable, lock};
 use crate::cluster::{Cluster, WAIT_TIMEOUT};
-use crate::history::{Outcome, Record, Reply};
 use crate::sim::random::Random;
 use crate::workload::{Finished, Workload};
 

@@ -62,6 +62,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "server/migrate", "server/znode",
     ]),
 
+    ("tests/checker", &["protocol"]),
     ("tests/kit", &[]),
 ];
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use checker::history::{Op, Outcome, Record, Reply};
+use checker::{Verdict, linearizable, lock};
+
 use super::ledger::Ledger;
 use super::monotonic_checker::MonotonicChecker;
 use super::profile::OpKind;
 use super::watch_checker::WatchChecker;
-use crate::check::{Verdict, linearizable, lock};
-use crate::history::{Op, Outcome, Record, Reply};
 
 /// An in-flight request.
 #[derive(Clone)]

@@ -4,8 +4,9 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::sync::Arc;
 
+use kit::cluster::Site;
 use serde_json::{Value, json};
-use tests::cluster::{Cluster, POLL, Site, WAIT_TIMEOUT, own_address};
+use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT, own_address};
 
 use super::{PROGRAM, run};
 

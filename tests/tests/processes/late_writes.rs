@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kit::small_disk::SmallDisk;
 use kit::{Capability, require};
 use tests::chaos::strace::{Injection, Tracer};
 use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
-use tests::small_disk::SmallDisk;
 use tokio::net::TcpStream;
 
 use super::{PROGRAM, run};

@@ -5,10 +5,10 @@ extern crate client as holdfast_client;
 
 use std::time::Duration;
 
+use checker::history::Record;
+use checker::linearizable;
 use parking_lot::Mutex;
-use tests::check::linearizable;
 use tests::cluster::{Cluster, WAIT_TIMEOUT};
-use tests::history::Record;
 use tests::workload::{Running, Workload};
 
 mod backup;

@@ -22,7 +22,7 @@ fn golden(name: &str) -> PathBuf {
 #[test]
 fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     run(async {
-        let data = tempfile::tempdir_in(tests::cluster::clusters_dir()).unwrap();
+        let data = kit::scratch::dir();
         let mut tar = Command::new("tar");
         // The archive names each node's directory by its id alone, so add the `node-` prefix that
         // the test cluster expects.

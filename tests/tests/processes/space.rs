@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::Client;
+use kit::small_disk::SmallDisk;
 use protocol::ErrorCode;
 use tests::cluster::Cluster;
-use tests::small_disk::SmallDisk;
 
 use super::{PROGRAM, limits, run};
 

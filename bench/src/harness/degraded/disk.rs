@@ -39,7 +39,7 @@ impl Disk {
 
     /// Takes all free space.
     pub(super) fn fill(&self) -> Result<(), Error> {
-        ::tests::small_disk::fill(&self.path().join(FILLER)).map_err(Error::file(self.path()))
+        kit::small_disk::fill(&self.path().join(FILLER)).map_err(Error::file(self.path()))
     }
 
     /// Returns the space that [`Disk::fill`] took, if any.

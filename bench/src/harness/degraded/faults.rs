@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use kit::network::address;
 use rustix::process::{Pid, Signal, kill_process};
-use tests::chaos::network::address;
 
 use super::clients::Clients;
 use super::condition::{DiskFault, Fault, NetworkFault, Victim};

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tests::chaos::network::{self, Network};
-use tests::cluster::Site;
+use kit::cluster::Site;
+use kit::network::{self, Network};
 
 use super::clients::{Api, Clients};
 use super::companion::Companion;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use checker::history::{Op, Reply};
 use protocol::{Consistency, Expect, KeyRange, OperationResult, Origin, Request, Response};
-use tests::history::{Op, Reply};
 
 use crate::error::Failure;
 use crate::load::counters::Meter;

@@ -7,8 +7,8 @@
 //! which releases all its locks, and opens a new one.
 
 use bytes::Bytes;
+use checker::history::{Op, Reply};
 use protocol::{ErrorCode, LockMode, Origin, Request, Response, SESSION_TTL_MS_DEFAULT, Wait};
-use tests::history::{Op, Reply};
 
 use crate::error::Failure;
 use crate::load::counters::Meter;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use checker::history::{Op, Reply};
 use protocol::{Origin, Request, Response};
-use tests::history::{Op, Reply};
 
 use crate::error::{Error, Failure};
 use crate::load::data::{Values, key};

@@ -4,6 +4,7 @@ use std::iter;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use checker::history::Op;
 use client::core::{Call, Micros, Target};
 use protocol::{Condition, Consistency, KeyRange, Lifetime, LockMode, Operation, Origin, Request};
 use raft::NodeId;
@@ -11,7 +12,6 @@ use raft::NodeId;
 use super::names::{BALLAST_KEYS, SEQUENTIAL_PREFIX, ballast, key_of, lock_of};
 use super::worker::{InFlight, RequestKind, Session};
 use super::{Client, ClientPhase};
-use crate::history::Op;
 use crate::sim::context::Context;
 use crate::sim::node::address_of;
 use crate::sim::profile::OpKind;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::iter;
 
 use bytes::Bytes;
+use checker::history::{Op, Reply};
 use client::Error;
 use client::core::{SessionKey, Ticket};
 use protocol::{
@@ -12,7 +13,6 @@ use protocol::{
 };
 
 use super::names::{SEQUENTIAL_PREFIX, key_of};
-use crate::history::{Op, Reply};
 use crate::sim::context::Context;
 use crate::sim::ledger::LedgerRequest;
 use crate::sim::profile::{OpKind, Plan};

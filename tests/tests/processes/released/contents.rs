@@ -13,7 +13,7 @@ use client::{
 };
 use protocol::{Request, Response};
 use serde::Deserialize;
-use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT, clusters_dir};
+use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 
 use super::golden;
 use crate::{PROGRAM, run};
@@ -75,7 +75,7 @@ fn backup_of_2b420b19_restores_keys_expiry_times_and_users() {
 fn check_data_directories(commit: &str) {
     run(async {
         let contents = Contents::read(commit);
-        let data = tempfile::tempdir_in(clusters_dir()).unwrap();
+        let data = kit::scratch::dir();
         let mut tar = Command::new("tar");
         tar.args(["--transform", "s,^,node-,", "-xJf"]).arg(golden(commit).join("data.tar.xz"));
         assert!(tar.arg("-C").arg(data.path()).status().unwrap().success(), "is `xz` installed?");

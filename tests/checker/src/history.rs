@@ -1,7 +1,7 @@
 //! Histories of client requests and responses, stored as one JSON object per line.
 //!
 //! `holdfast-bench --history`, the simulator and the process tests write histories, and the
-//! checkers in [`crate::check`] verify them. A line has `client` (one request at a time), `seq`,
+//! checkers of this crate verify them. A line has `client` (one request at a time), `seq`,
 //! `op`, `key`, `args`, `call_ns`, `return_ns` (one monotonic clock for all clients; absent when
 //! unknown), `outcome` (`ok`; `fail`: certainly not executed; `unknown`), `result`, `revision`,
 //! `node` and `error`. Values are unique strings, so a value identifies the operation that wrote

@@ -1,10 +1,15 @@
-//! History checkers, one per property. They treat the cluster as a black box and see only client
-//! requests and responses.
+//! Client histories, and one checker per property. The checkers treat the cluster as a black box and
+//! see only client requests and responses.
 
+#![forbid(unsafe_code)]
+
+pub mod history;
 pub mod linearizable;
 pub mod lock;
 
 mod revision;
+#[cfg(test)]
+mod tests;
 mod wgl;
 
 /// The result of checking a history.

@@ -14,9 +14,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 
-use kit::tool::run;
-
-use super::sandbox::tool;
+use crate::tool::{run, tool};
 
 /// A host number. Each node runs on the host whose number equals its node id.
 pub type Host = u64;

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use protocol::LockMode;
-use tests::check::linearizable::{self, Options};
-use tests::check::{Verdict, lock};
-use tests::history::{Op, Outcome, Record, Reply};
+
+use crate::history::{Op, Outcome, Record, Reply};
+use crate::linearizable::{self, Options};
+use crate::{Verdict, lock};
 
 /// One operation of client `client` on key "k", called at `call`.
 fn record(client: u64, call: u64, op: Op, outcome: Outcome) -> Record {

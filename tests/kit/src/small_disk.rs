@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kit::tool::run;
-use kit::{Capability, require};
 use rustix::fs::{FallocateFlags, fallocate, major, minor};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use crate::cluster::clusters_dir;
+use crate::capability::{Capability, require};
+use crate::scratch;
+use crate::tool::run;
 
 const BLOCK_BYTES: u64 = 4096;
 
@@ -29,7 +29,7 @@ impl SmallDisk {
         if !(require(Capability::LoopDevices) && require(Capability::Program("mkfs.ext4"))) {
             return None;
         }
-        let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
+        let dir = scratch::dir();
         let mut disk = SmallDisk { dir, is_mounted: false };
         let image = disk.dir.path().join("image");
         File::create(&image).and_then(|file| file.set_len(bytes)).expect("the disk has free space");

@@ -1,4 +1,4 @@
-//! Runs the whole test in private network, mount and PID namespaces.
+//! Runs the whole program in private network, mount and PID namespaces.
 //!
 //! The run is invisible to the rest of the machine and leaves nothing behind, however it exits: the
 //! kernel kills all processes of a PID namespace when its PID 1 exits, and removes mounts and
@@ -8,7 +8,7 @@ use std::env;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use kit::tool::{NAMESPACES, run};
+use crate::tool::NAMESPACES;
 
 /// Environment variable that is set for the process inside the namespaces.
 const INSIDE: &str = "HOLDFAST_CHAOS_INSIDE";
@@ -28,9 +28,4 @@ pub fn enter() -> String {
     let mut command = Command::new("unshare");
     command.args(NAMESPACES).arg(program).args(env::args_os().skip(1)).env(INSIDE, "yes");
     format!("unshare: {}", command.exec())
-}
-
-/// Runs a tool with whitespace-separated `arguments`.
-pub(super) fn tool(program: &str, arguments: &str) -> Result<(), String> {
-    run(Command::new(program).args(arguments.split_whitespace()))
 }
