@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use crate::capability::{Capability, require};
+use crate::cluster::Site;
 use crate::scratch;
 use crate::tool::run;
 
@@ -68,6 +69,13 @@ impl SmallDisk {
 
     fn filler(&self) -> PathBuf {
         self.path().join("filler")
+    }
+}
+
+/// Keeps the data of all nodes on this disk.
+impl Site for SmallDisk {
+    fn data(&self, id: u64) -> Option<PathBuf> {
+        Some(self.path().join(id.to_string()))
     }
 }
 

@@ -31,3 +31,16 @@ pub fn run(command: &mut Command) -> Result<(), String> {
 pub fn tool(program: &str, arguments: &str) -> Result<(), String> {
     run(Command::new(program).args(arguments.split_whitespace()))
 }
+
+/// Keeps `command` from inheriting holdfast's and etcd's environment variables, which would change
+/// its settings unnoticed. Variables that were set on `command` itself stay.
+pub fn clear_settings(command: &mut Command) -> &mut Command {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        let is_setting = text.starts_with("HOLDFAST_") || text.starts_with("ETCD_");
+        if is_setting && command.get_envs().all(|(own, _)| own != name) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
