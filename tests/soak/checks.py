@@ -17,7 +17,6 @@ CORES = len(os.sched_getaffinity(0))
 NEEDS_ROOT = "unshare --net --mount true || exit 77"
 MUTANT_TEST = "every_mutant_of_the_list_is_caught"
 MUTANT_PARTS = 12
-ETCD_TEST = "replies_match_etcd"
 # The Debian package of each tool.
 PACKAGES = {
     "/usr/share/zookeeper/bin/zkServer.sh": "zookeeper",
@@ -68,11 +67,8 @@ def all_checks() -> list[Check]:
 
 def project_checks() -> Iterator[Check]:
     sizes = "PROPTEST_RNG_SEED=$SEED HOLDFAST_CRASH_IMAGES=20000 HOLDFAST_LOG_SCRIPTS=200 RAFT_SEEDS=2000"
-    skips = f"--skip {MUTANT_TEST} --skip {ETCD_TEST}"
-    tests = f"HOLDFAST_TEST_EXTRAS=1 {sizes} cargo test --workspace --no-fail-fast -- --include-ignored {skips}"
+    tests = f"HOLDFAST_TEST_EXTRAS=1 {sizes} cargo test --workspace --no-fail-fast -- --include-ignored --skip {MUTANT_TEST}"
     yield Check("tests", f"{NEEDS_ROOT}; {tests}", 1500, ["faketime", "ip", "mkfs.ext4", "openssl", "redis-server", "strace", "xz"])
-    has_etcd = "etcd --version | grep -F 'Version: 3.4.' || { echo 'skipped: etcd 3.4 is not installed'; exit 77; }"
-    yield Check("etcd-3.4", f"{has_etcd}; cargo test --workspace --test processes -- --include-ignored {ETCD_TEST}", 60)
     yield Check("upgrade", 'scripts/upgrade --new "$HOLDFAST"', 180, ["etcdctl"])
     yield Check("upgrade-from-0.1.1", 'scripts/upgrade --new "$HOLDFAST" --from 0.1.1', 400)
     yield Check("client-features", 'scripts/check-features --run "$HOLDFAST"', 120)

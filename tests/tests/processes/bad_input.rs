@@ -44,11 +44,20 @@ fn hello() -> BytesMut {
     bytes
 }
 
+/// Other connections stall inside a frame meanwhile, which must delay no client either.
 #[test]
 fn garbage_on_both_ports_closes_that_connection_and_nothing_else() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
+        let half = hello();
+        let _stalled: Vec<TcpStream> = (0..50)
+            .map(|at| {
+                let mut stream = TcpStream::connect(cluster.endpoint(at % 3 + 1)).unwrap();
+                stream.write_all(&half[..half.len() / 2]).unwrap();
+                stream
+            })
+            .collect();
         let garbage: Vec<Vec<u8>> = vec![
             b"GET / HTTP/1.1\r\n\r\n".to_vec(),
             vec![0xff; 100_000],
@@ -69,24 +78,6 @@ fn garbage_on_both_ports_closes_that_connection_and_nothing_else() {
         for id in cluster.ids() {
             assert!(cluster.stop(id).success(), "{}", cluster.log(id));
         }
-    });
-}
-
-#[test]
-fn partial_frames_do_not_delay_other_clients() {
-    run(async {
-        let cluster = three_nodes();
-        let load = loaded(&cluster).await;
-        let half = hello();
-        let _open: Vec<TcpStream> = (0..50)
-            .map(|at| {
-                let mut stream = TcpStream::connect(cluster.endpoint(at % 3 + 1)).unwrap();
-                stream.write_all(&half[..half.len() / 2]).unwrap();
-                stream
-            })
-            .collect();
-        load.progress(300, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
     });
 }
 

@@ -7,46 +7,21 @@ use tests::cluster::WAIT_TIMEOUT;
 use super::{check_history, loaded, run, three_nodes};
 
 #[test]
-fn leader_crash_loses_no_acknowledged_write() {
+fn killing_a_follower_the_leader_or_all_nodes_loses_no_acknowledged_write() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        load.progress(500, WAIT_TIMEOUT).await;
-        cluster.start_node(leader);
-        load.progress(500, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
-        cluster.converged().await;
-    });
-}
-
-#[test]
-fn killed_follower_does_not_block_writes_and_catches_up() {
-    run(async {
-        let mut cluster = three_nodes();
-        let load = loaded(&cluster).await;
-        let leader = cluster.leader().await;
-        let follower = leader % 3 + 1;
-        cluster.kill(follower);
-        load.progress(500, WAIT_TIMEOUT).await;
-        cluster.start_node(follower);
-        load.progress(500, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
-        cluster.converged().await;
-    });
-}
-
-#[test]
-fn killing_all_nodes_loses_no_acknowledged_write() {
-    run(async {
-        let mut cluster = three_nodes();
-        let load = loaded(&cluster).await;
+        for is_leader in [false, true] {
+            let leader = cluster.leader().await;
+            let victim = if is_leader { leader } else { leader % 3 + 1 };
+            cluster.kill(victim);
+            load.progress(500, WAIT_TIMEOUT).await;
+            cluster.start_node(victim);
+            load.progress(500, WAIT_TIMEOUT).await;
+        }
         for _ in 0..3 {
             cluster.kill_all();
-            for id in cluster.ids() {
-                cluster.start_node(id);
-            }
+            cluster.start_all();
             load.progress(300, WAIT_TIMEOUT).await;
         }
         check_history(&load.finish().await);

@@ -95,6 +95,7 @@ fn locks_and_keep_alives_work_through_a_follower() {
         // Wait for longer than the TTL, so that the sessions depend on forwarded keep-alives.
         let timed_out = waiter.lock("job", Wait::Millis(2_500)).await.unwrap();
         assert!(timed_out.is_none() && !held.is_lost());
+        assert_eq!(client.lock_state("job").await.unwrap().waiters, 0);
         let token = held.token();
         let (next, released) = tokio::join!(waiter.lock("job", Wait::Forever), held.release());
         released.unwrap();

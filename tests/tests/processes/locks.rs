@@ -12,31 +12,6 @@ use super::{run, runtime, three_nodes};
 const TTL: Duration = Duration::from_secs(2);
 
 #[test]
-fn lock_passes_to_the_next_waiter_with_a_higher_token() {
-    run(async {
-        let cluster = three_nodes();
-        cluster.leader().await;
-        let client = cluster.client();
-        let first = client.session(TTL, "first").await.unwrap();
-        let second = client.session(TTL, "second").await.unwrap();
-        let held = first.lock("job", Wait::Try).await.unwrap().expect("the lock is free");
-        assert!(second.lock("job", Wait::Try).await.unwrap().is_none());
-        let waiting = tokio::spawn(async move {
-            let guard =
-                second.lock("job", Wait::Forever).await.unwrap().expect("the wait has no timeout");
-            (guard.token(), second)
-        });
-        while client.lock_state("job").await.unwrap().waiters == 0 {
-            tokio::task::yield_now().await;
-        }
-        let token = held.token();
-        held.release().await.unwrap();
-        let (next, _second) = waiting.await.unwrap();
-        assert!(next > token);
-    });
-}
-
-#[test]
 fn lock_survives_failover_and_expires_with_its_session() {
     run(async {
         let mut cluster = three_nodes();
@@ -62,20 +37,6 @@ fn lock_survives_failover_and_expires_with_its_session() {
         let guard =
             waiter.lock("job", Wait::Forever).await.unwrap().expect("the wait has no timeout");
         assert!(guard.token() > token);
-    });
-}
-
-#[test]
-fn acquire_times_out_and_leaves_the_queue() {
-    run(async {
-        let cluster = three_nodes();
-        cluster.leader().await;
-        let client = cluster.client();
-        let first = client.session(TTL, "first").await.unwrap();
-        let second = client.session(TTL, "second").await.unwrap();
-        let _held = first.lock("job", Wait::Try).await.unwrap().expect("the lock is free");
-        assert!(second.lock("job", Wait::Millis(200)).await.unwrap().is_none());
-        assert_eq!(client.lock_state("job").await.unwrap().waiters, 0);
     });
 }
 

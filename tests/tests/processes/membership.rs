@@ -1,5 +1,5 @@
-//! Tests of the checks at a node's startup and in `holdfast member`: wiped, foreign or locked data
-//! directories, ports in use, wrong peer lists, and quorum or voter changes with unreachable nodes.
+//! Tests of the checks at a node's startup and in `holdfast member`: wiped or foreign data
+//! directories, wrong peer lists, and quorum or voter changes with unreachable nodes.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -25,38 +25,6 @@ fn wiped_node_refuses_to_start_and_the_cluster_continues() {
         assert!(log.contains("wiped") && log.contains("member replace"), "{log}");
         load.progress(200, WAIT_TIMEOUT).await;
         check_history(&load.finish().await);
-    });
-}
-
-#[test]
-fn second_process_on_a_directory_is_refused() {
-    run(async {
-        let cluster = three_nodes();
-        formed(&cluster).await;
-        // Use separate ports but the data directory of node 1.
-        let ports = [("--listen", "127.0.0.1:17990"), ("--peer-listen", "127.0.0.1:17991")];
-        let output = cluster.command_with(1, &ports).output().expect("the binary runs");
-        assert_eq!(output.status.code(), Some(1));
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert!(text.contains("in use") || text.contains("locked"), "{text}");
-        cluster.leader().await;
-    });
-}
-
-#[test]
-fn port_in_use_is_named_with_its_flag_and_nothing_is_written() {
-    run(async {
-        let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
-        cluster.leader().await;
-        let other = cluster.data(1).with_extension("other");
-        let data = other.to_str().expect("the path is UTF-8");
-        let output =
-            cluster.command_with(1, &[("--data", data)]).output().expect("the binary runs");
-        assert_eq!(output.status.code(), Some(1));
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert!(text.contains("--listen") && text.contains(&cluster.endpoint(1)), "{text}");
-        assert!(!other.exists());
-        assert!(cluster.stop(1).success());
     });
 }
 

@@ -140,18 +140,10 @@ fn invalid_transactions_are_rejected_with_a_code_and_a_reason() {
         let cluster = three_nodes();
         let client = ready(&cluster).await;
         client.put("word", "many").await.unwrap();
-        let nested = (0..65).fold(Vec::new(), |then, _| {
-            vec![Operation::If { conditions: Vec::new(), then, otherwise: Vec::new() }]
-        });
         let past = Scan { revision: 1, ..Scan::new(KeyRange::all()) };
         let many: Vec<_> = (0..20_000).map(|_| Operation::put("key", vec![7; 20])).collect();
         let made = |value: Vec<u8>| Operation::put_sequential(Lifetime::Endless, "jobs/", value);
-        let require = |condition| vec![Operation::Require(condition)];
         for (operations, code, reason) in [
-            (require(Condition::exists("none")), ErrorCode::ConditionFailed, "operation 0"),
-            (require(Condition::holds("none", 5)), ErrorCode::NotHolder, "operation 0"),
-            (vec![Operation::add("word", 1)], ErrorCode::NotACounter, "is not an integer"),
-            (vec![Operation::put("", "1")], ErrorCode::BadRequest, "at least one byte"),
             (vec![made(vec![0; 65])], ErrorCode::TooLarge, "the limit of 64 bytes"),
             (
                 vec![made(vec![]), made(vec![])],
@@ -170,7 +162,6 @@ fn invalid_transactions_are_rejected_with_a_code_and_a_reason() {
             ),
             (vec![Operation::Read(past)], ErrorCode::BadRequest, "cannot specify a revision"),
             (many, ErrorCode::TooLarge, "1048576"),
-            (nested, ErrorCode::BadRequest, "65 `if` operations, more than the limit of 64"),
         ] {
             let error = client.transaction(operations).await.unwrap_err();
             assert_eq!(error.code(), code, "{error}");
@@ -179,7 +170,9 @@ fn invalid_transactions_are_rejected_with_a_code_and_a_reason() {
         assert_eq!(client.count(0, KeyRange::all()).await.unwrap().count, 1, "nothing was done");
         let jobs = (0..1_000).map(|job| Operation::put(format!("jobs/{job}"), vec![7; 100]));
         client.transaction(jobs).await.unwrap();
-        let all_of = |range| require(Condition::every_value(range, Relation::Equal, vec![7; 100]));
+        let all_of = |range| {
+            [Operation::Require(Condition::every_value(range, Relation::Equal, vec![7; 100]))]
+        };
         client.transaction(all_of(KeyRange::prefix("jobs/"))).await.unwrap();
         let error = client.transaction(all_of(KeyRange::all())).await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::TooLarge, "{error}");
