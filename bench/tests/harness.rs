@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use kit::disk::FileSystem;
@@ -51,8 +51,7 @@ impl Workdir {
 
     /// Runs a short benchmark with real nodes and returns its JSON report.
     fn report(&self, words: &str) -> Value {
-        let node = Path::new(BENCH).with_file_name("holdfast-node");
-        assert!(node.exists(), "{} is not built; test the whole workspace", node.display());
+        let node = kit::server_binary();
         let mut command =
             self.command(&format!("{words} --json --keys 20 --seconds 1 --warmup 0 --settle 0"));
         let output =
@@ -215,7 +214,7 @@ fn costs_curves_and_tails_are_measured() {
 /// The latency objectives depend on the machine, so this test checks only the results.
 #[test]
 fn kubernetes_load_reaches_the_watch_caches_and_matches_the_lists() {
-    let (workdir, node) = (Workdir::new(), Path::new(BENCH).with_file_name("holdfast-node"));
+    let (workdir, node) = (Workdir::new(), kit::server_binary());
     let words = "kubernetes --systems holdfast --nodes-simulated 300 --seconds 3 --period 1 --json";
     let output = workdir.command(words).arg("--holdfast").arg(node).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -233,7 +232,7 @@ fn can_degrade_disks() -> bool {
 
 /// Runs `degraded` on a single node whose disk stalls for 4 s. Returns the exit code and the runs.
 fn long_stall(flags: &[&str]) -> (Option<i32>, Vec<Value>) {
-    let (workdir, node) = (Workdir::new(), Path::new(BENCH).with_file_name("holdfast-node"));
+    let (workdir, node) = (Workdir::new(), kit::server_binary());
     let words =
         "degraded --conditions long-stall-one-node --systems holdfast --rounds 1 --jobs 2 --json";
     let output = workdir.command(words).args(flags).arg("--holdfast").arg(node).output();

@@ -1,5 +1,5 @@
-//! Black-box testing of holdfast: client workloads and histories, history checkers, clusters of
-//! real processes, chaos testing, and a deterministic single-threaded cluster simulator.
+//! Black-box testing of holdfast: workloads and chaos testing for clusters of real processes, and a
+//! deterministic single-threaded cluster simulator.
 
 #![forbid(unsafe_code)]
 

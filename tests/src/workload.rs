@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use checker::history::{Op, Outcome, Record, Reply};
-use client::{Client, ClientOptions, Error};
+use client::{Client, Error};
 use parking_lot::Mutex;
 use protocol::{Certainty, Expect};
 use tokio::task::JoinSet;
 
-use crate::cluster::WAIT_TIMEOUT;
+use crate::cluster::{WAIT_TIMEOUT, connect, until};
 use crate::sim::random::Random;
 
 /// Parameters of the workload.
@@ -127,16 +127,10 @@ impl Running {
         Arc::clone(&self.shared.history)
     }
 
-    /// Waits until `count` more writes are acknowledged. Panics after `timeout`.
-    pub async fn progress(&self, count: u64, timeout: Duration) {
+    /// Waits until `count` more writes are acknowledged. Panics after [`WAIT_TIMEOUT`].
+    pub async fn progress(&self, count: u64) {
         let target = self.acknowledged_writes() + count;
-        let progress = async {
-            while self.acknowledged_writes() < target {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        let done = tokio::time::timeout(timeout, progress).await;
-        assert!(done.is_ok(), "fewer than {count} writes were acknowledged in {timeout:?}");
+        until("writes are acknowledged", async || self.acknowledged_writes() >= target).await;
     }
 
     /// Stops the clients, reads every key a final time, and returns the history.
@@ -227,9 +221,7 @@ impl VirtualClient {
         let endpoints = &self.shared.endpoints;
         if !endpoints.is_empty() {
             let endpoint = std::slice::from_ref(random.pick(endpoints));
-            let client = Client::connect(endpoint, ClientOptions::default());
-            let client = client.expect("the endpoint belongs to the cluster");
-            self.client = client.with_timeout(self.shared.timeout(self.id));
+            self.client = connect(endpoint).with_timeout(self.shared.timeout(self.id));
         }
     }
 

@@ -4,14 +4,11 @@ use std::process::Command;
 
 use kit::disk::FileSystem;
 use kit::{Capability, require};
-use parking_lot::Mutex;
-
-/// Held during each run, because CPU contention would cause spurious timeouts.
-static SERIAL: Mutex<()> = Mutex::new(());
 
 /// Checks that `holdfast-chaos` exits with `code` and prints `expected`.
 fn expect(arguments: &str, code: i32, expected: &str) {
-    let _serial = SERIAL.lock();
+    // The disks, the nodes and the load together keep a core busy.
+    let _permit = kit::limit::core();
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_holdfast-chaos"));
     let output = chaos.args(arguments.split(' ')).output().expect("holdfast-chaos can be started");
     let stdout = String::from_utf8_lossy(&output.stdout);

@@ -26,6 +26,11 @@ pub fn acquire(nodes: u64) -> Permit {
     LIMIT.acquire(nodes, cores * NODES_PER_CORE)
 }
 
+/// Waits until a whole core is free, for a test that keeps one busy.
+pub fn core() -> Permit {
+    acquire(NODES_PER_CORE)
+}
+
 /// Waits until no other test holds a permit, and keeps the others waiting. For a test that depends
 /// on timing, before it starts any cluster.
 pub fn exclusive() -> Permit {

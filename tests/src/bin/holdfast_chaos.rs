@@ -3,11 +3,9 @@
 //! `holdfast-chaos power --seed 1` cuts the power of the nodes' disks instead.
 //!
 //! Requires root, `ip` and `unshare`. If the machine lacks something, the program prints the reason
-//! and exits with code 77. With `serve` as the first argument the program runs a node, so no other
-//! binary has to be built first.
+//! and exits with code 77. The nodes run the `holdfast` binary beside this one, or `$HOLDFAST`.
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -40,7 +38,6 @@ const SKIPPED: u8 = 77;
 
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
-        Some("serve") => server::cli::main(),
         Some(power::DISK_SERVER) => {
             kit::disk::serve().expect("the disk server keeps its connections");
             ExitCode::SUCCESS
@@ -48,7 +45,7 @@ fn main() -> ExitCode {
         Some("power") => {
             let options = power::Options::parse_from(std::env::args().skip(1));
             run_in_sandbox(options.seed, &options.needs(), async {
-                Ok(power::run(&options, &this_program()).await?.to_string())
+                Ok(power::run(&options, &kit::server_binary()).await?.to_string())
             })
         }
         _ => {
@@ -57,15 +54,11 @@ fn main() -> ExitCode {
                 let journal = Journal::new(seed);
                 journal.exit_on_panic();
                 let length = Duration::from_secs(seconds);
-                let options = Options { program: this_program(), seed, nodes, length };
+                let options = Options { program: kit::server_binary(), seed, nodes, length };
                 Ok(run(options, journal).await?.to_string())
             })
         }
     }
-}
-
-fn this_program() -> PathBuf {
-    std::env::current_exe().expect("the running executable has a path")
 }
 
 /// Runs `test` in private namespaces until it ends or a signal arrives, and prints its result.

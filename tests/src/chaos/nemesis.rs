@@ -9,6 +9,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kit::cluster::Cluster;
 use kit::network::{Host, Network};
 use rustix::process::Signal;
 
@@ -16,7 +17,7 @@ use super::fault::Fault;
 use super::hosts::{Hosts, SKEWED_CLOCK, SMALL_DISK, TRACED};
 use super::journal::Journal;
 use super::strace::{Injection, Tracer};
-use crate::cluster::{Cluster, POLL, WAIT_TIMEOUT};
+use crate::cluster::{Observe, until};
 use crate::sim::random::Random;
 
 const FAULTS_PER_EPISODE_MAX: u64 = 3;
@@ -251,16 +252,10 @@ impl Nemesis {
         let mut traced = self.traced.iter();
         let fails = traced.find(|(_, (_, injection))| *injection == Injection::FailingWrites);
         let Some(node) = fails.map(|(node, _)| *node) else { return };
-        let ends = async {
-            while self.cluster.is_running(node) {
-                tokio::time::sleep(POLL).await;
-                self.check_exits();
-            }
+        let has_exited = async || {
+            self.check_exits();
+            !self.cluster.is_running(node)
         };
-        let has_ended = tokio::time::timeout(WAIT_TIMEOUT, ends).await.is_ok();
-        assert!(
-            has_ended,
-            "node {node} is still running after {WAIT_TIMEOUT:?} of failing writes and syncs"
-        );
+        until(&format!("node {node} exits after failed writes and syncs"), has_exited).await;
     }
 }

@@ -8,22 +8,21 @@
 //! not the verdict: a correct node passes with any timing.
 
 use std::fmt;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use kit::Capability;
-use kit::cluster::Site;
+use kit::cluster::{Cluster, Layout, Site};
 use kit::disk::{Disk, FileSystem, Loss};
 use kit::tool::tool;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use self::ledger::Ledger;
-use crate::cluster::{Cluster, POLL, WAIT_TIMEOUT};
+use crate::cluster::{Observe, WAIT_TIMEOUT, poll_for};
 use crate::sim::random::Random;
 
 mod ledger;
@@ -111,8 +110,9 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
     let disks = disks.map_err(disk_error)?;
 
     let site = Arc::new(Mounts(disks.iter().map(|disk| disk.path().to_owned()).collect()));
-    let flags: Vec<&str> = FLAGS.split_whitespace().chain(["--io", &options.io]).collect();
-    let cluster = Cluster::at(site, program, options.nodes, &flags);
+    let layout = Layout::new(program, options.nodes).map_err(|error| error.to_string())?;
+    let flags = FLAGS.split_whitespace().chain(["--io", &options.io]);
+    let cluster = Cluster::new(layout.at(site).flags(flags));
     let mut random = Random::new(options.seed);
     let ledger = Arc::new(Mutex::new(Ledger::new(random.split())));
     let mut test = PowerTest { cluster, disks, ledger, random, report: Report::default() };
@@ -140,9 +140,7 @@ impl PowerTest {
     async fn round(&mut self, round: u64, ignore_flushes: bool) -> Result<(), String> {
         self.cluster.start_all();
         // Wait for every node: a cut during the bootstrap is not the subject of this test.
-        self.cluster.leader().await;
-        let formed = async { while self.cluster.converged().await == 0 {} };
-        timeout(WAIT_TIMEOUT, formed).await.map_err(|_| "the nodes apply no entry")?;
+        self.cluster.formed().await;
         if ignore_flushes {
             self.disks.iter().try_for_each(Disk::ignore_flushes).map_err(disk_error)?;
         }
@@ -214,27 +212,17 @@ impl PowerTest {
     }
 }
 
-/// Puts each node's data on its own disk. The network namespace is private, so ports are free.
+/// Puts each node's data on its own disk.
 struct Mounts(Vec<PathBuf>);
 
 impl Site for Mounts {
-    fn address(&self, _id: u64) -> Ipv4Addr {
-        Ipv4Addr::LOCALHOST
-    }
-
     fn data(&self, id: u64) -> Option<PathBuf> {
         Some(self.0[usize::try_from(id - 1).ok()?].join("node"))
     }
 }
 
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result<(), String> {
-    let polling = async {
-        while !condition() {
-            sleep(POLL).await;
-        }
-    };
-    let waited = timeout(WAIT_TIMEOUT, polling).await;
-    waited.map_err(|_| format!("expected within {WAIT_TIMEOUT:?}: {what}"))
+    poll_for(what, async || condition().then_some(())).await
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the argument of `map_err`")]

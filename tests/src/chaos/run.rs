@@ -10,6 +10,7 @@ use std::time::Duration;
 use checker::history::{Outcome, Record, Reply};
 use checker::{Verdict, linearizable, lock};
 use client::Client;
+use kit::cluster::{Cluster, Layout};
 use kit::network::Network;
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ use super::hosts::Hosts;
 use super::journal::Journal;
 use super::locks::Locks;
 use super::nemesis::Nemesis;
-use crate::cluster::{Cluster, WAIT_TIMEOUT};
+use crate::cluster::Observe;
 use crate::sim::random::Random;
 use crate::workload::{Finished, Workload};
 
@@ -49,7 +50,7 @@ const FAULTS_PER_SECOND_MIN: f64 = 0.2;
 /// Parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The binary that runs a node when given `serve`.
+    /// The `holdfast` binary.
     pub program: PathBuf,
     /// Seed of the fault schedule and the workload.
     pub seed: u64,
@@ -87,8 +88,8 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
         flags.push("--lease-reads");
     }
     journal.note(format!("{} nodes with {}", options.nodes, flags.join(" ")));
-    let site = Arc::clone(&hosts);
-    let mut cluster = Cluster::at(site, options.program, options.nodes, &flags);
+    let layout = Layout::new(options.program, options.nodes).map_err(|error| error.to_string())?;
+    let mut cluster = Cluster::new(layout.at(hosts.clone()).flags(flags));
     journal.set_dir(cluster.dir());
     for id in cluster.ids() {
         journal.note(format!("node {id} has its data in {}", cluster.data(id).display()));
@@ -144,10 +145,10 @@ async fn round(
     let load = workload.start_at(&nemesis.cluster.client(), &nemesis.cluster.endpoints());
     journal.register_history("keys", load.history());
     for _ in 0..EPISODES_PER_ROUND {
-        load.progress(PROGRESS, WAIT_TIMEOUT).await;
+        load.progress(PROGRESS).await;
         nemesis.episode().await;
     }
-    load.progress(PROGRESS, WAIT_TIMEOUT).await;
+    load.progress(PROGRESS).await;
     nemesis.cluster.leader().await;
     report.longest_pause = report.longest_pause.max(load.take_longest_pause());
     let mut load = load.stop().await;

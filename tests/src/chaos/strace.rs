@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
 
-use crate::cluster::{POLL, WAIT_TIMEOUT};
+use crate::cluster::until;
 
 /// A fault in the disk system calls of a node. The node must use the system-call I/O backend, not
 /// `io_uring`.
@@ -63,12 +63,7 @@ impl Tracer {
         command.args(["-p", &pid.to_string()]);
         let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let tracer = Tracer { strace: Strace(quiet.spawn()?), log };
-        let attached = async {
-            while !is_traced(pid) {
-                tokio::time::sleep(POLL).await;
-            }
-        };
-        tokio::time::timeout(WAIT_TIMEOUT, attached).await?;
+        until("strace has attached", async || is_traced(pid)).await;
         Ok(tracer)
     }
 

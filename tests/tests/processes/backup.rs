@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
-use std::process::{Command, Output, Stdio};
+use std::process::Stdio;
 
 use bytes::Bytes;
 use client::{Client, KeyRange, Scan};
-use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
+use kit::cluster::Cluster;
+use tests::cluster::{Observe, until};
 use tests::workload::Workload;
 
-use super::{PROGRAM, run, three_nodes};
+use super::{STABLE, nodes, one_node, run};
 
 /// Number of large values, enough for a backup of several megabytes. That exceeds both one page of
 /// a scan and a pipe buffer.
@@ -33,18 +34,8 @@ async fn all_keys(client: &Client, revision: u64) -> BTreeMap<Bytes, Bytes> {
 /// Waits until the leader retains 3 s of revision history, three times the configured limit. That
 /// happens only because a backup in progress holds back compaction.
 async fn wait_for_extended_history(client: &Client, endpoint: &str) {
-    let outlasted = async {
-        while client.figures(endpoint).await.expect("the leader responds")["history_ms"] < 3_000 {
-            tokio::time::sleep(POLL).await;
-        }
-    };
-    tokio::time::timeout(WAIT_TIMEOUT, outlasted)
-        .await
-        .expect("history is retained for an open reader");
-}
-
-fn expect_done(output: &Output) {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let figures = async || client.figures(endpoint).await.expect("the leader responds");
+    until("history is retained", async || figures().await["history_ms"] >= 3_000).await;
 }
 
 /// The test reads the backup slowly, for longer than the history limit. The leader must therefore
@@ -52,7 +43,7 @@ fn expect_done(output: &Output) {
 #[test]
 fn backup_under_load_restores_the_keys_at_its_revision() {
     run(async {
-        let cluster = Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB", "--history", "1s"]);
+        let cluster = Cluster::start(nodes(3).flags(STABLE).flags(["--history", "1s"]));
         let leader = cluster.endpoint(cluster.leader().await);
         let client = cluster.client();
         for number in 0..VALUES {
@@ -63,12 +54,10 @@ fn backup_under_load_restores_the_keys_at_its_revision() {
                 .expect("the cluster is available");
         }
         let load = Workload { keys: 50, ..Workload::default() }.start(&client);
-        load.progress(200, WAIT_TIMEOUT).await;
+        load.progress(200).await;
 
-        let endpoints = cluster.endpoints().join(",");
-        let mut save = Command::new(PROGRAM);
-        save.args(["backup", "save", "-", "--endpoints", &endpoints]).stdout(Stdio::piped());
-        let mut save = save.spawn().expect("the binary can be started");
+        let save = cluster.cli(&["backup", "save", "-"]).stdout(Stdio::piped()).spawn();
+        let mut save = save.expect("the binary can be started");
         let mut stdout = save.stdout.take().expect("stdout is piped");
         let mut backup = vec![0; HEADER_BYTES];
         stdout.read_exact(&mut backup).expect("a backup has a header");
@@ -79,19 +68,19 @@ fn backup_under_load_restores_the_keys_at_its_revision() {
         let revision = backup[REVISION_AT..][..8].try_into().expect("8 bytes are a number");
         let revision = u64::from_le_bytes(revision);
         let expected = all_keys(&client, revision).await;
-        load.progress(200, WAIT_TIMEOUT).await;
+        load.progress(200).await;
         load.finish().await;
         assert_ne!(all_keys(&client, 0).await, expected, "the workload has continued");
         drop(cluster);
 
-        let cluster = three_nodes();
+        let cluster = one_node();
         cluster.leader().await;
         let file = cluster.dir().join("backup");
         fs::write(&file, &backup).expect("the cluster's directory is writable");
         let file = file.to_str().expect("the build directory's path is UTF-8");
-        let endpoints = cluster.endpoints().join(",");
-        let restore = ["backup", "restore", file, "--endpoints", &endpoints];
-        expect_done(&cluster.run(&restore));
+        let restore = ["backup", "restore", file];
+        let output = cluster.run(&restore);
+        assert!(output.status.success(), "{output:?}");
         let client = cluster.client();
         assert!(all_keys(&client, 0).await == expected, "every key is restored");
         let next = client.put("next", "1").await.expect("the cluster is available");

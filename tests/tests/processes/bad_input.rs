@@ -5,10 +5,11 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kit::cluster::Cluster;
 use protocol::{ErrorCode, Hello, Origin, Request, Response, frame};
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use tests::cluster::Observe;
 
-use super::{check_history, loaded, run, three_nodes};
+use super::{check_history, loaded, one_node, run, three_nodes};
 
 /// Sends bytes and returns everything that comes back until the node closes the connection.
 fn send_and_read(cluster: &Cluster, node: u64, bytes: &[u8]) -> Vec<u8> {
@@ -73,8 +74,8 @@ fn garbage_on_both_ports_closes_that_connection_and_nothing_else() {
                 peer.write_all(bytes).ok();
             }
         }
-        load.progress(300, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
+        load.progress(300).await;
+        check_history(load).await;
         for id in cluster.ids() {
             assert!(cluster.stop(id).success(), "{}", cluster.log(id));
         }
@@ -84,7 +85,7 @@ fn garbage_on_both_ports_closes_that_connection_and_nothing_else() {
 #[test]
 fn oversized_keys_and_values_are_rejected_and_the_connection_stays_open() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         cluster.leader().await;
         let client = cluster.client();
         let code = |error: client::Error| error.code();
@@ -100,7 +101,7 @@ fn oversized_keys_and_values_are_rejected_and_the_connection_stays_open() {
 #[test]
 fn server_rejects_invalid_requests_from_a_raw_client() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let leader = cluster.leader().await;
         let put = |key: usize, value: usize| Request::Put {
             origin: Origin::NONE,

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Condition, Connection, LockOptions, Operation};
+use kit::cluster::Cluster;
 use protocol::{ErrorCode, Hello, LockMode, Origin, Request, Response, Wait};
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
-use super::transactions::ready;
-use super::{PROGRAM, run};
+use super::{one_node, ready, run};
 
 /// An expected error code and a substring of its message.
 type ExpectedError = (ErrorCode, &'static str);
@@ -32,11 +31,6 @@ const LONG_TTL: ExpectedError =
 
 /// A time to live that outlasts every test.
 const HOUR_MS: u64 = 3_600_000;
-
-/// A single-node cluster, so that leadership cannot change during a test.
-fn one_node() -> Cluster {
-    Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"])
-}
 
 /// A raw connection that sends requests without validating them.
 struct RawConnection(Connection);
@@ -137,7 +131,7 @@ fn lock_and_session_misuse_has_specific_errors_on_the_wire() {
 fn lock_and_session_misuse_has_specific_errors_in_the_client() {
     run(async {
         let cluster = one_node();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let session = async |ttl_ms: u64| client.session(Duration::from_millis(ttl_ms), "").await;
         let (own, other) = (session(HOUR_MS).await.unwrap(), session(HOUR_MS).await.unwrap());
         let three = own.lock_with(["three"], LockOptions::limited(3), Wait::Try).await;

@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use client::Client;
+use kit::cluster::Cluster;
 use protocol::{Certainty, ErrorCode};
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use tests::cluster::{Observe, until};
 
-use super::{PROGRAM, check_history, loaded, run, three_nodes};
+use super::{STABLE, check_history, loaded, nodes, run, three_nodes};
 
 /// Finds `bytes` in the log file `slot` and flips a bit in their middle.
 fn corrupt(slot: &Path, bytes: &[u8]) {
@@ -25,7 +25,7 @@ fn corrupt(slot: &Path, bytes: &[u8]) {
 }
 
 /// Disables the caches of values, which would hide corruption on the disk.
-const UNCACHED: [&str; 4] = ["--slot-bytes", "8MiB", "--cache-bytes-max", "0"];
+const UNCACHED: [&str; 2] = ["--cache-bytes-max", "0"];
 
 /// Writes enough data to evict earlier values from the cache of recent log writes.
 async fn evict_caches(client: &Client) {
@@ -49,8 +49,8 @@ fn first_slot(cluster: &Cluster, id: u64) -> PathBuf {
 #[test]
 fn corrupt_value_on_the_leader_is_read_from_a_peer() {
     run(async {
-        let mut cluster = Cluster::start(PROGRAM, 3, &UNCACHED);
-        let leader = cluster.leader().await;
+        let mut cluster = Cluster::start(nodes(3).flags(UNCACHED).flags(STABLE));
+        let leader = cluster.formed().await;
         let client = cluster.client();
         let (read, lost) = (value_of(0), value_of(10_000));
         let values = [("read", &read), ("lost", &lost)];
@@ -81,7 +81,7 @@ fn corrupt_value_on_the_leader_is_read_from_a_peer() {
 #[test]
 fn corrupt_value_fails_only_reads_of_its_key() {
     run(async {
-        let mut cluster = Cluster::start(PROGRAM, 1, &UNCACHED);
+        let mut cluster = Cluster::start(nodes(1).flags(UNCACHED));
         cluster.leader().await;
         let client = cluster.client();
         let value = value_of(0);
@@ -102,15 +102,9 @@ fn corrupt_value_fails_only_reads_of_its_key() {
     });
 }
 
-/// Waits until a node has logged `text` at least `count` times.
-async fn logged(cluster: &Cluster, id: u64, text: &str, count: usize) {
-    let wait = async {
-        while cluster.log(id).matches(text).count() < count {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let found = tokio::time::timeout(WAIT_TIMEOUT, wait).await;
-    assert!(found.is_ok(), "node {id} never logged `{text}`\n{}", cluster.log(id));
+/// Waits until a node has logged `text`.
+async fn logged(cluster: &Cluster, id: u64, text: &str) {
+    until(&format!("node {id} logs `{text}`"), async || cluster.log(id).contains(text)).await;
 }
 
 /// A node starts with a corrupt entry in the middle of its log. Its peers have intact copies.
@@ -127,7 +121,7 @@ fn corrupt_entry_is_repaired_from_a_peer_despite_crashes() {
         corrupt(&first_slot(&cluster, node), &value);
         for start in 1..=3 {
             cluster.start_node(node);
-            logged(&cluster, node, "damaged entries of the log are repaired", 1).await;
+            logged(&cluster, node, "damaged entries of the log are repaired").await;
             if start < 3 {
                 cluster.kill(node);
             }
@@ -137,8 +131,8 @@ fn corrupt_entry_is_repaired_from_a_peer_despite_crashes() {
             "{}",
             cluster.log(node)
         );
-        load.progress(300, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
+        load.progress(300).await;
+        check_history(load).await;
         cluster.converged().await;
         let read = cluster.client().get("corrupt").await.unwrap();
         assert_eq!(read.item.unwrap().value, value);
@@ -185,21 +179,19 @@ fn node_whose_log_is_beyond_repair_is_rebuilt_from_the_others() {
         assert!(!cluster.wait_for_exit(node).success());
         assert!(cluster.log(node).contains("member rebuild"), "{}", cluster.log(node));
 
-        let (data, endpoints) = (cluster.data(node), cluster.endpoints().join(","));
-        let path = data.display().to_string();
-        let rebuild = ["member", "rebuild", "--yes", &path, "--endpoints", &endpoints];
-        let output = cluster.run(&rebuild);
+        let data = cluster.data(node);
+        let output = cluster.run(&["member", "rebuild", "--yes", &data.display().to_string()]);
         assert!(output.status.success(), "{output:?}");
         assert!(
             data.join("before-rebuild-1").is_dir(),
             "the old log is kept as a possible last copy"
         );
         cluster.start_node(node);
-        logged(&cluster, node, "has caught up and can vote", 1).await;
+        logged(&cluster, node, "has caught up and can vote").await;
         let other = cluster.ids().into_iter().find(|id| *id != node && *id != 1).unwrap_or(1);
         cluster.kill(other);
-        load.progress(300, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
+        load.progress(300).await;
+        check_history(load).await;
         cluster.start_node(other);
         cluster.converged().await;
     });

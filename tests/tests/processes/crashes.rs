@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use tests::cluster::WAIT_TIMEOUT;
-
 use super::{check_history, loaded, run, three_nodes};
+use tests::cluster::Observe;
 
 #[test]
 fn killing_a_follower_the_leader_or_all_nodes_loses_no_acknowledged_write() {
@@ -15,16 +14,16 @@ fn killing_a_follower_the_leader_or_all_nodes_loses_no_acknowledged_write() {
             let leader = cluster.leader().await;
             let victim = if is_leader { leader } else { leader % 3 + 1 };
             cluster.kill(victim);
-            load.progress(500, WAIT_TIMEOUT).await;
+            load.progress(500).await;
             cluster.start_node(victim);
-            load.progress(500, WAIT_TIMEOUT).await;
+            load.progress(500).await;
         }
         for _ in 0..3 {
             cluster.kill_all();
             cluster.start_all();
-            load.progress(300, WAIT_TIMEOUT).await;
+            load.progress(300).await;
         }
-        check_history(&load.finish().await);
+        check_history(load).await;
         cluster.converged().await;
     });
 }
@@ -35,16 +34,16 @@ fn killing_a_follower_the_leader_or_all_nodes_loses_no_acknowledged_write() {
 #[ignore = "long: scripts/soak runs it"]
 fn leader_paused_past_an_election_serves_no_stale_read() {
     run(async {
-        let mut cluster = three_nodes();
+        let cluster = three_nodes();
         let load = loaded(&cluster).await;
         for _ in 0..3 {
             let leader = cluster.leader().await;
             cluster.pause(leader);
-            load.progress(300, WAIT_TIMEOUT).await;
+            load.progress(300).await;
             cluster.resume(leader);
-            load.progress(300, WAIT_TIMEOUT).await;
+            load.progress(300).await;
         }
-        check_history(&load.finish().await);
+        check_history(load).await;
         cluster.converged().await;
     });
 }
@@ -56,11 +55,11 @@ fn stopped_node_exits_cleanly_and_restarts_with_its_data() {
         let load = loaded(&cluster).await;
         for id in cluster.ids() {
             assert!(cluster.stop(id).success(), "{}", cluster.log(id));
-            load.progress(200, WAIT_TIMEOUT).await;
+            load.progress(200).await;
             cluster.start_node(id);
-            load.progress(200, WAIT_TIMEOUT).await;
+            load.progress(200).await;
         }
-        check_history(&load.finish().await);
+        check_history(load).await;
         cluster.converged().await;
     });
 }
@@ -82,8 +81,8 @@ fn quorum_loss_blocks_writes_and_loses_no_data() {
         for id in &followers {
             cluster.start_node(*id);
         }
-        load.progress(300, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
+        load.progress(300).await;
+        check_history(load).await;
         cluster.converged().await;
     });
 }

@@ -3,26 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{
-    Client, ClientOptions, Condition, ErrorCode, Leadership, Observer, Operation, Session,
-    SessionState, Wait,
-};
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use client::{Condition, ErrorCode, Leadership, Observer, Operation, Session, SessionState, Wait};
+use tests::cluster::{Observe, WAIT_TIMEOUT, connect};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use super::transactions::ready;
-use super::{run, three_nodes};
+use super::{one_node, ready, run, three_nodes};
 
 const TTL: Duration = Duration::from_secs(2);
 
 async fn campaign(session: &Session, value: &'static str) -> Leadership {
     let leadership = session.campaign("chief", value, Wait::Forever).await;
     leadership.expect("the cluster is available").expect("the wait has no timeout")
-}
-
-async fn client(cluster: &Cluster) -> Client {
-    ready(cluster).await.with_timeout(WAIT_TIMEOUT)
 }
 
 /// The value of the next leader that an observer sees, or `NO_LEADER`.
@@ -36,8 +28,8 @@ const NO_LEADER: Bytes = Bytes::from_static(b"no leader");
 #[test]
 fn candidates_lead_in_order_and_observers_see_every_change() {
     run(async {
-        let cluster = three_nodes();
-        let client = client(&cluster).await;
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let mut observer = client.observe("chief");
         assert_eq!(next(&mut observer).await, NO_LEADER);
         let (first, second) = tokio::join!(
@@ -75,15 +67,15 @@ fn candidates_lead_in_order_and_observers_see_every_change() {
 #[test]
 fn paused_leader_is_replaced_and_fenced() {
     run(async {
-        let cluster = three_nodes();
-        let client = client(&cluster).await;
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let endpoints = cluster.endpoints();
         let (wake, asleep) = std::sync::mpsc::channel();
         let (tell, told) = oneshot::channel();
         let sleeper = tokio::task::spawn_blocking(move || {
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                let client = Client::connect(&endpoints, ClientOptions::default()).unwrap();
+                let client = connect(&endpoints);
                 let session = client.session(TTL, "sleeper").await.unwrap();
                 let mut leads = campaign(&session, "sleeper").await;
                 tell.send(leads.token()).unwrap();
@@ -118,7 +110,7 @@ fn paused_leader_is_replaced_and_fenced() {
 fn leadership_survives_failovers_and_is_released_on_drop() {
     run(async {
         let mut cluster = three_nodes();
-        let client = client(&cluster).await;
+        let client = ready(&cluster).await;
         let session = client.session(WAIT_TIMEOUT, "candidate").await.unwrap();
         let mut leads = campaign(&session, "0").await;
         for number in 1..=3 {
@@ -146,8 +138,8 @@ fn leadership_survives_failovers_and_is_released_on_drop() {
 #[test]
 fn revoked_leader_removes_only_its_own_value() {
     run(async {
-        let cluster = three_nodes();
-        let client = client(&cluster).await;
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let session = client.session(WAIT_TIMEOUT, "former").await.unwrap();
         let mut former = campaign(&session, "former").await;
         client.revoke_lock("chief", former.token()).await.unwrap();

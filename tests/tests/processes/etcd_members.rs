@@ -1,65 +1,33 @@
 //! Membership changes through the etcd port, with a node that really joins.
 
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
-use std::sync::Arc;
+use std::net::SocketAddrV4;
 
-use kit::cluster::Site;
+use kit::cluster::{Cluster, Port};
 use serde_json::{Value, json};
-use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT, own_address};
+use tests::cluster::{Observe, eventually};
 
-use super::{PROGRAM, run};
-
-/// Runs all nodes on one loopback address, and gives only node 1 an etcd port.
-struct OneEtcdPort {
-    address: Ipv4Addr,
-    flags: [&'static str; 2],
-}
-
-impl Site for OneEtcdPort {
-    fn address(&self, _id: u64) -> Ipv4Addr {
-        self.address
-    }
-
-    fn flags(&self, id: u64) -> &[&str] {
-        if id == 1 { &self.flags } else { &[] }
-    }
-}
+use super::{nodes, run};
 
 /// Calls a method of the Cluster service through the JSON gateway.
-fn call(endpoint: &str, method: &str, request: &Value) -> io::Result<Value> {
-    let (mut socket, body) = (TcpStream::connect(endpoint)?, request.to_string());
+fn call(endpoint: SocketAddrV4, method: &str, request: &Value) -> Option<Value> {
+    let body = request.to_string();
     let head =
         format!("POST /v3/cluster/member/{method} HTTP/1.0\r\nContent-Length: {}", body.len());
-    socket.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
-    let mut response = String::new();
-    socket.read_to_string(&mut response)?;
-    let (_, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-    Ok(serde_json::from_str(body)?)
+    let (_, response) = kit::http::exchange(endpoint, &format!("{head}\r\n\r\n{body}")).ok()?;
+    serde_json::from_str(&response).ok()
 }
 
 /// Repeats a call until it succeeds, and returns the members in its response.
-async fn members_after(endpoint: &str, method: &str, request: Value) -> Vec<Value> {
-    let succeeded = async {
-        loop {
-            let response = call(endpoint, method, &request).unwrap_or_default();
-            if let Some(members) = response["members"].as_array() {
-                return members.clone();
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    };
-    tokio::time::timeout(WAIT_TIMEOUT, succeeded).await.expect("the call succeeds in time")
+async fn members_after(endpoint: SocketAddrV4, method: &str, request: Value) -> Vec<Value> {
+    let members = async || call(endpoint, method, &request)?["members"].as_array().cloned();
+    eventually("the call succeeds", members).await
 }
 
 #[test]
 fn reserved_learner_is_admitted_when_it_starts_and_can_then_be_promoted() {
     run(async {
-        let address = own_address();
-        let etcd: &'static str = format!("{address}:2379").leak();
-        let site = Arc::new(OneEtcdPort { address, flags: ["--etcd-listen", etcd] });
-        let mut cluster = Cluster::at(site, PROGRAM, 1, &["--slot-bytes", "8MiB"]);
-        cluster.start_all();
+        let mut cluster = Cluster::start(nodes(1).listen(Port::Etcd));
+        let etcd = cluster.address(1, Port::Etcd);
         members_after(etcd, "list", json!({ "linearizable": true })).await;
 
         let urls = [format!("http://{}", cluster.peer_endpoint(2))];

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::{Client, ClientOptions, KeyRange, Watch};
-use tests::cluster::WAIT_TIMEOUT;
+use client::{KeyRange, Watch};
+use tests::cluster::{Observe, connect};
 
-use super::transactions::ready;
-use super::{run, runtime, three_nodes};
+use super::{ready, run, runtime, three_nodes};
 
 const TTL: Duration = Duration::from_secs(1);
 
@@ -16,12 +15,12 @@ const TTL: Duration = Duration::from_secs(1);
 fn ttl_and_ephemeral_keys_expire_after_failover() {
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let mut watcher = client.watch(Watch::new(KeyRange::prefix("m/"))).await.unwrap();
         let owner = runtime();
         let endpoints = cluster.endpoints();
         let here = owner.spawn(async move {
-            let client = Client::connect(&endpoints, ClientOptions::default()).unwrap();
+            let client = connect(&endpoints);
             let session = client.session(TTL, "worker").await.unwrap();
             session.put_ephemeral("m/here", "").await.unwrap();
             session

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Wait};
+use client::{Client, Wait};
+use kit::cluster::Cluster;
 use protocol::ErrorCode;
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use tests::cluster::{Observe, connect};
 use tests::workload::Workload;
 use tokio::net::TcpListener;
 
-use super::{PROGRAM, check_history, formed, run};
+use super::{STABLE, check_history, nodes, run};
 
 /// How the nodes' advertised client address behaves when a client connects to it.
 #[derive(Clone, Copy)]
@@ -21,7 +22,7 @@ enum Firewall {
 
 /// Starts three nodes that advertise an unusable address to clients, so that clients cannot follow
 /// redirects to the leader.
-async fn cluster_behind(firewall: Firewall) -> Cluster {
+async fn cluster_behind(firewall: Firewall, flags: &[&str]) -> Cluster {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");
     let address = listener.local_addr().expect("the listener is bound").to_string();
     tokio::spawn(async move {
@@ -33,17 +34,16 @@ async fn cluster_behind(firewall: Firewall) -> Cluster {
             }
         }
     });
-    Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB", "--advertise", &address])
+    Cluster::start(nodes(3).flags(["--advertise", &address]).flags(flags))
 }
 
 /// Waits until the cluster has formed and returns a follower's id.
 async fn follower(cluster: &Cluster) -> u64 {
-    formed(cluster).await % 3 + 1
+    cluster.formed().await % 3 + 1
 }
 
 fn client_of(cluster: &Cluster, id: u64) -> Client {
-    let client = Client::connect(&[cluster.endpoint(id)], ClientOptions::default());
-    client.expect("the endpoint is well-formed")
+    connect(&[cluster.endpoint(id)])
 }
 
 /// Returns a leader other than node `own`, which is the only node that the client can reach. If
@@ -66,19 +66,19 @@ async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
 #[test]
 fn forwarded_requests_survive_repeated_leader_crashes() {
     run(async {
-        let mut cluster = cluster_behind(Firewall::Closes).await;
+        let mut cluster = cluster_behind(Firewall::Closes, &[]).await;
         let own = follower(&cluster).await;
         let client = client_of(&cluster, own);
         let load = Workload::default().start_at(&client, &[cluster.endpoint(own)]);
-        load.progress(200, WAIT_TIMEOUT).await;
+        load.progress(200).await;
         for _ in 0..3 {
             let leader = leader_other_than(&cluster, own).await;
             cluster.kill(leader);
-            load.progress(200, WAIT_TIMEOUT).await;
+            load.progress(200).await;
             cluster.start_node(leader);
-            load.progress(200, WAIT_TIMEOUT).await;
+            load.progress(200).await;
         }
-        check_history(&load.finish().await);
+        check_history(load).await;
         cluster.converged().await;
     });
 }
@@ -87,7 +87,7 @@ fn forwarded_requests_survive_repeated_leader_crashes() {
 fn locks_and_keep_alives_work_through_a_follower() {
     run(async {
         const TTL: Duration = Duration::from_secs(1);
-        let cluster = cluster_behind(Firewall::Closes).await;
+        let cluster = cluster_behind(Firewall::Closes, &STABLE).await;
         let client = client_of(&cluster, follower(&cluster).await);
         let holder = client.session(TTL, "holder").await.unwrap();
         let waiter = client.session(TTL, "waiter").await.unwrap();
@@ -106,7 +106,7 @@ fn locks_and_keep_alives_work_through_a_follower() {
 #[test]
 fn client_works_through_a_follower_when_the_leader_address_hangs() {
     run(async {
-        let cluster = cluster_behind(Firewall::Hangs).await;
+        let cluster = cluster_behind(Firewall::Hangs, &STABLE).await;
         let client = client_of(&cluster, follower(&cluster).await);
         let revision = client.put("city", "Berlin").await.unwrap();
         let got = client.get("city").await.unwrap();

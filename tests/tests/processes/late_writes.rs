@@ -1,14 +1,16 @@
 //! Writes that are still pending at a slow device when a node is killed or stopped.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use kit::cluster::Cluster;
 use kit::small_disk::SmallDisk;
 use kit::{Capability, require};
 use tests::chaos::strace::{Injection, Tracer};
-use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
+use tests::cluster::{Observe, until};
 use tokio::net::TcpStream;
 
-use super::{PROGRAM, run};
+use super::{nodes, run};
 
 const FLAGS: [&str; 6] = ["--slot-bytes", "1MiB", "--value-bytes-max", "192KiB", "--io", "uring"];
 /// Sizes of the first values written, chosen to leave too little space in the first log file for
@@ -25,9 +27,9 @@ fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
     if !(require(Capability::IoUring) && require(Capability::IoThrottling)) {
         return;
     }
-    let Some(disk) = SmallDisk::mount(200 << 20) else { return };
+    let Some(disk) = SmallDisk::mount(200 << 20).map(Arc::new) else { return };
     run(async {
-        let mut cluster = Cluster::start_with_data(Some(&disk.path()), PROGRAM, 1, &FLAGS);
+        let mut cluster = Cluster::start(nodes(1).at(disk.clone()).flags(FLAGS));
         cluster.leader().await;
         let client = cluster.client();
         for (number, bytes) in FIRST_BYTES.into_iter().enumerate() {
@@ -44,9 +46,8 @@ fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
 
         cluster.start_node(1);
         let is_waiting = |cluster: &Cluster| cluster.log(1).contains("has been locked for");
-        while !is_waiting(&cluster) && cluster.current_leader().await.is_none() {
-            tokio::time::sleep(POLL).await;
-        }
+        let has_started = async || is_waiting(&cluster) || cluster.current_leader().await.is_some();
+        until("the node waits or serves", has_started).await;
         let has_waited = is_waiting(&cluster);
         let client = cluster.client();
         let puts = async {
@@ -84,7 +85,7 @@ fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
     }
     run(async {
         let flags = [&FLAGS[..4], &["--io", "syscall", "--checkpoint-interval-bytes", "8MiB"]];
-        let mut cluster = Cluster::start(PROGRAM, 1, &flags.concat());
+        let mut cluster = Cluster::start(nodes(1).flags(flags.concat()));
         cluster.leader().await;
         let client = cluster.client();
         for number in 0..4 {
@@ -95,12 +96,8 @@ fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
             .await
             .expect("the node is a child process");
         cluster.request_stop(1);
-        let closes = async {
-            while TcpStream::connect(cluster.endpoint(1)).await.is_ok() {
-                tokio::time::sleep(POLL).await;
-            }
-        };
-        tokio::time::timeout(WAIT_TIMEOUT, closes).await.expect("the port is closed");
+        until("the port closes", async || TcpStream::connect(cluster.endpoint(1)).await.is_err())
+            .await;
         assert!(
             cluster.log(1).contains("shutting down without a checkpoint"),
             "{}",

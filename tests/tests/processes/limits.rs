@@ -3,40 +3,22 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use kit::cluster::Cluster;
 use protocol::{Consistency, Hello, Request, frame};
-use tempfile::TempDir;
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use tests::cluster::{Observe, WAIT_TIMEOUT};
 
-use super::{PROGRAM, check_history, loaded, run, three_nodes};
-
-/// Creates a wrapper script that runs the node with a limit on open files.
-fn limited_to(files: u32, dir: &TempDir) -> String {
-    script(&format!("ulimit -n {files}\nexec {PROGRAM} \"$@\""), dir)
-}
-
-/// Creates an executable shell script from `lines` and returns its path.
-pub(super) fn script(lines: &str, dir: &TempDir) -> String {
-    let path = dir.path().join("node");
-    let script = format!("#!/bin/sh\n{lines}\n");
-    // Let a shell write the script: executing a file fails while this process, or a fork of it, has
-    // the file open for writing.
-    let mut writer = Command::new("/bin/sh");
-    writer.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(&path).arg(script);
-    assert!(writer.status().expect("there is a shell").success());
-    path.to_str().expect("the path is UTF-8").to_owned()
-}
+use super::{STABLE, Shell, check_history, loaded, nodes, run};
 
 /// Regression test: clients used up all file descriptors, and the node exited when it could not
 /// open the next log file.
 #[test]
 fn log_grows_while_more_clients_connect_than_there_are_descriptors() {
     run(async {
-        let dir = tempfile::tempdir().unwrap();
-        let program = limited_to(320, &dir);
-        let mut cluster = Cluster::start(program, 1, &["--slot-bytes", "8MiB"]);
+        let limited = Shell(r#"ulimit -n 320; exec "$0" "$@""#);
+        let mut cluster = Cluster::start(nodes(1).at(Arc::new(limited)));
         cluster.leader().await;
         let client = cluster.client();
         client.put("first", "value").await.unwrap();
@@ -59,7 +41,7 @@ fn log_grows_while_more_clients_connect_than_there_are_descriptors() {
 fn slow_reader_gets_all_responses_and_delays_no_other_client() {
     const READS: u64 = 200;
     run(async {
-        let cluster = three_nodes();
+        let cluster = Cluster::start(nodes(3).flags(STABLE));
         let load = loaded(&cluster).await;
         let leader = cluster.leader().await;
         cluster.client().put("large", vec![b'v'; 1 << 20]).await.unwrap();
@@ -71,7 +53,7 @@ fn slow_reader_gets_all_responses_and_delays_no_other_client() {
         let mut greedy = TcpStream::connect(cluster.endpoint(leader)).unwrap();
         greedy.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         greedy.write_all(&requests).unwrap();
-        load.progress(300, WAIT_TIMEOUT).await;
+        load.progress(300).await;
         let mut answered = BTreeSet::new();
         let mut input = BytesMut::new();
         let mut arrived = vec![0; 1 << 20];
@@ -83,7 +65,7 @@ fn slow_reader_gets_all_responses_and_delays_no_other_client() {
                 assert!(answered.insert(frame.header.request_id));
             }
         }
-        check_history(&load.finish().await);
+        check_history(load).await;
     });
 }
 
@@ -92,10 +74,8 @@ fn slow_reader_gets_all_responses_and_delays_no_other_client() {
 #[test]
 fn client_alternating_small_and_large_requests_gets_every_response() {
     run(async {
-        let dir = tempfile::tempdir().unwrap();
-        let log = "HOLDFAST_LOG=info,server::connection::seats=trace";
-        let program = script(&format!("export {log}\nexec {PROGRAM} \"$@\""), &dir);
-        let mut cluster = Cluster::start(program, 1, &["--slot-bytes", "8MiB"]);
+        let log = "info,server::connection::seats=trace";
+        let mut cluster = Cluster::start(nodes(1).env("HOLDFAST_LOG", log));
         cluster.leader().await;
         let client = cluster.client();
         let first = client.put("key", "").await.unwrap();

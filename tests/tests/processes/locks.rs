@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Condition, ErrorCode, KeyRange, Operation, Wait};
-use tests::cluster::WAIT_TIMEOUT;
+use client::{Condition, ErrorCode, KeyRange, Operation, Wait};
+use tests::cluster::{Observe, WAIT_TIMEOUT, connect};
 use tokio::task::JoinSet;
 
-use super::{run, runtime, three_nodes};
+use super::{one_node, ready, run, runtime, three_nodes};
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -21,7 +21,7 @@ fn lock_survives_failover_and_expires_with_its_session() {
         let owner = runtime();
         let endpoints = cluster.endpoints();
         let acquired = owner.spawn(async move {
-            let client = Client::connect(&endpoints, ClientOptions::default()).unwrap();
+            let client = connect(&endpoints);
             let session = client.session(TTL, "holder").await.unwrap();
             session.lock("job", Wait::Try).await.unwrap().expect("the lock is free")
         });
@@ -46,15 +46,14 @@ fn lock_survives_failover_and_expires_with_its_session() {
 fn paused_holders_are_fenced_by_the_store() {
     const HOLDERS: usize = 500;
     run(async {
-        let cluster = three_nodes();
-        cluster.leader().await;
-        let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         // The lock holders run on their own runtime. Shutting it down later simulates a paused
         // process.
         let paused = runtime();
         let endpoints = cluster.endpoints();
         let acquired = paused.spawn(async move {
-            let client = Client::connect(&endpoints, ClientOptions::default()).unwrap();
+            let client = connect(&endpoints);
             let mut holders = JoinSet::new();
             for number in 0..HOLDERS {
                 let client = client.with_timeout(WAIT_TIMEOUT);
@@ -94,9 +93,8 @@ fn paused_holders_are_fenced_by_the_store() {
 fn thousand_waiters_acquire_a_lock_in_fifo_order() {
     const WAITERS: usize = 1_000;
     run(async {
-        let cluster = three_nodes();
-        cluster.leader().await;
-        let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let first = client.lock("job", Wait::Try, WAIT_TIMEOUT, "first").await.unwrap().unwrap();
         let (granted, mut waiters) = (Mutex::new(Vec::new()), JoinSet::new());
         let granted = Arc::new(granted);
@@ -127,8 +125,7 @@ fn client_with_one_endpoint_survives_the_loss_of_that_node() {
     run(async {
         let mut cluster = three_nodes();
         let leader = cluster.leader().await;
-        let client = Client::connect(&[cluster.endpoint(leader)], ClientOptions::default());
-        let client = client.unwrap().with_timeout(WAIT_TIMEOUT);
+        let client = connect(&[cluster.endpoint(leader)]).with_timeout(WAIT_TIMEOUT);
         let mut watcher = client.mirror(KeyRange::key("k"));
         assert!(watcher.next().await.unwrap().is_empty());
         let guard = client.lock("job", Wait::Try, WAIT_TIMEOUT, "holder").await.unwrap().unwrap();

@@ -3,12 +3,14 @@
 // The example programs that these tests include refer to the client crate by its published name.
 extern crate client as holdfast_client;
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use checker::history::Record;
 use checker::linearizable;
-use parking_lot::Mutex;
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use client::Client;
+use kit::cluster::{Cluster, Layout, Site};
+use tests::cluster::{Observe, WAIT_TIMEOUT, until};
 use tests::workload::{Running, Workload};
 
 mod backup;
@@ -33,33 +35,57 @@ mod space;
 mod transactions;
 mod watches;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holdfast-node");
+/// An election timeout that a busy machine does not reach, for tests that need a stable leader.
+const STABLE: [&str; 2] = ["--election-timeout-ms", "1500"];
 
-/// Starts three nodes with small log files, so that a test's disk use stays small.
+/// The layout of `count` nodes. Their log files are small, so that a test's disk use stays small.
+fn nodes(count: u64) -> Layout {
+    let layout = Layout::new(kit::server_binary(), count).expect("there are free ports");
+    layout.env("HOLDFAST_SLOT_BYTES", "8MiB")
+}
+
+/// Starts a single node, whose leadership cannot change.
+fn one_node() -> Cluster {
+    Cluster::start(nodes(1))
+}
+
+/// Starts three nodes with the default timeouts.
 fn three_nodes() -> Cluster {
-    Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB"])
+    Cluster::start(nodes(3))
 }
 
-/// Waits until every node is a member and has applied the log, and returns the leader. Waiting only
-/// for a leader is not enough, because a majority can elect one while the last node is still
-/// starting.
-async fn formed(cluster: &Cluster) -> u64 {
+/// A site that starts each node through a shell script, in which `"$0" "$@"` is the node's command.
+struct Shell(&'static str);
+
+impl Site for Shell {
+    fn command(&self, _id: u64, program: &Path) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", self.0]).arg(program);
+        command
+    }
+}
+
+/// Waits until the cluster has enabled transactions, which happens shortly after the first
+/// election. Returns a client with a long timeout.
+async fn ready(cluster: &Cluster) -> Client {
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     cluster.leader().await;
-    while cluster.converged().await == 0 {}
-    cluster.leader().await
+    until("transactions are enabled", async || client.transaction([]).await.is_ok()).await;
+    client
 }
 
+/// Starts the default workload, and waits until it makes progress.
 async fn loaded(cluster: &Cluster) -> Running {
-    formed(cluster).await;
+    cluster.formed().await;
     let load = Workload::default().start(&cluster.client());
-    load.progress(200, WAIT_TIMEOUT).await;
+    load.progress(200).await;
     load
 }
 
-/// Asserts that the history has enough operations and is linearizable.
-fn check_history(history: &[Record]) {
+/// Stops the workload, and asserts that its history is long enough and linearizable.
+async fn check_history(load: Running) {
     let options = linearizable::Options { ops_min: 1_000, ..linearizable::Options::default() };
-    linearizable::check(history, &options).expect_ok();
+    linearizable::check(&load.finish().await, &options).expect_ok();
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -70,12 +96,7 @@ fn runtime() -> tokio::runtime::Runtime {
         .expect("a runtime can be built")
 }
 
-/// Held by each test, so that only one cluster runs at a time. CPU contention would cause spurious
-/// timeouts.
-static SERIAL: Mutex<()> = Mutex::new(());
-
 fn run(test: impl Future<Output = ()>) {
-    let _serial = SERIAL.lock();
     // A timeout makes a hanging test fail under its own name instead of blocking the whole run.
     let bounded = async { tokio::time::timeout(Duration::from_mins(3), test).await };
     assert!(runtime().block_on(bounded).is_ok(), "the test did not finish within three minutes");

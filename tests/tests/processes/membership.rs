@@ -2,13 +2,14 @@
 //! directories, wrong peer lists, and quorum or voter changes with unreachable nodes.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use client::{MemberChange, MemberRole, Members};
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use kit::cluster::Cluster;
+use tests::cluster::{Observe, WAIT_TIMEOUT};
 
-use super::{PROGRAM, check_history, formed, loaded, run, three_nodes};
+use super::{STABLE, check_history, loaded, nodes, one_node, run, three_nodes};
 
 #[test]
 fn wiped_node_refuses_to_start_and_the_cluster_continues() {
@@ -23,8 +24,8 @@ fn wiped_node_refuses_to_start_and_the_cluster_continues() {
         assert_eq!(status.code(), Some(1));
         let log = cluster.log(wiped);
         assert!(log.contains("wiped") && log.contains("member replace"), "{log}");
-        load.progress(200, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
+        load.progress(200).await;
+        check_history(load).await;
     });
 }
 
@@ -32,13 +33,12 @@ fn wiped_node_refuses_to_start_and_the_cluster_continues() {
 fn directory_of_another_node_is_rejected_and_left_unchanged() {
     run(async {
         let mut cluster = three_nodes();
-        formed(&cluster).await;
+        cluster.formed().await;
         cluster.stop(1);
         cluster.stop(2);
         let data = cluster.data(2);
         let data = data.to_str().expect("the path is UTF-8");
-        let output =
-            cluster.command_with(1, &[("--data", data)]).output().expect("the binary runs");
+        let output = cluster.serve(1, &["--data", data]).output().expect("the binary runs");
         assert_eq!(output.status.code(), Some(1));
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains("node 2"), "{text}");
@@ -51,12 +51,12 @@ fn directory_of_another_node_is_rejected_and_left_unchanged() {
 #[test]
 fn single_node_cluster_serves_and_survives_a_crash() {
     run(async {
-        let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
+        let mut cluster = one_node();
         let load = loaded(&cluster).await;
         cluster.kill(1);
         cluster.start_node(1);
-        load.progress(500, WAIT_TIMEOUT).await;
-        check_history(&load.finish().await);
+        load.progress(500).await;
+        check_history(load).await;
     });
 }
 
@@ -64,18 +64,15 @@ fn single_node_cluster_serves_and_survives_a_crash() {
 fn node_with_peers_that_differ_from_the_members_does_not_start() {
     run(async {
         let mut cluster = three_nodes();
-        formed(&cluster).await;
+        cluster.formed().await;
         assert!(cluster.stop(1).success());
         let peer = |id| format!("{id}={}", cluster.peer_endpoint(id));
         for (peers, names) in [
             (vec![peer(1)], "--peers lists nodes 1,"),
             (vec![peer(1), peer(2)], "--peers lists nodes 1, 2,"),
-            (
-                vec![peer(1), peer(2), peer(3), "4=127.0.0.1:1".to_owned()],
-                "--peers lists nodes 1, 2, 3, 4,",
-            ),
+            (vec![peer(1), peer(2), peer(3), peer(4)], "--peers lists nodes 1, 2, 3, 4,"),
         ] {
-            let mut command = cluster.command_with(1, &[("--peers", &peers.join(","))]);
+            let mut command = cluster.serve(1, &["--peers", &peers.join(",")]);
             let output = command.output().expect("the binary runs");
             let text = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.status.code(), Some(2), "{text}");
@@ -95,7 +92,7 @@ fn node_with_peers_that_differ_from_the_members_does_not_start() {
 fn idle_links_between_followers_stay_open() {
     run(async {
         let cluster = three_nodes();
-        formed(&cluster).await;
+        cluster.formed().await;
         tokio::time::sleep(Duration::from_secs(7)).await;
         for id in cluster.ids() {
             let log = cluster.log(id);
@@ -108,35 +105,15 @@ fn idle_links_between_followers_stay_open() {
 /// Runs `holdfast member`, and checks its exit code and a part of its stderr.
 #[track_caller]
 fn member(cluster: &Cluster, line: &str, code: i32, part: &str) {
-    let endpoints = cluster.endpoints().join(",");
-    let words = ["member"].into_iter().chain(line.split(' '));
-    let words: Vec<&str> = words.chain(["--endpoints", &endpoints, "--timeout", "60s"]).collect();
+    let words: Vec<&str> =
+        ["member"].into_iter().chain(line.split(' ')).chain(["--timeout=60s"]).collect();
     let output = cluster.run(&words);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && stderr.contains(part), "{line}: {output:?}");
 }
 
-async fn members_until(cluster: &Cluster, is_done: impl Fn(&Members) -> bool) -> Members {
-    let client = cluster.client();
-    let wait = async {
-        loop {
-            match client.members().await {
-                Ok(members) if is_done(&members) => return members,
-                Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("the members change in time")
-}
-
 fn connected(members: &Members) -> usize {
     members.members.iter().filter(|member| member.peer.connected).count()
-}
-
-/// Three nodes with a long election timeout, because these tests leave the cluster unable to elect
-/// another leader.
-fn three_stable_nodes() -> Cluster {
-    Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB", "--election-timeout-ms", "1500"])
 }
 
 /// Regression test: `member quorum 3` succeeded with one of three nodes down, which made the next
@@ -144,12 +121,12 @@ fn three_stable_nodes() -> Cluster {
 #[test]
 fn quorum_change_and_transfer_that_the_reachable_voters_cannot_meet_need_force() {
     run(async {
-        let mut cluster = three_stable_nodes();
-        let down = formed(&cluster).await % 3 + 1;
+        let mut cluster = Cluster::start(nodes(3).flags(STABLE));
+        let down = cluster.formed().await % 3 + 1;
         cluster.kill(down);
-        members_until(&cluster, |members| connected(members) == 2).await;
+        cluster.members_until(|members| connected(members) == 2).await;
         member(&cluster, "quorum 3", 1, &format!("node {down} is unreachable"));
-        assert_eq!(members_until(&cluster, |_| true).await.election_quorum, 2);
+        assert_eq!(cluster.members_until(|_| true).await.election_quorum, 2);
         member(&cluster, "quorum 3 --force", 0, "warning: writes now commit on 1 of 3 disks");
         member(&cluster, "transfer", 1, "--force");
         member(&cluster, "quorum 0", 0, "");
@@ -162,18 +139,18 @@ fn quorum_change_and_transfer_that_the_reachable_voters_cannot_meet_need_force()
 #[ignore = "long: scripts/soak runs it"]
 fn promotion_waits_until_the_new_voters_can_commit() {
     run(async {
-        let mut cluster = three_stable_nodes();
-        formed(&cluster).await;
+        let mut cluster = Cluster::start(nodes(3).flags(STABLE));
+        cluster.formed().await;
         cluster.start_joining(4);
-        members_until(&cluster, |members| members.waiting == [4]).await;
+        cluster.members_until(|members| members.waiting == [4]).await;
         member(&cluster, "add 4 --learner", 0, "");
         member(&cluster, "quorum 3", 0, "warning");
-        let leader = members_until(&cluster, |members| connected(members) == 4).await.leader;
+        let leader = cluster.members_until(|members| connected(members) == 4).await.leader;
         let down = [leader % 3 + 1, (leader + 1) % 3 + 1];
         for id in down {
             cluster.kill(id);
         }
-        members_until(&cluster, |members| connected(members) == 2).await;
+        cluster.members_until(|members| connected(members) == 2).await;
         for line in ["promote 4", "add 4", &format!("replace {} 4", down[0])] {
             member(&cluster, line, 1, "cannot make node 4 a voter");
         }
@@ -186,7 +163,7 @@ fn promotion_waits_until_the_new_voters_can_commit() {
             client.put("key", "value").await.expect("the leader still commits");
         }
         cluster.start_node(down[0]);
-        members_until(&cluster, |members| members.members[3].role == MemberRole::Voter).await;
+        cluster.members_until(|members| members.members[3].role == MemberRole::Voter).await;
     });
 }
 
@@ -194,14 +171,13 @@ fn promotion_waits_until_the_new_voters_can_commit() {
 #[test]
 fn waiting_for_a_new_voter_reports_that_it_is_unreachable_and_ends_with_its_removal() {
     run(async {
-        let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
+        let mut cluster = one_node();
         cluster.leader().await;
         cluster.start_joining(2);
-        members_until(&cluster, |members| members.waiting == [2]).await;
+        cluster.members_until(|members| members.waiting == [2]).await;
         member(&cluster, "add 2 --learner", 0, "");
         cluster.kill(2);
-        let mut add = Command::new(PROGRAM);
-        add.args(["member", "add", "2", "--timeout", "60s", "--endpoints", &cluster.endpoint(1)]);
+        let mut add = cluster.cli(&["member", "add", "2", "--timeout", "60s"]);
         let mut add = add.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let stderr = BufReader::new(add.stderr.take().expect("stderr is piped"));
         let mut lines = stderr.lines().map_while(Result::ok);

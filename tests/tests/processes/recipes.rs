@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use client::{Client, Condition, Error, ErrorCode, KeyRange, LockGuard, Operation, Session};
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use kit::cluster::Cluster;
+use tests::cluster::{Observe, WAIT_TIMEOUT};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::transactions::ready;
-use super::{run, three_nodes};
+use super::{one_node, ready, run, three_nodes};
 
 macro_rules! example {
     ($name:ident, $path:literal) => {
@@ -90,7 +90,7 @@ fn members_pass_a_barrier_only_together() {
     const ROUNDS: usize = 40;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let progress = Progress::new();
         let (came, left) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let mut members = JoinSet::new();
@@ -120,8 +120,8 @@ fn members_pass_a_barrier_only_together() {
 #[test]
 fn member_whose_session_has_ended_does_not_pass_the_barrier() {
     run(async {
-        let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let gone = session(&client).await;
         let its_barrier = barrier::Barrier::new(&gone, "b", 2);
         let its_entry = tokio::spawn(async move { its_barrier.enter().await });
@@ -143,7 +143,7 @@ fn counter_yields_each_number_exactly_once() {
     const TIMES: usize = 300;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let (progress, mut takers) = (Progress::new(), JoinSet::new());
         for _ in 0..TAKERS {
             let (session, progress) = (session(&client).await, progress.clone());
@@ -210,7 +210,7 @@ impl Assignments {
 fn partitions_are_balanced_over_live_members_and_never_have_two_owners() {
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let assignments = Arc::new(Assignments::default());
         let join = async |member| {
             let (its_session, worker) = (session(&client).await, session(&client).await);
@@ -250,8 +250,8 @@ fn partitions_are_balanced_over_live_members_and_never_have_two_owners() {
 #[test]
 fn member_whose_work_has_failed_leaves_its_share_to_the_others() {
     run(async {
-        let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let work = |_, _| std::future::ready(Err(Error::NoEndpoints));
         let ended = partitions::share(session(&client).await, "g", PARTITIONS, work).await;
         assert_eq!(ended, Err(Error::NoEndpoints));
@@ -264,7 +264,7 @@ fn queue_jobs_complete_exactly_once_despite_worker_exits() {
     const JOBS: usize = 200;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let (progress, mut workers) = (Progress::new(), JoinSet::new());
         for quits_after in [10, 20, usize::MAX] {
             let (client, progress) = (client.clone(), progress.clone());
@@ -308,7 +308,7 @@ fn zookeeper_style_lock_is_exclusive_and_fifo() {
     const TIMES: usize = 50;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let (progress, mut users) = (Progress::new(), JoinSet::new());
         let section = Arc::new(CriticalSection::default());
         let (last, _) = watch::channel(bytes::Bytes::new());
@@ -345,7 +345,7 @@ fn read_write_lock_admits_many_readers_or_one_writer() {
     const TIMES: usize = 60;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let (progress, mut guests) = (Progress::new(), JoinSet::new());
         let (section, shared) =
             (Arc::new(CriticalSection::default()), Arc::new(SharedSection::default()));
@@ -385,8 +385,8 @@ fn read_write_lock_admits_many_readers_or_one_writer() {
 #[test]
 fn queue_worker_continues_after_its_watch_is_compacted() {
     run(async {
-        let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let session = session(&client).await;
         let mut worker = queue::Worker::new(&session, "q");
         queue::push(&session, "q", "long", Vec::new()).await.unwrap();
@@ -404,8 +404,8 @@ fn queue_worker_continues_after_its_watch_is_compacted() {
 #[test]
 fn zookeeper_style_lock_fails_if_its_queue_key_is_deleted() {
     run(async {
-        let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let cluster = one_node();
+        let client = ready(&cluster).await;
         let (first, second) = tokio::join!(session(&client), session(&client));
         let lock = zookeeper_lock::acquire(&first, "z").await.unwrap();
         let waiting =

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::BytesMut;
-use tests::cluster::{Cluster, WAIT_TIMEOUT};
+use kit::cluster::{Cluster, Layout};
+use tests::cluster::{Observe, WAIT_TIMEOUT};
 
-use super::{PROGRAM, run};
+use super::{STABLE, nodes, one_node, run};
 
 mod contents;
 
@@ -18,18 +19,22 @@ fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
 }
 
+/// Starts nodes from the data directories in `archive`.
+fn unpacked(archive: &Path, layout: Layout) -> Cluster {
+    let mut cluster = Cluster::new(layout);
+    let mut tar = Command::new("tar");
+    kit::tool::run(tar.arg("-xJf").arg(archive).arg("-C").arg(cluster.dir())).expect("`xz` works");
+    cluster.start_all();
+    cluster
+}
+
 /// Runs the example programs of the release at commit 6152b35 against data written by that release.
 #[test]
 fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     run(async {
-        let data = kit::scratch::dir();
-        let mut tar = Command::new("tar");
-        // The archive names each node's directory by its id alone, so add the `node-` prefix that
-        // the test cluster expects.
-        tar.args(["--transform", "s,^,node-,", "-xJf"]).arg(golden("6152b35/plain.tar.xz"));
-        assert!(tar.arg("-C").arg(data.path()).status().unwrap().success(), "is `xz` installed?");
         let flags = ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
-        let cluster = Cluster::start_with_data(Some(data.path()), PROGRAM, 3, &flags);
+        let cluster =
+            unpacked(&golden("6152b35/plain.tar.xz"), nodes(3).flags(flags).flags(STABLE));
         cluster.leader().await;
         let programs = [
             (env!("CARGO_BIN_EXE_kv-of-6152b35"), "swapped: true"),
@@ -50,7 +55,7 @@ fn programs_of_6152b35_run_on_the_data_of_6152b35() {
 fn recorded_exchange_with_6152b35_gets_the_same_responses() {
     run(async {
         let conversation = std::fs::read_to_string(golden("6152b35/conversation.txt")).unwrap();
-        let cluster = Cluster::start(PROGRAM, 1, &["--advertise", "golden:1"]);
+        let cluster = Cluster::start(nodes(1).flags(["--advertise", "golden:1"]));
         cluster.leader().await;
         let mut client = Client::connect(&cluster.endpoint(1));
         let mut what = "";
@@ -76,7 +81,7 @@ fn recorded_exchange_with_6152b35_gets_the_same_responses() {
 #[test]
 fn peer_of_6152b35_is_rejected_with_a_reason() {
     run(async {
-        let cluster = Cluster::start(PROGRAM, 1, &[]);
+        let cluster = one_node();
         cluster.leader().await;
         let mut peer = TcpStream::connect(cluster.peer_endpoint(1)).unwrap();
         peer.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();

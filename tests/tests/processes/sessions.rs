@@ -3,23 +3,24 @@
 use std::time::Duration;
 
 use client::SessionState;
+use tests::cluster::Observe;
 
-use super::{run, three_nodes};
+use super::{one_node, run};
 
 /// The session's TTL. The client reports the session as in jeopardy when a third of the TTL is
-/// left, and the paused nodes must respond again within that time.
+/// left, and the paused node must respond again within that time.
 const TTL: Duration = Duration::from_secs(9);
 
 #[test]
 fn session_is_in_jeopardy_while_the_cluster_is_paused_and_then_recovers() {
     run(async {
-        let mut cluster = three_nodes();
+        let mut cluster = one_node();
         cluster.leader().await;
         let session = cluster.client().session(TTL, "worker").await.unwrap();
         assert_eq!(session.state(), SessionState::Safe);
-        cluster.ids().into_iter().for_each(|id| cluster.pause(id));
+        cluster.pause(1);
         assert_eq!(session.changed(&SessionState::Safe).await, SessionState::Jeopardy);
-        cluster.ids().into_iter().for_each(|id| cluster.resume(id));
+        cluster.resume(1);
         assert_eq!(session.changed(&SessionState::Jeopardy).await, SessionState::Safe);
         session.put("still", "here").await.unwrap();
 

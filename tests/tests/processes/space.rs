@@ -1,14 +1,16 @@
 //! Running out of disk space, on a small file system and with `--space-max`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
+use kit::cluster::Cluster;
 use kit::small_disk::SmallDisk;
 use protocol::ErrorCode;
-use tests::cluster::Cluster;
+use tests::cluster::{Observe, bytes_below};
 
-use super::{PROGRAM, limits, run};
+use super::{Shell, nodes, run};
 
 /// Flags for small log files, so that many fit on a small disk.
 const FLAGS: [&str; 4] = ["--slot-bytes", "1MiB", "--value-bytes-max", "64KiB"];
@@ -107,9 +109,9 @@ async fn fill_and_resume(mut cluster: Cluster, limit_bytes: u64) {
         cluster.kill_all();
         // Measure the data directory. It may exceed the space limit by 8 KiB, because the limit
         // does not count the identity file `META` and the lock file.
-        let bytes = cluster.data_bytes(1).expect("the data directory is readable");
+        let bytes = bytes_below(&cluster.data(1)).expect("the data directory is readable");
         assert!(bytes <= limit_bytes + 8192, "{bytes} in round {round}");
-        cluster.ids().into_iter().for_each(|id| cluster.start_node(id));
+        cluster.start_all();
         cluster.leader().await;
         let client = cluster.client();
         acknowledged.check(&client).await;
@@ -124,7 +126,7 @@ async fn fill_and_resume(mut cluster: Cluster, limit_bytes: u64) {
 #[ignore = "long: scripts/soak runs it"]
 fn writes_resume_on_a_full_file_system_after_deletes() {
     let Some(disk) = SmallDisk::mount(64 << 20) else { return };
-    let cluster = Cluster::start_with_data(Some(&disk.path()), PROGRAM, 1, &FLAGS);
+    let cluster = Cluster::start(nodes(1).at(Arc::new(disk)).flags(FLAGS));
     run(fill_and_resume(cluster, 64 << 20));
 }
 
@@ -134,8 +136,8 @@ fn writes_resume_on_a_full_file_system_after_deletes() {
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn writes_resume_at_the_space_limit_after_deletes() {
-    let flags = [FLAGS.as_slice(), &["--space-max", "40MiB"]].concat();
-    run(fill_and_resume(Cluster::start(PROGRAM, 3, &flags), 40 << 20));
+    let cluster = Cluster::start(nodes(3).flags(FLAGS).flags(["--space-max", "40MiB"]));
+    run(fill_and_resume(cluster, 40 << 20));
 }
 
 /// Regression test: a node that could not write to standard error, as on a full disk, crashed while
@@ -143,9 +145,8 @@ fn writes_resume_at_the_space_limit_after_deletes() {
 #[test]
 fn node_keeps_running_when_stderr_is_unwritable() {
     run(async {
-        let dir = tempfile::tempdir().unwrap();
-        let program = limits::script(&format!("exec {PROGRAM} \"$@\" 2>/dev/full"), &dir);
-        let mut cluster = Cluster::start(program, 1, &FLAGS);
+        let unwritable = Shell(r#"exec "$0" "$@" 2>/dev/full"#);
+        let mut cluster = Cluster::start(nodes(1).at(Arc::new(unwritable)));
         cluster.leader().await;
         cluster.client().put("key", "value").await.unwrap();
         assert!(cluster.stop(1).success());

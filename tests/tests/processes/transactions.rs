@@ -4,20 +4,8 @@ use bytes::Bytes;
 use client::{
     Client, Condition, ErrorCode, KeyRange, Lifetime, Operation, OperationResult, Relation, Scan,
 };
-use tests::cluster::Cluster;
 
-use super::{run, three_nodes};
-
-/// Waits until the cluster has enabled transactions, which happens shortly after the first
-/// election, and returns a client.
-pub(super) async fn ready(cluster: &Cluster) -> Client {
-    cluster.leader().await;
-    let client = cluster.client();
-    while client.transaction([]).await.is_err() {
-        tokio::time::sleep(tests::cluster::POLL).await;
-    }
-    client
-}
+use super::{one_node, ready, run};
 
 fn values(results: &[OperationResult]) -> Vec<Vec<(Bytes, Bytes)>> {
     let items = results.iter().filter_map(|result| {
@@ -34,7 +22,7 @@ fn values(results: &[OperationResult]) -> Vec<Vec<(Bytes, Bytes)>> {
 #[test]
 fn reads_of_a_transaction_see_the_writes_before_them() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let client = ready(&cluster).await;
         let large = Bytes::from(vec![b'x'; 100_000]);
         client.put("a", large.clone()).await.unwrap();
@@ -87,10 +75,9 @@ fn concurrent_optimistic_transactions_apply_exactly_once() {
     const CLIENTS: u32 = 8;
     const EDITS: u32 = 20;
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let client = ready(&cluster).await;
         client.put("purse", "1000").await.unwrap();
-        let client = client.with_timeout(tests::cluster::WAIT_TIMEOUT);
         let tasks = (0..CLIENTS).map(|number| {
             let (client, name) = (client.clone(), format!("own/{number}"));
             tokio::spawn(async move {
@@ -116,7 +103,7 @@ fn concurrent_optimistic_transactions_apply_exactly_once() {
 #[test]
 fn optimistic_transaction_conflicts_when_a_read_range_gains_or_loses_a_key() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let client = ready(&cluster).await;
         client.put("seat/1", "alice").await.unwrap();
         for other in [Operation::put("seat/2", "bob"), Operation::delete("seat/1")] {
@@ -137,7 +124,7 @@ fn optimistic_transaction_conflicts_when_a_read_range_gains_or_loses_a_key() {
 #[test]
 fn invalid_transactions_are_rejected_with_a_code_and_a_reason() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let client = ready(&cluster).await;
         client.put("word", "many").await.unwrap();
         let past = Scan { revision: 1, ..Scan::new(KeyRange::all()) };

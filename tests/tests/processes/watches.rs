@@ -4,10 +4,8 @@ use bytes::Bytes;
 use client::{ErrorCode, Event, EventKind, KeyRange, Operation, Watch, Watcher};
 use protocol::{Request, Response};
 
-use tests::cluster::WAIT_TIMEOUT;
-
-use super::transactions::ready;
-use super::{run, three_nodes};
+use super::{one_node, ready, run, three_nodes};
+use tests::cluster::{Observe, WAIT_TIMEOUT};
 
 /// Collects at least `count` events.
 async fn next(watcher: &mut Watcher, count: usize) -> Vec<Event> {
@@ -28,7 +26,7 @@ fn summarize(event: &Event) -> EventSummary<'_> {
 #[test]
 fn watch_reports_only_changes_to_its_keys() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let client = ready(&cluster).await;
         client.put("a/1", "old").await.unwrap();
         let mut watcher = client.watch(Watch::new(KeyRange::prefix("a/"))).await.unwrap();
@@ -65,7 +63,7 @@ fn watch_resumes_without_gaps_across_failovers() {
     const WRITES: u32 = 1_200;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let client = ready(&cluster).await;
         let mut watcher = client.mirror(KeyRange::prefix("n"));
         let writer = client.clone();
         let load = tokio::spawn(async move {
@@ -98,7 +96,7 @@ fn watch_resumes_without_gaps_across_failovers() {
 #[test]
 fn cancelled_polls_share_one_server_watch() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let client = ready(&cluster).await;
         let mut watcher = client.watch(Watch::new(KeyRange::key("key"))).await.unwrap();
         for _ in 0..100 {
@@ -120,7 +118,7 @@ fn cancelled_polls_share_one_server_watch() {
 #[test]
 fn watch_from_a_compacted_revision_is_rejected() {
     run(async {
-        let cluster = three_nodes();
+        let cluster = one_node();
         let client = ready(&cluster).await;
         for number in 0..10 {
             client.put("key", number.to_string()).await.unwrap();

@@ -58,7 +58,7 @@ pub(super) async fn write(ledger: Arc<Mutex<Ledger>>, client: Client) {
             if is_delete { &mut ledger.deleted } else { &mut ledger.present }.push(number);
             ledger.acknowledged += 1;
         } else {
-            tokio::time::sleep(crate::cluster::POLL).await;
+            tokio::time::sleep(kit::wait::POLL).await;
         }
     }
 }

@@ -5,18 +5,18 @@
 
 use std::fmt::Write;
 use std::fs;
-use std::process::Command;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use client::{
     Client, ClientOptions, Consistency, ErrorCode, Expiry, KeyRange, Login, RangeItem, Scan, Wait,
 };
+use kit::cluster::Cluster;
 use protocol::{Request, Response};
 use serde::Deserialize;
-use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
+use tests::cluster::{Observe, WAIT_TIMEOUT, until};
 
-use super::golden;
-use crate::{PROGRAM, run};
+use super::{golden, unpacked};
+use crate::{STABLE, nodes, run};
 
 /// An expected key. The fields are:
 ///
@@ -75,20 +75,17 @@ fn backup_of_2b420b19_restores_keys_expiry_times_and_users() {
 fn check_data_directories(commit: &str) {
     run(async {
         let contents = Contents::read(commit);
-        let data = kit::scratch::dir();
-        let mut tar = Command::new("tar");
-        tar.args(["--transform", "s,^,node-,", "-xJf"]).arg(golden(commit).join("data.tar.xz"));
-        assert!(tar.arg("-C").arg(data.path()).status().unwrap().success(), "is `xz` installed?");
-        let cluster = Cluster::start_with_data(Some(data.path()), PROGRAM, 3, &contents.flags());
+        let layout = nodes(3).flags(&contents.flags).flags(STABLE);
+        let cluster = unpacked(&golden(commit).join("data.tar.xz"), layout);
         let root = contents.log_in(&cluster, "root");
 
         assert_eq!(locks(&root).await, contents.locks);
         assert_eq!(!root.readers().await.unwrap().is_empty(), contents.reader);
         let revision = root.count(0, KeyRange::all()).await.unwrap().revision;
         for endpoint in cluster.endpoints() {
-            while !root.status(&endpoint).await.is_ok_and(|status| status.revision >= revision) {
-                tokio::time::sleep(POLL).await;
-            }
+            let status = async || root.status(&endpoint).await;
+            let is_current = async || status().await.is_ok_and(|it| it.revision >= revision);
+            until("the node has caught up", is_current).await;
             assert!(keys(&root, &endpoint, 0).await == contents.keys, "keys of {endpoint}");
             let past = keys(&root, &endpoint, contents.past_revision).await;
             assert!(past == contents.keys_then, "history of {endpoint}");
@@ -104,14 +101,13 @@ fn check_data_directories(commit: &str) {
 fn check_backup(commit: &str) {
     run(async {
         let contents = Contents::read(commit);
-        let cluster = Cluster::start(PROGRAM, 1, &contents.flags());
+        let cluster = Cluster::start(nodes(1).flags(&contents.flags));
         cluster.leader().await;
         let (backup, endpoint) = (golden(commit).join("backup.hfb"), cluster.endpoint(1));
         let backup = backup.to_str().unwrap();
         stdout(&cluster, &["backup", "verify", backup]);
         // The backup was saved on a machine whose clock may have been later than this one's.
-        let restore = ["backup", "restore", backup, "--skip-clock-check", "--endpoints", &endpoint];
-        stdout(&cluster, &restore);
+        stdout(&cluster, &["backup", "restore", backup, "--skip-clock-check"]);
         let root = contents.log_in(&cluster, "root");
 
         let restored = keys(&root, &endpoint, 0).await;
@@ -143,10 +139,6 @@ impl Contents {
         serde_json::from_slice(&json).expect("the file has the expected fields")
     }
 
-    fn flags(&self) -> Vec<&str> {
-        self.flags.iter().map(String::as_str).collect()
-    }
-
     fn log_in(&self, cluster: &Cluster, user: &str) -> Client {
         let login = Login::Password { user: user.to_owned(), password: self.password.clone() };
         let mut options = ClientOptions::default();
@@ -161,10 +153,8 @@ impl Contents {
         let file = cluster.dir().join("password");
         fs::write(&file, &self.password).expect("the directory is writable");
         let file = format!("--password-file={}", file.display());
-        let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
         let words = |command: &[&str]| -> Vec<String> {
-            let arguments =
-                [command, &[&endpoints, "--user=root", &file, "--timeout=30s"]].concat();
+            let arguments = [command, &["--user=root", &file, "--timeout=30s"]].concat();
             stdout(cluster, &arguments).split_whitespace().map(str::to_owned).collect()
         };
         assert_eq!(words(&["user", "list"]), self.users);
