@@ -4,8 +4,10 @@
 //! share one namespace here. Each message also has a [`schema`], so that code such as a JSON
 //! gateway can handle every message without being compiled once per type.
 
+mod code;
 #[rustfmt::skip]
 mod generated;
 pub mod schema;
 
+pub use self::code::Code;
 pub use self::generated::*;
