@@ -9,8 +9,9 @@ use std::io::{self, ErrorKind, Read, Write};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use support::random::random;
 
-use crate::keys::{Key, KeyId, Keys, random};
+use crate::keys::{Key, KeyId, Keys};
 
 const MAGIC: [u8; 8] = *b"hfcipher";
 const VERSION: u32 = 1;

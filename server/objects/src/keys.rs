@@ -2,11 +2,12 @@
 //!
 //! No error message and no `Debug` output contains any part of a key.
 
-use std::fmt::{self, Write};
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
-use aws_lc_rs::{hmac, rand};
+use aws_lc_rs::hmac;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+use support::random::random;
 
 const KEY_BYTES: usize = 32;
 const KEY_ID_LABEL: &[u8] = b"holdfast backup key id";
@@ -54,7 +55,7 @@ impl Keys {
     /// Generates a key. Returns its ID and its line for a key file, without a line ending.
     pub fn generate() -> io::Result<(KeyId, String)> {
         let Key { id, secret } = Key::new(random()?);
-        Ok((id, format!("{} # key ID {id}", hex(&secret))))
+        Ok((id, format!("{} # key ID {id}", HEXLOWER.encode(&secret))))
     }
 
     /// Returns a random key that exists only in memory, for temporary files.
@@ -91,32 +92,12 @@ impl Key {
 
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex(&self.0))
+        f.write_str(&HEXLOWER.encode(&self.0))
     }
-}
-
-pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    rand::fill(&mut bytes).map_err(|_| io::Error::other("cannot generate random bytes"))?;
-    Ok(bytes)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a `String` cannot fail");
-        text
-    })
 }
 
 fn parse_hex(digits: &str) -> Option<[u8; KEY_BYTES]> {
-    if digits.len() != 2 * KEY_BYTES || !digits.bytes().all(|it| it.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut secret = [0; KEY_BYTES];
-    for (index, byte) in secret.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * index..][..2], 16).ok()?;
-    }
-    Some(secret)
+    HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use fastrand::Rng;
+
 use crate::backend::{Backend, Body, Entry, Pending};
 use crate::error::Error;
 use crate::options::Options;
@@ -32,7 +34,7 @@ pub struct Memory(Arc<Mutex<Contents>>);
 struct Contents {
     objects: BTreeMap<String, Object>,
     faults: Faults,
-    random: u64,
+    random: Rng,
 }
 
 struct Object {
@@ -51,7 +53,7 @@ impl Memory {
     /// Creates an empty store without faults. The same seed and requests give the same faults.
     pub fn new(seed: u64) -> Memory {
         let (objects, faults) = Default::default();
-        Memory(Arc::new(Mutex::new(Contents { objects, faults, random: seed })))
+        Memory(Arc::new(Mutex::new(Contents { objects, faults, random: Rng::with_seed(seed) })))
     }
 
     /// Returns a store without keys over these contents.
@@ -121,21 +123,13 @@ impl Memory {
 }
 
 impl Contents {
-    /// Returns the next number of a `SplitMix64` sequence.
-    fn next(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
     fn chance(&mut self, probability: f64) -> bool {
-        f64::from((self.next() >> 32) as u32) < probability * (f64::from(u32::MAX) + 1.0)
+        self.random.f64() < probability
     }
 
     fn insert(&mut self, name: &str, bytes: Vec<u8>) {
         let is_late = !self.objects.contains_key(name) && self.chance(self.faults.list_late);
-        let late_listings = if is_late { 1 + self.next() % LATE_LISTINGS_MAX } else { 0 };
+        let late_listings = if is_late { self.random.u64(1..=LATE_LISTINGS_MAX) } else { 0 };
         self.objects.insert(name.to_owned(), Object { bytes: bytes.into(), late_listings });
     }
 }

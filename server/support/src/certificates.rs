@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use tls::{CertificateDer, Credentials, FileError};
 use x509_parser::asn1_rs::ToDer;
 use x509_parser::extensions::GeneralName;
@@ -121,8 +122,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let oid = attribute.attr_type().to_id_string();
     let Some((_, name)) = SHORT_NAMES.iter().find(|(known, _)| *known == oid) else {
         let der = attribute.attr_value().to_der_vec().ok()?;
-        let digits: Vec<String> = der.iter().map(|byte| format!("{byte:02x}")).collect();
-        return Some(format!("{oid}=#{}", digits.concat()));
+        return Some(format!("{oid}=#{}", HEXLOWER.encode(&der)));
     };
     let (value, mut text) = (attribute.as_str().ok()?, format!("{name}="));
     for (at, letter) in value.char_indices() {

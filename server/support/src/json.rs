@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use protocol::{
     Expiry, Item, LockClaimant, LockMode, LockStatus, NodeStatus, PeerState, PeerStatus, Role,
 };
@@ -201,11 +202,6 @@ pub fn role_name(role: Role) -> &'static str {
 pub fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), Value::from(text)),
-        Err(_) => object.insert(format!("{name}_hex"), Value::from(hex(bytes))),
+        Err(_) => object.insert(format!("{name}_hex"), Value::from(HEXLOWER.encode(bytes))),
     };
-}
-
-fn hex(bytes: &[u8]) -> String {
-    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }

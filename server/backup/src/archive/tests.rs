@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use fastrand::Rng;
 use objects::{Faults, Keys, Memory};
 use znode::Mode;
 
@@ -22,7 +23,7 @@ type State = BTreeMap<(u8, Bytes), Record>;
 struct Model {
     changes: Vec<Vec<Change>>,
     states: Vec<State>,
-    random: u64,
+    random: Rng,
 }
 
 /// An in-memory store with the archive of a [`Model`].
@@ -55,11 +56,14 @@ fn lease_state(id: i64, seen_at: u64) -> LeaseState {
 
 impl Model {
     fn new(seed: u64, revisions: u64) -> Model {
-        let mut model =
-            Model { changes: vec![Vec::new()], states: vec![State::new()], random: seed };
+        let mut model = Model {
+            changes: vec![Vec::new()],
+            states: vec![State::new()],
+            random: Rng::with_seed(seed),
+        };
         for revision in 1..=revisions {
             let (mut state, mut changes) = (model.states.last().unwrap().clone(), Vec::new());
-            for _ in 0..model.below(5) {
+            for _ in 0..model.random.u64(..5) {
                 changes.push(model.random_change(revision, &state));
                 apply(&mut state, changes.last().unwrap());
             }
@@ -77,26 +81,22 @@ impl Model {
         model
     }
 
-    fn below(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.random >> 33) % bound
-    }
-
     fn random_change(&mut self, revision: u64, state: &State) -> Change {
         // Keys are prefixes of each other, and some end like the sort key of a metadata update.
-        let key = [&b"k"[..], b"x/"][index(self.below(2))].iter().copied();
-        let key: Bytes =
-            key.chain((0..self.below(4)).map(|_| u8::from(self.below(3) == 0))).collect();
-        let value = Bytes::from(format!("secret-{revision}-{}", self.below(1_000)));
-        let path = Bytes::from(PATHS[index(self.below(6))]);
-        let mode = [Mode::Persistent, Mode::Ttl { ttl_ms: 5 }][index(self.below(2))];
-        let creates = self.below(1_000).try_into().unwrap();
+        let key = [&b"k"[..], b"x/"][self.random.usize(..2)].iter().copied();
+        let key: Bytes = key
+            .chain((0..self.random.u64(..4)).map(|_| u8::from(self.random.u8(..3) == 0)))
+            .collect();
+        let value = Bytes::from(format!("secret-{revision}-{}", self.random.u64(..1_000)));
+        let path = Bytes::from(PATHS[self.random.usize(..6)]);
+        let mode = [Mode::Persistent, Mode::Ttl { ttl_ms: 5 }][self.random.usize(..2)];
+        let creates = self.random.u32(..1_000);
         let metadata = znode::Record { pzxid: revision, creates, mode, ..Default::default() };
         let znode = |data| ZnodeRecord::new(path.clone(), &metadata, data);
         let exists = state.contains_key(&Change::DeleteZnode(path.clone()).position());
-        let id = [1, 256, 70_000][index(self.below(3))];
+        let id = [1, 256, 70_000][self.random.usize(..3)];
         let record = KeyRecord { key, value, mod_revision: revision, ..KeyRecord::default() };
-        match self.below(if revision < 30 { 7 } else { 16 }) {
+        match self.random.u64(..if revision < 30 { 7 } else { 16 }) {
             0..=2 => Change::Put(record),
             3 => Change::Put(KeyRecord { expires_ms: time_of(revision) + 5, ..record }),
             4 => Change::Put(KeyRecord { lease: lease_at(revision), ..record }),
@@ -257,20 +257,20 @@ fn assert_contains(text: &str, parts: &[&str]) {
 fn fold_equals_the_model_at_any_revision_with_overlapping_files_and_little_memory() {
     for seed in 0..12 {
         let mut fixture = Fixture::new(seed, (seed % 2 == 0).then(Keys::ephemeral));
-        let bases = [5, 30 + fixture.model.below(70), 100 + fixture.model.below(100)];
+        let bases = [5, 30 + fixture.model.random.u64(..70), 100 + fixture.model.random.u64(..100)];
         for revision in bases {
             fixture.put_base(revision);
         }
         let mut reached = 0;
         while reached < 200 {
-            let first = (reached + 1_u64).saturating_sub(fixture.model.below(8)).max(1);
-            reached = (reached + 1 + fixture.model.below(25)).min(200);
+            let first = (reached + 1_u64).saturating_sub(fixture.model.random.u64(..8)).max(1);
+            reached = (reached + 1 + fixture.model.random.u64(..25)).min(200);
             fixture.put_changes(first, reached);
         }
         let mut archive = fixture.archive();
         archive.workspace.memory_bytes = [1, 400, 1 << 20][index(seed % 3)];
         for _ in 0..15 {
-            let revision = 5 + fixture.model.below(196);
+            let revision = 5 + fixture.model.random.u64(..196);
             fixture.assert_folds(&mut archive, Wanted::Revision(revision), revision);
         }
         fixture.assert_folds(&mut archive, Wanted::Revision(bases[1]), bases[1]);
