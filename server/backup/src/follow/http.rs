@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use prometheus_client::encoding::prometheus_text;
 use support::clock::Clock;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -91,7 +92,7 @@ fn respond(method: &Method, path: &str, sample: &Sample<'_>) -> Response<String>
         _ => (StatusCode::NOT_FOUND, "this port serves /metrics, /livez and /readyz\n".to_owned()),
     };
     let response = Response::builder().status(status).header(ALLOW, "GET, HEAD");
-    let response = response.header(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8");
+    let response = response.header(CONTENT_TYPE, prometheus_text::CONTENT_TYPE);
     response.body(text).expect("all headers are constants")
 }
 

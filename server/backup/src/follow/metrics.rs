@@ -1,7 +1,11 @@
 //! The agent's metrics, in the Prometheus text format.
 
-use std::fmt::Write;
 use std::time::Duration;
+
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 
 use super::policy::Settings;
 use super::shared::{Role, State};
@@ -142,17 +146,21 @@ const METRICS: &[Metric] = &[
 impl Sample<'_> {
     /// Formats all metrics that have a value.
     pub(super) fn to_text(&self) -> String {
-        let mut text = String::new();
-        for metric @ Metric { name, help, value } in METRICS {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        for Metric { name, help, value } in METRICS {
             let Some(value) = value(self) else { continue };
-            let value = match metric.unit() {
-                "seconds" => Duration::from_millis(value).as_secs_f64().to_string(),
-                _ => value.to_string(),
-            };
-            let (name, kind) = (format!("{PREFIX}{name}"), metric.kind());
-            writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
-                .expect("writing to a `String` cannot fail");
+            // The library appends the period of a help text and the suffix of a counter itself.
+            let (name, help) = (format!("{PREFIX}{name}"), help.trim_end_matches('.'));
+            if let Some(name) = name.strip_suffix("_total") {
+                registry.register(name, help, ConstCounter::new(value));
+            } else if name.ends_with("_seconds") {
+                let seconds = Duration::from_millis(value).as_secs_f64();
+                registry.register(name, help, ConstGauge::new(seconds));
+            } else {
+                registry.register(name, help, ConstGauge::new(value));
+            }
         }
+        prometheus_text::encode(&mut text, &registry).expect("writing to a `String` cannot fail");
         text
     }
 
@@ -166,18 +174,9 @@ impl Sample<'_> {
     }
 }
 
-impl Metric {
-    fn kind(&self) -> &'static str {
-        if self.name.ends_with("_total") { "counter" } else { "gauge" }
-    }
-
-    fn unit(&self) -> &'static str {
-        ["seconds", "bytes"].into_iter().find(|unit| self.name.contains(unit)).unwrap_or("")
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fmt::Write;
     use std::path::Path;
 
     use super::*;
@@ -194,8 +193,9 @@ mod tests {
     fn documented_metrics_match_the_code() {
         let mut table =
             "| metric | type | unit | meaning |\n| --- | --- | --- | --- |\n".to_owned();
-        for metric @ Metric { name, help, .. } in METRICS {
-            let (kind, unit) = (metric.kind(), metric.unit());
+        for Metric { name, help, .. } in METRICS {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+            let unit = ["seconds", "bytes"].into_iter().find(|it| name.contains(it)).unwrap_or("");
             writeln!(table, "| `{PREFIX}{name}` | {kind} | {unit} | {help} |").unwrap();
         }
         let path = repository("docs/reference/metrics.md");
