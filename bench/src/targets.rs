@@ -15,7 +15,6 @@ use tokio::net::TcpStream;
 use crate::args::write_name;
 
 pub(crate) mod etcd;
-mod grpc;
 mod holdfast;
 pub mod library;
 mod pipeline;

@@ -8,31 +8,23 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use client::Reply;
+use etcd_api::client::method::{self, Method};
+use etcd_api::client::{Channel, Error};
 use etcd_api::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseRevokeRequest, LockRequest,
-    PutRequest, RangeRequest, RangeResponse, StatusResponse, UnlockRequest,
+    Code, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseRevokeRequest,
+    LockRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse, UnlockRequest,
 };
 use prost::Message;
-use protocol::{RangeItem, Request, Response};
+use protocol::{ErrorCode, RangeItem, Request, Response};
 use tokio::task::JoinSet;
 
 use self::kubernetes::{Written, conditional_write};
-use super::grpc::Channel;
-use super::{Connected, Link, get_response, item, txn_response};
+pub(super) use self::socket::open_channel;
+use super::{Connected, Link, Role, get_response, item, txn_response};
 
 pub(crate) mod kubernetes;
+mod socket;
 pub(crate) mod watch;
-
-pub(super) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const TXN: &str = "/etcdserverpb.KV/Txn";
-pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
-pub(super) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
-pub(super) const LOCK: &str = "/v3lockpb.Lock/Lock";
-pub(super) const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
 
 struct Etcd {
     channel: Channel,
@@ -41,12 +33,17 @@ struct Etcd {
 }
 
 pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
-    let channel = Channel::connect(addr).await?;
-    let status: StatusResponse = channel.call(STATUS, &()).await?.map_err(io::Error::other)?;
-    if status.leader != status.header.unwrap_or_default().member_id {
+    let channel = open_channel(addr).await?;
+    if !role(&channel).await?.is_leader {
         return Ok(Connected::Follower(None));
     }
     Ok(Connected::Leader(Box::new(Etcd { channel, calls: JoinSet::new(), last_id: 0 })))
+}
+
+pub(super) async fn role(channel: &Channel) -> io::Result<Role> {
+    let status: StatusResponse = channel.call(method::STATUS, &()).await?;
+    let is_leader = status.leader == status.header.unwrap_or_default().member_id;
+    Ok(Role { is_leader, term: status.raft_term })
 }
 
 impl Etcd {
@@ -54,14 +51,14 @@ impl Etcd {
     /// to a holdfast response. `R` is `()` if the caller needs no field of the message.
     fn call<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
-        method: &'static str,
+        method: Method,
         request: &M,
         translate: fn(R) -> Response,
     ) -> u64 {
         self.last_id += 1;
         let (request_id, call) = (self.last_id, self.channel.call(method, request));
         self.calls.spawn(async move {
-            let response = call.await?.map_or_else(Response::Error, translate);
+            let response = call.await.map(translate).or_else(rejection)?;
             Ok(Reply { request_id, response })
         });
         request_id
@@ -70,12 +67,12 @@ impl Etcd {
 
 impl Link for Etcd {
     fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64 {
-        self.call(PUT, &put_request(key, value), |()| Response::Put { revision: 0 })
+        self.call(method::PUT, &put_request(key, value), |()| Response::Put { revision: 0 })
     }
 
     fn submit_get(&mut self, key: &[u8]) -> u64 {
-        let get = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
-        self.call(RANGE, &get, |found: RangeResponse| {
+        let get = RangeRequest::new(Bytes::copy_from_slice(key), "");
+        self.call(method::RANGE, &get, |found: RangeResponse| {
             let first = found.kvs.into_iter().next();
             get_response(first.map(|kv| item(kv.value, kv.mod_revision.cast_unsigned())))
         })
@@ -83,7 +80,7 @@ impl Link for Etcd {
 
     fn submit_txn(&mut self, key: &[u8], expected: u64, value: &[u8]) -> u64 {
         let txn = conditional_write(expected.cast_signed(), put_request(key, value), false);
-        self.call(TXN, &txn, |response| {
+        self.call(method::TXN, &txn, |response| {
             let Written { succeeded, mod_revision } = Written::of(response);
             txn_response(succeeded, mod_revision.cast_unsigned())
         })
@@ -95,38 +92,42 @@ impl Link for Etcd {
             Request::Range { range, limit, .. } => {
                 // A `range_end` of one zero byte means that the range is unbounded.
                 let range_end = range.end.clone().unwrap_or(Bytes::from_static(b"\0"));
-                let range = RangeRequest {
-                    key: range.start.clone(),
-                    range_end,
-                    limit: i64::from(*limit),
-                    ..RangeRequest::default()
-                };
-                self.call(RANGE, &range, range_response)
+                let range = RangeRequest::new(range.start.clone(), range_end);
+                let range = RangeRequest { limit: i64::from(*limit), ..range };
+                self.call(method::RANGE, &range, range_response)
             }
             Request::SessionOpen { ttl_ms, .. } => {
                 let grant = LeaseGrantRequest { ttl: (ttl_ms / 1000).cast_signed(), id: 0 };
-                self.call(GRANT, &grant, |lease: LeaseGrantResponse| Response::SessionOpened {
-                    session: lease.id.cast_unsigned(),
-                    generation: 0,
-                    ttl_ms: 0,
+                self.call(method::LEASE_GRANT, &grant, |lease: LeaseGrantResponse| {
+                    Response::SessionOpened {
+                        session: lease.id.cast_unsigned(),
+                        generation: 0,
+                        ttl_ms: 0,
+                    }
                 })
             }
             Request::SessionKeepAlive { session } => {
                 let keep_alive = LeaseKeepAliveRequest { id: session.cast_signed() };
-                self.call(KEEP_ALIVE, &keep_alive, |()| Response::SessionAlive { ttl_ms: 0 })
+                self.call(method::LEASE_KEEP_ALIVE, &keep_alive, |()| Response::SessionAlive {
+                    ttl_ms: 0,
+                })
             }
             Request::SessionClose { session } => {
                 let revoke = LeaseRevokeRequest { id: session.cast_signed() };
-                self.call(REVOKE, &revoke, |()| Response::SessionClosed { existed: true })
+                self.call(method::LEASE_REVOKE, &revoke, |()| Response::SessionClosed {
+                    existed: true,
+                })
             }
             Request::LockAcquire { origin, name, .. } => {
                 let lock = LockRequest { name: name.clone(), lease: origin.session.cast_signed() };
-                self.call(LOCK, &lock, |()| Response::LockGranted { token: 0 })
+                self.call(method::LOCK, &lock, |()| Response::LockGranted { token: 0 })
             }
             Request::LockRelease { origin, name, .. } => {
                 // etcd names the key of a held lock `<name>/<lease ID in hex>`.
                 let key = [name, format!("/{:x}", origin.session).as_bytes()].concat();
-                self.call(UNLOCK, &UnlockRequest { key: key.into() }, |()| Response::LockReleased)
+                self.call(method::UNLOCK, &UnlockRequest { key: key.into() }, |()| {
+                    Response::LockReleased
+                })
             }
             _ => unreachable!("unsupported request for etcd: {request:?}"),
         }
@@ -147,8 +148,23 @@ impl Link for Etcd {
 }
 
 pub(super) fn put_request(key: &[u8], value: &[u8]) -> PutRequest {
-    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-    PutRequest { key, value, ..PutRequest::default() }
+    PutRequest::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
+}
+
+/// Maps a gRPC status to a holdfast error. Any other failure ends the connection.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the workloads expect no other status")]
+fn rejection(error: Error) -> io::Result<Response> {
+    let Error::Status { code, message } = error else { return Err(error.into()) };
+    let code = match code {
+        Code::InvalidArgument => ErrorCode::BadRequest,
+        Code::DeadlineExceeded => ErrorCode::Timeout,
+        // In the benchmark's workloads, this status can only refer to a missing lease.
+        Code::NotFound => ErrorCode::SessionUnknown,
+        Code::ResourceExhausted => ErrorCode::ResourceExhausted,
+        Code::Unavailable => ErrorCode::Unavailable,
+        _ => ErrorCode::Internal,
+    };
+    Ok(Response::Error(protocol::Error::unknown(code, message)))
 }
 
 fn range_response(RangeResponse { kvs, more, .. }: RangeResponse) -> Response {

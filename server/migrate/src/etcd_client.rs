@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use backup::RETRY_TIMEOUT;
 use ctl::outcome::{Exit, Failure};
+use etcd_api::client::Error;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::args::EtcdArgs;
@@ -17,7 +18,6 @@ pub(crate) use self::error::EtcdError;
 mod args;
 mod channel;
 mod error;
-mod grpc;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -56,7 +56,10 @@ impl EtcdClient {
                 }
                 Err(error) if has_tried_all && started.elapsed() >= self.retry_timeout => {
                     let endpoint = self.settings.endpoint(self.failures);
-                    let refusal = if matches!(error, EtcdError::Io(_) | EtcdError::Http(_)) {
+                    let refusal = if matches!(
+                        error,
+                        EtcdError::Io(_) | EtcdError::Call(Error::Http(_) | Error::Truncated)
+                    ) {
                         channel::tls_refusal(endpoint, &self.settings).await
                     } else {
                         None

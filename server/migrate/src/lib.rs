@@ -2,7 +2,7 @@
 //!
 //! Both commands are clients of the native protocol, so the cluster needs no other port for them.
 
-mod credentials;
+mod connect;
 mod etcd_client;
 pub mod export;
 pub mod import;

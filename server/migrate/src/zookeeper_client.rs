@@ -107,9 +107,10 @@ impl ZooKeeperClient {
             let chosen = paths.iter().zip(&choices).filter(|(_, it)| **it == choice);
             chosen.map(|(path, _)| path.clone()).collect()
         };
-        let subjects: Vec<_> = select(true).chunks(MULTI_ZNODES).map(Listings::subject).collect();
+        let selected = select(true);
+        let batches: Vec<_> = selected.chunks(MULTI_ZNODES).collect();
         let mut shared = Vec::new();
-        for reply in self.read_all(&subjects).await? {
+        for reply in self.retry(&batches).await? {
             if let Reply::Found(Listings(listings)) = reply {
                 shared.extend(listings);
             }
@@ -126,9 +127,14 @@ impl ZooKeeperClient {
         &mut self,
         paths: &[Bytes],
     ) -> Result<Vec<Reply<R>>, Failure> {
+        self.retry(paths).await
+    }
+
+    /// Sends the read `R` for each of the `subjects`, and repeats that after transient failures.
+    async fn retry<S, R: Read<S>>(&mut self, subjects: &[S]) -> Result<Vec<Reply<R>>, Failure> {
         let started = Instant::now();
         loop {
-            let error = match self.attempt(paths).await {
+            let error = match self.attempt(subjects).await {
                 Ok(replies) => return Ok(replies),
                 Err(error) => error,
             };
@@ -158,9 +164,9 @@ impl ZooKeeperClient {
     }
 
     /// Sends the reads once. The connection is kept only if that succeeds.
-    async fn attempt<R: Read>(
+    async fn attempt<S, R: Read<S>>(
         &mut self,
-        paths: &[Bytes],
+        subjects: &[S],
     ) -> Result<Vec<Reply<R>>, ConnectionError> {
         let mut connection = if let Some(connection) = self.connection.take() {
             connection
@@ -168,7 +174,7 @@ impl ZooKeeperClient {
             let server = self.settings.server(self.failures);
             Connection::open(server, &self.settings, self.zxid).await?
         };
-        let replies = connection.read_all(paths).await?;
+        let replies = connection.read_all(subjects).await?;
         self.zxid = self.zxid.max(connection.zxid());
         (self.connection, self.has_succeeded) = (Some(connection), true);
         Ok(replies)

@@ -1,6 +1,8 @@
 //! The primitives of jute, ZooKeeper's wire encoding. Integers are big-endian, and a buffer, string
 //! or list follows its length, which is -1 for null. A packet is a buffer.
 
+use std::io;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 
 use crate::acl::AclEntry;
@@ -32,6 +34,12 @@ pub struct Decoder(pub Bytes);
 impl From<TryGetError> for Malformed {
     fn from(_: TryGetError) -> Malformed {
         Malformed
+    }
+}
+
+impl From<Malformed> for io::Error {
+    fn from(error: Malformed) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, error)
     }
 }
 

@@ -14,6 +14,7 @@
 mod acl;
 mod acl_table;
 mod change;
+pub mod client;
 pub mod codes;
 mod command;
 mod display;

@@ -3,17 +3,16 @@
 use std::io;
 
 use bytes::Bytes;
-use etcd_api::watch_request::RequestUnion;
+use etcd_api::client::{Channel, Stream, method};
 use etcd_api::{PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse};
-use protocol::KeyRange;
 
-use super::{PUT, WATCH};
-use crate::targets::grpc::{Channel, Streaming};
+use super::kubernetes::all_of;
+use super::open_channel;
 use crate::targets::malformed;
 
 /// Equal watches that share one connection and one gRPC stream, as in etcd's Go client.
 pub(crate) struct Watches {
-    stream: Streaming,
+    stream: Stream,
     count: usize,
 }
 
@@ -27,16 +26,14 @@ impl Watches {
         prefix: &'static str,
         count: usize,
     ) -> io::Result<Watches> {
-        let mut stream = Channel::connect(addr).await?.stream(WATCH).await?;
-        let KeyRange { start: key, end } = KeyRange::prefix(prefix);
-        let range_end = end.expect("a text prefix has an end");
-        let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut stream = open_channel(addr).await?.stream(method::WATCH).await?;
+        let range = all_of(prefix);
+        let request = WatchRequest::from(WatchCreateRequest::new(range.key, range.range_end));
         for _ in 0..count {
             stream.send(&request)?;
         }
         for _ in 0..count {
-            let response: WatchResponse = stream.next().await?;
+            let response: WatchResponse = stream.message().await?;
             if !response.created || response.canceled {
                 return Err(io::Error::other(format!("watch failed: {}", response.cancel_reason)));
             }
@@ -51,7 +48,7 @@ impl Watches {
 
     /// Receives the next events. Returns the index of their watch, and their revisions.
     pub(crate) async fn next(&mut self) -> io::Result<(usize, impl Iterator<Item = u64> + use<>)> {
-        let WatchResponse { watch_id, events, .. } = self.stream.next().await?;
+        let WatchResponse { watch_id, events, .. } = self.stream.message().await?;
         let index = usize::try_from(watch_id).ok().filter(|index| *index < self.count);
         let revisions =
             events.into_iter().filter_map(|it| Some(it.kv?.mod_revision.cast_unsigned()));
@@ -61,7 +58,7 @@ impl Watches {
 
 impl Writer {
     pub(crate) async fn connect(addr: &str) -> io::Result<Writer> {
-        Channel::connect(addr).await.map(Writer)
+        open_channel(addr).await.map(Writer)
     }
 
     /// Returns a future that writes a key and yields the revision of the write.
@@ -70,10 +67,9 @@ impl Writer {
         key: String,
         value: Bytes,
     ) -> impl Future<Output = io::Result<u64>> + use<> {
-        let call =
-            self.0.call(PUT, &PutRequest { key: key.into(), value, ..PutRequest::default() });
+        let call = self.0.call(method::PUT, &PutRequest::new(key, value));
         async move {
-            let response: PutResponse = call.await?.map_err(io::Error::other)?;
+            let response: PutResponse = call.await?;
             Ok(response.header.unwrap_or_default().revision.cast_unsigned())
         }
     }

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etcd_api::watch_request::RequestUnion;
+use etcd_api::client::method::{self, Method};
+use etcd_api::client::{Channel, Error};
 use etcd_api::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LockRequest, LockResponse, StatusResponse, UnlockRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    LockRequest, LockResponse, UnlockRequest, WatchCreateRequest,
 };
 use prost::Message;
 use tokio::sync::Mutex;
@@ -20,9 +20,7 @@ use super::{
     LOCK_HOLD, LOCK_NAME, Observation, Observer, REQUEST_TIMEOUT, RETRY_PAUSE, Resilient,
     SESSION_TIMEOUT, STATUS_INTERVAL, WATCHED_KEY,
 };
-use crate::targets::Role;
-use crate::targets::etcd::{GRANT, KEEP_ALIVE, LOCK, PUT, STATUS, UNLOCK, WATCH, put_request};
-use crate::targets::grpc::Channel;
+use crate::targets::etcd::{open_channel, put_request, role};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -46,7 +44,7 @@ impl Etcd {
             }
             let attempt = self.attempts.replace(self.attempts.get() + 1);
             let endpoint = &self.endpoints[attempt % self.endpoints.len()];
-            match timeout(CONNECT_TIMEOUT, Channel::connect(endpoint)).await {
+            match timeout(CONNECT_TIMEOUT, open_channel(endpoint)).await {
                 Ok(Ok(channel)) => *current = Some(Rc::new(channel)),
                 Ok(Err(_)) | Err(_) => sleep(RETRY_PAUSE).await,
             }
@@ -64,15 +62,15 @@ impl Etcd {
 
     async fn call<R: Message + Default>(
         &self,
-        method: &'static str,
+        method: Method,
         request: &impl Message,
         limit: Duration,
     ) -> io::Result<R> {
         let channel = timeout(limit, self.channel()).await?;
         let (error, is_broken) = match timeout(limit, channel.call(method, request)).await {
-            Ok(Ok(Ok(response))) => return Ok(response),
-            Ok(Ok(Err(status))) => (io::Error::other(status), false),
-            Ok(Err(error)) => (error, true),
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(status @ Error::Status { .. })) => (status.into(), false),
+            Ok(Err(error)) => (error.into(), true),
             Err(elapsed) => (elapsed.into(), false),
         };
         self.leave(&channel, is_broken);
@@ -82,12 +80,12 @@ impl Etcd {
     /// Repeats an idempotent call until it succeeds.
     async fn retry<R: Message + Default>(
         &self,
-        method: &'static str,
+        method: Method,
         request: &impl Message,
         limit: Duration,
     ) -> R {
         loop {
-            match self.call(method, request, limit).await {
+            match self.call(method.clone(), request, limit).await {
                 Ok(response) => return response,
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
@@ -97,7 +95,12 @@ impl Etcd {
     /// Renews a lease until the server reports that it has ended.
     async fn keep_alive(&self, id: i64) {
         let (request, interval) = (LeaseKeepAliveRequest { id }, SESSION_TIMEOUT / 3);
-        while self.retry::<LeaseKeepAliveResponse>(KEEP_ALIVE, &request, interval).await.ttl > 0 {
+        while self
+            .retry::<LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, &request, interval)
+            .await
+            .ttl
+            > 0
+        {
             sleep(interval).await;
         }
     }
@@ -105,30 +108,23 @@ impl Etcd {
     async fn take_turns(&self, lease: i64) {
         let request = LockRequest { name: LOCK_NAME.into(), lease };
         loop {
-            let LockResponse { key, .. } = self.retry(LOCK, &request, Duration::MAX).await;
+            let LockResponse { key, .. } = self.retry(method::LOCK, &request, Duration::MAX).await;
             (self.observer)(Observation::Acquired);
             sleep(LOCK_HOLD).await;
-            self.retry::<()>(UNLOCK, &UnlockRequest { key }, REQUEST_TIMEOUT).await;
+            self.retry::<()>(method::UNLOCK, &UnlockRequest { key }, REQUEST_TIMEOUT).await;
         }
     }
 
-    /// Reports the events of one watch stream. Returns without an error if the server cancels it.
+    /// Reports the events of one watch stream until it fails or the server cancels it.
     async fn follow(&self, channel: &Channel) -> io::Result<()> {
-        let create = WatchCreateRequest {
-            key: WATCHED_KEY.into(),
-            start_revision: self.next_revision.get(),
-            ..WatchCreateRequest::default()
-        };
-        let mut stream = channel.stream(WATCH).await?;
-        stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })?;
+        let start_revision = self.next_revision.get();
+        let create =
+            WatchCreateRequest { start_revision, ..WatchCreateRequest::new(WATCHED_KEY, "") };
+        let mut watch = channel.watch(create).await?;
         loop {
-            let WatchResponse { canceled, mut events, .. } = stream.next().await?;
-            if let Some(last) = events.pop().and_then(|event| event.kv) {
+            if let Some(last) = watch.next().await?.events.pop().and_then(|event| event.kv) {
                 self.next_revision.set(last.mod_revision + 1);
                 (self.observer)(Observation::Changed);
-            }
-            if canceled {
-                return Ok(());
             }
         }
     }
@@ -141,12 +137,13 @@ impl Resilient for Etcd {
     }
 
     async fn put(&self, key: &'static str, value: Bytes) -> io::Result<()> {
-        self.call(PUT, &put_request(key.as_bytes(), &value), REQUEST_TIMEOUT).await
+        self.call(method::PUT, &put_request(key.as_bytes(), &value), REQUEST_TIMEOUT).await
     }
 
     async fn contend(&self) -> io::Result<()> {
         let grant = LeaseGrantRequest { ttl: SESSION_TIMEOUT.as_secs().cast_signed(), id: 0 };
-        let lease: LeaseGrantResponse = self.call(GRANT, &grant, REQUEST_TIMEOUT).await?;
+        let lease: LeaseGrantResponse =
+            self.call(method::LEASE_GRANT, &grant, REQUEST_TIMEOUT).await?;
         tokio::select! {
             () = self.keep_alive(lease.id) => (self.observer)(Observation::SessionLost),
             () = self.take_turns(lease.id) => {}
@@ -162,12 +159,9 @@ impl Resilient for Etcd {
     }
 
     async fn monitor(endpoint: &str, observer: &Observer) -> io::Result<()> {
-        let channel = Channel::connect(endpoint).await?;
+        let channel = open_channel(endpoint).await?;
         loop {
-            let status: StatusResponse =
-                channel.call(STATUS, &()).await?.map_err(io::Error::other)?;
-            let is_leader = status.leader == status.header.unwrap_or_default().member_id;
-            observer(Observation::Role(Role { is_leader, term: status.raft_term }));
+            observer(Observation::Role(role(&channel).await?));
             sleep(STATUS_INTERVAL).await;
         }
     }

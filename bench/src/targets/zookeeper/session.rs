@@ -7,22 +7,21 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{interval, sleep, timeout};
+use znode::client::code::{NO_NODE, NODE_EXISTS, OK};
+use znode::client::flags::{EPHEMERAL, PERSISTENT, SEQUENTIAL};
+use znode::client::{self, ANY_VERSION, Reply, Request, take_packet, xid};
+use znode::codes::op;
+use znode::jute::Decoder;
 
-use super::{
-    ANY_VERSION, Credentials, EPHEMERAL_SEQUENTIAL, NO_NODE, NO_WATCH, NODE_EXISTS, OK, OP_CREATE,
-    OP_DELETE, OP_GET_CHILDREN, OP_GET_DATA, OP_PING, OP_SET_DATA, PERSISTENT, WATCH, Znode,
-    Zookeeper, decode_item, open_session, put_create, put_length_prefixed, put_path,
-};
-use crate::targets::pipeline::{Codec, read_some, round_trip};
+use super::{Zookeeper, create, decode_item};
+use crate::targets::pipeline::{read_some, round_trip};
 use crate::targets::{dial, malformed};
 
-const XID_NOTIFICATION: i32 = -1;
-const XID_PING: i32 = -2;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 
 /// A break in a session's service.
@@ -39,19 +38,18 @@ pub(in crate::targets) struct Session {
 }
 
 struct Call {
-    op: i32,
-    body: BytesMut,
-    reply: Reply,
+    request: Request,
+    reply: oneshot::Sender<Reply>,
 }
-
-/// Receives the error code and the body of a response.
-type Reply = oneshot::Sender<(i32, Bytes)>;
 
 /// The background task that owns the connection.
 struct Driver {
     calls: mpsc::UnboundedReceiver<Call>,
     wakeups: watch::Sender<()>,
-    credentials: Credentials,
+    /// The session to resume on a new connection. The default opens a new one.
+    session: client::Session,
+    /// The highest zxid in any reply.
+    seen: u64,
     timeout: Duration,
 }
 
@@ -63,22 +61,17 @@ impl Session {
         report: impl Fn(Interruption) + 'static,
     ) -> Session {
         let ((calls, queue), (wake, wakeups)) = (mpsc::unbounded_channel(), watch::channel(()));
-        let driver =
-            Driver { calls: queue, wakeups: wake, credentials: Credentials::default(), timeout };
+        let session = client::Session::default();
+        let driver = Driver { calls: queue, wakeups: wake, session, seen: 0, timeout };
         tokio::task::spawn_local(driver.run(endpoints, report));
         Session { calls, wakeups }
     }
 
     /// Writes a znode, and creates it if it does not exist.
     pub(in crate::targets) async fn set(&self, path: &str, value: &[u8]) -> io::Result<()> {
-        let znode = Znode::new(path.as_bytes(), value);
-        let set = |out: &mut BytesMut| {
-            out.put_slice(&znode.0);
-            out.put_i32(ANY_VERSION);
-        };
-        while self.call(OP_SET_DATA, NO_NODE, set).await?.is_none() {
-            let create = |out: &mut BytesMut| put_create(&znode, PERSISTENT, out);
-            if self.call(OP_CREATE, NODE_EXISTS, create).await?.is_some() {
+        let path = format!("/{path}");
+        while self.call(Request::set_data(&path, value, ANY_VERSION), NO_NODE).await?.is_none() {
+            if self.call(create(path.as_bytes(), value, PERSISTENT), NODE_EXISTS).await?.is_some() {
                 break;
             }
         }
@@ -87,33 +80,20 @@ impl Session {
 
     /// Creates an ephemeral sequential znode.
     pub(in crate::targets) async fn create_sequential(&self, path: &str) -> io::Result<()> {
-        let znode = Znode::new(path.as_bytes(), b"");
-        let create = |out: &mut BytesMut| put_create(&znode, EPHEMERAL_SEQUENTIAL, out);
-        self.call(OP_CREATE, OK, create).await.map(drop)
+        let create = create(format!("/{path}").as_bytes(), b"", EPHEMERAL | SEQUENTIAL);
+        self.call(create, OK).await.map(drop)
     }
 
     /// Deletes a znode if it exists.
     pub(in crate::targets) async fn delete(&self, path: &str) -> io::Result<()> {
-        let delete = |out: &mut BytesMut| {
-            put_path(path.as_bytes(), out);
-            out.put_i32(ANY_VERSION);
-        };
-        self.call(OP_DELETE, NO_NODE, delete).await.map(drop)
+        self.call(Request::delete(&format!("/{path}"), ANY_VERSION), NO_NODE).await.map(drop)
     }
 
     /// Lists the children of a znode, or returns `None` if it does not exist.
     pub(in crate::targets) async fn children(&self, path: &str) -> io::Result<Option<Vec<String>>> {
-        let Some(mut body) = self.read(OP_GET_CHILDREN, path, NO_WATCH).await? else {
-            return Ok(None);
-        };
-        let names = (0..body.try_get_i32()?).map(|_| {
-            let length = body.try_get_u32()? as usize;
-            let name = body.get(..length).ok_or_else(|| malformed("name"))?;
-            let name = String::from_utf8_lossy(name).into_owned();
-            body.advance(length);
-            Ok(name)
-        });
-        names.collect::<io::Result<_>>().map(Some)
+        let list = Request::get_children(&format!("/{path}"), false).with_opcode(op::GET_CHILDREN);
+        let Some(mut body) = self.call(list, NO_NODE).await? else { return Ok(None) };
+        Ok(Some(body.list(|it| Ok(String::from_utf8_lossy(&it.string()?).into_owned()))?))
     }
 
     /// Returns the version of a znode and a future that completes when the znode may have changed,
@@ -124,35 +104,24 @@ impl Session {
     ) -> io::Result<Option<(u64, impl Future<Output = ()> + use<>)>> {
         let mut wakeups = self.wakeups.clone();
         wakeups.mark_unchanged();
-        let Some(body) = self.read(OP_GET_DATA, path, WATCH).await? else { return Ok(None) };
+        let get = Request::get_data(&format!("/{path}"), true);
+        let Some(body) = self.call(get, NO_NODE).await? else { return Ok(None) };
         let change = async move { wakeups.changed().await.unwrap_or_default() };
         Ok(Some((decode_item(body)?.mod_revision, change)))
     }
 
-    async fn read(&self, op: i32, path: &str, watch: u8) -> io::Result<Option<Bytes>> {
-        let read = |out: &mut BytesMut| {
-            put_path(path.as_bytes(), out);
-            out.put_u8(watch);
-        };
-        self.call(op, NO_NODE, read).await
-    }
-
     /// Sends a request as soon as the session is connected. Returns the body of the response, or
     /// `None` if the response has the error code `tolerated`.
-    async fn call(
-        &self,
-        op: i32,
-        tolerated: i32,
-        encode: impl FnOnce(&mut BytesMut),
-    ) -> io::Result<Option<Bytes>> {
-        let (mut body, (reply, response)) = (BytesMut::new(), oneshot::channel());
-        encode(&mut body);
+    async fn call(&self, request: Request, tolerated: i32) -> io::Result<Option<Decoder>> {
+        let (reply, response) = oneshot::channel();
         // A failure drops `reply`, which the next statement reports.
-        self.calls.send(Call { op, body, reply }).ok();
-        match response.await.map_err(|_| io::Error::other("connection loss"))? {
-            (OK, body) => Ok(Some(body)),
-            (code, _) if code == tolerated => Ok(None),
-            (code, _) => Err(io::Error::other(format!("error {code}"))),
+        self.calls.send(Call { request, reply }).ok();
+        let Reply { code, body, .. } =
+            response.await.map_err(|_| io::Error::other("connection loss"))?;
+        match code {
+            OK => Ok(Some(body)),
+            _ if code == tolerated => Ok(None),
+            _ => Err(io::Error::other(format!("error {code}"))),
         }
     }
 }
@@ -179,18 +148,15 @@ impl Driver {
 
     /// Opens or resumes the session. Returns `None` if it has expired.
     async fn connect(&mut self, endpoint: &str) -> io::Result<Option<TcpStream>> {
-        let timeout_ms = i32::try_from(self.timeout.as_millis()).map_err(io::Error::other)?;
+        let timeout_ms = u32::try_from(self.timeout.as_millis()).map_err(io::Error::other)?;
         let mut stream = dial(endpoint).await?;
-        let open = |out: &mut BytesMut| open_session(&self.credentials, timeout_ms, out);
-        let mut response = round_trip::<Zookeeper>(&mut stream, open).await?;
-        let (_version, granted_ms) = (response.try_get_i32()?, response.try_get_i32()?);
-        if granted_ms <= 0 {
-            self.credentials = Credentials::default();
+        let asked = client::Session { timeout_ms, ..self.session };
+        let granted = round_trip::<Zookeeper>(&mut stream, |out| asked.encode(self.seen, out));
+        self.session = client::Session::decode(granted.await?)?;
+        if self.session.timeout_ms == 0 {
+            (self.session, self.seen) = Default::default();
             return Ok(None);
         }
-        self.credentials.session = response.try_get_i64()?;
-        let _password_bytes = response.try_get_i32()?;
-        response.try_copy_to_slice(&mut self.credentials.password)?;
         Ok(Some(stream))
     }
 
@@ -207,19 +173,16 @@ impl Driver {
                 read = read_some(&mut stream, &mut input) => {
                     read?;
                     silence.reset();
-                    while let Some(packet) = Zookeeper::decode_frame(&mut input)? {
-                        self.receive(packet, &mut pending)?;
+                    while let Some(packet) = take_packet(&mut input)? {
+                        self.receive(Reply::decode(packet)?, &mut pending)?;
                     }
                 }
                 _ = silence.tick() => return Err(io::ErrorKind::TimedOut.into()),
-                _ = pings.tick() => put_length_prefixed(&mut out, |out| {
-                    out.put_i32(XID_PING);
-                    out.put_i32(OP_PING);
-                }),
+                _ = pings.tick() => Request::ping().encode(xid::PING, &mut out),
                 call = self.calls.recv() => {
-                    let Some(Call { op, body, reply }) = call else { return Ok(()) };
+                    let Some(Call { request, reply }) = call else { return Ok(()) };
                     if !reply.is_closed() {
-                        codec.request(op, &mut out, |out| out.put_slice(&body));
+                        codec.send(&request, &mut out);
                         pending.push_back(reply);
                     }
                 }
@@ -228,19 +191,21 @@ impl Driver {
         }
     }
 
-    fn receive(&mut self, mut packet: Bytes, pending: &mut VecDeque<Reply>) -> io::Result<()> {
-        let (xid, zxid, code) =
-            (packet.try_get_i32()?, packet.try_get_i64()?, packet.try_get_i32()?);
-        match xid {
-            XID_PING => {}
-            XID_NOTIFICATION => self.wakeups.send_replace(()),
+    fn receive(
+        &mut self,
+        reply: Reply,
+        pending: &mut VecDeque<oneshot::Sender<Reply>>,
+    ) -> io::Result<()> {
+        match reply.xid {
+            xid::PING => {}
+            xid::EVENT => self.wakeups.send_replace(()),
             _ => {
-                self.credentials.last_zxid_seen = self.credentials.last_zxid_seen.max(zxid);
-                let reply = pending.pop_front();
-                let reply =
-                    reply.ok_or_else(|| malformed("stream: a response without a request"))?;
+                self.seen = reply.raise(self.seen);
+                let caller = pending.pop_front();
+                let caller =
+                    caller.ok_or_else(|| malformed("stream: a response without a request"))?;
                 // The caller may have timed out.
-                reply.send((code, packet)).ok();
+                caller.send(reply).ok();
             }
         }
         Ok(())

@@ -6,11 +6,11 @@ use std::time::Duration;
 use ctl::connect::non_empty_arg;
 use ctl::outcome::Failure;
 use etcd_api::AuthenticateRequest;
-use http::uri::Authority;
+use etcd_api::client::Authority;
 use support::address::parse_endpoint;
 use tls::Connector;
 
-use crate::credentials::{connector, name_and_password};
+use crate::connect::{connector, name_and_password};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EtcdArgs {

@@ -2,57 +2,44 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use etcd_api::watch_request::RequestUnion;
+use etcd_api::client::method::{self, Method};
+use etcd_api::client::{self, Error, HeaderValue, Scheme};
 use etcd_api::{
-    AuthStatusRequest, AuthStatusResponse, AuthenticateResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-    RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    AuthStatusResponse, AuthenticateResponse, LeaseLeasesResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, RangeRequest, RangeResponse, WatchCreateRequest,
 };
-use h2::SendStream;
-use h2::client::{ResponseFuture, SendRequest};
-use http::Request;
 use prost::Message;
-use tls::Stream;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::args::{Endpoint, Settings};
 use super::error::EtcdError;
-use super::grpc::{self, Responses};
+use crate::connect::dial;
 
 /// The time limit of one call. It allows for a large page from a busy member.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long [`tls_refusal`] waits for an alert.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(5);
-/// HTTP/2's flow control window of a stream. The connection's window is twice as large, so that
-/// unread watch events cannot block the other calls.
+/// HTTP/2's flow control window of a stream, which limits the unread events of a watch.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 
 /// A single zero byte. As a key, this is the lowest key. As a range end, it means that the range
 /// has no upper bound.
-const ZERO_BYTE: Bytes = Bytes::from_static(b"\0");
+const ZERO_BYTE: &str = "\0";
 
 #[derive(Clone)]
-pub(crate) struct Channel {
-    sender: SendRequest<Bytes>,
-    /// The scheme and authority of the member.
-    origin: String,
-    token: Option<String>,
-}
+pub(crate) struct Channel(client::Channel);
 
 /// An open watch of all keys.
 pub(crate) struct Watch {
-    channel: Channel,
-    requests: SendStream<Bytes>,
-    responses: Responses,
+    /// The connection that carries the watch.
+    pub(crate) channel: Channel,
+    pub(crate) events: client::Watch,
 }
 
 /// Returns a linearizable read of all keys at `revision`.
 pub(crate) fn all_keys(revision: u64) -> RangeRequest {
-    let revision = revision.cast_signed();
-    RangeRequest { key: ZERO_BYTE, range_end: ZERO_BYTE, revision, ..RangeRequest::default() }
+    RangeRequest { revision: revision.cast_signed(), ..RangeRequest::new(ZERO_BYTE, ZERO_BYTE) }
 }
 
 impl Channel {
@@ -60,115 +47,66 @@ impl Channel {
         endpoint: &Endpoint,
         settings: &Settings,
     ) -> Result<Channel, EtcdError> {
-        let sender = within(settings.timeout, dial(endpoint, settings)).await?;
-        let scheme = if settings.tls.is_some() { "https" } else { "http" };
-        let origin = format!("{scheme}://{}", endpoint.authority);
-        let mut channel = Channel { sender, origin, token: None };
-        if let Some(login) = &settings.login {
-            match channel.unary::<AuthenticateResponse>("Auth/Authenticate", login).await {
-                Ok(response) => channel.token = Some(response.token),
-                Err(error) if error.is_auth_disabled() => {}
-                Err(error) => return Err(error),
+        let opened = within(settings.timeout, async {
+            let socket = dial(endpoint.authority.as_str(), settings.tls.as_ref()).await?;
+            let scheme = if settings.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
+            let origin = (scheme, endpoint.authority.clone());
+            Ok::<_, EtcdError>(client::Channel::open(socket, origin, STREAM_WINDOW_BYTES).await?)
+        });
+        // Require a leader, so that a member that is cut off from its leader fails each call
+        // instead of stalling.
+        let channel = Channel(opened.await?.with("hasleader", HeaderValue::from_static("true")));
+        let Some(login) = &settings.login else { return Ok(channel) };
+        match channel.unary(method::AUTHENTICATE, login).await {
+            Ok(AuthenticateResponse { token, .. }) => {
+                let token = HeaderValue::try_from(token);
+                let token = token.map_err(|error| Error::Malformed(error.to_string()))?;
+                Ok(Channel(channel.0.with("token", token)))
             }
+            Err(error) if error.is_auth_disabled() => Ok(channel),
+            Err(error) => Err(error),
         }
-        Ok(channel)
     }
 
     pub(crate) async fn range(self, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
-        self.unary("KV/Range", &request).await
+        self.unary(method::RANGE, &request).await
     }
 
     /// Returns the cluster's current revision, from a linearizable read of one key.
     pub(crate) async fn revision(self) -> Result<u64, EtcdError> {
-        let request = RangeRequest { key: ZERO_BYTE, count_only: true, ..RangeRequest::default() };
+        let request = RangeRequest { count_only: true, ..RangeRequest::new(ZERO_BYTE, "") };
         let header = self.range(request).await?.header;
-        let header = header.ok_or_else(|| EtcdError::Malformed("it has no header".to_owned()))?;
+        let header = header.ok_or_else(|| Error::Malformed("it has no header".to_owned()))?;
         Ok(header.revision.cast_unsigned())
     }
 
     pub(crate) async fn auth_status(self) -> Result<AuthStatusResponse, EtcdError> {
-        self.unary("Auth/AuthStatus", &AuthStatusRequest {}).await
+        self.unary(method::AUTH_STATUS, &()).await
     }
 
     pub(crate) async fn lease_ids(self) -> Result<Vec<i64>, EtcdError> {
-        let response: LeaseLeasesResponse =
-            self.unary("Lease/LeaseLeases", &LeaseLeasesRequest {}).await?;
+        let response: LeaseLeasesResponse = self.unary(method::LEASE_LEASES, &()).await?;
         Ok(response.leases.iter().map(|lease| lease.id).collect())
     }
 
     pub(crate) async fn time_to_live(self, id: i64) -> Result<LeaseTimeToLiveResponse, EtcdError> {
-        self.unary("Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: false }).await
+        self.unary(method::LEASE_TIME_TO_LIVE, &LeaseTimeToLiveRequest { id, keys: false }).await
     }
 
     /// Watches all keys from `start_revision` on.
     pub(crate) async fn watch(self, start_revision: u64) -> Result<Watch, EtcdError> {
-        let create = RequestUnion::CreateRequest(WatchCreateRequest {
-            key: ZERO_BYTE,
-            range_end: ZERO_BYTE,
-            start_revision: start_revision.cast_signed(),
-            ..WatchCreateRequest::default()
-        });
-        within(CALL_TIMEOUT, async {
-            let (response, mut requests) = self.open("Watch/Watch").await?;
-            requests
-                .send_data(grpc::encode(&WatchRequest { request_union: Some(create) }), false)?;
-            let responses = Responses::begin(response).await?;
-            let mut watch = Watch { channel: self, requests, responses };
-            // Discard the first response, which only confirms the creation. Its revision is not a
-            // progress report.
-            watch.next().await?;
-            Ok(watch)
-        })
-        .await
+        let all = WatchCreateRequest::new(ZERO_BYTE, ZERO_BYTE);
+        let create = WatchCreateRequest { start_revision: start_revision.cast_signed(), ..all };
+        let events = within(CALL_TIMEOUT, self.0.watch(create)).await?;
+        Ok(Watch { channel: self, events })
     }
 
     async fn unary<T: Message + Default>(
         &self,
-        method: &str,
+        method: Method,
         request: &impl Message,
     ) -> Result<T, EtcdError> {
-        within(CALL_TIMEOUT, async {
-            let (response, mut requests) = self.open(method).await?;
-            requests.send_data(grpc::encode(request), true)?;
-            Responses::begin(response).await?.unary().await
-        })
-        .await
-    }
-
-    async fn open(&self, method: &str) -> Result<(ResponseFuture, SendStream<Bytes>), EtcdError> {
-        let mut request = Request::post(format!("{}/etcdserverpb.{method}", self.origin))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            // Require a leader, so that a member that is cut off from its leader fails the call
-            // instead of stalling.
-            .header("hasleader", "true");
-        if let Some(token) = &self.token {
-            request = request.header("token", token);
-        }
-        let request = request.body(()).map_err(|error| EtcdError::Malformed(error.to_string()))?;
-        Ok(self.sender.clone().ready().await?.send_request(request, false)?)
-    }
-}
-
-impl Watch {
-    /// Returns the connection that carries the watch.
-    pub(crate) fn channel(&self) -> Channel {
-        self.channel.clone()
-    }
-
-    /// Returns the next events or progress report. This method is cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<WatchResponse, EtcdError> {
-        let response: WatchResponse = self.responses.next().await?;
-        let is_compacted = response.compact_revision != 0;
-        if response.canceled || is_compacted {
-            return Err(EtcdError::watch_canceled(response.cancel_reason, is_compacted));
-        }
-        Ok(response)
-    }
-
-    pub(crate) fn request_progress(&mut self) -> Result<(), EtcdError> {
-        let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-        Ok(self.requests.send_data(grpc::encode(&WatchRequest { request_union }), false)?)
+        within(CALL_TIMEOUT, self.0.call(method, request)).await
     }
 }
 
@@ -176,33 +114,14 @@ impl Watch {
 ///
 /// In TLS 1.3, that alert follows the handshake, and h2 reports it only as a broken connection.
 pub(super) async fn tls_refusal(endpoint: &Endpoint, settings: &Settings) -> Option<EtcdError> {
-    let probe = async { Ok(open(endpoint, settings).await?.read_u8().await?) };
-    settings.tls.as_ref()?;
+    let tls = settings.tls.as_ref()?;
+    let probe = async { dial(endpoint.authority.as_str(), Some(tls)).await?.read_u8().await };
     within(ALERT_TIMEOUT, probe).await.err().filter(|error| matches!(error, EtcdError::Tls(_)))
 }
 
-async fn open(endpoint: &Endpoint, settings: &Settings) -> Result<Stream, EtcdError> {
-    let stream = TcpStream::connect(endpoint.authority.as_str()).await?;
-    stream.set_nodelay(true)?;
-    let Some(tls) = &settings.tls else { return Ok(Stream::Plain(stream)) };
-    let host = endpoint.authority.host().trim_start_matches('[').trim_end_matches(']');
-    Ok(tls.connect(host, stream).await?)
-}
-
-async fn dial(endpoint: &Endpoint, settings: &Settings) -> Result<SendRequest<Bytes>, EtcdError> {
-    let (sender, connection) = h2::client::Builder::new()
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
-        .handshake(open(endpoint, settings).await?)
-        .await?;
-    // Run the connection in the background. If the connection fails, its calls report the error.
-    tokio::spawn(connection);
-    Ok(sender)
-}
-
-async fn within<T>(
+async fn within<T, E: Into<EtcdError>>(
     limit: Duration,
-    call: impl Future<Output = Result<T, EtcdError>>,
+    call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, EtcdError> {
-    timeout(limit, call).await.unwrap_or(Err(EtcdError::Timeout))
+    timeout(limit, call).await.map_err(|_| EtcdError::Timeout)?.map_err(E::into)
 }

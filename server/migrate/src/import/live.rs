@@ -217,7 +217,7 @@ impl LiveCluster {
                     ticks.reset();
                     measured
                 }
-                response = watch.next() => match response {
+                response = watch.events.next() => match response.map_err(EtcdError::from) {
                     Ok(response) => {
                         self.import_events(response, screen, importer).await?;
                         lag.advanced_at = Instant::now();
@@ -364,7 +364,7 @@ impl Lag {
         revision: u64,
         is_switching: bool,
     ) -> Result<(), EtcdError> {
-        let newest = watch.channel().revision().await?;
+        let newest = watch.channel.clone().revision().await?;
         if is_switching {
             self.last_revision.get_or_insert(newest);
         }
@@ -372,7 +372,7 @@ impl Lag {
             self.advanced_at = Instant::now();
         } else if self.advanced_at.elapsed() > IDLE_MAX {
             self.advanced_at = Instant::now();
-            watch.request_progress()?;
+            watch.events.request_progress()?;
         }
         let lag = newest.saturating_sub(revision);
         let text = format!("etcd at revision {revision}, lag {}", counted(lag, "revision"));

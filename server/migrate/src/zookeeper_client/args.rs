@@ -8,7 +8,7 @@ use ctl::outcome::Failure;
 use support::address::parse_endpoint;
 use tls::Connector;
 
-use crate::credentials::{connector, name_and_password};
+use crate::connect::{connector, name_and_password};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ZooKeeperArgs {

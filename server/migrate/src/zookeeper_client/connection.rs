@@ -4,32 +4,22 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, split};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use znode::codes::{Code, op};
-use znode::jute::{Decoder, Malformed, put_packet, put_string};
+use znode::client::code::{AUTH_FAILED, AUTHENTICATION_REQUIRED, NO_AUTH, NO_NODE, OK};
+use znode::client::{self, Request, Session, xid};
+use znode::jute::{Decoder, Malformed};
 
 use super::args::Settings;
 use super::message::{Read, Reply};
+use crate::connect::dial;
 
 /// The time limit for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
-const SESSION_TIMEOUT_MS: i32 = 30_000;
+const SESSION_TIMEOUT_MS: u32 = 30_000;
 /// The size limit for a reply. It allows for a znode with millions of children.
 const PACKET_BYTES_MAX: u32 = 256 << 20;
-
-const EVENT_XID: i32 = -1;
-const AUTH_XID: i32 = -4;
-/// The mode of `addWatch` for a persistent watch of a whole subtree.
-const RECURSIVE: i32 = 1;
-
-const OK: i32 = Code::Ok as i32;
-const NO_NODE: i32 = Code::NoNode as i32;
-const NO_AUTH: i32 = Code::NoAuth as i32;
-const AUTH_FAILED: i32 = Code::AuthFailed as i32;
-const AUTHENTICATION_REQUIRED: i32 = Code::AuthenticationRequired as i32;
 /// Connection loss, operation timeout, session expired, session moved, and throttled.
 const TRANSIENT_CODES: [i32; 5] = [-4, -7, -112, -118, -127];
 
@@ -88,15 +78,18 @@ impl Connection {
         zxid: u64,
     ) -> Result<Connection, ConnectionError> {
         let opened = timeout(settings.timeout, async {
-            let stream = BufReader::new(dial(server, settings).await?);
-            let mut connection = Connection { stream, zxid, events: None };
+            let mut connection = Connection::new(dial(server, settings.tls.as_ref()).await?, zxid);
             connection.open_session().await?;
             if let Some(digest) = &settings.digest {
-                connection.authenticate(digest).await?;
+                connection.call(xid::AUTH, &Request::auth("digest", digest)).await?;
             }
             Ok(connection)
         });
         opened.await.unwrap_or(Err(ConnectionError::Timeout))
+    }
+
+    fn new(stream: impl Stream + 'static, zxid: u64) -> Connection {
+        Connection { stream: BufReader::new(Box::new(stream)), zxid, events: None }
     }
 
     pub(super) fn zxid(&self) -> u64 {
@@ -108,19 +101,7 @@ impl Connection {
         if self.events.replace(BTreeSet::new()).is_some() {
             return Ok(());
         }
-        let mut request = BytesMut::new();
-        put_packet(&mut request, |out| {
-            out.put_i32(1);
-            out.put_i32(op::ADD_WATCH);
-            put_string(out, znode::path::ROOT);
-            out.put_i32(RECURSIVE);
-        });
-        send(&mut self.stream, &request).await?;
-        let mut reply = read_reply(&mut self.stream, &mut self.events).await?;
-        match read_header(&mut reply, 1, &mut self.zxid)? {
-            OK => Ok(()),
-            code => Err(ConnectionError::Code(code)),
-        }
+        self.call(1, &Request::add_watch(znode::path::ROOT, true)).await
     }
 
     pub(super) fn is_watching(&self) -> bool {
@@ -132,28 +113,24 @@ impl Connection {
         self.events.as_mut().map(std::mem::take)
     }
 
-    /// Pipelines the read `R` for each of the `paths`.
-    pub(super) async fn read_all<R: Read>(
+    /// Pipelines the read `R` for each of the `subjects`.
+    pub(super) async fn read_all<S, R: Read<S>>(
         &mut self,
-        paths: &[Bytes],
+        subjects: &[S],
     ) -> Result<Vec<Reply<R>>, ConnectionError> {
         let mut requests = BytesMut::new();
-        for (xid, path) in (1..).zip(paths) {
-            put_packet(&mut requests, |out| {
-                out.put_i32(xid);
-                out.put_i32(R::OPERATION);
-                R::encode(path, out);
-            });
+        for (xid, subject) in (1..).zip(subjects) {
+            R::request(subject).encode(xid, &mut requests);
         }
         // Read while writing, because a server stops reading while its replies are not taken.
         let ((mut reader, mut writer), zxid) = (split(&mut self.stream), &mut self.zxid);
         let events = &mut self.events;
         let receive = async {
-            let mut replies = Vec::with_capacity(paths.len());
-            for (xid, _) in (1..).zip(paths) {
-                let mut packet = read_reply(&mut reader, events).await?;
-                replies.push(match read_header(&mut packet, xid, zxid)? {
-                    OK => Reply::Found(R::decode(&mut packet)?),
+            let mut replies = Vec::with_capacity(subjects.len());
+            for (xid, _) in (1..).zip(subjects) {
+                let mut reply = read_reply(&mut reader, xid, zxid, events).await?;
+                replies.push(match reply.code {
+                    OK => Reply::Found(R::decode(&mut reply.body)?),
                     NO_NODE => Reply::Missing,
                     NO_AUTH => Reply::Denied,
                     code => return Err(ConnectionError::Code(code)),
@@ -166,52 +143,26 @@ impl Connection {
     }
 
     pub(super) async fn close(mut self) -> Result<(), ConnectionError> {
-        let request = |out: &mut BytesMut| {
-            out.put_i32(1);
-            out.put_i32(op::CLOSE_SESSION);
-        };
-        self.exchange(request).await.map(drop)
+        self.call(1, &Request::close()).await
     }
 
     async fn open_session(&mut self) -> Result<(), ConnectionError> {
-        let (protocol_version, zxid, session, is_read_only) = (0, self.zxid, 0, 0);
-        let request = |out: &mut BytesMut| {
-            out.put_i32(protocol_version);
-            out.put_u64(zxid);
-            out.put_i32(SESSION_TIMEOUT_MS);
-            out.put_u64(session);
-            put_string(out, &[0; 16]);
-            out.put_u8(is_read_only);
-        };
-        let mut reply = self.exchange(request).await?;
-        let (_protocol_version, timeout_ms) = (reply.i32()?, reply.i32()?);
-        if timeout_ms > 0 { Ok(()) } else { Err(ConnectionError::Closed) }
+        let mut handshake = BytesMut::new();
+        Session::new(SESSION_TIMEOUT_MS).encode(self.zxid, &mut handshake);
+        send(&mut self.stream, &handshake).await?;
+        let session = Session::decode(read_packet(&mut self.stream).await?)?;
+        if session.timeout_ms > 0 { Ok(()) } else { Err(ConnectionError::Closed) }
     }
 
-    async fn authenticate(&mut self, digest: &str) -> Result<(), ConnectionError> {
-        let request = |out: &mut BytesMut| {
-            let unused_type = 0;
-            for number in [AUTH_XID, op::AUTH, unused_type] {
-                out.put_i32(number);
-            }
-            put_string(out, b"digest");
-            put_string(out, digest.as_bytes());
-        };
-        let mut reply = self.exchange(request).await?;
-        match read_header(&mut reply, AUTH_XID, &mut self.zxid)? {
+    /// Sends one request that must succeed, and discards its result.
+    async fn call(&mut self, xid: i32, request: &Request) -> Result<(), ConnectionError> {
+        let mut packet = BytesMut::new();
+        request.encode(xid, &mut packet);
+        send(&mut self.stream, &packet).await?;
+        match read_reply(&mut self.stream, xid, &mut self.zxid, &mut self.events).await?.code {
             OK => Ok(()),
             code => Err(ConnectionError::Code(code)),
         }
-    }
-
-    async fn exchange(
-        &mut self,
-        encode: impl FnOnce(&mut BytesMut),
-    ) -> Result<Decoder, ConnectionError> {
-        let mut request = BytesMut::new();
-        put_packet(&mut request, encode);
-        send(&mut self.stream, &request).await?;
-        read_packet(&mut self.stream).await
     }
 }
 
@@ -219,35 +170,31 @@ fn describe(error: &io::Error) -> String {
     tls::refusal(error).unwrap_or_else(|| error.to_string())
 }
 
-async fn dial(server: &str, settings: &Settings) -> io::Result<Box<dyn Stream>> {
-    let stream = TcpStream::connect(server).await?;
-    stream.set_nodelay(true)?;
-    let Some(tls) = &settings.tls else { return Ok(Box::new(stream)) };
-    let host = server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
-    Ok(Box::new(tls.connect(host, stream).await?))
-}
-
 async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), ConnectionError> {
     to.write_all(bytes).await?;
     Ok(to.flush().await?)
 }
 
-/// Reads the next reply, and adds the paths of the events before it to `events`.
+/// Reads the reply to request `xid` and raises `zxid`. Adds the paths of earlier events to `events`.
 async fn read_reply(
     from: &mut (impl AsyncRead + Unpin),
+    xid: i32,
+    zxid: &mut u64,
     events: &mut Option<BTreeSet<Bytes>>,
-) -> Result<Decoder, ConnectionError> {
+) -> Result<client::Reply, ConnectionError> {
     loop {
-        let packet = read_packet(from).await?;
-        let mut event = Decoder(packet.0.clone());
-        if event.i32()? != EVENT_XID {
-            return Ok(packet);
-        }
-        let (_zxid, _code, _kind, _state) =
-            (event.i64()?, event.i32()?, event.i32()?, event.i32()?);
-        // An event about the session's state has no path.
-        if let Some(path) = event.buffer()?.filter(|path| !path.is_empty()) {
-            events.as_mut().ok_or(Malformed)?.insert(path);
+        let reply = client::Reply::decode(read_packet(from).await?)?;
+        match reply.event()? {
+            Some(event) if event.path.is_empty() => {}
+            Some(event) => _ = events.as_mut().ok_or(Malformed)?.insert(event.path.into()),
+            None if matches!(reply.code, AUTH_FAILED | AUTHENTICATION_REQUIRED) => {
+                return Err(ConnectionError::Unauthenticated);
+            }
+            None if reply.xid != xid => return Err(Malformed.into()),
+            None => {
+                *zxid = reply.raise(*zxid);
+                return Ok(reply);
+            }
         }
     }
 }
@@ -268,22 +215,11 @@ async fn read_packet(from: &mut (impl AsyncRead + Unpin)) -> Result<Decoder, Con
     packet.await.unwrap_or(Err(ConnectionError::Timeout))
 }
 
-/// Takes the header of the reply to request `xid`, raises `zxid`, and returns the error code.
-fn read_header(packet: &mut Decoder, xid: i32, zxid: &mut u64) -> Result<i32, ConnectionError> {
-    let (answered, reported, code) = (packet.i32()?, packet.i64()?, packet.i32()?);
-    if matches!(code, AUTH_FAILED | AUTHENTICATION_REQUIRED) {
-        return Err(ConnectionError::Unauthenticated);
-    }
-    if answered != xid {
-        return Err(Malformed.into());
-    }
-    // A reply that has no zxid reports -1.
-    *zxid = (*zxid).max(reported.try_into().unwrap_or(0));
-    Ok(code)
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::BufMut;
+    use znode::jute::put_packet;
+
     use super::*;
 
     type Data = Option<Bytes>;
@@ -305,8 +241,7 @@ mod tests {
         replies: &[u8],
     ) -> Result<(Vec<Reply<Data>>, u64), ConnectionError> {
         let stream = tokio::io::join(io::Cursor::new(replies.to_vec()), tokio::io::sink());
-        let mut connection =
-            Connection { stream: BufReader::new(Box::new(stream)), zxid: 0, events: None };
+        let mut connection = Connection::new(stream, 0);
         let replies = connection.read_all(&vec![Bytes::from_static(b"/a"); count]).await?;
         Ok((replies, connection.zxid()))
     }
@@ -321,7 +256,7 @@ mod tests {
 
     #[tokio::test]
     async fn events_between_replies_are_collected() {
-        let event = |path: &[u8]| reply(EVENT_XID, -1, OK, &[&[0; 11], &[2][..], path].concat());
+        let event = |path: &[u8]| reply(xid::EVENT, -1, OK, &[&[0; 11], &[2][..], path].concat());
         let null = [0xff; 4];
         let replies = [
             reply(1, 7, OK, &[]),
@@ -332,11 +267,10 @@ mod tests {
         ];
         let replies = [replies.concat(), reply(2, 9, OK, &null)].concat();
         let stream = tokio::io::join(io::Cursor::new(replies), tokio::io::sink());
-        let mut connection =
-            Connection { stream: BufReader::new(Box::new(stream)), zxid: 0, events: None };
+        let mut connection = Connection::new(stream, 0);
         assert_eq!(connection.take_events(), None);
         connection.watch_tree().await.unwrap();
-        connection.read_all::<Data>(&["/a".into(), "/a".into()]).await.unwrap();
+        connection.read_all::<Bytes, Data>(&["/a".into(), "/a".into()]).await.unwrap();
         assert_eq!(connection.take_events(), Some(["/b".into(), "/c".into()].into()));
         assert_eq!(connection.take_events(), Some(BTreeSet::new()));
     }

@@ -1,24 +1,15 @@
 //! The reads that an import sends to ZooKeeper, and their results.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use znode::Stat;
-use znode::codes::{Code, op};
-use znode::jute::{Decoder, Malformed, RawAclEntry, put_string};
-
-/// The operation code of an error within a multi-read, and of the header that ends one.
-const NO_OPERATION: i32 = -1;
+use znode::client::code::{NO_AUTH, NO_NODE};
+use znode::client::{Request, result_header};
+use znode::codes::op;
+use znode::jute::{Decoder, Malformed, RawAclEntry};
 
 /// A request about one subject, which is usually a path. The implementing type is its result.
-pub(crate) trait Read: Sized {
-    /// The operation code.
-    const OPERATION: i32;
-    /// Whether a flag that sets a watch follows the path.
-    const HAS_WATCH_FLAG: bool;
-
-    fn encode(subject: &[u8], out: &mut BytesMut) {
-        put_string(out, subject);
-        out.put_bytes(0, Self::HAS_WATCH_FLAG.into());
-    }
+pub(crate) trait Read<Subject = Bytes>: Sized {
+    fn request(subject: &Subject) -> Request;
 
     fn decode(body: &mut Decoder) -> Result<Self, Malformed>;
 }
@@ -58,50 +49,32 @@ impl<R> Reply<R> {
 }
 
 impl Listings {
-    /// Returns the subject of the request for `paths`.
-    pub(super) fn subject(paths: &[Bytes]) -> Bytes {
-        let put_header = |out: &mut BytesMut, operation| {
-            out.put_i32(operation);
-            out.put_u8((operation == NO_OPERATION).into());
-            out.put_i32(-1);
-        };
-        let mut out = BytesMut::new();
-        for path in paths {
-            for operation in [op::GET_DATA, op::GET_CHILDREN] {
-                put_header(&mut out, operation);
-                Children::encode(path, &mut out);
-            }
-        }
-        put_header(&mut out, NO_OPERATION);
-        out.freeze()
-    }
-
     /// Decodes the next result, which belongs to `operation`. Returns `None` after the last one.
     fn next<R>(
         body: &mut Decoder,
         operation: i32,
         decode: impl Fn(&mut Decoder) -> Result<R, Malformed>,
     ) -> Result<Option<Reply<R>>, Malformed> {
-        let (found, is_last, _code) = (body.i32()?, body.bool()?, body.i32()?);
-        Ok(Some(match found {
-            _ if is_last => return Ok(None),
-            NO_OPERATION => match body.i32()? {
-                code if code == Code::NoNode as i32 => Reply::Missing,
-                code if code == Code::NoAuth as i32 => Reply::Denied,
+        Ok(Some(match result_header(body)? {
+            None => return Ok(None),
+            Some((op::ERROR, _)) => match body.i32()? {
+                NO_NODE => Reply::Missing,
+                NO_AUTH => Reply::Denied,
                 _ => return Err(Malformed),
             },
-            _ if found == operation => Reply::Found(decode(body)?),
-            _ => return Err(Malformed),
+            Some((found, _)) if found == operation => Reply::Found(decode(body)?),
+            Some(_) => return Err(Malformed),
         }))
     }
 }
 
-impl Read for Listings {
-    const OPERATION: i32 = op::MULTI_READ;
-    const HAS_WATCH_FLAG: bool = false;
-
-    fn encode(subject: &[u8], out: &mut BytesMut) {
-        out.put_slice(subject);
+impl Read<&[Bytes]> for Listings {
+    fn request(paths: &&[Bytes]) -> Request {
+        let reads = paths.iter().flat_map(|path| {
+            let names = Request::get_children(path, false).with_opcode(op::GET_CHILDREN);
+            [Request::get_data(path, false), names]
+        });
+        Request::multi(&reads.collect::<Vec<_>>()).with_opcode(op::MULTI_READ)
     }
 
     fn decode(body: &mut Decoder) -> Result<Listings, Malformed> {
@@ -121,8 +94,9 @@ impl Read for Listings {
 
 /// The result of `exists`.
 impl Read for Stat {
-    const OPERATION: i32 = op::EXISTS;
-    const HAS_WATCH_FLAG: bool = true;
+    fn request(path: &Bytes) -> Request {
+        Request::exists(path, false)
+    }
 
     fn decode(body: &mut Decoder) -> Result<Stat, Malformed> {
         body.stat()
@@ -130,8 +104,9 @@ impl Read for Stat {
 }
 
 impl Read for Children {
-    const OPERATION: i32 = op::GET_CHILDREN2;
-    const HAS_WATCH_FLAG: bool = true;
+    fn request(path: &Bytes) -> Request {
+        Request::get_children(path, false)
+    }
 
     fn decode(body: &mut Decoder) -> Result<Children, Malformed> {
         Ok(Children { names: body.list(Decoder::string)?, stat: body.stat()? })
@@ -140,8 +115,9 @@ impl Read for Children {
 
 /// The result of `getData`, which is `None` for a null buffer.
 impl Read for Option<Bytes> {
-    const OPERATION: i32 = op::GET_DATA;
-    const HAS_WATCH_FLAG: bool = true;
+    fn request(path: &Bytes) -> Request {
+        Request::get_data(path, false)
+    }
 
     fn decode(body: &mut Decoder) -> Result<Option<Bytes>, Malformed> {
         body.buffer()
@@ -150,8 +126,9 @@ impl Read for Option<Bytes> {
 
 /// The result of `getACL`.
 impl Read for Vec<RawAclEntry> {
-    const OPERATION: i32 = op::GET_ACL;
-    const HAS_WATCH_FLAG: bool = false;
+    fn request(path: &Bytes) -> Request {
+        Request::get_acl(path)
+    }
 
     fn decode(body: &mut Decoder) -> Result<Vec<RawAclEntry>, Malformed> {
         body.acl()
@@ -159,8 +136,9 @@ impl Read for Vec<RawAclEntry> {
 }
 
 impl Read for Synced {
-    const OPERATION: i32 = op::SYNC;
-    const HAS_WATCH_FLAG: bool = false;
+    fn request(path: &Bytes) -> Request {
+        Request::sync(path)
+    }
 
     fn decode(_: &mut Decoder) -> Result<Synced, Malformed> {
         Ok(Synced)

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::BytesMut;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use rustix::process::Signal;
 use serde_json::json;
@@ -11,7 +11,9 @@ use tempfile::TempDir;
 use tls::{Connector, IdentityFiles};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use znode::jute::{put_acl, put_buffer, put_packet, put_string};
+use znode::client::{Reply, Request, Session, flags, take_packet, xid};
+use znode::codes::op;
+use znode::jute::put_acl;
 use znode::{AclEntry, Permissions, Scheme};
 
 use crate::support::{Process, Run, free_ports, holdfast, run};
@@ -97,39 +99,18 @@ impl Site {
     /// code of the create.
     fn zookeeper(&self, certificate: &str, digests: &[&str], acl: &AclEntry) -> Option<i32> {
         let mut out = BytesMut::new();
-        put_packet(&mut out, |out| {
-            out.put_bytes(0, 12);
-            out.put_i32(30_000);
-            out.put_u64(0);
-            put_string(out, &[0; 16]);
-        });
+        Session::new(30_000).encode(0, &mut out);
         for digest in digests {
-            put_packet(&mut out, |out| {
-                for number in [-4, 100, 0] {
-                    out.put_i32(number);
-                }
-                put_string(out, b"digest");
-                put_string(out, digest.as_bytes());
-            });
+            Request::auth("digest", digest).encode(xid::AUTH, &mut out);
         }
-        put_packet(&mut out, |out| {
-            out.put_i32(1);
-            out.put_i32(1);
-            put_string(out, b"/znode");
-            put_buffer(out, None);
-            put_acl(out, std::slice::from_ref(acl));
-            out.put_i32(2);
-        });
-        put_packet(&mut out, |out| [2, -11].into_iter().for_each(|number| out.put_i32(number)));
-        let response = self.exchange(self.port + 3, certificate, &out);
-        let mut rest = &response[..];
-        while let Ok(length) = rest.try_get_u32() {
-            let mut packet = rest.split_off(..length as usize)?;
-            if let (1, _zxid, code) = (packet.get_i32(), packet.get_u64(), packet.get_i32()) {
-                return Some(code);
-            }
-        }
-        None
+        let mut create = Request::new(op::CREATE).string("/znode").buffer(None);
+        put_acl(&mut create.body, std::slice::from_ref(acl));
+        create.int(flags::SEQUENTIAL).encode(1, &mut out);
+        Request::close().encode(2, &mut out);
+        let mut input = BytesMut::from(&self.exchange(self.port + 3, certificate, &out)[..]);
+        // The first packet answers the handshake.
+        let packets = std::iter::from_fn(|| take_packet(&mut input).unwrap()).skip(1);
+        packets.map(|it| Reply::decode(it).unwrap()).find(|it| it.xid == 1).map(|it| it.code)
     }
 
     /// Returns who the certificate is on the native, the etcd and the ZooKeeper port. The last one

@@ -1,10 +1,21 @@
-//! Loads the certificates and passwords with which an import connects to its source.
+//! Connects an import to its source, and loads the certificates and passwords for that.
 
+use std::io;
 use std::path::Path;
 
 use ctl::outcome::Failure;
 use ctl::secret;
-use tls::{Connector, IdentityFiles};
+use tls::{Connector, IdentityFiles, Stream};
+use tokio::net::TcpStream;
+
+/// Opens a connection to `address`, which has the form `HOST:PORT`.
+pub(crate) async fn dial(address: &str, tls: Option<&Connector>) -> io::Result<Stream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let Some(tls) = tls else { return Ok(Stream::Plain(stream)) };
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    tls.connect(host, stream).await
+}
 
 /// Builds a TLS connector that trusts `cacert`. `identity` names the files of a client certificate
 /// and its private key.
