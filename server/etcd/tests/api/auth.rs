@@ -6,14 +6,13 @@ use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use etcd::{Code, Status, errors};
 use etcd_api::permission::Type;
-use etcd_api::watch_request::RequestUnion;
 use etcd_api::{
     AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
     AuthRoleListResponse, AuthRoleRevokePermissionRequest, AuthStatusResponse, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserGrantRoleRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
-    DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse, Permission, PutRequest,
-    RangeRequest, RangeResponse, UserAddOptions, WatchCreateRequest, WatchRequest, WatchResponse,
+    DeleteRangeRequest, HashKvResponse, Permission, RangeRequest, UserAddOptions,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use futures_util::future::join_all;
 use prost::Message;
@@ -21,7 +20,8 @@ use protocol::{ErrorCode, Login, Origin, Request};
 use service::auth::{AuthError, Claims, Identity};
 use service::{Api, ClientCertificate, Credentials, Order, Source};
 
-use crate::harness::{Client, Cluster, Stream};
+use crate::client::{Client, Stream};
+use crate::harness::{Cluster, single_node};
 
 /// The password of every user in these tests.
 pub(crate) const PASSWORD: &str = "secret";
@@ -67,23 +67,15 @@ async fn status(client: &Client) -> AuthStatusResponse {
     client.call("Auth/AuthStatus", ()).await.unwrap()
 }
 
-async fn put(client: &Client, key: impl Into<Bytes>) -> Result<(), Status> {
-    client.call("KV/Put", PutRequest { key: key.into(), ..PutRequest::default() }).await
-}
-
 async fn keys(client: &Client, key: Bytes, range_end: &'static str) -> Result<Vec<Bytes>, Status> {
-    let request = RangeRequest { key, range_end: range_end.into(), ..RangeRequest::default() };
-    let response: RangeResponse = client.call("KV/Range", request).await?;
+    let response = client.range(RangeRequest::new(key, range_end)).await?;
     Ok(response.kvs.into_iter().map(|it| it.key).collect())
 }
 
 /// Creates a watch on a new stream, and returns the stream and the cancel reason, if any.
 async fn watch(client: &Client, key: Bytes, end: &'static str) -> (Stream<WatchResponse>, String) {
-    let create = WatchCreateRequest { key, range_end: end.into(), ..Default::default() };
-    let mut stream = client.stream::<WatchResponse>("Watch/Watch").await;
-    stream.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let reason = stream.message().await.cancel_reason;
-    (stream, reason)
+    let (stream, created) = client.watch(WatchCreateRequest::new(key, end)).await;
+    (stream, created.cancel_reason)
 }
 
 fn app_permission() -> Permission {
@@ -107,8 +99,7 @@ pub(crate) async fn enable(cluster: &Cluster) -> Client {
 
 #[tokio::test]
 async fn users_are_enforced_only_between_enable_and_disable() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     assert_eq!(auth(&client, "AuthEnable", ()).await, Err(errors::ROOT_USER_NOT_EXIST));
     assert_eq!(authenticate(&client, "root", PASSWORD).await, Err(errors::AUTH_NOT_ENABLED));
     enable(&cluster).await;
@@ -297,15 +288,15 @@ async fn key_calls_need_a_permission_for_their_whole_range() {
     enable(&cluster).await;
     for node in 1..=3 {
         let anonymous = cluster.client(node).await;
-        assert_eq!(put(&anonymous, "app/k").await, Err(errors::USER_EMPTY));
+        assert_eq!(anonymous.put("app/k", "").await, Err(errors::USER_EMPTY));
         assert_eq!(keys(&anonymous, "app/k".into(), "").await, Err(errors::USER_EMPTY));
         let stale = anonymous.with("token", "0.1");
-        assert_eq!(put(&stale, "app/k").await, Err(errors::INVALID_AUTH_TOKEN));
+        assert_eq!(stale.put("app/k", "").await, Err(errors::INVALID_AUTH_TOKEN));
 
         let app = log_in(&anonymous, "app").await;
-        put(&app, "app/k").await.unwrap();
+        app.put("app/k", "").await.unwrap();
         assert_eq!(keys(&app, "app/".into(), "app0").await.unwrap(), ["app/k"]);
-        assert_eq!(put(&app, "other").await, Err(errors::PERMISSION_DENIED));
+        assert_eq!(app.put("other", "").await, Err(errors::PERMISSION_DENIED));
         assert_eq!(keys(&app, "app/".into(), "\0").await, Err(errors::PERMISSION_DENIED));
         let (_, reason) = watch(&app, "app/k".into(), "\0").await;
         assert_eq!(reason, errors::PERMISSION_DENIED.to_string());
@@ -324,14 +315,14 @@ async fn watch_ends_when_its_permission_or_password_is_revoked() {
 
     let change = AuthUserChangePasswordRequest { name: "other".into(), ..Default::default() };
     auth(&root, "UserChangePassword", change).await.unwrap();
-    put(&root, "app/k").await.unwrap();
+    root.put("app/k", "").await.unwrap();
     assert_eq!(app.message().await.events.len(), 1);
     assert_eq!(other.next().await.unwrap_err().message(), errors::INVALID_AUTH_TOKEN.message());
 
     let Permission { key, range_end, .. } = app_permission();
     let revoke = AuthRoleRevokePermissionRequest { role: "app".into(), key, range_end };
     auth(&root, "RoleRevokePermission", revoke).await.unwrap();
-    put(&root, "app/k").await.unwrap();
+    root.put("app/k", "").await.unwrap();
     assert_eq!(app.next().await.unwrap_err().message(), errors::PERMISSION_DENIED.message());
 }
 
@@ -344,20 +335,19 @@ async fn administrator_cannot_reach_the_reserved_keys() {
     let (mut all, _) = watch(&root, "\0".into(), "\0").await;
     let (mut within, _) = watch(&root, reserved.clone(), "\0").await;
 
-    assert!(put(&root, root_record.clone()).await.is_err());
+    assert!(root.put(root_record.clone(), "").await.is_err());
     for (key, end) in [("\0".into(), "\0"), (reserved, "\0"), (root_record, "")] {
         assert!(keys(&root, key.clone(), end).await.unwrap().is_empty());
         let delete = DeleteRangeRequest { key, range_end: end.into(), prev_kv: true };
-        let response: DeleteRangeResponse = root.call("KV/DeleteRange", delete).await.unwrap();
+        let response = root.delete_range(delete).await.unwrap();
         assert_eq!((response.deleted, response.prev_kvs.len()), (0, 0));
     }
     add_user(&root, "new").await.unwrap();
-    put(&root, "k").await.unwrap();
+    root.put("k", "").await.unwrap();
     assert_eq!(all.message().await.events[0].kv.as_ref().unwrap().key, "k");
     // Request progress to show that no event was sent, because a progress response follows all
     // earlier events of its stream.
-    let progress = RequestUnion::ProgressRequest(etcd_api::WatchProgressRequest::default());
-    within.send(WatchRequest { request_union: Some(progress) });
+    within.send(WatchRequest::from(WatchProgressRequest {}));
     assert!(within.message().await.events.is_empty());
 }
 
@@ -401,20 +391,16 @@ async fn quiet_watch_ends_after_its_user_is_deleted() {
 /// Regression test: `HashKV` covered the keys that store users and roles.
 #[tokio::test]
 async fn hash_of_the_keys_ignores_users_and_roles() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
-    let hash = async |client: &Client, revision| {
-        let response = client.call("Maintenance/HashKV", HashKvRequest { revision }).await;
-        response.map(|it: HashKvResponse| (it.hash, it.hash_revision)).unwrap()
-    };
-    put(&client, "k").await.unwrap();
-    let (before, revision) = hash(&client, 0).await;
+    let (cluster, client) = single_node().await;
+    let hash = async |client: &Client, revision| client.hash_kv(revision).await.unwrap();
+    client.put("k", "").await.unwrap();
+    let HashKvResponse { hash: before, hash_revision: revision, .. } = hash(&client, 0).await;
     let root = log_in(&enable(&cluster).await, "root").await;
     for revision in [0, revision, revision + 2] {
-        assert_eq!(hash(&root, revision).await.0, before);
+        assert_eq!(hash(&root, revision).await.hash, before);
     }
-    put(&root, "k").await.unwrap();
-    assert_ne!(hash(&root, 0).await.0, before);
+    root.put("k", "").await.unwrap();
+    assert_ne!(hash(&root, 0).await.hash, before);
 }
 
 /// Regression test: an empty password locked a native administrator out.
@@ -447,13 +433,13 @@ async fn range_without_keys_needs_the_permission_for_its_start() {
     let perm = Some(Permission { key: "\0".into(), range_end: "\0".into(), ..app_permission() });
     let grant = AuthRoleGrantPermissionRequest { name: "app".into(), perm };
     auth(&root, "RoleGrantPermission", grant).await.unwrap();
-    put(&root, vec![0xff; 32]).await.unwrap();
+    root.put(vec![0xff; 32], "").await.unwrap();
     let record = Bytes::from([&[0xff; 33][..], b"uroot"].concat());
     for end in ["", "\0"] {
         assert_eq!(keys(&app, record.clone(), end).await, Ok(Vec::new()));
         let delete =
             DeleteRangeRequest { key: record.clone(), range_end: end.into(), prev_kv: true };
-        let response: DeleteRangeResponse = app.call("KV/DeleteRange", delete).await.unwrap();
+        let response = app.delete_range(delete).await.unwrap();
         assert_eq!(response.deleted, 0);
     }
 }

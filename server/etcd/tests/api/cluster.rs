@@ -7,13 +7,14 @@ use etcd::{Options, Status, errors};
 use etcd_api::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, StatusRequest, StatusResponse,
+    MemberUpdateRequest, MemberUpdateResponse,
 };
 use protocol::{MemberChange, Request};
 use service::cluster::Upkeep;
 use service::{Credentials, Order};
 
-use crate::harness::{Client, Cluster};
+use crate::client::Client;
+use crate::harness::Cluster;
 
 async fn start(nodes: u64) -> Cluster {
     let options = Options { reconfig_stable: Duration::ZERO, ..Options::default() };
@@ -76,8 +77,7 @@ async fn every_node_lists_every_member_without_creating_a_revision() {
         let list = list(&client, 3).await;
         assert_eq!(list.members, [1, 2, 3].map(member));
         assert_eq!(list.header.unwrap().member_id, node);
-        let status: StatusResponse =
-            client.call("Maintenance/Status", StatusRequest {}).await.unwrap();
+        let status = client.status().await;
         assert_eq!((status.header.unwrap().revision, status.leader), (1, cluster.leader()));
         assert!(status.db_size > 0, "the JSON gateway would omit the size");
     }

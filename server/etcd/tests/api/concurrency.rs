@@ -5,44 +5,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use etcd::{Code, Status};
 use etcd_api::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
-    LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LockRequest,
-    LockResponse, ProclaimRequest, ProclaimResponse, RangeRequest, RangeResponse, ResignRequest,
-    ResignResponse, UnlockRequest, UnlockResponse,
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse,
+    LeaseLeasesResponse, LockRequest, LockResponse, ProclaimRequest, ProclaimResponse,
+    RangeRequest, ResignRequest, ResignResponse, UnlockRequest, UnlockResponse,
 };
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Client, Cluster, Stream};
+use crate::client::{Client, HANG_TIMEOUT, Stream};
+use crate::harness::{Cluster, single_node};
 
 /// Connects to a node, and grants leases with the IDs 1, 2, 3 and -255.
 async fn with_leases(cluster: &Cluster, node: u64) -> Client {
     let client = cluster.client(node).await;
     for id in [1, 2, 3, -255] {
-        let request = LeaseGrantRequest { ttl: 1_000, id };
-        client.call::<LeaseGrantResponse>("Lease/LeaseGrant", request).await.unwrap();
+        client.grant(id, 1_000).await.unwrap();
     }
     client
 }
 
-async fn revoke(client: &Client, id: i64) {
-    client
-        .call::<LeaseRevokeResponse>("Lease/LeaseRevoke", LeaseRevokeRequest { id })
-        .await
-        .unwrap();
-}
-
 /// Waits until this many clients hold or await the lock or election named `n`.
 async fn await_contenders(client: &Client, count: i64) {
-    let request = RangeRequest { key: "n/".into(), range_end: "n0".into(), ..Default::default() };
     let poll = async {
-        while client.call::<RangeResponse>("KV/Range", request.clone()).await.unwrap().count
-            != count
-        {
+        while client.range(RangeRequest::new("n/", "n0")).await.unwrap().count != count {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(Duration::from_mins(1), poll).await.expect("the queue reaches the length");
+    timeout(HANG_TIMEOUT, poll).await.expect("the queue reaches the length");
 }
 
 async fn lock(client: &Client, lease: i64) -> Stream<LockResponse> {
@@ -124,8 +113,7 @@ async fn canceled_call_does_not_release_the_lock_of_its_retry() {
         drop(canceled);
         let held = lock(&client, 1).await.message().await.key;
         cluster.advance(Duration::from_millis(200)).await;
-        let own = RangeRequest { key: held.clone(), ..Default::default() };
-        assert_eq!(client.call::<RangeResponse>("KV/Range", own).await.unwrap().count, 1);
+        assert_eq!(client.get(held.clone()).await.unwrap().count, 1);
         unlock(&client, held).await;
     }
 }
@@ -163,12 +151,8 @@ async fn canceled_waiter_does_not_evict_its_retry() {
     let canceled = lock(&client, 2).await;
     await_contenders(&client, 2).await;
     let mut retry = lock(&client, 2).await;
-    let own = RangeRequest { key: "n/2".into(), ..Default::default() };
-    let version = async || {
-        client.call::<RangeResponse>("KV/Range", own.clone()).await.unwrap().kvs[0].version
-    };
-    let taken_over = async { while version().await == 1 {} };
-    timeout(Duration::from_mins(1), taken_over).await.expect("the retry rewrites the key");
+    let taken_over = async { while client.get("n/2").await.unwrap().kvs[0].version == 1 {} };
+    timeout(HANG_TIMEOUT, taken_over).await.expect("the retry rewrites the key");
     drop(canceled);
     cluster.advance(Duration::from_millis(500)).await;
     unlock(&client, held).await;
@@ -183,7 +167,7 @@ async fn waiter_whose_lease_has_ended_does_not_win() {
     let (mut locker, mut candidate) = (lock(&client, 2).await, campaign(&client, 3, "v").await);
     await_contenders(&client, 3).await;
     for lease in [2, 3, 1] {
-        revoke(&client, lease).await;
+        client.revoke(lease).await.unwrap();
     }
     assert_eq!(locker.next().await, unknown("mutex: session is expired"));
     assert_eq!(candidate.next().await, unknown("election: not leader"));
@@ -191,8 +175,7 @@ async fn waiter_whose_lease_has_ended_does_not_win() {
 
 #[tokio::test]
 async fn lock_without_a_lease_gets_one_and_an_unknown_lease_fails() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let missing = lock(&client, 7).await.next().await;
     assert_eq!(missing, unknown("etcdserver: requested lease not found"));
     lock(&client, 0).await.message().await;
@@ -241,8 +224,7 @@ async fn waiter_at_a_partitioned_node_fails_and_keeps_its_place_at_another() {
     cluster.simulated().isolate(node);
     unlock(&client, held.key).await;
     cluster.advance(Duration::from_secs(6)).await;
-    let ended = timeout(Duration::from_mins(1), stranded.next()).await.expect("the wait ends");
-    assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(stranded.next().await.unwrap_err().code(), Code::Unavailable);
     assert_eq!(lock(&client, 2).await.message().await.key, "n/2");
 }
 

@@ -1,18 +1,11 @@
-//! A simulated cluster with an etcd port on each node, and a small gRPC client.
+//! A simulated cluster with an etcd port on each node.
 
-use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use etcd::{Code, Options, Server, Status};
-use h2::client::{ResponseFuture, SendRequest};
-use h2::{RecvStream, SendStream};
-use http::HeaderMap;
+use etcd::{Options, Server};
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use percent_encoding::percent_decode;
-use prost::Message;
 use protocol::Limits;
 use service::budget::Reservation;
 use service::cluster::{Attributes, Upkeep};
@@ -25,8 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-/// A test that waits this long for a response has hung.
-const HANG_TIMEOUT: Duration = Duration::from_mins(1);
+use crate::client::{Client, HANG_TIMEOUT};
 
 /// A running cluster whose nodes have the IDs 1 to n. A background task advances its simulated
 /// time, never faster than real time.
@@ -37,20 +29,15 @@ pub(crate) struct Cluster {
     _tasks: JoinSet<()>,
 }
 
-/// One HTTP/2 connection. Clones share it.
-#[derive(Clone)]
-pub(crate) struct Client {
-    sender: SendRequest<Bytes>,
-    metadata: Vec<(&'static str, String)>,
+/// Starts a cluster of one node, and connects to it.
+pub(crate) async fn single_node() -> (Cluster, Client) {
+    single_node_with(Options::default()).await
 }
 
-/// An open call whose responses have type `R`. Dropping it cancels the call.
-pub(crate) struct Stream<R> {
-    requests: SendStream<Bytes>,
-    head: Option<ResponseFuture>,
-    body: Option<(HeaderMap, RecvStream)>,
-    input: BytesMut,
-    response: PhantomData<fn() -> R>,
+pub(crate) async fn single_node_with(options: Options) -> (Cluster, Client) {
+    let cluster = Cluster::with_options(1, options).await;
+    let client = cluster.client(1).await;
+    (cluster, client)
 }
 
 impl Cluster {
@@ -144,13 +131,7 @@ impl Cluster {
 
     /// Opens a new connection to a node.
     pub(crate) async fn client(&self, node: u64) -> Client {
-        let socket = TcpStream::connect(self.address(node)).await.unwrap();
-        socket.set_nodelay(true).unwrap();
-        let mut builder = h2::client::Builder::new();
-        let handshake = builder.initial_connection_window_size(1 << 30).handshake(socket);
-        let (sender, connection) = handshake.await.unwrap();
-        tokio::spawn(connection);
-        Client { sender, metadata: Vec::new() }
+        Client::connect(self.address(node)).await
     }
 
     /// Sends an HTTP/1.0 request, whose response is never chunked. Returns the status and the body.
@@ -189,134 +170,4 @@ async fn run(simulated: Arc<Mutex<simulated::Cluster>>) {
         }
         sleep(Duration::from_micros(STEP_US)).await;
     }
-}
-
-impl Client {
-    /// Returns a client on the same connection that adds a header, such as `token`, to its calls.
-    pub(crate) fn with(&self, name: &'static str, value: &str) -> Client {
-        let mut client = self.clone();
-        client.metadata.push((name, value.to_owned()));
-        client
-    }
-
-    /// Makes a unary call. `method` is `KV/Put` for the package `etcdserverpb`, or a full path.
-    pub(crate) async fn call<R: Message + Default>(
-        &self,
-        method: &str,
-        request: impl Message,
-    ) -> Result<R, Status> {
-        let mut stream = self.server_stream(method, request).await;
-        let response = stream.next().await?.expect("a unary call has a response");
-        assert!(stream.next().await?.is_none(), "a unary call has one response");
-        Ok(response)
-    }
-
-    /// Starts a call with one request and a stream of responses.
-    pub(crate) async fn server_stream<R: Message + Default>(
-        &self,
-        method: &str,
-        request: impl Message,
-    ) -> Stream<R> {
-        let mut stream = self.stream(method).await;
-        stream.send(request);
-        stream.close();
-        stream
-    }
-
-    /// Starts a bidirectional call.
-    pub(crate) async fn stream<R: Message + Default>(&self, method: &str) -> Stream<R> {
-        let package = if method.starts_with('/') { "" } else { "/etcdserverpb." };
-        let mut head = http::Request::post(format!("http://localhost{package}{method}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers");
-        for (name, value) in &self.metadata {
-            head = head.header(*name, value);
-        }
-        let mut sender = self.sender.clone().ready().await.unwrap();
-        let (head, requests) = sender.send_request(head.body(()).unwrap(), false).unwrap();
-        let (head, input) = (Some(head), BytesMut::new());
-        Stream { requests, head, body: None, input, response: PhantomData }
-    }
-}
-
-impl<R: Message + Default> Stream<R> {
-    #[expect(clippy::needless_pass_by_value, reason = "tests build each request in place")]
-    pub(crate) fn send(&mut self, request: impl Message) {
-        self.send_raw(frame(&request.encode_to_vec()));
-    }
-
-    /// Sends bytes without a message prefix. If the call has ended, `next` reports why.
-    pub(crate) fn send_raw(&mut self, bytes: Bytes) {
-        self.requests.send_data(bytes, false).ok();
-    }
-
-    /// Ends the stream of requests.
-    pub(crate) fn close(&mut self) {
-        self.requests.send_data(Bytes::new(), true).ok();
-    }
-
-    /// Returns the next response, or `None` if the call has ended with status OK.
-    pub(crate) async fn next(&mut self) -> Result<Option<R>, Status> {
-        timeout(HANG_TIMEOUT, self.read()).await.expect("the node responds")
-    }
-
-    /// Returns the next response, which must exist.
-    pub(crate) async fn message(&mut self) -> R {
-        self.next().await.unwrap().expect("the stream has another response")
-    }
-
-    /// Waits for the response headers, without reading a message.
-    pub(crate) async fn begin(&mut self) {
-        timeout(HANG_TIMEOUT, self.read_head()).await.expect("the node responds").unwrap();
-    }
-
-    async fn read_head(&mut self) -> Result<(), Status> {
-        if let Some(head) = &mut self.head {
-            let (head, body) = head.await.map_err(broken)?.into_parts();
-            (self.head, self.body) = (None, Some((head.headers, body)));
-        }
-        Ok(())
-    }
-
-    async fn read(&mut self) -> Result<Option<R>, Status> {
-        self.read_head().await?;
-        let (headers, body) = self.body.as_mut().unwrap();
-        if headers.contains_key("grpc-status") {
-            return status(headers).map(|()| None);
-        }
-        loop {
-            let length = self.input.get(1..5).map(|mut prefix| prefix.get_u32() as usize);
-            if let Some(length) = length.filter(|length| self.input.len() >= 5 + length) {
-                return Ok(Some(R::decode(&self.input.split_to(5 + length)[5..]).unwrap()));
-            }
-            let Some(chunk) = body.data().await.transpose().map_err(broken)? else { break };
-            body.flow_control().release_capacity(chunk.len()).unwrap();
-            self.input.extend_from_slice(&chunk);
-        }
-        *headers = body.trailers().await.map_err(broken)?.expect("a call ends with trailers");
-        status(headers).map(|()| None)
-    }
-}
-
-/// Puts the gRPC prefix before an encoded message.
-pub(crate) fn frame(message: &[u8]) -> Bytes {
-    let mut frame = BytesMut::new();
-    frame.put_u8(0);
-    frame.put_u32(message.len().try_into().unwrap());
-    frame.put_slice(message);
-    frame.freeze()
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
-fn broken(error: h2::Error) -> Status {
-    Status::new(Code::Unavailable, error.to_string())
-}
-
-fn status(headers: &HeaderMap) -> Result<(), Status> {
-    let code = Code::ALL[headers["grpc-status"].to_str().unwrap().parse::<usize>().unwrap()];
-    if code == Code::Ok {
-        return Ok(());
-    }
-    let message = percent_decode(headers["grpc-message"].as_bytes()).decode_utf8().unwrap();
-    Err(Status::new(code, message.into_owned()))
 }

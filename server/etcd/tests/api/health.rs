@@ -8,7 +8,6 @@ use etcd_api::health_check_response::ServingStatus;
 use etcd_api::{AlarmType, HealthCheckRequest, HealthCheckResponse};
 
 use crate::harness::Cluster;
-use crate::maintenance::alarm;
 
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
 
@@ -63,7 +62,7 @@ async fn isolated_node_is_live_but_not_ready() {
 #[tokio::test]
 async fn alarm_fails_the_checks_that_do_not_exclude_it() {
     let cluster = Cluster::start(1).await;
-    alarm(&cluster.client(1).await, AlarmAction::Activate, AlarmType::Corrupt).await;
+    cluster.client(1).await.alarm(AlarmAction::Activate, AlarmType::Corrupt).await;
     let corrupt = "[-]data_corruption failed: alarm activated: CORRUPT\n\n";
     for (path, expected) in [
         ("/health", (503, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n")),
@@ -88,6 +87,6 @@ async fn options_and_head_are_answered_without_a_body() {
         let response = cluster.http(1, method, path, "").await;
         assert_eq!(response, (status, String::new()), "{method} {path}");
     }
-    alarm(&cluster.client(1).await, AlarmAction::Activate, AlarmType::Corrupt).await;
+    cluster.client(1).await.alarm(AlarmAction::Activate, AlarmType::Corrupt).await;
     assert_eq!(cluster.http(1, "HEAD", "/health", "").await.0, 503);
 }

@@ -2,64 +2,40 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use etcd::{Code, Options, Status, errors};
 use etcd_api::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_api::range_request::{SortOrder, SortTarget};
-use etcd_api::request_op::Request;
 use etcd_api::response_op::Response;
 use etcd_api::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, RangeStreamResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse,
+    RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 
-use crate::harness::{Client, Cluster};
-
-async fn start() -> (Cluster, Client) {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
-    (cluster, client)
-}
-
-fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> PutRequest {
-    PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
-}
-
-fn get(key: impl Into<Bytes>) -> RangeRequest {
-    RangeRequest { key: key.into(), ..RangeRequest::default() }
-}
+use crate::client::Client;
+use crate::harness::{Cluster, single_node, single_node_with};
 
 fn all() -> RangeRequest {
-    RangeRequest { range_end: "\0".into(), ..get("\0") }
+    RangeRequest::new("\0", "\0")
 }
 
 fn delete(key: &'static str, range_end: &'static str) -> DeleteRangeRequest {
     DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: true }
 }
 
-fn then(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
-    let success = requests.into_iter().map(|request| RequestOp { request: Some(request) });
-    TxnRequest { success: success.collect(), ..TxnRequest::default() }
+fn then(requests: impl IntoIterator<Item = RequestOp>) -> TxnRequest {
+    TxnRequest { success: requests.into_iter().collect(), ..TxnRequest::default() }
 }
 
-fn put_op(key: &'static str) -> Request {
-    Request::RequestPut(put(key, "1"))
+fn put_op(key: &'static str) -> RequestOp {
+    PutRequest::new(key, "1").into()
 }
 
-fn delete_op(key: &'static str, range_end: &'static str) -> Request {
-    Request::RequestDeleteRange(delete(key, range_end))
+fn delete_op(key: &'static str, range_end: &'static str) -> RequestOp {
+    delete(key, range_end).into()
 }
 
-fn nested(requests: impl IntoIterator<Item = Request>) -> Request {
-    Request::RequestTxn(then(requests))
-}
-
-async fn write(client: &Client, request: PutRequest) -> Result<PutResponse, Status> {
-    client.call("KV/Put", request).await
-}
-
-async fn read(client: &Client, request: RangeRequest) -> Result<RangeResponse, Status> {
-    client.call("KV/Range", request).await
+fn nested(requests: impl IntoIterator<Item = RequestOp>) -> RequestOp {
+    then(requests).into()
 }
 
 async fn txn(client: &Client, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -76,15 +52,16 @@ fn summary(response: &RangeResponse) -> (String, bool, i64) {
 async fn follower_serves_puts_ranges_and_deletes_with_etcds_revisions() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client(cluster.follower()).await;
-    assert_eq!(read(&client, all()).await.unwrap().header.unwrap().revision, 1);
-    assert_eq!(write(&client, put("a", "1")).await.unwrap().header.unwrap().revision, 2);
-    let replaced = write(&client, PutRequest { prev_kv: true, ..put("a", "2") }).await.unwrap();
+    assert_eq!(client.range(all()).await.unwrap().header.unwrap().revision, 1);
+    assert_eq!(client.put("a", "1").await.unwrap(), 2);
+    let replaced =
+        client.write(PutRequest { prev_kv: true, ..PutRequest::new("a", "2") }).await.unwrap();
     assert_eq!(replaced.prev_kv.unwrap().value, "1");
-    let past = read(&client, RangeRequest { revision: 2, ..get("a") }).await.unwrap();
+    let past =
+        client.range(RangeRequest { revision: 2, ..RangeRequest::new("a", "") }).await.unwrap();
     assert_eq!((past.header.unwrap().revision, past.count, past.kvs[0].version), (3, 1, 1));
     for (deleted, revision) in [(1, 4), (0, 4)] {
-        let response: DeleteRangeResponse =
-            client.call("KV/DeleteRange", delete("\0", "\0")).await.unwrap();
+        let response = client.delete_range(delete("\0", "\0")).await.unwrap();
         assert_eq!((response.deleted, response.header.unwrap().revision), (deleted, revision));
         assert!(response.prev_kvs.iter().all(|kv| kv.value == "2"));
     }
@@ -92,43 +69,42 @@ async fn follower_serves_puts_ranges_and_deletes_with_etcds_revisions() {
 
 #[tokio::test]
 async fn invalid_requests_get_etcds_errors() {
-    let (_cluster, client) = start().await;
+    let (_cluster, client) = single_node().await;
     let puts = [
-        (put("", "1"), errors::EMPTY_KEY),
-        (PutRequest { ignore_value: true, ..put("a", "1") }, errors::VALUE_PROVIDED),
-        (PutRequest { ignore_lease: true, lease: 1, ..put("a", "1") }, errors::LEASE_PROVIDED),
-        (PutRequest { ignore_value: true, ..put("a", "") }, errors::KEY_NOT_FOUND),
-        (PutRequest { lease: 1, ..put("a", "1") }, errors::LEASE_NOT_FOUND),
-        (put("a", vec![0; Options::default().request_bytes_max]), errors::REQUEST_TOO_LARGE),
+        (PutRequest::new("", "1"), errors::EMPTY_KEY),
+        (PutRequest { ignore_value: true, ..PutRequest::new("a", "1") }, errors::VALUE_PROVIDED),
+        (
+            PutRequest { ignore_lease: true, lease: 1, ..PutRequest::new("a", "1") },
+            errors::LEASE_PROVIDED,
+        ),
+        (PutRequest { ignore_value: true, ..PutRequest::new("a", "") }, errors::KEY_NOT_FOUND),
+        (PutRequest { lease: 1, ..PutRequest::new("a", "1") }, errors::LEASE_NOT_FOUND),
+        (
+            PutRequest::new("a", vec![0; Options::default().request_bytes_max]),
+            errors::REQUEST_TOO_LARGE,
+        ),
     ];
     for (request, error) in puts {
-        assert_eq!(write(&client, request.clone()).await, Err(error.clone()));
-        assert_eq!(
-            txn(&client, then([put_op("b"), Request::RequestPut(request)])).await,
-            Err(error)
-        );
+        assert_eq!(client.write(request.clone()).await, Err(error.clone()));
+        assert_eq!(txn(&client, then([put_op("b"), request.into()])).await, Err(error));
     }
     let ranges = [
-        (get(""), errors::EMPTY_KEY),
+        (RangeRequest::new("", ""), errors::EMPTY_KEY),
         (RangeRequest { sort_order: 3, ..all() }, errors::INVALID_SORT_OPTION),
         (RangeRequest { revision: 2, ..all() }, errors::FUTURE_REV),
     ];
     for (request, error) in ranges {
-        assert_eq!(read(&client, request.clone()).await, Err(error.clone()));
-        assert_eq!(
-            txn(&client, then([put_op("b"), Request::RequestRange(request)])).await,
-            Err(error)
-        );
+        assert_eq!(client.range(request.clone()).await, Err(error.clone()));
+        assert_eq!(txn(&client, then([put_op("b"), request.into()])).await, Err(error));
     }
-    assert_eq!(read(&client, all()).await.unwrap().header.unwrap().revision, 1);
+    assert_eq!(client.range(all()).await.unwrap().header.unwrap().revision, 1);
 }
 
 #[tokio::test]
 async fn nested_transactions_share_the_operation_limit() {
     let options = Options { txn_ops_max: 4, ..Options::default() };
-    let cluster = Cluster::with_options(1, options).await;
-    let client = cluster.client(1).await;
-    let gets = |count| vec![Request::RequestRange(get("a")); count];
+    let (_cluster, client) = single_node_with(options).await;
+    let gets = |count| vec![RequestOp::from(RangeRequest::new("a", "")); count];
     assert!(txn(&client, then(gets(4))).await.is_ok());
     assert_eq!(txn(&client, then(gets(5))).await, Err(errors::TOO_MANY_OPS));
     assert!(txn(&client, then([nested(gets(2)), nested(gets(2))])).await.is_ok());
@@ -138,7 +114,7 @@ async fn nested_transactions_share_the_operation_limit() {
 
 #[tokio::test]
 async fn duplicate_keys_are_rejected_exactly_as_in_etcd() {
-    let (_cluster, client) = start().await;
+    let (_cluster, client) = single_node().await;
     let both = TxnRequest { failure: then([put_op("a")]).success, ..then([put_op("a")]) };
     let cases = [
         (vec![put_op("a"), put_op("a")], true),
@@ -149,7 +125,7 @@ async fn duplicate_keys_are_rejected_exactly_as_in_etcd() {
         (vec![nested([put_op("a")]), nested([delete_op("a", "")])], false),
         (vec![delete_op("a", "b"), delete_op("a", "b"), put_op("b")], false),
         (vec![delete_op("a", "\0"), put_op("b")], false),
-        (vec![Request::RequestTxn(both)], false),
+        (vec![both.into()], false),
     ];
     for (requests, is_duplicate) in cases {
         let error = txn(&client, then(requests.clone())).await.err();
@@ -159,9 +135,9 @@ async fn duplicate_keys_are_rejected_exactly_as_in_etcd() {
 
 #[tokio::test]
 async fn limit_applies_after_sorting_and_filtering_but_not_to_the_count() {
-    let (_cluster, client) = start().await;
+    let (_cluster, client) = single_node().await;
     for (key, value) in [("c", "2"), ("b", "3"), ("a", "2"), ("d", "1")] {
-        write(&client, put(key, value)).await.unwrap();
+        client.put(key, value).await.unwrap();
     }
     let sorted = |target: SortTarget, order: SortOrder, limit| RangeRequest {
         sort_target: target.into(),
@@ -184,7 +160,7 @@ async fn limit_applies_after_sorting_and_filtering_but_not_to_the_count() {
         (RangeRequest { count_only: true, limit: 1, ..all() }, "", false),
     ];
     for (request, keys, more) in cases {
-        let response = read(&client, request.clone()).await.unwrap();
+        let response = client.range(request.clone()).await.unwrap();
         assert_eq!(summary(&response), (keys.to_owned(), more, 4), "{request:?}");
         assert!(response.kvs.iter().all(|kv| kv.value.is_empty() == request.keys_only));
     }
@@ -192,8 +168,8 @@ async fn limit_applies_after_sorting_and_filtering_but_not_to_the_count() {
 
 #[tokio::test]
 async fn comparisons_with_unusual_operands_follow_etcd() {
-    let (_cluster, client) = start().await;
-    write(&client, put("a", "")).await.unwrap();
+    let (_cluster, client) = single_node().await;
+    client.put("a", "").await.unwrap();
     let compare = |key: &'static str, target: CompareTarget, result: i32, operand| Compare {
         key: key.into(),
         target: target.into(),
@@ -220,8 +196,8 @@ async fn comparisons_with_unusual_operands_follow_etcd() {
 
 #[tokio::test]
 async fn headers_inside_a_transaction_hold_only_the_revision_so_far() {
-    let (_cluster, client) = start().await;
-    let range = || Request::RequestRange(all());
+    let (_cluster, client) = single_node().await;
+    let range = || RequestOp::from(all());
     let request = then([range(), delete_op("x", ""), put_op("a"), range(), nested([])]);
     let response = txn(&client, request).await.unwrap();
     let headers = response.responses.into_iter().map(|op| match op.response.unwrap() {
@@ -238,11 +214,11 @@ async fn headers_inside_a_transaction_hold_only_the_revision_so_far() {
 
 #[tokio::test]
 async fn range_stream_sends_pages_of_one_revision_and_a_final_summary() {
-    let (cluster, client) = start().await;
+    let (cluster, client) = single_node().await;
     for key in b'a'..=b'k' {
         // Give the small simulated disk time to prepare another log file.
         cluster.advance(Duration::from_millis(200)).await;
-        write(&client, put(vec![key], vec![7; 200 << 10])).await.unwrap();
+        client.put(vec![key], vec![7; 200 << 10]).await.unwrap();
     }
     for (limit, pages, more) in
         [(6, &["abcde", "f"][..], true), (0, &["abcde", "fghij", "k"], false)]
@@ -259,14 +235,14 @@ async fn range_stream_sends_pages_of_one_revision_and_a_final_summary() {
             );
             assert_eq!(page.header.map(|header| header.revision), is_last.then_some(12));
             if limit == 0 {
-                write(&client, put("z", "1")).await.unwrap();
+                client.put("z", "1").await.unwrap();
             }
         }
         assert_eq!(stream.next().await, Ok(None));
     }
     // Without an order, a sort target is accepted and sorts the whole range.
     let request = RangeRequest { sort_target: SortTarget::Value.into(), ..all() };
-    write(&client, put("z", "\0")).await.unwrap();
+    client.put("z", "\0").await.unwrap();
     let mut stream = client.server_stream::<RangeStreamResponse>("KV/RangeStream", request).await;
     for (keys, count) in [("zabcde", 0), ("fghij", 0), ("k", 12)] {
         let page = stream.message().await.range_response.unwrap();
@@ -281,7 +257,7 @@ async fn range_stream_sends_pages_of_one_revision_and_a_final_summary() {
 /// stored values.
 #[tokio::test]
 async fn read_only_transaction_may_compare_with_a_value_above_the_limit() {
-    let cluster = Cluster::start(1).await;
+    let (_cluster, client) = single_node().await;
     let compare = vec![Compare {
         key: "key".into(),
         target: CompareTarget::Value as i32,
@@ -289,6 +265,5 @@ async fn read_only_transaction_may_compare_with_a_value_above_the_limit() {
         ..Default::default()
     }];
     let request = TxnRequest { compare, ..TxnRequest::default() };
-    let response: TxnResponse = cluster.client(1).await.call("KV/Txn", request).await.unwrap();
-    assert!(!response.succeeded);
+    assert!(!txn(&client, request).await.unwrap().succeeded);
 }

@@ -2,34 +2,24 @@
 
 use std::io::Cursor;
 
-use etcd_api::{
-    LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, SnapshotRequest,
-    SnapshotResponse,
-};
+use etcd_api::{PutRequest, SnapshotResponse};
 use etcd_snapshot::{Change, Snapshot};
 
-use crate::harness::{Client, Cluster};
-
-async fn put(client: &Client, key: &'static str, value_bytes: usize, lease: i64) {
-    let value = vec![b'v'; value_bytes].into();
-    let request = PutRequest { key: key.into(), value, lease, ..PutRequest::default() };
-    client.call::<PutResponse>("KV/Put", request).await.unwrap();
-}
+use crate::harness::Cluster;
 
 #[tokio::test]
 async fn snapshot_from_a_follower_holds_one_revision_with_its_leases() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client(cluster.follower()).await;
-    let grant = LeaseGrantRequest { id: 7, ttl: 30 };
-    client.call::<LeaseGrantResponse>("Lease/LeaseGrant", grant).await.unwrap();
-    put(&client, "b", 100_000, 7).await;
-    put(&client, "a", 1, 0).await;
-    put(&client, "a", 200_000, 0).await;
+    client.grant(7, 30).await.unwrap();
+    client.write(PutRequest { lease: 7, ..PutRequest::new("b", vec![7; 100_000]) }).await.unwrap();
+    client.put("a", "v").await.unwrap();
+    client.put("a", vec![7; 200_000]).await.unwrap();
 
-    let mut stream = client.server_stream("Maintenance/Snapshot", SnapshotRequest {}).await;
+    let mut stream = client.server_stream("Maintenance/Snapshot", ()).await;
     let first: SnapshotResponse = stream.message().await;
     assert_eq!(first.version, "3.7.0");
-    put(&client, "later", 1, 0).await;
+    client.put("later", "v").await.unwrap();
     let mut file = first.blob.to_vec();
     while let Some(response) = stream.next().await.unwrap() {
         file.extend(response.blob);

@@ -3,15 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use etcd::{Code, Options, Status, errors};
 use etcd_api::health_check_response::ServingStatus;
-use etcd_api::request_op::Request;
-use etcd_api::watch_request::RequestUnion;
 use etcd_api::{
-    HealthCheckResponse, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    HealthCheckResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest,
+    RangeResponse, TxnRequest, WatchCreateRequest, WatchResponse,
 };
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -19,31 +16,34 @@ use prost::Message;
 use protocol::{ErrorCode, Hello, Response};
 use tokio::task::JoinSet;
 
-use crate::harness::{Client, Cluster, Stream, frame};
+use crate::client::{Client, Stream};
+use crate::harness::{Cluster, single_node, single_node_with};
 
-fn put(key: &str, value_bytes: usize) -> PutRequest {
-    let (key, value) = (key.to_owned().into(), vec![7; value_bytes].into());
-    PutRequest { key, value, ..PutRequest::default() }
+fn put(key: &'static str, value_bytes: usize) -> PutRequest {
+    PutRequest::new(key, vec![7; value_bytes])
 }
 
-fn get(key: &str) -> RangeRequest {
-    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
+fn get(key: &'static str) -> RangeRequest {
+    RangeRequest::new(key, "")
 }
 
 async fn watch(client: &Client, key: &'static str) -> Stream<WatchResponse> {
-    let mut stream: Stream<WatchResponse> = client.stream("Watch/Watch").await;
-    let create = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
-    stream.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    assert!(stream.message().await.created);
+    let (stream, response) = client.watch(WatchCreateRequest::new(key, "")).await;
+    assert!(response.created);
     stream
+}
+
+/// Puts the gRPC prefix before bytes that need not be a valid message.
+fn frame(message: &[u8]) -> Bytes {
+    let mut frame = BytesMut::zeroed(1);
+    frame.put_u32(message.len().try_into().unwrap());
+    frame.put_slice(message);
+    frame.freeze()
 }
 
 /// Sends `body` as the whole body of a call, and returns the error.
 async fn rejection(client: &Client, method: &str, body: impl Into<Bytes>) -> Status {
-    let mut stream = client.stream::<()>(method).await;
-    stream.send_raw(body.into());
-    stream.close();
-    stream.next().await.unwrap_err()
+    client.raw::<()>(method, body.into()).await.next().await.unwrap_err()
 }
 
 fn held_bytes(cluster: &Cluster) -> u64 {
@@ -64,20 +64,13 @@ async fn until(cluster: &Cluster, condition: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn unknown_service_and_method_are_unimplemented() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (_cluster, client) = single_node().await;
     for (path, text) in [
         ("/other.Service/Method", "unknown service other.Service"),
         ("KV/Other", "unknown method Other for service etcdserverpb.KV"),
     ] {
         assert_eq!(client.call::<()>(path, ()).await, Err(Status::new(Code::Unimplemented, text)));
     }
-}
-
-#[tokio::test]
-async fn same_port_serves_http_1() {
-    let cluster = Cluster::start(1).await;
-    assert_eq!(cluster.http(1, "GET", "/missing", "").await.0, 404);
 }
 
 #[tokio::test]
@@ -96,8 +89,7 @@ async fn native_client_is_told_that_it_has_the_wrong_port() {
 
 #[tokio::test]
 async fn malformed_calls_fail_and_leave_the_connection_usable() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (_cluster, client) = single_node().await;
     let valid = frame(&put("key", 10).encode_to_vec());
     let cases: [(Bytes, Code, &str); 8] = [
         (Bytes::new(), Code::Internal, "cardinality violation: received no request"),
@@ -117,8 +109,7 @@ async fn malformed_calls_fail_and_leave_the_connection_usable() {
         let status = rejection(&client, "KV/Put", body).await;
         assert!(status.code() == code && status.message().starts_with(text), "{status}");
     }
-    let found: RangeResponse = client.call("KV/Range", get("key")).await.unwrap();
-    assert_eq!(found.count, 0);
+    assert_eq!(client.get("key").await.unwrap().count, 0);
 }
 
 #[tokio::test]
@@ -138,24 +129,20 @@ async fn request_limit_is_a_setting() {
         [(100 << 10, Err(errors::REQUEST_TOO_LARGE)), (200 << 10, Ok(()))]
     {
         let options = Options { request_bytes_max, ..Options::default() };
-        let cluster = Cluster::with_options(1, options).await;
-        let client = cluster.client(1).await;
+        let (_cluster, client) = single_node_with(options).await;
         assert_eq!(client.call::<()>("KV/Put", put("key", 128 << 10)).await, expected);
     }
 }
 
 #[tokio::test]
 async fn wide_or_deep_transaction_is_rejected_before_it_is_decoded() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (_cluster, client) = single_node().await;
     // A million empty operations, which would take hundreds of megabytes once decoded.
     let wide = frame(&b"\x12\x00".repeat(1_000_000));
     assert_eq!(rejection(&client, "KV/Txn", wide).await, errors::TOO_MANY_OPS);
     for depth in [60, 200] {
-        let nest = |txn, _| {
-            let success = vec![RequestOp { request: Some(Request::RequestTxn(txn)) }];
-            TxnRequest { success, ..TxnRequest::default() }
-        };
+        let nest =
+            |txn: TxnRequest, _| TxnRequest { success: vec![txn.into()], ..TxnRequest::default() };
         let deep = (0..depth).fold(TxnRequest::default(), nest);
         assert_eq!(client.call::<()>("KV/Txn", deep).await, Err(errors::TOO_MANY_OPS));
     }
@@ -164,14 +151,14 @@ async fn wide_or_deep_transaction_is_rejected_before_it_is_decoded() {
 #[tokio::test]
 async fn concurrent_calls_beyond_the_limits_on_streams_and_operations_all_complete() {
     for (streams_max, calls) in [(8, 100), (16_384, 4_500)] {
-        let cluster = Cluster::with_options(1, Options { streams_max, ..Options::default() }).await;
-        let client = cluster.client(1).await;
+        let (_cluster, client) =
+            single_node_with(Options { streams_max, ..Options::default() }).await;
         // Make one call first, so that the client learns the server's limit on concurrent streams.
-        client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+        client.put("key", "v").await.unwrap();
         let mut gets = JoinSet::new();
         for _ in 0..calls {
             let client = client.clone();
-            gets.spawn(async move { client.call::<RangeResponse>("KV/Range", get("key")).await });
+            gets.spawn(async move { client.get("key").await });
         }
         assert!(gets.join_all().await.into_iter().all(|found| found.unwrap().count == 1));
     }
@@ -186,8 +173,7 @@ async fn incomplete_put(client: &Client, bytes: usize) -> Stream<()> {
 
 #[tokio::test]
 async fn incomplete_requests_cannot_exceed_the_memory_budget() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let others = cluster.leave_free(1, 4 << 20);
     let mut incomplete = FuturesUnordered::new();
     for _ in 0..5 {
@@ -196,7 +182,7 @@ async fn incomplete_requests_cannot_exceed_the_memory_budget() {
     }
     assert_eq!(incomplete.next().await, Some(Err(errors::TOO_MANY_REQUESTS)));
     assert!(held_bytes(&cluster) <= cluster.simulated().budget(1).bytes_max());
-    client.call::<()>("KV/Put", put("small", 1)).await.unwrap();
+    client.put("small", "v").await.unwrap();
     drop((incomplete, others));
     until(&cluster, || held_bytes(&cluster) < 1 << 20).await;
 }
@@ -205,38 +191,35 @@ async fn incomplete_requests_cannot_exceed_the_memory_budget() {
 /// input exhausted the budget of all clients.
 #[tokio::test]
 async fn length_prefix_alone_reserves_no_memory() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let mut incomplete = Vec::new();
     for _ in 0..20 {
         incomplete.push(incomplete_put(&client, 0).await);
     }
-    client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+    client.put("key", "v").await.unwrap();
     assert!(held_bytes(&cluster) < 1 << 20, "{}", held_bytes(&cluster));
 }
 
 /// Regression: one large reply that was still being sent paused all other calls of its connection.
 #[tokio::test]
 async fn one_large_unread_reply_blocks_no_other_call() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (_cluster, client) = single_node().await;
     for number in 0..40 {
-        client.call::<()>("KV/Put", put(&format!("key/{number}"), 128 << 10)).await.unwrap();
+        client.put(format!("key/{number}"), vec![7; 128 << 10]).await.unwrap();
     }
-    let all = RangeRequest { range_end: "l".into(), ..get("k") };
+    let all = RangeRequest::new("k", "l");
     let mut unread = client.server_stream::<RangeResponse>("KV/Range", all).await;
     unread.begin().await;
-    client.call::<()>("KV/Range", get("other")).await.unwrap();
+    client.get("other").await.unwrap();
     assert_eq!(unread.message().await.count, 40);
 }
 
 /// Regression: keep-alives waited behind unread replies, so the connection's leases expired.
 #[tokio::test]
 async fn unread_replies_do_not_delay_keep_alives() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
-    client.call::<()>("Lease/LeaseGrant", LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
-    client.call::<()>("KV/Put", put("key", 128 << 10)).await.unwrap();
+    let (_cluster, client) = single_node().await;
+    client.grant(7, 60).await.unwrap();
+    client.put("key", vec![7; 128 << 10]).await.unwrap();
     let mut unread = Vec::new();
     // Together, these replies reach the limit at which the connection's calls pause.
     for _ in 0..32 {
@@ -256,7 +239,7 @@ fn inline_connections(cluster: &Cluster) -> usize {
 /// Puts a key until the connection has moved to the replica's thread. Returns the key's version.
 async fn put_until_inline(cluster: &Cluster, client: &Client) -> i64 {
     for version in 1..1_000 {
-        client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+        client.put("key", "v").await.unwrap();
         if inline_connections(cluster) == 1 {
             return version;
         }
@@ -266,19 +249,17 @@ async fn put_until_inline(cluster: &Cluster, client: &Client) -> i64 {
 
 #[tokio::test]
 async fn sequential_client_moves_to_the_replica_thread_and_a_stream_moves_it_back() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let version = put_until_inline(&cluster, &client).await;
     let mut stream = watch(&client, "key").await;
-    client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+    client.put("key", "v").await.unwrap();
     assert_eq!(stream.message().await.events[0].kv.as_ref().unwrap().version, version + 1);
     assert_eq!(inline_connections(&cluster), 0);
 }
 
 #[tokio::test]
 async fn stopping_node_closes_a_connection_on_the_replica_thread() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     put_until_inline(&cluster, &client).await;
     cluster.simulated().stop(1);
     until(&cluster, || inline_connections(&cluster) == 0 && held_bytes(&cluster) == 0).await;
@@ -292,8 +273,7 @@ async fn late_reply_of_a_canceled_call_does_not_reach_the_next_call() {
         let canceled = client.server_stream::<()>("KV/Put", put("other", 1)).await;
         cluster.advance(Duration::from_millis(round % 2)).await;
         drop(canceled);
-        let found: RangeResponse = client.call("KV/Range", get("key")).await.unwrap();
-        assert_eq!(found.count, 0);
+        assert_eq!(client.get("key").await.unwrap().count, 0);
     }
 }
 
@@ -301,7 +281,7 @@ async fn late_reply_of_a_canceled_call_does_not_reach_the_next_call() {
 async fn unread_responses_pause_the_calls_of_their_connection() {
     let cluster = Cluster::start(1).await;
     let (client, other) = (cluster.client(1).await, cluster.client(1).await);
-    client.call::<()>("KV/Put", put("key", 128 << 10)).await.unwrap();
+    client.put("key", vec![7; 128 << 10]).await.unwrap();
     let mut unread = JoinSet::new();
     let (start, started) = tokio::sync::watch::channel(false);
     for _ in 0..200 {
@@ -313,7 +293,7 @@ async fn unread_responses_pause_the_calls_of_their_connection() {
         });
     }
     until(&cluster, || held_bytes(&cluster) > 4 << 20).await;
-    other.call::<()>("KV/Put", put("other", 1)).await.unwrap();
+    other.put("other", "v").await.unwrap();
     assert!(held_bytes(&cluster) < 16 << 20, "{}", held_bytes(&cluster));
     start.send_replace(true);
     assert_eq!(unread.join_all().await, [1; 200]);
@@ -321,11 +301,10 @@ async fn unread_responses_pause_the_calls_of_their_connection() {
 
 #[tokio::test]
 async fn unread_stream_is_bounded_and_blocks_no_other_call() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let mut stream = watch(&client, "key").await;
     for _ in 0..80 {
-        client.call::<()>("KV/Put", put("key", 128 << 10)).await.unwrap();
+        client.put("key", vec![7; 128 << 10]).await.unwrap();
     }
     assert!(held_bytes(&cluster) < 6 << 20, "{}", held_bytes(&cluster));
     let mut events = 0;
@@ -336,10 +315,9 @@ async fn unread_stream_is_bounded_and_blocks_no_other_call() {
 
 #[tokio::test]
 async fn canceled_streams_and_closed_connections_release_their_memory() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     drop(watch(&client, "key").await);
-    client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+    client.put("key", "v").await.unwrap();
     let idle = held_bytes(&cluster);
     let mut streams = Vec::new();
     for _ in 0..50 {
@@ -416,14 +394,14 @@ async fn node_with_a_hung_disk_ends_its_watches_and_fails_its_health_checks() {
     let mut stream = watch(&client, "quiet").await;
     cluster.simulated().disk(node).stall(u64::MAX / 2);
     for _ in 0..10 {
-        writer.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+        writer.put("key", "v").await.unwrap();
     }
     cluster.advance(Duration::from_secs(3)).await;
     // etcd's Go client resumes a watch after any `Unavailable` other than `no leader`.
     let reason = service::Availability::Behind.description();
     let ended = stream.next().await.unwrap_err();
     assert_eq!((ended.code(), ended.message()), (Code::Unavailable, reason));
-    assert_eq!(client.call::<()>("KV/Put", put("key", 1)).await, Err(ended));
+    assert_eq!(client.put("key", "v").await, Err(ended));
     for path in ["/health", "/readyz"] {
         let (status, body) = cluster.http(node, "GET", path, "").await;
         assert!(status == 503 && body.contains(reason), "{path}: {status} {body}");
@@ -448,8 +426,7 @@ async fn write_waits_for_a_leader() {
 
 #[tokio::test]
 async fn stopping_node_ends_its_streams_and_closes_its_connections() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let mut stream = watch(&client, "key").await;
     cluster.simulated().stop(1);
     assert_eq!(stream.next().await, Err(errors::STOPPED));
@@ -461,15 +438,14 @@ async fn stopping_node_ends_its_streams_and_closes_its_connections() {
 /// all watches of a Go client.
 #[tokio::test]
 async fn call_that_crosses_the_goaway_is_refused_and_not_failed() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let _open = watch(&client, "key").await;
     // Nothing here yields, so the call is sent before the client can read the GOAWAY.
     cluster.simulated().stop(1);
     for _ in 0..1_000 {
         cluster.simulated().step();
     }
-    let status = client.call::<()>("KV/Range", get("key")).await.unwrap_err();
+    let status = client.get("key").await.unwrap_err();
     assert!(status.message().contains("refused stream"), "{status}");
 }
 
@@ -486,6 +462,6 @@ async fn leader_refuses_calls_as_soon_as_it_begins_to_stop() {
     cluster.simulated().stop(leader);
     // Nothing here yields, so the call is sent before the client can read the GOAWAY.
     (0..10).for_each(|_| cluster.simulated().step());
-    let status = client.call::<()>("KV/Range", get("key")).await.unwrap_err();
+    let status = client.get("key").await.unwrap_err();
     assert!(status.message().contains("refused stream"), "{status}");
 }

@@ -6,17 +6,18 @@ use bytes::Bytes;
 use etcd::{Code, Options, Status, errors};
 use etcd_api::event::EventType;
 use etcd_api::watch_create_request::FilterType;
-use etcd_api::watch_request::RequestUnion;
 use etcd_api::{
-    AuthUserRevokeRoleRequest, CompactionRequest, CompactionResponse, DeleteRangeRequest,
-    DeleteRangeResponse, Event, KeyValue, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    AuthUserRevokeRoleRequest, Event, KeyValue, PutRequest, RangeRequest, WatchCancelRequest,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use prost::Message;
 
 use crate::auth::{enable, log_in};
-use crate::harness::{Client, Cluster, Stream};
+use crate::client::{Client, Stream};
+use crate::harness::{Cluster, single_node, single_node_with};
+
+/// As the start and the end of a range, this selects all keys.
+const ALL: &str = "\0";
 
 /// A Watch call.
 struct Watches(Stream<WatchResponse>);
@@ -33,25 +34,25 @@ impl Watches {
         watches
     }
 
-    fn send(&mut self, request: RequestUnion) {
-        self.0.send(WatchRequest { request_union: Some(request) });
+    fn send(&mut self, request: impl Into<WatchRequest>) {
+        self.0.send(request.into());
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> WatchResponse {
-        self.send(RequestUnion::CreateRequest(request));
+        self.send(request);
         let response = self.next().await;
         assert!(response.created && response.events.is_empty(), "{response:?}");
         response
     }
 
     async fn cancel(&mut self, watch_id: i64) {
-        self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        self.send(WatchCancelRequest { watch_id });
         let response = self.next().await;
         assert!(response.canceled && response.watch_id == watch_id, "{response:?}");
     }
 
     fn request_progress(&mut self) {
-        self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        self.send(WatchProgressRequest {});
     }
 
     async fn next(&mut self) -> WatchResponse {
@@ -74,12 +75,11 @@ impl Watches {
 }
 
 fn all_from(start_revision: i64) -> WatchCreateRequest {
-    let range_end = Bytes::from_static(b"\0");
-    WatchCreateRequest { range_end, start_revision, prev_kv: true, ..Default::default() }
+    WatchCreateRequest { start_revision, prev_kv: true, ..WatchCreateRequest::new("", ALL) }
 }
 
 fn key(key: &'static str) -> WatchCreateRequest {
-    WatchCreateRequest { key: key.into(), ..Default::default() }
+    WatchCreateRequest::new(key, "")
 }
 
 fn revision(response: &WatchResponse) -> i64 {
@@ -90,38 +90,16 @@ fn revisions(events: &[Event]) -> Vec<i64> {
     events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect()
 }
 
-async fn put(client: &Client, key: impl Into<Bytes>, value: impl Into<Bytes>) -> i64 {
-    let request = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-    client.call::<PutResponse>("KV/Put", request).await.unwrap().header.unwrap().revision
-}
-
-async fn delete_all(client: &Client) -> i64 {
-    let zero = Bytes::from_static(b"\0");
-    let request = DeleteRangeRequest { key: zero.clone(), range_end: zero, prev_kv: false };
-    let response: DeleteRangeResponse = client.call("KV/DeleteRange", request).await.unwrap();
-    response.header.as_ref().unwrap().revision
-}
-
-async fn compact(client: &Client, revision: i64) -> Result<(), Status> {
-    let request = CompactionRequest { revision, physical: true };
-    client.call::<CompactionResponse>("KV/Compact", request).await.map(drop)
-}
-
 async fn read_at(client: &Client, revision: i64) -> Result<(), Status> {
-    let request = RangeRequest { key: "a".into(), revision, ..Default::default() };
-    client.call::<RangeResponse>("KV/Range", request).await.map(drop)
+    client.range(RangeRequest { revision, ..RangeRequest::new("a", "") }).await.map(drop)
 }
 
 #[tokio::test]
 async fn events_carry_previous_values_and_the_id_of_a_revoked_lease() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
-    let grant = LeaseGrantRequest { ttl: 100, id: -5 };
-    client.call::<LeaseGrantResponse>("Lease/LeaseGrant", grant).await.unwrap();
-    let leased = PutRequest { key: "a".into(), value: "1".into(), lease: -5, ..Default::default() };
-    client.call::<PutResponse>("KV/Put", leased).await.unwrap();
-    let revoke = LeaseRevokeRequest { id: -5 };
-    client.call::<LeaseRevokeResponse>("Lease/LeaseRevoke", revoke).await.unwrap();
+    let (_cluster, client) = single_node().await;
+    client.grant(-5, 100).await.unwrap();
+    client.write(PutRequest { lease: -5, ..PutRequest::new("a", "1") }).await.unwrap();
+    client.revoke(-5).await.unwrap();
 
     let (key, value) = (Bytes::from("a"), Bytes::from("1"));
     let deleted = KeyValue { key: key.clone(), mod_revision: 3, ..Default::default() };
@@ -151,16 +129,16 @@ async fn automatic_ids_skip_chosen_ones_and_bad_requests_leave_the_stream_open()
         assert_eq!((watch_id, canceled, cancel_reason.as_str()), (-1, true, reason));
     }
     watches.0.send(WatchRequest::default());
-    watches.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 99 }));
+    watches.send(WatchCancelRequest { watch_id: 99 });
     watches.cancel(2).await;
     assert_eq!(watches.create(with_id(2)).await.watch_id, 2);
 }
 
 #[tokio::test]
 async fn filters_and_cancellation_suppress_events() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
-    let (created, deleted) = (put(&client, "a", "1").await, delete_all(&client).await);
+    let (_cluster, client) = single_node().await;
+    let (created, deleted) =
+        (client.put("a", "1").await.unwrap(), client.delete(ALL, ALL).await.unwrap());
     let (no_put, no_delete) = (FilterType::Noput as i32, FilterType::Nodelete as i32);
     for (filters, expected) in [
         (vec![no_put], vec![deleted]),
@@ -175,20 +153,19 @@ async fn filters_and_cancellation_suppress_events() {
     let mut watches = Watches::with(&client, key("a")).await;
     watches.create(key("b")).await;
     watches.cancel(0).await;
-    let newest = put(&client, "a", "2").await;
+    let newest = client.put("a", "2").await.unwrap();
     assert_eq!(watches.drain().await, (Vec::new(), newest));
 }
 
 #[tokio::test]
 async fn future_watch_is_silent_until_its_start_even_after_the_client_stops_sending() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (_cluster, client) = single_node().await;
     let mut watches = Watches::with(&client, all_from(4)).await;
     watches.request_progress();
     watches.create(key("other")).await;
     watches.0.close();
     for _ in 2..=4 {
-        put(&client, "a", "1").await;
+        client.put("a", "1").await.unwrap();
     }
     assert_eq!(revisions(&watches.next().await.events), [4]);
 }
@@ -197,11 +174,12 @@ async fn future_watch_is_silent_until_its_start_even_after_the_client_stops_send
 async fn compact_takes_effect_on_every_node_and_keeps_the_delete_at_its_revision() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client(cluster.follower()).await;
-    let (created, floor) = (put(&client, "a", "1").await, delete_all(&client).await);
-    assert_eq!(compact(&client, floor + 1).await, Err(errors::FUTURE_REV));
-    assert_eq!(compact(&client, floor).await, Ok(()));
+    let (created, floor) =
+        (client.put("a", "1").await.unwrap(), client.delete(ALL, ALL).await.unwrap());
+    assert_eq!(client.compact(floor + 1).await, Err(errors::FUTURE_REV));
+    assert_eq!(client.compact(floor).await, Ok(()));
     for revision in [-1, 0, floor] {
-        assert_eq!(compact(&client, revision).await, Err(errors::COMPACTED));
+        assert_eq!(client.compact(revision).await, Err(errors::COMPACTED));
     }
     // Check each node twice: before the leader has freed the history, and again afterwards.
     for node in [1, 2, 3, 1, 2, 3] {
@@ -224,13 +202,12 @@ async fn compact_takes_effect_on_every_node_and_keeps_the_delete_at_its_revision
 #[tokio::test]
 async fn large_revision_is_one_response_unless_fragments_are_allowed() {
     let options = Options { request_bytes_max: 200_000, ..Options::default() };
-    let cluster = Cluster::with_options(1, options).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node_with(options).await;
     for number in 0..30 {
-        put(&client, format!("{number:02}"), vec![7; 50_000]).await;
+        client.put(format!("{number:02}"), vec![7; 50_000]).await.unwrap();
         cluster.advance(Duration::from_millis(50)).await;
     }
-    let deleted = delete_all(&client).await;
+    let deleted = client.delete(ALL, ALL).await.unwrap();
     let whole = Watches::with(&client, all_from(deleted)).await.next().await;
     assert_eq!((whole.events.len(), whole.fragment), (30, false));
 
@@ -248,13 +225,12 @@ async fn large_revision_is_one_response_unless_fragments_are_allowed() {
 
 #[tokio::test]
 async fn slow_reader_loses_nothing_and_delays_no_other_stream() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let mut slow = Watches::with(&client, all_from(0)).await;
     let mut prompt = Watches::with(&client, all_from(0)).await;
     let mut written = Vec::new();
     for _ in 0..40 {
-        written.push(put(&client, "a", vec![7; 50_000]).await);
+        written.push(client.put("a", vec![7; 50_000]).await.unwrap());
         assert_eq!(revisions(&prompt.next().await.events), written[written.len() - 1..]);
         cluster.advance(Duration::from_millis(50)).await;
     }
@@ -266,11 +242,10 @@ async fn slow_reader_loses_nothing_and_delays_no_other_stream() {
 async fn periodic_progress_goes_only_to_watches_that_ask_for_it() {
     let watch_progress_interval = Duration::from_millis(10);
     let options = Options { watch_progress_interval, ..Options::default() };
-    let cluster = Cluster::with_options(1, options).await;
-    let client = cluster.client(1).await;
+    let (_cluster, client) = single_node_with(options).await;
     let mut watches = Watches::with(&client, key("quiet")).await;
     watches.create(WatchCreateRequest { progress_notify: true, ..key("a") }).await;
-    let (own, other) = (put(&client, "a", "1").await, put(&client, "b", "1").await);
+    let (own, other) = (client.put("a", "1").await.unwrap(), client.put("b", "1").await.unwrap());
     let mut events = Vec::new();
     loop {
         let response = watches.next().await;
@@ -287,13 +262,12 @@ async fn periodic_progress_goes_only_to_watches_that_ask_for_it() {
 async fn compact_reports_progress_at_once_to_an_idle_watch_that_asks_for_it() {
     let options =
         Options { watch_progress_interval: Duration::from_hours(1), ..Options::default() };
-    let cluster = Cluster::with_options(1, options).await;
-    let client = cluster.client(1).await;
+    let (_cluster, client) = single_node_with(options).await;
     let request = WatchCreateRequest { progress_notify: true, ..key("quiet") };
     let mut watches = Watches::with(&client, request).await;
-    put(&client, "a", "1").await;
-    let newest = put(&client, "a", "2").await;
-    compact(&client, newest).await.unwrap();
+    client.put("a", "1").await.unwrap();
+    let newest = client.put("a", "2").await.unwrap();
+    client.compact(newest).await.unwrap();
     assert_eq!(revision(&watches.next().await), newest);
 }
 
@@ -305,7 +279,7 @@ async fn watch_survives_a_leader_change_and_ends_with_a_status_when_its_node_sto
     let mut watches = Watches::with(&cluster.client(node).await, key("a")).await;
     cluster.simulated().disconnect(node);
     cluster.advance(Duration::from_secs(5)).await;
-    let written = put(&other, "a", "1").await;
+    let written = other.put("a", "1").await.unwrap();
     assert_eq!(watches.drain().await, (Vec::new(), 1));
     cluster.simulated().reconnect();
     assert_eq!(revisions(&watches.next().await.events), [written]);
@@ -327,14 +301,14 @@ async fn denials_are_cancel_reasons_and_a_revocation_ends_the_stream() {
         let response = Watches::open(client).await.create(all_from(0)).await;
         assert_eq!((response.watch_id, response.cancel_reason.as_str()), (-1, reason));
     }
-    assert_eq!(compact(&app, 1).await, Err(errors::PERMISSION_DENIED));
+    assert_eq!(app.compact(1).await, Err(errors::PERMISSION_DENIED));
     let events = Watches::with(&root, all_from(1)).await.drain().await.0;
     assert_eq!(events, [], "users and roles are not visible as keys");
 
     let mut watches = Watches::with(&app, key("app/a")).await;
     let revoke = AuthUserRevokeRoleRequest { name: "app".into(), role: "app".into() };
     root.call::<()>("Auth/UserRevokeRole", revoke).await.unwrap();
-    put(&root, "app/a", "secret").await;
+    root.put("app/a", "secret").await.unwrap();
     assert_eq!(watches.0.next().await.unwrap_err().code(), Code::Unavailable);
 }
 
@@ -354,33 +328,19 @@ async fn partitioned_node_ends_its_watches_with_a_status_after_which_clients_res
     }
 }
 
-#[tokio::test]
-async fn stream_that_requires_a_leader_ends_on_an_isolated_node() {
-    let cluster = Cluster::start(3).await;
-    let node = cluster.follower();
-    let client = cluster.client(node).await.with("hasleader", "true");
-    put(&cluster.client(node).await, "other", "1").await;
-    let mut watches = Watches::with(&client, key("a")).await;
-    cluster.simulated().isolate(node);
-    assert_eq!(watches.0.next().await, Err(errors::NO_LEADER));
-}
-
 /// Regression: a disk read for one watch took the stream's capacity after the next create request
 /// had been accepted, and the node panicked.
 #[tokio::test]
 async fn watches_can_be_created_while_another_reads_from_disk_under_memory_pressure() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     for (key, bytes) in [("small", 15_000), ("large", 60_000)].repeat(30) {
-        let put =
-            PutRequest { key: key.into(), value: vec![7; bytes].into(), ..Default::default() };
-        client.call::<PutResponse>("KV/Put", put).await.unwrap();
+        client.put(key, vec![7; bytes]).await.unwrap();
     }
     let _others = cluster.leave_free(1, 0);
     let mut watches = Watches::open(&client).await;
     let replays = ["small", "large"].map(|it| WatchCreateRequest { start_revision: 1, ..key(it) });
     for request in replays.into_iter().chain(vec![key("idle"); 200]) {
-        watches.send(RequestUnion::CreateRequest(request));
+        watches.send(request);
     }
     let (mut created, mut events) = (0, 0);
     while created < 202 || events < 60 {
@@ -395,15 +355,14 @@ async fn watches_can_be_created_while_another_reads_from_disk_under_memory_press
 /// `ResourceExhausted`, after which Go clients cancel their watches for good.
 #[tokio::test]
 async fn full_client_memory_ends_a_stream_with_a_status_that_clients_retry() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(1).await;
+    let (cluster, client) = single_node().await;
     let mut running = Watches::with(&client, key("key")).await;
     let mut others = cluster.leave_free(1, 0);
     others.hold(usize::MAX / 2);
     let retried = Status::new(Code::Unavailable, errors::TOO_MANY_REQUESTS.message().to_owned());
     assert_eq!(Watches::open(&client).await.0.next().await, Err(retried.clone()));
-    let long = WatchCreateRequest { key: vec![b'k'; 100_000].into(), ..Default::default() };
-    running.send(RequestUnion::CreateRequest(long));
+    let long = WatchCreateRequest::new(vec![b'k'; 100_000], "");
+    running.send(long);
     assert_eq!(running.0.next().await, Err(retried));
 }
 
@@ -413,15 +372,15 @@ async fn revision_that_exceeds_the_client_memory_is_reported_as_compacted() {
     let cluster = Cluster::with_budget(4 << 20).await;
     let client = cluster.client(1).await;
     for number in 0..100 {
-        put(&client, format!("{number}"), vec![7; 60_000]).await;
+        client.put(format!("{number}"), vec![7; 60_000]).await.unwrap();
     }
     let mut watches = Watches::with(&client, all_from(0)).await;
-    let deleted = delete_all(&client).await;
+    let deleted = client.delete(ALL, ALL).await.unwrap();
     let response = watches.next().await;
     assert!(response.canceled && response.events.is_empty());
     assert_eq!(response.compact_revision, deleted + 1);
     assert!(!watches.create(all_from(response.compact_revision)).await.canceled);
-    let next = put(&client, "key", "value").await;
+    let next = client.put("key", "value").await.unwrap();
     assert_eq!(revisions(&watches.next().await.events), [next]);
 }
 
@@ -430,7 +389,7 @@ async fn revision_that_exceeds_the_client_memory_is_reported_as_compacted() {
 async fn watch_on_a_new_cluster_waits_for_the_history() {
     let cluster = Cluster::before_election(3).await;
     let mut watches = Watches::open(&cluster.client(1).await).await;
-    watches.send(RequestUnion::CreateRequest(key("key")));
+    watches.send(key("key"));
     cluster.advance(Duration::from_secs(5)).await;
     let response = watches.next().await;
     assert!(response.created && !response.canceled, "{response:?}");
@@ -450,7 +409,8 @@ async fn first_write_of_a_new_cluster_is_in_the_history() {
         cluster.simulated().reconnect();
         cluster.advance(Duration::from_secs(2)).await;
     };
-    let (written, ()) = tokio::join!(put(&client, "key", "value"), reconnect);
+    let (written, ()) = tokio::join!(client.put("key", "value"), reconnect);
+    let written = written.unwrap();
     let mut watches = Watches::with(&client, all_from(written)).await;
     assert_eq!(revisions(&watches.next().await.events), [written]);
 }

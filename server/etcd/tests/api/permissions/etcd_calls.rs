@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd::{Code, Status, errors};
-use etcd_api::request_op::Request as Op;
-use etcd_api::watch_request::RequestUnion;
+use etcd_api::client::frame;
 use etcd_api::{
     AlarmRequest, AuthRoleGetRequest, AuthUserAddRequest, AuthUserGetRequest, AuthenticateRequest,
     CampaignRequest, CompactionRequest, Compare, DeleteRangeRequest, LeaderKey, LeaderRequest,
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     LockRequest, MemberAddRequest, MemberUpdateRequest, ProclaimRequest, PutRequest, RangeRequest,
-    RequestOp, ResignRequest, TxnRequest, UnlockRequest, UserAddOptions, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    ResignRequest, TxnRequest, UnlockRequest, UserAddOptions, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use prost::Message;
 use tokio::time::timeout;
 
 use super::{Actor, Answer, Need, Row, Target};
 use crate::auth::PASSWORD;
-use crate::harness::{Client, frame};
+use crate::client::Client;
 
 /// The owner's leases. The matrix revokes the second one.
 const LEASE: i64 = 1;
@@ -66,7 +65,7 @@ fn row(need: Need, method: &str, request: impl Message) -> Row<Probe> {
         |path: &String| path.strip_suffix(method).is_some_and(|it| it.ends_with(['/', '.']));
     let paths: Vec<_> = all().into_iter().filter(is_it).collect();
     let [call] = <[String; 1]>::try_from(paths).unwrap();
-    Row { call: call.clone(), need, probe: (call, frame(&request.encode_to_vec())) }
+    Row { call: call.clone(), need, probe: (call, frame(&request)) }
 }
 
 pub(super) fn rows() -> Vec<Row<Probe>> {
@@ -106,22 +105,18 @@ pub(super) fn rows() -> Vec<Row<Probe>> {
 }
 
 fn keys(need: Need, name: &'static str) -> Vec<Row<Probe>> {
-    let key = || Bytes::from(name);
-    let range = RangeRequest { key: key(), ..Default::default() };
-    let put = PutRequest { key: key(), ..Default::default() };
-    let compare = vec![Compare { key: key(), ..Default::default() }];
-    let failure = vec![RequestOp { request: Some(Op::RequestPut(put.clone())) }];
-    let watch =
-        RequestUnion::CreateRequest(WatchCreateRequest { key: key(), ..Default::default() });
+    let (range, put) = (RangeRequest::new(name, ""), PutRequest::new(name, ""));
+    let compare = vec![Compare { key: name.into(), ..Default::default() }];
+    let failure = vec![put.clone().into()];
     vec![
-        row(need, "DeleteRange", DeleteRangeRequest { key: key(), ..Default::default() }),
+        row(need, "DeleteRange", DeleteRangeRequest::new(name, "")),
         row(need, "Put", put),
         row(need, "Range", range.clone()),
         row(need, "Range", RangeRequest { serializable: true, ..range.clone() }),
         row(need, "RangeStream", range),
         row(need, "Txn", TxnRequest { compare, ..Default::default() }),
         row(need, "Txn", TxnRequest { failure, ..Default::default() }),
-        row(need, "Watch/Watch", WatchRequest { request_union: Some(watch) }),
+        row(need, "Watch/Watch", WatchRequest::from(WatchCreateRequest::new(name, ""))),
     ]
 }
 
@@ -156,11 +151,10 @@ fn recipes() -> [Row<Probe>; 7] {
 pub(super) async fn create_leases(client: Client, owner: &Actor) {
     let client = client.with("token", owner.token.as_ref().unwrap());
     for id in [LEASE, REVOKED_LEASE] {
-        let granted = client.call("Lease/LeaseGrant", LeaseGrantRequest { ttl: 3_600, id }).await;
-        assert!(granted == Ok(()) || granted == Err(errors::LEASE_EXIST), "{granted:?}");
-        let put =
-            PutRequest { key: format!("app/lease/{id}").into(), lease: id, ..Default::default() };
-        client.call::<()>("KV/Put", put).await.unwrap();
+        let error = client.grant(id, 3_600).await.err();
+        assert!(error.is_none() || error == Some(errors::LEASE_EXIST), "{error:?}");
+        let put = PutRequest::new(format!("app/lease/{id}"), "");
+        client.write(PutRequest { lease: id, ..put }).await.unwrap();
     }
 }
 
@@ -171,14 +165,14 @@ pub(super) async fn ask(
     probe: &Probe,
 ) -> Answer {
     let client = actor.token.as_ref().map_or(client.clone(), |token| client.with("token", token));
-    let patience = Duration::from_millis(if target.is_cut_off { 20 } else { 60_000 });
+    let limit = Duration::from_millis(if target.is_cut_off { 20 } else { 60_000 });
     let refusals = [errors::USER_EMPTY, errors::INVALID_AUTH_TOKEN, errors::PERMISSION_DENIED];
     // etcd has the same error for a missing login and for an empty name in a request.
     let is_refusal = |text: &str| {
         let refusals = &refusals[usize::from(actor.token.is_some())..];
         refusals.iter().any(|refusal| text.ends_with(refusal.message()))
     };
-    match timeout(patience, first_response(&client, probe)).await {
+    match timeout(limit, first_response(&client, probe)).await {
         Err(_) => Answer::Undecided("no response".to_owned()),
         Ok(Err(status)) if is_refusal(status.message()) => Answer::Refused,
         Ok(Err(status)) if status.code() == Code::Unavailable => {
@@ -189,20 +183,10 @@ pub(super) async fn ask(
 }
 
 async fn first_response(client: &Client, (path, request): &Probe) -> Result<(), Status> {
-    async fn first<R: Message + Default>(
-        client: &Client,
-        path: &str,
-        request: &Bytes,
-    ) -> Result<Option<R>, Status> {
-        let mut stream = client.stream(path).await;
-        stream.send_raw(request.clone());
-        stream.close();
-        stream.next().await
-    }
     if !path.ends_with(".Watch/Watch") {
-        return first::<()>(client, path, request).await.map(drop);
+        return client.raw::<()>(path, request.clone()).await.next().await.map(drop);
     }
     // A watch is refused by a response, and not by a status.
-    let response = first::<WatchResponse>(client, path, request).await?.unwrap();
+    let response = client.raw::<WatchResponse>(path, request.clone()).await.next().await?.unwrap();
     if response.canceled { Err(Status::new(Code::Unknown, response.cancel_reason)) } else { Ok(()) }
 }
