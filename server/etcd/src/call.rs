@@ -7,7 +7,7 @@ use etcd_api::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
 use protocol::Error;
 use service::auth::{AuthError, Identity};
-use service::{Availability, Handle, Op, Order, Retry, Service};
+use service::{Availability, Handle, Op, Retry, Service};
 
 use crate::connection::Connection;
 use crate::errors;
@@ -104,7 +104,7 @@ impl Call {
         while let Err(error) = service.require_history()
             && retry.wait(service, error).await.is_ok()
         {}
-        Ok(self.user().await?.connect(service, Order::Any))
+        Ok(self.user().await?.connect(service))
     }
 
     /// Fails unless the client is a user, or authentication is disabled. Renews the call's token.

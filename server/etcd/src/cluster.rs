@@ -10,7 +10,6 @@ use etcd_api::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
-use service::Order;
 use service::auth::AuthError;
 use service::cluster::{self, AdminError, Administrator, Attributes, Cluster};
 use tokio::time::sleep;
@@ -79,7 +78,7 @@ pub(crate) async fn member_promote(
 pub(crate) async fn administrator(call: &Call) -> Result<Administrator, Status> {
     call.require_admin().await?;
     call.retry_auth(|| async {
-        let mut handle = call.identity().await?.connect(call.service(), Order::Any);
+        let mut handle = call.identity().await?.connect(call.service());
         handle.administrator().map_err(AuthError::Service)
     })
     .await

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use protocol::Error;
 use service::auth::Identity;
-use service::{Op, Order, Service};
+use service::{Op, Service};
 use tls::CertificateDer;
 
 use crate::identity::Identities;
@@ -77,7 +77,7 @@ impl Connection {
         if let Some((_, _, multiplexer)) = multiplexers.iter().find(is_usable) {
             return multiplexer.clone();
         }
-        let handle = identity.connect(&self.service, Order::Any);
+        let handle = identity.connect(&self.service);
         let multiplexer = Multiplexer::spawn(handle, lane, Arc::clone(&self.memory));
         multiplexers.retain(|(_, _, it)| !it.is_closed());
         if multiplexers.len() == MULTIPLEXERS_MAX {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use protocol::Error;
 use service::auth::Identity;
-use service::{Handle, Op, Order, Service};
+use service::{Handle, Op, Service};
 
 use crate::multiplexer::Reply;
 
@@ -78,7 +78,7 @@ impl Turn<'_> {
     ) -> Result<Reply, Error> {
         let mut handle = match self.idle.take() {
             Some((previous, handle)) if previous.is_same_caller(&identity) => handle,
-            _ => Box::new(identity.connect(service, Order::Any)),
+            _ => Box::new(identity.connect(service)),
         };
         handle.submit_accepted(0, op);
         // Keep the handle only after its reply has arrived. The late reply of a canceled call must

@@ -27,7 +27,7 @@ use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
 use crate::queries::Fetch;
 use crate::source::{Api, Source};
-use crate::{ClientQueue, Credentials, Handle, Order, ReplySink, Service};
+use crate::{ClientQueue, Credentials, Handle, ReplySink, Service, Value};
 
 /// Carries the bytes that followed a client's hello to [`Connection::begin`].
 #[derive(Debug)]
@@ -45,6 +45,18 @@ impl Frames {
 impl ReplySink for Frames {
     fn reply(&mut self, request_id: u64, reply: &Response) {
         self.sink.reply(request_id, reply);
+    }
+
+    fn value(&mut self, request_id: u64, value: Value) {
+        self.sink.value(request_id, value);
+    }
+
+    fn watch_canceled(&mut self, request_id: u64, watch_id: u64) {
+        self.sink.watch_canceled(request_id, watch_id);
+    }
+
+    fn progress(&mut self, request_id: u64, revision: u64) {
+        self.sink.progress(request_id, revision);
     }
 
     fn unwritten_bytes(&self) -> usize {
@@ -88,7 +100,7 @@ pub async fn ask(
     (_, caller): (ClientId, Caller),
     request: Request,
 ) -> Result<Response, Error> {
-    Handle::new(service, (caller, Source::default()), Order::Any).call(request).await
+    Handle::new(service, caller, Source::default()).call(request).await
 }
 
 pub fn check_admin(service: &Service, caller: Caller) -> Result<(), Error> {

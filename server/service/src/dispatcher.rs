@@ -7,7 +7,6 @@
 //! [`Limits`](protocol::Limits), and unread output by `UNWRITTEN_BYTES_MAX` plus one reply. The
 //! [`Budget`](crate::budget::Budget) bounds the sum over all connections.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -17,7 +16,6 @@ use replica::{Input, ReplyTo};
 
 use self::cursors::Cursors;
 use self::inflight::{Confirmed, Inflight, PendingRequest, Read, Route, Slot};
-use self::sequencer::Outlet;
 use self::tree::TreeLink;
 use self::watch_output::WatchOutput;
 use crate::authenticator::Caller;
@@ -25,7 +23,7 @@ use crate::authorizer::Authorizer;
 use crate::budget::{BudgetShare, SMALL_BYTES, Work};
 use crate::clients::{ClientRegistration, Closing};
 use crate::inline_slots::Load;
-use crate::op::{Busy, Envelope, Op, Order};
+use crate::op::{Busy, Envelope, Op};
 use crate::output::{Output, OutputQueue};
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
@@ -39,7 +37,6 @@ mod execute;
 mod inflight;
 mod leases;
 mod reads;
-mod sequencer;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -77,7 +74,7 @@ pub struct Dispatcher<S> {
     /// Whether a write in flight was proposed while no restore kept this client from the data.
     has_ordinary_writes: bool,
     closing: Closing,
-    out: Outlet<S>,
+    out: S,
     share: BudgetShare,
     /// The bytes of client input that the protocol front end has buffered but not submitted yet.
     input_bytes: usize,
@@ -106,21 +103,13 @@ pub struct Dispatcher<S> {
     is_unfinished: bool,
     cursors: Cursors,
     watch_output: WatchOutput,
-    /// The sessions with a keep-alive in flight. The value is true if the client has requested
-    /// another keep-alive in the meantime.
-    touched: BTreeMap<u64, bool>,
     /// The session and the watches of a ZooKeeper client.
     tree: Option<Box<TreeLink>>,
 }
 
 impl Service {
     /// Opens a connection for a client that [`Service::authenticate`] has identified as `caller`.
-    pub fn open<S: ReplySink>(
-        self: &Arc<Self>,
-        caller: Caller,
-        order: Order,
-        sink: S,
-    ) -> Dispatcher<S> {
+    pub fn open<S: ReplySink>(self: &Arc<Self>, caller: Caller, sink: S) -> Dispatcher<S> {
         Dispatcher {
             service: Arc::clone(self),
             registration: self.clients.register(),
@@ -128,7 +117,7 @@ impl Service {
             is_logged_out: false,
             has_ordinary_writes: false,
             closing: Closing::No,
-            out: Outlet::new(sink, order),
+            out: sink,
             share: BudgetShare::new(Arc::clone(&self.budget)),
             input_bytes: 0,
             inflight: Inflight::default(),
@@ -143,7 +132,6 @@ impl Service {
             is_unfinished: false,
             cursors: Cursors::default(),
             watch_output: WatchOutput::default(),
-            touched: BTreeMap::new(),
             tree: None,
         }
     }
@@ -184,12 +172,12 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Returns the reply sink, which buffers the connection's output.
     pub fn sink(&self) -> &S {
-        &self.out.sink
+        &self.out
     }
 
     /// Returns the reply sink, from which the protocol front end takes the connection's output.
     pub fn sink_mut(&mut self) -> &mut S {
-        &mut self.out.sink
+        &mut self.out
     }
 
     /// The queue that signals when [`Dispatcher::receive`] must be called.
@@ -205,9 +193,8 @@ impl<S: ReplySink> Dispatcher<S> {
     #[inline]
     pub fn has_capacity(&self) -> bool {
         let limits = &self.service.limits;
-        let (held, held_bytes) = self.out.held_ops();
-        let requests = self.inflight.requests + self.queued_requests() + held;
-        let bytes = self.inflight.bytes + self.confirmed.bytes + held_bytes;
+        let requests = self.inflight.requests + self.queued_requests();
+        let bytes = self.inflight.bytes + self.confirmed.bytes;
         requests < limits.inflight_requests_max as usize
             && bytes < u64::from(limits.inflight_bytes_max)
             && self.has_output_room()
@@ -233,27 +220,13 @@ impl<S: ReplySink> Dispatcher<S> {
     /// read values from disk. The connection then exceeds its limits by this one operation.
     pub fn submit_accepted(&mut self, id: u64, op: Op) {
         let (bytes, if_not_leader) = (op.estimated_bytes(), IfNotLeader::Relay);
-        self.submit_in(Envelope { id, bytes, if_not_leader }, op);
-    }
-
-    /// Submits an operation with its ID, size and forwarding policy given in `envelope`.
-    ///
-    /// Requires: the front end has checked [`Dispatcher::has_capacity`].
-    #[inline]
-    pub fn submit_in(&mut self, envelope: Envelope, op: Op) {
-        match &mut self.out.sequencer {
-            Some(sequencer) => sequencer.hold(envelope, op),
-            None => self.start(envelope, op),
-        }
+        self.start(Envelope { id, bytes, if_not_leader }, op);
     }
 
     /// Submits a request of the native protocol; `kind` is its frame type. Equivalent to
-    /// [`Dispatcher::submit_in`], but avoids moving the request into an [`Op`].
+    /// [`Dispatcher::start`], but avoids moving the request into an [`Op`].
     #[inline]
     pub(crate) fn submit_request(&mut self, envelope: Envelope, kind: u8, request: Request) {
-        if self.out.sequencer.is_some() {
-            return self.submit_in(envelope, Op::Request(request));
-        }
         let pending = PendingRequest::new(envelope.id, envelope.bytes, kind, Route::Reply);
         self.start_request(pending, envelope.if_not_leader, request);
     }
@@ -280,22 +253,6 @@ impl<S: ReplySink> Dispatcher<S> {
         self.fail(PendingRequest::new(id, 0, kind, Route::Reply), error);
     }
 
-    /// Keeps a session alive, without waiting for earlier operations.
-    ///
-    /// Calls are batched: a session has at most one keep-alive in flight, and one more follows if
-    /// this method was called again in the meantime. The result of each keep-alive is reported to
-    /// [`ReplySink::kept_alive`].
-    pub fn touch(&mut self, session: u64) -> Result<(), Busy> {
-        if let Some(is_touched_again) = self.touched.get_mut(&session) {
-            *is_touched_again = true;
-        } else if self.touched.len() < self.service.limits.inflight_requests_max as usize {
-            self.send_keep_alive(session);
-        } else {
-            return Err(Busy);
-        }
-        Ok(())
-    }
-
     /// Sends the submitted operations to the replica, as one batch.
     #[inline]
     pub fn flush(&mut self) {
@@ -316,16 +273,11 @@ impl<S: ReplySink> Dispatcher<S> {
     pub fn process(&mut self) {
         self.is_unfinished = false;
         self.authorizer.refresh(&self.service);
-        self.watch_output.observe(self.out.sink.unwritten_bytes());
-        loop {
-            self.request_confirmation();
-            self.answer_reads();
-            if !self.cursors.is_idle() {
-                self.serve_watches();
-            }
-            if self.out.sequencer.is_none() || self.is_unfinished || !self.advance_sequence() {
-                break;
-            }
+        self.watch_output.observe(self.out.unwritten_bytes());
+        self.request_confirmation();
+        self.answer_reads();
+        if !self.cursors.is_idle() {
+            self.serve_watches();
         }
         self.flush();
     }
@@ -346,7 +298,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// of the client input that the front end has buffered but not submitted yet.
     pub fn account(&mut self, input_bytes: usize) {
         self.input_bytes = input_bytes;
-        let requests = self.inflight.held_bytes() + self.confirmed.bytes + self.out.held_ops().1;
+        let requests = self.inflight.held_bytes() + self.confirmed.bytes;
         let requests = usize::try_from(requests).unwrap_or(usize::MAX);
         let replies = self.fetching_bytes + self.building_bytes + self.out.held_bytes();
         let watches = self.tree.as_ref().map_or(0, |tree| tree.watch_bytes);
@@ -356,14 +308,14 @@ impl<S: ReplySink> Dispatcher<S> {
             [reads, self.inflight.requests - reads],
             self.confirmed.len() + self.inflight.local,
         );
-        self.watch_output.observe(self.out.sink.unwritten_bytes());
+        self.watch_output.observe(self.out.unwritten_bytes());
     }
 
     /// Returns the number of unanswered operations. Watch streams and long polls that wait for
     /// changes are not counted.
     pub fn requests(&self) -> usize {
         let waiting = self.inflight.waiting - self.inflight.waiting_watches;
-        self.inflight.requests + waiting + self.queued_requests() + self.out.held_ops().0
+        self.inflight.requests + waiting + self.queued_requests()
     }
 
     /// Whether the client's credential has become invalid and all its requests are answered. The
@@ -422,39 +374,6 @@ impl<S: ReplySink> Dispatcher<S> {
         self.unconfirmed.len() + self.confirmed.len() + self.inflight.local
     }
 
-    fn send_keep_alive(&mut self, session: u64) {
-        self.touched.insert(session, false);
-        let pending = PendingRequest::new(session, 0, kind::SESSION_KEEP_ALIVE, Route::Touch);
-        self.start_request(pending, IfNotLeader::Relay, Request::SessionKeepAlive { session });
-    }
-
-    /// Advances a FIFO connection, which executes and answers operations in submission order. Sends
-    /// the replies that are next in order, then starts the operations that were waiting for those
-    /// replies. Returns true if it made progress.
-    fn advance_sequence(&mut self) -> bool {
-        // Flush first: once the replica has stopped, a flush fails the pending requests, and the
-        // loop below must send those error replies.
-        self.flush();
-        let mut has_advanced = false;
-        while let Some((first, last)) = self.out.stamp_replies(|| self.service.revision()) {
-            if self.cursors.have_reached(first) {
-                self.out.release_reply();
-            } else if self.cursors.will_reach(first) {
-                break;
-            } else {
-                self.begin_barrier(last, None);
-            }
-            has_advanced = true;
-        }
-        while self.has_output_room()
-            && let Some((envelope, op)) = self.out.start_next()
-        {
-            self.start(envelope, op);
-            has_advanced = true;
-        }
-        has_advanced
-    }
-
     /// Records a request to the replica as in flight, and returns the address to which the replica
     /// must send the answer.
     fn register(&mut self, slot: Slot) -> ReplyTo {
@@ -470,7 +389,6 @@ impl<S: ReplySink> Dispatcher<S> {
             (Route::Stream, Response::Error(error)) => {
                 self.out.watch_failed(pending.id, error.clone());
             }
-            (Route::Touch, _) => self.finish_keep_alive(pending.id, reply),
             (Route::Reply | Route::Stream, _) => self.out.reply(pending.id, reply),
         }
         if let Response::Error(error) = reply {
@@ -484,21 +402,6 @@ impl<S: ReplySink> Dispatcher<S> {
     fn reply_value(&mut self, pending: PendingRequest, value: Value) {
         self.out.value(pending.id, value);
         self.count_done(pending);
-    }
-
-    #[cold]
-    fn finish_keep_alive(&mut self, session: u64, reply: &Response) {
-        let ttl_ms = if let Response::SessionAlive { ttl_ms } = reply {
-            Ok(*ttl_ms)
-        } else if let Response::Error(error) = reply {
-            Err(error.clone())
-        } else {
-            unreachable!("a keep-alive returns a TTL or an error")
-        };
-        self.out.kept_alive(session, ttl_ms);
-        if self.touched.remove(&session) == Some(true) {
-            self.send_keep_alive(session);
-        }
     }
 
     fn count_done(&self, pending: PendingRequest) {
@@ -561,7 +464,7 @@ impl Dispatcher<OutputQueue> {
     /// `process` and `account` to produce more.
     pub fn poll(&mut self) -> Option<Output> {
         let has_input = !self.inputs.is_empty() || !self.unconfirmed.is_empty();
-        if has_input || self.out.sink.unwritten_bytes() == 0 {
+        if has_input || self.out.unwritten_bytes() == 0 {
             self.receive();
             self.process();
             self.account(self.input_bytes);
@@ -571,7 +474,7 @@ impl Dispatcher<OutputQueue> {
 
     /// Returns the next output that is already queued.
     pub fn take_output(&mut self) -> Option<Output> {
-        self.out.sink.pop(|| self.service.revision()).or_else(|| self.end().map(Output::Closed))
+        self.out.pop(|| self.service.revision()).or_else(|| self.end().map(Output::Closed))
     }
 
     /// The reason why the connection has ended, if it has.

@@ -14,7 +14,7 @@ use crate::clients::{Closing, closed};
 use crate::cluster::Administrator;
 use crate::dispatcher::Dispatcher;
 use crate::login::Credentials;
-use crate::op::{Busy, Op, Order};
+use crate::op::{Busy, Op};
 use crate::output::{Output, OutputQueue};
 use crate::service::Service;
 use crate::source::Source;
@@ -48,24 +48,16 @@ pub struct SessionInfo {
 
 impl Service {
     /// Authenticates a client and opens a connection for it.
-    pub async fn connect(
-        self: &Arc<Self>,
-        credentials: Credentials,
-        order: Order,
-    ) -> Result<Handle, Error> {
+    pub async fn connect(self: &Arc<Self>, credentials: Credentials) -> Result<Handle, Error> {
         let source = credentials.source;
-        Ok(Handle::new(self, (self.authenticate(credentials).await?, source), order))
+        Ok(Handle::new(self, self.authenticate(credentials).await?, source))
     }
 }
 
 impl Handle {
     /// Opens a connection for a caller that [`Service::authenticate`] has returned.
-    pub(crate) fn new(
-        service: &Arc<Service>,
-        (caller, source): (Caller, Source),
-        order: Order,
-    ) -> Handle {
-        let mut dispatcher = service.open(caller, order, OutputQueue::default());
+    pub(crate) fn new(service: &Arc<Service>, caller: Caller, source: Source) -> Handle {
+        let mut dispatcher = service.open(caller, OutputQueue::default());
         dispatcher.set_source(source);
         Handle { dispatcher, closing: service.closing(), _charge: service.budget.connection() }
     }
@@ -84,11 +76,6 @@ impl Handle {
     /// Submits an operation without checking the capacity; see [`Dispatcher::submit_accepted`].
     pub fn submit_accepted(&mut self, id: u64, op: Op) {
         self.dispatcher.submit_accepted(id, op);
-    }
-
-    /// Keeps a session alive; see [`Dispatcher::touch`].
-    pub fn touch(&mut self, session: u64) -> Result<(), Busy> {
-        self.dispatcher.touch(session)
     }
 
     /// Charges the `bytes` that the front end buffers for this connection to the node's memory
@@ -135,8 +122,7 @@ impl Handle {
             output @ (Output::Value { .. }
             | Output::WatchFailed { .. }
             | Output::WatchCanceled { .. }
-            | Output::Progress { .. }
-            | Output::KeptAlive { .. }) => panic!("the connection was not idle: {output:?}"),
+            | Output::Progress { .. }) => panic!("the connection was not idle: {output:?}"),
         }
     }
 

@@ -13,7 +13,7 @@
 //!   no clock, and it writes to a [`ReplySink`], which can encode values without copying them
 //!   first. The [`native`] protocol and the simulator use it directly.
 //!
-//! `server/service/tests/front_end.rs` is a complete small front end.
+//! `server/service/tests/interface/front_end.rs` is a complete small front end.
 
 mod audit;
 pub mod auth;
@@ -63,7 +63,7 @@ pub use self::authenticator::{CertificateRule, ClientCertificate};
 pub use self::dispatcher::Dispatcher;
 pub use self::handle::{Handle, SessionInfo};
 pub use self::login::Credentials;
-pub use self::op::{Busy, Envelope, Op, Order};
+pub use self::op::{Busy, Op};
 pub use self::output::{Output, OutputQueue};
 pub use self::queue::ClientQueue;
 pub use self::retry::Retry;

@@ -60,21 +60,6 @@ pub enum Op {
     Tree(TreeOp),
 }
 
-/// The order in which a connection executes and answers its operations.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Order {
-    /// Operations run concurrently and are answered as they complete.
-    #[default]
-    Any,
-    /// Operations take effect and are answered in submission order. Before each reply, the
-    /// connection delivers its watch events up to the reply's revision.
-    ///
-    /// Consecutive writes are pipelined, and so are consecutive linearizable reads. A write that
-    /// fails with an unknown outcome may still take effect after later operations. A blocking lock
-    /// acquisition or a long poll delays all later operations.
-    Fifo,
-}
-
 /// The connection has reached a limit on operations in flight or on unread output. The operation
 /// was not submitted; consume output first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -84,13 +69,13 @@ pub struct Busy;
 /// The ID, size and forwarding policy of an operation, which a protocol front end takes from its
 /// own framing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Envelope {
+pub(crate) struct Envelope {
     /// The ID under which the operation is answered.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The size of the request, which counts against the connection's limits until the reply.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Whether a follower forwards the operation to the leader or rejects it.
-    pub if_not_leader: IfNotLeader,
+    pub(crate) if_not_leader: IfNotLeader,
 }
 
 impl Op {

@@ -61,15 +61,6 @@ pub enum Output {
         /// All watch events up to this revision were delivered earlier in this connection's output.
         revision: u64,
     },
-    /// The result of one keep-alive for a session. Several [`Handle::touch`](crate::Handle::touch)
-    /// calls may share one keep-alive.
-    KeptAlive {
-        /// The ID of the session that was kept alive.
-        session: u64,
-        /// The session's TTL in milliseconds, or the error if the keep-alive failed. If several
-        /// `touch` calls share the keep-alive, the TTL counts from the first of them.
-        ttl_ms: Result<u64, Error>,
-    },
     /// The connection has ended, and no other output follows. The error's `certainty` states
     /// whether the operations without a reply may have taken effect.
     Closed(Error),
@@ -78,8 +69,8 @@ pub enum Output {
 /// A [`ReplySink`] that queues [`Output`] values.
 #[derive(Debug, Default)]
 pub struct OutputQueue {
-    /// Each output with its estimated size. Unless the connection is FIFO, a reply is queued with
-    /// revision 0, and `pop` fills in the revision later.
+    /// Each output with its estimated size. A reply is queued with revision 0, and `pop` fills in
+    /// the revision later.
     outputs: VecDeque<(Output, usize)>,
     bytes: usize,
 }
@@ -111,22 +102,14 @@ impl OutputQueue {
 
 impl ReplySink for OutputQueue {
     fn reply(&mut self, id: u64, reply: &Response) {
-        self.ordered_reply(id, 0, reply.clone());
-    }
-
-    fn ordered_reply(&mut self, id: u64, revision: u64, reply: Response) {
-        let bytes = reply_bytes(&reply);
-        let result = if let Response::Error(error) = reply { Err(error) } else { Ok(reply) };
-        self.push(Output::Reply { id, revision, result }, bytes);
+        let result =
+            if let Response::Error(error) = reply { Err(error.clone()) } else { Ok(reply.clone()) };
+        self.push(Output::Reply { id, revision: 0, result }, reply_bytes(reply));
     }
 
     fn value(&mut self, id: u64, value: Value) {
-        self.ordered_value(id, 0, value);
-    }
-
-    fn ordered_value(&mut self, id: u64, revision: u64, value: Value) {
         let bytes = value.estimated_bytes();
-        self.push(Output::Value { id, revision, value }, bytes);
+        self.push(Output::Value { id, revision: 0, value }, bytes);
     }
 
     fn events(&mut self, id: u64, page: &Arc<EventPage>) {
@@ -143,10 +126,6 @@ impl ReplySink for OutputQueue {
 
     fn progress(&mut self, id: u64, revision: u64) {
         self.push(Output::Progress { id, revision }, OVERHEAD_BYTES);
-    }
-
-    fn kept_alive(&mut self, session: u64, ttl_ms: Result<u64, Error>) {
-        self.push(Output::KeptAlive { session, ttl_ms }, OVERHEAD_BYTES);
     }
 
     fn unwritten_bytes(&self) -> usize {

@@ -114,32 +114,6 @@ pub fn sheddable_work(request: &Request) -> Option<Work> {
     is_sheddable.then_some(Work::Write)
 }
 
-/// Whether a request writes or reads. A FIFO connection pipelines only consecutive requests of the
-/// same kind.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Access {
-    /// The request goes through the log.
-    Write,
-    /// The request is a linearizable read.
-    Read,
-}
-
-/// Classifies a request as a write or a linearizable read, for pipelining on a FIFO connection.
-/// Returns `None` if the request must not overlap with any other.
-pub(crate) fn access_of(request: &Request) -> Option<Access> {
-    if let Request::LockAcquire { wait, .. } | Request::LockClaim { wait, .. } = request
-        && *wait != protocol::Wait::Try
-    {
-        // A blocking lock acquire must run alone. Otherwise later writes would take effect while it
-        // still waits for the lock.
-        return None;
-    }
-    if request.origin().is_some() {
-        return Some(Access::Write);
-    }
-    (sheddable_work(request) == Some(Work::Read)).then_some(Access::Read)
-}
-
 /// Decides how to execute `request`. For a write, checks permissions and encodes the command into
 /// `command`.
 ///

@@ -16,21 +16,8 @@ pub trait ReplySink {
     /// Writes the reply to a request.
     fn reply(&mut self, request_id: u64, reply: &Response);
 
-    /// Writes the reply to a request on a FIFO connection. All events up to `revision` have been
-    /// written before it.
-    fn ordered_reply(&mut self, request_id: u64, _revision: u64, reply: Response) {
-        self.reply(request_id, &reply);
-    }
-
-    /// Writes the result of an operation that the native protocol lacks. A sink whose front end
-    /// submits such operations must implement this method and [`ReplySink::ordered_value`].
-    fn value(&mut self, _request_id: u64, _value: Value) {}
-
-    /// Writes the result of an operation that the native protocol lacks, on a FIFO connection. All
-    /// events up to `revision` have been written before it.
-    fn ordered_value(&mut self, request_id: u64, _revision: u64, value: Value) {
-        self.value(request_id, value);
-    }
+    /// Writes the result of an operation that the native protocol lacks.
+    fn value(&mut self, request_id: u64, value: Value);
 
     /// Writes a [`Response::Get`] whose value is borrowed from the state or the log.
     fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>) {
@@ -65,17 +52,11 @@ pub trait ReplySink {
         self.reply(watch_id, &Response::Error(error));
     }
 
-    /// Writes the reply to [`Op::CancelWatch`](crate::Op::CancelWatch). A sink whose front end
-    /// opens streams must implement this method.
-    fn watch_canceled(&mut self, _request_id: u64, _watch_id: u64) {}
+    /// Writes the reply to [`Op::CancelWatch`](crate::Op::CancelWatch).
+    fn watch_canceled(&mut self, request_id: u64, watch_id: u64);
 
-    /// Writes the reply to [`Op::Progress`](crate::Op::Progress). A sink whose front end opens
-    /// streams must implement this method.
-    fn progress(&mut self, _request_id: u64, _revision: u64) {}
-
-    /// Reports the result of [`Dispatcher::touch`](crate::Dispatcher::touch): the session's TTL in
-    /// milliseconds, or an error.
-    fn kept_alive(&mut self, _session: u64, _ttl_ms: Result<u64, Error>) {}
+    /// Writes the reply to [`Op::Progress`](crate::Op::Progress).
+    fn progress(&mut self, request_id: u64, revision: u64);
 
     /// The bytes that the client has not read yet. The dispatcher pauses while there are too many.
     fn unwritten_bytes(&self) -> usize;

@@ -14,7 +14,7 @@ use service::budget::{Reservation, SMALL_BYTES, Work};
 use service::clients::Closing;
 use service::tree::{TreeOp, TreeReply};
 use service::{
-    Api, ClientCertificate, ClientQueue, Dispatcher, Op, Order, OutputQueue, Service, Source, Value,
+    Api, ClientCertificate, ClientQueue, Dispatcher, Op, OutputQueue, Service, Source, Value,
 };
 use tls::CertificateDer;
 use znode::codes::{Code, op};
@@ -158,7 +158,7 @@ impl Connection {
         peer: &Peer,
         now_ms: u64,
     ) -> Connection {
-        let mut dispatcher = service.open(peer.caller.clone(), Order::Any, OutputQueue::default());
+        let mut dispatcher = service.open(peer.caller.clone(), OutputQueue::default());
         dispatcher.set_source(Source { api: Api::ZooKeeper, address: Some(peer.address) });
         let mut random = &peer.random[..];
         let mut connection = Connection {

@@ -15,7 +15,7 @@ use protocol::{
 };
 use service::authenticator::Caller;
 use service::kv::{Item, Keys, KvOp, KvResult, Range};
-use service::{Dispatcher, Op, Order, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Op, Output, OutputQueue, Service, Value};
 use state::Record;
 
 use super::random::Random;
@@ -62,7 +62,7 @@ pub struct ImportChecker {
 impl ImportClient {
     /// Opens a connection to `service`.
     pub fn new(service: &Arc<Service>, random: Random) -> ImportClient {
-        let dispatcher = service.open(Caller::Administrator, Order::Any, OutputQueue::default());
+        let dispatcher = service.open(Caller::Administrator, OutputQueue::default());
         ImportClient { dispatcher, random, pending: BTreeMap::new(), last_id: 0, next_us: 0 }
     }
 

@@ -17,7 +17,7 @@ use service::authenticator::Caller;
 use service::kv::{
     Condition, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Transaction,
 };
-use service::{Dispatcher, Order, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Output, OutputQueue, Service, Value};
 
 use super::random::Random;
 
@@ -54,7 +54,7 @@ pub struct KvChecker {
 impl KvClient {
     /// Opens a connection to `service`.
     pub fn new(service: &Arc<Service>, random: Random) -> KvClient {
-        let dispatcher = service.open(Caller::Administrator, Order::Any, OutputQueue::default());
+        let dispatcher = service.open(Caller::Administrator, OutputQueue::default());
         KvClient { dispatcher, random, pending: BTreeMap::new(), last_id: 0, next_us: 0 }
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use service::authenticator::Caller;
 use service::lease::{LeaseOp, LeaseResult};
-use service::{Dispatcher, Order, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Output, OutputQueue, Service, Value};
 use state::{SHORT_LEASE_TTL_S_MAX, State};
 
 use super::random::Random;
@@ -45,7 +45,7 @@ pub struct LeaseClient {
 impl LeaseClient {
     /// Opens a connection to `service`.
     pub fn new(service: &Arc<Service>, random: Random) -> LeaseClient {
-        let dispatcher = service.open(Caller::Administrator, Order::Any, OutputQueue::default());
+        let dispatcher = service.open(Caller::Administrator, OutputQueue::default());
         LeaseClient { dispatcher, random, pending: BTreeMap::new(), last_id: 0, next_us: 0 }
     }
 

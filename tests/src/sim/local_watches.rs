@@ -13,7 +13,7 @@ use std::sync::Arc;
 use protocol::{ChangePosition, ErrorCode, Event, EventKind, KeyRange, Watch};
 use service::authenticator::Caller;
 use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, Order, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Op, Output, OutputQueue, Service, Value};
 
 use super::context::Context;
 use super::random::Random;
@@ -52,7 +52,7 @@ impl LocalWatchClient {
     /// Opens a connection to `service`.
     pub fn new(service: &Arc<Service>, random: Random) -> LocalWatchClient {
         LocalWatchClient {
-            dispatcher: service.open(Caller::Administrator, Order::Any, OutputQueue::default()),
+            dispatcher: service.open(Caller::Administrator, OutputQueue::default()),
             random,
             last_id: 0,
             pending: None,

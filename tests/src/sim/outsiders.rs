@@ -23,7 +23,7 @@ use service::auth::{Claims, Identity};
 use service::authenticator::{Caller, Proof};
 use service::kv::{Keys, KvOp, Range, Transaction};
 use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, Order, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Op, Output, OutputQueue, Service, Value};
 use zookeeper::Options;
 use zookeeper::simulated::{self, Packet, Session, peer};
 
@@ -131,7 +131,7 @@ impl Outsiders {
         let name = USER.to_owned();
         let user = Caller::User { proof: Proof::Certificate { names: vec![name.clone()] }, name };
         let caller = self.random.pick(&[Caller::Nobody, user]).clone();
-        let mut dispatcher = self.service.open(caller.clone(), Order::Any, OutputQueue::default());
+        let mut dispatcher = self.service.open(caller.clone(), OutputQueue::default());
         let op = self.read();
         dispatcher.submit(1, op.clone()).expect("a new connection has capacity");
         Connection::Service { dispatcher: Box::new(dispatcher), caller, op }

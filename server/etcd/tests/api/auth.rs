@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use protocol::{ErrorCode, Login, Origin, Request};
 use service::auth::{AuthError, Claims, Identity};
-use service::{Api, ClientCertificate, Credentials, Order, Source};
+use service::{Api, ClientCertificate, Credentials, Source};
 
 use crate::client::{Client, Stream};
 use crate::harness::{Cluster, single_node};
@@ -256,9 +256,9 @@ async fn native_port_enforces_the_same_users() {
     let cluster = Cluster::start(1).await;
     enable(&cluster).await;
     let service = cluster.simulated().service(1).clone();
-    assert!(service.connect(Credentials::default(), Order::Any).await.is_err());
+    assert!(service.connect(Credentials::default()).await.is_err());
     let login = Some(Login::Password { user: "app".into(), password: PASSWORD.into() });
-    service.connect(Credentials { login, ..Credentials::default() }, Order::Any).await.unwrap();
+    service.connect(Credentials { login, ..Credentials::default() }).await.unwrap();
 }
 
 #[tokio::test]
@@ -410,7 +410,7 @@ async fn native_administrator_cannot_get_a_password_that_matches_nothing() {
     let root = log_in(&enable(&cluster).await, "root").await;
     let service = cluster.simulated().service(1).clone();
     let login = Some(Login::Password { user: "root".into(), password: PASSWORD.into() });
-    let native = service.connect(Credentials { login, ..Credentials::default() }, Order::Any);
+    let native = service.connect(Credentials { login, ..Credentials::default() });
     let key = Bytes::from([&[0xff; 33][..], b"mapp\0admin"].concat());
     let grant = Request::Put { origin: Origin::NONE, key, value: Bytes::new() };
     native.await.unwrap().call(grant).await.unwrap();

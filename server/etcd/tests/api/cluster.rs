@@ -10,8 +10,8 @@ use etcd_api::{
     MemberUpdateRequest, MemberUpdateResponse,
 };
 use protocol::{MemberChange, Request};
+use service::Credentials;
 use service::cluster::Upkeep;
-use service::{Credentials, Order};
 
 use crate::client::Client;
 use crate::harness::Cluster;
@@ -137,7 +137,7 @@ async fn id_of_a_natively_removed_member_is_not_reused() {
     let connect = async || {
         let leader = cluster.leader();
         let service = Arc::clone(cluster.simulated().service(leader));
-        (service.connect(Credentials::default(), Order::Any).await.unwrap(), service)
+        (service.connect(Credentials::default()).await.unwrap(), service)
     };
     if cluster.leader() == 3 {
         connect().await.0.call(Request::Transfer { node: Some(1) }).await.unwrap();

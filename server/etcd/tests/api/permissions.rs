@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use protocol::{Login, Operation, Origin, Request, Response};
 use service::authenticator::Caller;
-use service::{Credentials, Order, Output, OutputQueue};
+use service::{Credentials, Output, OutputQueue};
 use state::{ADMIN_ROLE, Grant, Record, ResourceKind, Verb, Verbs};
 
 use crate::auth::{HASH, PASSWORD};
@@ -159,7 +159,7 @@ impl Target<'_> {
 
     fn execute(&self, caller: &Caller, request: Request) -> Response {
         let service = self.cluster.simulated().service(self.node).clone();
-        let mut dispatcher = service.open(caller.clone(), Order::Any, OutputQueue::default());
+        let mut dispatcher = service.open(caller.clone(), OutputQueue::default());
         dispatcher.submit(1, request).unwrap();
         let output = self.await_answer(|_| dispatcher.poll());
         let Some(Output::Reply { result, .. }) = output else { panic!("{output:?}") };

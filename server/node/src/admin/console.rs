@@ -15,7 +15,7 @@ use protocol::{
     Scan,
 };
 use serde_json::{Map, Value, json};
-use service::{Api, ClientCertificate, Credentials, Handle, Order, Source};
+use service::{Api, ClientCertificate, Credentials, Handle, Source};
 use support::json::Values;
 use support::json::insert_bytes;
 use support::json::item_json;
@@ -149,7 +149,7 @@ impl Admin {
             is_tls: http_client.transport == Transport::Tls,
             source: Source { api: Api::Admin, address: http_client.address },
         };
-        let mut handle = service.connect(credentials, Order::Any).await.map_err(|error| {
+        let mut handle = service.connect(credentials).await.map_err(|error| {
             let needs_login = error.code == ErrorCode::Unauthenticated;
             if needs_login && http_client.transport == Transport::Open {
                 plaintext_login_error()

@@ -13,7 +13,6 @@ use super::token::Token;
 use crate::audit::{self, UNKNOWN_USER};
 use crate::authenticator::{Caller, ClientCertificate};
 use crate::handle::Handle;
-use crate::op::Order;
 use crate::service::Service;
 use crate::source::{Api, Source};
 
@@ -81,8 +80,8 @@ impl Identity {
 
     /// Opens a connection. If the user is deleted or changes its password, the connection's
     /// operations and streams fail. The expiry of a token does not affect the connection.
-    pub fn connect(&self, service: &Arc<Service>, order: Order) -> Handle {
-        Handle::new(service, (self.caller().clone(), self.source()), order)
+    pub fn connect(&self, service: &Arc<Service>) -> Handle {
+        Handle::new(service, self.caller().clone(), self.source())
     }
 
     /// Fails unless the client is an administrator, or authentication is disabled.

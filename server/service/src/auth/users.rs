@@ -17,7 +17,6 @@ use super::error::AuthError;
 use super::identity::Identity;
 use crate::audit;
 use crate::authenticator::permissions_changed;
-use crate::op::Order;
 use crate::service::Service;
 
 /// The maximum number of times that a change is planned before the client gets a retryable error.
@@ -138,7 +137,7 @@ impl Users {
                 all members first";
             return Err(Error::not_done(ErrorCode::UpgradePending, message));
         }
-        let mut connection = self.identity.connect(&self.service, Order::Any);
+        let mut connection = self.identity.connect(&self.service);
         match connection.call(Request::Transaction { origin: Origin::NONE, operations }).await {
             Ok(Response::Transaction { revision, .. }) => Ok(Some(revision)),
             Ok(other) => unreachable!("{other:?} does not answer a transaction"),

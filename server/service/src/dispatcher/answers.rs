@@ -95,7 +95,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 if let Answer::Error(error) = answer {
                     return self.fail(pending, error);
                 }
-                self.begin_barrier(self.service.revision(), Some(pending));
+                self.begin_barrier(self.service.revision(), pending);
             }
             Some(Slot::LocalWatch { pending, watch }) => {
                 if let Answer::Error(error) = answer {

@@ -114,8 +114,7 @@ impl Mark {
 struct Barrier {
     mark: Mark,
     /// The client's watch progress request, which is answered once the streams have caught up.
-    /// `None` if the delayed reply is an ordinary reply on a FIFO connection.
-    request: Option<PendingRequest>,
+    request: PendingRequest,
 }
 
 /// The watches of one connection.
@@ -282,16 +281,16 @@ impl Cursors {
     ///
     /// Some waiting streams may have undelivered events up to `revision`. The caller must wake
     /// those streams before the next [`Cursors::pop_barrier`].
-    pub(super) fn add_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
+    pub(super) fn add_barrier(&mut self, revision: u64, request: PendingRequest) {
         let earlier = self.barriers.back().map_or(self.reached, |barrier| barrier.mark);
         let mark = Mark { revision: revision.max(earlier.revision), next_key: self.next_key };
         self.barriers.push_back(Barrier { mark, request });
     }
 
     /// Removes the oldest barrier, a delay on a reply, if its watch streams have delivered all
-    /// events up to its revision. Returns that revision, and the progress request (if any) that the
+    /// events up to its revision. Returns that revision, and the progress request that the
     /// barrier was delaying.
-    pub(super) fn pop_barrier(&mut self) -> Option<(u64, Option<PendingRequest>)> {
+    pub(super) fn pop_barrier(&mut self) -> Option<(u64, PendingRequest)> {
         let mark = self.barriers.front()?.mark;
         let has_passed = |(_, cursor): (_, &Cursor)| {
             !cursor.is_stream()

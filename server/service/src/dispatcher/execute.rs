@@ -24,8 +24,11 @@ use crate::service::shutting_down;
 use crate::sink::ReplySink;
 
 impl<S: ReplySink> Dispatcher<S> {
+    /// Starts an operation with the ID, size and forwarding policy in `envelope`.
+    ///
+    /// Requires: the front end has checked [`Dispatcher::has_capacity`].
     #[inline]
-    pub(super) fn start(&mut self, envelope: Envelope, op: Op) {
+    pub(crate) fn start(&mut self, envelope: Envelope, op: Op) {
         let Envelope { id, bytes, if_not_leader } = envelope;
         let pending = PendingRequest::new(id, bytes, op.kind(), Route::Reply);
         match op {
@@ -58,7 +61,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Op::HideHistory { revision } => self.hide_history(pending, if_not_leader, revision),
             Op::LocalWatch(watch) => self.start_local_watch(pending, watch),
             // The revision is public, like the one in every reply, so no permission is needed.
-            Op::LocalProgress => self.begin_barrier(self.service.revision(), Some(pending)),
+            Op::LocalProgress => self.begin_barrier(self.service.revision(), pending),
         }
     }
 

@@ -21,9 +21,6 @@ pub(super) enum Route {
     Reply,
     /// The request opens a watch stream.
     Stream,
-    /// The request is a keep-alive sent by `Dispatcher::touch`, and its request ID is the session
-    /// ID.
-    Touch,
 }
 
 /// The bookkeeping for one unanswered request.
@@ -129,10 +126,6 @@ impl Confirmed {
 
     pub(super) fn is_empty(&self) -> bool {
         self.reads.is_empty()
-    }
-
-    pub(super) fn contains(&self, id: u64) -> bool {
-        self.reads.iter().any(|read| read.pending.id == id)
     }
 
     /// For the gets among the next `reads_max` reads, looks up the keys in one batch and prefetches

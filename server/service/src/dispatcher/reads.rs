@@ -11,7 +11,6 @@ use state::State;
 use super::inflight::{PendingRequest, Read, Slot};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
 use crate::budget::SMALL_BYTES;
-use crate::clients::Closing;
 use crate::queries::{
     Fetch, KvQuery, KvStep, MissingValues, Query, QueryStep, View, answer_exceeds,
 };
@@ -42,10 +41,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// confirmation.
     #[inline]
     pub(super) fn queue_read(&mut self, read: Read) {
-        // On a FIFO connection, a read must not overtake one that still waits for its confirmation.
-        let may_overtake = self.out.sequencer.is_none()
-            || (self.inflight.reads == 0 && self.unconfirmed.is_empty());
-        if may_overtake && self.is_sole_voter() {
+        if self.is_sole_voter() {
             self.confirmed.push(read);
         } else {
             self.unconfirmed.push(read);
@@ -79,17 +75,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// its reply.
     #[inline]
     pub(super) fn may_answer_read(&self) -> bool {
-        if self.confirmed.is_empty() {
-            return false;
-        }
-        // This closure tests whether a FIFO connection's oldest request is a read that is ready.
-        // Later replies are buffered until that request is answered, so answer it even when the
-        // buffer is full, or the connection would deadlock.
-        let is_awaited = || {
-            let is_needed = |id| self.confirmed.contains(id) || self.closing != Closing::No;
-            self.out.awaited_id().is_some_and(is_needed)
-        };
-        self.has_output_room() || is_awaited()
+        !self.confirmed.is_empty() && self.has_output_room()
     }
 
     /// Answers the reads whose read index is confirmed, while the output buffer has room. Any later
@@ -172,14 +158,10 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Requeues an unfinished read, and lets other tasks run before its next step. The read goes
-    /// behind the other reads, unless the connection must answer in FIFO order.
+    /// Queues an unfinished read behind the other reads, and lets other tasks run before its next
+    /// step.
     fn interrupt(&mut self, read: Read) {
-        if self.out.sequencer.is_some() {
-            self.confirmed.push_front(read);
-        } else {
-            self.confirmed.push(read);
-        }
+        self.confirmed.push(read);
         self.is_unfinished = true;
     }
 
@@ -248,7 +230,7 @@ impl<S: ReplySink> Dispatcher<S> {
         match filled {
             // A long range lets the waiting reads run between its steps, because its next fetch may
             // fill the output limit again.
-            Ok(()) if query.has_more_items() && self.out.sequencer.is_none() => {
+            Ok(()) if query.has_more_items() => {
                 self.confirmed.push(Read { pending, query: Query::Kv(query) });
             }
             // Queue a complete range ahead of the reads that have not started. Otherwise all of

@@ -439,7 +439,7 @@ fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
 #[test]
 fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
     let service = node_after([(b"k".to_vec(), Vec::new())]);
-    let mut connection = service.open(Caller::Nobody, Order::Any, OutputQueue::default());
+    let mut connection = service.open(Caller::Nobody, OutputQueue::default());
     begin_history(&connection);
     change(&connection, b"a", 30_000);
     connection.submit(1, Op::Watch(Watch::after(protocol::KeyRange::all(), 2))).unwrap();

@@ -57,11 +57,6 @@ impl<S: ReplySink> Dispatcher<S> {
         let needs_confirmation = consistency == Consistency::Linearizable
             || !self.may_watch_unconfirmed(&self.service.replica.state.read())
             || !self.authorizer.may_watch(&cursor.watch.range);
-        if cursor.is_stream() && cursor.accepts_progress {
-            // The stream has a fixed start position, and its first event may be far in the future.
-            // So later operations of a FIFO connection do not wait for its first page.
-            self.out.finish_unbuffered(pending.id);
-        }
         self.inflight.add_untracked(pending.bytes, cursor.is_waiting);
         let key = self.cursors.insert(cursor);
         if needs_confirmation {
@@ -208,10 +203,9 @@ impl<S: ReplySink> Dispatcher<S> {
         self.cursors.ready() > 0 && self.has_room_for_page()
     }
 
-    /// Whether the output buffer has room for another page of events. Replies that a FIFO
-    /// connection holds back do not count, because they wait for those events.
+    /// Whether the output buffer has room for another page of events.
     fn has_room_for_page(&self) -> bool {
-        self.watch_output.has_room(self.out.sink.unwritten_bytes(), self.unwritten_bytes_max())
+        self.watch_output.has_room(self.out.unwritten_bytes(), self.unwritten_bytes_max())
     }
 
     /// Reads and delivers events for the ready watches, round-robin, while the output buffer has
@@ -220,15 +214,14 @@ impl<S: ReplySink> Dispatcher<S> {
         // Set aside the flag of an interrupted long read, so that such a read does not hold up this
         // connection's watches.
         let was_unfinished = std::mem::take(&mut self.is_unfinished);
-        let batch_end = self.out.sink.unwritten_bytes() + STREAM_BATCH_BYTES;
+        let batch_end = self.out.unwritten_bytes() + STREAM_BATCH_BYTES;
         while !self.is_unfinished
             && self.may_serve_watch()
             && let Some(key) = self.cursors.pop_ready()
         {
             self.read_watch(key);
             self.account(self.input_bytes);
-            self.is_unfinished |=
-                self.out.sink.unwritten_bytes() >= batch_end && self.may_serve_watch();
+            self.is_unfinished |= self.out.unwritten_bytes() >= batch_end && self.may_serve_watch();
         }
         self.is_unfinished |= was_unfinished;
         self.hand_to_hub();
@@ -236,12 +229,10 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Makes all open watch streams deliver their events up to `revision`, and then answers the
-    /// progress `request`, if any. This node must already have applied `revision`.
-    pub(super) fn begin_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
+    /// progress `request`. This node must already have applied `revision`.
+    pub(super) fn begin_barrier(&mut self, revision: u64, request: PendingRequest) {
         let is_matched = self.cursors.have_reached(revision) || self.cursors.will_reach(revision);
-        if let Some(request) = request {
-            self.inflight.add_untracked(request.bytes, false);
-        }
+        self.inflight.add_untracked(request.bytes, false);
         self.cursors.add_barrier(revision, request);
         // Wake the waiting streams that have events up to `revision`, unless an earlier target
         // already covers that revision. The target is recorded first, so that a woken stream keeps
@@ -256,11 +247,9 @@ impl<S: ReplySink> Dispatcher<S> {
     /// its revision.
     pub(super) fn finish_barriers(&mut self) {
         while let Some((revision, request)) = self.cursors.pop_barrier() {
-            if let Some(request) = request {
-                self.inflight.remove_untracked(request.bytes, false);
-                self.out.progress(request.id, revision);
-                self.count_done(request);
-            }
+            self.inflight.remove_untracked(request.bytes, false);
+            self.out.progress(request.id, revision);
+            self.count_done(request);
         }
     }
 
@@ -423,9 +412,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if !std::mem::replace(&mut cursor.is_answered, true) {
             self.count_done(pending);
         }
-        let output_bytes = self.out.sink.unwritten_bytes();
+        let output_bytes = self.out.unwritten_bytes();
         self.out.events(pending.id, page);
-        self.watch_output.add(self.out.sink.unwritten_bytes() - output_bytes);
+        self.watch_output.add(self.out.unwritten_bytes() - output_bytes);
         if !is_stream {
             self.remove_watch(key);
         }

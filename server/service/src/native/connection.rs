@@ -15,7 +15,7 @@ use crate::authenticator::Caller;
 use crate::budget::SMALL_BYTES;
 use crate::dispatcher::Dispatcher;
 use crate::inline_slots::Load;
-use crate::op::{Envelope, Order};
+use crate::op::Envelope;
 use crate::queue::ClientQueue;
 use crate::service::Service;
 use crate::sink::ReplySink;
@@ -77,7 +77,7 @@ impl Connection {
     /// the client's hello frame.
     pub fn new(service: &Arc<Service>, caller: Caller, input: BytesMut) -> Connection {
         Connection {
-            dispatcher: service.open(caller, Order::Any, Frames::default()),
+            dispatcher: service.open(caller, Frames::default()),
             intake: Intake::new(input),
             sending: Transfer::default(),
             reading: Transfer::default(),
@@ -214,10 +214,10 @@ impl Connection {
         let envelope = Envelope { id, bytes: u64::from(body_bytes), if_not_leader };
         let submitted = if StreamRequest::has_kind(kind) {
             StreamRequest::decode(kind, body)
-                .map(|request| self.dispatcher.submit_in(envelope, request.into()))
+                .map(|request| self.dispatcher.start(envelope, request.into()))
         } else if BulkRequest::has_kind(kind) {
             BulkRequest::decode(kind, body)
-                .map(|request| self.dispatcher.submit_in(envelope, request.into()))
+                .map(|request| self.dispatcher.start(envelope, request.into()))
         } else {
             Request::decode(kind, body).map(|request| {
                 self.dispatcher.sink_mut().renewals.observe_request(id, &request);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use protocol::{Consistency, Error, KeyRange, Origin, Request, Response, Watch};
 use service::authenticator::Caller;
 use service::simulated::Cluster;
-use service::{Dispatcher, EventPage, Op, Order, Output, OutputQueue};
+use service::{Dispatcher, EventPage, Op, Output, OutputQueue};
 
 pub(crate) struct Client {
     pub(crate) dispatcher: Dispatcher<OutputQueue>,
@@ -14,11 +14,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn of(cluster: &Cluster, node: u64) -> Client {
-        Client::with_order(cluster, node, Order::Any)
-    }
-
-    pub(crate) fn with_order(cluster: &Cluster, node: u64, order: Order) -> Client {
-        let dispatcher = cluster.service(node).open(Caller::Nobody, order, OutputQueue::default());
+        let dispatcher = cluster.service(node).open(Caller::Nobody, OutputQueue::default());
         Client { dispatcher, last_id: 0 }
     }
 

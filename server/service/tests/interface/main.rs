@@ -4,11 +4,11 @@
 
 mod availability;
 mod client;
+mod front_end;
 mod kv;
 mod kv_model;
 mod leases;
 mod local_watches;
-mod order;
 mod outdated_access;
 mod restoring;
 mod sessions;

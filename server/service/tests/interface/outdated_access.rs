@@ -8,7 +8,7 @@ use service::authenticator::Caller;
 use service::cluster::AdminError;
 use service::local_watch::LocalWatch;
 use service::simulated::Cluster;
-use service::{Credentials, Op, Order, Output};
+use service::{Credentials, Op, Output};
 use state::Record;
 
 use crate::client::{Client, catch_up, execute, put};
@@ -182,7 +182,7 @@ async fn administrator_is_checked_again_after_the_node_has_caught_up() {
     cluster.isolate(node);
     enable_authentication(&mut cluster);
     let service = cluster.service(node).clone();
-    let mut handle = service.connect(Credentials::default(), Order::Any).await.unwrap();
+    let mut handle = service.connect(Credentials::default()).await.unwrap();
     let administrator = handle.administrator().unwrap();
     cluster.reconnect();
     run(&mut cluster, 500);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use protocol::{Error, Origin, Response};
 use service::authenticator::Caller;
 use service::simulated::Cluster;
-use service::{Op, Order, Output, OutputQueue, Service};
+use service::{Op, Output, OutputQueue, Service};
 use znode::Stat;
 use znode::jute::Decoder;
 pub(crate) use zookeeper::simulated::{Packet, Reply, Request, Session};
@@ -121,7 +121,7 @@ impl Ensemble {
 
     /// Executes an operation of another API on node 1.
     pub(crate) fn execute(&self, caller: Caller, op: impl Into<Op>) -> Output {
-        let mut dispatcher = self.service(1).open(caller, Order::Any, OutputQueue::default());
+        let mut dispatcher = self.service(1).open(caller, OutputQueue::default());
         dispatcher.submit(1, op).unwrap();
         self.cluster().run_until(|_| dispatcher.poll())
     }

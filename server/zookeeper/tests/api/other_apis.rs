@@ -5,7 +5,7 @@ use protocol::{Consistency, ErrorCode, KeyRange, Operation, Origin, Response, Wa
 use service::authenticator::Caller;
 use service::kv::{Delete, Keys, KvOp, KvResult, Put, Range};
 use service::local_watch::LocalWatch;
-use service::{Op, Order, Output, OutputQueue, Value};
+use service::{Op, Output, OutputQueue, Value};
 use state::{Grant, Record, ResourceKind, Verb, Verbs};
 use znode::keys;
 
@@ -119,7 +119,7 @@ fn watches_of_all_keys_report_no_znode() {
     client.set("/a", b"new");
     for watch in [native, etcd] {
         let service = ensemble.service(1);
-        let mut watcher = service.open(Caller::Administrator, Order::Any, OutputQueue::default());
+        let mut watcher = service.open(Caller::Administrator, OutputQueue::default());
         watcher.submit(1, watch).unwrap();
         let mut keys = Vec::new();
         for _ in 0..20 {

@@ -7,7 +7,7 @@ use service::authenticator::Caller;
 use service::kv::{KvOp, KvResult, Put};
 use service::lease::{LeaseOp, LeaseResult};
 use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, Order, Output, OutputQueue, Retry, Value};
+use service::{Dispatcher, Op, Output, OutputQueue, Retry, Value};
 
 use super::endpoint::Endpoint;
 use super::liveness::{Api, Liveness};
@@ -59,7 +59,7 @@ impl EtcdClient {
         let now_us = ctx.now_us();
         let connect = |node: &Node| {
             let service = node.service(now_us).expect("the node serves clients");
-            let dispatcher = service.open(Caller::Nobody, Order::Any, OutputQueue::default());
+            let dispatcher = service.open(Caller::Nobody, OutputQueue::default());
             Link { dispatcher, calls: std::array::from_fn(|_| Call::new(Some(now_us))) }
         };
         let Some((node, link)) = self.endpoint.poll(nodes, now_us, connect) else { return };

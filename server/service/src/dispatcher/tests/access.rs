@@ -19,7 +19,7 @@ fn grant_key() -> Vec<u8> {
 fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Dispatcher<OutputQueue> {
     let keys = keys.iter().cloned().chain([b"k".to_vec()]);
     let node = node_after(keys.map(|key| (key, Vec::new())));
-    node.open(caller, Order::Any, OutputQueue::default())
+    node.open(caller, OutputQueue::default())
 }
 
 /// Returns a connection to a follower as the user `u`, whose role has no permissions yet.
@@ -182,7 +182,7 @@ fn stream_ends_with_the_credential_and_delivers_no_cached_page() {
     ];
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 2 } };
     let mut user = connection_with(&records.map(Record::to_key), caller);
-    let mut admin = user.service.open(Caller::Administrator, Order::Any, OutputQueue::default());
+    let mut admin = user.service.open(Caller::Administrator, OutputQueue::default());
     begin_history(&user);
     let revision = user.service.revision();
     for connection in [&mut user, &mut admin] {

@@ -5,15 +5,16 @@
 //! put KEY VALUE        → ok REVISION
 //! get KEY              → value VALUE | absent
 //! move FROM TO VALUE   → ok REVISION      deletes FROM and sets TO in one transaction
-//! session              → session ID       every later line keeps the session alive
+//! session              → session ID       opens a session with a TTL of 5 s
+//! ping                 → alive            keeps the session alive
 //! ephemeral KEY VALUE  → ok REVISION      sets a key that ends with the session
 //! quit                 → closed           closes the session
 //! watch PREFIX         → watching         then `set KEY VALUE` and `deleted KEY` lines
 //! ```
 //!
-//! The protocol has no request IDs, so it uses a FIFO connection.
+//! The service runs a connection's operations concurrently. This protocol has no request IDs, so the
+//! front end submits a command only after the previous one is answered.
 
-use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use service::protocol::{
     Consistency, Event, KeyRange, Lifetime, Operation, Origin, Request, Response, Watch,
 };
 use service::simulated::Cluster;
-use service::{Credentials, Handle, Op, Order, Output, Service};
+use service::{Credentials, Handle, Op, Output, Service};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex, split};
 
 /// The state of one client.
@@ -31,20 +32,20 @@ struct Client {
     handle: Handle,
     last_id: u64,
     session: Option<u64>,
-    /// The watches that have not been confirmed to the client yet.
-    new_watches: BTreeSet<u64>,
+    /// Whether the operation with the ID `last_id` is unanswered.
+    is_waiting: bool,
 }
 
 /// Serves one client until either side closes the connection.
 async fn serve(service: Arc<Service>, stream: DuplexStream) -> io::Result<()> {
-    let handle = service.connect(Credentials::default(), Order::Fifo).await;
+    let handle = service.connect(Credentials::default()).await;
     let handle = handle.map_err(io::Error::other)?;
-    let mut client = Client { handle, last_id: 0, session: None, new_watches: BTreeSet::new() };
+    let mut client = Client { handle, last_id: 0, session: None, is_waiting: false };
     let (read, mut write) = split(stream);
     let mut lines = BufReader::new(read).lines();
     loop {
         tokio::select! {
-            line = lines.next_line(), if client.handle.has_capacity() => {
+            line = lines.next_line(), if !client.is_waiting && client.handle.has_capacity() => {
                 let Some(line) = line? else { return Ok(()) };
                 client.submit(&line)?;
             }
@@ -61,12 +62,7 @@ impl Client {
     fn submit(&mut self, line: &str) -> io::Result<()> {
         self.last_id += 1;
         let op = self.parse(line).ok_or_else(|| io::Error::other("invalid command"))?;
-        if let Op::Watch(_) = op {
-            self.new_watches.insert(self.last_id);
-        }
-        if let Some(session) = self.session {
-            self.handle.touch(session).map_err(io::Error::other)?;
-        }
+        self.is_waiting = true;
         self.handle.submit(self.last_id, op).map_err(io::Error::other)
     }
 
@@ -101,6 +97,7 @@ impl Client {
                     }],
                 }
             }
+            ["ping"] => Request::SessionKeepAlive { session: self.session? },
             ["quit"] => Request::SessionClose { session: self.session.take()? },
             ["watch", prefix] => {
                 return Some(Op::Watch(Watch::new(KeyRange::prefix(bytes(prefix)))));
@@ -111,22 +108,24 @@ impl Client {
     }
 
     fn render(&mut self, output: Output) -> io::Result<Vec<String>> {
+        let is_answer = self.is_waiting
+            && matches!(output, Output::Reply { id, .. } | Output::Events { id, .. } if id == self.last_id);
+        self.is_waiting &= !is_answer;
         Ok(match output {
             Output::Reply { result: Ok(response), .. } => vec![self.render_reply(response)],
             Output::Reply { result: Err(error), .. } => {
                 vec![format!("error {}", error.code.name())]
             }
-            Output::Events { id, page } => {
-                let confirmation = self.new_watches.remove(&id).then(|| "watching".to_owned());
+            Output::Events { page, .. } => {
+                let confirmation = is_answer.then(|| "watching".to_owned());
                 confirmation.into_iter().chain(page.events().iter().map(render_event)).collect()
             }
             Output::WatchFailed { error, .. } | Output::Closed(error) => {
                 return Err(io::Error::other(error));
             }
-            Output::KeptAlive { .. }
-            | Output::WatchCanceled { .. }
-            | Output::Progress { .. }
-            | _ => Vec::new(),
+            Output::Value { .. } | Output::WatchCanceled { .. } | Output::Progress { .. } | _ => {
+                Vec::new()
+            }
         })
     }
 
@@ -142,6 +141,7 @@ impl Client {
                 self.session = Some(session);
                 format!("session {session}")
             }
+            Response::SessionAlive { .. } => "alive".to_owned(),
             Response::SessionClosed { .. } => "closed".to_owned(),
             other => unreachable!("{other:?}"),
         }
@@ -179,28 +179,24 @@ async fn text_front_end_serves_keys_transactions_sessions_and_watches_through_a_
     let service = Arc::clone(cluster.service(cluster.follower()));
     let view = service.view();
     assert!(view.term > 0 && view.leader.is_some_and(|leader| leader.node != view.node));
-    let (near, far) = duplex(4096);
-    tokio::spawn(serve(service, far));
-    let mut stream = BufReader::new(near);
-    let client = async {
-        let commands = "get a\nput a 1\nget a\nput a 2\nget a\nwatch job/\nmove a job/1 3\nget a\n";
-        let expected = [
-            "absent",
-            "ok 2",
-            "value 1",
-            "ok 3",
-            "value 2",
-            "watching",
-            "set job/1 3",
-            "ok 4",
-            "absent",
-        ];
-        assert_eq!(exchange(&mut stream, commands, expected.len()).await, expected);
+    let [mut writer, mut watcher] = [(); 2].map(|()| {
+        let (near, far) = duplex(4096);
+        tokio::spawn(serve(Arc::clone(&service), far));
+        BufReader::new(near)
+    });
+    let clients = async {
+        assert_eq!(exchange(&mut watcher, "watch job/\n", 1).await, ["watching"]);
+        let commands = "get a\nput a 1\nget a\nput a 2\nget a\nmove a job/1 3\nget a\n";
+        let expected = ["absent", "ok 2", "value 1", "ok 3", "value 2", "ok 4", "absent"];
+        assert_eq!(exchange(&mut writer, commands, expected.len()).await, expected);
 
-        assert!(exchange(&mut stream, "session\n", 1).await[0].starts_with("session "));
-        let commands = "ephemeral job/2 4\nquit\nget job/2\n";
-        let expected = ["set job/2 4", "ok 5", "deleted job/2", "closed", "absent"];
-        assert_eq!(exchange(&mut stream, commands, expected.len()).await, expected);
+        assert!(exchange(&mut writer, "session\n", 1).await[0].starts_with("session "));
+        let commands = "ephemeral job/2 4\nping\nquit\nget job/2\n";
+        let expected = ["ok 5", "alive", "closed", "absent"];
+        assert_eq!(exchange(&mut writer, commands, expected.len()).await, expected);
+
+        let events = ["set job/1 3", "set job/2 4", "deleted job/2"];
+        assert_eq!(exchange(&mut watcher, "", events.len()).await, events);
     };
-    cluster.drive(client).await;
+    cluster.drive(clients).await;
 }
