@@ -10,7 +10,7 @@ use etcd_api::{
 };
 use prost::Message;
 use protocol::{Certainty, Error, ErrorCode};
-use service::Value;
+use service::OpResult;
 use service::kv::{KvOp, KvResult};
 
 use crate::call::Call;
@@ -74,7 +74,7 @@ fn check_size(call: &Call, request: &impl Message) -> Result<usize, Status> {
 
 async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {
     let reply = call.try_execute(op).await.map_err(status_of)?;
-    let Value::Kv(result) = reply.response else {
+    let OpResult::Kv(result) = reply.response else {
         unreachable!("a key-value operation has a key-value result")
     };
     Ok(result)

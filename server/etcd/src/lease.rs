@@ -10,7 +10,7 @@ use etcd_api::{
 };
 use futures_util::{StreamExt, stream};
 use protocol::Certainty;
-use service::Value;
+use service::OpResult;
 use service::lease::{LEASE_TTL_S_MAX, LeaseOp, LeaseReply, LeaseResult};
 use tokio::sync::mpsc;
 
@@ -143,7 +143,7 @@ async fn execute_idempotent(call: &Call, op: LeaseOp) -> Result<LeaseReply, Stat
 }
 
 fn lease_reply(reply: Reply) -> LeaseReply {
-    let Value::Lease(reply) = reply.response else {
+    let OpResult::Lease(reply) = reply.response else {
         unreachable!("a lease operation returns a lease reply")
     };
     reply

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use protocol::{Error, ErrorCode};
 use service::lease::LeaseOp;
-use service::{Handle, Op, Output, Value};
+use service::{Handle, Op, OpResult, Output};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::memory::{Charge, Memory, Usage};
@@ -20,7 +20,7 @@ use crate::memory::{Charge, Memory, Usage};
 pub(crate) struct Reply {
     /// A revision that this node has applied, and that includes everything that the reply shows.
     pub(crate) revision: u64,
-    pub(crate) response: Value,
+    pub(crate) response: OpResult,
 }
 
 /// The kind of operations that a multiplexer carries.
@@ -63,7 +63,9 @@ impl Reply {
     pub(crate) fn from_output(output: Output) -> Result<(u64, Result<Reply, Error>), Error> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "streams use handles of their own")]
         let (id, revision, result) = match output {
-            Output::Reply { id, revision, result } => (id, revision, result.map(Value::Response)),
+            Output::Reply { id, revision, result } => {
+                (id, revision, result.map(OpResult::Response))
+            }
             Output::Value { id, revision, value } => (id, revision, Ok(value)),
             Output::Closed(error) => return Err(error),
             other => unreachable!("the handle has no streams, but produced {other:?}"),

@@ -9,7 +9,7 @@ use etcd_api::{SnapshotRequest, SnapshotResponse};
 use etcd_snapshot::{Export, ExportOptions, ExportSummary, ScanPage, Source};
 use futures_util::stream;
 use protocol::{BulkRequest, BulkResponse, LeaseStatus, Request, Response, Scan};
-use service::Value;
+use service::OpResult;
 
 use crate::call::Call;
 use crate::maintenance::CLUSTER_VERSION;
@@ -88,7 +88,7 @@ impl Source for Node {
 
     async fn scan(&mut self, scan: Scan) -> Result<ScanPage, Status> {
         let reply = self.0.execute(Request::Scan(scan)).await?.response;
-        let Value::Response(Response::Range { revision, items, more }) = reply else {
+        let OpResult::Response(Response::Range { revision, items, more }) = reply else {
             return Err(unexpected_reply());
         };
         Ok(ScanPage { revision, items, more })
@@ -99,7 +99,7 @@ impl Source for Node {
         loop {
             let first_session = all.last().map_or(0, |last| last.session + 1);
             let reply = self.0.execute(BulkRequest::Leases { first_session, limit: 0 }).await?;
-            let Value::Bulk(BulkResponse::Leases { leases, more }) = reply.response else {
+            let OpResult::Bulk(BulkResponse::Leases { leases, more }) = reply.response else {
                 return Err(unexpected_reply());
             };
             all.extend(leases);

@@ -20,7 +20,7 @@ use etcd_api::{WatchCreateRequest, WatchRequest, WatchResponse};
 use futures_util::{StreamExt, stream};
 use protocol::{Error, ErrorCode};
 use service::local_watch::WatchOpened;
-use service::{EventPage, Handle, Op, Output, Value};
+use service::{EventPage, Handle, Op, OpResult, Output};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
@@ -156,7 +156,9 @@ impl WatchStream {
         #[expect(clippy::wildcard_enum_match_arm, reason = "other outputs need no response")]
         match output {
             Output::Events { id, page } => self.deliver(id, &page),
-            Output::Value { id, value: Value::WatchOpened(opened), .. } => self.created(id, opened),
+            Output::Value { id, value: OpResult::WatchOpened(opened), .. } => {
+                self.created(id, opened)
+            }
             Output::Progress { revision, .. } => self.report_progress(revision),
             Output::Reply { result: Err(error), .. } => return self.create_failed(error),
             Output::WatchFailed { id, error } if error.code == ErrorCode::Compacted => {

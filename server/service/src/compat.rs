@@ -27,7 +27,7 @@ use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
 use crate::queries::Fetch;
 use crate::source::{Api, Source};
-use crate::{ClientQueue, Credentials, Handle, ReplySink, Service, Value};
+use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 
 /// Carries the bytes that followed a client's hello to [`Connection::begin`].
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl ReplySink for Frames {
         self.sink.reply(request_id, reply);
     }
 
-    fn value(&mut self, request_id: u64, value: Value) {
+    fn value(&mut self, request_id: u64, value: OpResult) {
         self.sink.value(request_id, value);
     }
 

@@ -24,12 +24,12 @@ use crate::budget::{BudgetShare, SMALL_BYTES, Work};
 use crate::clients::{ClientRegistration, Closing};
 use crate::inline_slots::Load;
 use crate::op::{Busy, Envelope, Op};
+use crate::op_result::OpResult;
 use crate::output::{Output, OutputQueue};
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
 use crate::sink::ReplySink;
 use crate::source::Source;
-use crate::value::Value;
 
 mod answers;
 mod cursors;
@@ -399,7 +399,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Answers an operation that the native protocol lacks.
-    fn reply_value(&mut self, pending: PendingRequest, value: Value) {
+    fn reply_value(&mut self, pending: PendingRequest, value: OpResult) {
         self.out.value(pending.id, value);
         self.count_done(pending);
     }

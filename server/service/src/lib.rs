@@ -36,6 +36,7 @@ pub mod local_watch;
 mod login;
 pub mod native;
 mod op;
+mod op_result;
 pub mod outbox;
 mod output;
 pub mod queries;
@@ -49,7 +50,6 @@ mod sink;
 pub mod socket;
 mod source;
 pub mod tree;
-mod value;
 mod watch;
 
 /// The users, roles and permissions that [`auth`] manages.
@@ -64,11 +64,11 @@ pub use self::dispatcher::Dispatcher;
 pub use self::handle::{Handle, SessionInfo};
 pub use self::login::Credentials;
 pub use self::op::{Busy, Op};
+pub use self::op_result::OpResult;
 pub use self::output::{Output, OutputQueue};
 pub use self::queue::ClientQueue;
 pub use self::retry::Retry;
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::sink::ReplySink;
 pub use self::source::{Api, Source};
-pub use self::value::Value;
 pub use self::watch::{EventPage, MatchPass};

@@ -2,7 +2,7 @@
 //!
 //! A local watch differs from an [`Op::Watch`](crate::Op::Watch) stream in these ways:
 //!
-//! - It is acknowledged with [`Value::WatchOpened`](crate::Value::WatchOpened) before any event.
+//! - It is acknowledged with [`OpResult::WatchOpened`](crate::OpResult::WatchOpened) before any event.
 //! - It starts from this node's state, and stays open while the node has no leader.
 //! - It cannot start in [hidden](crate::Op::HideHistory) history, and never sees reserved keys.
 //! - The `session` field of its items holds the bits of the lease ID, or 0 without a lease.

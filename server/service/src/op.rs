@@ -35,9 +35,9 @@ pub enum Op {
     /// Requests a watch progress report. The reply is a linearizable revision. All previously
     /// opened watch streams of this connection have delivered their events up to that revision.
     Progress,
-    /// A request of a backup or import tool, whose result is a [`Value::Bulk`](crate::Value::Bulk).
+    /// A request of a backup or import tool, whose result is a [`OpResult::Bulk`](crate::OpResult::Bulk).
     Bulk(BulkRequest),
-    /// A lease operation, whose result is a [`Value::Lease`](crate::Value::Lease).
+    /// A lease operation, whose result is a [`OpResult::Lease`](crate::OpResult::Lease).
     Lease(LeaseOp),
     /// Opens an etcd-style watch stream, which [depends only on this node](crate::local_watch). Its
     /// ID is the ID of this operation. The stream exists only if the operation succeeds.
@@ -52,10 +52,10 @@ pub enum Op {
         /// earlier `HideHistory` operation.
         revision: u64,
     },
-    /// A key-value operation with a complete result. It gets one [`Value::Kv`](crate::Value::Kv) or
+    /// A key-value operation with a complete result. It gets one [`OpResult::Kv`](crate::OpResult::Kv) or
     /// an error.
     Kv(KvOp),
-    /// An operation of a ZooKeeper client. It gets one [`Value::Tree`](crate::Value::Tree) or an
+    /// An operation of a ZooKeeper client. It gets one [`OpResult::Tree`](crate::OpResult::Tree) or an
     /// error. Requires [`Dispatcher::set_tree_client`](crate::Dispatcher::set_tree_client).
     Tree(TreeOp),
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use protocol::{Error, Response};
 
+use crate::op_result::{OVERHEAD_BYTES, OpResult, reply_bytes};
 use crate::sink::ReplySink;
-use crate::value::{OVERHEAD_BYTES, Value, reply_bytes};
 use crate::watch::EventPage;
 
 /// One element of a connection's ordered output.
@@ -31,7 +31,7 @@ pub enum Output {
         /// A revision that this node has applied, as in [`Output::Reply`].
         revision: u64,
         /// The operation's result.
-        value: Value,
+        value: OpResult,
     },
     /// Events of a watch stream, or the reply to a long poll. An empty page reports progress.
     Events {
@@ -107,7 +107,7 @@ impl ReplySink for OutputQueue {
         self.push(Output::Reply { id, revision: 0, result }, reply_bytes(reply));
     }
 
-    fn value(&mut self, id: u64, value: Value) {
+    fn value(&mut self, id: u64, value: OpResult) {
         let bytes = value.estimated_bytes();
         self.push(Output::Value { id, revision: 0, value }, bytes);
     }

@@ -19,8 +19,8 @@ use state::{
 };
 
 use crate::lease::LeaseQuery;
+use crate::op_result::OpResult;
 use crate::sink::ReplySink;
-use crate::value::Value;
 
 mod events;
 mod kv;
@@ -178,12 +178,15 @@ impl View<'_> {
             Query::Watch(watch) => self.answer_watch(watch, PageEnd::FULL, false),
             Query::Transaction(record) => Ok(self.answer_transaction(record)),
             Query::Lease(query) => {
-                sink.value(request_id, Value::Lease(query.answer(self.state, self.now_ms)));
+                sink.value(request_id, OpResult::Lease(query.answer(self.state, self.now_ms)));
                 Ok(QueryStep::Answered)
             }
             Query::Kv(_) => unreachable!("a key-value query runs its own steps"),
             Query::LeasePage { first_session, limit } => {
-                sink.value(request_id, Value::Bulk(lease_page::page(self, *first_session, *limit)));
+                sink.value(
+                    request_id,
+                    OpResult::Bulk(lease_page::page(self, *first_session, *limit)),
+                );
                 Ok(QueryStep::Answered)
             }
             Query::Readers => Ok(QueryStep::Found(self.answer_readers())),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol::{Error, Item, ItemRef, RangeItem, Response};
 
-use crate::value::Value;
+use crate::op_result::OpResult;
 use crate::watch::EventPage;
 
 /// Encodes the output of one connection, and buffers it until the client has read it.
@@ -17,7 +17,7 @@ pub trait ReplySink {
     fn reply(&mut self, request_id: u64, reply: &Response);
 
     /// Writes the result of an operation that the native protocol lacks.
-    fn value(&mut self, request_id: u64, value: Value);
+    fn value(&mut self, request_id: u64, value: OpResult);
 
     /// Writes a [`Response::Get`] whose value is borrowed from the state or the log.
     fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>) {

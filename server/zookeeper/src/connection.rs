@@ -14,7 +14,7 @@ use service::budget::{Reservation, SMALL_BYTES, Work};
 use service::clients::Closing;
 use service::tree::{TreeOp, TreeReply};
 use service::{
-    Api, ClientCertificate, ClientQueue, Dispatcher, Op, OutputQueue, Service, Source, Value,
+    Api, ClientCertificate, ClientQueue, Dispatcher, Op, OpResult, OutputQueue, Service, Source,
 };
 use tls::CertificateDer;
 use znode::codes::{Code, op};
@@ -470,7 +470,7 @@ impl Connection {
             has_results = true;
             #[expect(clippy::wildcard_enum_match_arm, reason = "the connection opens no streams")]
             let (id, result) = match output {
-                service::Output::Value { id, value: Value::Tree(reply), .. } => (id, Ok(reply)),
+                service::Output::Value { id, value: OpResult::Tree(reply), .. } => (id, Ok(reply)),
                 service::Output::Reply { id, result: Err(error), .. } => (id, Err(error)),
                 service::Output::Closed(error) => {
                     must_close = Some(error.message);

@@ -15,7 +15,7 @@ use protocol::{
 };
 use service::authenticator::Caller;
 use service::kv::{Item, Keys, KvOp, KvResult, Range};
-use service::{Dispatcher, Op, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service};
 use state::Record;
 
 use super::random::Random;
@@ -85,12 +85,12 @@ impl ImportClient {
     }
 
     /// Returns the next operation that has succeeded, with its result. Discards failed operations.
-    pub fn poll(&mut self) -> Option<(Submitted, Value)> {
+    pub fn poll(&mut self) -> Option<(Submitted, OpResult)> {
         loop {
             #[expect(clippy::wildcard_enum_match_arm, reason = "the workload opens no stream")]
             let (id, result) = match self.dispatcher.poll()? {
                 Output::Value { id, value, .. } => (id, Ok(value)),
-                Output::Reply { id, result, .. } => (id, result.map(Value::Response)),
+                Output::Reply { id, result, .. } => (id, result.map(OpResult::Response)),
                 _ => return None,
             };
             let submitted = self.pending.remove(&id).expect("an operation has one reply");
@@ -125,7 +125,7 @@ impl Submitted {
 
 impl ImportChecker {
     /// Records and checks a result.
-    pub fn record(&mut self, submitted: Submitted, result: &Value) -> Result<(), String> {
+    pub fn record(&mut self, submitted: Submitted, result: &OpResult) -> Result<(), String> {
         match (submitted, result) {
             (Submitted::Marker, _) => self.acknowledged = self.acknowledged.max(Some(0)),
             (Submitted::Batch(sequence), _) => {
@@ -133,7 +133,7 @@ impl ImportChecker {
             }
             (
                 Submitted::Read { acknowledged },
-                Value::Kv(KvResult::Range { revision, items, .. }),
+                OpResult::Kv(KvResult::Range { revision, items, .. }),
             ) => {
                 let last = items.iter().find(|item| item.key == LAST_KEY);
                 let sequence = last.map_or(0, |item| item.version);
@@ -196,7 +196,8 @@ mod tests {
     #[test]
     fn read_must_show_whole_batches_and_every_acknowledged_one() {
         let is_accepted = |acknowledged, items| {
-            let result = Value::Kv(KvResult::Range { revision: 99, items, more: false, count: 0 });
+            let result =
+                OpResult::Kv(KvResult::Range { revision: 99, items, more: false, count: 0 });
             ImportChecker::default().record(Submitted::Read { acknowledged }, &result).is_ok()
         };
         assert!(is_accepted(5, keys_after(6)));

@@ -17,7 +17,7 @@ use service::authenticator::Caller;
 use service::kv::{
     Condition, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Transaction,
 };
-use service::{Dispatcher, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, OpResult, Output, OutputQueue, Service};
 
 use super::random::Random;
 
@@ -85,7 +85,7 @@ impl KvClient {
     pub fn poll(&mut self) -> Option<(Submitted, KvResult)> {
         loop {
             let output = self.dispatcher.poll()?;
-            if let Output::Value { id, value: Value::Kv(result), .. } = output {
+            if let Output::Value { id, value: OpResult::Kv(result), .. } = output {
                 return Some((
                     self.pending.remove(&id).expect("an operation has one reply"),
                     result,

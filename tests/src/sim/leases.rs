@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use service::authenticator::Caller;
 use service::lease::{LeaseOp, LeaseResult};
-use service::{Dispatcher, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, OpResult, Output, OutputQueue, Service};
 use state::{SHORT_LEASE_TTL_S_MAX, State};
 
 use super::random::Random;
@@ -74,7 +74,7 @@ impl LeaseClient {
     pub fn poll(&mut self) -> Option<(Submitted, LeaseResult)> {
         loop {
             let output = self.dispatcher.poll()?;
-            if let Output::Value { id, value: Value::Lease(reply), .. } = output {
+            if let Output::Value { id, value: OpResult::Lease(reply), .. } = output {
                 let submitted = self.pending.remove(&id).expect("an operation has one reply");
                 return Some((submitted, reply.result));
             }

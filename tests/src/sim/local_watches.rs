@@ -13,7 +13,7 @@ use std::sync::Arc;
 use protocol::{ChangePosition, ErrorCode, Event, EventKind, KeyRange, Watch};
 use service::authenticator::Caller;
 use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service};
 
 use super::context::Context;
 use super::random::Random;
@@ -95,7 +95,7 @@ impl LocalWatchClient {
     fn check(&mut self, output: Output, ctx: &mut Context) -> Result<(), String> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the workload causes no other output")]
         match output {
-            Output::Value { id, value: Value::WatchOpened(opened), .. } => {
+            Output::Value { id, value: OpResult::WatchOpened(opened), .. } => {
                 let Some(Op::LocalWatch(LocalWatch { start, kind, .. })) = self.pending.take()
                 else {
                     return Err(format!("{opened:?} was not requested"));

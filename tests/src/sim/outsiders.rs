@@ -23,7 +23,7 @@ use service::auth::{Claims, Identity};
 use service::authenticator::{Caller, Proof};
 use service::kv::{Keys, KvOp, Range, Transaction};
 use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, Output, OutputQueue, Service, Value};
+use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service};
 use zookeeper::Options;
 use zookeeper::simulated::{self, Packet, Session, peer};
 
@@ -193,7 +193,7 @@ impl Attempt {
         while let Some(output) = dispatcher.poll() {
             #[expect(clippy::wildcard_enum_match_arm, reason = "all other outputs are refusals")]
             let (is_leak, is_over) = match &output {
-                Output::Value { value: Value::WatchOpened(_), .. } => continue,
+                Output::Value { value: OpResult::WatchOpened(_), .. } => continue,
                 Output::Events { page, .. } => {
                     let Some(event) = page.events().last() else { continue };
                     let is_late = ctx.enforcement.revision.is_some_and(|it| event.revision > it);

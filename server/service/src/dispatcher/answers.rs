@@ -13,11 +13,11 @@ use crate::authenticator::permissions_changed;
 use crate::authorizer::restoring::overtaken_by_restore;
 use crate::counters::Requests;
 use crate::kv::{KvOp, KvResult};
+use crate::op_result::OpResult;
 use crate::queries::{KvQuery, Query, TxnRecord};
 use crate::requests::reply_for;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
-use crate::value::Value;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Drains the connection's queue and handles its messages: answers from the replica, and
@@ -127,7 +127,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 | Outcome::Lease(_)
                 | Outcome::Tree(TreeOutcome::Done { .. }),
             ) if BulkRequest::has_kind(pending.kind) => {
-                return self.reply_value(pending, Value::Bulk(BulkResponse::Done));
+                return self.reply_value(pending, OpResult::Bulk(BulkResponse::Done));
             }
             Answer::Outcome(outcome) => reply_for(outcome),
             Answer::Alive { ttl_ms } => Response::SessionAlive { ttl_ms },
@@ -174,7 +174,7 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             (None, _) => return self.complete(pending, answer),
         };
-        self.reply_value(pending, Value::Kv(result));
+        self.reply_value(pending, OpResult::Kv(result));
     }
 
     /// Completes a request that was denied locally, now that this node has caught up with the

@@ -10,11 +10,11 @@ use super::inflight::{PendingRequest, Read, Slot};
 use crate::budget::Work;
 use crate::clients::Closing;
 use crate::lease::{LeaseOp, Stage, Step};
+use crate::op_result::OpResult;
 use crate::queries::Query;
 use crate::requests::{Plan, plan_lease_command};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
-use crate::value::Value;
 
 impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_lease(&mut self, pending: PendingRequest, op: LeaseOp) {
@@ -49,7 +49,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn take_lease_step(&mut self, pending: PendingRequest, step: Step) {
         match step {
-            Step::Reply(reply) => self.reply_value(pending, Value::Lease(reply)),
+            Step::Reply(reply) => self.reply_value(pending, OpResult::Lease(reply)),
             Step::Fail(error) => self.fail(pending, error),
             Step::Await(_) | Step::Read(_) if self.closing != Closing::No => {
                 self.fail(pending, shutting_down());
@@ -70,7 +70,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 let session = timer.session;
                 if mutant::is(Mutant::LeaseRenewalNotLogged) {
                     let reply = stage.after_command(LeaseOutcome::Renewed { session }, 0);
-                    return self.reply_value(pending, Value::Lease(reply));
+                    return self.reply_value(pending, OpResult::Lease(reply));
                 }
                 self.propose_lease_command(pending, stage, LeaseCommand::Renew { session });
             }

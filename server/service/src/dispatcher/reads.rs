@@ -11,12 +11,12 @@ use state::State;
 use super::inflight::{PendingRequest, Read, Slot};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
 use crate::budget::SMALL_BYTES;
+use crate::op_result::OpResult;
 use crate::queries::{
     Fetch, KvQuery, KvStep, MissingValues, Query, QueryStep, View, answer_exceeds,
 };
 use crate::service::Service;
 use crate::sink::ReplySink;
-use crate::value::Value;
 
 /// The state lock is released after about this many bytes of replies, so that the replica never
 /// waits long to apply entries.
@@ -178,7 +178,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let lacks_memory = query.bytes() > bytes_max && self.share.is_nearly_full();
         let shortage = || self.no_memory_for(query.bytes());
         match step.and_then(|step| if lacks_memory { Err(shortage()) } else { Ok(step) }) {
-            Ok(KvStep::Done(result)) => self.reply_value(pending, Value::Kv(result)),
+            Ok(KvStep::Done(result)) => self.reply_value(pending, OpResult::Kv(result)),
             Ok(KvStep::Unfinished) => {
                 self.building_bytes += query.bytes();
                 self.interrupt(Read { pending, query: Query::Kv(mem::take(query)) });

@@ -14,11 +14,11 @@ use super::{Dispatcher, no_memory};
 use crate::authorizer::restoring::check_restored;
 use crate::budget::SMALL_BYTES;
 use crate::clients::{Clients, Closing};
+use crate::op_result::OpResult;
 use crate::queries::{TreeReads, TreeStep, View, write_results};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
 use crate::tree::{TreeClient, TreeOp, TreeReply, range_in_use};
-use crate::value::Value;
 use crate::watch::Subscription;
 
 /// How much a command may exceed the size limit for values. A log entry has room for this much.
@@ -203,7 +203,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.propose_tree(pending, TreeStage::Session, SpaceNeed::Frees);
             }
             TreeOp::KeepAlive if self.link().renewed == 0 => {
-                self.reply_value(pending, Value::Tree(TreeReply::SessionExpired));
+                self.reply_value(pending, OpResult::Tree(TreeReply::SessionExpired));
             }
             TreeOp::KeepAlive => {
                 let reply_to = self.register(Slot::Tree { pending, stage: TreeStage::Session });
@@ -286,7 +286,7 @@ impl<S: ReplySink> Dispatcher<S> {
             (_, failure) => return self.complete(pending, failure),
         };
         match reply {
-            Ok(reply) => self.reply_value(pending, Value::Tree(reply)),
+            Ok(reply) => self.reply_value(pending, OpResult::Tree(reply)),
             Err(error) => self.fail(pending, error),
         }
     }
@@ -364,7 +364,7 @@ impl<S: ReplySink> Dispatcher<S> {
             None => evaluate(&state.read(), None),
         };
         match step {
-            Ok(TreeStep::Done(reply)) => self.reply_value(pending, Value::Tree(reply)),
+            Ok(TreeStep::Done(reply)) => self.reply_value(pending, OpResult::Tree(reply)),
             Ok(TreeStep::Lacks(mut fetch)) => {
                 self.fetching_bytes += fetch.bytes();
                 let (wanted, pin) = fetch.take_requests();

@@ -17,6 +17,7 @@ use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
 use crate::clients::Closing;
 use crate::local_watch::{LocalWatch, WatchOpened};
+use crate::op_result::OpResult;
 use crate::queries::{
     Fetch, PageEnd, Query, QueryStep, View, last_revision_within, revision_error,
 };
@@ -24,7 +25,6 @@ use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::requests::hide_reserved_keys;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
-use crate::value::Value;
 use crate::watch::EventPage;
 
 /// A watch that lags by more than this many revisions keeps reading instead of waiting for new
@@ -96,7 +96,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if let Err(error) = self.admit_local_watch(pending, &first_read, has_history) {
             return self.fail(pending, error);
         }
-        self.reply_value(pending, Value::WatchOpened(WatchOpened { revision, hidden_below }));
+        self.reply_value(pending, OpResult::WatchOpened(WatchOpened { revision, hidden_below }));
         let pending = PendingRequest { route: Route::Stream, ..pending };
         if (1..hidden_below).contains(&watch.start) {
             let hidden = RevisionError::Compacted { revision: watch.start, oldest: hidden_below };

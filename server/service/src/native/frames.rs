@@ -8,8 +8,8 @@ use protocol::{
 };
 
 use super::renewals::Renewals;
+use crate::op_result::OpResult;
 use crate::sink::ReplySink;
-use crate::value::Value;
 use crate::watch::EventPage;
 
 /// The largest output buffer that a connection keeps for reuse once the buffer is empty. A larger
@@ -33,8 +33,8 @@ impl ReplySink for Frames {
         reply.encode_into(request_id, &mut self.output);
     }
 
-    fn value(&mut self, request_id: u64, value: Value) {
-        let Value::Bulk(response) = value else {
+    fn value(&mut self, request_id: u64, value: OpResult) {
+        let OpResult::Bulk(response) = value else {
             unreachable!("no other operation of the native protocol yields a value");
         };
         response.encode_into(request_id, &mut self.output);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use protocol::{Certainty, Consistency, Error, ErrorCode, KeyRange, Origin, Request};
 use service::kv::{Content, Delete, Item, Keys, KvOp, KvResult, Put, Range, Transaction};
 use service::simulated::Cluster;
-use service::{Output, Value};
+use service::{OpResult, Output};
 use state::{KEY_BYTES_MAX, Record};
 
 use crate::client::{Client, execute, put};
@@ -13,7 +13,7 @@ use crate::client::{Client, execute, put};
 #[expect(clippy::wildcard_enum_match_arm, reason = "any other output fails the test")]
 pub(crate) fn result(output: Output) -> (u64, Result<KvResult, Error>) {
     match output {
-        Output::Value { id, value: Value::Kv(result), .. } => (id, Ok(result)),
+        Output::Value { id, value: OpResult::Kv(result), .. } => (id, Ok(result)),
         Output::Reply { id, result: Err(error), .. } => (id, Err(error)),
         other => panic!("{other:?}"),
     }

@@ -4,7 +4,7 @@ use protocol::{ErrorCode, Origin, Request, Response};
 use service::authenticator::Caller;
 use service::lease::{LeaseOp, LeaseResult};
 use service::simulated::Cluster;
-use service::{Output, Value};
+use service::{OpResult, Output};
 use state::Record;
 use state::mutant::Mutant;
 
@@ -14,7 +14,7 @@ fn call(cluster: &mut Cluster, node: u64, op: LeaseOp) -> LeaseResult {
     let mut client = Client::of(cluster, node);
     client.submit(op);
     let output = client.next(cluster);
-    let Output::Value { value: Value::Lease(reply), .. } = output else { panic!("{output:?}") };
+    let Output::Value { value: OpResult::Lease(reply), .. } = output else { panic!("{output:?}") };
     reply.result
 }
 

@@ -4,7 +4,7 @@
 use protocol::{ErrorCode, EventKind, KeyRange, Operation, Origin, Request};
 use service::local_watch::LocalWatch;
 use service::simulated::Cluster;
-use service::{Op, Output, Value};
+use service::{Op, OpResult, Output};
 
 use crate::client::{Client, catch_up, execute, put};
 
@@ -19,7 +19,7 @@ fn open(cluster: &mut Cluster, client: &mut Client, prefix: &'static str, start:
         previous: true,
     }));
     let output = client.next(cluster);
-    assert!(matches!(output, Output::Value { value: Value::WatchOpened(_), .. }), "{output:?}");
+    assert!(matches!(output, Output::Value { value: OpResult::WatchOpened(_), .. }), "{output:?}");
 }
 
 fn watcher(cluster: &mut Cluster, node: u64, prefix: &'static str, start: u64) -> Client {

@@ -5,7 +5,7 @@ use protocol::{Consistency, ErrorCode, KeyRange, Operation, Origin, Response, Wa
 use service::authenticator::Caller;
 use service::kv::{Delete, Keys, KvOp, KvResult, Put, Range};
 use service::local_watch::LocalWatch;
-use service::{Op, Output, OutputQueue, Value};
+use service::{Op, OpResult, Output, OutputQueue};
 use state::{Grant, Record, ResourceKind, Verb, Verbs};
 use znode::keys;
 
@@ -93,8 +93,10 @@ fn user_who_may_read_all_keys_cannot_read_the_tree() {
 fn etcd_operations_treat_the_tree_as_absent() {
     let (ensemble, mut client, key) = start();
     let run = |op| match ensemble.execute(Caller::Administrator, Op::Kv(op)) {
-        Output::Value { value: Value::Kv(KvResult::Range { count, .. }), .. } => Some(count),
-        Output::Value { value: Value::Kv(KvResult::Delete { deleted, .. }), .. } => Some(deleted),
+        Output::Value { value: OpResult::Kv(KvResult::Range { count, .. }), .. } => Some(count),
+        Output::Value { value: OpResult::Kv(KvResult::Delete { deleted, .. }), .. } => {
+            Some(deleted)
+        }
         output => {
             assert!(matches!(output, Output::Reply { result: Err(_), .. }), "{output:?}");
             None

@@ -7,7 +7,7 @@ use service::authenticator::Caller;
 use service::kv::{KvOp, KvResult, Put};
 use service::lease::{LeaseOp, LeaseResult};
 use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, Output, OutputQueue, Retry, Value};
+use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Retry};
 
 use super::endpoint::Endpoint;
 use super::liveness::{Api, Liveness};
@@ -132,13 +132,13 @@ impl Application {
     }
 
     /// Returns the pause until the next call of the same kind, if there is one.
-    fn handle_value(&mut self, value: Value, liveness: &mut Liveness) -> Option<u64> {
-        if let Value::Kv(KvResult::Put { revision, .. }) = value {
+    fn handle_value(&mut self, value: OpResult, liveness: &mut Liveness) -> Option<u64> {
+        if let OpResult::Kv(KvResult::Put { revision, .. }) = value {
             self.revision.get_or_insert(revision);
             liveness.write_acknowledged(Api::Etcd, revision);
             return Some(self.scenario.think_us());
         }
-        let Value::Lease(reply) = value else { return None };
+        let OpResult::Lease(reply) = value else { return None };
         self.has_lease = reply.result != LeaseResult::NotFound;
         if !self.has_lease {
             liveness.session_lost(Api::Etcd, "the lease has expired");

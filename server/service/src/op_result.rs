@@ -13,7 +13,7 @@ pub(crate) const OVERHEAD_BYTES: usize = 128;
 /// The result of a successful operation.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum Value {
+pub enum OpResult {
     /// The result of an [`Op::Request`](crate::Op::Request). The service delivers it as an
     /// [`Output::Reply`](crate::Output::Reply), never as an [`Output::Value`](crate::Output::Value).
     Response(Response),
@@ -29,19 +29,19 @@ pub enum Value {
     Tree(TreeReply),
 }
 
-impl Value {
+impl OpResult {
     /// Estimates the memory that the value holds while it waits for the client to read it. The
     /// estimate is never zero.
     pub fn estimated_bytes(&self) -> usize {
         match self {
-            Value::Response(response) => reply_bytes(response),
-            Value::Bulk(BulkResponse::Leases { leases, .. }) => {
+            OpResult::Response(response) => reply_bytes(response),
+            OpResult::Bulk(BulkResponse::Leases { leases, .. }) => {
                 OVERHEAD_BYTES + size_of_val(&leases[..])
             }
-            Value::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
-            Value::Tree(TreeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
-            Value::Bulk(_) | Value::WatchOpened(_) | Value::Tree(_) => OVERHEAD_BYTES,
-            Value::Kv(result) => result.estimated_bytes(),
+            OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
+            OpResult::Tree(TreeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
+            OpResult::Bulk(_) | OpResult::WatchOpened(_) | OpResult::Tree(_) => OVERHEAD_BYTES,
+            OpResult::Kv(result) => result.estimated_bytes(),
         }
     }
 }
