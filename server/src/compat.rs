@@ -196,7 +196,7 @@ pub mod ports {
 }
 
 pub mod queries {
-    pub use service::queries::{
+    pub use service::read::{
         Count, Fetch, Query, QueryStep as Looked, TxnRecord as Transcript, View, answer_exceeds,
     };
 }

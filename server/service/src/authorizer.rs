@@ -20,7 +20,7 @@ use crate::authenticator::{
 };
 use crate::kv::{Keys, KvOp};
 use crate::lease::LeaseQuery;
-use crate::queries::Query;
+use crate::read::Query;
 use crate::service::Service;
 use crate::source::Source;
 

@@ -25,7 +25,7 @@ use crate::counters::ClientCounters;
 use crate::incoming::{Incoming, Listener};
 use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
-use crate::queries::Fetch;
+use crate::read::Fetch;
 use crate::source::{Api, Source};
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 

@@ -1,4 +1,4 @@
-//! Translates protocol requests into commands or [queries](crate::queries), and command outcomes
+//! Translates protocol requests into commands or [queries](crate::read), and command outcomes
 //! into replies.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use state::{
 };
 use support::text::counted;
 
-use crate::queries::{Count, Query};
+use crate::read::{Count, Query};
 use crate::{authorizer::Authorizer, budget::Work};
 
 mod bulk;

@@ -15,7 +15,7 @@ use state::{CommandRef, ImportMarker, Permission, RESERVED_KEYS, State, Target};
 use znode::keys::PREFIX as TREE_KEYS;
 
 use super::Authorizer;
-use crate::queries::Query;
+use crate::read::Query;
 
 impl Authorizer {
     /// Records the name in the client's handshake.

@@ -8,7 +8,7 @@ use state::{Grant, Record, ResourceKind, Verbs};
 use super::*;
 use crate::authenticator::Proof;
 use crate::kv;
-use crate::queries::{Count, KvQuery, TxnRecord};
+use crate::read::{Count, KvQuery, TxnRecord};
 
 /// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the
 /// names in `b..d`.

@@ -22,7 +22,7 @@ use super::records::{Attributes, Record, peer_address};
 use super::{Alarm, Author, Cluster, Member, POLL, retry, timed_out};
 use crate::authenticator::authentication_required;
 use crate::authorizer::restoring::check_restored;
-use crate::queries::revision_error;
+use crate::read::revision_error;
 use crate::retry::REQUEST_TIMEOUT;
 use crate::service::{Service, shutting_down};
 

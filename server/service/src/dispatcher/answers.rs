@@ -14,7 +14,7 @@ use crate::authorizer::restoring::overtaken_by_restore;
 use crate::counters::Requests;
 use crate::kv::{KvOp, KvResult};
 use crate::op_result::OpResult;
-use crate::queries::{KvQuery, Query, TxnRecord};
+use crate::read::{KvQuery, Query, TxnRecord};
 use crate::requests::reply_for;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;

@@ -16,7 +16,7 @@ use crate::budget::Work;
 use crate::clients::Closing;
 use crate::kv::KvOp;
 use crate::op::{Envelope, Op};
-use crate::queries::{KvQuery, Query};
+use crate::read::{KvQuery, Query};
 use crate::requests::{
     KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
 };

@@ -12,8 +12,8 @@ use crate::clients::Closing;
 use crate::kv::KvOp;
 use crate::lease::Stage;
 use crate::local_watch::LocalWatch;
-use crate::queries::{Fetch, KvQuery, MissingValues, Query, TreeFetch};
 use crate::queue::WatchKey;
+use crate::read::{Fetch, KvQuery, MissingValues, Query, TreeFetch};
 
 /// Which [`ReplySink`](crate::ReplySink) method receives the result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,7 +11,7 @@ use crate::budget::Work;
 use crate::clients::Closing;
 use crate::lease::{LeaseOp, Stage, Step};
 use crate::op_result::OpResult;
-use crate::queries::Query;
+use crate::read::Query;
 use crate::requests::{Plan, plan_lease_command};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;

@@ -12,9 +12,7 @@ use super::inflight::{PendingRequest, Read, Slot};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
 use crate::budget::SMALL_BYTES;
 use crate::op_result::OpResult;
-use crate::queries::{
-    Fetch, KvQuery, KvStep, MissingValues, Query, QueryStep, View, answer_exceeds,
-};
+use crate::read::{Fetch, KvQuery, KvStep, MissingValues, Query, QueryStep, View, answer_exceeds};
 use crate::service::Service;
 use crate::sink::ReplySink;
 

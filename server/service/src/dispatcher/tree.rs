@@ -15,7 +15,7 @@ use crate::authorizer::restoring::check_restored;
 use crate::budget::SMALL_BYTES;
 use crate::clients::{Clients, Closing};
 use crate::op_result::OpResult;
-use crate::queries::{TreeReads, TreeStep, View, write_results};
+use crate::read::{TreeReads, TreeStep, View, write_results};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
 use crate::tree::{TreeClient, TreeOp, TreeReply, range_in_use};

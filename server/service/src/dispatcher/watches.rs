@@ -18,10 +18,8 @@ use crate::budget::SMALL_BYTES;
 use crate::clients::Closing;
 use crate::local_watch::{LocalWatch, WatchOpened};
 use crate::op_result::OpResult;
-use crate::queries::{
-    Fetch, PageEnd, Query, QueryStep, View, last_revision_within, revision_error,
-};
 use crate::queue::{WakeReason, Wakeup, WatchKey};
+use crate::read::{Fetch, PageEnd, Query, QueryStep, View, last_revision_within, revision_error};
 use crate::requests::hide_reserved_keys;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;

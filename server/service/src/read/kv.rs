@@ -22,7 +22,6 @@ use super::page::{MissingValues, values_or_error};
 use super::{QUARANTINED, STEP_COST_MAX, View, results_unavailable, revision_error};
 use crate::kv::{Content, Delete, Item, Keys, KvOp, KvResult, Put, Range, Transaction};
 
-mod count;
 mod decision;
 mod range;
 

@@ -7,7 +7,7 @@
 use protocol::{ChangePosition, KeyRange, Scan};
 use state::{RevisionError, State};
 
-use crate::queries::{STEP_COST_MAX, ScanEnd, scan_step};
+use crate::read::{STEP_COST_MAX, ScanEnd, scan_step};
 
 /// The approximate number of changes that can be read in the time of one key lookup in the history.
 const CHANGES_PER_KEY: usize = 8;

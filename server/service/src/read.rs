@@ -22,13 +22,14 @@ use crate::lease::LeaseQuery;
 use crate::op_result::OpResult;
 use crate::sink::ReplySink;
 
+mod count;
 mod events;
 mod kv;
 mod lease_page;
 mod locks;
 mod page;
 mod transaction;
-mod tree;
+mod znodes;
 
 pub(crate) use events::{PageEnd, last_revision_within};
 pub use kv::KvQuery;
@@ -37,7 +38,7 @@ pub use page::Fetch;
 pub(crate) use page::MissingValues;
 use page::Page;
 pub use transaction::TxnRecord;
-pub(crate) use tree::{TreeFetch, TreeReads, TreeStep, write_results};
+pub(crate) use znodes::{TreeFetch, TreeReads, TreeStep, write_results};
 
 /// Limit on the work that a query does while it holds the state lock, counted in visited versions,
 /// changes and skipped keys. It amounts to a few milliseconds.

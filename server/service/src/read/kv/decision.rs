@@ -6,7 +6,7 @@ use state::RevisionError;
 
 use super::range::{RangeRead, Step};
 use crate::kv::{Condition, Content, Item, Operand, Range};
-use crate::queries::{STEP_COST_MAX, View};
+use crate::read::{STEP_COST_MAX, View};
 
 /// The evaluation of a list of conditions.
 #[derive(Clone, PartialEq, Eq, Debug)]

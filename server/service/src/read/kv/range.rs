@@ -4,9 +4,9 @@ use bytes::Bytes;
 use protocol::{ChangePosition, Filter, KeyRange, RangeReply, Scan};
 use state::{ItemRef as StoredItem, Order, RevisionError};
 
-use super::count::Counter;
 use crate::kv::{Content, Item, Keys, Range};
-use crate::queries::{Page, ScanEnd, View, scan_step};
+use crate::read::count::Counter;
+use crate::read::{Page, ScanEnd, View, scan_step};
 
 /// Accumulates the page, scan cost and estimated memory of the range reads that run during one
 /// acquisition of the state's read lock.
