@@ -1,21 +1,88 @@
-//! Evaluates the value comparisons of transactions and compare-and-sets. Also determines which
+//! Compares items with conditions, for the state machine and for reads. Also determines which
 //! values must be loaded from the log before an entry is applied.
 //!
 //! The state before the entry is enough to determine those values, for two reasons. A value written
 //! by an earlier command of the entry is in the entry itself. A transaction that compares the
 //! values of a range is always the entry's first command.
 
-use engine::ValueRequest;
+use bytes::Bytes;
+use engine::{Location, ValueRequest};
 use protocol::{
-    Condition, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
+    Condition, Expiry, Property, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX,
+    TRANSACTION_RANGE_VALUES_MAX,
 };
 
-use crate::entry::{DecodedCommand, EntryReader};
-use crate::item::Item;
+use crate::entry::EntryReader;
+use crate::item::{Item, ItemRef};
 use crate::keys::Keys;
 use crate::operation::ConditionRef;
-use crate::source::EntrySource;
 use crate::value::ValueRef;
+
+/// The attribute of a key that a condition compares, with the value to compare it with. `B` is the
+/// type of a byte string, owned or borrowed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Operand<B = Bytes> {
+    /// The key's value.
+    Value(B),
+    /// The key's version or one of its revisions.
+    Number(Property, u64),
+    /// The ID of the key's lease, which is 0 for a key without a lease.
+    Lease(i64),
+}
+
+/// The test that a condition applies to each of its keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison<'a> {
+    /// The operator, whose left operand is the key's attribute.
+    pub relation: Relation,
+    /// The attribute, and the right operand.
+    pub operand: Operand<&'a [u8]>,
+}
+
+/// The result of [`Comparison::test`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// Whether the comparison holds.
+    Decided(bool),
+    /// The caller must load the value at this log location, and call [`Comparison::test_value`].
+    NeedsValue(Location),
+}
+
+impl Comparison<'_> {
+    /// Tests a key's item; `None` stands for an absent key or an empty range, whose numbers are 0
+    /// and which fails every value comparison. `lease_id` returns the lease of an item's expiry.
+    #[inline]
+    pub fn test(self, item: Option<ItemRef<'_>>, lease_id: impl FnOnce(Expiry) -> i64) -> Verdict {
+        let relation = self.relation;
+        Verdict::Decided(match (self.operand, item) {
+            (Operand::Value(_), None) => false,
+            (Operand::Value(other), Some(item)) => match item.value {
+                ValueRef::Inline(value) => self.test_value(value),
+                // Length and checksum decide most equality tests.
+                ValueRef::At(_) if !relation.is_order() && !item.may_equal(other) => {
+                    relation == Relation::NotEqual
+                }
+                ValueRef::At(location) => return Verdict::NeedsValue(location),
+            },
+            (Operand::Number(property, number), item) => {
+                let own = item.map_or(0, |item| match property {
+                    Property::Version => item.version,
+                    Property::CreateRevision => item.create_revision,
+                    Property::ModRevision => item.mod_revision,
+                });
+                relation.holds(&own, &number)
+            }
+            (Operand::Lease(lease), item) => {
+                relation.holds(&item.map_or(0, |item| lease_id(item.end)), &lease)
+            }
+        })
+    }
+
+    /// Returns whether this is a value comparison that holds for `value`.
+    pub fn test_value(self, value: &[u8]) -> bool {
+        matches!(self.operand, Operand::Value(other) if self.relation.holds(value, other))
+    }
+}
 
 /// Selects whether to load values for conditions that compare a whole key range. Such a condition
 /// takes only a few bytes, but can refer to a thousand values.
@@ -29,25 +96,29 @@ pub(crate) enum Ranges {
 pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<ValueRequest> {
     let mut requests = Vec::new();
     for command in EntryReader::comparing(payload) {
-        // Skip a transaction whose range comparisons cover too many keys or bytes. It will be
-        // aborted, so it needs no values.
-        if ranges == Ranges::Without || count_in_ranges(keys, command.conditions()).is_some() {
-            add_values_to_load(keys, &command, ranges, &mut requests);
-        }
+        add_values_to_load(keys, || command.conditions(), ranges, &mut requests);
     }
     requests
 }
 
-fn add_values_to_load(
+/// Adds the values that the conditions of one command compare to `requests`.
+pub(crate) fn add_values_to_load<'a, C: Iterator<Item = ConditionRef<'a>>>(
     keys: &Keys,
-    command: &DecodedCommand<'_>,
+    conditions: impl Fn() -> C,
     ranges: Ranges,
     requests: &mut Vec<ValueRequest>,
 ) {
-    for condition in command.conditions() {
+    // Skip a transaction whose range comparisons cover too many keys or bytes. It will be aborted,
+    // so it needs no values.
+    if ranges == Ranges::With && count_in_ranges(keys, conditions()).is_none() {
+        return;
+    }
+    for condition in conditions() {
         let mut add = |key: &[u8], item: &Item, relation, other| {
-            let is_needed = needs_bytes(item, (relation, other));
-            requests.extend(is_needed.then(|| item.to_ref().value_request(key)).flatten());
+            let comparison = Comparison { relation, operand: Operand::Value(other) };
+            if let Verdict::NeedsValue(_) = comparison.test(Some(item.to_ref()), |_| 0) {
+                requests.extend(item.to_ref().value_request(key));
+            }
         };
         match condition {
             Condition::Value { key, relation, value } => {
@@ -80,27 +151,4 @@ pub(crate) fn count_in_ranges<'a>(
             count < TRANSACTION_RANGE_VALUES_MAX && bytes <= TRANSACTION_RANGE_VALUES_BYTES_MAX;
         fits.then_some(count + 1)
     })
-}
-
-/// Returns whether `relation` holds between the item's value and `other`.
-pub(crate) fn compares(
-    key: &[u8],
-    item: &Item,
-    (relation, other): (Relation, &[u8]),
-    source: &EntrySource<'_>,
-) -> bool {
-    if !needs_bytes(item, (relation, other)) {
-        return relation == Relation::NotEqual;
-    }
-    let value = match item.value.to_ref() {
-        ValueRef::Inline(value) => value,
-        ValueRef::At(location) => source.value_at(key, location, item.value.bytes()),
-    };
-    relation.holds(value, other)
-}
-
-/// Returns whether the comparison needs the value's bytes. Length and checksum decide most equality
-/// tests.
-fn needs_bytes(item: &Item, (relation, other): (Relation, &[u8])) -> bool {
-    relation.is_order() || item.may_equal(other)
 }

@@ -58,6 +58,12 @@ impl<'a> ItemRef<'a> {
         std::str::from_utf8(value).ok()?.parse().ok()
     }
 
+    /// Returns true if the value has the same length and checksum as `expected`. The caller must
+    /// then compare the bytes to be sure that they are equal.
+    pub(crate) fn may_equal(&self, expected: &[u8]) -> bool {
+        self.value_bytes as usize == expected.len() && self.checksum == engine::crc(expected)
+    }
+
     /// Returns the request that reads the value from the log, or `None` if the value is inline.
     pub fn value_request(&self, key: &[u8]) -> Option<ValueRequest> {
         let ValueRef::At(location) = self.value else { return None };
@@ -199,7 +205,7 @@ impl Item {
     /// checksum. The state hash covers only the checksum, so it cannot detect a corrupt value.
     pub(crate) fn is_valid(&self) -> bool {
         match self.value.to_ref() {
-            ValueRef::Inline(bytes) => self.may_equal(bytes),
+            ValueRef::Inline(bytes) => self.to_ref().may_equal(bytes),
             ValueRef::At(_) => true,
         }
     }
@@ -231,13 +237,6 @@ impl Item {
     /// Returns the bytes that the key and value occupy in their log file.
     pub(crate) fn footprint(&self, key_bytes: usize) -> u64 {
         value_footprint(key_bytes, self.value.bytes() as usize) as u64
-    }
-
-    /// Returns true if the value has the same length and checksum as `expected`. The caller must
-    /// then compare the bytes to be sure that they are equal.
-    pub(crate) fn may_equal(&self, expected: &[u8]) -> bool {
-        self.value.bytes() as usize == expected.len()
-            && self.value.checksum() == engine::crc(expected)
     }
 }
 

@@ -124,11 +124,6 @@ impl Lease {
         self.ended_revision.is_none()
     }
 
-    /// Returns whether the lease was live at the end of `revision`, just before the next change.
-    pub fn exists_at(&self, revision: u64) -> bool {
-        self.granted_revision <= revision && self.ended_revision.is_none_or(|end| revision < end)
-    }
-
     /// Returns the granted TTL, in milliseconds.
     pub fn ttl_ms(&self) -> u64 {
         self.ttl_s * 1_000

@@ -7,9 +7,11 @@
 //! - Only an unlimited delete can pause a transaction, so the number of keys that the other deletes
 //!   and the conditions may visit is limited. The outcome does not depend on where it pauses.
 
+use std::ops::Deref;
+
 use engine::tree::Hint;
 use protocol::{
-    Condition, Expiry, Lifetime, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
+    Condition, Expiry, Lifetime, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
     TRANSACTION_RANGE_VALUES_MAX,
 };
 use smallvec::SmallVec;
@@ -18,7 +20,7 @@ use mutant::Mutant;
 
 use crate::budget::{ApplyBudget, Progress};
 use crate::command::ExpectRef;
-use crate::compare::{compares, count_in_ranges};
+use crate::compare::{Comparison, Operand, Verdict, count_in_ranges};
 use crate::history::RevisionMeta;
 use crate::item::{Item, NewValue};
 use crate::keys::{DeleteSet, Keys};
@@ -70,9 +72,8 @@ struct VisitedKeys(u64);
 struct Execution<'s, 'e> {
     transaction: Transaction<'s>,
     edit: &'s mut Edit<'e>,
-    plan: &'s mut TransactionPlan,
-    /// The number of the transaction's next `if` operation.
-    branch: u32,
+    visited: &'s mut VisitedKeys,
+    resume_offset: &'s mut usize,
     /// The number of keys that deletes without a key limit may still remove in this pass.
     keys_left: u64,
 }
@@ -111,6 +112,23 @@ impl<'s> Transaction<'s> {
                 failed.outcome(revision)
             }
         }
+    }
+
+    /// Returns the outcome of a transaction that has only conditions, without changing `store`.
+    pub(crate) fn evaluate(self, store: &Store, budget: &mut ApplyBudget) -> Outcome {
+        let outcome = self.plan(store, budget).and_then(|mut plan| {
+            let visited = plan.visited.0;
+            let checked = plan.branches.for_each_taken(self.operations, &mut 0, &mut |placed| {
+                let Operation::Require { condition, number } = placed.operation else {
+                    unreachable!("a transaction with writes goes through the log")
+                };
+                let met = self.require((&condition, number), &store.keys, &mut plan.visited);
+                met.map(|()| Progress::Whole)
+            });
+            budget.spend(plan.visited.0 - visited);
+            checked.map(|_| plan.outcome(store.revision, false))
+        });
+        outcome.unwrap_or_else(|failed| failed.outcome(store.revision))
     }
 
     /// Returns the keys of the last operation, if it is a delete without a key limit and no other
@@ -168,11 +186,13 @@ impl<'s> Transaction<'s> {
         keys_max: u64,
         budget: &mut ApplyBudget,
     ) -> Result<Progress, Failed> {
-        let visited = plan.visited.0;
+        let TransactionPlan { branches, visited, resume_offset, .. } = plan;
+        let visited_before = visited.0;
         let mut execution =
-            Execution { transaction: self, edit, plan, branch: 0, keys_left: keys_max };
-        let result = execution.execute_all(self.operations);
-        budget.spend(execution.plan.visited.0 - visited + (keys_max - execution.keys_left));
+            Execution { transaction: self, edit, visited, resume_offset, keys_left: keys_max };
+        let result =
+            branches.for_each_taken(self.operations, &mut 0, &mut |it| execution.execute(it));
+        budget.spend(execution.visited.0 - visited_before + (keys_max - execution.keys_left));
         result
     }
 
@@ -197,11 +217,10 @@ impl<'s> Transaction<'s> {
         let keys = &store.keys;
         for LocatedOperation { operation, .. } in conditions.iter() {
             let is_met = if let Operation::Condition(condition) = operation {
-                holds(&condition, keys, self.locks, self.source, visited)?
+                self.holds(&condition, keys, visited)?
             } else if let Operation::LeaseCondition { start, end, relation, lease } = operation {
-                visited.add(keys.count(start, end))?;
-                let ends = keys.range(start, end).map(|(_, item)| Expiry::from_word(item.end));
-                all_relate(ends.map(|end| self.sessions.leases.id_of(end)), relation, &lease)
+                let comparison = Comparison { relation, operand: Operand::Lease(lease) };
+                self.holds_in_range(comparison, (start, end), keys, visited)?
             } else {
                 unreachable!("the condition list of an `if` contains only conditions")
             };
@@ -210,6 +229,71 @@ impl<'s> Transaction<'s> {
             }
         }
         Ok(true)
+    }
+
+    /// Fails unless the condition of the operation with this `number` holds.
+    fn require(
+        self,
+        (condition, number): (&ConditionRef<'_>, u32),
+        keys: &Keys,
+        visited: &mut VisitedKeys,
+    ) -> Result<(), Failed> {
+        let why = match self.holds(condition, keys, visited) {
+            Ok(is_met) if is_met || mutant::is(Mutant::RequirementIgnored) => return Ok(()),
+            Ok(_) if matches!(condition, Condition::Holds { .. }) => AbortReason::NotHolder,
+            Ok(_) => AbortReason::ConditionFailed,
+            Err(why) => why,
+        };
+        Err(Failed { number, why })
+    }
+
+    fn holds(
+        self,
+        condition: &ConditionRef<'_>,
+        keys: &Keys,
+        visited: &mut VisitedKeys,
+    ) -> Result<bool, AbortReason> {
+        match *condition {
+            Condition::Value { key, relation, value } => {
+                let comparison = Comparison { relation, operand: Operand::Value(value) };
+                Ok(passes(comparison, keys.item(key), || key, self.source, |_| 0))
+            }
+            Condition::Values { start, end, relation, value } => {
+                let comparison = Comparison { relation, operand: Operand::Value(value) };
+                self.holds_in_range(comparison, (start, end), keys, visited)
+            }
+            Condition::Number { start, end, property, relation, number } => {
+                let comparison =
+                    Comparison { relation, operand: Operand::Number(property, number) };
+                self.holds_in_range(comparison, (start, end), keys, visited)
+            }
+            Condition::Holds { lock, token } => Ok(self.locks.is_held(lock, token)),
+        }
+    }
+
+    /// Returns whether `comparison` holds for every key in a range.
+    fn holds_in_range(
+        self,
+        comparison: Comparison<'_>,
+        (start, end): (&[u8], Option<&[u8]>),
+        keys: &Keys,
+        visited: &mut VisitedKeys,
+    ) -> Result<bool, AbortReason> {
+        let (source, lease_id) = (self.source, |end| self.sessions.leases.id_of(end));
+        // One lookup serves the usual condition on a single key; a range takes four.
+        if end.and_then(<[u8]>::split_last) == Some((&0, start)) {
+            let item = keys.item(start);
+            visited.add(item.is_some().into())?;
+            return Ok(passes(comparison, item, || start, source, lease_id));
+        }
+        let count = keys.count(start, end);
+        visited.add(count)?;
+        if count == 0 {
+            return Ok(passes(comparison, None, || start, source, lease_id));
+        }
+        let mut items = keys.range(start, end);
+        Ok(items
+            .all(|(key, item)| passes(comparison, Some(item), || key.bytes(), source, lease_id)))
     }
 }
 
@@ -247,6 +331,36 @@ impl Branches {
     fn is_taken(&self, branch: u32) -> bool {
         self.words[(branch / u64::BITS) as usize] >> (branch % u64::BITS) & 1 == 1
     }
+
+    /// Visits the operations of the taken branches in order, until one fails or pauses. `next` is
+    /// the number of the next `if`.
+    fn for_each_taken(
+        &self,
+        operations: Operations<'_>,
+        next: &mut u32,
+        visit: &mut impl FnMut(&LocatedOperation<'_>) -> Result<Progress, Failed>,
+    ) -> Result<Progress, Failed> {
+        for placed in operations.iter() {
+            let progress = if let Operation::If { then, otherwise, .. } = placed.operation {
+                let is_taken = self.is_taken(*next);
+                *next += 1;
+                if is_taken {
+                    let progress = self.for_each_taken(then, next, visit)?;
+                    *next += count_branches(otherwise);
+                    progress
+                } else {
+                    *next += count_branches(then);
+                    self.for_each_taken(otherwise, next, visit)?
+                }
+            } else {
+                visit(&placed)?
+            };
+            if progress == Progress::Part {
+                return Ok(progress);
+            }
+        }
+        Ok(Progress::Whole)
+    }
 }
 
 impl VisitedKeys {
@@ -267,52 +381,22 @@ fn count_branches(operations: Operations<'_>) -> u32 {
     operations.walk().filter(is_branch).map(|_| 1).sum()
 }
 
-fn holds(
-    condition: &ConditionRef<'_>,
-    keys: &Keys,
-    locks: &Locks,
+/// Tests an item, whose value comes from `source` if it is needed and not inline.
+#[inline]
+fn passes<K: Deref<Target = [u8]>>(
+    comparison: Comparison<'_>,
+    item: Option<&Item>,
+    key: impl FnOnce() -> K,
     source: &EntrySource<'_>,
-    visited: &mut VisitedKeys,
-) -> Result<bool, AbortReason> {
-    let holds = match *condition {
-        Condition::Value { key, relation, value } => {
-            keys.item(key).is_some_and(|item| compares(key, item, (relation, value), source))
-        }
-        Condition::Values { start, end, relation, value } => {
-            let count = keys.count(start, end);
-            visited.add(count)?;
-            let is_met = |key: &[u8], item| compares(key, item, (relation, value), source);
-            count > 0 && keys.range(start, end).all(|(key, item)| is_met(&key.bytes(), item))
-        }
-        Condition::Number { start, end, property, relation, number } => {
-            let number_of = |item: &Item| match property {
-                Property::Version => item.version_word.version(),
-                Property::CreateRevision => item.create_revision,
-                Property::ModRevision => item.mod_revision,
-            };
-            // One lookup serves the usual condition on a single key; a range takes four.
-            if end.and_then(<[u8]>::split_last) == Some((&0, start)) {
-                let item = keys.item(start);
-                visited.add(item.is_some().into())?;
-                return Ok(relation.holds(&item.map_or(0, number_of), &number));
-            }
-            visited.add(keys.count(start, end))?;
-            all_relate(keys.range(start, end).map(|(_, item)| number_of(item)), relation, &number)
-        }
-        Condition::Holds { lock, token } => locks.is_held(lock, token),
-    };
-    Ok(holds)
-}
-
-/// Returns whether `relation` holds between each of `numbers` and `operand`. An empty sequence
-/// counts as the single number 0.
-fn all_relate<N: Ord + Default>(
-    mut numbers: impl Iterator<Item = N>,
-    relation: Relation,
-    operand: &N,
+    lease_id: impl FnOnce(Expiry) -> i64,
 ) -> bool {
-    relation.holds(&numbers.next().unwrap_or_default(), operand)
-        && numbers.all(|number| relation.holds(&number, operand))
+    match comparison.test(item.map(Item::to_ref), lease_id) {
+        Verdict::Decided(holds) => holds,
+        Verdict::NeedsValue(location) => {
+            let value_bytes = item.map_or(0, |item| item.value.bytes());
+            comparison.test_value(source.value_at(&key(), location, value_bytes))
+        }
+    }
 }
 
 /// Evaluates the precondition of a compare-and-set.
@@ -326,8 +410,9 @@ pub(crate) fn is_as_expected(
         ExpectRef::Absent => keys.item(key).is_none(),
         ExpectRef::Revision(revision) => keys.mod_revision(key) == revision,
         ExpectRef::Value(value) => {
-            let compare = (Relation::Equal, value);
-            keys.item(key).is_some_and(|item| compares(key, item, compare, source))
+            let comparison =
+                Comparison { relation: Relation::Equal, operand: Operand::Value(value) };
+            passes(comparison, keys.item(key), || key, source, |_| 0)
         }
     }
 }
@@ -338,56 +423,17 @@ pub fn sequential_key(prefix: &[u8], revision: u64) -> Vec<u8> {
 }
 
 impl Execution<'_, '_> {
-    fn execute_all(&mut self, operations: Operations<'_>) -> Result<Progress, Failed> {
-        for placed in operations.iter() {
-            let progress = if let Operation::If { then, otherwise, .. } = placed.operation {
-                self.execute_branch(then, otherwise)?
-            } else if placed.key_offset < self.plan.resume_offset {
-                Progress::Whole
-            } else {
-                self.execute(&placed)?
-            };
-            if progress == Progress::Part {
-                return Ok(progress);
-            }
-        }
-        Ok(Progress::Whole)
-    }
-
-    fn execute_branch(
-        &mut self,
-        then: Operations<'_>,
-        otherwise: Operations<'_>,
-    ) -> Result<Progress, Failed> {
-        let is_taken = self.plan.branches.is_taken(self.branch);
-        self.branch += 1;
-        if is_taken {
-            let progress = self.execute_all(then)?;
-            self.branch += count_branches(otherwise);
-            Ok(progress)
-        } else {
-            self.branch += count_branches(then);
-            self.execute_all(otherwise)
-        }
-    }
-
     fn execute(&mut self, placed: &LocatedOperation<'_>) -> Result<Progress, Failed> {
+        if placed.key_offset < *self.resume_offset {
+            return Ok(Progress::Whole);
+        }
         match placed.operation {
             Operation::If { .. } => unreachable!("the caller executes branches"),
             Operation::Condition(_) | Operation::LeaseCondition { .. } => {
                 unreachable!("conditions occur only in an `if`")
             }
             Operation::Require { condition, number } => {
-                let Transaction { locks, source, .. } = self.transaction;
-                let is_met =
-                    holds(&condition, self.edit.keys(), locks, source, &mut self.plan.visited);
-                let is_met = is_met.map_err(|why| Failed { number, why })?;
-                if !is_met && !mutant::is(Mutant::RequirementIgnored) {
-                    let is_lock = matches!(condition, Condition::Holds { .. });
-                    let why =
-                        if is_lock { AbortReason::NotHolder } else { AbortReason::ConditionFailed };
-                    return Err(Failed { number, why });
-                }
+                self.transaction.require((&condition, number), self.edit.keys(), self.visited)?;
             }
             Operation::Put { key, value, life, number } => {
                 self.put(placed, key, value, (life, number))?;
@@ -400,7 +446,7 @@ impl Execution<'_, '_> {
                 self.put(placed, &key, value, (life, number))?;
             }
             Operation::Delete { start, end } => {
-                let visited = self.plan.visited.add(self.edit.keys().count(start, end));
+                let visited = self.visited.add(self.edit.keys().count(start, end));
                 visited.map_err(|why| Failed { number: 0, why })?;
                 self.edit.delete_first(DeleteSet::Range(start, end), u64::MAX);
             }
@@ -429,7 +475,7 @@ impl Execution<'_, '_> {
                 self.keys_left -=
                     self.edit.delete_first(DeleteSet::Range(start, end), self.keys_left);
                 if self.keys_left == 0 && self.edit.keys().count(start, end) > 0 {
-                    self.plan.resume_offset = placed.key_offset;
+                    *self.resume_offset = placed.key_offset;
                     return Ok(Progress::Part);
                 }
             }

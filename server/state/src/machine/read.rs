@@ -3,22 +3,30 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use engine::tree::{CompactKey, Hint};
-use protocol::{ChangePosition, Expiry};
+use engine::{Location, ValueRequest};
+use protocol::{ChangePosition, Condition, Expiry};
 
 use super::State;
+use crate::budget::ApplyBudget;
 use crate::change_reader::{ChangeRef, ChangeSlice};
+use crate::compare::{Ranges, add_values_to_load};
 use crate::history::{History, HistoryExtent, RevisionMeta};
 use crate::import::ImportMarker;
-use crate::item::{Item, ItemRef};
+use crate::item::{Item, ItemRef, LoadedValues};
 use crate::keys::DeleteSet;
 use crate::lease::Lease;
 use crate::lock::{Lock, LockView};
 use crate::metadata::Metadata;
+use crate::operation::Operations;
+use crate::outcome::Outcome;
 use crate::rbac::AccessControl;
 use crate::session::SessionView;
 use crate::snapshot::records::HEADER_BYTES_MIN;
+use crate::source::EntrySource;
 use crate::store::{Order, RevisionError, ScannedKey};
+use crate::transaction::Transaction;
 
 impl State {
     /// Returns the index of the last applied entry, or 0 before the first.
@@ -185,6 +193,43 @@ impl State {
         before: u64,
     ) -> impl Iterator<Item = (u64, Option<ItemRef<'a>>)> {
         self.store.versions(key, before)
+    }
+
+    /// Returns the outcome that a transaction would have if it were applied now, and charges the
+    /// work to `budget`. `load` supplies the compared values that are not inline. Permissions are
+    /// not checked.
+    ///
+    /// Returns `None` if only the log can decide: `load` lacks a value, the feature level is too
+    /// low, or a condition must wait for the purge of a deferred delete.
+    ///
+    /// Requires: `operations` are [encoded](crate::encode_operations), valid and without writes.
+    pub fn evaluate(
+        &self,
+        operations: &[u8],
+        load: impl Fn(&ValueRequest) -> Option<Bytes>,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        let (operations, keys) = (Operations::new(operations, 0), &self.store.keys);
+        budget.spend(operations.walk().count() as u64);
+        let is_slow = |condition| match condition {
+            Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
+                keys.slows_scan(start, end)
+            }
+            Condition::Value { .. } | Condition::Holds { .. } => false,
+        };
+        if operations.level() > self.level || operations.conditions().any(is_slow) {
+            return None;
+        }
+        let (mut requests, mut loaded) = (Vec::new(), LoadedValues::new());
+        add_values_to_load(keys, || operations.conditions(), Ranges::With, &mut requests);
+        // Copying 1 KiB of a value takes about as long as visiting a key.
+        budget.spend(requests.iter().map(|it| 1 + u64::from(it.value_bytes >> 10)).sum());
+        for request in &requests {
+            loaded.insert(request.location, load(request)?);
+        }
+        let source = &EntrySource { payload: &[], place: Location::new(0, 0), loaded: &loaded };
+        let (locks, sessions) = (&self.locks, &self.sessions);
+        Some(Transaction { operations, locks, sessions, source }.evaluate(&self.store, budget))
     }
 
     /// Returns the extent of the MVCC history, or `None` if the cluster's feature level is too low
