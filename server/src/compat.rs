@@ -196,7 +196,7 @@ pub mod ports {
 }
 
 pub mod queries {
-    pub use service::read::{
+    pub use service::compat::{
         Count, Fetch, Query, QueryStep as Looked, TxnRecord as Transcript, View, answer_exceeds,
     };
 }

@@ -157,7 +157,7 @@ impl WatchStream {
         match output {
             Output::Events { id, page } => self.deliver(id, &page),
             Output::Value { id, value: OpResult::WatchOpened(opened), .. } => {
-                self.created(id, opened)
+                self.created(id, opened);
             }
             Output::Progress { revision, .. } => self.report_progress(revision),
             Output::Reply { result: Err(error), .. } => return self.create_failed(error),

@@ -272,6 +272,11 @@ impl Authorizer {
         if self.is_open() || !self.is_leader {
             return Ok(());
         }
+        self.check_permissions(command)
+    }
+
+    #[inline]
+    fn check_permissions(&self, command: &CommandRef<'_>) -> Result<(), Error> {
         let denial = command.first_denial(|permission| self.permits(permission));
         denial.map_or(Ok(()), |denial| Err(self.deny(denial)))
     }
@@ -320,6 +325,11 @@ impl Authorizer {
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => self.check_watch(&watch.range),
             Query::Transaction(record) => self.check_reads(&record.operations),
+            Query::ReadOnly(transaction) => {
+                self.check_user()?;
+                self.check_reads(&transaction.operations)?;
+                self.check_permissions(&transaction.command())
+            }
             Query::Lease(_) => self.check_user(),
             Query::Kv(query) => query.unauthorized().map_or(Ok(()), |op| self.check_kv_reads(op)),
             // Allow listing leases with either read or watch permission on all keys, because a

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use engine::{Pin, ValueRequest};
 use parking_lot::RwLock;
-use protocol::{Error, LeaderHint, Login, Request, Response};
+use protocol::{Error, ErrorCode, LeaderHint, Login, Request, Response, Watch};
 use replica::{Answer, ClientId, ReplyTo};
 use state::State;
 use support::certificates::Certificate;
@@ -25,7 +25,8 @@ use crate::counters::ClientCounters;
 use crate::incoming::{Incoming, Listener};
 use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
-use crate::read::Fetch;
+pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
+use crate::read::{Events, PageEnd, Reply, Step, Usage, explain};
 use crate::source::{Api, Source};
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 
@@ -207,6 +208,42 @@ impl Authenticator {
         has_loaded_users: bool,
     ) -> Result<Caller, Error> {
         self.authenticate((login, Source::default()), state, has_loaded_users).await
+    }
+}
+
+#[derive(Debug)]
+pub enum QueryStep {
+    Answered,
+    Found(Response),
+    Lacks(Fetch),
+    Unfinished(Query),
+    Waits(Watch),
+}
+
+#[doc(hidden)]
+impl View<'_> {
+    pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
+        if let Query::Watch(watch) = query
+            && let Ok(Step::Done(Events::CaughtUp(at))) =
+                self.read_events(watch, PageEnd::FULL, false)
+        {
+            return QueryStep::Waits(Watch { after: Some(at), ..watch.clone() });
+        }
+        let failed = |error| QueryStep::Found(Response::Error(error));
+        match self.step((request_id, query.clone()), sink, &mut Usage::default()) {
+            Ok(Step::Done(Reply::Written)) => QueryStep::Answered,
+            Ok(Step::Done(Reply::Result(OpResult::Response(reply)))) => QueryStep::Found(reply),
+            Ok(Step::Done(Reply::Result(result))) => {
+                sink.value(request_id, result);
+                QueryStep::Answered
+            }
+            Ok(Step::Done(Reply::NeedsLog(_))) => {
+                failed(Error::not_done(ErrorCode::Unavailable, "the transaction needs the log"))
+            }
+            Ok(Step::NeedsValues(fetch)) => QueryStep::Lacks(*fetch),
+            Ok(Step::Unfinished(query)) => QueryStep::Unfinished(query),
+            Err(error) => failed(explain(query.applied_revision(), error)),
+        }
     }
 }
 

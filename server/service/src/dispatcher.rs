@@ -93,12 +93,6 @@ pub struct Dispatcher<S> {
     /// Read requests that are ready to be answered from the state. They wait for room in the output
     /// buffer.
     confirmed: Confirmed,
-    /// The memory reserved for values that are being read from disk.
-    fetching_bytes: usize,
-    /// The memory of the key-value results that are being built. This memory counts against the
-    /// node's budget, but not against the connection's limits, so that a large read delays no other
-    /// call.
-    building_bytes: usize,
     /// Whether a long read was interrupted so that other tasks can run.
     is_unfinished: bool,
     cursors: Cursors,
@@ -127,8 +121,6 @@ impl Service {
             messages: Messages::default(),
             unconfirmed: Vec::new(),
             confirmed: Confirmed::default(),
-            fetching_bytes: 0,
-            building_bytes: 0,
             is_unfinished: false,
             cursors: Cursors::default(),
             watch_output: WatchOutput::default(),
@@ -300,7 +292,10 @@ impl<S: ReplySink> Dispatcher<S> {
         self.input_bytes = input_bytes;
         let requests = self.inflight.held_bytes() + self.confirmed.bytes;
         let requests = usize::try_from(requests).unwrap_or(usize::MAX);
-        let replies = self.fetching_bytes + self.building_bytes + self.out.held_bytes();
+        // Partial results count against the node's budget, but not against the connection's limits,
+        // so that a large read delays no other call.
+        let results = self.inflight.result_bytes + self.confirmed.result_bytes;
+        let replies = self.inflight.fetch_bytes + results + self.out.held_bytes();
         let watches = self.tree.as_ref().map_or(0, |tree| tree.watch_bytes);
         self.share.hold(requests + replies + watches + input_bytes);
         let reads = self.inflight.reads;
@@ -412,7 +407,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Returns the size of the output that the client has not read yet. Replies that still need
     /// values from disk are included.
     fn unwritten_bytes(&self) -> usize {
-        self.out.unwritten_bytes() + self.fetching_bytes
+        self.out.unwritten_bytes() + self.inflight.fetch_bytes
     }
 
     /// Returns true if the client's unread output is below its limit. The limit depends on the

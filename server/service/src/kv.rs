@@ -13,7 +13,9 @@
 //!   the lease of an absent key.
 
 use bytes::Bytes;
-use protocol::{Consistency, Filter, KeyRange, Order, Property, Relation, kind};
+use protocol::{Consistency, Filter, KeyRange, Order, Relation, kind};
+use state::Comparison;
+pub use state::Operand;
 
 /// A key-value operation, on its own or inside a [`Transaction`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -119,17 +121,6 @@ pub struct Condition {
     pub relation: Relation,
     /// The attribute to compare, and the right operand.
     pub operand: Operand,
-}
-
-/// The attribute that a [`Condition`] compares, with the value to compare it with.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Operand {
-    /// The key's value.
-    Value(Bytes),
-    /// The key's version or one of its revisions.
-    Number(Property, u64),
-    /// The ID of the key's lease, which is 0 for a key without a lease.
-    Lease(i64),
 }
 
 /// One version of a key.
@@ -300,6 +291,16 @@ impl Range {
 }
 
 impl Condition {
+    /// Returns the test that each selected key must pass.
+    pub(crate) fn comparison(&self) -> Comparison<'_> {
+        let operand = match self.operand {
+            Operand::Value(ref value) => Operand::Value(&value[..]),
+            Operand::Number(property, number) => Operand::Number(property, number),
+            Operand::Lease(lease) => Operand::Lease(lease),
+        };
+        Comparison { relation: self.relation, operand }
+    }
+
     fn estimated_bytes(&self) -> usize {
         let operand = if let Operand::Value(value) = &self.operand { value.len() } else { 0 };
         size_of::<Condition>() + self.keys.bytes() + operand

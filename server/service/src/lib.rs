@@ -40,7 +40,7 @@ mod op_result;
 pub mod outbox;
 mod output;
 mod queue;
-pub mod read;
+mod read;
 pub mod requests;
 mod retry;
 mod service;

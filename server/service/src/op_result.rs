@@ -46,6 +46,12 @@ impl OpResult {
     }
 }
 
+impl From<Response> for OpResult {
+    fn from(response: Response) -> OpResult {
+        OpResult::Response(response)
+    }
+}
+
 /// Estimates the memory that a buffered reply holds.
 pub(crate) fn reply_bytes(reply: &Response) -> usize {
     let value_bytes = |item: Option<&Item>| item.map_or(0, |item| item.value.len());

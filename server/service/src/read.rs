@@ -1,50 +1,56 @@
-//! Evaluates queries against the state and builds their replies.
+//! The read evaluator of all APIs: it evaluates queries against the state, and builds their results.
 //!
-//! Each step of a query runs under one state lock. If all values are in memory, the step produces
-//! the reply. Otherwise it produces a [`Fetch`], which completes the reply once the values have
-//! been read from disk, without consulting the state again. A query that must skip many keys runs
-//! in several steps at a fixed revision, so that it never blocks the apply loop for long.
+//! A query runs in [steps](Step), each under one state lock and without I/O. The connection
+//! (`dispatcher/reads.rs`) checks permissions and memory, runs the steps, and fetches the values
+//! that are not in memory.
+//!
+//! Invariants:
+//! - A step does a bounded amount of work, so that it never blocks the apply loop for long.
+//! - All steps of a query read relative to one revision.
+//! - A quarantined state answers no query.
+//! - The error for a write that has been applied has the certainty `Done`.
 
 use bytes::Bytes;
 use engine::Reader;
-use engine::bytes_reader::length_u32;
 use engine::tree::Hint;
 use protocol::{
-    Certainty, ChangePosition, ConsumerOffset, Error, ErrorCode, HistoryReply, Item, ItemRef,
-    KeyChange, KeyRange, LockHolder, RangeItem, RangeReply, Response, Scan, Watch,
+    ConsumerOffset, Error, ErrorCode, HistoryReply, Item, ItemRef, KeyChange, KeyRange, RangeReply,
+    Response, Scan, Watch,
 };
 use state::mutant::{self, Mutant};
-use state::{
-    CompactKey, ItemRef as StoredItem, LockView, Order, RevisionError, ScannedKey, State, ValueRef,
-};
+use state::{ApplyBudget, ItemRef as StoredItem, RevisionError, State, ValueRef};
 
 use crate::lease::LeaseQuery;
 use crate::op_result::OpResult;
 use crate::sink::ReplySink;
 
 mod count;
+mod errors;
 mod events;
+mod fetch;
 mod kv;
 mod lease_page;
 mod locks;
 mod page;
+mod range;
 mod transaction;
+mod walker;
 mod znodes;
 
-pub(crate) use events::{PageEnd, last_revision_within};
-pub use kv::KvQuery;
-pub(crate) use kv::KvStep;
-pub use page::Fetch;
-pub(crate) use page::MissingValues;
+pub use count::Count;
+pub(crate) use errors::{abort_error, explain, revision_error};
+pub(crate) use events::{Events, PageEnd, last_revision_within};
+pub use fetch::Fetch;
+use fetch::Partial;
+pub(crate) use kv::KvQuery;
 use page::Page;
+pub(crate) use transaction::ReadOnlyTxn;
 pub use transaction::TxnRecord;
-pub(crate) use znodes::{TreeFetch, TreeReads, TreeStep, write_results};
+pub(crate) use znodes::{TreeReads, write_results};
 
 /// Limit on the work that a query does while it holds the state lock, counted in visited versions,
 /// changes and skipped keys. It amounts to a few milliseconds.
 const STEP_COST_MAX: usize = 8_192;
-
-const QUARANTINED: &str = "this node's in-memory state failed verification and is being reloaded";
 
 /// A read of the state. Revision 0 means the current revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,8 +81,9 @@ pub enum Query {
     Watch(Watch),
     /// Builds the results of an applied transaction.
     Transaction(TxnRecord),
-    /// Builds the result of a key-value operation. Unlike the other queries, it accumulates its
-    /// result over several steps, so it is not run by [`View::answer`].
+    /// Evaluates a native transaction without writes, and builds its results.
+    ReadOnly(Box<ReadOnlyTxn>),
+    /// Builds the result of a key-value operation, which may grow over several steps.
     Kv(Box<KvQuery>),
     /// Lists the stored offsets of the change feed consumers.
     Readers,
@@ -103,31 +110,58 @@ pub enum Query {
     },
 }
 
-/// The progress of a count, which may take several steps.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Count {
-    /// The range that remains to be counted.
-    pub range: KeyRange,
-    /// The revision to count at.
-    pub revision: u64,
-    /// Keys counted in earlier steps.
-    pub counted: u64,
+/// The result of one step of a read.
+#[derive(Debug)]
+pub(crate) enum Step<T> {
+    Done(T),
+    /// The read needs values from disk; see [`Fetch::complete`].
+    NeedsValues(Box<Fetch>),
+    /// The read reached the limit on work under one state lock, and continues with this query.
+    Unfinished(Query),
 }
 
-/// The result of one step of a query.
+/// How a query ends.
 #[derive(Debug)]
-pub enum QueryStep {
-    /// The reply was written directly to the connection's output (its `ReplySink`).
-    Answered,
-    /// The complete reply, which the caller must send.
-    Found(Response),
-    /// The reply needs values from disk.
-    Lacks(Fetch),
-    /// The query reached the limit on work under one state lock. The caller must run the contained
-    /// query to continue.
-    Unfinished(Query),
-    /// The watch has no events yet, and must wait for changes.
-    Waits(Watch),
+pub(crate) enum Reply {
+    /// The reply borrowed from the state, and was written directly to the sink.
+    Written,
+    /// The result, which the caller must send.
+    Result(OpResult),
+    /// This node cannot decide the transaction by itself, so the caller must propose it.
+    NeedsLog(Box<ReadOnlyTxn>),
+}
+
+/// What the steps under one state lock require of the node.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    /// The work left for the conditions of read-only transactions. Their replies may be small, so
+    /// the size of the output does not limit that work.
+    pub(crate) budget: ApplyBudget,
+    /// A revision to protect from compaction, because later steps or the client's next page will
+    /// read at that revision.
+    pub(crate) pin: Option<u64>,
+}
+
+impl<T> Step<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Step<U> {
+        match self {
+            Step::Done(result) => Step::Done(convert(result)),
+            Step::NeedsValues(fetch) => Step::NeedsValues(fetch),
+            Step::Unfinished(query) => Step::Unfinished(query),
+        }
+    }
+}
+
+impl Reply {
+    pub(crate) fn of(result: impl Into<OpResult>) -> Reply {
+        Reply::Result(result.into())
+    }
+}
+
+impl Default for Usage {
+    fn default() -> Usage {
+        Usage { budget: ApplyBudget::new(STEP_COST_MAX as u64), pin: None }
+    }
 }
 
 impl Query {
@@ -144,6 +178,20 @@ impl Query {
         let Query::Get { key, revision: 0, .. } = self else { return None };
         Some(key)
     }
+
+    /// Returns the revision of the write whose results the query builds, if it builds any.
+    pub(crate) fn applied_revision(&self) -> Option<u64> {
+        if let Query::Kv(query) = self {
+            return query.applied_revision();
+        }
+        let Query::Transaction(record) = self else { return None };
+        Some(record.revision)
+    }
+
+    /// Returns the estimated memory of the result that earlier steps have built.
+    pub(crate) fn result_bytes(&self) -> usize {
+        if let Query::Kv(query) = self { query.bytes() } else { 0 }
+    }
 }
 
 /// The data that queries read: the state, the values cached in memory, and the cluster time.
@@ -158,54 +206,51 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
-    /// Runs one step of `query` without disk I/O. Replies that can borrow from the state are
-    /// written directly to `sink`, to avoid a copy.
-    pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
-        if self.state.is_quarantined() {
-            return QueryStep::Found(Response::Error(if let Query::Transaction(record) = query {
-                results_unavailable(record.revision, QUARANTINED)
-            } else {
-                Error::not_done(ErrorCode::Unavailable, QUARANTINED)
-            }));
-        }
-        let step = match query {
+    /// Runs one step of `query`. Replies that can borrow from the state are written directly to
+    /// `sink`, to avoid a copy. The caller must [`explain`] an error.
+    #[inline]
+    pub(crate) fn step(
+        &self,
+        (request_id, query): (u64, Query),
+        sink: &mut impl ReplySink,
+        usage: &mut Usage,
+    ) -> Result<Step<Reply>, Error> {
+        check_quarantine(self.state)?;
+        let unreadable = |error| revision_error(&error);
+        let done = |reply: Response| Step::Done(Reply::of(reply));
+        Ok(match query {
             Query::Get { key, revision, hint } => {
-                self.answer_get(request_id, (key, *hint), *revision, sink)
+                self.get(request_id, (&key, hint), revision, sink).map_err(unreadable)?
             }
-            Query::Scan(scan) if scan.keys_only => self.answer_keys(request_id, scan, sink),
-            Query::Scan(scan) => self.answer_scan(scan),
-            Query::Count(count) => self.answer_count(count),
-            Query::History { key, before, limit } => Ok(self.answer_history(key, *before, *limit)),
-            Query::Watch(watch) => self.answer_watch(watch, PageEnd::FULL, false),
-            Query::Transaction(record) => Ok(self.answer_transaction(record)),
+            Query::Scan(scan) => self.scan(request_id, &scan, sink).map_err(unreadable)?,
+            Query::Count(count) => self.count(count).map_err(unreadable)?.map(Reply::of),
+            Query::History { key, before, limit } => {
+                self.history(&key, before, limit).map(Reply::of)
+            }
+            Query::Watch(watch) => {
+                self.read_events(&watch, PageEnd::FULL, false)?.map(|it| Reply::of(it.into_page()))
+            }
+            Query::Transaction(record) => self.transaction_results(&record)?.map(Reply::of),
+            Query::ReadOnly(transaction) => self.read_only(transaction, &mut usage.budget)?,
+            Query::Kv(query) => self.kv(query, usage)?,
             Query::Lease(query) => {
-                sink.value(request_id, OpResult::Lease(query.answer(self.state, self.now_ms)));
-                Ok(QueryStep::Answered)
+                Step::Done(Reply::of(OpResult::Lease(query.answer(self.state, self.now_ms))))
             }
-            Query::Kv(_) => unreachable!("a key-value query runs its own steps"),
             Query::LeasePage { first_session, limit } => {
-                sink.value(
-                    request_id,
-                    OpResult::Bulk(lease_page::page(self, *first_session, *limit)),
-                );
-                Ok(QueryStep::Answered)
+                Step::Done(Reply::of(OpResult::Bulk(lease_page::page(self, first_session, limit))))
             }
-            Query::Readers => Ok(QueryStep::Found(self.answer_readers())),
-            Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
-            Query::Locks { range, limit } => Ok(QueryStep::Found(locks::page(self, range, *limit))),
-        };
-        step.unwrap_or_else(|error| QueryStep::Found(Response::Error(revision_error(&error))))
+            Query::Readers => done(self.readers()),
+            Query::Lock { name } => done(locks::one(self.state, &name)),
+            Query::Locks { range, limit } => done(locks::page(self, &range, limit)),
+        })
     }
 
-    /// Reads the next page of a watch, which ends at `end` at the latest. `is_local` selects the
-    /// event format of an [etcd-style watch](crate::local_watch).
-    pub(crate) fn read_events(&self, watch: &Watch, end: PageEnd, is_local: bool) -> QueryStep {
-        let step = if self.state.is_quarantined() {
-            Err(Error::not_done(ErrorCode::Unavailable, QUARANTINED))
-        } else {
-            self.answer_watch(watch, end, is_local).map_err(|error| revision_error(&error))
-        };
-        step.unwrap_or_else(|error| QueryStep::Found(Response::Error(error)))
+    /// Ends a step with `result`, which must contain the items of `page` in order.
+    fn finish<T: Into<OpResult>>(&self, page: Page, result: T) -> Step<T> {
+        match page.into_missing(self.reader) {
+            None => Step::Done(result),
+            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Result(result.into()), missing)),
+        }
     }
 
     /// Passes the value of `item` to `take` if the value is in memory. Returns `None` if it must be
@@ -225,116 +270,55 @@ impl View<'_> {
         }
     }
 
-    /// Adds an item to `page`. If its value is not in memory, records that the value must be
-    /// fetched.
-    fn add_item(&self, key: &[u8], item: &StoredItem<'_>, page: &mut Page) -> Item {
-        let value = self.value(key, item, Bytes::copy_from_slice);
+    /// Records an item in `page`, and returns its value. The value is empty if `keys_only` is set,
+    /// or if it must be fetched.
+    #[inline]
+    fn load(&self, key: &[u8], item: &StoredItem<'_>, keys_only: bool, page: &mut Page) -> Bytes {
+        let value = if keys_only {
+            Some(Bytes::new())
+        } else {
+            self.value(key, item, Bytes::copy_from_slice)
+        };
         page.record_item(if value.is_none() { item.value_request(key) } else { None });
-        to_item(item, value.unwrap_or_default())
+        value.unwrap_or_default()
     }
 
-    /// Adds an item to `page` without its value.
-    fn add_item_without_value(item: &StoredItem<'_>, page: &mut Page) -> Item {
-        page.record_item(None);
-        to_item(item, Bytes::new())
-    }
-
-    fn answer_get(
+    fn get(
         &self,
         request_id: u64,
         (key, hint): (&[u8], Hint),
         revision: u64,
         sink: &mut impl ReplySink,
-    ) -> Result<QueryStep, RevisionError> {
+    ) -> Result<Step<Reply>, RevisionError> {
         let revision = self.state.readable(revision)?;
         let item = self.state.get_hinted(key, hint, revision);
         let revision = revision + u64::from(mutant::is(Mutant::ReadPostdated));
         let Some(item) = item else {
             sink.got(request_id, revision, None);
-            return Ok(QueryStep::Answered);
+            return Ok(Step::Done(Reply::Written));
         };
         let answer = |value: &[u8]| sink.got(request_id, revision, Some(item_ref(&item, value)));
         if self.value(key, &item, answer).is_some() {
-            return Ok(QueryStep::Answered);
+            return Ok(Step::Done(Reply::Written));
         }
         let mut page = Page::new(1);
         page.try_add(RangeReply::item_bytes(key, item.value_bytes as usize));
-        let item = Some(self.add_item(key, &item, &mut page));
-        Ok(page.finish(Response::Get { revision, item }, self.reader))
+        let item = Some(to_item(&item, self.load(key, &item, false, &mut page)));
+        Ok(self.finish(page, Response::Get { revision, item }).map(Reply::of))
     }
 
-    fn answer_keys(
-        &self,
-        request_id: u64,
-        scan: &Scan,
-        sink: &mut impl ReplySink,
-    ) -> Result<QueryStep, RevisionError> {
-        let revision = self.state.readable(scan.revision)?;
-        let (mut page, mut step) = (Page::new(scan.limit), QueryStep::Answered);
-        sink.keys(request_id, revision, |emit| {
-            let scan_end = scan_step(self.state, (scan, revision.into()), &mut 0, |key, item| {
-                if !page.try_add(RangeReply::item_bytes(key, 0)) {
-                    return false;
-                }
-                emit(key, item_ref(&item, &[]));
-                true
-            });
-            if let ScanEnd::CostLimit(key) = &scan_end
-                && page.is_empty()
-            {
-                step = QueryStep::Unfinished(Query::Scan(scan.after_page(revision, key)));
-                return None;
-            }
-            Some(!matches!(scan_end, ScanEnd::Exhausted))
-        });
-        Ok(step)
-    }
-
-    fn answer_scan(&self, scan: &Scan) -> Result<QueryStep, RevisionError> {
-        let revision = self.state.readable(scan.revision)?;
-        let (mut page, mut items) = (Page::new(scan.limit), Vec::new());
-        let scan_end = scan_step(self.state, (scan, revision.into()), &mut 0, |key, item| {
-            if !page.try_add(RangeReply::item_bytes(key, item.value_bytes as usize)) {
-                return false;
-            }
-            let item = self.add_item(key, &item, &mut page);
-            items.push(RangeItem { key: Bytes::copy_from_slice(key), item });
-            true
-        });
-        if let ScanEnd::CostLimit(key) = &scan_end
-            && items.is_empty()
-        {
-            return Ok(QueryStep::Unfinished(Query::Scan(scan.after_page(revision, key))));
+    fn kv(&self, mut query: Box<KvQuery>, usage: &mut Usage) -> Result<Step<Reply>, Error> {
+        let mut page = Page::new(0);
+        if let Some(result) = query.advance(self, &mut page, &mut usage.pin)? {
+            return Ok(Step::Done(Reply::of(OpResult::Kv(result))));
         }
-        let more = !matches!(scan_end, ScanEnd::Exhausted);
-        Ok(page.finish(Response::Range { revision, items, more }, self.reader))
+        Ok(match page.into_missing(self.reader) {
+            None => Step::Unfinished(Query::Kv(query)),
+            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Kv(query), missing)),
+        })
     }
 
-    fn answer_count(&self, count: &Count) -> Result<QueryStep, RevisionError> {
-        let Count { range, revision, mut counted } = count.clone();
-        let revision = self.state.readable(revision)?;
-        let (start, end) = (&range.start[..], range.end.as_deref());
-        if revision == self.state.revision() {
-            counted += self.state.count(start, end);
-        } else {
-            let mut cost = 0;
-            for scanned in self.state.scan_at((start, end), Order::Ascending, revision.into()) {
-                if cost > STEP_COST_MAX {
-                    let range = KeyRange { start: scanned.key.to_vec().into(), ..range };
-                    return Ok(QueryStep::Unfinished(Query::Count(Count {
-                        range,
-                        revision,
-                        counted,
-                    })));
-                }
-                cost += scanned.cost;
-                counted += u64::from(scanned.item.is_some());
-            }
-        }
-        Ok(QueryStep::Found(Response::Counted { revision, count: counted }))
-    }
-
-    fn answer_history(&self, key: &[u8], before: u64, limit: u32) -> QueryStep {
+    fn history(&self, key: &[u8], before: u64, limit: u32) -> Step<Response> {
         let (mut page, mut changes, mut more) = (Page::new(limit), Vec::new(), false);
         for (revision, item) in self.state.versions(key, before) {
             let value_bytes = item.map(|item| item.value_bytes as usize);
@@ -342,73 +326,30 @@ impl View<'_> {
                 more = true;
                 break;
             }
-            let item = item.map(|item| self.add_item(key, &item, &mut page));
+            let item = item.map(|item| to_item(&item, self.load(key, &item, false, &mut page)));
             changes.push(KeyChange { revision, item });
         }
         let (revision, compacted) = (self.state.revision(), self.state.oldest_revision());
-        page.finish(Response::History { revision, compacted, changes, more }, self.reader)
+        self.finish(page, Response::History { revision, compacted, changes, more })
     }
 
-    fn answer_readers(&self) -> Response {
+    fn readers(&self) -> Response {
         let offset =
             |(name, revision)| ConsumerOffset { name: Bytes::copy_from_slice(name), revision };
         let readers = self.state.consumers().map(offset).collect();
         Response::Readers { revision: self.state.revision(), readers }
     }
-
-    fn answer_lock(&self, name: &[u8]) -> Response {
-        let lock = self.state.lock(name);
-        let holder = |lock: LockView| LockHolder { session: lock.session, token: lock.token };
-        Response::LockState {
-            revision: self.state.revision(),
-            holder: lock.map(holder),
-            waiters: length_u32(self.state.lock_waiters(name)),
-        }
-    }
 }
 
-/// Why a scan step stopped.
-enum ScanEnd {
-    /// The scan reached the end of the range.
-    Exhausted,
-    /// The callback declined a key because the page is full.
-    Full,
-    /// The scan stopped after this key, because it had done the maximum work allowed while holding
-    /// the state lock.
-    CostLimit(Vec<u8>),
-}
-
-/// Passes each key that matches `scan` to `take`, until the range ends, `take` returns false or the
-/// limit on work under one state lock is reached. `cost` counts that work, and accumulates across
-/// the scans that share the limit.
-fn scan_step(
-    state: &State,
-    (scan, at): (&Scan, ChangePosition),
-    cost: &mut usize,
-    mut take: impl FnMut(&[u8], StoredItem<'_>) -> bool,
-) -> ScanEnd {
-    let order = match scan.order {
-        protocol::Order::Ascending => Order::Ascending,
-        protocol::Order::Descending => Order::Descending,
-    };
-    let range = (&scan.range.start[..], scan.range.end.as_deref());
-    let mut last = None;
-    for ScannedKey { key, item, cost: key_cost } in state.scan_at(range, order, at) {
-        if *cost > STEP_COST_MAX
-            && let Some(last) = last
-        {
-            return ScanEnd::CostLimit(CompactKey::to_vec(last));
-        }
-        let matches_filter =
-            |item: &StoredItem<'_>| scan.filter.contains(item.create_revision, item.mod_revision);
-        match item.filter(matches_filter) {
-            Some(item) if !take(&key.bytes(), item) => return ScanEnd::Full,
-            Some(_) => *cost += key_cost,
-            None => *cost += key_cost.max(1),
-        }
-        last = Some(key);
+/// Fails while the state is being reloaded after a failed verification.
+#[inline]
+fn check_quarantine(state: &State) -> Result<(), Error> {
+    let message = "this node's in-memory state failed verification and is being reloaded";
+    if state.is_quarantined() {
+        Err(Error::not_done(ErrorCode::Unavailable, message))
+    } else {
+        Ok(())
     }
-    ScanEnd::Exhausted
 }
 
 /// Returns whether the reply to `query` would hold more than `bytes_max` bytes of keys and values.
@@ -427,7 +368,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         Query::Scan(scan) => {
             let mut limit = if scan.limit == 0 { u32::MAX } else { scan.limit };
             if let Ok(revision) = state.readable(scan.revision) {
-                scan_step(state, (scan, revision.into()), &mut 0, |key, item| {
+                range::walk_range(state, (scan, revision.into()), &mut 0, |key, item| {
                     limit -= 1;
                     let value_bytes = if scan.keys_only { 0 } else { item.value_bytes as usize };
                     take(RangeReply::item_bytes(key, value_bytes)) && limit > 0
@@ -449,28 +390,13 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         Query::Count(_)
         | Query::Kv(_)
         | Query::LeasePage { .. }
+        | Query::ReadOnly(_)
         | Query::Readers
         | Query::Lock { .. }
         | Query::Locks { .. }
         | Query::Transaction(_) => {}
     }
     left.is_none()
-}
-
-/// Returns the error for a transaction that was applied, but whose results are unavailable.
-fn results_unavailable(revision: u64, reason: &str) -> Error {
-    let message =
-        format!("the transaction was applied at or before revision {revision}, but {reason}");
-    Error::new(ErrorCode::Compacted, Certainty::Done, message)
-}
-
-pub(crate) fn revision_error(error: &RevisionError) -> Error {
-    let code = match error {
-        RevisionError::Future { .. } => ErrorCode::FutureRevision,
-        RevisionError::Compacted { .. } => ErrorCode::Compacted,
-        RevisionError::NoHistory => ErrorCode::UpgradePending,
-    };
-    Error::not_done(code, error.to_string())
 }
 
 fn to_item(item: &StoredItem<'_>, value: Bytes) -> Item {
@@ -495,7 +421,7 @@ mod tests {
 
     /// Runs `query` on numbered keys whose values have the given lengths, and returns the resulting
     /// fetch. Values too long to be inline are not in memory.
-    fn fetch_for(values: impl IntoIterator<Item = usize>, query: &Query) -> Fetch {
+    fn fetch_for(values: impl IntoIterator<Item = usize>, query: Query) -> Box<Fetch> {
         let identity = engine::Identity { node: 1, incarnation: 1, log_id: 1 };
         let options = engine::Options { slot_bytes: 1 << 20, ..engine::Options::default() };
         let dir = std::path::Path::new("simulated");
@@ -516,8 +442,10 @@ mod tests {
         let payload = entry.finish();
         state.apply(1, &payload, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
         let view = View { state: &state, reader: &reader, now_ms: 0 };
-        let step = view.answer(9, query, &mut OutputQueue::default());
-        let QueryStep::Lacks(fetch) = step else { panic!("values are not in memory: {step:?}") };
+        let step = view.step((9, query), &mut OutputQueue::default(), &mut Usage::default());
+        let Ok(Step::NeedsValues(fetch)) = step else {
+            panic!("values are not in memory: {step:?}")
+        };
         fetch
     }
 
@@ -525,7 +453,7 @@ mod tests {
     /// each.
     #[test]
     fn page_limits_the_number_of_disk_reads() {
-        let mut fetch = fetch_for([65; 1_500], &Query::Scan(Scan::new(KeyRange::all())));
+        let mut fetch = fetch_for([65; 1_500], Query::Scan(Scan::new(KeyRange::all())));
         // The memory estimate includes the disk blocks around the values, which limits how many
         // such reads run concurrently.
         assert_eq!(fetch.bytes(), 1_024 * (RangeReply::item_bytes(b"0000", 65) + (8 << 10)));
@@ -541,7 +469,7 @@ mod tests {
         let read = |keys_only| Operation::Read(Scan { keys_only, ..Scan::new(KeyRange::all()) });
         let operations = [read(true), read(false), read(false)].into();
         let record = TxnRecord { operations, revision: 5, changed: false, branches: 0 };
-        let mut fetch = fetch_for([1, 100, 0, 200], &Query::Transaction(record));
+        let mut fetch = fetch_for([1, 100, 0, 200], Query::Transaction(record));
         let (requests, _) = fetch.take_requests();
         let lengths: Vec<u32> = requests.iter().map(|request| request.value_bytes).collect();
         assert_eq!(lengths, [100, 200, 100, 200]);

@@ -1,21 +1,20 @@
-//! Translates protocol requests into commands or [queries](crate::read), and command outcomes
+//! Translates protocol requests into commands or queries, and command outcomes
 //! into replies.
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan,
-    TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX, Watch,
+    Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan, Watch,
 };
 use replica::{AcquireWait, MembersRequest, SpaceNeed};
 use state::{
-    AbortReason, CommandRef, ExpectRef, LeaseCommand, LockTerms, Origin, Outcome, Wait,
-    encode_command_ref, encode_lock_names, encode_operations,
+    CommandRef, ExpectRef, LeaseCommand, LockTerms, Origin, Outcome, Wait, encode_command_ref,
+    encode_lock_names, encode_operations,
 };
 use support::text::counted;
 
-use crate::read::{Count, Query};
+use crate::read::{Count, Query, ReadOnlyTxn, abort_error};
 use crate::{authorizer::Authorizer, budget::Work};
 
 mod bulk;
@@ -152,7 +151,7 @@ fn plan_into(request: Request, command: &mut CommandWriter<'_>) -> Result<Plan, 
             Plan::Read(Query::Scan(scan), consistency)
         }
         Request::Count { consistency, revision, range } => {
-            Plan::Read(Query::Count(Count { range, revision, counted: 0 }), consistency)
+            Plan::Read(Query::Count(Count::new(range, revision.into())), consistency)
         }
         Request::History { consistency, key, before, limit } => {
             Plan::Read(Query::History { key, before, limit }, consistency)
@@ -264,12 +263,21 @@ fn plan_write(
     command: &CommandRef<'_>,
     out: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
-    out.authorizer.check_command(command)?;
     let origin = origin_of(origin);
-    let checked = command.check(origin);
-    checked.map_err(|error| Error::not_done(ErrorCode::BadRequest, error.to_string()))?;
+    check_command(origin, command, out.authorizer)?;
     encode_command_ref(origin, command, out.bytes);
     Ok(Plan::Write { room, wait: None, level: command.level(), operations: None })
+}
+
+/// Checks the client's permissions for `command`, and the state machine's limits.
+#[inline]
+fn check_command(
+    origin: Origin,
+    command: &CommandRef<'_>,
+    authorizer: &Authorizer,
+) -> Result<(), Error> {
+    authorizer.check_command(command)?;
+    command.check(origin).map_err(|error| Error::not_done(ErrorCode::BadRequest, error.to_string()))
 }
 
 /// Checks a lease command and encodes it into `bytes`.
@@ -292,6 +300,12 @@ fn plan_transaction(
     command: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
     command.authorizer.check_reads(&operations)?;
+    // A transaction with a session goes through the log, where it uses up its sequence number.
+    if origin == protocol::Origin::NONE && ReadOnlyTxn::accepts(&operations) {
+        let transaction = Box::new(ReadOnlyTxn::new(operations));
+        check_command(Origin::NONE, &transaction.command(), command.authorizer)?;
+        return Ok(Plan::Read(Query::ReadOnly(transaction), Consistency::Linearizable));
+    }
     let room =
         if operations.iter().any(Operation::stores) { SpaceNeed::Needs } else { SpaceNeed::Frees };
     let encoded = encode_operations(&operations);
@@ -354,10 +368,9 @@ pub fn reply_for(outcome: Outcome) -> Response {
         Outcome::CompareAndSet { revision, swapped, mod_revision } => {
             Response::CompareAndSet { revision, swapped, mod_revision }
         }
-        // A transaction's reply is normally built by a query instead. This arm runs only if another
-        // kind of request reused the transaction's sequence number.
-        Outcome::Transaction { .. } => reply_for(Outcome::SequenceReused),
-        Outcome::TransactionUndone { operation, why, .. } => abort_reply(operation, why),
+        Outcome::TransactionUndone { operation, why, .. } => {
+            Response::Error(abort_error(operation, why))
+        }
         Outcome::Compacted { revision } => Response::Compacted { revision },
         Outcome::AlreadyHidden { revision } => {
             let message = format!("the history is already compacted up to revision {revision}");
@@ -389,7 +402,9 @@ pub fn reply_for(outcome: Outcome) -> Response {
             Certainty::NotDone,
             &format!("permission denied: the user may not {forbidden}"),
         ),
-        Outcome::SequenceReused => error_reply(
+        // A transaction's reply is normally built by a query. Its outcome arrives here only if another
+        // kind of request reused the transaction's sequence number.
+        Outcome::SequenceReused | Outcome::Transaction { .. } => error_reply(
             ErrorCode::SequenceReused,
             Certainty::NotDone,
             "the session has already used this sequence number for a different request",
@@ -449,48 +464,6 @@ pub fn reply_for(outcome: Outcome) -> Response {
         ),
         Outcome::Queued => unreachable!("a queued acquire is answered when it is granted"),
     }
-}
-
-fn abort_reply(operation: u32, why: AbortReason) -> Response {
-    let (code, why) = match why {
-        AbortReason::ConditionFailed => (ErrorCode::ConditionFailed, "its condition is false"),
-        AbortReason::NotHolder => (ErrorCode::NotHolder, "the lock is not held with this token"),
-        AbortReason::NotANumber => (ErrorCode::NotACounter, "the key's value is not an integer"),
-        AbortReason::Overflow => {
-            (ErrorCode::NotACounter, "the result would overflow a 64-bit integer")
-        }
-        AbortReason::SessionUnknown => {
-            (ErrorCode::ConditionFailed, "there is no session to attach the ephemeral key to")
-        }
-        AbortReason::KeyExists => {
-            (ErrorCode::ConditionFailed, "a key with that name and sequence number already exists")
-        }
-        AbortReason::TokenPassed => {
-            (ErrorCode::TokenPassed, "the fencing register holds a higher token")
-        }
-        AbortReason::LeaseNotFound => (ErrorCode::SessionUnknown, "the lease does not exist"),
-        AbortReason::KeyNotFound => (ErrorCode::ConditionFailed, "the key does not exist"),
-        AbortReason::Compacted => (ErrorCode::Compacted, "the revision has been compacted"),
-        AbortReason::FutureRevision => (ErrorCode::FutureRevision, "the revision is in the future"),
-        AbortReason::TooManyKeys => {
-            let message = format!(
-                "the transaction was aborted: its deletes and range conditions cover more than \
-                 {TRANSACTION_KEYS_MAX} keys; use smaller ranges, or delete the range outside a \
-                 transaction, where there is no limit"
-            );
-            return error_reply(ErrorCode::TooLarge, Certainty::NotDone, &message);
-        }
-        AbortReason::TooManyValues => {
-            let message = format!(
-                "the transaction was aborted: the ranges whose values it compares contain more \
-                 than {TRANSACTION_RANGE_VALUES_MAX} keys or {TRANSACTION_RANGE_VALUES_BYTES_MAX} \
-                 bytes of values; use smaller ranges, or compare their revisions"
-            );
-            return error_reply(ErrorCode::TooLarge, Certainty::NotDone, &message);
-        }
-    };
-    let message = format!("operation {operation} (counted from 0) aborted the transaction: {why}");
-    error_reply(code, Certainty::NotDone, &message)
 }
 
 fn error_reply(code: ErrorCode, certainty: Certainty, message: &str) -> Response {

@@ -65,8 +65,11 @@ impl Authorizer {
             Query::Scan(scan) => self.is_record_range(&scan.range),
             Query::Count(count) => self.is_record_range(&count.range),
             Query::Transaction(record) => self.reads_only_records(&record.operations),
+            Query::ReadOnly(it) => {
+                self.is_exempt(&it.command()) && self.reads_only_records(&it.operations)
+            }
             // A write that was acknowledged precedes the restore, and so do its results.
-            Query::Kv(query) => query.is_applied(),
+            Query::Kv(query) => query.applied_revision().is_some(),
             Query::Watch(_)
             | Query::Readers
             | Query::Lease(_)

@@ -8,7 +8,7 @@ use state::{Grant, Record, ResourceKind, Verbs};
 use super::*;
 use crate::authenticator::Proof;
 use crate::kv;
-use crate::read::{Count, KvQuery, TxnRecord};
+use crate::read::{Count, KvQuery, ReadOnlyTxn, TxnRecord};
 
 /// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the
 /// names in `b..d`.
@@ -115,6 +115,7 @@ macro_rules! assert_rows {
 /// Returns every kind of query, the grant that it needs, and whether its keys lie in the granted
 /// range `b..d`.
 fn queries() -> Vec<(Query, Scope, bool)> {
+    let read_only = |operation| Query::ReadOnly(Box::new(ReadOnlyTxn::new(vec![operation])));
     let mut queries = vec![(Query::Readers, TAIL, true)];
     for (name, is_within) in NAMES {
         let name = Bytes::from(name);
@@ -125,14 +126,21 @@ fn queries() -> Vec<(Query, Scope, bool)> {
             (Query::get(name.clone(), 0), READ_KEYS, is_within),
             (Query::get(name.clone(), 5), READ_KEYS, is_within),
             (Query::History { key: name.clone(), before: 0, limit: 0 }, READ_KEYS, is_within),
+            (
+                read_only(Operation::Require(Condition::holds(name.clone(), 1))),
+                READ_LOCKS,
+                is_within,
+            ),
+            (read_only(Operation::Require(Condition::absent(name.clone()))), READ_KEYS, is_within),
             (Query::Lock { name }, READ_LOCKS, is_within),
         ]);
     }
     for (range, is_within) in ranges() {
         let scan = Scan::new(range.clone());
-        let count = Count { range: range.clone(), revision: 0, counted: 0 };
+        let count = Count::new(range.clone(), 0.into());
         queries.extend([
             (Query::Scan(scan.clone()), READ_KEYS, is_within),
+            (read_only(Operation::Read(scan.clone())), READ_KEYS, is_within),
             (Query::Count(count), READ_KEYS, is_within),
             (Query::Watch(Watch::new(range.clone())), WATCH_KEYS, is_within),
             (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),
@@ -152,7 +160,8 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     }
     assert_rows!(queries: [
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
-        Query::Transaction(_), Query::Kv(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
+        Query::Transaction(_), Query::ReadOnly(_), Query::Kv(_), Query::Readers,
+        Query::Locks { .. }, Query::Lock { .. }
     ] but not [
         // Omitted, because the permissions for a lease depend on the keys that are attached to the
         // lease.

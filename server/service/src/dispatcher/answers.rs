@@ -8,7 +8,7 @@ use replica::{Answer, LatencyBreakdown, ReplyTo};
 use state::{Outcome, TreeOutcome};
 
 use super::Dispatcher;
-use super::inflight::{PendingRequest, Read, Slot};
+use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use crate::authenticator::permissions_changed;
 use crate::authorizer::restoring::overtaken_by_restore;
 use crate::counters::Requests;
@@ -64,7 +64,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::One(pending) | Slot::Acquire(pending)) => {
                 self.complete(pending.since(to.since), answer);
             }
-            Some(Slot::Transaction { pending, operations }) => {
+            Some(Slot::Transaction { pending, operations, .. }) => {
                 self.complete_transaction(pending.since(to.since), operations, answer);
             }
             Some(Slot::Lease { pending, stage }) => {
@@ -76,20 +76,18 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::KvWrite { pending, op }) => {
                 self.complete_kv_write(pending.since(to.since), op, answer);
             }
-            Some(Slot::KvFetch { pending, query, missing }) => {
-                self.finish_kv_fetch(pending, query, &missing, answer);
-            }
             Some(Slot::Denial { pending, error, generation }) => {
                 self.complete_denial(pending, *error, generation, answer);
             }
             Some(Slot::Reads(reads)) => self.confirm_reads(reads, to.since, &answer),
-            Some(Slot::Fetch { pending, fetch }) => {
+            Some(Slot::Fetch { waiter: Waiter::Watch(key), fetch }) => {
+                self.finish_watch_fetch(key, *fetch, answer);
+            }
+            Some(Slot::Fetch { waiter: Waiter::Request(pending), fetch }) => {
                 // If the read skipped the read-index confirmation, this disk fetch was its first
                 // contact with the replica. Measure its latency from the fetch.
                 let pending = if pending.since.0 == 0 { pending.since(to.since) } else { pending };
-                self.log_slow_fetch(pending, to.since);
-                let reply = self.finish_fetch(*fetch, answer);
-                self.reply(pending, &reply);
+                self.finish_fetch(pending, *fetch, (answer, to.since));
             }
             Some(Slot::Progress(pending)) => {
                 if let Answer::Error(error) = answer {
@@ -104,9 +102,6 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.open_local_watch(pending, &watch);
             }
             Some(Slot::Watches(keys)) => self.confirm_watches(&keys, &answer),
-            Some(Slot::WatchFetch { key, fetch }) => {
-                self.finish_watch_fetch(key, *fetch, answer);
-            }
         }
     }
 
@@ -226,7 +221,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Logs a read that fetched values from disk, if the read was slow. `fetched` is the time at
     /// which the values were requested.
-    fn log_slow_fetch(&self, pending: PendingRequest, fetched: Micros) {
+    pub(super) fn log_slow_fetch(&self, pending: PendingRequest, fetched: Micros) {
         let counters = &self.service.clients.counters;
         let now = counters.requests.last_turn();
         if pending.since.0 > 0

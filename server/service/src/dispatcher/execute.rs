@@ -1,14 +1,13 @@
 //! Admits, validates and authorizes an operation, and then executes it locally or passes it to the
 //! replica.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use protocol::{
-    BulkRequest, Consistency, Error, ErrorCode, IfNotLeader, Operation, Request, Response, Scan,
-    Tally,
-};
-use replica::{Input, Proposal};
+use protocol::{BulkRequest, Consistency, Error, ErrorCode, IfNotLeader, Request, Response, Scan};
+use replica::{Input, Proposal, SpaceNeed};
 use state::mutant::{self, Mutant};
-use state::{HISTORY_LEVEL, set_principal};
+use state::{HISTORY_LEVEL, Origin, encode_command_ref, set_principal};
 
 use super::inflight::{PendingRequest, Read, Route, Slot};
 use super::{Dispatcher, RETRY_AFTER_MS};
@@ -16,7 +15,7 @@ use crate::budget::Work;
 use crate::clients::Closing;
 use crate::kv::KvOp;
 use crate::op::{Envelope, Op};
-use crate::read::{KvQuery, Query};
+use crate::read::{KvQuery, Query, ReadOnlyTxn};
 use crate::requests::{
     KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
 };
@@ -101,11 +100,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.execute(pending, if_not_leader, Plan::Read(query, consistency));
             }
             Ok(KvPlan::Write { room, level, op }) => {
-                let (command, level) = self.take_command(level);
-                let reply_to = self.register(Slot::KvWrite { pending, op });
-                let proposal =
-                    Proposal { reply_to, if_not_leader, command, room, wait: None, level };
-                self.inputs.push(Input::Propose(proposal));
+                self.propose_encoded(Slot::KvWrite { pending, op }, if_not_leader, (room, level));
             }
             Err(error) => self.reject(pending, error),
         }
@@ -161,6 +156,27 @@ impl<S: ReplySink> Dispatcher<S> {
         (self.commands.split().freeze(), level)
     }
 
+    /// Proposes the command that was just encoded, which waits for no lock.
+    pub(super) fn propose_encoded(
+        &mut self,
+        slot: Slot,
+        if_not_leader: IfNotLeader,
+        (room, level): (SpaceNeed, u16),
+    ) {
+        let (command, level) = self.take_command(level);
+        let reply_to = self.register(slot);
+        let proposal = Proposal { reply_to, if_not_leader, command, room, wait: None, level };
+        self.inputs.push(Input::Propose(proposal));
+    }
+
+    /// Sends a read-only transaction through the log, like any other transaction.
+    pub(super) fn propose_read_only(&mut self, pending: PendingRequest, transaction: &ReadOnlyTxn) {
+        let (command, operations) = (transaction.command(), Arc::clone(&transaction.operations));
+        encode_command_ref(Origin::NONE, &command, &mut self.commands);
+        let slot = Slot::Transaction { pending, operations, is_read_only: true };
+        self.propose_encoded(slot, transaction.if_not_leader, (SpaceNeed::Frees, command.level()));
+    }
+
     /// Rejects a request that failed a check against this node's state. That state may lag, so a
     /// permission error is sent only after a read-index confirmation, as for a linearizable read.
     fn reject(&mut self, pending: PendingRequest, error: Error) {
@@ -182,9 +198,8 @@ impl<S: ReplySink> Dispatcher<S> {
                     }
                     Slot::Acquire(pending)
                 } else if let Some(operations) = operations {
-                    let decoded = Tally::of(&operations).operations * size_of::<Operation>();
-                    let bytes = pending.bytes + decoded as u64;
-                    Slot::Transaction { pending: PendingRequest { bytes, ..pending }, operations }
+                    let pending = pending.holding(&operations);
+                    Slot::Transaction { pending, operations, is_read_only: false }
                 } else {
                     Slot::One(pending)
                 };
@@ -195,13 +210,22 @@ impl<S: ReplySink> Dispatcher<S> {
             Plan::Read(Query::Watch(watch), consistency) => {
                 self.open_watch(pending, watch, consistency);
             }
+            Plan::Read(Query::ReadOnly(mut transaction), _) => {
+                let pending = pending.holding(&transaction.operations);
+                transaction.if_not_leader = if_not_leader;
+                // Only the log orders a transaction after the connection's unanswered writes.
+                if self.inflight.has_writes() {
+                    return self.propose_read_only(pending, &transaction);
+                }
+                self.queue_read(Read { pending, query: Query::ReadOnly(transaction) });
+            }
             Plan::Read(query, consistency) => {
                 if let Query::Scan(Scan { revision: revision @ 1.., .. }) = query {
                     self.inputs.push(Input::Scan { revision });
                 }
                 match consistency {
                     Consistency::Linearizable => self.queue_read(Read { pending, query }),
-                    Consistency::Stale => self.answer_stale(&mut Read { pending, query }),
+                    Consistency::Stale => self.answer_stale(Read { pending, query }),
                 }
             }
             Plan::KeepAlive { session } => {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use engine::Reader;
-use protocol::{Error, Operation};
+use protocol::{Error, Operation, Tally};
 use raft::Micros;
 use state::State;
 
@@ -13,7 +13,7 @@ use crate::kv::KvOp;
 use crate::lease::Stage;
 use crate::local_watch::LocalWatch;
 use crate::queue::WatchKey;
-use crate::read::{Fetch, KvQuery, MissingValues, Query, TreeFetch};
+use crate::read::{Fetch, Query};
 
 /// Which [`ReplySink`](crate::ReplySink) method receives the result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +42,12 @@ impl PendingRequest {
         PendingRequest { id, bytes, kind, route, since: Micros(0) }
     }
 
+    /// Adds the memory of a transaction's decoded operations.
+    pub(super) fn holding(self, operations: &[Operation]) -> PendingRequest {
+        let decoded = Tally::of(operations).operations * size_of::<Operation>();
+        PendingRequest { bytes: self.bytes + decoded as u64, ..self }
+    }
+
     /// Records when the request reached the replica.
     #[inline]
     pub(super) fn since(self, since: Micros) -> PendingRequest {
@@ -60,11 +66,9 @@ pub(super) enum Slot {
     /// Linearizable reads that share one read-index confirmation.
     Reads(Vec<Read>),
     /// A transaction, with the operations from which its reply is built.
-    Transaction { pending: PendingRequest, operations: Arc<[Operation]> },
+    Transaction { pending: PendingRequest, operations: Arc<[Operation]>, is_read_only: bool },
     /// A key-value write. `op` is set if the result must be built from the MVCC history.
     KvWrite { pending: PendingRequest, op: Option<Box<KvOp>> },
-    /// A key-value query that waits for values from disk.
-    KvFetch { pending: PendingRequest, query: Box<KvQuery>, missing: Box<MissingValues> },
     /// A request that this node denied with possibly stale permissions. The node first catches up
     /// with the leader. The denial is final only if the permissions are then unchanged.
     Denial {
@@ -80,15 +84,20 @@ pub(super) enum Slot {
     /// A lock acquisition that may block until the lock is free.
     Acquire(PendingRequest),
     /// A read whose values come from disk.
-    Fetch { pending: PendingRequest, fetch: Box<Fetch> },
+    Fetch { waiter: Waiter, fetch: Box<Fetch> },
     /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
     /// An etcd-style watch that is opened once this node has caught up with the leader.
     LocalWatch { pending: PendingRequest, watch: Box<LocalWatch> },
     /// A read-index confirmation that is shared by several watches.
     Watches(Vec<WatchKey>),
-    /// A page of events whose values come from disk.
-    WatchFetch { key: WatchKey, fetch: Box<Fetch> },
+}
+
+/// What waits for values from disk.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Waiter {
+    Request(PendingRequest),
+    Watch(WatchKey),
 }
 
 /// What an operation on the znode tree is waiting for.
@@ -100,8 +109,6 @@ pub(super) enum TreeStage {
     Write(Arc<[znode::Write]>),
     /// The read-index confirmation for these reads.
     Read(Vec<znode::Read>),
-    /// The data of these results, from disk.
-    Fetch(Box<TreeFetch>),
 }
 
 /// A read that has no reply yet.
@@ -117,6 +124,8 @@ pub(super) struct Confirmed {
     reads: VecDeque<Read>,
     /// The memory that the queued reads hold.
     pub(super) bytes: u64,
+    /// The memory of the partial results of the queued reads.
+    pub(super) result_bytes: usize,
 }
 
 impl Confirmed {
@@ -150,17 +159,23 @@ impl Confirmed {
 
     pub(super) fn push(&mut self, read: Read) {
         self.bytes += read.pending.bytes;
+        self.result_bytes += read.query.result_bytes();
         self.reads.push_back(read);
     }
 
     pub(super) fn push_front(&mut self, read: Read) {
         self.bytes += read.pending.bytes;
+        self.result_bytes += read.query.result_bytes();
         self.reads.push_front(read);
     }
 
     pub(super) fn pop(&mut self) -> Option<Read> {
-        let read = self.reads.pop_front()?;
+        let Some(read) = self.reads.pop_front() else {
+            assert!(self.bytes == 0 && self.result_bytes == 0, "an empty queue holds no memory");
+            return None;
+        };
         self.bytes -= read.pending.bytes;
+        self.result_bytes -= read.query.result_bytes();
         Some(read)
     }
 }
@@ -178,6 +193,12 @@ pub(super) struct Inflight {
     pub(super) requests: usize,
     /// How many of the requests counted in `requests` are reads.
     pub(super) reads: usize,
+    /// How many of the requests counted in `requests` are read-only transactions in the log.
+    logged_reads: usize,
+    /// The memory reserved for values that are being read from disk.
+    pub(super) fetch_bytes: usize,
+    /// The memory of the partial results that wait for values from disk.
+    pub(super) result_bytes: usize,
     /// The number of requests that wait inside the connection instead of at the replica. These are
     /// long polls that are not yet waiting for changes, and confirmed watch progress requests. A
     /// slow client can delay them, so they do not count as load on the node.
@@ -199,6 +220,11 @@ impl Inflight {
         if let Slot::Acquire(pending) = slot {
             self.waiting += 1;
             self.waiting_bytes += pending.bytes;
+        } else if let Slot::Fetch { fetch, .. } = &slot {
+            self.fetch_bytes += fetch.bytes();
+            self.result_bytes += fetch.result_bytes();
+        } else if let Slot::Transaction { is_read_only: true, .. } = slot {
+            self.logged_reads += 1;
         }
         self.reads += slot.reads();
         let (requests, bytes) = slot.cost();
@@ -224,12 +250,24 @@ impl Inflight {
         if let Slot::Acquire(pending) = slot {
             self.waiting -= 1;
             self.waiting_bytes -= pending.bytes;
+        } else if let Slot::Fetch { fetch, .. } = &slot {
+            self.fetch_bytes -= fetch.bytes();
+            self.result_bytes -= fetch.result_bytes();
+        } else if let Slot::Transaction { is_read_only: true, .. } = slot {
+            self.logged_reads -= 1;
         }
         self.reads -= slot.reads();
         let (requests, bytes) = slot.cost();
         self.requests -= requests;
         self.bytes -= bytes;
+        assert!(self.reads <= self.requests, "every read is a request");
+        assert!(self.reads > 0 || self.fetch_bytes == 0, "only a read reserves memory for values");
         Some(slot)
+    }
+
+    /// Returns whether a request that may change the state is unanswered.
+    pub(super) fn has_writes(&self) -> bool {
+        self.requests > self.reads + self.logged_reads || self.waiting > self.waiting_watches
     }
 
     /// Counts a watch or a progress request, which has no entry in `slots`. It is added to
@@ -260,7 +298,9 @@ impl Inflight {
     /// Returns the request with this slot number. For a batch of reads, returns the first read.
     pub(super) fn pending(&self, number: u64) -> Option<PendingRequest> {
         match self.slots.get(usize::try_from(number).ok()?)? {
-            Slot::Free { .. } | Slot::Watches(_) | Slot::WatchFetch { .. } => None,
+            Slot::Free { .. } | Slot::Watches(_) | Slot::Fetch { waiter: Waiter::Watch(_), .. } => {
+                None
+            }
             Slot::Reads(reads) => reads.first().map(|read| read.pending),
             Slot::One(pending)
             | Slot::Acquire(pending)
@@ -268,11 +308,10 @@ impl Inflight {
             | Slot::LocalWatch { pending, .. }
             | Slot::Transaction { pending, .. }
             | Slot::KvWrite { pending, .. }
-            | Slot::KvFetch { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Lease { pending, .. }
             | Slot::Tree { pending, .. }
-            | Slot::Fetch { pending, .. } => Some(*pending),
+            | Slot::Fetch { waiter: Waiter::Request(pending), .. } => Some(*pending),
         }
     }
 
@@ -293,13 +332,11 @@ impl Inflight {
             | Slot::KvWrite { .. }
             | Slot::Acquire(_) => closing == Closing::Stopped,
             Slot::Reads(_)
-            | Slot::KvFetch { .. }
             | Slot::Denial { .. }
             | Slot::Fetch { .. }
             | Slot::Progress(_)
             | Slot::LocalWatch { .. }
-            | Slot::Watches(_)
-            | Slot::WatchFetch { .. } => true,
+            | Slot::Watches(_) => true,
         };
         let certain = (0..).zip(&self.slots).filter(|(_, slot)| is_certain(slot));
         certain.map(|(number, _)| number).collect()
@@ -311,13 +348,11 @@ impl Slot {
         match self {
             Slot::Reads(reads) => reads.len(),
             Slot::Denial { .. }
-            | Slot::Tree { stage: TreeStage::Read(_) | TreeStage::Fetch(_), .. }
-            | Slot::KvFetch { .. }
+            | Slot::Tree { stage: TreeStage::Read(_), .. }
             | Slot::Fetch { .. }
             | Slot::Progress(_)
             | Slot::LocalWatch { .. }
-            | Slot::Watches(_)
-            | Slot::WatchFetch { .. } => 1,
+            | Slot::Watches(_) => 1,
             Slot::Free { .. }
             | Slot::One(_)
             | Slot::Transaction { .. }
@@ -336,17 +371,16 @@ impl Slot {
             // A read-index confirmation for watches stays in flight even if those watches are
             // canceled, so it counts as a separate request.
             Slot::Watches(keys) => (1, size_of_val(&keys[..]) as u64),
-            Slot::WatchFetch { .. } => (1, 0),
+            Slot::Fetch { waiter: Waiter::Watch(_), .. } => (1, 0),
             Slot::One(pending)
             | Slot::Progress(pending)
             | Slot::LocalWatch { pending, .. }
             | Slot::Transaction { pending, .. }
             | Slot::KvWrite { pending, .. }
-            | Slot::KvFetch { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Lease { pending, .. }
             | Slot::Tree { pending, .. }
-            | Slot::Fetch { pending, .. } => (1, pending.bytes),
+            | Slot::Fetch { waiter: Waiter::Request(pending), .. } => (1, pending.bytes),
             Slot::Reads(reads) => (reads.len(), reads.iter().map(|read| read.pending.bytes).sum()),
         }
     }

@@ -1,7 +1,7 @@
 //! Executes the steps of lease operations; [`crate::lease`] defines them.
 
 use protocol::{Error, IfNotLeader};
-use replica::{Answer, Input, Proposal};
+use replica::{Answer, Input};
 use state::mutant::{self, Mutant};
 use state::{LeaseCommand, LeaseOutcome, Outcome, Verb};
 
@@ -90,16 +90,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Ok(plan) => unreachable!("a command is planned as a write, not as {plan:?}"),
             Err(error) => return self.fail(pending, error),
         };
-        let (command, level) = self.take_command(level);
-        let proposal = Proposal {
-            reply_to: self.register(Slot::Lease { pending, stage }),
-            if_not_leader: IfNotLeader::Relay,
-            command,
-            room,
-            wait: None,
-            level,
-        };
-        self.inputs.push(Input::Propose(proposal));
+        self.propose_encoded(Slot::Lease { pending, stage }, IfNotLeader::Relay, (room, level));
     }
 
     /// Fails unless the client may write all keys of the lease.

@@ -1,18 +1,21 @@
-//! Confirms reads with the replica, and answers them from the state.
+//! Drives the [reads](crate::read) of all APIs: confirms them with the replica, checks permissions
+//! and memory, runs their steps, and fetches their values from disk.
 
 use std::mem;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use engine::ReadError;
 use protocol::{Certainty, Error, ErrorCode, Response};
 use raft::Micros;
 use replica::{Answer, Input};
 use state::State;
 
-use super::inflight::{PendingRequest, Read, Slot};
+use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
 use crate::budget::SMALL_BYTES;
 use crate::op_result::OpResult;
-use crate::read::{Fetch, KvQuery, KvStep, MissingValues, Query, QueryStep, View, answer_exceeds};
+use crate::read::{Fetch, Query, Reply, Step, Usage, View, answer_exceeds, explain};
 use crate::service::Service;
 use crate::sink::ReplySink;
 
@@ -97,8 +100,10 @@ impl<S: ReplySink> Dispatcher<S> {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
         self.confirmed.prefetch(&state, &service.replica.reader, PREFETCHED_GETS);
-        while let Some(mut read) = self.confirmed.pop() {
-            self.answer_from(&service, &state, &mut read);
+        let mut usage = Usage::default();
+        while let Some(read) = self.confirmed.pop() {
+            self.answer_from(&service, &state, read, &mut usage);
+            self.is_unfinished |= usage.budget.is_spent();
             if self.is_unfinished || self.unwritten_bytes() >= end {
                 break;
             }
@@ -110,86 +115,71 @@ impl<S: ReplySink> Dispatcher<S> {
     /// After a restart without a quorum, that state may be older than it was before the restart.
     /// The node then answers only gets of existing keys, so that it never wrongly reports a key as
     /// absent, and only if its permissions cannot have changed since.
-    pub(super) fn answer_stale(&mut self, read: &mut Read) {
+    pub(super) fn answer_stale(&mut self, read: Read) {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
         let exists = || read.query.current_key().is_some_and(|key| state.get(key).is_some());
         if service.is_known(&state)
             || self.authorizer.may_decide_early(&service, &state) && exists()
         {
-            return self.answer_from(&service, &state, read);
+            return self.answer_from(&service, &state, read, &mut Usage::default());
         }
         let message = "this node does not know the commit index yet: it has not caught up with a \
             leader since it started";
         self.fail(read.pending, Error::not_done(ErrorCode::Unavailable, message));
     }
 
-    /// Answers a read, or requests the values that it needs from disk.
-    fn answer_from(&mut self, service: &Service, state: &State, read: &mut Read) {
-        let pending = read.pending;
+    /// Runs one step of a read, if the client has the permission and the node has the memory.
+    fn answer_from(&mut self, service: &Service, state: &State, read: Read, usage: &mut Usage) {
+        let Read { pending, query } = read;
+        let applied = query.applied_revision();
         self.authorizer.refresh_from(state);
         if let Err(error) = self
             .authorizer
-            .check_query(&read.query)
-            .and_then(|()| self.authorizer.check_lease_query(state, &read.query))
+            .check_query(&query)
+            .and_then(|()| self.authorizer.check_lease_query(state, &query))
         {
             self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
-            // A transaction has already been applied at this point, so the error must say so,
-            // although the client may no longer read the results.
-            let is_done = matches!(read.query, Query::Transaction(_));
-            let certainty = if is_done { Certainty::Done } else { error.certainty };
+            // The error must say that a write has been applied, although the client may no longer
+            // read the results.
+            let certainty = if applied.is_some() { Certainty::Done } else { error.certainty };
             return self.fail(pending, Error { certainty, ..error });
         }
-        if self.share.is_nearly_full() && answer_exceeds(state, &read.query, SMALL_BYTES) {
+        let is_short = self.share.is_nearly_full();
+        if is_short && answer_exceeds(state, &query, SMALL_BYTES) {
             return self.fail(pending, no_memory());
         }
         let view = View { state, reader: &service.replica.reader, now_ms: self.cluster_time_ms() };
-        if let Query::Kv(query) = &mut read.query {
-            return self.answer_kv(&view, pending, query);
-        }
-        match view.answer(pending.id, &read.query, &mut self.out) {
-            QueryStep::Answered => self.count_done(pending),
-            QueryStep::Found(reply) => self.reply(pending, &reply),
-            QueryStep::Unfinished(query) => self.interrupt(Read { pending, query }),
-            QueryStep::Lacks(fetch) => self.fetch(fetch, |fetch| Slot::Fetch { pending, fetch }),
-            QueryStep::Waits(_) => unreachable!("watches are served as cursors"),
-        }
-    }
-
-    /// Queues an unfinished read behind the other reads, and lets other tasks run before its next
-    /// step.
-    fn interrupt(&mut self, read: Read) {
-        self.confirmed.push(read);
-        self.is_unfinished = true;
-    }
-
-    /// Runs one step of a key-value query. A query that needs further steps is moved out of `query`.
-    fn answer_kv(&mut self, view: &View<'_>, pending: PendingRequest, query: &mut Box<KvQuery>) {
-        self.building_bytes -= query.bytes();
-        let step = query.step(view);
-        if let Some(revision) = query.take_pin() {
+        let step = view.step((pending.id, query), &mut self.out, usage);
+        if let Some(revision) = usage.pin.take() {
             self.inputs.push(Input::Scan { revision });
         }
-        // Allow a larger result for a write than for a read when memory is short, because the write
-        // has already taken effect.
-        let bytes_max = if query.is_applied() { UNWRITTEN_BYTES_MAX } else { SMALL_BYTES };
-        let lacks_memory = query.bytes() > bytes_max && self.share.is_nearly_full();
-        let shortage = || self.no_memory_for(query.bytes());
-        match step.and_then(|step| if lacks_memory { Err(shortage()) } else { Ok(step) }) {
-            Ok(KvStep::Done(result)) => self.reply_value(pending, OpResult::Kv(result)),
-            Ok(KvStep::Unfinished) => {
-                self.building_bytes += query.bytes();
-                self.interrupt(Read { pending, query: Query::Kv(mem::take(query)) });
+        match step {
+            // A get ends here. Handling it first saves moving the step.
+            Ok(Step::Done(Reply::Written)) => self.count_done(pending),
+            Ok(step) if is_short && result_bytes(&step) > result_bytes_max(applied) => {
+                self.fail(pending, explain(applied, self.no_memory_for(result_bytes(&step))));
             }
-            Ok(KvStep::Lacks(mut missing)) => {
-                self.building_bytes += query.bytes();
-                self.fetching_bytes += missing.bytes();
-                let ((wanted, pin), query) = (missing.take_requests(), mem::take(query));
-                let reply_to =
-                    self.register(Slot::KvFetch { pending, query, missing: Box::new(missing) });
-                self.inputs.push(Input::Fetch { reply_to, wanted, pin });
+            Ok(step) => self.finish_step(pending, step),
+            Err(error) => self.fail(pending, explain(applied, error)),
+        }
+    }
+
+    /// Sends the reply of a finished read, or arranges the read's next step.
+    pub(super) fn finish_step(&mut self, pending: PendingRequest, step: Step<Reply>) {
+        match step {
+            Step::Done(Reply::Written) => self.count_done(pending),
+            Step::Done(Reply::Result(OpResult::Response(reply))) => self.reply(pending, &reply),
+            Step::Done(Reply::Result(result)) => self.reply_value(pending, result),
+            Step::Done(Reply::NeedsLog(transaction)) => {
+                self.propose_read_only(pending, &transaction);
             }
-            Err(error) => self.fail(pending, query.explain(error)),
+            Step::NeedsValues(fetch) => self.fetch(Waiter::Request(pending), fetch),
+            // The other reads and other tasks run first.
+            Step::Unfinished(query) => {
+                self.confirmed.push(Read { pending, query });
+                self.is_unfinished = true;
+            }
         }
     }
 
@@ -209,54 +199,62 @@ impl<S: ReplySink> Dispatcher<S> {
         Error::not_done(ErrorCode::TooManyRequests, message)
     }
 
-    /// Hands the values from disk to a key-value query, and queues its next step.
-    pub(super) fn finish_kv_fetch(
-        &mut self,
-        pending: PendingRequest,
-        mut query: Box<KvQuery>,
-        missing: &MissingValues,
-        answer: Answer,
-    ) {
-        self.fetching_bytes -= missing.bytes();
-        let filled = if let Answer::Values(values) = answer {
-            query.fill(missing, values)
-        } else if let Answer::Error(error) = answer {
-            Err(error)
-        } else {
-            unreachable!("a fetch returns values")
-        };
-        match filled {
-            // A long range lets the waiting reads run between its steps, because its next fetch may
-            // fill the output limit again.
-            Ok(()) if query.has_more_items() => {
-                self.confirmed.push(Read { pending, query: Query::Kv(query) });
-            }
-            // Queue a complete range ahead of the reads that have not started. Otherwise all of
-            // those reads would fetch their values before the first result reaches the output,
-            // whose size limit pauses further reads.
-            Ok(()) => self.confirmed.push_front(Read { pending, query: Query::Kv(query) }),
-            Err(error) => {
-                self.building_bytes -= query.bytes();
-                self.fail(pending, query.explain(error));
-            }
-        }
-    }
-
-    /// Asks the replica to read the values that a reply lacks.
-    pub(super) fn fetch(&mut self, mut fetch: Fetch, slot: impl FnOnce(Box<Fetch>) -> Slot) {
-        self.fetching_bytes += fetch.bytes();
+    /// Asks the replica to read the values that a step lacks.
+    pub(super) fn fetch(&mut self, waiter: Waiter, mut fetch: Box<Fetch>) {
         let (wanted, pin) = fetch.take_requests();
-        let reply_to = self.register(slot(Box::new(fetch)));
+        let reply_to = self.register(Slot::Fetch { waiter, fetch });
         self.inputs.push(Input::Fetch { reply_to, wanted, pin });
     }
 
-    /// Completes a reply with the values from disk.
-    pub(super) fn finish_fetch(&mut self, fetch: Fetch, answer: Answer) -> Response {
-        self.fetching_bytes -= fetch.bytes();
-        if let Answer::Error(error) = answer {
-            return fetch.fail(error);
+    /// Continues a read with the replica's answer to a fetch that started at the time `since`.
+    pub(super) fn finish_fetch(
+        &mut self,
+        pending: PendingRequest,
+        fetch: Fetch,
+        (answer, since): (Answer, Micros),
+    ) {
+        let values = fetched_values(answer).map_err(|error| fetch.explain(error));
+        match values.and_then(|values| fetch.complete(values)) {
+            // Queue a complete range ahead of the reads that have not started. Otherwise all of
+            // those reads would fetch their values before the first result reaches the output,
+            // whose size limit pauses further reads.
+            Ok(Step::Unfinished(Query::Kv(query))) if query.is_range_complete() => {
+                self.confirmed.push_front(Read { pending, query: Query::Kv(query) });
+            }
+            // A long range lets the waiting reads run between its steps, because its next fetch may
+            // fill the output limit again.
+            Ok(Step::Unfinished(query)) => self.confirmed.push(Read { pending, query }),
+            Ok(step) => {
+                self.log_slow_fetch(pending, since);
+                self.finish_step(pending, step.map(Reply::Result));
+            }
+            Err(error) => self.fail(pending, error),
         }
-        let Answer::Values(values) = answer else { unreachable!("a fetch returns values") };
-        fetch.finish(values)
     }
+}
+
+/// Returns the values in the replica's answer to a fetch.
+pub(super) fn fetched_values(answer: Answer) -> Result<Vec<Result<Bytes, ReadError>>, Error> {
+    if let Answer::Error(error) = answer {
+        return Err(error);
+    }
+    let Answer::Values(values) = answer else { unreachable!("a fetch returns values") };
+    Ok(values)
+}
+
+/// Returns the memory of a key-value result after `step`. The size of any other result is checked
+/// before its step.
+fn result_bytes(step: &Step<Reply>) -> usize {
+    match step {
+        Step::Done(Reply::Result(OpResult::Kv(result))) => result.estimated_bytes(),
+        Step::Done(_) => 0,
+        Step::NeedsValues(fetch) => fetch.result_bytes(),
+        Step::Unfinished(query) => query.result_bytes(),
+    }
+}
+
+/// Returns the size limit of a result while memory is short. A write that was `applied` has a higher
+/// limit, because it has already taken effect.
+fn result_bytes_max(applied: Option<u64>) -> usize {
+    if applied.is_some() { UNWRITTEN_BYTES_MAX } else { SMALL_BYTES }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use protocol::{Certainty, Error, ErrorCode, IfNotLeader};
+use protocol::{Error, ErrorCode, IfNotLeader};
 use replica::{Answer, Input, Proposal, SpaceNeed};
 use state::{CommandRef, Origin, Outcome, State, TreeOutcome, encode_command_ref};
 use znode::{Command, Event, Overflow, Read, Ticket, Watches, Write, Writer};
@@ -15,7 +15,7 @@ use crate::authorizer::restoring::check_restored;
 use crate::budget::SMALL_BYTES;
 use crate::clients::{Clients, Closing};
 use crate::op_result::OpResult;
-use crate::read::{TreeReads, TreeStep, View, write_results};
+use crate::read::{Reply, Step, TreeReads, View, write_results};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
 use crate::tree::{TreeClient, TreeOp, TreeReply, range_in_use};
@@ -252,13 +252,6 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         let reply = match (stage, answer) {
             (TreeStage::Read(reads), Answer::ReadNow) => return self.read_tree(pending, &reads),
-            (TreeStage::Fetch(fetch), answer) => {
-                self.fetching_bytes -= fetch.bytes();
-                let values = if let Answer::Values(values) = answer { Some(values) } else { None };
-                let reply = values.map_or_else(|| Err(shutting_down()), |it| fetch.finish(it));
-                // The reads have set their watches, so they must not be repeated.
-                reply.map_err(|error| Error { certainty: Certainty::Done, ..error })
-            }
             (
                 TreeStage::Write(writes),
                 Answer::Outcome(Outcome::Tree(TreeOutcome::Done { revision })),
@@ -352,7 +345,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let evaluate = |state: &State, watches: Option<&mut Watches>| {
             check_restored(state)?;
             if let Some(reply) = link.lost_session(state) {
-                return Ok(TreeStep::Done(reply));
+                return Ok(Step::Done(OpResult::Tree(reply)));
             }
             let client = (link.session().0, link.client.identities.as_bytes());
             let reads = TreeReads { reads, client, watches: watches.zip(watcher), bytes_max };
@@ -364,18 +357,9 @@ impl<S: ReplySink> Dispatcher<S> {
             None => evaluate(&state.read(), None),
         };
         match step {
-            Ok(TreeStep::Done(reply)) => self.reply_value(pending, OpResult::Tree(reply)),
-            Ok(TreeStep::Lacks(mut fetch)) => {
-                self.fetching_bytes += fetch.bytes();
-                let (wanted, pin) = fetch.take_requests();
-                let slot = Slot::Tree { pending, stage: TreeStage::Fetch(fetch.into()) };
-                let reply_to = self.register(slot);
-                self.inputs.push(Input::Fetch { reply_to, wanted, pin });
-            }
-            Ok(TreeStep::TooLarge) if is_short => self.fail(pending, no_memory()),
-            Ok(TreeStep::TooLarge) => {
-                let message = format!("the result of a read exceeds {RESULT_BYTES_MAX} bytes");
-                self.fail(pending, Error::not_done(ErrorCode::TooLarge, message));
+            Ok(step) => self.finish_step(pending, step.map(Reply::Result)),
+            Err(Error { code: ErrorCode::TooLarge, .. }) if is_short => {
+                self.fail(pending, no_memory());
             }
             Err(error) => self.fail(pending, error),
         }

@@ -12,14 +12,17 @@ use replica::{Answer, Input};
 use state::{RevisionError, State};
 
 use super::cursors::Cursor;
-use super::inflight::{PendingRequest, Route, Slot};
+use super::inflight::{PendingRequest, Route, Slot, Waiter};
+use super::reads::fetched_values;
 use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
 use crate::clients::Closing;
 use crate::local_watch::{LocalWatch, WatchOpened};
 use crate::op_result::OpResult;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
-use crate::read::{Fetch, PageEnd, Query, QueryStep, View, last_revision_within, revision_error};
+use crate::read::{
+    Events, Fetch, PageEnd, Query, Step, View, last_revision_within, revision_error,
+};
 use crate::requests::hide_reserved_keys;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
@@ -268,7 +271,10 @@ impl<S: ReplySink> Dispatcher<S> {
             // not keep alive.
             values.iter_mut().flatten().for_each(|value| *value = Bytes::copy_from_slice(value));
         }
-        let reply = self.finish_fetch(fetch, answer);
+        let reply = match fetched_values(answer) {
+            Ok(values) => fetch.finish(values),
+            Err(error) => fetch.fail(error),
+        };
         self.finish_watch_read(key, reply);
     }
 
@@ -325,13 +331,13 @@ impl<S: ReplySink> Dispatcher<S> {
         drop(state);
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {
-            QueryStep::Found(reply) => self.finish_watch_read(key, reply),
-            QueryStep::Lacks(fetch) => {
+            Ok(Step::Done(Events::Page(reply))) => self.finish_watch_read(key, reply),
+            Ok(Step::NeedsValues(fetch)) => {
                 self.watch_output.fetching_bytes += fetch.bytes();
-                self.fetch(fetch, |fetch| Slot::WatchFetch { key, fetch });
+                self.fetch(Waiter::Watch(key), fetch);
             }
-            QueryStep::Waits(rest) => {
-                cursor.matched = rest.after;
+            Ok(Step::Done(Events::CaughtUp(position))) => {
+                cursor.matched = Some(position);
                 if is_local && cursor.watch.after.is_some_and(|after| after.changes > 0) {
                     // The last page ended within a revision, and the rest of that revision has no
                     // events. An empty page tells the front end that the revision is complete.
@@ -339,14 +345,13 @@ impl<S: ReplySink> Dispatcher<S> {
                 }
                 self.park(key);
             }
-            QueryStep::Unfinished(Query::Watch(rest)) => {
+            Ok(Step::Unfinished(Query::Watch(rest))) => {
                 cursor.matched = rest.after;
                 self.cursors.push_ready(key);
                 self.is_unfinished = true;
             }
-            QueryStep::Answered | QueryStep::Unfinished(_) => {
-                unreachable!("a watch query never returns this step")
-            }
+            Ok(Step::Unfinished(_)) => unreachable!("a watch continues as a watch"),
+            Err(error) => self.interrupt_watch(key, error),
         }
     }
 

@@ -4,98 +4,121 @@
 //! creations and deletions since the position, so the cost depends on the age of the position and
 //! not on the size of the range. A range with few keys is walked instead.
 
-use protocol::{ChangePosition, KeyRange, Scan};
+use protocol::{ChangePosition, KeyRange, Response, Scan};
 use state::{RevisionError, State};
 
-use crate::read::{STEP_COST_MAX, ScanEnd, scan_step};
+use super::range::{RangeEnd, walk_range};
+use super::{Query, STEP_COST_MAX, Step, View};
 
 /// The approximate number of changes that can be read in the time of one key lookup in the history.
 const CHANGES_PER_KEY: usize = 8;
 
 /// A count in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Counter {
-    range: KeyRange,
-    at: ChangePosition,
-    /// The count so far, which may be negative while changes remain to be undone.
-    count: i64,
-    method: Method,
+pub struct Count {
+    /// The range that remains to be counted.
+    pub range: KeyRange,
+    /// The revision to count at.
+    pub revision: u64,
+    /// The count so far. It may wrap below 0 while changes remain to be undone.
+    pub counted: u64,
+    /// The number of changes after `revision` that the count includes.
+    changes: u64,
+    /// `None` until the first step.
+    method: Option<Method>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Method {
-    /// Starts from the key count at revision `upto`, and undoes the changes between the counter's
-    /// position and `upto`. The counter's position advances with each change.
-    UndoChanges { upto: u64 },
-    /// Looks up each key of the range in the history. The counter's range shrinks to the keys that
-    /// remain.
+    /// Starts from the key count at revision `upto`, and undoes the changes up to that revision.
+    /// The changes up to `undone` have been undone.
+    UndoChanges { undone: ChangePosition, upto: u64 },
+    /// Looks up each key of the range in the history. The range shrinks to the keys that remain.
     WalkKeys,
 }
 
-impl Counter {
-    pub(super) fn new(state: &State, range: KeyRange, at: ChangePosition) -> Counter {
-        let (current, upto) = (state.count(&range.start, range.end.as_deref()), state.revision());
-        if current * (CHANGES_PER_KEY as u64) < upto - at.revision {
-            Counter { range, at, count: 0, method: Method::WalkKeys }
-        } else {
-            Counter {
-                range,
-                at,
-                count: current.cast_signed(),
-                method: Method::UndoChanges { upto },
-            }
-        }
+impl View<'_> {
+    /// Runs one step of a native count.
+    pub(super) fn count(&self, mut count: Count) -> Result<Step<Response>, RevisionError> {
+        count.revision = self.state.readable(count.revision)?;
+        Ok(match count.advance(self.state, &mut 0)? {
+            Some(keys) => Step::Done(Response::Counted { revision: count.revision, count: keys }),
+            None => Step::Unfinished(Query::Count(count)),
+        })
+    }
+}
+
+impl Count {
+    pub(crate) fn new(range: KeyRange, at: ChangePosition) -> Count {
+        Count { range, revision: at.revision, counted: 0, changes: at.changes, method: None }
     }
 
     /// Continues counting, and adds the cost of the visited keys and changes to `cost`. Returns the
     /// count once it is complete.
     ///
-    /// Requires: the position that the counter was created with is readable.
+    /// Requires: the count's revision is readable.
     pub(super) fn advance(
         &mut self,
         state: &State,
         cost: &mut usize,
     ) -> Result<Option<u64>, RevisionError> {
-        let is_complete = match self.method {
-            Method::UndoChanges { upto } => {
-                self.at.revision == upto || self.undo_changes(state, upto, cost)?
+        let at = ChangePosition { revision: self.revision, changes: self.changes };
+        let method = self.method.unwrap_or_else(|| self.start(state, at));
+        self.method = match method {
+            Method::UndoChanges { undone, upto } if undone.revision == upto => None,
+            Method::UndoChanges { undone, upto } => {
+                let undone = self.undo_changes(state, (undone, upto), cost)?;
+                undone.map(|undone| Method::UndoChanges { undone, upto })
             }
-            Method::WalkKeys => self.walk_keys(state, cost),
+            Method::WalkKeys => (!self.walk_keys(state, at, cost)).then_some(method),
         };
-        Ok(is_complete.then_some(self.count.cast_unsigned()))
+        Ok(self.method.is_none().then_some(self.counted))
     }
 
+    /// Chooses the cheaper method.
+    fn start(&mut self, state: &State, at: ChangePosition) -> Method {
+        let current = state.count(&self.range.start, self.range.end.as_deref());
+        let (upto, age) = (state.revision(), state.revision() - at.revision);
+        if current * (CHANGES_PER_KEY as u64) < age || age > 0 && state.changes_after(at).is_err() {
+            return Method::WalkKeys;
+        }
+        self.counted += current;
+        Method::UndoChanges { undone: at, upto }
+    }
+
+    /// Undoes the changes after `undone`. Returns the new position if the work limit stopped it
+    /// before the end of revision `upto`.
     fn undo_changes(
         &mut self,
         state: &State,
-        upto: u64,
+        (mut undone, upto): (ChangePosition, u64),
         cost: &mut usize,
-    ) -> Result<bool, RevisionError> {
-        let changes = state.changes_after(self.at)?.take_while(|change| change.revision <= upto);
+    ) -> Result<Option<ChangePosition>, RevisionError> {
+        let changes = state.changes_after(undone)?.take_while(|change| change.revision <= upto);
         for (number, change) in changes.enumerate() {
             if *cost > STEP_COST_MAX && number > 0 {
-                return Ok(false);
+                return Ok(Some(undone));
             }
             *cost += usize::from(number.is_multiple_of(CHANGES_PER_KEY));
             let difference = i64::from(change.before.is_some()) - i64::from(change.after.is_some());
             if difference != 0 && self.range.contains(&change.key.bytes()) {
-                self.count += difference;
+                self.counted = self.counted.wrapping_add_signed(difference);
             }
-            if self.at.revision + 1 != change.revision {
-                self.at = ChangePosition::from(change.revision - 1);
+            if undone.revision + 1 != change.revision {
+                undone = ChangePosition::from(change.revision - 1);
             }
-            self.at.changes += 1;
+            undone.changes += 1;
         }
-        Ok(true)
+        Ok(None)
     }
 
-    fn walk_keys(&mut self, state: &State, cost: &mut usize) -> bool {
-        let scan = Scan::new(self.range.clone());
-        let scan_end = scan_step(state, (&scan, self.at), cost, |_, _| {
-            self.count += 1;
+    /// Counts the next keys. Returns whether it reached the end of the range.
+    fn walk_keys(&mut self, state: &State, at: ChangePosition, cost: &mut usize) -> bool {
+        let end = walk_range(state, (&Scan::new(self.range.clone()), at), cost, |_, _| {
+            self.counted += 1;
             true
         });
-        let ScanEnd::CostLimit(key) = scan_end else { return true };
+        let RangeEnd::CostLimit(key) = end else { return true };
         self.range = self.range.after(&key);
         false
     }

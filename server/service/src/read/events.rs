@@ -5,11 +5,12 @@
 
 use std::borrow::Cow;
 
-use protocol::{ChangePosition, Event, EventsReply, Response, Watch};
+use protocol::{ChangePosition, Error, Event, EventsReply, Response, Watch};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ItemRef, RevisionError, State};
 
-use super::{Page, Query, QueryStep, STEP_COST_MAX, View};
+use super::errors::revision_error;
+use super::{Page, Query, STEP_COST_MAX, Step, View, check_quarantine, to_item};
 
 /// Where a page of events ends at the latest.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +23,26 @@ pub(crate) struct PageEnd {
 
 impl PageEnd {
     /// Ends a page only at the protocol's size limit.
-    pub(super) const FULL: PageEnd = PageEnd { revision: u64::MAX, bytes: usize::MAX };
+    pub(crate) const FULL: PageEnd = PageEnd { revision: u64::MAX, bytes: usize::MAX };
+}
+
+/// What a read of a watch's events finds.
+#[derive(Debug)]
+pub(crate) enum Events {
+    /// A [`Response::Events`].
+    Page(Response),
+    /// The watch has no events up to this position, and must wait for changes.
+    CaughtUp(ChangePosition),
+}
+
+impl Events {
+    /// Returns the page for a reader that does not wait.
+    pub(super) fn into_page(self) -> Response {
+        match self {
+            Events::Page(page) => page,
+            Events::CaughtUp(upto) => Response::Events { upto, events: Vec::new(), more: false },
+        }
+    }
 }
 
 /// The watch events collected under one lock of the state.
@@ -99,16 +119,20 @@ pub(crate) fn last_revision_within(state: &State, watch: &Watch, bytes_max: usiz
 }
 
 impl View<'_> {
-    pub(super) fn answer_watch(
+    /// Reads the next page of a watch, which ends at `end` at the latest. `is_local` selects the
+    /// event format of an [etcd-style watch](crate::local_watch).
+    pub(crate) fn read_events(
         &self,
         watch: &Watch,
         end: PageEnd,
         is_local: bool,
-    ) -> Result<QueryStep, RevisionError> {
+    ) -> Result<Step<Events>, Error> {
+        check_quarantine(self.state)?;
+        let unreadable = |error| revision_error(&error);
         let newest = ChangePosition::from(self.state.revision().min(end.revision));
         let after = watch.after.unwrap_or(newest);
         let Collected { events, page, stopped_at } =
-            self.collect_events(watch, after, end, is_local)?;
+            self.collect_events(watch, after, end, is_local).map_err(unreadable)?;
         let (upto, more) = match stopped_at {
             Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
                 (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)
@@ -117,17 +141,16 @@ impl View<'_> {
             None => (newest.max(after), false),
         };
         if !watch.wait {
-            self.state.readable(upto.max(newest).revision)?;
+            self.state.readable(upto.max(newest).revision).map_err(unreadable)?;
         }
         if events.is_empty() && watch.after.is_some() && (more || watch.wait) {
-            let rest = Watch { after: Some(upto), ..watch.clone() };
             return Ok(if more {
-                QueryStep::Unfinished(Query::Watch(rest))
+                Step::Unfinished(Query::Watch(Watch { after: Some(upto), ..watch.clone() }))
             } else {
-                QueryStep::Waits(rest)
+                Step::Done(Events::CaughtUp(upto))
             });
         }
-        Ok(page.finish(Response::Events { upto, events, more }, self.reader))
+        Ok(self.finish(page, Response::Events { upto, events, more }).map(Events::Page))
     }
 
     /// Collects the watch's events after the position `after`, up to `end`. Stops at a revision
@@ -197,11 +220,8 @@ impl View<'_> {
         page: &mut Page,
     ) -> Event {
         let mut add_item = |stored: ItemRef<'_>| {
-            let mut item = if watch.keys_only {
-                View::add_item_without_value(&stored, page)
-            } else {
-                self.add_item(&change.key.bytes(), &stored, page)
-            };
+            let value = self.load(&change.key.bytes(), &stored, watch.keys_only, page);
+            let mut item = to_item(&stored, value);
             if is_local {
                 item.session = self.state.lease_id(stored.end).cast_unsigned();
             }

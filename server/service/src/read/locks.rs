@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use engine::bytes_reader::length_u32;
 use protocol::{
-    KeyRange, LOCK_CLAIMS_SHOWN_MAX, LockClaimant, LockStatus, RANGE_PAGE_BYTES_MAX, Response,
+    KeyRange, LOCK_CLAIMS_SHOWN_MAX, LockClaimant, LockHolder, LockStatus, RANGE_PAGE_BYTES_MAX,
+    Response,
 };
-use state::{Claim, Holder, Lock, LockTerms, State, Waiter};
+use state::{Claim, Holder, Lock, LockTerms, LockView, State, Waiter};
 
 use super::{Page, View};
 
@@ -16,6 +17,15 @@ const PAGE_BYTES_MAX: usize = 64 << 10;
 /// excluding its label.
 const LOCK_BYTES: usize = 24;
 const CLAIM_BYTES: usize = 40;
+
+pub(super) fn one(state: &State, name: &[u8]) -> Response {
+    let holder = |lock: LockView| LockHolder { session: lock.session, token: lock.token };
+    Response::LockState {
+        revision: state.revision(),
+        holder: state.lock(name).map(holder),
+        waiters: length_u32(state.lock_waiters(name)),
+    }
+}
 
 pub(super) fn page(view: &View<'_>, range: &KeyRange, limit: u32) -> Response {
     let (mut page, mut locks, mut more) = (Page::new(limit), Vec::new(), false);

@@ -1,21 +1,29 @@
-//! Builds the reply to an applied transaction.
+//! Builds the reply to a native transaction.
 //!
 //! The state records only that a transaction was applied, and which branch each `if` took. The
 //! replying node derives the other results. It takes delete counts and counter values from the
 //! changes in the transaction's revision. It evaluates each read on the state at that point of the
 //! transaction.
+//!
+//! A [`ReadOnlyTxn`] gets the same outcome from [`State::evaluate`](state::State::evaluate) instead
+//! of from the log.
 
 use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use engine::ValueRequest;
 use protocol::{
-    ChangePosition, Operation, OperationResult, RangeItem, RangeReply, Response, SEQUENTIAL_DIGITS,
-    Scan, Tally,
+    ChangePosition, Error, IfNotLeader, Operation, OperationResult, Response, SEQUENTIAL_DIGITS,
+    Scan,
 };
-use state::{ChangeRef, RevisionError, sequential_key};
+use state::{ApplyBudget, ChangeRef, CommandRef, Outcome, sequential_key};
 
-use super::{Page, QueryStep, ScanEnd, View, results_unavailable, scan_step};
+use super::errors::{abort_error, revision_error};
+use super::page::Page;
+use super::range::RangeEnd;
+use super::walker::{Evaluation, ResultBuilder, Walker};
+use super::{Reply, Step, View};
 
 /// Maximum encoded size of the fixed fields in the result of one transaction operation.
 const RESULT_BYTES: usize = 9;
@@ -31,6 +39,43 @@ pub struct TxnRecord {
     pub changed: bool,
     /// One bit per `if`, in request order, set if its conditions held.
     pub branches: u64,
+}
+
+/// A transaction without writes and without a session, which needs no log entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReadOnlyTxn {
+    pub(crate) operations: Arc<[Operation]>,
+    /// The operations as the state machine reads them.
+    pub(crate) encoded: Bytes,
+    /// The forwarding policy, in case the transaction must be proposed after all.
+    pub(crate) if_not_leader: IfNotLeader,
+}
+
+impl ReadOnlyTxn {
+    pub(crate) fn new(operations: Vec<Operation>) -> ReadOnlyTxn {
+        let encoded = state::encode_operations(&operations);
+        ReadOnlyTxn { operations: operations.into(), encoded, if_not_leader: IfNotLeader::Refuse }
+    }
+
+    /// Returns whether no operation in any branch can change a key.
+    pub(crate) fn accepts(operations: &[Operation]) -> bool {
+        operations.iter().all(|operation| match operation {
+            Operation::If { then, otherwise, .. } => {
+                Self::accepts(then) && Self::accepts(otherwise)
+            }
+            Operation::Require(_) | Operation::Read(_) => true,
+            Operation::Put { .. }
+            | Operation::Delete(_)
+            | Operation::Add { .. }
+            | Operation::PutSequential { .. }
+            | Operation::Advance { .. } => false,
+        })
+    }
+
+    /// Returns the equivalent command.
+    pub(crate) fn command(&self) -> CommandRef<'_> {
+        CommandRef::Transaction { operations: &self.encoded }
+    }
 }
 
 impl TxnRecord {
@@ -69,34 +114,38 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     changes: Peekable<I>,
     /// Number of the transaction's changes that have been matched to operations so far.
     consumed: u64,
-    /// Index of the transaction's next `if` operation, which is its bit in [`TxnRecord::branches`].
-    branch: u32,
-    /// Tracks the size of the reply. All read operations of the transaction share one size limit.
+    /// The size and the cost of the reply. All reads of the transaction share one limit on each.
     page: Page,
-    /// The work that the transaction's reads have done so far, counted in visited versions, changes
-    /// and skipped keys. All reads share one limit.
-    cost: usize,
 }
 
 impl View<'_> {
-    pub(super) fn answer_transaction(&self, record: &TxnRecord) -> QueryStep {
-        let revision = record.revision;
-        match self.transaction_results(record) {
-            Ok((results, page)) => {
-                page.finish(Response::Transaction { revision, results }, self.reader)
+    /// Evaluates a transaction on the current state.
+    pub(super) fn read_only(
+        &self,
+        transaction: Box<ReadOnlyTxn>,
+        budget: &mut ApplyBudget,
+    ) -> Result<Step<Reply>, Error> {
+        let load = |it: &ValueRequest| {
+            let value = (it.value_bytes, it.checksum);
+            self.reader.with_recent(it.location, &it.key, value, Bytes::copy_from_slice)
+        };
+        match self.state.evaluate(&transaction.encoded, load, budget) {
+            None => Ok(Step::Done(Reply::NeedsLog(transaction))),
+            Some(Outcome::Transaction { revision, changed, branches }) => {
+                let operations = transaction.operations;
+                let record = TxnRecord { operations, revision, changed, branches };
+                Ok(self.transaction_results(&record)?.map(Reply::of))
             }
-            Err(error) => {
-                QueryStep::Found(Response::Error(results_unavailable(revision, &error.to_string())))
+            Some(Outcome::TransactionUndone { operation, why, .. }) => {
+                Err(abort_error(operation, why))
             }
+            Some(outcome) => unreachable!("{outcome:?} is not the outcome of a transaction"),
         }
     }
 
-    /// Returns the result of each operation. The returned `Page` tracks the reply's size and the
-    /// values that must be read from disk.
-    fn transaction_results(
-        &self,
-        record: &TxnRecord,
-    ) -> Result<(Vec<OperationResult>, Page), RevisionError> {
+    /// Builds the result of each operation, in one step.
+    pub(super) fn transaction_results(&self, record: &TxnRecord) -> Result<Step<Response>, Error> {
+        let revision = record.revision;
         let is_static = |operation: &Operation| {
             matches!(
                 operation,
@@ -108,32 +157,39 @@ impl View<'_> {
         };
         if record.operations.iter().all(is_static) {
             let results = record.operations.iter().map(|operation| record.static_result(operation));
-            return Ok((results.collect(), Page::new(0)));
+            return Ok(Step::Done(Response::Transaction { revision, results: results.collect() }));
         }
-        let revision = record.revision;
-        let before = ChangePosition::from(revision - 1);
-        let changes = if record.changed { Some(self.state.changes_after(before)?) } else { None };
+        let changes = record.changed.then(|| self.state.changes_after((revision - 1).into()));
+        let changes = changes.transpose().map_err(|error| revision_error(&error))?;
         let changes =
             changes.into_iter().flatten().take_while(|change| change.revision == revision);
         let (changes, mut page) = (changes.peekable(), Page::new(0));
         page.reserve(results_bytes(&record.operations));
-        let mut builder =
-            TxnReplyBuilder { view: self, record, changes, consumed: 0, branch: 0, page, cost: 0 };
-        let results = builder.build_results(&record.operations)?;
-        Ok((results, builder.page))
+        let mut builder = TxnReplyBuilder { view: self, record, changes, consumed: 0, page };
+        let (mut walker, mut results) =
+            (Walker::new(), Vec::with_capacity(record.operations.len()));
+        for operation in &*record.operations {
+            results.push(walker.walk(operation, &mut builder)?.expect("this builder never pauses"));
+        }
+        Ok(self.finish(builder.page, Response::Transaction { revision, results }))
     }
 }
 
-impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
-    fn build_results(
-        &mut self,
-        operations: &[Operation],
-    ) -> Result<Vec<OperationResult>, RevisionError> {
-        operations.iter().map(|operation| self.build_result(operation)).collect()
+impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v, I> {
+    type Operation = Operation;
+    type Result = OperationResult;
+
+    fn branches(operation: &Operation) -> Option<[&[Operation]; 2]> {
+        let Operation::If { then, otherwise, .. } = operation else { return None };
+        Some([then, otherwise])
     }
 
-    fn build_result(&mut self, operation: &Operation) -> Result<OperationResult, RevisionError> {
-        Ok(match operation {
+    fn evaluate(
+        &mut self,
+        operation: &Operation,
+        branch: u32,
+    ) -> Result<Evaluation<OperationResult>, Error> {
+        Ok(Evaluation::Result(match operation {
             Operation::Require(_) => OperationResult::Done,
             Operation::Put { .. } | Operation::Advance { .. } => {
                 self.next_change_if(|_| true);
@@ -163,22 +219,18 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
                 OperationResult::Deleted(deleted)
             }
             Operation::Read(scan) => self.read(scan)?,
-            Operation::If { then, otherwise, .. } => {
-                let held = self.record.branches >> self.branch & 1 == 1;
-                self.branch += 1;
-                let results = if held {
-                    let results = self.build_results(then)?;
-                    self.branch += Tally::of(otherwise).branches;
-                    results
-                } else {
-                    self.branch += Tally::of(then).branches;
-                    self.build_results(otherwise)?
-                };
-                OperationResult::If { held, results }
+            Operation::If { .. } => {
+                return Ok(Evaluation::Branch(self.record.branches >> branch & 1 == 1));
             }
-        })
+        }))
     }
 
+    fn branch_result(&self, held: bool, results: Vec<OperationResult>) -> OperationResult {
+        OperationResult::If { held, results }
+    }
+}
+
+impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
     /// Consumes the transaction's next put or delete if it matches the predicate.
     fn next_change_if(
         &mut self,
@@ -191,29 +243,16 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
 
     /// Evaluates a read operation on the state as it was at that point of the transaction: after
     /// the changes consumed so far, and before the rest.
-    fn read(&mut self, scan: &Scan) -> Result<OperationResult, RevisionError> {
+    fn read(&mut self, scan: &Scan) -> Result<OperationResult, Error> {
         let (view, revision) = (self.view, self.record.revision);
         let at = if self.changes.peek().is_none() {
             ChangePosition::from(revision)
         } else {
             ChangePosition { revision: revision - 1, changes: self.consumed }
         };
-        view.state.readable(at.revision)?;
+        view.state.readable(at.revision).map_err(|error| revision_error(&error))?;
         self.page.limit(scan.limit);
-        let (page, mut items) = (&mut self.page, Vec::new());
-        let scan_end = scan_step(view.state, (scan, at), &mut self.cost, |key, item| {
-            let value_bytes = if scan.keys_only { 0 } else { item.value_bytes as usize };
-            if !page.try_add(RangeReply::item_bytes(key, value_bytes)) {
-                return false;
-            }
-            let item = if scan.keys_only {
-                View::add_item_without_value(&item, page)
-            } else {
-                view.add_item(key, &item, page)
-            };
-            items.push(RangeItem { key: Bytes::copy_from_slice(key), item });
-            true
-        });
-        Ok(OperationResult::Read { items, more: !matches!(scan_end, ScanEnd::Exhausted) })
+        let (items, end) = view.read_items((scan, at), &mut self.page);
+        Ok(OperationResult::Read { items, more: end != RangeEnd::Exhausted })
     }
 }

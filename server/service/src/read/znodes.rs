@@ -1,13 +1,14 @@
 //! Evaluates the reads of ZooKeeper clients, and builds the results of their writes.
 
 use bytes::Bytes;
-use engine::{Pin, ReadError, ValueRequest};
 use protocol::{Error, ErrorCode};
 use state::{ItemRef, State};
 use znode::{Entry, Read, ReadTree, Reader, Tree, Watches, Write, Written};
 
-use super::page::{MissingValues, Page, values_or_error};
-use super::{QUARANTINED, View, results_unavailable};
+use super::errors::results_unavailable;
+use super::page::Page;
+use super::{Step, View, check_quarantine};
+use crate::op_result::OpResult;
 use crate::tree::TreeReply;
 
 /// The size at which a batch takes no further read, which bounds how long the state is locked.
@@ -24,21 +25,6 @@ pub(crate) struct TreeReads<'a> {
     pub(crate) bytes_max: usize,
 }
 
-/// The result of evaluating [`TreeReads`].
-pub(crate) enum TreeStep {
-    Done(TreeReply),
-    Lacks(TreeFetch),
-    /// The result of the first read exceeds the size limit.
-    TooLarge,
-}
-
-/// Results that are waiting for their data from disk.
-#[derive(Debug)]
-pub(crate) struct TreeFetch {
-    reply: TreeReply,
-    missing: MissingValues,
-}
-
 /// The current tree, which records the data that is not in memory.
 struct CurrentTree<'a> {
     view: View<'a>,
@@ -46,11 +32,10 @@ struct CurrentTree<'a> {
 }
 
 impl TreeReads<'_> {
-    /// Evaluates the first reads, without disk I/O.
-    pub(crate) fn evaluate(self, view: View<'_>) -> Result<TreeStep, Error> {
-        if view.state.is_quarantined() {
-            return Err(Error::not_done(ErrorCode::Unavailable, QUARANTINED));
-        }
+    /// Evaluates the first reads in one step. Fails with `TooLarge` if the result of the first read
+    /// exceeds the size limit.
+    pub(crate) fn evaluate(self, view: View<'_>) -> Result<Step<OpResult>, Error> {
+        check_quarantine(view.state)?;
         let paths = self.reads.iter().filter_map(|read| {
             if let Read::Data { path, .. } = read { Some(&path[..]) } else { None }
         });
@@ -62,7 +47,10 @@ impl TreeReads<'_> {
             let limit = if results.is_empty() { self.bytes_max } else { BATCH_BYTES };
             match reader.read(read, limit.min(self.bytes_max)) {
                 Some(result) => results.push(result),
-                None if results.is_empty() => return Ok(TreeStep::TooLarge),
+                None if results.is_empty() => {
+                    let message = format!("the result of a read exceeds {} bytes", self.bytes_max);
+                    return Err(Error::not_done(ErrorCode::TooLarge, message));
+                }
                 None => break,
             }
         }
@@ -70,43 +58,7 @@ impl TreeReads<'_> {
         let reply = TreeReply::Found { revision, results, bytes };
         let mut page = reader.into_tree().page;
         page.reserve(bytes);
-        Ok(match page.into_missing(view.reader) {
-            None => TreeStep::Done(reply),
-            Some(missing) => TreeStep::Lacks(TreeFetch { reply, missing }),
-        })
-    }
-}
-
-impl TreeFetch {
-    /// See [`Fetch::take_requests`](super::Fetch::take_requests).
-    pub(crate) fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
-        self.missing.take_requests()
-    }
-
-    /// See [`Fetch::bytes`](super::Fetch::bytes).
-    pub(crate) fn bytes(&self) -> usize {
-        self.missing.bytes()
-    }
-
-    /// Inserts the fetched data into the results.
-    pub(crate) fn finish(
-        mut self,
-        values: Vec<Result<Bytes, ReadError>>,
-    ) -> Result<TreeReply, Error> {
-        let TreeReply::Found { results, .. } = &mut self.reply else {
-            unreachable!("only reads fetch data")
-        };
-        let mut values = self.missing.item_indexes().zip(values_or_error(values)?).peekable();
-        let mut loads = 0..;
-        for found in results.iter_mut().flatten() {
-            found.for_each_data(&mut |data| {
-                let load = loads.next();
-                if let Some((_, value)) = values.next_if(|(index, _)| Some(*index) == load) {
-                    *data = value;
-                }
-            });
-        }
-        Ok(self.reply)
+        Ok(view.finish(page, OpResult::Tree(reply)))
     }
 }
 
@@ -148,6 +100,6 @@ impl ReadTree for CurrentTree<'_> {
             self.page.record_item(None);
             return Bytes::new();
         };
-        self.view.add_item(key, &item, &mut self.page).value
+        self.view.load(key, &item, false, &mut self.page)
     }
 }

@@ -1,106 +1,97 @@
 //! Evaluates the conditions of a transaction at one revision, in steps. The result is the same as
 //! if the state machine applied the transaction directly after that revision.
 
-use protocol::Property;
-use state::RevisionError;
+use bytes::Bytes;
+use protocol::{KeyRange, RangeReply, Scan};
+use state::{Comparison, RevisionError, Verdict};
 
-use super::range::{RangeRead, Step};
-use crate::kv::{Condition, Content, Item, Operand, Range};
+use crate::kv::{Condition, Operand};
+use crate::read::page::Page;
+use crate::read::range::{RangeEnd, walk_range};
 use crate::read::{STEP_COST_MAX, View};
 
 /// The evaluation of a list of conditions.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Decision {
-    revision: u64,
-    /// The conditions that have not been started.
-    remaining: Vec<Condition>,
-    current: Option<Box<Comparison>>,
-    /// Whether all comparisons so far were true.
-    holds: bool,
-}
-
-/// The evaluation of one condition. Items are discarded once they are compared.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Comparison {
-    condition: Condition,
-    read: RangeRead,
+    /// The number of conditions that are known to hold. The other fields describe the next one.
+    passed: usize,
+    /// The keys that remain to be compared, if an earlier step has compared some.
+    rest: Option<KeyRange>,
+    is_walked: bool,
     has_keys: bool,
+    /// The values that the last step requested from disk, which the next step compares.
+    pub(super) fetched: Vec<Bytes>,
 }
 
 impl Decision {
-    pub(super) fn new(conditions: Vec<Condition>, revision: u64) -> Decision {
-        Decision { revision, remaining: conditions, current: None, holds: true }
-    }
-
-    /// Returns whether all conditions hold.
-    ///
-    /// Requires: [`Decision::advance`] has returned true.
-    pub(super) fn holds(&self) -> bool {
-        self.holds
-    }
-
-    /// Returns the items that have been read and not yet compared.
-    pub(super) fn items_mut(&mut self) -> &mut Vec<Item> {
-        self.current.as_mut().expect("a condition is being evaluated").read.items_mut()
-    }
-
-    /// Continues until the decision is made, values must be fetched, or `step` is exhausted.
-    /// Returns whether the decision is made.
+    /// Returns whether all conditions hold, or `None` if values must be fetched or `page` is
+    /// exhausted.
     pub(super) fn advance(
         &mut self,
+        (conditions, revision): (&[Condition], u64),
         view: &View<'_>,
-        step: &mut Step,
-    ) -> Result<bool, RevisionError> {
-        while let Some(mut comparison) = self.current.take().or_else(|| self.start_next()) {
-            if !comparison.compare_items() {
-                self.holds = false;
-            } else if comparison.read.is_done() {
-                self.holds = comparison.has_keys || holds_without_keys(&comparison.condition);
-            } else {
-                let is_read = step.cost <= STEP_COST_MAX && comparison.read.advance(view, step)?;
-                self.current = Some(comparison);
-                if !is_read || step.page.lacks_values() {
-                    return Ok(false);
+        page: &mut Page,
+    ) -> Result<Option<bool>, RevisionError> {
+        while let Some(condition) = conditions.get(self.passed) {
+            let comparison = condition.comparison();
+            if !self.fetched.drain(..).all(|value| comparison.test_value(&value)) {
+                return Ok(Some(false));
+            }
+            if !self.is_walked && page.cost <= STEP_COST_MAX {
+                view.state.readable(revision)?;
+                let keys = self.rest.take().unwrap_or_else(|| condition.keys.to_range());
+                if !self.compare_keys(comparison, (keys, revision), view, page) {
+                    // The values that were to be fetched no longer matter.
+                    page.truncate(0);
+                    return Ok(Some(false));
                 }
             }
+            if !self.is_walked || page.lacks_values() {
+                return Ok(None);
+            }
+            if !self.has_keys && comparison.test(None, |_| 0) != Verdict::Decided(true) {
+                return Ok(Some(false));
+            }
+            *self = Decision { passed: self.passed + 1, ..Decision::default() };
         }
-        Ok(true)
+        Ok(Some(true))
     }
 
-    fn start_next(&mut self) -> Option<Box<Comparison>> {
-        let condition = self.remaining.pop().filter(|_| self.holds)?;
-        let is_on_values = matches!(condition.operand, Operand::Value(_));
-        let content = if is_on_values { Content::Values } else { Content::Keys };
-        let range = Range { content, is_counted: false, ..Range::new(condition.keys.clone()) };
-        let read = RangeRead::new(range, self.revision.into());
-        Some(Box::new(Comparison { condition, read, has_keys: false }))
-    }
-}
-
-impl Comparison {
-    /// Compares and discards the items read so far. Returns whether the condition holds for all of
-    /// these items.
-    fn compare_items(&mut self) -> bool {
-        let items = self.read.items_mut();
-        self.has_keys |= !items.is_empty();
-        items.drain(..).all(|item| holds_for(&self.condition, &item))
-    }
-}
-
-fn holds_for(Condition { relation, operand, .. }: &Condition, item: &Item) -> bool {
-    match operand {
-        Operand::Value(value) => relation.holds(&item.value, value),
-        Operand::Number(Property::Version, number) => relation.holds(&item.version, number),
-        Operand::Number(Property::CreateRevision, number) => {
-            relation.holds(&item.create_revision, number)
+    /// Compares the first of `keys`, as many as fit in `page`. Returns false if one of them fails
+    /// the comparison.
+    fn compare_keys(
+        &mut self,
+        comparison: Comparison<'_>,
+        (keys, revision): (KeyRange, u64),
+        view: &View<'_>,
+        page: &mut Page,
+    ) -> bool {
+        let (scan, mut cost, mut holds) = (Scan::new(keys), page.cost + 1, true);
+        let is_on_values = matches!(comparison.operand, Operand::Value(_));
+        let end = walk_range(view.state, (&scan, revision.into()), &mut cost, |key, item| {
+            let value_bytes = if is_on_values { item.value_bytes as usize } else { 0 };
+            if !page.try_add(RangeReply::item_bytes(key, value_bytes)) {
+                let (start, end) = (Bytes::copy_from_slice(key), scan.range.end.clone());
+                self.rest = Some(KeyRange { start, end });
+                return false;
+            }
+            self.has_keys = true;
+            let verdict = match comparison.test(Some(item), |end| view.state.lease_id(end)) {
+                Verdict::Decided(verdict) => Some(verdict),
+                Verdict::NeedsValue(_) => view.value(key, &item, |it| comparison.test_value(it)),
+            };
+            if verdict.is_none() {
+                page.record_item(item.value_request(key));
+                self.fetched.push(Bytes::new());
+            }
+            holds = verdict != Some(false);
+            holds
+        });
+        page.cost = cost;
+        self.is_walked = end == RangeEnd::Exhausted;
+        if let RangeEnd::CostLimit(key) = end {
+            self.rest = Some(scan.range.after(&key));
         }
-        Operand::Number(Property::ModRevision, number) => {
-            relation.holds(&item.mod_revision, number)
-        }
-        Operand::Lease(lease) => relation.holds(&item.lease, lease),
+        holds
     }
-}
-
-fn holds_without_keys(condition: &Condition) -> bool {
-    !matches!(condition.operand, Operand::Value(_)) && holds_for(condition, &Item::default())
 }

@@ -1,0 +1,160 @@
+//! Completes the result of a step with the values that were read from disk, without consulting the
+//! state again.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "few kinds of results have values")]
+
+use bytes::Bytes;
+use engine::{Pin, ReadError, ValueRequest};
+use protocol::{Certainty, Error, ErrorCode, Item, OperationResult, RangeItem, Response};
+
+use super::errors::explain;
+use super::kv::KvQuery;
+use super::page::MissingValues;
+use super::{Query, Step};
+use crate::op_result::OpResult;
+use crate::tree::TreeReply;
+
+/// A read that is waiting for values from disk.
+#[derive(Debug)]
+pub struct Fetch {
+    partial: Partial,
+    missing: MissingValues,
+}
+
+/// What holds the items whose values are missing.
+#[derive(Debug)]
+pub(super) enum Partial {
+    /// A result that lacks nothing else.
+    Result(OpResult),
+    /// A query that continues once it has the values.
+    Kv(Box<KvQuery>),
+}
+
+impl Fetch {
+    pub(super) fn new(partial: Partial, missing: MissingValues) -> Box<Fetch> {
+        Box::new(Fetch { partial, missing })
+    }
+
+    /// Takes the pending disk reads, together with a pin that prevents reuse of the values' log
+    /// files. Panics if called twice.
+    pub fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
+        self.missing.requests.take().expect("the values of a read are fetched once")
+    }
+
+    /// Returns the estimated peak memory of the fetch, including the disk blocks around the values.
+    pub fn bytes(&self) -> usize {
+        self.missing.bytes
+    }
+
+    /// See [`Query::result_bytes`].
+    pub(crate) fn result_bytes(&self) -> usize {
+        if let Partial::Kv(query) = &self.partial { query.bytes() } else { 0 }
+    }
+
+    /// Inserts the fetched values, and returns the result or the query that continues the read.
+    pub(crate) fn complete(
+        mut self,
+        values: Vec<Result<Bytes, ReadError>>,
+    ) -> Result<Step<OpResult>, Error> {
+        let values: Vec<Bytes> = values.into_iter().collect::<Result<_, _>>().map_err(|error| {
+            let reason = format!("a stored value cannot be read on this node: {error}");
+            self.explain(Error::not_done(ErrorCode::Corrupt, reason))
+        })?;
+        let item_indexes = self.missing.item_indexes;
+        assert_eq!(values.len(), item_indexes.len(), "each missing value was fetched");
+        let mut values = item_indexes.into_iter().zip(values).peekable();
+        let mut number = 0;
+        self.partial.for_each_value(&mut |value| {
+            if let Some((_, fetched)) = values.next_if(|(index, _)| *index == number) {
+                *value = fetched;
+            }
+            number += 1;
+        });
+        assert!(values.next().is_none(), "the result contains every recorded item");
+        Ok(match self.partial {
+            Partial::Result(result) => Step::Done(result),
+            Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),
+        })
+    }
+
+    /// Returns the client's error for a failed fetch.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        match &self.partial {
+            Partial::Result(OpResult::Response(Response::Transaction { revision, .. })) => {
+                explain(Some(*revision), error)
+            }
+            // The reads have set their watches, so they must not be repeated.
+            Partial::Result(OpResult::Tree(_)) => Error { certainty: Certainty::Done, ..error },
+            Partial::Result(_) => error,
+            Partial::Kv(query) => explain(query.applied_revision(), error),
+        }
+    }
+
+    /// Inserts the fetched values into a reply of the native protocol and returns it, or returns an
+    /// error if a read failed.
+    pub fn finish(self, values: Vec<Result<Bytes, ReadError>>) -> Response {
+        match self.complete(values) {
+            Ok(Step::Done(OpResult::Response(reply))) => reply,
+            Ok(step) => unreachable!("a native read ends with its fetch, not with {step:?}"),
+            Err(error) => Response::Error(error),
+        }
+    }
+
+    /// Returns an error instead of a reply of the native protocol.
+    pub fn fail(self, error: Error) -> Response {
+        Response::Error(self.explain(error))
+    }
+}
+
+impl Partial {
+    /// Visits the values of the items, in the order in which the step recorded them.
+    fn for_each_value(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        match self {
+            Partial::Result(OpResult::Response(reply)) => {
+                for_each_item(reply, &mut |item| visit(&mut item.value));
+            }
+            Partial::Result(OpResult::Tree(TreeReply::Found { results, .. })) => {
+                results
+                    .iter_mut()
+                    .flatten()
+                    .for_each(|it| it.for_each_data(&mut |data| visit(data)));
+            }
+            Partial::Result(_) => unreachable!("only these results have values"),
+            Partial::Kv(query) => query.for_each_new_value(visit),
+        }
+    }
+}
+
+/// Visits the key versions (`Item`s) in `reply`, in the order in which the query recorded them.
+fn for_each_item(reply: &mut Response, visit: &mut dyn FnMut(&mut Item)) {
+    match reply {
+        Response::Get { item, .. } => item.iter_mut().for_each(visit),
+        Response::Range { items, .. } => items.iter_mut().for_each(|it| visit(&mut it.item)),
+        Response::History { changes, .. } => {
+            changes.iter_mut().filter_map(|change| change.item.as_mut()).for_each(visit);
+        }
+        Response::Events { events, .. } => {
+            let items = events.iter_mut().flat_map(|it| [&mut it.item, &mut it.previous]);
+            items.flatten().for_each(visit);
+        }
+        Response::Transaction { results, .. } => for_each_read(results, visit),
+        _ => unreachable!("only these replies have items"),
+    }
+}
+
+fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnMut(&mut Item)) {
+    for result in results {
+        match result {
+            OperationResult::If { results, .. } => for_each_read(results, visit),
+            OperationResult::Read { items, .. } => {
+                for RangeItem { item, .. } in items {
+                    visit(item);
+                }
+            }
+            OperationResult::Done
+            | OperationResult::Deleted(_)
+            | OperationResult::Added(_)
+            | OperationResult::Created(_) => {}
+        }
+    }
+}
