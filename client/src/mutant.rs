@@ -6,14 +6,29 @@
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
 
-/// One deliberate bug.
-#[cfg_attr(
-    not(feature = "mutants"),
-    expect(unreachable_pub, reason = "the type is only exported with the feature")
-)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
-pub enum Mutant {
+/// Defines [`Mutant`] and the list of its variants.
+macro_rules! mutants {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
+        /// One deliberate bug.
+        #[cfg_attr(
+            not(feature = "mutants"),
+            expect(unreachable_pub, reason = "the type is only exported with the feature")
+        )]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+        #[non_exhaustive]
+        pub enum Mutant {
+            $($(#[$doc])+ $name,)+
+        }
+
+        #[cfg(feature = "mutants")]
+        impl Mutant {
+            /// Every deliberate bug that this crate can enable.
+            pub const ALL: [Mutant; [$(Mutant::$name),+].len()] = [$(Mutant::$name),+];
+        }
+    };
+}
+
+mutants! {
     /// Retries a write that has no session, although the first attempt may have been applied. See
     /// P45 in `docs/internals/pitfalls.md`.
     RepeatedWithoutSession,
@@ -28,14 +43,6 @@ pub enum Mutant {
 
 #[cfg(feature = "mutants")]
 impl Mutant {
-    /// Every deliberate bug that this crate can enable.
-    pub const ALL: [Mutant; 4] = [
-        Mutant::RepeatedWithoutSession,
-        Mutant::RepeatedUnderNewSequence,
-        Mutant::ControlBehindData,
-        Mutant::LateCallsSent,
-    ];
-
     /// Enables this bug for the rest of the process's lifetime.
     ///
     /// Panics if a mutant has already been chosen.

@@ -7,14 +7,29 @@
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
 
-/// One deliberate bug.
-#[cfg_attr(
-    not(feature = "mutants"),
-    expect(unreachable_pub, reason = "exported only with the `mutants` feature")
-)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
-pub enum Mutant {
+/// Defines [`Mutant`] and the list of its variants.
+macro_rules! mutants {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
+        /// One deliberate bug.
+        #[cfg_attr(
+            not(feature = "mutants"),
+            expect(unreachable_pub, reason = "exported only with the `mutants` feature")
+        )]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+        #[non_exhaustive]
+        pub enum Mutant {
+            $($(#[$doc])+ $name,)+
+        }
+
+        #[cfg(feature = "mutants")]
+        impl Mutant {
+            /// Every deliberate bug that this crate can enable.
+            pub const ALL: [Mutant; [$(Mutant::$name),+].len()] = [$(Mutant::$name),+];
+        }
+    };
+}
+
+mutants! {
     /// When a log write is acknowledged, the next write is acknowledged too, although it is still
     /// in flight (pitfall P1).
     AckInFlight,
@@ -138,61 +153,6 @@ pub enum Mutant {
 
 #[cfg(feature = "mutants")]
 impl Mutant {
-    /// Every deliberate bug (mutant) that a test can enable.
-    pub const ALL: [Mutant; 51] = [
-        Mutant::AckInFlight,
-        Mutant::AckOutOfOrder,
-        Mutant::PromiseInFlight,
-        Mutant::NoNote,
-        Mutant::WriteErrorIgnored,
-        Mutant::SyncErrorIgnored,
-        Mutant::HardStateLost,
-        Mutant::RollInFlight,
-        Mutant::HeaderPaddingCounts,
-        Mutant::SlotDirNotSynced,
-        Mutant::CheckpointDirNotSynced,
-        Mutant::CheckpointNotSynced,
-        Mutant::CheckpointNotVerified,
-        Mutant::CheckpointAheadOfDurable,
-        Mutant::MetaDirNotSynced,
-        Mutant::OpenWithoutSync,
-        Mutant::BadFrameIsEnd,
-        Mutant::CheckpointProvesNothing,
-        Mutant::OtherSlotProvesNothing,
-        Mutant::EarlierLifeAccepted,
-        Mutant::PayloadNotVerified,
-        Mutant::SlotFreedEarly,
-        Mutant::HeldSlotFreed,
-        Mutant::OlderCheckpointForgotten,
-        Mutant::PinIgnored,
-        Mutant::DamageRemoved,
-        Mutant::ValueNotVerified,
-        Mutant::CacheAcrossLives,
-        Mutant::ValuesLeftToCheckpoints,
-        Mutant::ValuesAnnouncedInFlight,
-        Mutant::DroppedBeforeItsFile,
-        Mutant::DroppedInFlight,
-        Mutant::CleanerBehindSnapshot,
-        Mutant::ScrubTakesBadFrameForEnd,
-        Mutant::ScrubStopsAtDamage,
-        Mutant::ScrubAcrossLives,
-        Mutant::ScrubGivesPieceUp,
-        Mutant::ScrubUnpaced,
-        Mutant::ReserveTaken,
-        Mutant::PaceIgnored,
-        Mutant::SlotsBeforeSpare,
-        Mutant::LimitIgnored,
-        Mutant::HoleSkipped,
-        Mutant::HoleUnproven,
-        Mutant::HoleProvenElsewhere,
-        Mutant::ReplacementOverlooked,
-        Mutant::FaultyOpened,
-        Mutant::RepairForgotten,
-        Mutant::ReadOnceIsCut,
-        Mutant::TailKept,
-        Mutant::LockEndsWithProcess,
-    ];
-
     /// Enables this mutant for the whole process.
     ///
     /// Requires: no mutant check has run yet, and no other mutant has been chosen.

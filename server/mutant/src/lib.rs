@@ -8,10 +8,25 @@
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
 
-/// A deliberate bug. A code such as P44 names a pitfall in `docs/internals/pitfalls.md`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
-pub enum Mutant {
+/// Defines [`Mutant`] and the list of its variants.
+macro_rules! mutants {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
+        /// A deliberate bug. A code such as P44 names a pitfall in `docs/internals/pitfalls.md`.
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+        #[non_exhaustive]
+        pub enum Mutant {
+            $($(#[$doc])+ $name,)+
+        }
+
+        #[cfg(feature = "mutants")]
+        impl Mutant {
+            /// Every deliberate bug that this crate can enable.
+            pub const ALL: [Mutant; [$(Mutant::$name),+].len()] = [$(Mutant::$name),+];
+        }
+    };
+}
+
+mutants! {
     /// Sessions do not cache responses, so a retried command is executed twice (P44).
     AnswerForgotten,
     /// Snapshots omit the cached responses of sessions (P44).
@@ -141,67 +156,6 @@ pub enum Mutant {
 
 #[cfg(feature = "mutants")]
 impl Mutant {
-    /// All mutants.
-    pub const ALL: [Mutant; 57] = [
-        Mutant::AnswerForgotten,
-        Mutant::SnapshotWithoutAnswers,
-        Mutant::SnapshotWithoutLocks,
-        Mutant::IndexApart,
-        Mutant::RevisionReused,
-        Mutant::RequirementIgnored,
-        Mutant::RightsIgnored,
-        Mutant::RegisterFalls,
-        Mutant::LocalPlaceInState,
-        Mutant::ExpiryIgnoresGeneration,
-        Mutant::TokenRepeats,
-        Mutant::TriedLockGranted,
-        Mutant::SharedBesideExclusive,
-        Mutant::SetGrantedInPart,
-        Mutant::ClosedLockGranted,
-        Mutant::WaiterOutlivesSession,
-        Mutant::FormerPlaceKept,
-        Mutant::ReadPostdated,
-        Mutant::ReadBeforeApplied,
-        Mutant::AloneForEver,
-        Mutant::ReplacedToldDone,
-        Mutant::LostToldNotDone,
-        Mutant::LostNotTold,
-        Mutant::StopToldNotDone,
-        Mutant::GrantNotTold,
-        Mutant::QueueNotTold,
-        Mutant::PassedNotTold,
-        Mutant::KeptAliveWhileExpiring,
-        Mutant::DeadlinesForgotten,
-        Mutant::KeepAliveNotCounted,
-        Mutant::ReadNotRefused,
-        Mutant::WipedAccepted,
-        Mutant::AdmissionForgotten,
-        Mutant::DoubtfulPromoted,
-        Mutant::ReplacedWithoutDelay,
-        Mutant::RemovedAddedAgain,
-        Mutant::RemovedNotTold,
-        Mutant::NamesakeKept,
-        Mutant::AskedWhileOwed,
-        Mutant::LevelOfAny,
-        Mutant::PastTooNew,
-        Mutant::SequenceNotCompared,
-        Mutant::WrongStateKept,
-        Mutant::WaiterArmedLate,
-        Mutant::RestOfRevisionSkipped,
-        Mutant::DeleteSeenInPart,
-        Mutant::RelayedToldNotDone,
-        Mutant::KeptAliveByFollower,
-        Mutant::UptimeAddedToTime,
-        Mutant::CredentialNotChecked,
-        Mutant::DenialNotConfirmed,
-        Mutant::ProgressOvertakesEvents,
-        Mutant::LeaseRenewalNotCounted,
-        Mutant::LeaseRenewalNotLogged,
-        Mutant::AclNotChecked,
-        Mutant::TicketNotChecked,
-        Mutant::ReplyOvertakesEvent,
-    ];
-
     /// Enables this mutant for the whole process.
     ///
     /// Requires: the process has not yet checked for a mutant or chosen a different one.
