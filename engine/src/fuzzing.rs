@@ -25,10 +25,10 @@ mod world;
 pub use checkpoint::checkpoint_decode;
 pub use fuse::{Fuse, FusedDisk, PowerCut};
 pub use images::{Choice, Counters, ImageFailure, crash_images, replay};
-pub use oracle::{Content, Oracle, payload};
+pub use oracle::{Content, MARKED_KIND, Oracle, payload};
 pub use script::{run_script, run_script_cleaned, run_script_scrubbed};
 pub use store::store_ops;
-pub use world::{IDENTITY, MARKED_KIND, World, body_of, small_options};
+pub use world::{IDENTITY, World, body_of, small_options};
 
 #[doc(hidden)]
 pub use crate::compat::simulated::{Difference, Tally};

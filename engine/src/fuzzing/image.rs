@@ -10,7 +10,8 @@ use crate::options::OnDamage;
 use crate::segment::frame::LogTag;
 use crate::types::{CheckpointInfo, Position};
 
-use super::world::{IDENTITY, MARKED_KIND, World, small_options};
+use super::oracle::MARKED_KIND;
+use super::world::{IDENTITY, World, small_options};
 
 const SLOTS: usize = 3;
 const SLOT_BYTES: usize = 1 << 20;

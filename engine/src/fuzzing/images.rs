@@ -134,7 +134,10 @@ pub fn crash_images(
 ) -> Result<(), ImageFailure> {
     let (points, slot_stats) = points_of(scenario)?;
     counters.scenarios += 1;
-    slot_stats.add_to(counters);
+    counters.scenarios_cleaned += u64::from(slot_stats.slots_cleaned > 0);
+    counters.slots_cleaned += slot_stats.slots_cleaned;
+    counters.cleaned_reused += slot_stats.cleaned_reused;
+    counters.values_reused += slot_stats.values_reused;
     let mut explorer = Explorer::new(scenario);
     let end = counters.images.saturating_add(images_max);
     let begin = usize::try_from(scenario % 1_009).expect("the value is small") * 13 % points.len();

@@ -7,7 +7,9 @@ use bytes::Bytes;
 
 use crate::types::{Append, CheckpointInfo, Entry, HardState, Position};
 
-use super::world::MARKED_KIND;
+/// The entry kind given to every third test entry. Recovery returns entries of this kind in
+/// [`Recovered::marked`](crate::Recovered::marked).
+pub const MARKED_KIND: u8 = 2;
 
 /// One atomic part of an appended write.
 #[derive(Clone, Debug)]

@@ -3,8 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::images::Counters;
-use super::world::IDENTITY;
 use crate::disk::simulated::SimDisk;
 use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
 use crate::segment::header::{FirstBlock, SegmentHeader};
@@ -23,9 +21,9 @@ pub(super) struct SlotStats {
     uses: BTreeMap<u32, SlotUse>,
     /// The log files from which the garbage collector has moved all live values.
     emptied: BTreeSet<u32>,
-    slots_cleaned: u64,
-    cleaned_reused: u64,
-    values_reused: u64,
+    pub(super) slots_cleaned: u64,
+    pub(super) cleaned_reused: u64,
+    pub(super) values_reused: u64,
 }
 
 impl SlotStats {
@@ -40,12 +38,12 @@ impl SlotStats {
     /// Reads the header of every log file to detect reuse. `live` lists the files that hold live
     /// values. A file that the garbage collector emptied can appear in `live` again, if a crash
     /// undid the moves.
-    pub(super) fn take(&mut self, disk: &SimDisk, slot_bytes: u64, live: &BTreeSet<u32>) {
+    pub(super) fn take(&mut self, disk: &SimDisk, log_id: u128, slot_bytes: u64, live: &BTreeSet<u32>) {
         self.emptied.retain(|slot| !live.contains(slot));
         for slot in 0.. {
             let Some(file) = disk.read_file(&slot_path(slot)) else { return };
             let block = &file[..SEGMENT_HEADER_BYTES];
-            let head = SegmentHeader::classify(block, IDENTITY.log_id, slot, slot_bytes);
+            let head = SegmentHeader::classify(block, log_id, slot, slot_bytes);
             let FirstBlock::Segment(SegmentHeader { kind, salt, .. }) = head else { continue };
             let present = SlotUse { kind, salt };
             if let Some(before) =
@@ -55,13 +53,5 @@ impl SlotStats {
                 self.cleaned_reused += u64::from(self.emptied.remove(&slot));
             }
         }
-    }
-
-    /// Adds these counts to `counters`.
-    pub(super) fn add_to(&self, counters: &mut Counters) {
-        counters.scenarios_cleaned += u64::from(self.slots_cleaned > 0);
-        counters.slots_cleaned += self.slots_cleaned;
-        counters.cleaned_reused += self.cleaned_reused;
-        counters.values_reused += self.values_reused;
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::fuse::{Fuse, FusedDisk, PowerCut};
 use super::model::{ModelState, Value};
-use super::oracle::{Content, Oracle, payload};
+use super::oracle::{Content, MARKED_KIND, Oracle, payload};
 use super::points::{Expected, Recorder};
 use super::slot_stats::SlotStats;
 use crate::disk::simulated::{SimDisk, SimFaults};
@@ -44,10 +44,6 @@ pub fn small_options() -> Options {
         ..Options::default()
     }
 }
-
-/// The entry kind given to every third test entry. Recovery returns entries of this kind in
-/// [`Recovered::marked`].
-pub const MARKED_KIND: u8 = 2;
 
 fn kind_of(index: u64, term: u64) -> u8 {
     if (index + term).is_multiple_of(3) { MARKED_KIND } else { 1 }
@@ -324,7 +320,8 @@ impl World {
     /// for simulated power losses.
     pub(super) fn count_slots(&mut self) {
         if self.recorder.is_some() {
-            self.slot_stats.take(&self.disk, self.options.slot_bytes, &self.model.slots());
+            let live = self.model.slots();
+            self.slot_stats.take(&self.disk, IDENTITY.log_id, self.options.slot_bytes, &live);
         }
     }
 
