@@ -38,7 +38,13 @@ impl SlotStats {
     /// Reads the header of every log file to detect reuse. `live` lists the files that hold live
     /// values. A file that the garbage collector emptied can appear in `live` again, if a crash
     /// undid the moves.
-    pub(super) fn take(&mut self, disk: &SimDisk, log_id: u128, slot_bytes: u64, live: &BTreeSet<u32>) {
+    pub(super) fn take(
+        &mut self,
+        disk: &SimDisk,
+        log_id: u128,
+        slot_bytes: u64,
+        live: &BTreeSet<u32>,
+    ) {
         self.emptied.retain(|slot| !live.contains(slot));
         for slot in 0.. {
             let Some(file) = disk.read_file(&slot_path(slot)) else { return };

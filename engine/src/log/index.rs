@@ -314,9 +314,9 @@ mod tests {
         assert_eq!((index.unrepaired(2), index.unrepaired(3), index.unrepaired(4)), (5, 3, 2));
         assert_eq!(index.repair(at(4, 2), extent(5)), Ok(true));
         assert_eq!(index.runs(), [(1, 1), (2, 3), (4, 7), (5, 8)]);
-        assert_eq!(index.fate_of_hole(1), HoleFate::Faulty);
+        assert_eq!(index.hole_repair_state(1), HoleFate::Faulty);
         assert_eq!(index.repair(at(7, 4), extent(5)), Ok(true));
-        assert_eq!(index.fate_of_hole(1), HoleFate::Repaired);
+        assert_eq!(index.hole_repair_state(1), HoleFate::Repaired);
         assert_eq!(faulty(&index), []);
     }
 
@@ -338,15 +338,15 @@ mod tests {
         assert_eq!(read(&index, 3), (3, 4, 1, Stored::Entries));
         assert_eq!(read(&index, 5), (5, 5, 1, Stored::Damaged));
         assert_eq!(read(&index, 6), (6, 6, 1, Stored::Entries));
-        assert_eq!((index.unrepaired(1), index.fate_of_hole(1)), (1, HoleFate::Faulty));
+        assert_eq!((index.unrepaired(1), index.hole_repair_state(1)), (1, HoleFate::Faulty));
         let mut cut = index.clone();
         assert_eq!(index.repair(at(4, 2), extent(2)), Ok(false), "entry 4 is not faulty");
         assert_eq!(index.repair(at(5, 2), extent(2)), Ok(true));
         assert_eq!(read(&index, 5), (5, 5, 2, Stored::Repairs));
-        assert_eq!(index.fate_of_hole(1), HoleFate::Repaired);
+        assert_eq!(index.hole_repair_state(1), HoleFate::Repaired);
         cut.entry(at(5, 3)).unwrap();
         cut.end_frame(extent(2));
-        assert_eq!((faulty(&cut), cut.fate_of_hole(1)), (vec![], HoleFate::Unneeded));
+        assert_eq!((faulty(&cut), cut.hole_repair_state(1)), (vec![], HoleFate::Unneeded));
         assert_eq!(read(&cut, 4), (4, 4, 1, Stored::Entries));
     }
 
@@ -376,11 +376,11 @@ mod tests {
         assert_eq!(index.unrepaired(0), 2);
         index.entry(at(3, 10)).unwrap();
         index.end_frame(extent(5));
-        assert_eq!((faulty(&index), index.fate_of_hole(1)), (vec![], HoleFate::Unneeded));
+        assert_eq!((faulty(&index), index.hole_repair_state(1)), (vec![], HoleFate::Unneeded));
         purged.purge_upto(at(5, 2));
         assert_eq!(faulty(&purged), [(7, 7, at(6, 2), at(7, 4))]);
         purged.purge_upto(at(7, 4));
-        assert_eq!((faulty(&purged), purged.fate_of_hole(1)), (vec![], HoleFate::Unneeded));
+        assert_eq!((faulty(&purged), purged.hole_repair_state(1)), (vec![], HoleFate::Unneeded));
         assert_eq!(purged.unrepaired(0), 0);
     }
 

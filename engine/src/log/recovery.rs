@@ -613,7 +613,7 @@ impl<'a> Recovery<'a> {
         }
         self.resolve_start(&mut log, newest)?;
         for (hole, fate) in &mut log.holes {
-            *fate = log.index.fate_of_hole(hole.last_seq);
+            *fate = log.index.hole_repair_state(hole.last_seq);
         }
         log.salt = newest.filter(|_| log.can_resume()).map(|header| header.salt);
         log.marked = self.live_marked(&log);

@@ -93,7 +93,7 @@ pub(crate) struct Read {
 
 /// A stored value that log entries compare against, as in a compare-and-set.
 #[derive(Debug)]
-struct Compared {
+struct ComparedValue {
     wanted: ValueRequest,
     /// The result of the disk read; `None` while the read is in flight. An error is reported only
     /// when an entry that needs the value is applied, which may never happen.
@@ -117,7 +117,7 @@ pub(crate) struct Values {
     /// peer.
     reads: BTreeMap<u64, (Purpose, Vec<ValueRequest>)>,
     next: u64,
-    compared: BTreeMap<Location, Compared>,
+    compared: BTreeMap<Location, ComparedValue>,
     /// An upper bound on the bytes held in `compared`.
     compared_bytes: u64,
     superseded: SupersededValues,
@@ -262,7 +262,7 @@ impl Values {
             return compared.value.clone();
         }
         self.compared_bytes += u64::from(wanted.value_bytes);
-        let compared = Compared { wanted: wanted.clone(), value: None, index };
+        let compared = ComparedValue { wanted: wanted.clone(), value: None, index };
         self.compared.insert(location, compared);
         self.read(engine, Purpose::Compare(location), vec![wanted]);
         None
@@ -272,7 +272,7 @@ impl Values {
     /// location has since been reused for another value, the result is dropped. A separate read is
     /// in flight for that other value.
     pub(crate) fn compare_arrived(&mut self, location: Location, value: Result<Bytes, ReadError>) {
-        let is_it = |compared: &Compared| {
+        let is_it = |compared: &ComparedValue| {
             compared.value.is_none()
                 && value.as_ref().map_or(true, |value| is_wanted(&compared.wanted, value))
         };
@@ -288,7 +288,7 @@ impl Values {
     pub(crate) fn applied(&mut self, index: u64) {
         if !self.compared.is_empty() {
             self.compared.retain(|_, compared| compared.index > index || compared.value.is_none());
-            let bytes = |compared: &Compared| u64::from(compared.wanted.value_bytes);
+            let bytes = |compared: &ComparedValue| u64::from(compared.wanted.value_bytes);
             self.compared_bytes = self.compared.values().map(bytes).sum();
         }
     }

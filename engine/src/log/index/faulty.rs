@@ -182,7 +182,7 @@ impl LogIndex {
 
     /// Returns the repair state of a hole (a run of corrupt frames): it still needs repair, is
     /// repaired, or lost no needed entry. `seq` is the hole's last frame.
-    pub(crate) fn fate_of_hole(&self, seq: u64) -> HoleFate {
+    pub(crate) fn hole_repair_state(&self, seq: u64) -> HoleFate {
         let frame = self.frame_numbered(seq).filter(|frame| frame.stored == Stored::Damaged);
         let Some(frame) = frame else { return HoleFate::Unneeded };
         let is_elsewhere =

@@ -75,7 +75,7 @@ enum Step {
 
 /// A node that asks this leader to join.
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct PendingJoin {
     /// The commit index at the node's previous request. A healthy voter has reached it by the next
     /// request.
     commit: LogIndex,
@@ -103,7 +103,7 @@ pub(crate) struct AutomaticChanges {
     last_seen: BTreeMap<NodeId, Micros>,
     /// When this leader last proposed a step for each member.
     stepped: BTreeMap<NodeId, Micros>,
-    waiting: BTreeMap<NodeId, Waiting>,
+    waiting: BTreeMap<NodeId, PendingJoin>,
     /// Memberships up to this index predate this process, so their replacements have no known time.
     history_upto: LogIndex,
     /// The encoded member table of the newest committed membership.
@@ -192,7 +192,7 @@ impl AutomaticChanges {
                 Ok(_) => {
                     self.proposed(step, request, now);
                     let obstacle = Obstacle::Change;
-                    self.waiting.insert(node, Waiting { commit, asked: now, obstacle });
+                    self.waiting.insert(node, PendingJoin { commit, asked: now, obstacle });
                 }
                 Err(error) => tracing::debug!(%node, %error, "cannot admit the node yet"),
             },
@@ -200,7 +200,7 @@ impl AutomaticChanges {
                 if previous.map(|previous| previous.obstacle) != Some(obstacle) {
                     tracing::warn!(%node, address, "an empty node is waiting to join: {obstacle}");
                 }
-                self.waiting.insert(node, Waiting { commit, asked: now, obstacle });
+                self.waiting.insert(node, PendingJoin { commit, asked: now, obstacle });
             }
         }
     }
