@@ -471,7 +471,8 @@ mod tests {
             );
             assert_eq!(forwarder.has_pending(), is_pending);
         }
-        assert!(matches!(node.out.answers[..], [(1, Answer::Alive { ttl_ms: 9 })]));
+        let answers = Vec::from_iter(&node.out.answers);
+        assert!(matches!(answers[..], [(1, Answer::Alive { ttl_ms: 9 })]));
     }
 
     /// Regression: a forwarded request failed after a fixed time, although the disks were only slow.

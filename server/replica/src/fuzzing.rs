@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use protocol::{IfNotLeader, LeaderHint};
-use raft::{Lane, Link, LogIndex, NodeId};
+use engine::disk::simulated::{SimDisk, SimFaults};
+use protocol::IfNotLeader;
+use raft::{Link, NodeId};
 use state::{Command, Origin, encode_command};
 
 use crate::bootstrap::{DialScope, HelloOutcome, LocalNode, MembershipGate};
-use crate::membership::MemberTable;
 use crate::peer_message::{
     BODY_BYTES_MAX, HELLO_BYTES_MAX, PeerMessage, decode, encode, encode_frame,
 };
-use crate::simulated::{Node, charter, member};
-use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, SpaceNeed};
+use crate::simulated::{Node, Recorder, Settings, charter, member};
+use crate::{ClientId, Input, Proposal, ReplyTo, SpaceNeed};
 
 /// Fuzz inputs are truncated to this length, because longer ones reach no additional code.
 const BYTES_MAX: usize = 8_192;
@@ -97,43 +97,21 @@ fn send_hello(mut records: &[u8]) {
     }
 }
 
-/// An outbox that records the peers whose links the node closes.
-#[derive(Default)]
-struct ClosedLinks {
-    closed: Vec<NodeId>,
-}
-
-impl Outbox for ClosedLinks {
-    fn send(&mut self, _: NodeId, _: Link, _: Lane, message: PeerMessage) {
-        let mut wire = BytesMut::from(&encode(&message).concat()[..]);
-        assert_eq!(decode(&mut wire, BODY_BYTES_MAX), Ok(Some(message)));
-    }
-
-    fn close(&mut self, peer: NodeId, _: Link) {
-        self.closed.push(peer);
-    }
-
-    fn answer(&mut self, _: ReplyTo, _: Answer) {}
-
-    fn leader(&mut self, _: Option<LeaderHint>) {}
-
-    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
-
-    fn flush(&mut self) {}
-}
-
 /// A cluster member that receives arbitrary peer messages.
 struct Linked {
-    node: Node<ClosedLinks>,
+    node: Node<Recorder>,
     links: BTreeMap<NodeId, Link>,
     last_link: u64,
-    inputs: Vec<Input>,
+    last_request: u64,
+    now_us: u64,
 }
 
 impl Linked {
     fn new() -> Linked {
-        let (node, links) = (Node::start(3, ClosedLinks::default()), BTreeMap::new());
-        let mut linked = Linked { node, links, last_link: 0, inputs: Vec::new() };
+        let disk = SimDisk::new(1, SimFaults::none());
+        let node = Node::start(1, 3, disk, &Settings::default(), Recorder::default());
+        let mut linked =
+            Linked { node, links: BTreeMap::new(), last_link: 0, last_request: 0, now_us: 0 };
         linked.connect(NodeId(2));
         linked.connect(NodeId(3));
         linked
@@ -143,10 +121,10 @@ impl Linked {
         self.last_link += 1;
         let link = Link(self.last_link);
         if let Some(lost) = self.links.insert(peer, link) {
-            self.inputs.push(Input::PeerLost { peer, link: lost });
+            self.node.inputs.push(Input::PeerLost { peer, link: lost });
         }
         let (incarnation, advertise) = (member(peer.0).incarnation, format!("node-{peer}:7400"));
-        self.inputs.push(Input::PeerUp { peer, incarnation, known: None, link, advertise });
+        self.node.inputs.push(Input::PeerUp { peer, incarnation, known: None, link, advertise });
     }
 
     /// Feeds the node the records of a fuzz input. Each record is a peer message, a proposal, a
@@ -161,17 +139,29 @@ impl Linked {
             match kind & 63 {
                 0 => turn_us = 10_000 * u64::from(body.first().copied().unwrap_or(1)),
                 4 => self.propose(),
-                5 => self.inputs.push(Input::Read(reply_to())),
+                5 => {
+                    let reply_to = self.reply_to();
+                    self.node.inputs.push(Input::Read(reply_to));
+                }
                 6 => self.connect(from),
                 kind_of_message => {
                     let body = if kind & 128 == 0 { body.to_vec() } else { self.in_term(body) };
                     let link = self.links[&from];
                     let message = message_of(kind_of_message, &body);
-                    self.inputs.extend(message.map(|message| Input::Peer { from, link, message }));
+                    self.node.inputs.extend(message.map(|message| Input::Peer {
+                        from,
+                        link,
+                        message,
+                    }));
                 }
             }
-            if self.node.turn(turn_us, &mut self.inputs).is_err() {
+            self.now_us += turn_us;
+            if self.node.turn(self.now_us).is_err() {
                 return;
+            }
+            for (_, message) in self.node.replica.outbox().messages.drain(..) {
+                let mut wire = BytesMut::from(&encode(&message).concat()[..]);
+                assert_eq!(decode(&mut wire, BODY_BYTES_MAX), Ok(Some(message)));
             }
             for peer in std::mem::take(&mut self.node.replica.outbox().closed) {
                 self.connect(peer);
@@ -191,7 +181,7 @@ impl Linked {
         let (key, value) = (Bytes::from_static(b"key"), Bytes::from(vec![7; 100]));
         let mut command = BytesMut::new();
         encode_command(Origin::NONE, &Command::Put { key, value }, &mut command);
-        let (reply_to, command) = (reply_to(), command.freeze());
+        let (reply_to, command) = (self.reply_to(), command.freeze());
         let proposal = Proposal {
             reply_to,
             if_not_leader: IfNotLeader::Relay,
@@ -200,12 +190,13 @@ impl Linked {
             wait: None,
             level: 0,
         };
-        self.inputs.push(Input::Propose(proposal));
+        self.node.inputs.push(Input::Propose(proposal));
     }
-}
 
-fn reply_to() -> ReplyTo {
-    ReplyTo::new(ClientId(1), 1)
+    fn reply_to(&mut self) -> ReplyTo {
+        self.last_request += 1;
+        ReplyTo::new(ClientId(1), self.last_request)
+    }
 }
 
 #[cfg(test)]

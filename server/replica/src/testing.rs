@@ -1,38 +1,26 @@
 //! Fixtures for the unit tests of the components.
 
-use std::path::Path;
-
 use bytes::{Bytes, BytesMut};
 use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
-use engine::{Engine, Identity, Location, Options};
+use engine::{Engine, Location};
 use parking_lot::RwLock;
-use protocol::{Certainty, ErrorCode, LeaderHint};
-use raft::{Lane, Link, LogId, LogIndex, Message, Micros, NodeId, Raft, Ready, Stored, Term};
+use protocol::{Certainty, ErrorCode};
+use raft::{Link, LogId, LogIndex, Message, Micros, NodeId, Raft, Ready, Stored, Term};
 use state::{
     Command, CommandRef, EntryBuilder, LoadedValues, Origin, SUPPORTED_LEVEL, State,
     encode_command, encode_command_ref,
 };
 
 use crate::context::Context;
-use crate::input::{Answer, ClientId, Outbox, ReplyTo};
-use crate::membership::MemberTable;
-use crate::peer_message::PeerMessage;
+use crate::input::{Answer, ClientId, ReplyTo};
 use crate::peers::Peers;
 use crate::shutdown::Stop;
-use crate::simulated::{charter, member};
+use crate::simulated::{Recorder, Settings, charter, member};
 
 /// The link to every peer of a fixture.
 pub(crate) const LINK: Link = Link(1);
 /// The key that [`put_command`] writes.
 pub(crate) const KEY: &[u8] = b"key";
-
-/// An outbox that records its output.
-#[derive(Default)]
-pub(crate) struct Recorder {
-    pub(crate) messages: Vec<(NodeId, PeerMessage)>,
-    /// The replies, with their request IDs.
-    pub(crate) answers: Vec<(u64, Answer)>,
-}
 
 impl Recorder {
     /// Removes the replies, which must all be errors, and returns them with their request IDs.
@@ -41,21 +29,8 @@ impl Recorder {
             let Answer::Error(error) = answer else { panic!("{answer:?}") };
             (request, error.code, error.certainty)
         };
-        self.answers.drain(..).map(error).collect()
+        std::mem::take(&mut self.answers).into_iter().map(error).collect()
     }
-}
-
-impl Outbox for Recorder {
-    fn send(&mut self, to: NodeId, _: Link, _: Lane, message: PeerMessage) {
-        self.messages.push((to, message));
-    }
-    fn close(&mut self, _: NodeId, _: Link) {}
-    fn answer(&mut self, to: ReplyTo, answer: Answer) {
-        self.answers.push((to.request, answer));
-    }
-    fn leader(&mut self, _: Option<LeaderHint>) {}
-    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
-    fn flush(&mut self) {}
 }
 
 /// Owns everything that a [`Context`] borrows. The Raft core's writes never reach the engine.
@@ -101,10 +76,7 @@ impl Fixture {
         let stored = Stored::bootstrap(charter(voters).founding.membership());
         let raft = Raft::recover(raft::Config::new(NodeId(1)), stored, 1).unwrap();
         let disk = SimDisk::new(1, SimFaults::none());
-        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
-        let options = Options { slot_bytes: 1 << 20, ..Options::default() };
-        let engine =
-            engine::open(disk.handle(), Path::new("simulated"), options, identity).unwrap().engine;
+        let engine = Settings::default().open(1, &disk).0.engine;
         let (state, peers) = (RwLock::new(State::new()), Peers::default());
         Fixture { raft, engine, state, out: Recorder::default(), peers, now: Micros(0) }
     }

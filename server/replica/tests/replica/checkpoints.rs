@@ -143,7 +143,7 @@ fn node_is_not_ready_during_its_last_checkpoint() {
     fill(&mut cluster, leader, 200);
     let mut failed_checks = |inputs: Vec<Input>| {
         let (to, mut report) = oneshot::channel();
-        cluster.push_all(leader, inputs);
+        cluster.inputs(leader).extend(inputs);
         cluster.push(leader, Input::Report(to));
         let checks = cluster.run_until(|_| report.try_recv().ok()).checks;
         checks.into_iter().filter_map(|check| check.problem).collect::<Vec<_>>()

@@ -1,163 +1,76 @@
-//! A test cluster of three replicas on simulated disks, in one thread. A step is one millisecond.
-//! Messages arrive in the receiver's next event-loop turn, unless the test partitions a node.
+//! A simulated cluster with one client, which sends requests directly to the replicas. A step is one
+//! millisecond.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::ops::{Deref, DerefMut};
 
 use bytes::{Bytes, BytesMut};
-use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
-use engine::{Identity, OnDamage, Opened, Options};
-use protocol::{IfNotLeader, LeaderHint};
-use raft::{Lane, Link, LogIndex, Message, Micros, NodeId, RecoveryId};
-use replica::membership::{self, InitialMembership, LocalMembership, MemberTable};
+use engine::Options;
+use protocol::IfNotLeader;
+use raft::{LogIndex, Micros, RecoveryId};
+use replica::membership::LocalMembership;
 use replica::peer_message::PeerMessage;
+use replica::simulated::{self, Recorder, STEP_US, Settings, charter};
 use replica::{
-    AcquireWait, Answer, ClientId, Finding, HistoryLimits, Input, KnownNodes, LatencyBreakdown,
-    Loader, MembersRequest, Outbox, Proposal, Replica, ReplicaError, ReplicaOptions, ReplyTo,
-    SpaceNeed,
+    AcquireWait, Answer, ClientId, Finding, Input, KnownNodes, MembersRequest, Proposal,
+    ReplicaError, ReplyTo, SpaceNeed,
 };
 use state::{Command, Origin, Outcome, Wait, encode_command};
 
-const STEP_US: u64 = 1_000;
-
-/// An outbox that records a node's output.
-#[derive(Default)]
-pub(crate) struct Sent {
-    messages: Vec<(NodeId, PeerMessage)>,
-    answers: BTreeMap<u64, Answer>,
-    /// The latency breakdowns of slow replies, by request.
-    took: BTreeMap<u64, LatencyBreakdown>,
-    closed: Vec<NodeId>,
-    /// The offsets of the snapshot chunks that this node requested.
-    pulls: Vec<u64>,
-    /// How many snapshots were offered.
-    offers: usize,
-}
-
-impl Sent {
-    /// How many snapshots this node began to receive.
-    pub(crate) fn installs_begun(&self) -> usize {
-        self.pulls.iter().filter(|offset| **offset == 0).count()
-    }
-
-    /// The offsets of the snapshot chunks that this node requested, in order.
-    pub(crate) fn pulls(&self) -> &[u64] {
-        &self.pulls
-    }
-
-    /// Whether a reply to the request is waiting to be collected.
-    pub(crate) fn has_answered(&self, request: u64) -> bool {
-        self.answers.contains_key(&request)
-    }
-
-    /// The latency breakdown of a request, if it was slow.
-    pub(crate) fn took(&self, request: u64) -> Option<LatencyBreakdown> {
-        self.took.get(&request).copied()
-    }
-
-    /// How many snapshots this node has offered.
-    pub(crate) fn offers(&self) -> usize {
-        self.offers
-    }
-
-    /// The messages that were sent but not yet delivered.
-    pub(crate) fn messages(&self) -> &[(NodeId, PeerMessage)] {
-        &self.messages
-    }
-
-    /// The peers whose links were closed because they broke the protocol.
-    pub(crate) fn closed(&self) -> &[NodeId] {
-        &self.closed
-    }
-}
-
-impl Outbox for Sent {
-    fn send(&mut self, to: NodeId, _: Link, _: Lane, message: PeerMessage) {
-        if let PeerMessage::SnapshotPull { offset, .. } = message {
-            self.pulls.push(offset);
-        }
-        self.offers += usize::from(matches!(message, PeerMessage::Raft(Message::Snapshot { .. })));
-        self.messages.push((to, message));
-    }
-
-    fn close(&mut self, peer: NodeId, _: Link) {
-        self.closed.push(peer);
-    }
-
-    fn slow_us(&self) -> u64 {
-        500_000
-    }
-
-    fn answer(&mut self, to: ReplyTo, answer: Answer) {
-        if let Answer::Took(took) = answer {
-            self.took.insert(to.request, took);
-            return;
-        }
-        let earlier = self.answers.insert(to.request, answer);
-        assert!(earlier.is_none(), "request {} was answered twice", to.request);
-    }
-
-    fn leader(&mut self, _: Option<LeaderHint>) {}
-
-    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
-
-    fn flush(&mut self) {}
-}
-
-pub(crate) type Node = Replica<SimHandle, Sent>;
-
-struct Member {
-    disk: SimDisk,
-    replica: Node,
-    inbox: Vec<Input>,
-    is_cut_off: bool,
-    /// The node's connection generation. Two nodes get a new link when either reconnects.
-    connected: u64,
-}
-
-/// The storage and history settings with which the test cluster's nodes start.
-#[derive(Clone, Copy)]
-struct Settings {
-    /// Log bytes between two checkpoints.
-    interval_bytes: u64,
-    slot_bytes: u64,
-    scrub_bytes_per_second: u64,
-    /// The history retention limits; `None` for the defaults.
-    history: Option<HistoryLimits>,
-}
-
-const DEFAULT_SETTINGS: Settings = Settings {
-    interval_bytes: 1 << 30,
-    slot_bytes: 1 << 20,
-    scrub_bytes_per_second: 0,
-    history: None,
-};
-
 pub(crate) struct Cluster {
-    members: BTreeMap<u64, Member>,
-    settings: Settings,
-    now_us: u64,
+    nodes: simulated::Cluster<Recorder>,
     last_request: u64,
     /// Whether a follower rejects the test's requests or forwards them to the leader.
     if_not_leader: IfNotLeader,
 }
 
+impl Deref for Cluster {
+    type Target = simulated::Cluster<Recorder>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.nodes
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.nodes
+    }
+}
+
 impl Cluster {
+    /// Creates the disks of the nodes `ids`, without starting any. The nodes will have caches, and
+    /// take a checkpoint only when they need one.
+    pub(crate) fn stopped(ids: impl IntoIterator<Item = u64>) -> Cluster {
+        let Options { tail_bytes_max, cache_bytes_max, .. } = Options::default();
+        let settings = Settings {
+            engine: Options { tail_bytes_max, cache_bytes_max, ..Settings::default().engine },
+            checkpoint_interval_bytes: 1 << 30,
+            entry_bytes_max: Some(128 << 10),
+            ..Settings::default()
+        };
+        let nodes = simulated::Cluster::new(ids, settings);
+        Cluster { nodes, last_request: 0, if_not_leader: IfNotLeader::Refuse }
+    }
+
     /// Creates three connected nodes without a leader.
     pub(crate) fn new() -> Cluster {
-        Cluster::with(DEFAULT_SETTINGS)
+        let mut cluster = Cluster::stopped(1..=3);
+        cluster.start_all();
+        cluster
     }
 
-    fn with(settings: Settings) -> Cluster {
-        let new = |id| (id, start(id, SimDisk::new(id, SimFaults::none()), settings));
-        let members = (1..=3).map(new).collect();
-        let if_not_leader = IfNotLeader::Refuse;
-        Cluster { members, settings, now_us: 0, last_request: 0, if_not_leader }
-    }
-
-    /// Returns a cluster and its leader, once the leader is ready.
+    /// Returns a cluster of three nodes and its leader, once the leader is ready.
     pub(crate) fn led() -> (Cluster, u64) {
-        Cluster::new().into_led()
+        Cluster::led_with(|_| ())
+    }
+
+    /// Like [`Cluster::led`], with the settings that `configure` makes.
+    pub(crate) fn led_with(configure: impl FnOnce(&mut Settings)) -> (Cluster, u64) {
+        let mut cluster = Cluster::stopped(1..=3);
+        configure(&mut cluster.settings);
+        cluster.start_all();
+        let leader = cluster.leader();
+        (cluster, leader)
     }
 
     /// Returns a cluster and its leader. The nodes purge their logs early, so a lagging node needs
@@ -168,18 +81,17 @@ impl Cluster {
 
     /// Returns a cluster with this checkpoint interval, and its leader.
     pub(crate) fn led_with_interval(interval_bytes: u64) -> (Cluster, u64) {
-        Cluster::with(Settings { interval_bytes, ..DEFAULT_SETTINGS }).into_led()
+        Cluster::led_with(|settings| settings.checkpoint_interval_bytes = interval_bytes)
     }
 
-    /// Returns a cluster with 8 MiB log files, and its leader. With such large files, followers
-    /// accept megabytes of entries at once.
-    pub(crate) fn led_with_large_slots() -> (Cluster, u64) {
-        Cluster::with(Settings { slot_bytes: 8 << 20, ..DEFAULT_SETTINGS }).into_led()
+    pub(crate) fn start_all(&mut self) {
+        self.ids().into_iter().for_each(|id| self.start(id, Recorder::default()));
+        self.reconnect_all();
     }
 
-    /// Returns a cluster with these history retention limits, and its leader.
-    pub(crate) fn led_with_history(history: HistoryLimits) -> (Cluster, u64) {
-        Cluster::with(Settings { history: Some(history), ..DEFAULT_SETTINGS }).into_led()
+    /// Runs until a leader is ready to serve, and returns its ID.
+    pub(crate) fn leader(&mut self) -> u64 {
+        self.run_until(|cluster| cluster.ready_leader())
     }
 
     /// Makes later requests allow forwarding to the leader.
@@ -187,64 +99,10 @@ impl Cluster {
         self.if_not_leader = IfNotLeader::Relay;
     }
 
-    fn into_led(mut self) -> (Cluster, u64) {
-        let leader = self.run_until(Cluster::ready_leader);
-        (self, leader)
-    }
-
-    pub(crate) fn node(&mut self, id: u64) -> &mut Node {
-        &mut self.member(id).replica
-    }
-
-    fn member(&mut self, id: u64) -> &mut Member {
-        self.members.get_mut(&id).expect("nodes 1 to 3")
-    }
-
-    /// Returns the ID of the leader, if it is ready to serve reads and is not partitioned.
-    pub(crate) fn ready_leader(&mut self) -> Option<u64> {
-        let mut connected = self.members.iter().filter(|(_, member)| !member.is_cut_off);
-        connected.find(|(_, member)| member.replica.raft().is_leader_ready()).map(|(id, _)| *id)
-    }
-
-    /// Partitions a node from the others.
-    pub(crate) fn cut_off(&mut self, id: u64) {
-        self.member(id).is_cut_off = true;
-    }
-
-    /// Ends a node's partition. Both sides see their old link close and a new one open.
-    pub(crate) fn reconnect(&mut self, id: u64) {
-        let others = (1..=3).filter(|peer| *peer != id);
-        let before = others.map(|peer| (peer, self.link(id, peer))).collect::<Vec<_>>();
-        let connected = self.members.values().map(|member| member.connected).max();
-        let member = self.member(id);
-        member.is_cut_off = false;
-        member.connected = connected.expect("the cluster has nodes") + 1;
-        for (peer, lost) in before {
-            let link = self.link(id, peer);
-            for (at, other) in [(id, peer), (peer, id)] {
-                self.push(at, Input::PeerLost { peer: NodeId(other), link: lost });
-                self.push(at, up(other, link));
-            }
-        }
-    }
-
-    fn link(&mut self, a: u64, b: u64) -> Link {
-        Link(self.member(a).connected.max(self.member(b).connected))
-    }
-
-    /// Enables fast scrubbing on nodes that start from now on.
-    pub(crate) fn scrub(&mut self) {
-        self.settings.scrub_bytes_per_second = 16 << 20;
-    }
-
     /// Simulates a power failure and a restart. Data that was not durable is lost.
     pub(crate) fn restart(&mut self, id: u64) {
-        let settings = self.settings;
-        let member = self.member(id);
-        member.disk.crash_drop_all();
-        let connected = member.connected;
-        *member = Member { connected, ..start(id, member.disk.clone(), settings) };
-        member.inbox.clear();
+        self.crash(id);
+        self.start(id, Recorder::default());
         self.reconnect(id);
     }
 
@@ -260,37 +118,22 @@ impl Cluster {
 
     /// Restarts a node in recovery with an empty disk, as `member rebuild` does.
     pub(crate) fn rebuild(&mut self, id: u64) {
-        let disk = SimDisk::new(id, SimFaults::none());
+        self.crash(id);
+        self.wipe(id);
         let doubt = Some(RecoveryId(7));
-        let charter = LocalMembership {
-            admitted: LogIndex(1),
-            doubt,
-            ..LocalMembership::initial(founding())
-        };
-        let mut engine = open(id, &disk, self.settings).0.engine;
+        let charter = LocalMembership { admitted: LogIndex(1), doubt, ..charter(3) };
+        let mut engine = self.settings.open(id, self.disk(id)).0.engine;
         engine.set_application_meta(charter.encode()).expect("no fault is injected");
-        self.member(id).disk = disk;
-        self.restart(id);
-    }
-
-    pub(crate) fn push(&mut self, id: u64, input: Input) {
-        self.member(id).inbox.push(input);
-    }
-
-    pub(crate) fn push_all(&mut self, id: u64, inputs: Vec<Input>) {
-        self.member(id).inbox.extend(inputs);
-    }
-
-    /// The inputs queued for the node's next event-loop turn.
-    pub(crate) fn waiting(&mut self, id: u64) -> &[Input] {
-        &self.member(id).inbox
+        self.disk(id).crash_drop_all();
+        self.start(id, Recorder::default());
+        self.reconnect(id);
     }
 
     /// Removes and returns the matching messages from the node's inbox.
     pub(crate) fn hold_back(&mut self, id: u64, is_held: fn(&PeerMessage) -> bool) -> Vec<Input> {
         let is_held =
             |input: &mut Input| matches!(input, Input::Peer { message, .. } if is_held(message));
-        self.member(id).inbox.extract_if(.., is_held).collect()
+        self.inputs(id).extract_if(.., is_held).collect()
     }
 
     pub(crate) fn reply_to(&mut self) -> ReplyTo {
@@ -300,7 +143,7 @@ impl Cluster {
 
     /// Whether the node's next event-loop turn is due immediately.
     pub(crate) fn is_busy(&mut self, id: u64) -> bool {
-        self.member(id).replica.next_due() <= Micros(self.now_us)
+        self.node(id).next_due() <= Micros(self.now_us())
     }
 
     /// Submits a command to a node and returns the request ID.
@@ -311,10 +154,6 @@ impl Cluster {
     /// Submits a command that needs no disk space, and returns the request ID.
     pub(crate) fn propose_freeing(&mut self, id: u64, command: &Command) -> u64 {
         self.propose_waiting(id, Origin::NONE, command, (SpaceNeed::Frees, None))
-    }
-
-    pub(crate) fn disk(&mut self, id: u64) -> &SimDisk {
-        &self.member(id).disk
     }
 
     /// Submits a lock acquire that times out after `wait_ms`.
@@ -384,83 +223,12 @@ impl Cluster {
         panic!("nothing within ten seconds");
     }
 
-    /// Advances one millisecond: every node runs an event-loop turn, then messages are delivered.
+    /// Steps until a replica returns an error, for at most `ms` milliseconds.
+    pub(crate) fn error_within(&mut self, ms: u64) -> Option<ReplicaError> {
+        (0..ms).find_map(|_| self.step_by(STEP_US).err())
+    }
+
     pub(crate) fn step(&mut self) {
-        self.try_step().expect("no fault is injected");
+        self.step_by(STEP_US).expect("no fault is injected");
     }
-
-    /// Like `step`, but returns a replica's error. No messages are delivered after an error.
-    pub(crate) fn try_step(&mut self) -> Result<(), ReplicaError> {
-        self.now_us += STEP_US;
-        for member in self.members.values_mut() {
-            member.disk.advance(self.now_us);
-            member.replica.turn(Micros(self.now_us), 1, &mut member.inbox)?;
-        }
-        self.deliver();
-        Ok(())
-    }
-
-    fn deliver(&mut self) {
-        let ids: Vec<u64> = self.members.keys().copied().collect();
-        for from in ids {
-            let sender = self.member(from);
-            let is_cut_off = sender.is_cut_off;
-            let messages = std::mem::take(&mut sender.replica.outbox().messages);
-            for (to, message) in messages {
-                let link = self.link(from, to.0);
-                let receiver = self.member(to.0);
-                if !is_cut_off && !receiver.is_cut_off {
-                    let from = NodeId(from);
-                    receiver.inbox.push(Input::Peer { from, link, message });
-                }
-            }
-        }
-    }
-}
-
-fn up(peer: u64, link: Link) -> Input {
-    let (incarnation, advertise) = (u128::from(peer), format!("node-{peer}"));
-    Input::PeerUp { peer: NodeId(peer), incarnation, known: None, link, advertise }
-}
-
-fn founding() -> InitialMembership {
-    let founder = |id| membership::Member { id: NodeId(id), incarnation: u128::from(id) };
-    InitialMembership::new((1..=3).map(founder).collect()).expect("valid initial members")
-}
-
-fn open(id: u64, disk: &SimDisk, settings: Settings) -> (Opened<SimHandle>, Loader) {
-    let Settings { slot_bytes, scrub_bytes_per_second, .. } = settings;
-    let options = Options {
-        slot_bytes,
-        seed: [id, 1],
-        on_damage: OnDamage::HandUp,
-        scrub_bytes_per_second,
-        ..Options::default()
-    };
-    let identity = Identity { node: id, incarnation: u128::from(id), log_id: u128::from(id) };
-    let (handle, path, mut loader) = (disk.handle(), Path::new("simulated"), Loader::inline());
-    let opened = engine::open_with(handle, path, options, identity, &mut loader);
-    (opened.expect("an intact disk opens"), loader)
-}
-
-fn start(id: u64, disk: SimDisk, settings: Settings) -> Member {
-    let options = ReplicaOptions {
-        history: Some(settings.history.unwrap_or_default()),
-        raft: raft::Config { entry_bytes_max: 128 << 10, ..raft::Config::new(NodeId(id)) },
-        checkpoint_interval_bytes: settings.interval_bytes,
-        advertise: format!("node-{id}"),
-        cluster_id: membership::ClusterId(7),
-        seed: id,
-    };
-    let (Opened { engine, recovered, .. }, loader) = open(id, &disk, settings);
-    let stored = &engine.meta().application;
-    let charter = match stored.as_slice() {
-        [] => LocalMembership::initial(founding()),
-        stored => LocalMembership::decode(stored).expect("the stored record is valid"),
-    };
-    let replica = Replica::new(options, engine, (&recovered, loader), &charter, Sent::default());
-    let peers = (1..=3).filter(|peer| *peer != id);
-    let ups = peers.map(|peer| up(peer, Link(1)));
-    let replica = replica.expect("an intact log recovers");
-    Member { disk, replica, inbox: ups.collect(), is_cut_off: false, connected: 1 }
 }

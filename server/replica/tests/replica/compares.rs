@@ -29,7 +29,7 @@ pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
         nodes.all(|count| count == 2).then_some(())
     });
     (1..=3).for_each(|id| cluster.restart(id));
-    let leader = cluster.run_until(Cluster::ready_leader);
+    let leader = cluster.leader();
     assert!(cluster.node(leader).raft().commit_index().0 >= index);
     (cluster, leader)
 }
@@ -53,7 +53,7 @@ fn check_swapped(cluster: &mut Cluster, leader: u64, requests: impl IntoIterator
 
 /// Waits until all nodes have applied every entry, and asserts that their states are equal.
 pub(crate) fn check_equal(cluster: &mut Cluster) {
-    let leader = cluster.run_until(Cluster::ready_leader);
+    let leader = cluster.leader();
     let index = cluster.node(leader).raft().commit_index().0;
     let mut hash = |id| {
         cluster.run_until(|cluster| {
@@ -96,7 +96,7 @@ fn both_values_that_an_entry_compares_are_fetched() {
 fn lagging_node_fetches_a_compared_value_that_peers_have_overwritten() {
     let (mut cluster, leader) = stored(&["a"]);
     let away = leader % 3 + 1;
-    cluster.cut_off(away);
+    cluster.isolate(away);
     let request = swap(&mut cluster, leader, "a");
     check_swapped(&mut cluster, leader, [request]);
     assert!(put(&mut cluster, leader, 1));
@@ -128,7 +128,7 @@ fn leader_blocked_on_a_value_transfers_leadership() {
     let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     corrupt(&mut cluster, leader, &value("a"));
     corrupt(&mut cluster, second, &value("a"));
-    cluster.cut_off(third);
+    cluster.isolate(third);
     swap(&mut cluster, leader, "a");
     (0..3_000).for_each(|_| cluster.step());
     cluster.reconnect(third);
@@ -142,7 +142,7 @@ fn node_exits_when_a_compared_value_is_lost_everywhere() {
     let (mut cluster, leader) = stored(&["a"]);
     (1..=3).for_each(|id| corrupt(&mut cluster, id, &value("a")));
     swap(&mut cluster, leader, "a");
-    let ended = (0..5_000).find_map(|_| cluster.try_step().err());
+    let ended = cluster.error_within(5_000);
     let message = ended.expect("a node exits").to_string();
     assert!(message.contains("no other member still has"), "{message}");
 }
@@ -153,7 +153,7 @@ fn node_exits_when_a_compared_value_is_lost_everywhere() {
 fn node_blocked_on_a_value_can_shut_down() {
     let (mut cluster, leader) = stored(&["a"]);
     let follower = leader % 3 + 1;
-    cluster.cut_off(follower);
+    cluster.isolate(follower);
     let request = swap(&mut cluster, leader, "a");
     check_swapped(&mut cluster, leader, [request]);
     corrupt(&mut cluster, follower, &value("a"));

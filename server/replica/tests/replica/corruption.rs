@@ -25,7 +25,7 @@ fn with_corrupt_leader((mut cluster, leader): (Cluster, u64), keys: u64) -> (Clu
     let away = leader % 3 + 1;
     (0..keys).for_each(|number| assert!(put(&mut cluster, leader, number)));
     check_count(&mut cluster, usize::try_from(keys).expect("the number is small"));
-    cluster.cut_off(away);
+    cluster.isolate(away);
     let marker = b"a value that rots while the node runs";
     let (key, value) = (Bytes::from_static(b"marked"), Bytes::from_static(marker));
     let request = cluster.propose(leader, Origin::NONE, &Command::Put { key, value });
@@ -33,7 +33,7 @@ fn with_corrupt_leader((mut cluster, leader): (Cluster, u64), keys: u64) -> (Clu
     for id in (1..=3).filter(|id| *id != away) {
         cluster.restart(id);
     }
-    let leader = cluster.run_until(Cluster::ready_leader);
+    let leader = cluster.leader();
     assert!(put(&mut cluster, leader, keys));
     corrupt(&mut cluster, leader, marker);
     (cluster, leader, away)
@@ -52,7 +52,7 @@ fn catch_up_past_corruption(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
 #[test]
 fn leader_with_a_corrupt_log_sends_a_snapshot() {
     let (mut cluster, leader) = catch_up_past_corruption(Cluster::led(), 10);
-    assert_eq!(cluster.node(leader).outbox().offers(), 1);
+    assert_eq!(cluster.node(leader).outbox().offers, 1);
 }
 
 /// Regression: the leader repeatedly offered a checkpoint that ended before the corruption and did
@@ -60,7 +60,7 @@ fn leader_with_a_corrupt_log_sends_a_snapshot() {
 #[test]
 fn leader_does_not_offer_a_snapshot_that_ends_before_the_damage() {
     let (mut cluster, leader) = catch_up_past_corruption(Cluster::led_with_short_logs(), 30);
-    assert_eq!(cluster.node(leader).outbox().offers(), 1);
+    assert_eq!(cluster.node(leader).outbox().offers, 1);
 }
 
 /// Regression: a follower needed a snapshot to get past a corrupt entry on the leader. The leader
@@ -69,7 +69,7 @@ fn leader_does_not_offer_a_snapshot_that_ends_before_the_damage() {
 #[test]
 fn follower_needed_for_quorum_catches_up_past_corruption() {
     let (mut cluster, leader, away) = with_corrupt_leader(Cluster::led(), 10);
-    cluster.cut_off(6 - leader - away);
+    cluster.isolate(6 - leader - away);
     let request = cluster.put(leader);
     cluster.step();
     cluster.reconnect(away);

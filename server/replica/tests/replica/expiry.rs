@@ -67,7 +67,7 @@ fn new_leader_continues_a_mass_expiry() {
     }
     cluster.run_until(|cluster| (ttl_keys(cluster, leader) == 1_000).then_some(()));
     cluster.run_until(|cluster| (ttl_keys(cluster, leader) < 900).then_some(()));
-    cluster.cut_off(leader);
+    cluster.isolate(leader);
     let other = leader % 3 + 1;
     assert!(ttl_keys(&mut cluster, other) > 0);
     cluster.run_until(|cluster| (ttl_keys(cluster, other) == 0).then_some(()));

@@ -40,7 +40,7 @@ fn deliver_only_position(cluster: &mut Cluster, id: u64) {
         let places = cluster.hold_back(id, is_forward_reply);
         if !places.is_empty() {
             cluster.hold_back(id, |message| matches!(message, PeerMessage::Raft(_)));
-            return cluster.push_all(id, places);
+            return cluster.inputs(id).extend(places);
         }
         cluster.step();
     }
@@ -55,7 +55,7 @@ fn follower_replies_after_applying_the_forwarded_write() {
     let request = cluster.put(follower);
     let revision = cluster.run_until(|cluster| {
         let revision = cluster.node(follower).state().read().revision();
-        let is_answered = cluster.node(follower).outbox().has_answered(request);
+        let is_answered = cluster.node(follower).outbox().answers.contains_key(&request);
         assert!(!is_answered || revision > 1, "the reply came before the write was applied");
         is_answered.then_some(revision)
     });
@@ -75,8 +75,8 @@ fn outcome_is_found_when_the_position_arrives_after_apply() {
         cluster.step();
         held.extend(cluster.hold_back(follower, is_forward_reply));
     }
-    assert!(!cluster.node(follower).outbox().has_answered(request));
-    cluster.push_all(follower, held);
+    assert!(!cluster.node(follower).outbox().answers.contains_key(&request));
+    cluster.inputs(follower).extend(held);
     let answer = cluster.answer(follower, request);
     assert!(matches!(answer, Answer::Outcome(Outcome::Put { .. })), "{answer:?}");
 }
@@ -99,7 +99,7 @@ fn acquire_granted_before_its_position_arrives_is_reported() {
         cluster.node(leader).state().read().lock(b"lock").expect("the lock is held").session;
     cluster.propose_freeing(leader, &Command::SessionClose { session: holder });
     until(&mut cluster, 0);
-    cluster.push_all(follower, held);
+    cluster.inputs(follower).extend(held);
     let answer = cluster.answer(follower, request);
     assert!(matches!(answer, Answer::Outcome(Outcome::Granted { .. })), "{answer:?}");
 }
@@ -124,7 +124,7 @@ fn command_whose_entry_is_replaced_was_not_done() {
     let request = cluster.put(follower);
     deliver_only_position(&mut cluster, follower);
     cluster.hold_back(other, |message| matches!(message, PeerMessage::Raft(_)));
-    cluster.cut_off(leader);
+    cluster.isolate(leader);
     let answer = cluster.answer(follower, request);
     let Answer::Error(error) = answer else { panic!("{answer:?}") };
     assert_eq!(error.certainty, Certainty::NotDone, "{error}");
@@ -147,7 +147,7 @@ fn forwarded_write_fails_on_a_follower_that_is_behind() {
     let (mut cluster, leader, follower) = forwarding();
     let request = cluster.put(follower);
     let mut steps = 0;
-    while !cluster.node(follower).outbox().has_answered(request) {
+    while !cluster.node(follower).outbox().answers.contains_key(&request) {
         cluster.step();
         steps += 1;
         // Deliver heartbeats but no entries.
@@ -168,7 +168,7 @@ fn snapshot_that_holds_the_entry_leaves_the_outcome_unknown() {
     let request = cluster.put(follower);
     deliver_only_position(&mut cluster, follower);
     cluster.step();
-    cluster.cut_off(follower);
+    cluster.isolate(follower);
     let value = Bytes::from(vec![7; 100 << 10]);
     for _ in 0..60 {
         let put = Command::Put { key: Bytes::from_static(b"large"), value: value.clone() };
@@ -197,7 +197,7 @@ fn snapshot_that_skips_a_grant_makes_the_client_retry() {
     let close = Command::SessionClose { session: holder };
     for command in std::iter::once(&close).chain(std::iter::repeat_n(&put, 60)) {
         let done = cluster.propose(leader, state::Origin::NONE, command);
-        while !cluster.node(leader).outbox().has_answered(done) {
+        while !cluster.node(leader).outbox().answers.contains_key(&done) {
             cluster.step();
             // Deliver heartbeats but no entries.
             cluster.hold_back(follower, |message| {
@@ -229,7 +229,7 @@ fn forwarded_acquire_fails_when_the_leader_is_lost() {
     let request = cluster.acquire(follower, origin(waiter), 60_000);
     cluster.run_until(|cluster| (waiters(cluster, follower) == Some(1)).then_some(()));
     cluster.step();
-    cluster.cut_off(leader);
+    cluster.isolate(leader);
     let expected = (ErrorCode::LeadershipLost, Certainty::Unknown);
     assert_eq!(certainty(&cluster.answer(follower, request)), expected);
 }
@@ -269,7 +269,7 @@ fn keep_alive_through_a_follower_costs_no_entry() {
 fn nothing_is_forwarded_to_an_older_leader() {
     let mut cluster = Cluster::new();
     (1..=3).for_each(|id| cluster.node(id).support_levels_upto(0));
-    let leader = cluster.run_until(Cluster::ready_leader);
+    let leader = cluster.leader();
     cluster.relay();
     let follower = leader % 3 + 1;
     let request = cluster.put(follower);
@@ -290,7 +290,7 @@ fn malformed_forwarded_command_closes_the_link() {
     let (from, message) = (NodeId(follower), PeerMessage::Relay { id: 1, relay });
     cluster.push(leader, Input::Peer { from, link: Link(1), message });
     cluster.step();
-    assert_eq!(cluster.node(leader).outbox().closed(), [from]);
+    assert_eq!(cluster.node(leader).outbox().closed, [from]);
 }
 
 /// The leader's response names a log entry with an older term than the entry that was committed at
@@ -311,7 +311,7 @@ fn position_in_another_term_is_reported_as_not_done() {
             *term = Term(term.0 - 1);
         }
     }
-    cluster.push_all(follower, places);
+    cluster.inputs(follower).extend(places);
     assert_eq!(cluster.node(leader).raft().role(), RoleKind::Leader);
     let Answer::Error(error) = cluster.answer(follower, request) else {
         panic!("the put was executed")

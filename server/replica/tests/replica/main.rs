@@ -6,6 +6,7 @@ mod compares;
 mod corruption;
 mod expiry;
 mod forwarding;
+mod golden;
 mod large_deletes;
 mod levels;
 mod memory;
@@ -80,7 +81,7 @@ fn stopping_leader_completes_pending_proposals() {
 #[test]
 fn stopping_leader_without_a_majority_ends_with_an_unknown_outcome() {
     let (mut cluster, leader) = Cluster::led();
-    cluster.cut_off(leader);
+    cluster.isolate(leader);
     let request = cluster.put(leader);
     cluster.push(leader, Input::Stop);
     let Answer::Error(error) = cluster.answer(leader, request) else { panic!("the put committed") };
@@ -99,10 +100,10 @@ fn slow_reply_has_a_latency_breakdown() {
     let late = cluster.put(leader);
     assert!(matches!(cluster.answer(leader, late), Answer::Outcome(Outcome::Put { .. })));
     let sent = cluster.node(leader).outbox();
-    assert_eq!(sent.took(prompt), None);
+    assert_eq!(sent.took.get(&prompt), None);
     let LatencyBreakdown { turn, disk, peers, applying } =
-        sent.took(late).expect("the request was slow");
-    assert!(peers > 600_000 && turn + disk + applying < 50_000, "{:?}", sent.took(late));
+        *sent.took.get(&late).expect("the request was slow");
+    assert!(peers > 600_000 && turn + disk + applying < 50_000, "{:?}", sent.took.get(&late));
 }
 
 /// The followers' disks stall, but the followers still answer heartbeats. The stopping node is
@@ -124,7 +125,7 @@ fn stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome() {
 #[test]
 fn acquire_submitted_before_the_leader_is_ready_times_out() {
     let (mut cluster, old, waiter) = with_held_lock();
-    cluster.cut_off(old);
+    cluster.isolate(old);
     let new = cluster.run_until(|cluster| {
         let mut others = (1..=3).filter(|id| *id != old);
         others.find(|id| cluster.node(*id).raft().role() == RoleKind::Leader)
@@ -146,7 +147,7 @@ fn keep_alive_is_not_refused_as_unknown_by_a_leader_that_just_stepped_down() {
     cluster
         .push(leader, Input::KeepAlive { reply_to, if_not_leader: IfNotLeader::Refuse, session });
     cluster.run_until(|cluster| {
-        let inbox = cluster.waiting(leader);
+        let inbox = cluster.inputs(leader);
         inbox.iter().any(is_heartbeat_reply).then_some(())
     });
     let term = raft::Term(cluster.node(leader).raft().term().0 + 1);
@@ -190,7 +191,7 @@ fn link_of_a_peer_that_breaks_the_protocol_is_closed() {
     let message = PeerMessage::Raft(reply);
     cluster.push(leader, Input::Peer { from, link: Link(1), message });
     cluster.step();
-    assert_eq!(cluster.node(leader).outbox().closed(), [from]);
+    assert_eq!(cluster.node(leader).outbox().closed, [from]);
 }
 
 /// The follower gets the read index from its leader, and waits until it has applied that index.
@@ -276,7 +277,8 @@ fn put_is_applied_on_every_node() {
 /// heartbeats were delayed, which caused an election every few seconds.
 #[test]
 fn large_commit_is_applied_over_several_turns() {
-    let (mut cluster, leader) = Cluster::led_with_large_slots();
+    // With large log files, followers accept megabytes of entries at once.
+    let (mut cluster, leader) = Cluster::led_with(|settings| settings.engine.slot_bytes = 8 << 20);
     let first = cluster.put(leader);
     cluster.answer(leader, first);
     let revision = |cluster: &mut Cluster| cluster.node(leader).state().read().revision();
@@ -291,7 +293,7 @@ fn large_commit_is_applied_over_several_turns() {
         held.extend(cluster.hold_back(leader, |message| matches!(message, PeerMessage::Raft(_))));
     }
     assert_eq!(revision(&mut cluster), before);
-    cluster.push_all(leader, held);
+    cluster.inputs(leader).extend(held);
     cluster.step();
     assert_eq!(revision(&mut cluster), before + 16, "one turn applies 1 MiB");
     assert!(cluster.is_busy(leader));

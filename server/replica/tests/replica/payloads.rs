@@ -64,7 +64,7 @@ impl Fixture {
         cluster.run_until(|cluster| {
             let last = cluster.node(leader).raft().last_index();
             let mut nodes = 1..=3;
-            let is_at_rest = |node: &crate::cluster::Node| {
+            let is_at_rest = |node: &replica::Replica<_, _>| {
                 node.raft().applied_index() == last && node.engine().is_idle()
             };
             nodes.all(|id| is_at_rest(cluster.node(id))).then_some(())
@@ -107,7 +107,7 @@ impl Fixture {
     /// Restarts all nodes, and asserts that they elect a leader and each serve every value.
     fn check(&mut self, what: &str) {
         (1..=3).for_each(|id| self.cluster.restart(id));
-        let leader = self.cluster.run_until(Cluster::ready_leader);
+        let leader = self.cluster.leader();
         let request = self.cluster.put(leader);
         assert!(matches!(self.cluster.answer(leader, request), Answer::Outcome(_)), "{what}");
         for id in 1..=3 {

@@ -50,7 +50,7 @@ fn with_failed_end_of_recovery() -> (Cluster, u64) {
         // Let the first `renames` renames succeed and fail the next one. The node's first renames
         // create log files; the test needs the one that updates `META`.
         cluster.disk(rebuilt).fail_after(OpKind::Rename, renames, ErrorKind::PermissionDenied);
-        let error = (0..1_000).find_map(|_| cluster.try_step().err())?;
+        let error = cluster.error_within(1_000)?;
         error.to_string().contains("META").then_some((cluster, rebuilt))
     };
     (0..20).find_map(attempt).expect("one of the renames records the end of recovery")
@@ -61,7 +61,7 @@ fn with_failed_end_of_recovery() -> (Cluster, u64) {
 #[test]
 fn node_counts_only_after_the_end_of_recovery_is_durable() {
     let (mut cluster, rebuilt) = with_failed_end_of_recovery();
-    let messages = cluster.node(rebuilt).outbox().messages();
+    let messages = &cluster.node(rebuilt).outbox().messages;
     assert!(!messages.iter().any(|(_, message)| counts(message)), "{messages:?}");
     cluster.restart(rebuilt);
     assert!(cluster.node(rebuilt).raft().recovery_id().is_some());
@@ -103,8 +103,8 @@ fn node_exits_if_it_cannot_record_the_start_of_recovery() {
     let beat = Message::Heartbeat { term, commit, match_index, round, sent_at: Micros(0) };
     let (from, link, message) = (NodeId(leader), Link(1), PeerMessage::Raft(beat));
     cluster.push(follower, Input::Peer { from, link, message });
-    let stopped = cluster.try_step();
-    assert!(matches!(stopped, Err(ReplicaError::Engine(EngineError::NoSpace))), "{stopped:?}");
+    let stopped = cluster.error_within(1);
+    assert!(matches!(stopped, Some(ReplicaError::Engine(EngineError::NoSpace))), "{stopped:?}");
 }
 
 fn counts(message: &PeerMessage) -> bool {

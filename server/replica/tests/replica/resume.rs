@@ -6,7 +6,7 @@ use crate::space::{check_count, put, with_follower_behind};
 /// Runs until the follower has requested a chunk beyond offset `bytes`.
 fn receive(cluster: &mut Cluster, follower: u64, bytes: u64) {
     cluster.run_until(|cluster| {
-        let pulls = cluster.node(follower).outbox().pulls();
+        let pulls = &cluster.node(follower).outbox().pulls;
         pulls.last().is_some_and(|offset| *offset > bytes).then_some(())
     });
 }
@@ -29,17 +29,17 @@ fn snapshot_download_resumes_after_a_power_failure() {
     cluster.reconnect(follower);
     receive(&mut cluster, follower, 8 << 20);
     // While the follower is partitioned, the other nodes write newer checkpoints.
-    cluster.cut_off(follower);
+    cluster.isolate(follower);
     (0..100).for_each(|number| assert!(put(&mut cluster, leader, number)));
     cluster.restart(follower);
     receive(&mut cluster, follower, 0);
-    let first = cluster.node(follower).outbox().pulls()[0];
+    let first = cluster.node(follower).outbox().pulls[0];
     assert!(first > 6 << 20, "8 MiB had arrived, and the transfer resumes from {first}");
     check_caught_up(&mut cluster, (leader, follower), keys);
     // After a restart the follower has all data, and no partial download remains.
     cluster.restart(follower);
     check_caught_up(&mut cluster, (leader, follower), keys);
-    assert!(cluster.node(follower).outbox().pulls().is_empty());
+    assert!(cluster.node(follower).outbox().pulls.is_empty());
 }
 
 #[test]

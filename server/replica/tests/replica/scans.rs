@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 #[test]
 fn leader_retains_the_revision_that_a_follower_serves() {
     let history = HistoryLimits { changes: 2, ..HistoryLimits::default() };
-    let (mut cluster, leader) = Cluster::led_with_history(history);
+    let (mut cluster, leader) = Cluster::led_with(|settings| settings.history = history);
     let follower = leader % 3 + 1;
     let level = |cluster: &mut Cluster| cluster.node(follower).state().read().level();
     cluster.run_until(|cluster| (level(cluster) >= CREDENTIAL_LEVEL).then_some(()));

@@ -73,7 +73,7 @@ fn flipped_bit_is_found_within_one_pass_and_repaired() {
             assert!(took_ms < PASS_MS, "{what:?}: {took_ms} milliseconds");
             assert!(cluster.node(id).state().read().is_quarantined());
             assert_eq!(cluster.reload(id), Finding::Rotten);
-            let leader = cluster.run_until(Cluster::ready_leader);
+            let leader = cluster.leader();
             assert!(!is_leader || leader != id, "a quarantined leader transfers leadership");
             put(&mut cluster, leader, 10);
             assert_same_states(&mut cluster);
@@ -92,7 +92,7 @@ fn node_that_differs_from_the_majority_reloads_its_state() {
         put(&mut cluster, leader, 64);
         ended(&mut cluster, id);
         assert!(matches!(cluster.reload(id), Finding::Minority(_)));
-        let leader = cluster.run_until(Cluster::ready_leader);
+        let leader = cluster.leader();
         put(&mut cluster, leader, 10);
         assert_same_states(&mut cluster);
     }
@@ -121,7 +121,7 @@ fn node_that_differs_again_after_a_reload_exits() {
 fn two_differing_nodes_without_a_majority_both_reload() {
     let (mut cluster, leader) = filled();
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    cluster.cut_off(third);
+    cluster.isolate(third);
     for id in [leader, other] {
         cluster.push(id, Input::PeerLost { peer: NodeId(third), link: Link(1) });
     }
@@ -134,7 +134,7 @@ fn two_differing_nodes_without_a_majority_both_reload() {
         assert!(matches!(cluster.reload(id), Finding::Split(_)));
     }
     cluster.reconnect(third);
-    let leader = cluster.run_until(Cluster::ready_leader);
+    let leader = cluster.leader();
     put(&mut cluster, leader, 64);
     assert_same_states(&mut cluster);
     assert!(cluster.node(leader).raft().commit_index() > LogIndex(128));

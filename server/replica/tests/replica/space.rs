@@ -191,7 +191,7 @@ fn deletes_of_missing_keys_succeed_on_a_full_disk() {
 
 /// Starts a leadership transfer to a partitioned node, so that the transfer times out.
 fn start_failing_transfer(cluster: &mut Cluster, leader: u64, target: u64) {
-    cluster.cut_off(target);
+    cluster.isolate(target);
     let request = cluster.ask(leader, MembersRequest::Transfer(Some(target)));
     let answer = cluster.answer(leader, request);
     assert!(matches!(answer, Answer::Reply(_)), "{answer:?}");
@@ -289,7 +289,7 @@ pub(crate) fn with_follower_behind() -> (Cluster, u64, u64, u64) {
         let is_applied = node.state().read().keys() == 10;
         (is_applied && node.engine().status().slots_ready == 6).then_some(())
     });
-    cluster.cut_off(follower);
+    cluster.isolate(follower);
     (10..300).for_each(|number| assert!(put(&mut cluster, leader, number)));
     cluster.run_until(|cluster| {
         let last = cluster.node(follower).engine().status().last;

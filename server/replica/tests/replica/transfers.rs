@@ -20,7 +20,7 @@ fn transfer(cluster: &mut Cluster, leader: u64, node: u64) -> Result<(), ErrorCo
 fn transfer_to_an_unreachable_voter_is_retryable() {
     let (mut cluster, leader) = Cluster::led();
     let target = leader % 3 + 1;
-    cluster.cut_off(target);
+    cluster.isolate(target);
     (0..500).for_each(|_| cluster.step());
     assert_eq!(transfer(&mut cluster, leader, target), Err(ErrorCode::Unavailable));
     cluster.reconnect(target);

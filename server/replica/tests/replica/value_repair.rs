@@ -23,7 +23,7 @@ fn place(cluster: &mut Cluster, id: u64, key: &[u8]) -> Location {
 /// Partitions a follower until it needs a snapshot, and returns its ID.
 fn leave_behind(cluster: &mut Cluster, leader: u64) -> u64 {
     let away = leader % 3 + 1;
-    cluster.cut_off(away);
+    cluster.isolate(away);
     let last = cluster.node(away).raft().last_index();
     for number in 100.. {
         assert!(put(cluster, leader, number));
@@ -44,10 +44,10 @@ fn snapshot_includes_a_value_fetched_from_a_peer() {
     corrupt(&mut cluster, leader, &value("a"));
     // Note how many snapshots the leader offered during the partition, so that only later offers
     // are counted.
-    let offers = cluster.node(leader).outbox().offers();
+    let offers = cluster.node(leader).outbox().offers;
     cluster.reconnect(away);
     check_equal(&mut cluster);
-    assert_eq!(cluster.node(leader).outbox().offers(), offers + 1);
+    assert_eq!(cluster.node(leader).outbox().offers, offers + 1);
     cluster.run_until(|cluster| (place(cluster, leader, b"a") != before).then_some(()));
 }
 
@@ -58,7 +58,7 @@ fn unreadable_snapshot_backs_off_until_the_lost_value_is_deleted() {
     (1..=3).for_each(|id| corrupt(&mut cluster, id, &value("a")));
     cluster.reconnect(away);
     (0..9_000).for_each(|_| cluster.step());
-    let offers = cluster.node(leader).outbox().offers();
+    let offers = cluster.node(leader).outbox().offers;
     assert!((2..8).contains(&offers), "{offers} within nine seconds");
     let key = Bytes::from_static(b"a");
     let request = cluster.propose(leader, Origin::NONE, &Command::Delete { key });
@@ -87,7 +87,7 @@ fn scrubber_triggers_the_repair_of_corrupt_values() {
     let compact = Command::Compact { revision, by_leader: true };
     let request = cluster.propose(leader, Origin::NONE, &compact);
     cluster.answer(leader, request);
-    cluster.scrub();
+    cluster.settings.engine.scrub_bytes_per_second = 16 << 20;
     cluster.restart(follower);
     cluster.run_until(|cluster| {
         let now = ["a", "b"].map(|key| place(cluster, follower, key.as_bytes()));

@@ -3,88 +3,102 @@
 use bytes::Bytes;
 use replica::ReplicaError;
 use replica::peer_message::PeerMessage;
+use replica::simulated::Recorder;
 use state::{Command, FIRST_LEVEL, HISTORY_LEVEL, Origin, Outcome, SUPPORTED_LEVEL, State};
 
-use crate::contents::Set;
-use crate::nodes::Nodes;
+use super::contents::Set;
+use crate::cluster::Cluster;
 
 const NEXT_LEVEL: u16 = HISTORY_LEVEL;
 
-/// Restarts a node as a release that supports feature levels up to `supported`.
-fn restart(nodes: &mut Nodes, id: u64, supported: u16) {
-    nodes.kill(id);
-    nodes.start(id, |replica| replica.support_levels_upto(supported));
+/// Starts a node as a release that supports feature levels up to `supported`.
+fn start(nodes: &mut Cluster, id: u64, supported: u16) {
+    nodes.start(id, Recorder::default());
+    nodes.node(id).support_levels_upto(supported);
+    nodes.reconnect(id);
+}
+
+fn kill(nodes: &mut Cluster, id: u64) {
+    nodes.crash(id);
+    nodes.close_links(id);
+}
+
+fn restart(nodes: &mut Cluster, id: u64, supported: u16) {
+    kill(nodes, id);
+    start(nodes, id, supported);
 }
 
 /// Checks that the cluster accepts a write, then gives the leader time to raise the feature level.
-fn put(nodes: &mut Nodes) {
+fn put(nodes: &mut Cluster) {
     let leader = nodes.leader();
     let (key, value) = (Bytes::from("key"), Bytes::from("value"));
-    let put = nodes.propose(leader, Origin::NONE, &Command::Put { key, value });
+    let put = nodes.outcome(leader, Origin::NONE, &Command::Put { key, value });
     assert!(matches!(put, Outcome::Put { .. }), "{put:?}");
-    nodes.advance(2_000);
+    (0..2_000).for_each(|_| nodes.step());
     nodes.catch_up();
 }
 
-fn levels(nodes: &Nodes) -> Vec<u16> {
+fn levels(nodes: &mut Cluster) -> Vec<u16> {
     nodes.ids().into_iter().map(|id| nodes.read(id, State::level)).collect()
 }
 
 #[test]
 fn level_rises_after_last_upgrade_and_then_rejects_older_releases() {
-    let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
+    let mut nodes = Cluster::of(&Set::unpack("6152b35/plain"));
     for id in nodes.ids() {
-        nodes.start(id, |replica| replica.support_levels_upto(FIRST_LEVEL));
+        start(&mut nodes, id, FIRST_LEVEL);
     }
     put(&mut nodes);
     for upgraded in [1, 2] {
         restart(&mut nodes, upgraded, NEXT_LEVEL);
         put(&mut nodes);
-        assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
+        assert_eq!(levels(&mut nodes), [FIRST_LEVEL; 3]);
     }
     // Stop node 3, so that an upgraded node becomes leader. Only such a leader could raise the
     // feature level too early.
-    nodes.kill(3);
+    kill(&mut nodes, 3);
     nodes.leader();
-    nodes.start(3, |replica| replica.support_levels_upto(FIRST_LEVEL));
+    start(&mut nodes, 3, FIRST_LEVEL);
     put(&mut nodes);
     assert_ne!(nodes.leader(), 3);
-    assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
+    assert_eq!(levels(&mut nodes), [FIRST_LEVEL; 3]);
     // No data in a newer format has been written, so a node can roll back to the old release.
     restart(&mut nodes, 1, FIRST_LEVEL);
     put(&mut nodes);
     restart(&mut nodes, 3, NEXT_LEVEL);
     put(&mut nodes);
-    assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
+    assert_eq!(levels(&mut nodes), [FIRST_LEVEL; 3]);
     restart(&mut nodes, 1, NEXT_LEVEL);
     nodes.run_until(|nodes| (levels(nodes) == [NEXT_LEVEL; 3]).then_some(()));
     put(&mut nodes);
 
     restart(&mut nodes, 2, FIRST_LEVEL);
-    let refused = nodes.run_until(|nodes| nodes.stopped.remove(&2));
+    let refused = nodes.error_within(10_000).expect("node 2 exits");
     assert!(matches!(refused, ReplicaError::Level { .. }));
     assert!(refused.to_string().contains("start this node with the release"), "{refused}");
+    kill(&mut nodes, 2);
     put(&mut nodes);
-    nodes.start(2, |replica| replica.support_levels_upto(NEXT_LEVEL));
+    start(&mut nodes, 2, NEXT_LEVEL);
     put(&mut nodes);
-    assert_eq!(levels(&nodes), [NEXT_LEVEL; 3]);
+    assert_eq!(levels(&mut nodes), [NEXT_LEVEL; 3]);
 }
 
 /// A node exits when a peer reports a cluster feature level that the node does not support. This
 /// happens to an outdated node that missed an upgrade or has just joined.
 #[test]
 fn outdated_node_learns_the_level_from_a_peer_before_the_log() {
-    let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
+    let mut nodes = Cluster::of(&Set::unpack("6152b35/plain"));
     nodes.start_all();
     nodes.catch_up();
     let level = SUPPORTED_LEVEL + 1;
-    nodes.deliver(1, 2, PeerMessage::Levels { state: level, supported: level });
-    let refused = nodes.run_until(|nodes| nodes.stopped.remove(&1));
+    nodes.deliver(2, 1, PeerMessage::Levels { state: level, supported: level });
+    let refused = nodes.error_within(10_000).expect("node 1 exits");
     assert!(matches!(refused, ReplicaError::Level { supported: SUPPORTED_LEVEL, .. }));
 }
 
 #[test]
 fn early_level_raise_mutant_is_caught() {
-    state::mutant::Mutant::LevelOfAny
-        .assert_caught_by("levels::level_rises_after_last_upgrade_and_then_rejects_older_releases");
+    state::mutant::Mutant::LevelOfAny.assert_caught_by(
+        "golden::levels::level_rises_after_last_upgrade_and_then_rejects_older_releases",
+    );
 }

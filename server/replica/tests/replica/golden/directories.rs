@@ -7,8 +7,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use state::{Command, Origin, Outcome, SESSION_WINDOW, State};
 
-use crate::contents::{Contents, Set};
-use crate::nodes::Nodes;
+use super::contents::{Contents, Set};
+use crate::cluster::Cluster;
 
 #[test]
 fn opens_three_initial_members_of_6152b35_after_a_crash() {
@@ -31,23 +31,23 @@ fn changed_members_with_history() {
 
 fn check(name: &str) {
     let set = Set::unpack(name);
-    let mut nodes = Nodes::of(&set);
+    let mut nodes = Cluster::of(&set);
     nodes.start_all();
     let leader = nodes.leader();
     nodes.catch_up();
     for id in nodes.ids() {
         check_contents(&mut nodes, id, &set.contents);
     }
-    check_hashes(&nodes);
+    check_hashes(&mut nodes);
     check_lock_handoff(&mut nodes, leader, &set.contents);
     let (key, value) = (Bytes::from("new"), Bytes::from(vec![7; 1000]));
-    let put = nodes.propose(leader, Origin::NONE, &Command::Put { key, value });
+    let put = nodes.outcome(leader, Origin::NONE, &Command::Put { key, value });
     assert_eq!(put, Outcome::Put { revision: set.contents.revision + 1 });
     nodes.catch_up();
-    check_hashes(&nodes);
+    check_hashes(&mut nodes);
 }
 
-fn check_contents(nodes: &mut Nodes, id: u64, contents: &Contents) {
+fn check_contents(nodes: &mut Cluster, id: u64, contents: &Contents) {
     let items = nodes.items(id).into_iter().map(|(key, value, [created, changed, version])| {
         (hex(&key), hex(digest(&SHA256, &value).as_ref()), created, changed, version)
     });
@@ -68,20 +68,18 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-fn check_hashes(nodes: &Nodes) {
-    let hashes = nodes.ids().into_iter().map(|id| nodes.read(id, State::hash));
-    let hashes: Vec<u128> = hashes.collect();
+fn check_hashes(nodes: &mut Cluster) {
+    let mut hashes = Vec::new();
+    for id in nodes.ids() {
+        assert_eq!(nodes.read(id, State::hash), nodes.read(id, State::recompute_hash));
+        hashes.push(nodes.read(id, |state| (state.hash(), state.hash_history())));
+    }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
-    let past = nodes.ids().into_iter().map(|id| nodes.read(id, State::hash_history));
-    let past: Vec<u128> = past.collect();
-    assert!(past.iter().all(|hash| *hash == past[0]), "{past:x?}");
-    let recomputed = nodes.ids().into_iter().map(|id| nodes.read(id, State::recompute_hash));
-    assert!(recomputed.eq(hashes));
 }
 
 /// Checks that the holding sessions can release their locks, and that each lock passes to its
 /// oldest waiter.
-fn check_lock_handoff(nodes: &mut Nodes, leader: u64, contents: &Contents) {
+fn check_lock_handoff(nodes: &mut Cluster, leader: u64, contents: &Contents) {
     for (name, (token, waiters)) in &contents.locks {
         let Some(token) = *token else { continue };
         let name = Bytes::copy_from_slice(name.as_bytes());
@@ -90,7 +88,7 @@ fn check_lock_handoff(nodes: &mut Nodes, leader: u64, contents: &Contents) {
         let sequence = lock.sequence + SESSION_WINDOW / 2;
         let origin = Origin { session: lock.session, sequence, lowest_unanswered: 1 };
         let release = Command::LockRelease { name: name.clone(), token };
-        assert_eq!(nodes.propose(leader, origin, &release), Outcome::Released);
+        assert_eq!(nodes.outcome(leader, origin, &release), Outcome::Released);
         let next = nodes.read(leader, |state| state.lock(&name));
         assert_eq!(next.as_ref().map(|next| next.waiters), waiters.checked_sub(1));
         assert!(next.is_none_or(|next| next.token > token && next.session != lock.session));

@@ -1,0 +1,83 @@
+//! Runs the test cluster on the data directories of an earlier release.
+
+use bytes::Bytes;
+use replica::{Answer, Input};
+use state::{Command, Origin, Outcome, State, ValueRef};
+
+use super::contents::Set;
+use crate::cluster::Cluster;
+
+impl Cluster {
+    /// Fills the disks of all nodes without starting any.
+    pub(crate) fn of(set: &Set) -> Cluster {
+        let nodes = set.nodes();
+        let mut cluster = Cluster::stopped(nodes.keys().copied());
+        cluster.settings.checkpoint_interval_bytes = 1 << 20;
+        cluster.settings.entry_bytes_max = None;
+        for (id, files) in nodes {
+            for (path, bytes) in &files {
+                cluster.disk(id).write_file(path, bytes);
+            }
+        }
+        cluster
+    }
+
+    pub(crate) fn read<T>(&mut self, id: u64, probe: impl FnOnce(&State) -> T) -> T {
+        probe(&self.node(id).state().read())
+    }
+
+    /// Runs until all running nodes have applied the longest log among them. Checks that no node
+    /// has closed a link.
+    pub(crate) fn catch_up(&mut self) {
+        self.run_until(|cluster| {
+            let last = cluster.nodes().map(|node| node.raft().last_index()).max();
+            cluster.nodes().all(|node| Some(node.raft().applied_index()) == last).then_some(())
+        });
+        for id in self.nodes().map(|node| node.raft().id()).collect::<Vec<_>>() {
+            assert_eq!(self.node(id.0).outbox().closed, []);
+        }
+    }
+
+    /// Reads all keys of a node as (key, value, [create revision, mod revision, version]).
+    pub(crate) fn items(&mut self, id: u64) -> Vec<(Bytes, Bytes, [u64; 3])> {
+        let node = self.node(id);
+        let pin = node.reader().pin();
+        let (mut items, mut wanted) = (Vec::new(), Vec::new());
+        for (key, item) in node.state().read().scan(b"", None) {
+            let value = match item.value {
+                ValueRef::Inline(value) => Bytes::copy_from_slice(value),
+                ValueRef::At(_) => Bytes::new(),
+            };
+            let history = [item.create_revision, item.mod_revision, item.version];
+            let located = item.value_request(&key.bytes());
+            items.push((Bytes::copy_from_slice(&key.bytes()), value, history, located.is_some()));
+            wanted.extend(located);
+        }
+        let reply_to = self.reply_to();
+        self.push(id, Input::Fetch { reply_to, wanted, pin });
+        let Answer::Values(values) = self.answer(id, reply_to.request) else {
+            panic!("a fetch returns values")
+        };
+        let mut values = values.into_iter().map(|value| value.expect("every value can be read"));
+        let whole = |(key, value, history, is_located)| {
+            (
+                key,
+                if is_located {
+                    values.next().expect("the fetch returns one value per request")
+                } else {
+                    value
+                },
+                history,
+            )
+        };
+        items.into_iter().map(whole).collect()
+    }
+
+    /// Proposes a command on a node and returns its outcome.
+    pub(crate) fn outcome(&mut self, id: u64, origin: Origin, command: &Command) -> Outcome {
+        let request = self.propose(id, origin, command);
+        let answer = self.answer(id, request);
+        let Answer::Outcome(outcome) = answer else { panic!("{answer:?}") };
+        outcome
+    }
+}
