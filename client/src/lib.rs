@@ -67,6 +67,9 @@ pub mod core;
 mod driver;
 mod election;
 mod error;
+#[cfg(feature = "simulated")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod login;
 mod mutant;
 mod options;

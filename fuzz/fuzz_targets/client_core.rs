@@ -5,9 +5,6 @@
 
 #![no_main]
 
-#[path = "../../client/tests/core/fuzzing.rs"]
-mod fuzzing;
-
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| fuzzing::client_core(data));
+fuzz_target!(|data: &[u8]| client::fuzzing::client_core(data));

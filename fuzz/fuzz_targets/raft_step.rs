@@ -5,9 +5,6 @@
 
 #![no_main]
 
-#[path = "../../raft/tests/common/mod.rs"]
-mod common;
-
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| common::model::raft_step(data));
+fuzz_target!(|data: &[u8]| raft::simulated::model::raft_step(data));

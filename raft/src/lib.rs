@@ -74,6 +74,9 @@ mod quorum;
 mod raft;
 mod ready;
 mod rng;
+#[cfg(feature = "simulated")]
+#[doc(hidden)]
+pub mod simulated;
 mod types;
 
 pub use self::core::Stored;

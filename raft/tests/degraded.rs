@@ -1,9 +1,8 @@
 //! The cluster keeps committing while disks, links or processes stay slow
 //! (`docs/internals/raft.md`, rules D7, D10 and D11).
 
+use raft::simulated::timed::{SECOND, Timed};
 use raft::{Config, Micros, ReadError, RoleKind};
-
-use crate::common::timed::{SECOND, Timed};
 
 const SEEDS: std::ops::Range<u64> = 0..4;
 const TIMEOUT_MIN: Micros = Micros(250_000);
@@ -270,7 +269,7 @@ fn wait_doubles_after_each_failed_election_up_to_a_limit() {
     let mut world = Timed::new(3, 7, &|_| {}).world;
     world.crash(3, 0, 0);
     for wait in [25, 50, 100, 200, 200] {
-        crate::common::scripted::begin_election(&mut world, 1, 2);
+        raft::simulated::scripted::begin_election(&mut world, 1, 2);
         world.ticks(1, wait - 1);
         assert_eq!(world.node(1).role(), RoleKind::Candidate);
         world.ticks(1, wait + 1);

@@ -1,10 +1,9 @@
 //! How quickly a leader is replaced, and when it must not be (`docs/internals/raft.md`, rules C6
 //! and D9).
 
+use raft::simulated::scripted;
+use raft::simulated::world::World;
 use raft::{Config, Link, NodeId, RoleKind, Term};
-
-use crate::common::scripted;
-use crate::common::world::World;
 
 const TURN_TICKS: u64 = 5;
 const ELECTION_TICKS: u64 = 25;

@@ -1,6 +1,5 @@
-//! All tests form one binary, because the shared harness takes longer to compile than to run.
+//! Tests of the Raft core through its public interface, on the harness in `raft::simulated`.
 
-mod common;
 mod degraded;
 mod explore;
 mod failover;

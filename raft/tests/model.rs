@@ -3,7 +3,7 @@
 //! `RAFT_SEEDS=100000 cargo test -p holdfast-raft model` runs more seeds. `RAFT_SEED=17 cargo test
 //! -p holdfast-raft model replayed` runs one seed, and `RAFT_TRACE=1` prints its steps.
 
-use crate::common::model::{Counts, run};
+use raft::simulated::model::{Counts, run};
 
 /// Prints the command that replays the seed if the test panics.
 struct Replay(u64);
@@ -62,7 +62,7 @@ fn corpus_breaks_no_invariant() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/raft_step");
     let mut count = 0;
     for input in std::fs::read_dir(corpus).expect("the corpus is in the repository") {
-        crate::common::model::raft_step(&std::fs::read(input.unwrap().path()).unwrap());
+        raft::simulated::model::raft_step(&std::fs::read(input.unwrap().path()).unwrap());
         count += 1;
     }
     assert!(count >= 20);

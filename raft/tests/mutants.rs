@@ -4,8 +4,8 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::common::model::run;
-use crate::common::scripted::{self, ScriptedCase};
+use raft::simulated::model::run;
+use raft::simulated::scripted::{self, ScriptedCase};
 use raft::{Config, Mutant};
 
 /// The number of random seeds to try before a deliberate bug (mutant) is reported as not caught.

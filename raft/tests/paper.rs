@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::id;
-use crate::common::messages::{
+use raft::simulated::id;
+use raft::simulated::messages::{
     append, batch, granted, hard_state, heartbeat, matched, report, sent_messages, step, terms,
     world,
 };
-use crate::common::world::{InFlight, World};
+use raft::simulated::world::{InFlight, World};
 use raft::{
     AppendOutcome, Config, Event, HardState, Kind, LogIndex, Message, NodeId, ProposeError,
     RoleKind, StepDownCause, Term,

@@ -1,15 +1,15 @@
 //! Regression tests for known Raft failure modes, each with the rule that prevents it. The prefix
 //! of a test's name is the rule's label in `docs/internals/raft.md`.
 
-use crate::common::id;
-use crate::common::messages::{
+use bytes::Bytes;
+use raft::simulated::id;
+use raft::simulated::messages::{
     accepted, append, batch, granted, hard_state, heartbeat, matched, report, sent_messages, step,
     terms, world,
 };
-use crate::common::random::Random;
-use crate::common::scripted;
-use crate::common::world::{InFlight, World};
-use bytes::Bytes;
+use raft::simulated::random::Random;
+use raft::simulated::scripted;
+use raft::simulated::world::{InFlight, World};
 use raft::{
     AppendOutcome, Batch, Config, Event, InstallId, Kind, LoadId, LogIndex, Membership, Message,
     Micros, More, NodeId, PeerState, PeerStatus, ProposeError, Raft, ReadError, ReadToken, Ready,

@@ -1,14 +1,13 @@
 //! A message from an earlier term has no effect in any role (`docs/internals/raft.md`, rule B2).
 
 use bytes::Bytes;
+use raft::simulated::id;
+use raft::simulated::scripted::{self, begin_election};
+use raft::simulated::world::World;
 use raft::{
     AppendOutcome, Batch, Kind, Link, LogIndex, Message, Micros, NodeId, PeerReport, Raft,
     ReadToken, Ready, RoleKind, Round, SendId, SnapshotMeta, Term,
 };
-
-use crate::common::id;
-use crate::common::scripted::{self, begin_election};
-use crate::common::world::World;
 
 const STALE: Term = Term(1);
 
@@ -64,7 +63,7 @@ fn expect_no_effect(world: &mut World, role: RoleKind) {
             assert_eq!(view(&raft), view(&before), "{role:?}: {message:?}");
             for reply in std::mem::take(&mut out.messages) {
                 assert_eq!((reply.to, reply.message.term()), (from, before.term()));
-                assert!(!crate::common::messages::granted(&reply.message), "{message:?}");
+                assert!(!raft::simulated::messages::granted(&reply.message), "{message:?}");
             }
             assert_eq!(out, Ready::default(), "{role:?}: {message:?}");
         }

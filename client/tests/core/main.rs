@@ -6,7 +6,6 @@
 // module uses this name.
 extern crate holdfast_client as client;
 
-mod fuzzing;
 mod link;
 mod load;
 mod public_names;
@@ -22,6 +21,6 @@ fn client_core_corpus_completes_every_call_once() {
     inputs.sort();
     assert!(inputs.len() >= 20);
     for input in inputs {
-        fuzzing::client_core(&fs::read(&input).unwrap());
+        client::fuzzing::client_core(&fs::read(&input).unwrap());
     }
 }

@@ -6,14 +6,14 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
+use raft::simulated::checker::assert_promise;
+use raft::simulated::disk::Disk;
 use raft::{
     Batch, Config, Kind, Link, LogIndex, Membership, Message, NodeId, Raft, Ready, RoleKind, Term,
     Timer, Write,
 };
 
 use super::terms::Terms;
-use crate::common::checker::assert_promise;
-use crate::common::disk::Disk;
 
 /// All connections share one link number, so a message sent before a disconnect or a crash may
 /// still arrive.

@@ -2,8 +2,7 @@
 //! integer.
 
 use raft::LogId;
-
-use crate::common::disk::Image;
+use raft::simulated::disk::Image;
 
 /// The terms of a log's entries, four bits each, with the first entry in the lowest bits. The terms
 /// are enough to identify a log, because payloads derive from term and index; see

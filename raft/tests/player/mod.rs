@@ -11,9 +11,9 @@ mod trace;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use raft::simulated::world::{InFlight, Node, World, is_about_election};
 use raft::{HardState, LogIndex, NodeId, Raft, Term};
 
-use crate::common::world::{InFlight, Node, World, is_about_election};
 use command::{Command, number, numbers, range, run};
 use trace::Detail;
 

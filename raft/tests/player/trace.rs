@@ -3,12 +3,11 @@
 //! Redundant details are omitted: the clock in heartbeats, a follower's last index, and a
 //! truncation event that the accompanying write already shows.
 
+use raft::simulated::world::Recorded;
 use raft::{
     AppendOutcome, Batch, Event, HardState, Kind, LogId, Membership, Message, NodeId, PeerReport,
     ReadReady, Ready, RoleKind, SnapshotOrder, StepDownCause, Voters, Write,
 };
-
-use crate::common::world::Recorded;
 
 /// The verbosity of a trace. Each level includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

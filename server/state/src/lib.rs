@@ -28,6 +28,9 @@ mod deferred_delete;
 mod deferred_drop;
 mod entry;
 mod expiry_index;
+#[cfg(feature = "simulated")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod hash;
 mod heap_size;
 mod history;

@@ -4,11 +4,12 @@
 //! has found.
 
 use state::encode_raise;
+use state::fuzzing;
+use state::fuzzing::generator::{Clients, Spread};
+use state::fuzzing::harness::{Node, checkpoint, entry, snapshot};
 use support::corpus as inputs;
 
-use crate::generator::{Clients, Spread};
-use crate::harness::{Node, checkpoint, entry, snapshot};
-use crate::{fuzzing, golden, kv_operations, tree_golden};
+use crate::{golden, kv_operations, tree_golden};
 
 const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 

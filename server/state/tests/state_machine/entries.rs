@@ -3,13 +3,12 @@
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use protocol::LockMode;
+use state::fuzzing::generator::{Clients, Spread};
+use state::fuzzing::harness::*;
 use state::{
     Command, CommandError, EntryBuilder, EntryError, EntryReader, Expect, KEY_BYTES_MAX, LockTerms,
     Origin, VALUE_BYTES_MAX, Wait, encode_command, encode_lock_names, encode_raise,
 };
-
-use crate::generator::{Clients, Spread};
-use crate::harness::*;
 
 const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 

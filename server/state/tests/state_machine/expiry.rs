@@ -1,15 +1,13 @@
 //! Ephemeral keys and keys with a TTL.
 
 use protocol::{Condition, Expiry, Lifetime, Operation};
+use state::fuzzing::budgets::{self, to_model};
+use state::fuzzing::generator::Random;
+use state::fuzzing::harness::*;
 use state::{
     AbortReason, ApplyBudget, Command, EXPIRY_BATCH_LEVEL, EntryError, LEASE_LEVEL, LoadedValues,
     Origin, Outcome, RestoreError, Restorer, encode_operations,
 };
-
-use crate::budgets;
-use crate::generator::Random;
-use crate::harness::*;
-use crate::trial::to_model;
 
 fn run(node: &mut Node, operations: &[Operation]) -> Outcome {
     let operations = encode_operations(operations);

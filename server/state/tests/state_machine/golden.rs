@@ -7,12 +7,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
+use state::fuzzing::harness::*;
 use state::{
     Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, LockTerms,
     MetadataChange, MetadataKey, MetadataKind, Origin, Wait, encode_lock_names,
 };
 
-use crate::harness::*;
 use crate::imports::import_commands;
 use crate::transactions::transaction;
 use crate::tree_golden::tree_commands;

@@ -1,11 +1,10 @@
 //! Revision history: reads of old revisions, retention and compaction.
 
 use bytes::Bytes;
+use state::fuzzing::harness::*;
 use state::{
     CONSUMERS_MAX, Command, HISTORY_LEVEL, Origin, Outcome, Retention, RevisionError, State, Wait,
 };
-
-use crate::harness::*;
 
 fn node() -> Node {
     let mut node = Node::new();

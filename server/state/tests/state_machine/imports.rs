@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use protocol::{Expiry, ImportChange, ImportStep};
+use state::fuzzing::harness::*;
 use state::{
     Command, EntryReader, LEASE_LEVEL, LeaseCommand, Order, Origin, Outcome, RESERVED_KEYS, Record,
     RevisionError, encode_import_changes,
 };
-
-use crate::harness::*;
 
 const APPLIED: Outcome = Outcome::Imported { is_applied: true };
 const REFUSED: Outcome = Outcome::Imported { is_applied: false };

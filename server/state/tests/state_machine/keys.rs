@@ -1,9 +1,8 @@
 //! Keys, revisions and ranges.
 
 use protocol::Expiry;
+use state::fuzzing::harness::*;
 use state::{Command, Expect, ItemRef, Origin, Outcome, ValueRef};
-
-use crate::harness::*;
 
 fn none(node: &mut Node, command: Command) -> Outcome {
     node.outcome(Origin::NONE, command)

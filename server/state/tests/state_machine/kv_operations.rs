@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use protocol::{Condition, Expiry, Relation, TRANSACTION_KEYS_MAX};
+use state::fuzzing::harness::*;
 use state::{
     AbortReason, ApplyBudget, CREDENTIAL_LEVEL, Command, EntryError, EntryReader, EntrySource,
     LEASE_LEVEL, LeaseCommand, LoadedValues, Operation, OperationWriter, Origin, Outcome, Progress,
@@ -10,7 +11,6 @@ use state::{
 };
 
 use crate::golden::check;
-use crate::harness::*;
 
 const LONG: &str = "a value that is too long to lie in the index, and so lies in the log alone";
 

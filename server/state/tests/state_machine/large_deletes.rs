@@ -1,12 +1,11 @@
 //! Deletes that exceed the budget of one step: deferred ones, and those applied to a clone.
 
 use protocol::{ChangePosition, Lifetime};
+use state::fuzzing::harness::*;
 use state::{
     ApplyBudget, Command, EntrySource, HISTORY_LEVEL, LEASE_LEVEL, LoadedValues, Operation,
     OperationWriter, Order, Origin, Outcome, Progress, State, encode_operations,
 };
-
-use crate::harness::*;
 
 const STEP_KEYS: u64 = 30;
 

@@ -1,11 +1,11 @@
 //! Leases: chosen IDs, the lease ID of old versions, retention after the end, and snapshots.
 
+use state::fuzzing::harness::*;
 use state::{
     CREDENTIAL_LEVEL, Command, EntryError, LEASE_LEVEL, LeaseCommand, LeaseOutcome, Origin,
     Outcome, RestoreError,
 };
 
-use crate::harness::*;
 use crate::kv_operations::{grant, set, transaction};
 
 fn node() -> Node {

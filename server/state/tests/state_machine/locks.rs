@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use protocol::LockMode;
+use state::fuzzing::harness::*;
 use state::{
     Command, HISTORY_LEVEL, LockTerms, LockView, Origin, Outcome, Wait, encode_lock_names,
 };
-
-use crate::harness::*;
 
 fn granted(token: u64) -> Outcome {
     Outcome::Granted { token }

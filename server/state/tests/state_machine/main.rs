@@ -2,15 +2,11 @@
 #![expect(clippy::unwrap_used, reason = "an error fails the test")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests match what they expect")]
 
-mod budgets;
 mod corpus;
 mod counters;
 mod entries;
 mod expiry;
-mod fuzzing;
-mod generator;
 mod golden;
-mod harness;
 mod history;
 mod imports;
 mod keys;
@@ -20,9 +16,6 @@ mod leases;
 mod locks;
 mod memory;
 mod metadata;
-mod metadata_model;
-mod model;
-mod model_locks;
 mod model_test;
 mod permissions;
 mod self_check;
@@ -33,4 +26,3 @@ mod tree;
 mod tree_acls;
 mod tree_golden;
 mod tree_model;
-mod trial;

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use protocol::{Condition, Lifetime, Operation};
+use state::fuzzing::harness::*;
 use state::{Command, HISTORY_LEVEL, Origin, State, encode_operations};
-
-use crate::harness::*;
 
 fn long_key(number: u64) -> Bytes {
     format!("{number:060}").into()

@@ -1,12 +1,11 @@
 //! The cluster metadata table.
 
 use bytes::Bytes;
+use state::fuzzing::harness::*;
 use state::{
     Command, LEASE_LEVEL, METADATA_RECORDS_MAX, MetadataChange, MetadataKey, MetadataKind, Origin,
     Outcome,
 };
-
-use crate::harness::*;
 
 fn raise_alarm(node: u64) -> (Origin, Command) {
     let key = MetadataKey { kind: MetadataKind::NoSpaceAlarm, node };

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use state::fuzzing::generator::{Clients, Spread};
+use state::fuzzing::harness::{Node, checkpoint, entry, expand, restore};
+use state::fuzzing::trial::Trial;
 use state::{Applied, RESOLVED, Restorer, ViewProgress};
-
-use crate::generator::{Clients, Spread};
-use crate::harness::{Node, checkpoint, entry, expand, restore};
-use crate::trial::Trial;
 
 const SMALL: Spread = Spread { keys: 12, sessions: 6, locks: 3, tokens: 12 };
 const WIDE: Spread = Spread { keys: 700, sessions: 90, locks: 40, tokens: 200 };

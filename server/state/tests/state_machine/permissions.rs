@@ -3,6 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, Operation, Relation};
+use state::fuzzing::harness::*;
 use state::{
     ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, Denial, EntryBuilder,
     EntryError, Expect, Grant, HISTORY_LEVEL, KEY_BYTES_MAX, LeaseCommand, LockTerms, Origin,
@@ -11,7 +12,6 @@ use state::{
 };
 
 use crate::golden::check;
-use crate::harness::*;
 use crate::kv_operations;
 use crate::transactions::transaction;
 

@@ -1,8 +1,7 @@
 //! The memory self-check detects bit flips while the state keeps changing.
 
+use state::fuzzing::harness::{Node, acquire, delete, from, put, waiting_from};
 use state::{BitFlip, CheckStatus, Outcome, State, Wait};
-
-use crate::harness::{Node, acquire, delete, from, put, waiting_from};
 
 const FLIPS: [BitFlip; 4] = [BitFlip::Key, BitFlip::Value, BitFlip::Session, BitFlip::Lock];
 
@@ -84,7 +83,7 @@ fn bit_flip_is_detected_after_its_key_is_overwritten() {
         for number in 0..100 {
             let key = format!("{number:02}");
             let mut out = Vec::new();
-            let payload = crate::harness::entry(1, &[(from(0, 0), put(&key, "another"))]);
+            let payload = state::fuzzing::harness::entry(1, &[(from(0, 0), put(&key, "another"))]);
             let index = node.state.applied_index() + 1;
             node.apply_payload(index, &payload, &mut out).unwrap();
         }

@@ -1,8 +1,7 @@
 //! Sessions and at-most-once execution.
 
+use state::fuzzing::harness::*;
 use state::{Command, Expect, HISTORY_LEVEL, Origin, Outcome, SESSION_WINDOW, Wait};
-
-use crate::harness::*;
 
 fn expire(session: u64, generation: u64) -> Command {
     Command::SessionExpire { session, generation }

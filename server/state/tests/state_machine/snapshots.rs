@@ -1,10 +1,9 @@
 //! Snapshots are identical on all replicas, and the restorer rejects invalid ones.
 
 use proptest::prelude::*;
+use state::fuzzing::generator::{Clients, Spread};
+use state::fuzzing::harness::*;
 use state::{FIRST_LEVEL, Origin, RestoreError, Restorer, State, ViewProgress, encode_raise};
-
-use crate::generator::{Clients, Spread};
-use crate::harness::*;
 
 const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 

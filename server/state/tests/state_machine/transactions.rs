@@ -5,12 +5,11 @@ use protocol::{
     ChangePosition, Condition, KeyRange, Lifetime, Operation, Property, Relation,
     TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
+use state::fuzzing::harness::*;
 use state::{
     AbortReason, ApplyBudget, Command, EntryError, EntryReader, EntrySource, HISTORY_LEVEL, Order,
     Origin, Outcome, Progress, Wait, encode_operations,
 };
-
-use crate::harness::*;
 
 fn node() -> Node {
     let mut node = Node::new();

@@ -6,6 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use state::fuzzing::budgets::relocate_random_value;
+use state::fuzzing::generator::Random;
+use state::fuzzing::harness::*;
+use state::fuzzing::trial::reopen;
 use state::{
     ApplyBudget, CheckStatus, Command, EntrySource, ItemRef, LoadedValues, Order, Origin, Outcome,
     Progress, TREE_LEVEL, TreeOutcome,
@@ -15,11 +19,7 @@ use znode::{
     Tree, Write, Writer, encode_acl, keys,
 };
 
-use crate::budgets::relocate_random_value;
-use crate::generator::Random;
-use crate::harness::*;
 use crate::tree_model::Model;
-use crate::trial::reopen;
 
 const USERS: [&str; 2] = ["ann", "bob"];
 
@@ -238,7 +238,7 @@ impl Trial {
         let child = format!("{}/{}", known.trim_end_matches('/'), self.pick(&["a", "a b", "ab"]));
         let path = Bytes::from(self.pick(&[&known, &known, &known, &child]).clone());
         let length = self.pick(&[None, Some(0), Some(1), Some(64), Some(65), Some(300)]);
-        let data = length.map(|length| vec![self.random.next().to_le_bytes()[0]; length].into());
+        let data = length.map(|length| vec![self.random.draw().to_le_bytes()[0]; length].into());
         let grant = |user: &str, bits| AclEntry {
             permissions: Permissions(bits),
             scheme: Scheme::Sasl,

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use protocol::Expiry;
 use state::Command;
+use state::fuzzing::harness::bytes;
 use znode::{
     AclEntry, Entry, Error, Mode, Permissions, Scheme, Sender, Ticket, Tree, TreeMut, Write,
     encode_acl,
 };
 
-use crate::harness::bytes;
 use crate::tree::write_as;
 
 /// Two names of equal length with the same CRC-32, so that their ACLs start at the same ID.

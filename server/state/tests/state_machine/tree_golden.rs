@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use state::fuzzing::harness::*;
 use state::{Command, EntryError, EntryReader, Origin, Outcome, TREE_LEVEL, TreeOutcome};
 use znode::{AclEntry, Mode, Permissions, Record, Scheme, Ticket, Write, Writer, encode_acl, keys};
 
 use crate::golden::{check, hex};
-use crate::harness::*;
 use crate::tree::{open_session, tree_command, write_as};
 
 const NOW_MS: u64 = 1_700_000_000_000;

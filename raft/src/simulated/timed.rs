@@ -3,37 +3,36 @@
 
 use std::collections::VecDeque;
 
-use raft::{Config, LogId, Micros, Raft, RoleKind};
-
 use super::world::{InFlight, World};
+use crate::{Config, LogId, Micros, Raft, RoleKind};
 
 /// The ticks in one second, with the default configuration.
-pub(crate) const SECOND: u64 = 100;
+pub const SECOND: u64 = 100;
 
 /// The condition of one node. All times are in ticks.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Host {
+pub struct Host {
     /// The duration of a flush, which covers the writes that were issued before it began.
-    pub(crate) flush: u64,
+    pub flush: u64,
     /// No flush completes before this tick.
-    pub(crate) stalled_until: u64,
+    pub stalled_until: u64,
     /// The process does not run before this tick.
-    pub(crate) paused_until: u64,
+    pub paused_until: u64,
     /// The end of the flush in progress, and the number of writes that it covers.
     flushing: Option<(u64, usize)>,
 }
 
-pub(crate) struct Timed {
-    pub(crate) world: World,
-    pub(crate) hosts: Vec<Host>,
+pub struct Timed {
+    pub world: World,
+    pub hosts: Vec<Host>,
     /// The one-way delay of every link.
-    pub(crate) delay: u64,
+    pub delay: u64,
     /// No message arrives before this tick. TCP delivers the delayed messages afterwards.
-    pub(crate) dropping_until: u64,
+    pub dropping_until: u64,
     /// The client proposes only at multiples of this many ticks. The invariant checks slow down as
     /// the logs grow, so long runs raise it.
-    pub(crate) proposal_interval: u64,
-    pub(crate) now: u64,
+    pub proposal_interval: u64,
+    pub now: u64,
     /// The messages in flight, each with its arrival tick.
     messages: VecDeque<(u64, InFlight)>,
     /// The client's uncommitted entry, and the node that accepted it.
@@ -43,7 +42,7 @@ pub(crate) struct Timed {
 
 impl Timed {
     /// Starts `count` voters with the default timeouts.
-    pub(crate) fn new(count: u64, seed: u64, configure: &dyn Fn(&mut Config)) -> Timed {
+    pub fn new(count: u64, seed: u64, configure: &dyn Fn(&mut Config)) -> Timed {
         let world = World::new(count, seed, |id| {
             let mut config = Config::new(id);
             configure(&mut config);
@@ -65,28 +64,28 @@ impl Timed {
     }
 
     /// Like [`Timed::new`], and runs until the cluster has been committing for a second.
-    pub(crate) fn serving(count: u64, seed: u64, configure: &dyn Fn(&mut Config)) -> Timed {
+    pub fn serving(count: u64, seed: u64, configure: &dyn Fn(&mut Config)) -> Timed {
         let mut timed = Timed::new(count, seed, configure);
         timed.until_commit(SECOND);
         timed.run(SECOND);
         timed
     }
 
-    pub(crate) fn host(&mut self, id: u64) -> &mut Host {
+    pub fn host(&mut self, id: u64) -> &mut Host {
         &mut self.hosts[usize::try_from(id - 1).unwrap()]
     }
 
-    pub(crate) fn leader(&self) -> u64 {
+    pub fn leader(&self) -> u64 {
         self.world.leader().expect("the cluster has a leader")
     }
 
     /// The highest term of any running node.
-    pub(crate) fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.running().map(|raft| raft.term().0).max().unwrap()
     }
 
     /// The highest election timeout of any running node.
-    pub(crate) fn election_timeout(&self) -> Micros {
+    pub fn election_timeout(&self) -> Micros {
         self.running().map(Raft::election_timeout).max().unwrap()
     }
 
@@ -95,7 +94,7 @@ impl Timed {
     }
 
     /// Runs for `ticks`, and returns how many of the client's entries have committed.
-    pub(crate) fn run(&mut self, ticks: u64) -> u64 {
+    pub fn run(&mut self, ticks: u64) -> u64 {
         let before = self.commits;
         (0..ticks).for_each(|_| self.step());
         self.commits - before
@@ -103,7 +102,7 @@ impl Timed {
 
     /// Runs until a new entry of the client commits, which must take at most `ticks_max`.
     #[track_caller]
-    pub(crate) fn until_commit(&mut self, ticks_max: u64) {
+    pub fn until_commit(&mut self, ticks_max: u64) {
         self.proposed = None;
         let has_committed = (0..ticks_max).any(|_| self.run(1) > 0);
         assert!(has_committed, "no commit within {ticks_max} ticks:\n{}", self.world.describe());

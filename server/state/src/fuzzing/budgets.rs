@@ -4,21 +4,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use state::{
-    Applied, ApplyBudget, CheckStatus, Command, EntrySource, LoadedValues, Origin, Progress,
+
+use super::generator::Random;
+use super::harness::{Node, entry};
+use super::model::{ModelItem, Step};
+use crate::{
+    Applied, ApplyBudget, CheckStatus, Command, EntrySource, ItemRef, LoadedValues, Origin,
+    Progress,
 };
-
-use crate::generator::Random;
-use crate::harness::*;
-use crate::model::ModelItem;
-use crate::trial::to_model;
-
-/// A revision and all keys at that revision.
-pub(crate) type Step = (u64, BTreeMap<Bytes, ModelItem>);
 
 /// Applies an entry in several steps, each with a small random work budget. `steps` are the model's
 /// states before the entry and after each command.
-pub(crate) fn apply(
+pub fn apply(
     node: &mut Node,
     commands: &[(Origin, Command)],
     steps: &[Step],
@@ -63,8 +60,15 @@ fn matching_step(node: &Node, steps: &[Step]) -> usize {
     found.expect("reads never see a partial command")
 }
 
+pub fn to_model(node: &Node, key: &[u8], item: &ItemRef<'_>) -> ModelItem {
+    let value = node.value_in(key, item);
+    assert_eq!(item.checksum, crc32fast::hash(&value));
+    let ItemRef { create_revision, mod_revision, version, end, .. } = *item;
+    ModelItem { value, create_revision, mod_revision, version, end }
+}
+
 /// Relocates a random value, as the garbage collector does.
-pub(crate) fn relocate_random_value(node: &mut Node, random: &mut Random) {
+pub fn relocate_random_value(node: &mut Node, random: &mut Random) {
     let long =
         node.state.scan(b"", None).filter_map(|(key, item)| item.value_request(&key.bytes()));
     let long = long.collect::<Vec<_>>();

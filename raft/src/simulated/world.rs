@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
-use raft::{
+
+use super::checker::{Checker, commits};
+use super::disk::{Disk, Entry, Image, Snapshot};
+use crate::{
     Batch, Config, Envelope, Event, HardState, InstallId, Kind, Link, Load, LogId, LogIndex,
     Membership, Message, Micros, More, NodeId, PeerState, Raft, ReadError, ReadReady, ReadToken,
     Ready, RecoveryId, RoleKind, SendId, SnapshotMeta, SnapshotOrder, StepError, Stored, Term,
 };
-
-use super::checker::{Checker, commits};
-use super::disk::{Disk, Entry, Image, Snapshot};
 
 /// An upper bound on the size of any entry in these tests. A membership entry can exceed the small
 /// `entry_bytes_max` that randomized tests configure.
@@ -20,31 +20,31 @@ const LARGEST_ENTRY_BYTES: u64 = 1 << 10;
 
 /// A message in flight.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct InFlight {
-    pub(crate) from: NodeId,
-    pub(crate) envelope: Envelope,
+pub struct InFlight {
+    pub from: NodeId,
+    pub envelope: Envelope,
 }
 
 /// A snapshot that one node sends to another.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotSend {
-    pub(crate) id: SendId,
-    pub(crate) peer: NodeId,
+pub struct SnapshotSend {
+    pub id: SendId,
+    pub peer: NodeId,
     /// The snapshot that the sender offered; `None` until it has made the offer.
-    pub(crate) snapshot: Option<Snapshot>,
+    pub snapshot: Option<Snapshot>,
 }
 
 /// A snapshot that a node receives.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotInstall {
-    pub(crate) id: InstallId,
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) from: NodeId,
-    pub(crate) send: SendId,
+pub struct SnapshotInstall {
+    pub id: InstallId,
+    pub meta: SnapshotMeta,
+    pub from: NodeId,
+    pub send: SendId,
 }
 
 /// A node's action, recorded for the trace that scenario files show below each command.
-pub(crate) enum Recorded {
+pub enum Recorded {
     /// The output (`Ready`) of a node's Raft core, and the membership in force at that time.
     Output(NodeId, Box<Ready>, Membership),
     /// The node installed a snapshot.
@@ -62,26 +62,26 @@ struct Watermarks {
 }
 
 /// One member, running or not.
-pub(crate) struct Node {
-    pub(crate) id: NodeId,
-    pub(crate) config: Config,
-    pub(crate) raft: Option<Raft>,
-    pub(crate) disk: Disk,
-    pub(crate) links: BTreeMap<NodeId, Link>,
-    pub(crate) to_apply: VecDeque<Batch>,
-    pub(crate) state: u64,
-    pub(crate) loads: Vec<Load>,
-    pub(crate) snapshot_sends: Vec<SnapshotSend>,
-    pub(crate) installing: Option<SnapshotInstall>,
-    pub(crate) read: Vec<ReadReady>,
-    pub(crate) events: Vec<Event>,
-    pub(crate) ticks: u64,
+pub struct Node {
+    pub id: NodeId,
+    pub config: Config,
+    pub raft: Option<Raft>,
+    pub disk: Disk,
+    pub links: BTreeMap<NodeId, Link>,
+    pub to_apply: VecDeque<Batch>,
+    pub state: u64,
+    pub loads: Vec<Load>,
+    pub snapshot_sends: Vec<SnapshotSend>,
+    pub installing: Option<SnapshotInstall>,
+    pub read: Vec<ReadReady>,
+    pub events: Vec<Event>,
+    pub ticks: u64,
     /// Whether the node's disk is stalled.
-    pub(crate) disk_hangs: bool,
+    pub disk_hangs: bool,
     /// The number of snapshots installed.
-    pub(crate) installs: u64,
+    pub installs: u64,
     /// The number of ticks during which the node led with a stalled disk.
-    pub(crate) stalls: u64,
+    pub stalls: u64,
     out: Ready,
     /// The pending reads, each with the lowest read index that keeps it linearizable.
     reads: BTreeMap<ReadToken, LogIndex>,
@@ -102,11 +102,11 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn raft(&mut self) -> &mut Raft {
+    pub fn raft(&mut self) -> &mut Raft {
         self.raft.as_mut().expect("the node is running")
     }
 
-    pub(crate) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.raft.is_some()
     }
 
@@ -116,11 +116,11 @@ impl Node {
     }
 
     /// The number of pending reads.
-    pub(crate) fn open_reads(&self) -> usize {
+    pub fn open_reads(&self) -> usize {
         self.reads.len()
     }
 
-    pub(crate) fn role(&self) -> RoleKind {
+    pub fn role(&self) -> RoleKind {
         self.raft.as_ref().map_or(RoleKind::Follower, Raft::role)
     }
 
@@ -148,22 +148,22 @@ impl Node {
 }
 
 /// A simulated cluster.
-pub(crate) struct World {
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) wire: Vec<InFlight>,
-    pub(crate) checker: Checker,
+pub struct World {
+    pub nodes: Vec<Node>,
+    pub wire: Vec<InFlight>,
+    pub checker: Checker,
     /// If true, nodes apply committed entries and complete log reads as soon as the core asks. If
     /// false, the test triggers these steps.
-    pub(crate) applies_immediately: bool,
+    pub applies_immediately: bool,
     /// Simulates full disks on all nodes. While set, a node cannot end its recovery from data loss,
     /// because it cannot persist that change.
-    pub(crate) is_full: bool,
+    pub is_full: bool,
     /// The cluster's simulated time. A node's own clock runs ahead of it if that node has ticked
     /// more often.
-    pub(crate) now: Micros,
+    pub now: Micros,
     /// The node actions that were recorded for a scenario file's trace and not yet collected.
     /// `None` if recording is off.
-    pub(crate) seen: Option<Vec<Recorded>>,
+    pub seen: Option<Vec<Recorded>>,
     /// Whether to print every step, for replaying a seed (`RAFT_TRACE`).
     is_tracing: bool,
     trace: DefaultHasher,
@@ -179,13 +179,13 @@ pub(crate) struct World {
 
 impl World {
     /// Creates `count` voters, running and connected.
-    pub(crate) fn new(count: u64, seed: u64, config: impl Fn(NodeId) -> Config) -> World {
+    pub fn new(count: u64, seed: u64, config: impl Fn(NodeId) -> Config) -> World {
         let membership = Membership::of_voters((1..=count).map(NodeId));
         World::bootstrap(&membership, count, seed, config)
     }
 
     /// Creates `count` nodes, running and connected, with the given initial membership.
-    pub(crate) fn bootstrap(
+    pub fn bootstrap(
         membership: &Membership,
         count: u64,
         seed: u64,
@@ -243,7 +243,7 @@ impl World {
     }
 
     /// Prints a trace line if tracing is on.
-    pub(crate) fn print_trace(&self, what: impl FnOnce() -> String) {
+    pub fn print_trace(&self, what: impl FnOnce() -> String) {
         if self.is_tracing {
             eprintln!("{}", what());
         }
@@ -256,31 +256,31 @@ impl World {
         }
     }
 
-    pub(crate) fn node(&mut self, id: u64) -> &mut Node {
+    pub fn node(&mut self, id: u64) -> &mut Node {
         &mut self.nodes[usize::try_from(id - 1).unwrap()]
     }
 
-    pub(crate) fn raft(&mut self, id: u64) -> &mut Raft {
+    pub fn raft(&mut self, id: u64) -> &mut Raft {
         self.node(id).raft()
     }
 
-    pub(crate) fn ids(&self) -> Vec<u64> {
+    pub fn ids(&self) -> Vec<u64> {
         (1..=self.nodes.len() as u64).collect()
     }
 
-    pub(crate) fn trace_hash(&self) -> u64 {
+    pub fn trace_hash(&self) -> u64 {
         self.trace.finish()
     }
 
     /// The leader with the newest term, if any.
-    pub(crate) fn leader(&self) -> Option<u64> {
+    pub fn leader(&self) -> Option<u64> {
         let leaders = self.nodes.iter().filter(|node| node.role() == RoleKind::Leader);
         let newest = leaders.max_by_key(|node| node.raft.as_ref().map(Raft::term));
         newest.map(|node| node.id.0)
     }
 
     /// Replaces the contents of a node's disk and restarts the node.
-    pub(crate) fn restore(&mut self, id: u64, hard_state: HardState, terms: &[u64]) {
+    pub fn restore(&mut self, id: u64, hard_state: HardState, terms: &[u64]) {
         self.crash(id, 0, 0);
         let at = usize::try_from(id - 1).unwrap();
         let disk = &mut self.nodes[at].disk;
@@ -301,7 +301,7 @@ impl World {
 
 // Starting, stopping and connecting nodes.
 impl World {
-    pub(crate) fn start(&mut self, id: u64) {
+    pub fn start(&mut self, id: u64) {
         self.print_trace(|| format!("{id} starts"));
         self.seed = self.seed.wrapping_add(0x9E37_79B9);
         let seed = self.seed ^ id;
@@ -322,7 +322,7 @@ impl World {
     /// Crashes a node. The first `writes` unacknowledged writes survive. Of the next write, only
     /// the first `steps` steps survive. The hard state, the reset, the truncation and each repaired
     /// or appended entry are one step each.
-    pub(crate) fn crash(&mut self, id: u64, writes: usize, steps: usize) {
+    pub fn crash(&mut self, id: u64, writes: usize, steps: usize) {
         self.print_trace(|| format!("{id} crashes, keeps {writes} writes and {steps} steps"));
         for peer in self.ids() {
             self.cut(id, peer);
@@ -340,12 +340,12 @@ impl World {
         node.contact = None;
     }
 
-    pub(crate) fn is_connected(&mut self, a: u64, b: u64) -> bool {
+    pub fn is_connected(&mut self, a: u64, b: u64) -> bool {
         let link = self.node(a).links.get(&NodeId(b)).copied();
         link.is_some() && link == self.node(b).links.get(&NodeId(a)).copied()
     }
 
-    pub(crate) fn connect(&mut self, a: u64, b: u64) {
+    pub fn connect(&mut self, a: u64, b: u64) {
         if a == b || !self.node(a).is_up() || !self.node(b).is_up() || self.is_connected(a, b) {
             return;
         }
@@ -358,7 +358,7 @@ impl World {
         }
     }
 
-    pub(crate) fn connect_all(&mut self) {
+    pub fn connect_all(&mut self) {
         for a in self.ids() {
             for b in a + 1..=self.nodes.len() as u64 {
                 self.connect(a, b);
@@ -368,13 +368,13 @@ impl World {
 
     /// Breaks the connection and notifies both ends. Messages in flight may still be delivered, as
     /// stale messages.
-    pub(crate) fn cut(&mut self, a: u64, b: u64) {
+    pub fn cut(&mut self, a: u64, b: u64) {
         self.lose(a, b);
         self.lose(b, a);
     }
 
     /// Notifies only `id` that its connection to `peer` is lost.
-    pub(crate) fn lose(&mut self, id: u64, peer: u64) {
+    pub fn lose(&mut self, id: u64, peer: u64) {
         let has_leases = self.node(peer).config.lease.is_some();
         let node = self.node(id);
         let Some(link) = node.links.remove(&NodeId(peer)) else { return };
@@ -395,7 +395,7 @@ impl World {
 
 // Inputs to a node, such as ticks, messages, completed writes, proposals and reads.
 impl World {
-    pub(crate) fn tick(&mut self, id: u64) {
+    pub fn tick(&mut self, id: u64) {
         let now = self.now;
         let node = self.node(id);
         node.ticks += 1;
@@ -443,23 +443,23 @@ impl World {
         }
     }
 
-    pub(crate) fn ticks(&mut self, id: u64, count: u64) {
+    pub fn ticks(&mut self, id: u64, count: u64) {
         (0..count).for_each(|_| self.tick(id));
     }
 
     /// Delivers the in-flight message at position `at`.
-    pub(crate) fn deliver_at(&mut self, at: usize) {
+    pub fn deliver_at(&mut self, at: usize) {
         let in_flight = self.wire.remove(at);
         self.deliver(in_flight);
     }
 
-    pub(crate) fn deliver(&mut self, in_flight: InFlight) {
+    pub fn deliver(&mut self, in_flight: InFlight) {
         let result = self.step(in_flight);
         assert_eq!(result, Ok(()), "a correct node's message is rejected");
     }
 
     /// Passes a message to its receiver, if that node is running.
-    pub(crate) fn step(&mut self, in_flight: InFlight) -> Result<(), StepError> {
+    pub fn step(&mut self, in_flight: InFlight) -> Result<(), StepError> {
         let InFlight { from, envelope } = in_flight;
         let Envelope { to, link, message, .. } = envelope;
         self.print_trace(|| format!("{from} -> {to} {link:?} {message:?}"));
@@ -513,7 +513,7 @@ impl World {
     }
 
     /// Simulates the arrival of part of a large message from `from`.
-    pub(crate) fn deliver_part(&mut self, from: u64, to: u64) {
+    pub fn deliver_part(&mut self, from: u64, to: u64) {
         let node = self.node(to);
         let Some(&link) = node.links.get(&NodeId(from)) else { return };
         let Some(raft) = &mut node.raft else { return };
@@ -524,7 +524,7 @@ impl World {
     }
 
     /// Makes the oldest `count` writes of a node durable, unless its disk hangs.
-    pub(crate) fn sync(&mut self, id: u64, count: usize) {
+    pub fn sync(&mut self, id: u64, count: usize) {
         let node = self.node(id);
         if node.disk_hangs {
             return;
@@ -544,20 +544,20 @@ impl World {
     }
 
     /// Reports partial progress on a node's oldest write.
-    pub(crate) fn move_disk(&mut self, id: u64) {
+    pub fn move_disk(&mut self, id: u64) {
         let node = self.node(id);
         node.issued.iter_mut().for_each(|issued| *issued = node.ticks);
         node.raft().disk_progressed();
     }
 
     /// Proposes a new payload.
-    pub(crate) fn propose(&mut self, id: u64) -> Option<LogId> {
+    pub fn propose(&mut self, id: u64) -> Option<LogId> {
         let payload = self.next_payload();
         self.raft(id).propose(payload).ok()
     }
 
     /// Proposes a new payload that takes long to apply.
-    pub(crate) fn propose_long(&mut self, id: u64) -> Option<LogId> {
+    pub fn propose_long(&mut self, id: u64) -> Option<LogId> {
         let payload = self.next_payload();
         let proposed = self.raft(id).propose_long(payload).ok()?;
         self.long.insert(proposed.index);
@@ -571,12 +571,12 @@ impl World {
     }
 
     /// Requests a read; returns its token if the node accepted it.
-    pub(crate) fn read(&mut self, id: u64) -> Option<ReadToken> {
+    pub fn read(&mut self, id: u64) -> Option<ReadToken> {
         self.try_read(id).ok()
     }
 
     /// Like [`World::read`], but returns the reason for a rejection.
-    pub(crate) fn try_read(&mut self, id: u64) -> Result<ReadToken, ReadError> {
+    pub fn try_read(&mut self, id: u64) -> Result<ReadToken, ReadError> {
         self.last_token += 1;
         let token = ReadToken(self.last_token);
         let least = self.least_index(id);
@@ -599,7 +599,7 @@ impl World {
     }
 
     /// Applies the oldest `count` batches that a node was given.
-    pub(crate) fn apply(&mut self, id: u64, count: usize) {
+    pub fn apply(&mut self, id: u64, count: usize) {
         for _ in 0..count {
             let Some(batch) = self.node(id).to_apply.pop_front() else { return };
             let state = self.node(id).state;
@@ -612,7 +612,7 @@ impl World {
     }
 
     /// Completes a node's oldest request to read entries from its disk.
-    pub(crate) fn answer_load(&mut self, id: u64) {
+    pub fn answer_load(&mut self, id: u64) {
         let node = self.node(id);
         if node.loads.is_empty() {
             return;
@@ -624,7 +624,7 @@ impl World {
 
     /// Snapshots the applied state if it is durable, and purges the log except for the last `keep`
     /// applied entries.
-    pub(crate) fn snapshot(&mut self, id: u64, keep: u64) {
+    pub fn snapshot(&mut self, id: u64, keep: u64) {
         let node = self.node(id);
         let raft = node.raft.as_ref().expect("the node is running");
         let applied = raft.applied_index();
@@ -644,7 +644,7 @@ impl World {
 
     /// Starts the snapshot transfers that the node's core has requested, by offering the newest
     /// snapshot. Skips transfers that already have an offer.
-    pub(crate) fn offer_snapshots(&mut self, id: u64) {
+    pub fn offer_snapshots(&mut self, id: u64) {
         let node = self.node(id);
         let snapshot = node.disk.snapshot.clone();
         let raft = node.raft.as_mut().expect("the node is running");
@@ -658,7 +658,7 @@ impl World {
 
     /// Finishes a node's snapshot install. The install succeeds if `ok` is set and the sender still
     /// has the snapshot.
-    pub(crate) fn finish_install(&mut self, id: u64, ok: bool) {
+    pub fn finish_install(&mut self, id: u64, ok: bool) {
         let Some(install) = self.node(id).installing.take() else { return };
         let sender = self.node(install.from.0);
         let wanted = |s: &&SnapshotSend| (s.id, s.peer) == (install.send, NodeId(id));
@@ -689,7 +689,7 @@ impl World {
 impl World {
     /// Simulates data loss on a stopped node: it loses its term, its vote and its entries from
     /// index `from` on. The node detects the loss and restarts in recovery.
-    pub(crate) fn lose_from(&mut self, id: u64, from: LogIndex) {
+    pub fn lose_from(&mut self, id: u64, from: LogIndex) {
         self.last_token += 1;
         let recovery_id = RecoveryId(self.last_token);
         self.print_trace(|| format!("{id} loses everything from {from} on"));
@@ -699,13 +699,13 @@ impl World {
 
     /// Restores a stopped node from an older copy of its disk that ends before `from`. The node
     /// cannot detect this.
-    pub(crate) fn restore_old_copy(&mut self, id: u64, from: LogIndex) {
+    pub fn restore_old_copy(&mut self, id: u64, from: LogIndex) {
         self.lose_from(id, from);
         self.node(id).disk.recovery_id = None;
     }
 
     /// Repairs one of the node's unreadable entries from any running node that can read it.
-    pub(crate) fn repair_from_peer(&mut self, id: u64) {
+    pub fn repair_from_peer(&mut self, id: u64) {
         for (term, first, last) in self.raft(id).faulty() {
             for other in self.ids().into_iter().filter(|&other| other != id) {
                 let other = self.node(other);
@@ -729,7 +729,7 @@ impl World {
 
 // Failed snapshot transfers.
 impl World {
-    pub(crate) fn break_transfers(&mut self, id: u64) {
+    pub fn break_transfers(&mut self, id: u64) {
         self.finish_install(id, false);
         let node = self.node(id);
         for transfer in node.snapshot_sends.drain(..) {
@@ -742,7 +742,7 @@ impl World {
 // Collecting and checking the nodes' output.
 impl World {
     /// Collects and checks all of a node's output.
-    pub(crate) fn ready(&mut self, id: u64) {
+    pub fn ready(&mut self, id: u64) {
         if !self.node(id).is_up() {
             return;
         }
@@ -883,7 +883,7 @@ impl World {
 // Helpers for scripted tests.
 impl World {
     /// Describes the state of every node, for debugging a stuck cluster.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let describe = |node: &Node| {
             let Some(raft) = &node.raft else { return format!("{}: down", node.id) };
             let peers: Vec<_> = raft.peers().collect();
@@ -911,13 +911,13 @@ impl World {
     }
 
     /// Completes writes and delivers messages in order until the cluster is idle.
-    pub(crate) fn settle(&mut self) {
+    pub fn settle(&mut self) {
         self.settle_among(&self.ids());
     }
 
     /// Like [`World::settle`], for the given nodes only. Their messages to other nodes stay in
     /// flight.
-    pub(crate) fn settle_among(&mut self, ids: &[u64]) {
+    pub fn settle_among(&mut self, ids: &[u64]) {
         let among: BTreeSet<NodeId> = ids.iter().map(|&id| NodeId(id)).collect();
         for _ in 0..10_000 {
             for &id in ids {
@@ -943,14 +943,14 @@ impl World {
     }
 
     /// Makes `id` campaign and win, with all nodes voting.
-    pub(crate) fn elect(&mut self, id: u64) {
+    pub fn elect(&mut self, id: u64) {
         self.elect_among(id, &self.ids());
     }
 
     /// Makes `id` campaign and win, with only `ids` voting. First advances those voters by an
     /// election timeout, so that they give up on their leader. Their own campaign messages are
     /// dropped.
-    pub(crate) fn elect_among(&mut self, id: u64, ids: &[u64]) {
+    pub fn elect_among(&mut self, id: u64, ids: &[u64]) {
         self.forget_leader(id, ids);
         for _ in 0..3 {
             // Campaign up to three times, because an attempt can fail when the node's term is
@@ -966,7 +966,7 @@ impl World {
 
     /// Like [`World::elect_among`], but stops after the deciding vote, before any message of the
     /// new leader is delivered.
-    pub(crate) fn win(&mut self, id: u64, ids: &[u64]) {
+    pub fn win(&mut self, id: u64, ids: &[u64]) {
         self.forget_leader(id, ids);
         self.campaign(id);
         while self.node(id).role() != RoleKind::Leader {
@@ -996,7 +996,7 @@ impl World {
     }
 
     /// Ticks `id` until it starts a pre-vote.
-    pub(crate) fn campaign(&mut self, id: u64) {
+    pub fn campaign(&mut self, id: u64) {
         let timeout = u64::from(self.node(id).config.election_ticks);
         // The wait is at most twice the longest adapted timeout.
         for _ in 0..16 * timeout {
@@ -1014,7 +1014,7 @@ impl World {
 }
 
 /// Whether a message is a vote or pre-vote request or reply.
-pub(crate) fn is_about_election(in_flight: &InFlight) -> bool {
+pub fn is_about_election(in_flight: &InFlight) -> bool {
     matches!(
         in_flight.envelope.message,
         Message::PreVote { .. }

@@ -1,15 +1,25 @@
-//! The bodies of the fuzz targets `snapshot_decode` and `state_machine`, shared with the corpus
-//! replay tests.
+//! The bodies of the fuzz targets `snapshot_decode` and `state_machine`, and the reference model,
+//! command generator and harness that they share with the tests. Requires the `simulated` feature.
+//!
+//! The model is an independent oracle: this module uses only the public interface of the crate.
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "tests match what they expect")]
+
+pub mod budgets;
+pub mod generator;
+pub mod harness;
+pub mod model;
+pub mod trial;
 
 use bytes::{Bytes, BytesMut};
-use state::{
+
+use self::generator::{Clients, Random, Spread};
+use self::harness::{Download, Node, checkpoint, forge_header, snapshot};
+use self::trial::Trial;
+use crate::{
     EntryBuilder, EntryReader, Expander, RestoreError, Restorer, State, encode_command_ref,
     encode_raise,
 };
-
-use crate::generator::{Clients, Random, Spread};
-use crate::harness::{Download, Node, checkpoint, forge_header, snapshot};
-use crate::trial::Trial;
 
 const FEW: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 const MANY: Spread = Spread { keys: 250, sessions: 40, locks: 20, tokens: 100 };
@@ -22,7 +32,7 @@ const BYTES_MAX: usize = 4_096;
 ///
 /// The first byte selects the source, whether the header's checksum and hash are forged to match,
 /// and the piece size.
-pub(crate) fn snapshot_decode(data: &[u8]) {
+pub fn snapshot_decode(data: &[u8]) {
     let Some((how, bytes)) = data.split_first() else { return };
     let (is_own, is_forged) = (how & 1 == 0, how & 2 == 0);
     let piece_bytes = match how >> 2 {
@@ -69,7 +79,7 @@ fn read_checkpoint(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError>
 }
 
 fn read_peer_snapshot(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
-    let mut download = Download::new();
+    let mut download = Download::default();
     for piece in bytes.chunks(piece_bytes) {
         download.push(piece)?;
     }
@@ -83,7 +93,7 @@ fn read_peer_snapshot(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreErr
 
 /// Restores a valid snapshot with a process restart halfway through.
 fn read_with_a_restart(bytes: &[u8], piece_bytes: usize) -> Node {
-    let mut download = Download::new();
+    let mut download = Download::default();
     for piece in bytes[..bytes.len() / 2].chunks(piece_bytes) {
         download.push(piece).unwrap();
     }
@@ -110,7 +120,7 @@ fn apply_more(mut node: Node) {
 
 /// Uses the bytes either to choose commands for a node, a replica and the model, which must agree,
 /// or as a raw entry.
-pub(crate) fn state_machine(data: &[u8]) {
+pub fn state_machine(data: &[u8]) {
     let Some((mode, bytes)) = data.split_first() else { return };
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
     let spread = match mode % 3 {

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use protocol::{Expiry, ImportChange, ImportStep};
-use state::{ImportMarker, Outcome, RESERVED_KEYS, Record, import_changes};
 
 use super::{Model, ModelItem};
+use crate::{ImportMarker, Outcome, RESERVED_KEYS, Record, import_changes};
 
 impl Model {
     /// Returns the refusal of a command that needs a cluster without application keys and locks.

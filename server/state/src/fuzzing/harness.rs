@@ -3,17 +3,18 @@
 
 use bytes::{Bytes, BytesMut};
 use engine::{Location, ValueRequest};
-use state::{
+
+use crate::{
     Applied, ApplyError, Command, EntryBuilder, Expander, Expect, FIRST_LEVEL, ItemRef,
     LoadedValues, Origin, Outcome, Piece, RESOLVED, RestoreError, Restorer, State, ValueRef,
     ViewProgress, Wait, encode_command, encode_raise,
 };
 
-pub(crate) fn bytes(text: &str) -> Bytes {
+pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-pub(crate) fn entry(now_ms: u64, commands: &[(Origin, Command)]) -> Bytes {
+pub fn entry(now_ms: u64, commands: &[(Origin, Command)]) -> Bytes {
     let mut builder = EntryBuilder::new();
     builder.begin(now_ms);
     for (origin, command) in commands {
@@ -26,53 +27,53 @@ pub(crate) fn entry(now_ms: u64, commands: &[(Origin, Command)]) -> Bytes {
 
 /// Returns the origin (session and sequence numbers) of a request. The client has received all
 /// responses before `sequence`.
-pub(crate) fn from(session: u64, sequence: u64) -> Origin {
+pub fn from(session: u64, sequence: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered: sequence }
 }
 
 /// Returns the origin (session and sequence numbers) of a request. The client still awaits the
 /// responses from `lowest_unanswered` onward.
-pub(crate) fn waiting_from(session: u64, sequence: u64, lowest_unanswered: u64) -> Origin {
+pub fn waiting_from(session: u64, sequence: u64, lowest_unanswered: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered }
 }
 
-pub(crate) fn put(key: &str, value: &str) -> Command {
+pub fn put(key: &str, value: &str) -> Command {
     Command::Put { key: bytes(key), value: bytes(value) }
 }
 
-pub(crate) fn delete(key: &str) -> Command {
+pub fn delete(key: &str) -> Command {
     Command::Delete { key: bytes(key) }
 }
 
-pub(crate) fn compare_and_set(key: &str, expect: Expect, value: Option<&str>) -> Command {
+pub fn compare_and_set(key: &str, expect: Expect, value: Option<&str>) -> Command {
     Command::CompareAndSet { key: bytes(key), expect, value: value.map(bytes) }
 }
 
-pub(crate) fn acquire(name: &str, wait: Wait) -> Command {
+pub fn acquire(name: &str, wait: Wait) -> Command {
     Command::acquire(bytes(name), wait)
 }
 
-pub(crate) fn release(name: &str, token: u64) -> Command {
+pub fn release(name: &str, token: u64) -> Command {
     Command::LockRelease { name: bytes(name), token }
 }
 
-pub(crate) fn resolved(session: u64, sequence: u64, outcome: Outcome) -> Applied {
+pub fn resolved(session: u64, sequence: u64, outcome: Outcome) -> Applied {
     Applied { session, sequence, position: RESOLVED, outcome }
 }
 
 /// A fake log that stores each payload in its own slot (log file).
 #[derive(Clone, Default)]
-pub(crate) struct FakeLog {
+pub struct FakeLog {
     payloads: Vec<Bytes>,
 }
 
 impl FakeLog {
-    pub(crate) fn put(&mut self, payload: &Bytes) -> Location {
+    pub fn put(&mut self, payload: &Bytes) -> Location {
         self.payloads.push(payload.clone());
         Location::new(u32::try_from(self.payloads.len() - 1).unwrap(), 0)
     }
 
-    pub(crate) fn read(&self, wanted: &ValueRequest) -> Bytes {
+    pub fn read(&self, wanted: &ValueRequest) -> Bytes {
         let payload = &self.payloads[wanted.location.slot() as usize];
         let start = usize::try_from(wanted.location.offset()).unwrap();
         let (key, value) = (wanted.key.len(), wanted.value_bytes as usize);
@@ -84,22 +85,22 @@ impl FakeLog {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Node {
-    pub(crate) state: State,
-    pub(crate) log: FakeLog,
+pub struct Node {
+    pub state: State,
+    pub log: FakeLog,
 }
 
 impl Node {
-    pub(crate) fn new() -> Node {
+    pub fn new() -> Node {
         Node::default()
     }
 
-    pub(crate) fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
+    pub fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
         self.apply_at(1_001 + self.state.applied_index(), commands)
     }
 
     /// Applies an entry whose leader time is `ms`.
-    pub(crate) fn apply_at(&mut self, ms: u64, commands: &[(Origin, Command)]) -> Vec<Applied> {
+    pub fn apply_at(&mut self, ms: u64, commands: &[(Origin, Command)]) -> Vec<Applied> {
         let mut out = Vec::new();
         let index = self.state.applied_index() + 1;
         let payload = entry(ms, commands);
@@ -110,7 +111,7 @@ impl Node {
     }
 
     /// Stores an entry in the fake log, loads the values that it compares, and applies it.
-    pub(crate) fn apply_payload(
+    pub fn apply_payload(
         &mut self,
         index: u64,
         payload: &Bytes,
@@ -125,7 +126,7 @@ impl Node {
 
     /// Applies one command. Returns its outcome and the outcomes of the queued acquires that it
     /// resolved.
-    pub(crate) fn run(&mut self, origin: Origin, command: Command) -> (Outcome, Vec<Applied>) {
+    pub fn run(&mut self, origin: Origin, command: Command) -> (Outcome, Vec<Applied>) {
         let mut applied = self.apply(&[(origin, command)]);
         let own = applied.remove(0);
         assert_eq!((own.session, own.sequence), (origin.session, origin.sequence));
@@ -134,13 +135,13 @@ impl Node {
     }
 
     /// Applies one command that must not resolve any queued acquire.
-    pub(crate) fn outcome(&mut self, origin: Origin, command: Command) -> Outcome {
+    pub fn outcome(&mut self, origin: Origin, command: Command) -> Outcome {
         let (outcome, resolved) = self.run(origin, command);
         assert_eq!(resolved, []);
         outcome
     }
 
-    pub(crate) fn open(&mut self, nonce: u128) -> u64 {
+    pub fn open(&mut self, nonce: u128) -> u64 {
         let command = Command::SessionOpen { ttl_ms: 10_000, nonce, label: bytes("test") };
         match self.outcome(Origin::NONE, command) {
             Outcome::SessionOpened { session, .. } => session,
@@ -148,15 +149,15 @@ impl Node {
         }
     }
 
-    pub(crate) fn value(&self, key: &str) -> Option<Bytes> {
+    pub fn value(&self, key: &str) -> Option<Bytes> {
         self.value_of(key.as_bytes())
     }
 
-    pub(crate) fn value_of(&self, key: &[u8]) -> Option<Bytes> {
+    pub fn value_of(&self, key: &[u8]) -> Option<Bytes> {
         Some(self.value_in(key, &self.state.get(key)?))
     }
 
-    pub(crate) fn value_in(&self, key: &[u8], item: &ItemRef<'_>) -> Bytes {
+    pub fn value_in(&self, key: &[u8], item: &ItemRef<'_>) -> Bytes {
         match item.value {
             ValueRef::Inline(value) => Bytes::copy_from_slice(value),
             ValueRef::At(_) => self.log.read(&item.value_request(key).unwrap()),
@@ -164,12 +165,12 @@ impl Node {
     }
 
     /// Applies an entry that raises the cluster's feature level (format version) to `level`.
-    pub(crate) fn raise(&mut self, level: u16) {
+    pub fn raise(&mut self, level: u16) {
         let index = self.state.applied_index() + 1;
         self.apply_payload(index, &encode_raise(1_000 + index, level), &mut Vec::new()).unwrap();
     }
 
-    pub(crate) fn all_keys(&self) -> Vec<String> {
+    pub fn all_keys(&self) -> Vec<String> {
         let mut keys = Vec::new();
         let more = self.state.range(b"", None, usize::MAX, usize::MAX, |key, _| {
             keys.push(String::from_utf8_lossy(key).into_owned());
@@ -181,7 +182,7 @@ impl Node {
 
 /// Purges all deleted keys and frees all compacted changes, as a replica does before it takes a
 /// checkpoint.
-pub(crate) fn trim(state: &mut State) {
+pub fn trim(state: &mut State) {
     while state.unpurged() + state.untrimmed() > 0 {
         state.purge(2);
         state.trim(3);
@@ -189,7 +190,7 @@ pub(crate) fn trim(state: &mut State) {
 }
 
 /// Returns the complete checkpoint of a state, streamed from a clone.
-pub(crate) fn checkpoint(state: &State) -> Vec<u8> {
+pub fn checkpoint(state: &State) -> Vec<u8> {
     let mut state = state.clone();
     state.view_end();
     trim(&mut state);
@@ -203,7 +204,7 @@ pub(crate) fn checkpoint(state: &State) -> Vec<u8> {
 }
 
 /// Expands a checkpoint into a peer snapshot, feeding it in pieces of `piece_bytes`.
-pub(crate) fn expand(checkpoint: &[u8], log: &FakeLog, piece_bytes: usize) -> Vec<u8> {
+pub fn expand(checkpoint: &[u8], log: &FakeLog, piece_bytes: usize) -> Vec<u8> {
     let (mut expander, mut pieces, mut bytes) = (Expander::default(), Vec::new(), 0);
     for piece in checkpoint.chunks(piece_bytes) {
         bytes += expander.push(piece, &mut pieces).unwrap();
@@ -222,19 +223,17 @@ pub(crate) fn expand(checkpoint: &[u8], log: &FakeLog, piece_bytes: usize) -> Ve
 }
 
 /// Returns the snapshot that the node would send to a peer.
-pub(crate) fn snapshot(node: &Node) -> Vec<u8> {
+pub fn snapshot(node: &Node) -> Vec<u8> {
     expand(&checkpoint(&node.state), &node.log, usize::MAX)
 }
 
 /// Creates a node from a peer snapshot.
-pub(crate) fn restore(snapshot: &[u8]) -> Node {
+pub fn restore(snapshot: &[u8]) -> Node {
     try_restore([snapshot]).unwrap()
 }
 
-pub(crate) fn try_restore<'a>(
-    pieces: impl IntoIterator<Item = &'a [u8]>,
-) -> Result<Node, RestoreError> {
-    let mut download = Download::new();
+pub fn try_restore<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Node, RestoreError> {
+    let mut download = Download::default();
     for piece in pieces {
         download.push(piece)?;
     }
@@ -242,17 +241,19 @@ pub(crate) fn try_restore<'a>(
 }
 
 /// A snapshot download in progress.
-pub(crate) struct Download {
+pub struct Download {
     restorer: Restorer,
     log: FakeLog,
 }
 
-impl Download {
-    pub(crate) fn new() -> Download {
+impl Default for Download {
+    fn default() -> Download {
         Download { restorer: Restorer::for_peer(300), log: FakeLog::default() }
     }
+}
 
-    pub(crate) fn push(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+impl Download {
+    pub fn push(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         self.restorer.push(piece)?;
         self.place();
         Ok(())
@@ -266,7 +267,7 @@ impl Download {
 
     /// Simulates a restart that resumes from the persisted progress. Returns the offset at which
     /// the download continues.
-    pub(crate) fn restart(&mut self) -> usize {
+    pub fn restart(&mut self) -> usize {
         let kept = self.restorer.received().unwrap().take();
         self.restorer = Restorer::for_peer(300);
         self.restorer.set_resuming(true);
@@ -277,7 +278,7 @@ impl Download {
         usize::try_from(kept.upto).unwrap()
     }
 
-    pub(crate) fn finish(mut self) -> Result<Node, RestoreError> {
+    pub fn finish(mut self) -> Result<Node, RestoreError> {
         self.restorer.seal();
         self.place();
         Ok(Node { state: self.restorer.finish()?, log: self.log })
@@ -285,7 +286,7 @@ impl Download {
 }
 
 /// Overwrites the header's hash and recomputes its checksum, as an attacker would.
-pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
+pub fn forge_header(bytes: &mut [u8], hash: u128) {
     bytes[88..104].copy_from_slice(&hash.to_le_bytes());
     let end = match bytes[8] {
         2 => 104,
@@ -293,7 +294,7 @@ pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
         _ => {
             // Measure the header with the checkpoint of an empty state, which contains no records.
             let mut empty = Node::new();
-            empty.raise(state::LEASE_LEVEL);
+            empty.raise(crate::LEASE_LEVEL);
             checkpoint(&empty.state).len() - 8
         }
     };

@@ -2,16 +2,18 @@
 //!
 //! Calls may fail, but every call must get exactly one result, only complete requests may be sent,
 //! and the core must not spin. A watch must never move backwards, and must stay within its buffer.
+#![expect(clippy::unwrap_used, reason = "a panic is a finding")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use client::core::{
-    Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput, WatchSpec,
-};
 use protocol::{
     ChangePosition, Expect, Hello, KeyRange, Limits, Origin, Request, StreamRequest, Wait, Watch,
     frame, kind,
+};
+
+use crate::core::{
+    Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput, WatchSpec,
 };
 
 /// The size limit of a fuzz input, in bytes. Bytes beyond the limit are ignored, because they add
@@ -26,7 +28,7 @@ const WATCH_BUFFER_BYTES: usize = 600;
 
 /// Runs one fuzz input: a list of records, each with an action byte, a length byte, and up to that
 /// many bytes of data.
-pub(crate) fn client_core(data: &[u8]) {
+pub fn client_core(data: &[u8]) {
     let mut records = &data[..data.len().min(BYTES_MAX)];
     let mut world = World::new();
     while let [action, bytes, rest @ ..] = records {
@@ -288,7 +290,6 @@ impl World {
                 self.watches.remove(&id);
                 return;
             }
-            other => panic!("unknown output {other:?}"),
         };
         assert!(std::mem::replace(&mut consumer.position, upto) <= upto);
     }

@@ -6,19 +6,17 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
-use state::{
+
+use crate::{
     Command, EXPIRY_BATCH_LEVEL, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand,
-    LockTerms, OperationWriter, Origin, State, Wait, encode_command, encode_lock_names,
-    encode_operations,
+    LockTerms, MetadataChange, MetadataKey, MetadataKind, OperationWriter, Origin, State, Wait,
+    encode_command, encode_lock_names, encode_operations,
 };
 
-// The child module needs an explicit path, because the fuzz target includes this file with a
-// `#[path]` attribute.
-#[path = "generator/import.rs"]
 mod import;
 
 /// A `SplitMix64` generator, implemented here so that a seed always yields the same sequence.
-pub(crate) struct Random {
+pub struct Random {
     state: u64,
     /// Fuzzer input. Each random choice consumes one byte, and the generator takes over when none
     /// is left.
@@ -26,20 +24,20 @@ pub(crate) struct Random {
 }
 
 impl Random {
-    pub(crate) fn new(seed: u64) -> Random {
+    pub fn new(seed: u64) -> Random {
         Random { state: seed, bytes: VecDeque::new() }
     }
 
-    pub(crate) fn of_bytes(bytes: &[u8]) -> Random {
+    pub fn of_bytes(bytes: &[u8]) -> Random {
         Random { state: 0, bytes: bytes.iter().copied().collect() }
     }
 
     /// Returns whether the fuzzer input is used up.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    pub(crate) fn next(&mut self) -> u64 {
+    pub fn draw(&mut self) -> u64 {
         if let Some(byte) = self.bytes.pop_front() {
             return u64::from(byte);
         }
@@ -51,11 +49,11 @@ impl Random {
     }
 
     /// Returns a number in `0..bound`.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+    pub fn below(&mut self, bound: u64) -> u64 {
+        self.draw() % bound
     }
 
-    pub(crate) fn below_usize(&mut self, bound: usize) -> usize {
+    pub fn below_usize(&mut self, bound: usize) -> usize {
         usize::try_from(self.below(bound as u64)).unwrap()
     }
 
@@ -66,16 +64,16 @@ impl Random {
 
 /// The number of distinct keys, sessions, locks and tokens that commands use.
 #[derive(Clone, Copy)]
-pub(crate) struct Spread {
-    pub(crate) keys: u64,
-    pub(crate) sessions: u64,
-    pub(crate) locks: u64,
-    pub(crate) tokens: u64,
+pub struct Spread {
+    pub keys: u64,
+    pub sessions: u64,
+    pub locks: u64,
+    pub tokens: u64,
 }
 
 /// Simulated clients, which sometimes retry or reorder their commands.
-pub(crate) struct Clients {
-    pub(crate) random: Random,
+pub struct Clients {
+    pub random: Random,
     spread: Spread,
     /// For each session ID: the next sequence number and the lowest unanswered one.
     sequences: Vec<(u64, u64)>,
@@ -97,11 +95,11 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn new(seed: u64, spread: Spread) -> Clients {
+    pub fn new(seed: u64, spread: Spread) -> Clients {
         Clients::choosing(Random::new(seed), spread)
     }
 
-    pub(crate) fn choosing(random: Random, spread: Spread) -> Clients {
+    pub fn choosing(random: Random, spread: Spread) -> Clients {
         let sequences = vec![(1, 1); usize::try_from(spread.sessions).unwrap() + 1];
         Clients {
             random,
@@ -118,7 +116,7 @@ impl Clients {
     }
 
     /// Reads the revision, the feature level and the lock holders before generating the next entry.
-    pub(crate) fn observe(&mut self, state: &State) {
+    pub fn observe(&mut self, state: &State) {
         self.held.clear();
         self.revision = state.revision();
         self.has_history = state.level() >= HISTORY_LEVEL;
@@ -134,7 +132,7 @@ impl Clients {
         }
     }
 
-    pub(crate) fn entry(&mut self, count_max: u64) -> Vec<(Origin, Command)> {
+    pub fn entry(&mut self, count_max: u64) -> Vec<(Origin, Command)> {
         let mut builder = EntryBuilder::new();
         builder.begin(0);
         // This filter accepts a command only if it may join the entry being built. It drops the
@@ -246,7 +244,7 @@ impl Clients {
                 start: self.key(),
                 end: (!self.random.one_in(4)).then(|| self.key()),
             },
-            18 if self.has_leases => crate::metadata_model::random_command(random),
+            18 if self.has_leases => metadata_command(random),
             18..23 => Command::CompareAndSet {
                 key: self.key(),
                 expect: self.expect(),
@@ -353,22 +351,22 @@ impl Clients {
                 0..3 if depth < 3 => {
                     let relation = self.relation();
                     let condition =
-                        state::Operation::LeaseCondition { start, end, relation, lease };
+                        crate::Operation::LeaseCondition { start, end, relation, lease };
                     let clients = RefCell::new(&mut *self);
                     let branch = |writer: &mut _| {
                         clients.borrow_mut().write_kv_operations(writer, depth + 1);
                     };
                     writer.write_if(|writer| writer.write(&condition), branch, branch);
                 }
-                3 => writer.write(&state::Operation::DeleteUnlimited { start, end }),
+                3 => writer.write(&crate::Operation::DeleteUnlimited { start, end }),
                 4 => {
                     let revision = (self.revision + 1).saturating_sub(self.random.below(20));
-                    writer.write(&state::Operation::CheckRead { start, end, revision, number });
+                    writer.write(&crate::Operation::CheckRead { start, end, revision, number });
                 }
                 _ => {
                     let value = (!self.random.one_in(3)).then_some(&value[..]);
                     let lease = (!self.random.one_in(4)).then_some(lease);
-                    writer.write(&state::Operation::PutWithLease {
+                    writer.write(&crate::Operation::PutWithLease {
                         key: &key,
                         value,
                         lease,
@@ -455,4 +453,16 @@ impl Clients {
     fn token(&mut self) -> u64 {
         self.random.below(self.spread.tokens)
     }
+}
+
+fn metadata_command(random: &mut Random) -> Command {
+    let kind = MetadataKind::ALL[random.below_usize(MetadataKind::ALL.len())];
+    let value = Bytes::from("v".repeat(random.below_usize(4)));
+    let change = match random.below(3) {
+        0 => MetadataChange::Put(value),
+        1 => MetadataChange::Create(value),
+        _ => MetadataChange::Delete,
+    };
+    let key = MetadataKey { kind, node: random.below(2) };
+    Command::SetMetadata { key, change, by_node: random.below(2) == 0 }
 }

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protocol::LockMode;
-use state::{LockTerms, Outcome, Wait};
+
+use crate::{LockTerms, Outcome, Wait};
 
 /// The session and sequence number of an acquire.
-pub(crate) type Claim = (u64, u64);
+pub type Claim = (u64, u64);
 /// Granted acquire requests with their fencing tokens.
-pub(crate) type Grants = Vec<(Claim, u64)>;
+pub type Grants = Vec<(Claim, u64)>;
 
 #[derive(Clone)]
 struct ModelClaim {
@@ -22,19 +23,19 @@ struct ModelClaim {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct ModelLocks {
+pub struct ModelLocks {
     claims: Vec<ModelClaim>,
     /// For each lock that is in its lock delay, the time at which the delay ends.
-    pub(crate) closed: BTreeMap<Bytes, u64>,
-    pub(crate) grants: u64,
+    pub closed: BTreeMap<Bytes, u64>,
+    pub grants: u64,
 }
 
 /// The observable state of a lock: name, holders with tokens, waiters, and the end of its lock
 /// delay.
-pub(crate) type Seen = (Bytes, Grants, Vec<Claim>, u64);
+pub type Seen = (Bytes, Grants, Vec<Claim>, u64);
 
 impl ModelLocks {
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub fn seen(&self) -> Vec<Seen> {
         let names = self.claims.iter().flat_map(|claim| &claim.names).chain(self.closed.keys());
         let names: BTreeSet<_> = names.cloned().collect();
         let see = |name: Bytes| {
@@ -72,7 +73,7 @@ impl ModelLocks {
         })
     }
 
-    pub(crate) fn acquire(
+    pub fn acquire(
         &mut self,
         claim: Claim,
         names: Vec<Bytes>,
@@ -102,7 +103,7 @@ impl ModelLocks {
     }
 
     /// Releases a grant. With `session: None`, revokes it from whichever session holds it.
-    pub(crate) fn release(
+    pub fn release(
         &mut self,
         name: &Bytes,
         session: Option<u64>,
@@ -117,12 +118,12 @@ impl ModelLocks {
         Some((holder, self.pass_on(names)))
     }
 
-    pub(crate) fn waits(&self, name: &Bytes, claim: Claim) -> bool {
+    pub fn waits(&self, name: &Bytes, claim: Claim) -> bool {
         let is_it = |waiting: &&ModelClaim| waiting.claim == claim && waiting.token.is_none();
         self.claims.iter().find(is_it).is_some_and(|waiting| waiting.names.contains(name))
     }
 
-    pub(crate) fn withdraw(&mut self, claims: &[Claim]) -> Grants {
+    pub fn withdraw(&mut self, claims: &[Claim]) -> Grants {
         let mut names = Vec::new();
         for claim in claims {
             let at = self.claims.iter().position(|waiting| waiting.claim == *claim).unwrap();
@@ -135,7 +136,7 @@ impl ModelLocks {
 
     /// Ends a session. `died_ms` is the time at which it expired, or `None` if it was closed.
     /// Returns its withdrawn acquire requests and the resulting grants.
-    pub(crate) fn end_session(&mut self, id: u64, died_ms: Option<u64>) -> (Vec<Claim>, Grants) {
+    pub fn end_session(&mut self, id: u64, died_ms: Option<u64>) -> (Vec<Claim>, Grants) {
         let (mut ended, others) =
             self.claims.drain(..).partition::<Vec<_>, _>(|claim| claim.claim.0 == id);
         self.claims = others;
@@ -159,7 +160,7 @@ impl ModelLocks {
         (withdrawn, self.pass_on(held))
     }
 
-    pub(crate) fn open(&mut self, now_ms: u64) -> Grants {
+    pub fn open(&mut self, now_ms: u64) -> Grants {
         let mut due: Vec<_> = self.closed.iter().map(|(name, ms)| (*ms, name.clone())).collect();
         due.retain(|(ms, _)| *ms <= now_ms);
         due.sort();

@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protocol::{ChangePosition, Expiry};
-use state::{
+
+use super::budgets::{self, to_model};
+use super::generator::{Clients, Random};
+use super::harness::{Node, checkpoint, restore, snapshot, trim};
+use super::model::{Model, ModelLease};
+use crate::{
     Applied, ChangeRef, CheckStatus, Claim, EXPIRY_BATCH_LEVEL, HISTORY_LEVEL, ItemRef,
     LEASE_LEVEL, Order, Restorer, RevisionError, ViewProgress,
 };
 
-use crate::budgets;
-use crate::generator::{Clients, Random};
-use crate::harness::{Node, checkpoint, restore, snapshot, trim};
-use crate::model::{Model, ModelItem, ModelLease};
-
-pub(crate) struct Trial {
-    pub(crate) clients: Clients,
+pub struct Trial {
+    pub clients: Clients,
     model: Model,
     node: Node,
     replica: Node,
@@ -28,7 +28,7 @@ pub(crate) struct Trial {
     /// The hash of the node's keys after each entry, by revision.
     key_hashes: BTreeMap<u64, u128>,
     /// The number of entries after which the replica had unpurged keys.
-    pub(crate) unpurged_entries: usize,
+    pub unpurged_entries: usize,
 }
 
 /// A checkpoint that is written piece by piece while further entries are applied.
@@ -38,7 +38,7 @@ struct Streamed {
 }
 
 impl Trial {
-    pub(crate) fn new(clients: Clients) -> Trial {
+    pub fn new(clients: Clients) -> Trial {
         let (node, replica) = (Node::new(), Node::new());
         Trial {
             clients,
@@ -55,7 +55,7 @@ impl Trial {
     /// Applies a random entry to the node under test and to the reference model, and returns its
     /// outcomes. A second state machine (the replica) applies the entry in steps or is restored
     /// from the node. Asserts that all three agree.
-    pub(crate) fn step(&mut self) -> Vec<Applied> {
+    pub fn step(&mut self) -> Vec<Applied> {
         self.clients.observe(&self.node.state);
         if self.clients.random.below(40) == 0 {
             self.raise();
@@ -151,13 +151,13 @@ impl Trial {
         }
     }
 
-    pub(crate) fn finish(self) {
+    pub fn finish(self) {
         assert_eq!(snapshot(&self.replica), snapshot(&self.node));
     }
 }
 
 /// Returns the node as it would be after a restart from a checkpoint.
-pub(crate) fn reopen(node: &Node) -> Node {
+pub fn reopen(node: &Node) -> Node {
     let mut restorer = Restorer::new();
     restorer.push(&checkpoint(&node.state)).unwrap();
     Node { state: restorer.finish().unwrap(), log: node.log.clone() }
@@ -202,7 +202,7 @@ fn assert_same_leases(node: &Node, model: &Model) {
     let state = &node.state;
     assert_eq!(state.leases_count(), model.leases.len());
     for (id, session) in &model.leases {
-        let state::Lease { id, ttl_s, deadline_ms, .. } = state.lease(*id).unwrap();
+        let crate::Lease { id, ttl_s, deadline_ms, .. } = state.lease(*id).unwrap();
         assert_eq!(ModelLease { id, ttl_s, deadline_ms }, model.granted[session]);
         let attached = model.keys.iter().filter(|(_, item)| item.end == Expiry::Session(*session));
         assert!(state.lease_keys(*session).eq(attached.map(|(key, _)| &key[..])));
@@ -218,13 +218,6 @@ fn assert_same_leases(node: &Node, model: &Model) {
         let expected = model.granted.get(&session).map_or(0, |lease| lease.id);
         assert_eq!(state.lease_id(item.end), expected);
     }
-}
-
-pub(crate) fn to_model(node: &Node, key: &[u8], item: &ItemRef<'_>) -> ModelItem {
-    let value = node.value_in(key, item);
-    assert_eq!(item.checksum, crc32fast::hash(&value));
-    let ItemRef { create_revision, mod_revision, version, end, .. } = *item;
-    ModelItem { value, create_revision, mod_revision, version, end }
 }
 
 /// Checks that reads of past revisions match the model.

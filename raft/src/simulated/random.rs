@@ -5,28 +5,28 @@ use std::collections::VecDeque;
 /// A source of random choices that consumes the fuzzer's input bytes first, then falls back to
 /// splitmix64.
 #[derive(Clone, Debug)]
-pub(crate) struct Random {
+pub struct Random {
     state: u64,
     bytes: VecDeque<u8>,
 }
 
 impl Random {
-    pub(crate) fn new(seed: u64) -> Random {
+    pub fn new(seed: u64) -> Random {
         let state = seed.wrapping_mul(0xD134_2543_DE82_EF95) ^ 0x5851_F42D_4C95_7F2D;
         Random { state, bytes: VecDeque::new() }
     }
 
     /// Uses one byte of `bytes` per choice until they run out.
-    pub(crate) fn of_bytes(bytes: &[u8]) -> Random {
+    pub fn of_bytes(bytes: &[u8]) -> Random {
         Random { bytes: bytes.iter().copied().collect(), ..Random::new(0) }
     }
 
     /// Whether all of the fuzzer's input bytes have been consumed.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    pub(crate) fn next(&mut self) -> u64 {
+    fn next(&mut self) -> u64 {
         if let Some(byte) = self.bytes.pop_front() {
             return u64::from(byte);
         }
@@ -37,20 +37,20 @@ impl Random {
     }
 
     /// A number below `count`, which is not 0.
-    pub(crate) fn below(&mut self, count: u64) -> u64 {
+    pub fn below(&mut self, count: u64) -> u64 {
         self.next() % count
     }
 
     /// An index below `len`, which is not 0.
-    pub(crate) fn index(&mut self, len: usize) -> usize {
+    pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).unwrap()
     }
 
-    pub(crate) fn chance(&mut self, percent: u64) -> bool {
+    pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    pub(crate) fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.index(choices.len())]
     }
 }

@@ -2,16 +2,16 @@
 //! regular test, and with its bug enabled to show that it catches the bug.
 
 use bytes::Bytes;
-use raft::{Batch, Config, Event, LogIndex, Message, NodeId, PeerState, RoleKind, Term};
 
 use super::id;
 use super::messages::{hard_state, rejected, step};
 use super::timed::{SECOND, Timed};
 use super::world::World;
+use crate::{Batch, Config, Event, LogIndex, Message, NodeId, PeerState, RoleKind, Term};
 
 /// A hand-written test that catches a deliberate bug. Its argument adjusts each node's
 /// configuration, for example to inject the bug.
-pub(crate) type ScriptedCase = fn(&dyn Fn(&mut Config));
+pub type ScriptedCase = fn(&dyn Fn(&mut Config));
 
 fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Config)) -> World {
     World::new(count, 7, |id| {
@@ -25,7 +25,7 @@ fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Confi
 /// After a leadership transfer, the new leader commits while the old leader's lease has not
 /// expired. The old leader must not use the lease, because voters in a transfer do not wait for
 /// leases to expire.
-pub(crate) fn leadership_transfer_revokes_the_lease(configure: &dyn Fn(&mut Config)) {
+pub fn leadership_transfer_revokes_the_lease(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| config.lease = Some(config.lease_max()));
     world.elect(1);
     world.ticks(1, u64::from(world.nodes[0].config.heartbeat_ticks));
@@ -51,7 +51,7 @@ pub(crate) fn leadership_transfer_revokes_the_lease(configure: &dyn Fn(&mut Conf
 
 /// Node 2 votes for node 1, loses that vote with the tail of its log, and gets a vote request from
 /// node 3 in the same term. Node 2 must not vote again.
-pub(crate) fn recovering_member_does_not_vote(configure: &dyn Fn(&mut Config)) {
+pub fn recovering_member_does_not_vote(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.elect_among(1, &[1, 2]);
     world.crash(2, usize::MAX, 0);
@@ -66,7 +66,7 @@ pub(crate) fn recovering_member_does_not_vote(configure: &dyn Fn(&mut Config)) {
 }
 
 /// Rejections of earlier probes arrive late. Acting on them would keep moving the next index back.
-pub(crate) fn stale_rejection_does_not_lower_next_index(configure: &dyn Fn(&mut Config)) {
+pub fn stale_rejection_does_not_lower_next_index(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.restore(1, hard_state(1), &[1; 20]);
     world.elect_among(1, &[1, 3]);
@@ -87,7 +87,7 @@ pub(crate) fn stale_rejection_does_not_lower_next_index(configure: &dyn Fn(&mut 
 
 /// Regression: a node that started with a large apply backlog kept every newly received entry in
 /// memory.
-pub(crate) fn apply_backlog_is_not_kept_in_memory(configure: &dyn Fn(&mut Config)) {
+pub fn apply_backlog_is_not_kept_in_memory(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| config.cache_bytes_max = 1_000);
     world.elect(1);
     world.applies_immediately = false;
@@ -108,9 +108,7 @@ pub(crate) fn apply_backlog_is_not_kept_in_memory(configure: &dyn Fn(&mut Config
 
 /// An entry is proposed as slow to apply. Until the leader has applied it, no peer learns that it
 /// is committed. Meanwhile the leader serves reads from the state before that entry.
-pub(crate) fn slow_entry_is_not_visible_before_the_leader_applies_it(
-    configure: &dyn Fn(&mut Config),
-) {
+pub fn slow_entry_is_not_visible_before_the_leader_applies_it(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.elect(1);
     world.applies_immediately = false;
@@ -134,9 +132,7 @@ pub(crate) fn slow_entry_is_not_visible_before_the_leader_applies_it(
 
 /// Regression: a node's directory was restored from an older copy while its leader stayed up. The
 /// leader considered the node up to date and probed it forever, without reporting anything.
-pub(crate) fn node_restored_from_an_old_copy_recovers_and_catches_up(
-    configure: &dyn Fn(&mut Config),
-) {
+pub fn node_restored_from_an_old_copy_recovers_and_catches_up(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.elect(1);
     for _ in 0..4 {
@@ -171,9 +167,7 @@ pub(crate) fn node_restored_from_an_old_copy_recovers_and_catches_up(
 /// Regression: node 3 acknowledged an uncommitted entry, and was then restored from a backup that
 /// lacked the entry. The old acknowledgement still counted, so the entry was committed while only
 /// the leader had it.
-pub(crate) fn loss_of_an_acknowledged_uncommitted_entry_is_detected(
-    configure: &dyn Fn(&mut Config),
-) {
+pub fn loss_of_an_acknowledged_uncommitted_entry_is_detected(configure: &dyn Fn(&mut Config)) {
     for leader_is_first in [false, true] {
         let mut world = world(3, configure, |_| {});
         world.elect(1);
@@ -204,7 +198,7 @@ pub(crate) fn loss_of_an_acknowledged_uncommitted_entry_is_detected(
 
 /// Only node 1 is configured with leases. Its connections break while it keeps serving reads. The
 /// other nodes must not commit anything before its lease expires.
-pub(crate) fn lease_outlasts_the_connections_of_its_leader(configure: &dyn Fn(&mut Config)) {
+pub fn lease_outlasts_the_connections_of_its_leader(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| {
         config.lease = (config.id == NodeId(1)).then(|| config.lease_max());
     });
@@ -224,7 +218,7 @@ pub(crate) fn lease_outlasts_the_connections_of_its_leader(configure: &dyn Fn(&m
 
 /// Makes `candidate` start an election with the pre-vote of `voter`. Its vote requests are then in
 /// flight, and all earlier messages are lost.
-pub(crate) fn begin_election(world: &mut World, candidate: u64, voter: u64) {
+pub fn begin_election(world: &mut World, candidate: u64, voter: u64) {
     while world.node(candidate).role() != RoleKind::PreCandidate {
         world.tick(candidate);
     }
@@ -238,7 +232,7 @@ pub(crate) fn begin_election(world: &mut World, candidate: u64, voter: u64) {
 
 /// Node 2 votes for node 1 in term 1, but a slow link delays the vote until node 1 campaigns in
 /// term 2. Node 2 is still free to vote for another node in that term.
-pub(crate) fn delayed_vote_does_not_count_in_the_next_election(configure: &dyn Fn(&mut Config)) {
+pub fn delayed_vote_does_not_count_in_the_next_election(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     begin_election(&mut world, 1, 2);
     let request = world.wire.iter().position(|in_flight| in_flight.envelope.to == NodeId(2));
@@ -253,7 +247,7 @@ pub(crate) fn delayed_vote_does_not_count_in_the_next_election(configure: &dyn F
 
 /// Regression: a leader that was configured with a longer election timeout than its followers
 /// served lease reads after they had elected a new leader.
-pub(crate) fn lease_is_granted_only_within_the_followers_timeout(configure: &dyn Fn(&mut Config)) {
+pub fn lease_is_granted_only_within_the_followers_timeout(configure: &dyn Fn(&mut Config)) {
     for (leader_ticks, follower_ticks) in [(100, 25), (25, 100), (100, 100)] {
         let mut world = world(3, configure, |config| {
             config.election_ticks =
@@ -268,7 +262,7 @@ pub(crate) fn lease_is_granted_only_within_the_followers_timeout(configure: &dyn
 }
 
 /// All disks stall for a second. No node is healthier than the leader, so it must stay.
-pub(crate) fn leader_outlasts_a_stall_of_all_disks(configure: &dyn Fn(&mut Config)) {
+pub fn leader_outlasts_a_stall_of_all_disks(configure: &dyn Fn(&mut Config)) {
     let mut cluster = Timed::serving(3, 7, configure);
     let end = cluster.now + SECOND;
     cluster.hosts.iter_mut().for_each(|host| host.stalled_until = end);

@@ -3,13 +3,13 @@
 //! gap in the log.
 
 use bytes::Bytes;
-use raft::{
-    AppendOutcome, Batch, Config, Kind, Link, LogId, LogIndex, Membership, Message, Micros, NodeId,
-    PeerReport, Raft, Ready, Round, SendId, SnapshotMeta, SnapshotOrder, Term,
-};
 
 use super::disk::Disk;
 use super::random::Random;
+use crate::{
+    AppendOutcome, Batch, Config, Kind, Link, LogId, LogIndex, Membership, Message, Micros, NodeId,
+    PeerReport, Raft, Ready, Round, SendId, SnapshotMeta, SnapshotOrder, Term,
+};
 
 const ME: NodeId = NodeId(1);
 
@@ -24,7 +24,7 @@ struct Harness {
 }
 
 /// Feeds the node inputs chosen by `random` until its bytes run out.
-pub(crate) fn run(random: Random) {
+pub fn run(random: Random) {
     let disk = Disk::new(Membership::of_voters((1..=3).map(NodeId)));
     let raft = Raft::recover(Config::new(ME), disk.stored(), 1).unwrap();
     let out = Ready::default();

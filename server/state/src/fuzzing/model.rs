@@ -5,27 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protocol::{Condition, Expiry, Property};
-use state::{
+
+use crate::{
     AbortReason, Applied, Command, ConditionRef, Expect, ImportMarker, LeaseCommand, LeaseOutcome,
     LocatedOperation, Operation, Operations, Origin, Outcome, RESOLVED, SESSION_TTL_MS_MAX,
     SESSION_TTL_MS_MIN, SESSION_WINDOW,
 };
 
-use crate::budgets::Step;
-use crate::model_locks::{Grants, ModelLocks};
+use self::locks::{Grants, ModelLocks};
 
-// The child module needs an explicit path, because the fuzz target includes this file with a
-// `#[path]` attribute.
-#[path = "model/import.rs"]
 mod import;
+pub mod locks;
+mod metadata;
+
+/// A revision and all keys at that revision.
+pub type Step = (u64, BTreeMap<Bytes, ModelItem>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ModelItem {
-    pub(crate) value: Bytes,
-    pub(crate) create_revision: u64,
-    pub(crate) mod_revision: u64,
-    pub(crate) version: u64,
-    pub(crate) end: Expiry,
+pub struct ModelItem {
+    pub value: Bytes,
+    pub create_revision: u64,
+    pub mod_revision: u64,
+    pub version: u64,
+    pub end: Expiry,
 }
 
 #[derive(Clone)]
@@ -39,10 +41,10 @@ struct ModelSession {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ModelLease {
-    pub(crate) id: i64,
-    pub(crate) ttl_s: u64,
-    pub(crate) deadline_ms: u64,
+pub struct ModelLease {
+    pub id: i64,
+    pub ttl_s: u64,
+    pub deadline_ms: u64,
 }
 
 #[derive(Clone)]
@@ -55,39 +57,39 @@ struct Answer {
 }
 
 #[derive(Clone)]
-pub(crate) struct Model {
-    pub(crate) revision: u64,
+pub struct Model {
+    pub revision: u64,
     /// The leader's time in the most recently applied entry, in milliseconds.
-    pub(crate) time_ms: u64,
-    pub(crate) keys: BTreeMap<Bytes, ModelItem>,
-    pub(crate) locks: ModelLocks,
+    pub time_ms: u64,
+    pub keys: BTreeMap<Bytes, ModelItem>,
+    pub locks: ModelLocks,
     /// The oldest readable revision; `None` until history is enabled.
-    pub(crate) floor: Option<u64>,
+    pub floor: Option<u64>,
     /// The revision below which the history is hidden from etcd clients.
-    pub(crate) hidden_below: Option<u64>,
+    pub hidden_below: Option<u64>,
     /// The first revision whose changes are retained.
     kept_from: u64,
     /// A copy of all keys at each revision since history began, including compacted revisions.
-    pub(crate) past: BTreeMap<u64, BTreeMap<Bytes, ModelItem>>,
+    pub past: BTreeMap<u64, BTreeMap<Bytes, ModelItem>>,
     /// Every delete as (revision, key), including keys that the same revision created.
     removed: BTreeSet<(u64, Bytes)>,
     /// The model's state (revision and keys) at each step of the latest entry: before the entry,
     /// and after each command.
-    pub(crate) steps: Vec<Step>,
+    pub steps: Vec<Step>,
     sessions: Vec<ModelSession>,
     opened: u64,
     /// The session number of each live lease, by lease ID.
-    pub(crate) leases: BTreeMap<i64, u64>,
+    pub leases: BTreeMap<i64, u64>,
     /// Every lease that was ever granted, by session number.
-    pub(crate) granted: BTreeMap<u64, ModelLease>,
+    pub granted: BTreeMap<u64, ModelLease>,
     /// The offset of each consumer.
-    pub(crate) consumers: BTreeMap<Bytes, u64>,
-    pub(crate) metadata: BTreeMap<state::MetadataKey, Bytes>,
+    pub consumers: BTreeMap<Bytes, u64>,
+    pub metadata: BTreeMap<crate::MetadataKey, Bytes>,
     resolved: Vec<Applied>,
 }
 
 impl Model {
-    pub(crate) fn new() -> Model {
+    pub(super) fn new() -> Model {
         Model {
             revision: 1,
             time_ms: 0,
@@ -109,7 +111,7 @@ impl Model {
         }
     }
 
-    pub(crate) fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
+    pub fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
         let mut out = Vec::new();
         self.steps = vec![(self.revision, self.keys.clone())];
         for (position, (origin, command)) in (0..).zip(commands) {
@@ -126,7 +128,7 @@ impl Model {
     }
 
     /// Enables history, as raising the cluster's feature level does.
-    pub(crate) fn begin_history(&mut self) {
+    pub fn begin_history(&mut self) {
         if self.floor.is_none() {
             self.floor = Some(self.revision);
             self.kept_from = if self.revision == 1 { 1 } else { self.revision + 1 };
@@ -135,12 +137,12 @@ impl Model {
     }
 
     /// Returns the item of a key at a past or current revision.
-    pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Option<&ModelItem> {
+    pub fn get_at(&self, key: &Bytes, revision: u64) -> Option<&ModelItem> {
         self.past.get(&revision)?.get(key)
     }
 
     /// Returns the readable versions of a key, newest first, with `None` for a delete.
-    pub(crate) fn versions(&self, key: &Bytes) -> Vec<(u64, Option<&ModelItem>)> {
+    pub fn versions(&self, key: &Bytes) -> Vec<(u64, Option<&ModelItem>)> {
         let mut versions = Vec::new();
         let floor = self.floor.unwrap_or(self.revision);
         for revision in (floor..=self.revision).rev() {
@@ -159,7 +161,7 @@ impl Model {
         versions
     }
 
-    pub(crate) fn sessions(&self) -> Vec<(u64, u64, u64)> {
+    pub fn sessions(&self) -> Vec<(u64, u64, u64)> {
         self.sessions.iter().map(|s| (s.id, s.generation, s.ttl_ms)).collect()
     }
 
@@ -216,7 +218,7 @@ impl Model {
                 return Outcome::PlaceKept;
             }
             Command::SetMetadata { key, change, .. } => {
-                return crate::metadata_model::apply_to_model(&mut self.metadata, *key, change);
+                return metadata::apply(&mut self.metadata, *key, change);
             }
             Command::SessionOpen { ttl_ms, nonce, .. } => return self.open(*ttl_ms, *nonce),
             Command::Lease(command) => return Outcome::Lease(self.execute_lease(*command)),

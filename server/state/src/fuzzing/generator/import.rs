@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use protocol::{ImportChange, ImportStep};
-use state::{Command, ImportMarker, Record, encode_import_changes};
 
 use super::Clients;
+use crate::{Command, ImportMarker, Record, encode_import_changes};
 
 impl Clients {
     /// Generates an import batch or, because an import can begin only in an empty store, a put of

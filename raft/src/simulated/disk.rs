@@ -10,47 +10,48 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use raft::{
+
+use crate::{
     Batch, HardState, Kind, LogId, LogIndex, Membership, RecoveryId, SnapshotMeta, Stored, Term,
     Write, WriteNumber,
 };
 
 /// One stored entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Entry {
-    pub(crate) term: Term,
-    pub(crate) kind: Kind,
-    pub(crate) payload: Bytes,
+pub struct Entry {
+    pub term: Term,
+    pub kind: Kind,
+    pub payload: Bytes,
 }
 
 /// The contents of the log at one moment.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Image {
-    pub(crate) hard_state: HardState,
-    pub(crate) start: LogId,
-    pub(crate) entries: Vec<Entry>,
+pub struct Image {
+    pub hard_state: HardState,
+    pub start: LogId,
+    pub entries: Vec<Entry>,
     /// Entries that cannot be read.
-    pub(crate) damaged: BTreeSet<LogIndex>,
+    pub damaged: BTreeSet<LogIndex>,
 }
 
 impl Image {
-    pub(crate) fn last_index(&self) -> LogIndex {
+    pub fn last_index(&self) -> LogIndex {
         LogIndex(self.start.index.0 + self.entries.len() as u64)
     }
 
-    pub(crate) fn entry(&self, index: LogIndex) -> Option<&Entry> {
+    pub fn entry(&self, index: LogIndex) -> Option<&Entry> {
         let at = index.0.checked_sub(self.start.index.0 + 1)?;
         self.entries.get(usize::try_from(at).unwrap())
     }
 
-    pub(crate) fn id(&self, index: LogIndex) -> Option<LogId> {
+    pub fn id(&self, index: LogIndex) -> Option<LogId> {
         if index == self.start.index {
             return Some(self.start);
         }
         self.entry(index).map(|entry| LogId { term: entry.term, index })
     }
 
-    pub(crate) fn contains(&self, id: LogId) -> bool {
+    pub fn contains(&self, id: LogId) -> bool {
         self.id(id.index) == Some(id)
     }
 
@@ -121,31 +122,31 @@ impl Image {
 
 /// The state machine's state at an index, with its snapshot metadata.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Snapshot {
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) state: u64,
+pub struct Snapshot {
+    pub meta: SnapshotMeta,
+    pub state: u64,
 }
 
 /// One node's simulated disk.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Disk {
-    pub(crate) snapshot: Snapshot,
+pub struct Disk {
+    pub snapshot: Snapshot,
     /// The state that survives every crash.
-    pub(crate) durable: Image,
+    pub durable: Image,
     /// The state including unacknowledged writes.
-    pub(crate) volatile: Image,
-    pub(crate) unacknowledged: VecDeque<Write>,
+    pub volatile: Image,
+    pub unacknowledged: VecDeque<Write>,
     /// Entries up to this one may have been purged.
-    pub(crate) purged: LogId,
+    pub purged: LogId,
     /// The persisted recovery ID, if the node is recovering from data loss.
-    pub(crate) recovery_id: Option<RecoveryId>,
+    pub recovery_id: Option<RecoveryId>,
     /// The durable state before the last injected data loss.
     lost: Image,
     newest: WriteNumber,
 }
 
 impl Disk {
-    pub(crate) fn new(membership: Membership) -> Disk {
+    pub fn new(membership: Membership) -> Disk {
         let meta = SnapshotMeta { last: LogId::default(), membership };
         Disk {
             snapshot: Snapshot { meta, state: 0 },
@@ -161,7 +162,7 @@ impl Disk {
 
     /// Makes the entries `first..=last` unreadable, if they are in the log and not covered by a
     /// snapshot. Requires: the node is down.
-    pub(crate) fn damage(&mut self, first: LogIndex, last: LogIndex) {
+    pub fn damage(&mut self, first: LogIndex, last: LogIndex) {
         let first = first.max(self.snapshot.meta.last.index.next());
         let last = last.min(self.durable.last_index());
         self.durable.damaged.extend((first.0..=last.0).map(LogIndex));
@@ -170,7 +171,7 @@ impl Disk {
 
     /// Drops the entries from `from` on, the term and the vote, and marks the node as recovering.
     /// Requires: the node is down.
-    pub(crate) fn lose_from(&mut self, from: LogIndex, recovery_id: RecoveryId) {
+    pub fn lose_from(&mut self, from: LogIndex, recovery_id: RecoveryId) {
         let from = from.max(self.snapshot.meta.last.index.next());
         self.lost = self.durable.clone();
         if from <= self.durable.last_index() {
@@ -182,7 +183,7 @@ impl Disk {
         self.volatile = self.durable.clone();
     }
 
-    pub(crate) fn write(&mut self, write: Write) {
+    pub fn write(&mut self, write: Write) {
         assert_eq!(write.number.0, self.newest.0 + 1, "write numbers are dense");
         if let (Some(from), batches) = (write.truncate_from, &write.batches) {
             assert_eq!(batches.first().map(Batch::first), Some(from));
@@ -193,7 +194,7 @@ impl Disk {
     }
 
     /// Renumbers the unacknowledged writes from 1, as if there had been no earlier writes.
-    pub(crate) fn renumber(&mut self) {
+    pub fn renumber(&mut self) {
         for (write, number) in self.unacknowledged.iter_mut().zip(1..) {
             write.number = WriteNumber(number);
         }
@@ -201,7 +202,7 @@ impl Disk {
     }
 
     /// Makes the oldest `count` writes durable; returns the number of the last.
-    pub(crate) fn sync(&mut self, count: usize) -> Option<WriteNumber> {
+    pub fn sync(&mut self, count: usize) -> Option<WriteNumber> {
         let mut upto = None;
         for _ in 0..count {
             let Some(write) = self.unacknowledged.pop_front() else { break };
@@ -213,13 +214,13 @@ impl Disk {
     }
 
     /// Durably stores a local or received snapshot, if it is newer than the current one.
-    pub(crate) fn store_snapshot(&mut self, snapshot: Snapshot) {
+    pub fn store_snapshot(&mut self, snapshot: Snapshot) {
         if snapshot.meta.last.index > self.snapshot.meta.last.index {
             self.snapshot = snapshot;
         }
     }
 
-    pub(crate) fn purge(&mut self, start: LogId) {
+    pub fn purge(&mut self, start: LogId) {
         self.purged = self.purged.max(start);
         for image in [&mut self.durable, &mut self.volatile] {
             if image.start.index < start.index && image.contains(start) {
@@ -231,7 +232,7 @@ impl Disk {
     /// Simulates a crash. The first `writes` unacknowledged writes survive. Of the next write, only
     /// the first `steps` steps survive. The hard state, the reset, the truncation and each repaired
     /// or appended entry are one step each.
-    pub(crate) fn crash(&mut self, writes: usize, steps: usize) {
+    pub fn crash(&mut self, writes: usize, steps: usize) {
         let kept: Vec<Write> = self.unacknowledged.drain(..).collect();
         for write in kept.iter().take(writes) {
             self.durable.apply(write, usize::MAX);
@@ -248,7 +249,7 @@ impl Disk {
     }
 
     /// The state that recovery finds after [`Disk::crash`].
-    pub(crate) fn stored(&self) -> Stored {
+    pub fn stored(&self) -> Stored {
         let image = &self.durable;
         let mut terms: Vec<(Term, LogIndex)> = Vec::new();
         for (at, entry) in image.entries.iter().enumerate() {
@@ -283,7 +284,7 @@ impl Disk {
     }
 
     /// The newest membership in the log, or else the snapshot's.
-    pub(crate) fn membership(&self) -> Membership {
+    pub fn membership(&self) -> Membership {
         let indices = (self.snapshot.meta.last.index.0 + 1..=self.volatile.last_index().0).rev();
         let entries = indices.filter_map(|index| self.volatile.entry(LogIndex(index)));
         let newest = entries.into_iter().find(|entry| entry.kind == Kind::Membership);
@@ -293,19 +294,14 @@ impl Disk {
 
     /// Returns true if the entry `id` is durable, either in the log or in a snapshot. An entry also
     /// counts if it was durable until the test injected data loss.
-    pub(crate) fn keeps(&self, id: LogId) -> bool {
+    pub fn keeps(&self, id: LogId) -> bool {
         id.index <= self.snapshot.meta.last.index
             || self.durable.contains(id)
             || self.lost.contains(id)
     }
 
     /// Reads entries back; `None` if the first one is purged or corrupt.
-    pub(crate) fn read(
-        &self,
-        first: LogIndex,
-        last: LogIndex,
-        bytes_max: u64,
-    ) -> Option<Vec<Batch>> {
+    pub fn read(&self, first: LogIndex, last: LogIndex, bytes_max: u64) -> Option<Vec<Batch>> {
         self.volatile.entry(first)?;
         let damaged = self.volatile.damaged.range(first..=last).next();
         let last = damaged.map_or(last, |damaged| damaged.prev());

@@ -6,30 +6,29 @@
 
 use std::ops::AddAssign;
 
-use raft::{Config, Event, LogIndex, Membership, Micros, NodeId, Quorums, Raft, RoleKind, Voters};
-
 use super::arbitrary_peers;
 use super::random::Random;
 use super::world::World;
+use crate::{Config, Event, LogIndex, Membership, Micros, NodeId, Quorums, Raft, RoleKind, Voters};
 
 /// Coverage counters, which show that a run exercised the interesting cases.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Counts {
-    pub(crate) committed: u64,
-    pub(crate) leaders: u64,
-    pub(crate) truncations: u64,
-    pub(crate) lost: u64,
-    pub(crate) installs: u64,
-    pub(crate) loads: u64,
-    pub(crate) reads: u64,
-    pub(crate) reads_failed: u64,
-    pub(crate) crashes: u64,
-    pub(crate) torn: u64,
-    pub(crate) stalls: u64,
-    pub(crate) changes: u64,
-    pub(crate) transfers: u64,
-    pub(crate) repairs: u64,
-    pub(crate) recoveries: u64,
+pub struct Counts {
+    pub committed: u64,
+    pub leaders: u64,
+    pub truncations: u64,
+    pub lost: u64,
+    pub installs: u64,
+    pub loads: u64,
+    pub reads: u64,
+    pub reads_failed: u64,
+    pub crashes: u64,
+    pub torn: u64,
+    pub stalls: u64,
+    pub changes: u64,
+    pub transfers: u64,
+    pub repairs: u64,
+    pub recoveries: u64,
 }
 
 impl AddAssign for Counts {
@@ -113,7 +112,7 @@ struct Model {
 
 /// The fuzz target. If the first byte is even, the remaining bytes choose a cluster and its faults.
 /// If it is odd, they choose arbitrary messages to a single node; see [`arbitrary_peers`].
-pub(crate) fn raft_step(bytes: &[u8]) {
+pub fn raft_step(bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     let random = Random::of_bytes(&rest[..rest.len().min(BYTES_MAX)]);
     if first % 2 == 1 {
@@ -128,7 +127,7 @@ pub(crate) fn raft_step(bytes: &[u8]) {
 }
 
 /// Runs one seed. Returns a hash of all node output, and the coverage counters.
-pub(crate) fn run(seed: u64, configure: impl Fn(&mut Config)) -> (u64, Counts) {
+pub fn run(seed: u64, configure: impl Fn(&mut Config)) -> (u64, Counts) {
     let mut model = Model::new(Random::new(seed), seed, configure);
     let steps = 400 + model.random.below(1_600);
     for _ in 0..steps {

@@ -4,37 +4,37 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft::{
+
+use super::disk::{Disk, Entry};
+use crate::{
     AppendOutcome, Batch, HardState, Kind, LogId, LogIndex, Membership, Message, NodeId, RoleKind,
     Term, Voters, Write,
 };
 
-use super::disk::{Disk, Entry};
-
 /// The recorded history of the cluster, against which the safety invariants are checked.
 #[derive(Default)]
-pub(crate) struct Checker {
+pub struct Checker {
     /// The kind, payload and predecessor of every entry ever written.
     identity: BTreeMap<LogId, (Kind, Bytes, LogId)>,
     /// Every committed entry, from index 1 on.
-    pub(crate) committed: Vec<LogId>,
+    pub committed: Vec<LogId>,
     /// For each committed entry, the term of the leader that committed it.
     committed_in: Vec<Term>,
     /// A hash of the state machine after each applied entry, from index 0 on.
     states: Vec<u64>,
     /// Whether a test has injected forged messages. Entries committed on forged acknowledgements
     /// need not be stored on a quorum.
-    pub(crate) has_forged_messages: bool,
+    pub has_forged_messages: bool,
     leaders: BTreeMap<Term, NodeId>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
 }
 
 impl Checker {
-    pub(crate) fn new() -> Checker {
+    pub fn new() -> Checker {
         Checker { states: vec![0], ..Checker::default() }
     }
 
-    pub(crate) fn commit_index(&self) -> LogIndex {
+    pub fn commit_index(&self) -> LogIndex {
         LogIndex(self.committed.len() as u64)
     }
 
@@ -45,7 +45,7 @@ impl Checker {
 
     /// Checks that a write satisfies Log Matching against every entry ever written. Also checks
     /// that the write truncates no committed entry. `disk` is the state before the write.
-    pub(crate) fn wrote(&mut self, node: NodeId, disk: &Disk, write: &Write) {
+    pub fn wrote(&mut self, node: NodeId, disk: &Disk, write: &Write) {
         let was = disk.volatile.hard_state;
         if let Some(now) = write.hard_state {
             assert!(now.term > was.term || (now.term == was.term && was.vote.is_none()));
@@ -80,13 +80,13 @@ impl Checker {
     }
 
     /// Registers an entry that was on disk before the test began.
-    pub(crate) fn found(&mut self, id: LogId, entry: &Entry, prev: LogId) {
+    pub fn found(&mut self, id: LogId, entry: &Entry, prev: LogId) {
         self.identity.insert(id, (entry.kind, entry.payload.clone(), prev));
     }
 
     /// Checks an outgoing message. Any vote or acknowledgement in it must be durable on the
     /// sender's disk. The message must not imply a second vote or a second leader in its term.
-    pub(crate) fn check_sent(&mut self, from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
+    pub fn check_sent(&mut self, from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
         assert_promise(from, to, message, disk);
         let term = message.term();
         match message {
@@ -117,7 +117,7 @@ impl Checker {
     /// Checks that a term has at most one leader, and that this leader has every entry committed in
     /// earlier terms. A node may learn that it won late, after the leader of a later term has
     /// committed more.
-    pub(crate) fn leads(&mut self, node: NodeId, term: Term, disk: &Disk) {
+    pub fn leads(&mut self, node: NodeId, term: Term, disk: &Disk) {
         if let Some(&leader) = self.leaders.get(&term) {
             assert_eq!(leader, node, "two leaders in term {term}");
             return;
@@ -133,14 +133,14 @@ impl Checker {
 
     /// Forgets the votes of a node that lost data, because it may vote again in a forgotten term.
     /// The one-leader-per-term check still catches any harm.
-    pub(crate) fn forgets(&mut self, node: NodeId) {
+    pub fn forgets(&mut self, node: NodeId) {
         self.votes.retain(|(voter, _), _| *voter != node);
     }
 
     /// Checks the entries that `node` considers committed, up to `upto`. They must be durable on a
     /// quorum, and equal on all nodes. A membership change may have been proposed since the commit,
     /// so `members` holds both the earlier and the current membership.
-    pub(crate) fn committed(
+    pub fn committed(
         &mut self,
         node: NodeId,
         upto: LogIndex,
@@ -172,7 +172,7 @@ impl Checker {
 
     /// Checks State Machine Safety: every node applies the same entry at each index. Returns the
     /// new state.
-    pub(crate) fn applied(&mut self, node: NodeId, batch: &Batch, mut state: u64) -> u64 {
+    pub fn applied(&mut self, node: NodeId, batch: &Batch, mut state: u64) -> u64 {
         for (index, payload) in batch.entries() {
             let id = LogId { term: batch.term(), index };
             assert_eq!(self.committed_id(index), Some(id), "node {node} applies a different entry");
@@ -190,11 +190,11 @@ impl Checker {
 
     /// Checks that a leader advances its commit index only to an entry of its own term (paper,
     /// section 5.4.2).
-    pub(crate) fn leader_committed(&self, term: Term, upto: LogIndex) {
+    pub fn leader_committed(&self, term: Term, upto: LogIndex) {
         assert_eq!(self.committed_id(upto).map(|id| id.term), Some(term));
     }
 
-    pub(crate) fn role(&mut self, node: NodeId, role: RoleKind, term: Term, disk: &Disk) {
+    pub fn role(&mut self, node: NodeId, role: RoleKind, term: Term, disk: &Disk) {
         if role == RoleKind::Leader {
             self.leads(node, term, disk);
         }
@@ -203,7 +203,7 @@ impl Checker {
 
 /// Whether the nodes for which `holds` is true form a commit quorum. Independent of the core's
 /// implementation.
-pub(crate) fn commits(members: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
+pub fn commits(members: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
     let is_enough = |half: &Voters| {
         let count = half.ids.iter().filter(|&&id| holds(id)).count();
         count >= usize::from(half.quorums.commit)
@@ -213,7 +213,7 @@ pub(crate) fn commits(members: &Membership, holds: impl Fn(NodeId) -> bool) -> b
 
 /// Asserts that the sender's disk backs a message: the term, vote or entries that the message
 /// relies on must be durable.
-pub(crate) fn assert_promise(from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
+pub fn assert_promise(from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
     assert_ne!(from, to);
     let term = message.term();
     let durable = disk.durable.hard_state;
