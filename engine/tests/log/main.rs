@@ -1,6 +1,5 @@
 //! Integration tests of the log: durability, recovery, corruption and space reclamation. They use
-//! the simulated disk, except for the backend tests.
-#![cfg(feature = "simulated")]
+//! the simulated disk, except for the tests of the disk backends.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod backends;
@@ -9,12 +8,13 @@ mod cleaning;
 mod corpus;
 mod crashes;
 mod damage;
+mod disk;
 mod faults;
+mod forbidden_ring;
 mod holes;
 mod images;
 mod inspection;
 mod marked;
-#[cfg(feature = "mutants")]
 mod mutants;
 mod reads;
 mod rebuild;

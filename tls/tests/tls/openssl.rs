@@ -3,8 +3,6 @@
 //! Regression tests: holdfast rejected several kinds of certificates that etcd accepts. Each test
 //! of a rejection uses those kinds too, so that no exception bypasses another check.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::cell::Cell;
 use std::fs;
 use std::io;

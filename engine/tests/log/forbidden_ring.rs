@@ -4,9 +4,6 @@
 //! Each test re-executes this binary under a seccomp filter, to run one of the two otherwise
 //! ignored tests.
 
-#![cfg(target_os = "linux")]
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -67,12 +64,12 @@ fn expected() -> Option<&'static str> {
 
 #[test]
 fn auto_backend_falls_back_when_io_uring_is_forbidden() {
-    run_forbidden("under_seccomp_auto_backend_falls_back");
+    run_forbidden("forbidden_ring::under_seccomp_auto_backend_falls_back");
 }
 
 #[test]
 fn explicit_io_uring_fails_when_forbidden() {
-    run_forbidden("under_seccomp_explicit_io_uring_fails");
+    run_forbidden("forbidden_ring::under_seccomp_explicit_io_uring_fails");
 }
 
 #[test]

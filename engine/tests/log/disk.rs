@@ -1,8 +1,6 @@
 //! Conformance tests for `Disk`, run on each backend with and without the page cache, and on the
 //! simulated disk.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;

@@ -1,13 +1,14 @@
-//! Replays the corpus of the `client_core` fuzz target on a stable compiler, to test the core
-//! against arbitrary server responses.
+//! Tests of the client through its public interface: against fake nodes, on a simulated link, and
+//! on the corpus of the `client_core` fuzz target.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-// Import the client crate as `client`. The fuzz target shares a module with this test, and that
-// module uses this name.
+// Use the same crate name as the rest of the workspace.
 extern crate holdfast_client as client;
 
+mod fake;
 mod link;
 mod load;
+mod node;
 mod public_names;
 
 use std::fs;

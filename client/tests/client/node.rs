@@ -1,17 +1,8 @@
 //! Tests the client against in-process fake nodes, with fault injection.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-// Use the same crate name as the rest of the workspace.
-extern crate holdfast_client as client;
-
-#[path = "node/batches.rs"]
 mod batches;
-#[path = "node/cancellation.rs"]
 mod cancellation;
-#[path = "node/ergonomics.rs"]
 mod ergonomics;
-mod fake;
-#[path = "node/lifetimes.rs"]
 mod lifetimes;
 
 use std::time::Duration;
@@ -21,8 +12,9 @@ use client::{
     BulkClient, Client, ClientOptions, Connection, Error, KeyRange, Login, Order, Scan, Wait,
     Watch, Watcher,
 };
-use fake::{Fake, Fault, proxy};
 use protocol::{Certainty, ErrorCode, Expect, Hello, Origin, Request, Response};
+
+use crate::fake::{self, Fake, Fault, proxy};
 
 fn client(endpoints: &[&Fake]) -> Client {
     let endpoints: Vec<String> = endpoints.iter().map(|node| node.addr()).collect();

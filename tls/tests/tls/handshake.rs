@@ -1,8 +1,6 @@
 //! Tests of TLS handshakes over real connections: authentication, error messages and certificate
 //! reloads.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
