@@ -447,7 +447,9 @@ impl<D: Disk> Engine<D> {
                 acknowledged.extend(self.log.complete(seq, now_us));
                 Ok(())
             }
-            Owner::Slot => self.slots.complete(now_us, result, &mut self.disk),
+            Owner::Slot => {
+                self.slots.complete(now_us, result, self.log.is_disk_slow(), &mut self.disk)
+            }
             Owner::Removal => self.retained.complete(now_us, result),
             Owner::Spare => self.spare.complete(now_us, result, &mut self.disk),
             Owner::Checkpoint(origin, _) => {

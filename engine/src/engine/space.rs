@@ -99,9 +99,10 @@ impl<D: Disk> Engine<D> {
             self.spare.advance(now_us, &mut self.disk);
         }
         self.slots.set_spare_starved(self.spare.is_starved());
-        self.slots.set_disk_slow(self.log.is_disk_slow(), &mut self.disk);
+        let is_disk_slow = self.log.is_disk_slow();
+        self.slots.resume(is_disk_slow, &mut self.disk);
         if self.spare.allows_new_slots() {
-            self.slots.replenish(now_us, &mut self.disk);
+            self.slots.replenish(now_us, is_disk_slow, &mut self.disk);
         }
     }
 

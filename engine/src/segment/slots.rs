@@ -142,7 +142,6 @@ pub(crate) struct SlotTable {
     preallocation: Option<Preallocation>,
     /// The next operation of `preallocation`, if it has not been submitted yet.
     postponed: Option<Op>,
-    is_disk_slow: bool,
     slot_bytes: u64,
     /// The number of free log files that preallocation aims for.
     ready_target: usize,
@@ -174,7 +173,6 @@ impl SlotTable {
             retired: RetiredSlots::default(),
             preallocation: None,
             postponed: None,
-            is_disk_slow: false,
             slot_bytes,
             ready_target: slots_ready + slots_to_free + slots_to_keep,
             to_free: slots_to_free,
@@ -398,11 +396,10 @@ impl SlotTable {
         self.retry_at_us.filter(|_| self.preallocation.is_none() && self.is_short())
     }
 
-    /// Records whether log writes are slow, and continues a preallocation that can wait no longer.
-    pub(crate) fn set_disk_slow(&mut self, is_slow: bool, disk: &mut dyn Disk) {
-        self.is_disk_slow = is_slow;
+    /// Continues a postponed preallocation that can wait no longer.
+    pub(crate) fn resume(&mut self, is_disk_slow: bool, disk: &mut dyn Disk) {
         if self.postponed.is_some()
-            && !self.can_postpone()
+            && !self.can_postpone(is_disk_slow)
             && let Some(op) = self.postponed.take()
         {
             self.submit(disk, op);
@@ -410,8 +407,8 @@ impl SlotTable {
     }
 
     /// Starts preallocating a log file if too few are free.
-    pub(crate) fn replenish(&mut self, now_us: u64, disk: &mut dyn Disk) {
-        if self.can_postpone() {
+    pub(crate) fn replenish(&mut self, now_us: u64, is_disk_slow: bool, disk: &mut dyn Disk) {
+        if self.can_postpone(is_disk_slow) {
             return;
         }
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
@@ -429,15 +426,16 @@ impl SlotTable {
         &mut self,
         now_us: u64,
         result: io::Result<Done>,
+        is_disk_slow: bool,
         disk: &mut dyn Disk,
     ) -> Result<(), Fault> {
         let mut preallocation = self.preallocation.take().expect("a slot is being preallocated");
         match result {
-            Ok(done) => self.proceed(preallocation, &done, disk),
+            Ok(done) => self.proceed(preallocation, &done, is_disk_slow, disk),
             Err(_)
                 if preallocation.step == Step::Syncing && mutant::is(Mutant::SyncErrorIgnored) =>
             {
-                self.proceed(preallocation, &Done::Nothing, disk);
+                self.proceed(preallocation, &Done::Nothing, is_disk_slow, disk);
             }
             Err(error) if preallocation.may_be_full() && is_full(&error) => {
                 self.retry_at_us = Some(now_us.saturating_add(RETRY_US));
@@ -456,7 +454,13 @@ impl SlotTable {
         Ok(())
     }
 
-    fn proceed(&mut self, mut preallocation: Preallocation, done: &Done, disk: &mut dyn Disk) {
+    fn proceed(
+        &mut self,
+        mut preallocation: Preallocation,
+        done: &Done,
+        is_disk_slow: bool,
+        disk: &mut dyn Disk,
+    ) {
         if let Done::Opened { file, .. } = done {
             preallocation.file = Some(*file);
         }
@@ -501,7 +505,7 @@ impl SlotTable {
             | Step::Closing
             | Step::Removing => preallocation.op(),
         };
-        if self.can_postpone() {
+        if self.can_postpone(is_disk_slow) {
             self.postponed = Some(op);
         } else {
             self.submit(disk, op);
@@ -510,10 +514,8 @@ impl SlotTable {
     }
 
     /// Whether preallocation waits for a faster disk, because a slot is free for every purpose.
-    fn can_postpone(&self) -> bool {
-        self.is_disk_slow
-            && self.retry_at_us.is_none()
-            && self.ready_for(Purpose::Cleaning).is_some()
+    fn can_postpone(&self, is_disk_slow: bool) -> bool {
+        is_disk_slow && self.retry_at_us.is_none() && self.ready_for(Purpose::Cleaning).is_some()
     }
 
     /// Returns the next step for a new log file that is zero-filled up to `offset`.
