@@ -178,8 +178,7 @@ impl Applier {
     pub(crate) fn needs_durability(&mut self, state: &State, payload: &[u8]) -> bool {
         let index = self.applied.index.next();
         if self.access_change != index
-            && (EntryReader::may_change_access(payload)
-                || EntryReader::may_revoke_access(payload, |session| is_token(state, session)))
+            && EntryReader::may_change_or_revoke_access(payload, |session| is_token(state, session))
         {
             self.access_change = index;
         }

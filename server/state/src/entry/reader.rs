@@ -4,7 +4,7 @@ use super::decoded::{DecodedCommand, check_command, decode_command};
 use super::error::EntryError;
 use super::layout::{
     COMPACT, DELETE_RANGE, EXPIRE, EXPIRE_BATCH, HIDE_HISTORY, LEASE_EXPIRE, LEASE_REVOKE,
-    SESSION_CLOSE, SESSION_EXPIRE, TRANSACTION, TREE, is_value_compared, peek_command,
+    SESSION_CLOSE, SESSION_EXPIRE, TRANSACTION, is_value_compared, peek_command,
 };
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
 use crate::command::CommandRef;
@@ -156,37 +156,18 @@ impl<'a> EntryReader<'a> {
     /// Returns whether an entry may write a reserved key, and so change users, permissions or the
     /// marker of an import. The entry does not need to be validated.
     pub fn may_change_access(payload: &'a [u8]) -> bool {
-        let is_harmless = |Permission { verb, target }: &Permission<'_>| {
-            let reaches = |end: Option<&[u8]>| end.is_none_or(|end| end > RESERVED_KEYS);
-            let is_reserved = target.starts_from(RESERVED_KEYS)
-                || matches!(*target, Target::Keys(_, end) if reaches(end));
-            *verb != Verb::Write || !is_reserved
-        };
-        EntryReader::select(payload, |_, _| true).any(|DecodedCommand { command, .. }| {
-            matches!(command, CommandRef::Import { .. })
-                || command.first_denial(is_harmless).is_some()
-        })
+        EntryReader::select(payload, |_, _| true).any(|it| may_write_reserved(&it.command))
     }
 
-    /// Returns whether an entry may replace the ACL of a znode, or end a token. `is_token` gets the
-    /// ID of each session that ends, or `None` if keys expire. The entry does not need to be
-    /// validated.
-    pub fn may_revoke_access(payload: &'a [u8], is_token: impl Fn(Option<u64>) -> bool) -> bool {
-        let is_wanted =
-            |kind, _| matches!(kind, TREE | SESSION_CLOSE | SESSION_EXPIRE | EXPIRE | EXPIRE_BATCH);
-        let sets_acl =
-            |it: Operation<'_>| matches!(it.write, Write::SetAcl { .. } | Write::Put { .. });
-        EntryReader::select(payload, is_wanted).any(|DecodedCommand { command, .. }| {
-            if let CommandRef::Tree { command } = command {
-                znode::Command::decode(command).is_some_and(|it| it.operations().any(sets_acl))
-            } else if let CommandRef::SessionClose { session }
-            | CommandRef::SessionExpire { session, .. } = command
-            {
-                is_token(Some(session))
-            } else {
-                is_token(None)
-            }
-        })
+    /// Returns whether an entry [may change access](EntryReader::may_change_access), replace the ACL
+    /// of a znode, or end a token. `is_token` gets the ID of each session that ends, or `None` if
+    /// keys expire. The entry does not need to be validated.
+    pub fn may_change_or_revoke_access(
+        payload: &'a [u8],
+        is_token: impl Fn(Option<u64>) -> bool,
+    ) -> bool {
+        EntryReader::select(payload, |_, _| true)
+            .any(|it| may_write_reserved(&it.command) || may_revoke(&it.command, &is_token))
     }
 
     /// Iterates over the sets of keys that an entry deletes by range delete, TTL expiry or session
@@ -264,6 +245,29 @@ impl<'a> EntryReader<'a> {
                 }
             }
         })
+    }
+}
+
+fn may_write_reserved(command: &CommandRef<'_>) -> bool {
+    let is_harmless = |Permission { verb, target }: &Permission<'_>| {
+        let reaches = |end: Option<&[u8]>| end.is_none_or(|end| end > RESERVED_KEYS);
+        let is_reserved = target.starts_from(RESERVED_KEYS)
+            || matches!(*target, Target::Keys(_, end) if reaches(end));
+        *verb != Verb::Write || !is_reserved
+    };
+    matches!(command, CommandRef::Import { .. }) || command.first_denial(is_harmless).is_some()
+}
+
+fn may_revoke(command: &CommandRef<'_>, is_token: impl Fn(Option<u64>) -> bool) -> bool {
+    let sets_acl = |it: Operation<'_>| matches!(it.write, Write::SetAcl { .. } | Write::Put { .. });
+    if let CommandRef::SessionClose { session } | CommandRef::SessionExpire { session, .. } =
+        command
+    {
+        is_token(Some(*session))
+    } else if matches!(command, CommandRef::Expire | CommandRef::ExpireBatch { .. }) {
+        is_token(None)
+    } else {
+        command.to_tree().is_some_and(|it| it.operations().any(sets_acl))
     }
 }
 
