@@ -192,7 +192,7 @@ impl Applier {
 
     /// Records that the next entry is completely applied.
     pub(crate) fn advance(&mut self, entry: LogId) {
-        debug_assert_eq!(entry.index, self.applied.index.next(), "entries are applied in order");
+        assert_eq!(entry.index, self.applied.index.next(), "entries are applied in order");
         self.applied = entry;
     }
 

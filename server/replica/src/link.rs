@@ -303,10 +303,12 @@ impl LinkManager {
         let (peer, link) = (from.id, Link(self.next_link));
         self.next_link += 1;
         connection.establish(peer, link, self.options.progress_interval_us, now);
+        let replaced = self.links.insert(peer, link);
+        assert!(replaced.is_none_or(|older| older.0 < link.0), "only a newer link replaces a link");
         let attempt = connection.attempt();
         Established {
             link,
-            replaced: self.links.insert(peer, link),
+            replaced,
             input: Input::PeerUp { peer, incarnation: from.incarnation, known, link, advertise },
             keep_alive: KeepAlive::new(now),
             stale_address: attempt.and_then(|it| gate.record_address(it.peer, &it.address)),

@@ -132,6 +132,7 @@ impl Proposer {
         if self.waiters.is_empty() {
             return;
         }
+        assert_eq!(self.waiters.len(), self.entry.count() as usize, "each command has a waiter");
         let waiters = std::mem::take(&mut self.waiters);
         let requesters = std::mem::take(&mut self.requesters);
         let payload = self.entry.finish();

@@ -145,6 +145,7 @@ impl Changes {
         );
         let has_room = |chunk: &Chunk| chunk.changes.len() < CHUNK_CHANGES;
         if !self.chunks.back().is_some_and(has_room) {
+            assert_eq!(self.locate(self.end), (self.chunks.len(), 0), "all chunks are full");
             let changes = Arc::new(Vec::with_capacity(CHUNK_CHANGES));
             self.chunks.push_back(Chunk { revision: change.revision(), changes });
         }
@@ -185,6 +186,7 @@ impl Changes {
     ///
     /// Requires: the list is not empty.
     pub(crate) fn pop(&mut self) -> Change {
+        assert!(self.first < self.end, "a compacted change cannot be rolled back");
         let last = self.chunks.back_mut().expect("the list is not empty");
         let change = Arc::make_mut(&mut last.changes).pop().expect("no chunk is empty");
         if last.changes.is_empty() {

@@ -160,6 +160,8 @@ impl LeaseTimers {
     /// Calls `propose` with an expiry command for each overdue lease, and with the renewals that
     /// follow an outage, up to a limit per tick.
     pub(super) fn tick(&mut self, clock_us: u64, mut propose: impl FnMut(Command)) {
+        assert_eq!(self.due.len(), self.timers.len(), "each timer is due once");
+        assert!(self.long <= self.timers.len(), "`long` counts timers");
         for session in self.renewals.drain(self.renewals.len().saturating_sub(TICK_EXPIRED_MAX)..) {
             propose(Command::Lease(LeaseCommand::Renew { session }));
         }

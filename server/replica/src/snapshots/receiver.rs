@@ -249,6 +249,7 @@ impl Receiver {
     }
 
     fn restore(&mut self) -> Result<State, String> {
+        assert!(self.batches.is_empty(), "every value is durable before the state is assembled");
         let body = std::mem::take(&mut self.body);
         let (meta, mut state) =
             body.finish(self.meta.last.index.0).map_err(|error| error.to_string())?;

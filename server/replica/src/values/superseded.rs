@@ -42,6 +42,9 @@ impl SupersededValues {
     /// Records the location of a value before the entry at `index` compares and possibly overwrites
     /// it. `revision` is the revision that wrote the value.
     pub(crate) fn record(&mut self, index: u64, revision: u64, wanted: &ValueRequest) {
+        // `forget_upto` relies on this order to drop each location before its file is reused.
+        let is_in_order = self.values.back().is_none_or(|last| last.index <= index);
+        assert!(is_in_order, "values are superseded in log order");
         if self.values.len() == COUNT_MAX {
             self.values.pop_front();
         }

@@ -150,8 +150,11 @@ impl State {
                 return Ok(Progress::Part);
             }
         }
-        debug_assert!(self.resolved.is_empty() && self.withdrawn.is_empty());
-        debug_assert!(self.incremental_delete.is_none(), "a delete ends within its entry");
+        assert!(
+            self.resolved.is_empty() && self.withdrawn.is_empty(),
+            "a command reports the acquires that it resolves"
+        );
+        assert!(self.incremental_delete.is_none(), "a delete ends within its entry");
         self.applied_index = index;
         Ok(Progress::Whole)
     }
