@@ -4,17 +4,17 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::{Bytes, BytesMut};
-use engine::Options;
+use engine::{Options, ValueRequest};
 use protocol::IfNotLeader;
 use raft::{LogIndex, Micros, RecoveryId};
 use replica::membership::LocalMembership;
 use replica::peer_message::PeerMessage;
 use replica::simulated::{self, Recorder, STEP_US, Settings, charter};
 use replica::{
-    AcquireWait, Answer, ClientId, Finding, Input, KnownNodes, MembersRequest, Proposal,
+    AcquireWait, Answer, ClientId, Finding, Input, KnownNodes, MembersRequest, Proposal, Replica,
     ReplicaError, ReplyTo, SpaceNeed,
 };
-use state::{Command, Origin, Outcome, Wait, encode_command};
+use state::{Command, Origin, Outcome, State, Wait, encode_command};
 
 pub(crate) struct Cluster {
     nodes: simulated::Cluster<Recorder>,
@@ -210,6 +210,52 @@ impl Cluster {
     /// Runs until the node has answered the request.
     pub(crate) fn answer(&mut self, id: u64, request: u64) -> Answer {
         self.run_until(|cluster| cluster.node(id).outbox().answers.remove(&request))
+    }
+
+    /// Submits a command without a session, and runs until the node has answered.
+    pub(crate) fn execute(&mut self, id: u64, command: &Command) -> Answer {
+        let request = self.propose(id, Origin::NONE, command);
+        self.answer(id, request)
+    }
+
+    /// Reads the values that are not inline in a node's state.
+    pub(crate) fn fetch(&mut self, id: u64, wanted: Vec<ValueRequest>) -> Vec<Option<Bytes>> {
+        let (reply_to, pin) = (self.reply_to(), self.node(id).reader().pin());
+        self.push(id, Input::Fetch { reply_to, wanted, pin });
+        let answer = self.answer(id, reply_to.request);
+        let Answer::Values(values) = answer else { panic!("{answer:?}") };
+        values.into_iter().map(Result::ok).collect()
+    }
+
+    /// Inspects the state of a node.
+    pub(crate) fn read<T>(&mut self, id: u64, probe: impl FnOnce(&State) -> T) -> T {
+        probe(&self.node(id).state().read())
+    }
+
+    /// Runs until the state of a node satisfies `condition`.
+    pub(crate) fn await_state(&mut self, id: u64, condition: impl Fn(&State) -> bool) {
+        self.run_until(|cluster| cluster.read(id, &condition).then_some(()));
+    }
+
+    /// Runs until all running nodes have applied the longest log among them, and asserts that their
+    /// states are equal and intact.
+    pub(crate) fn assert_converges(&mut self) {
+        self.leader();
+        self.run_until(|cluster| {
+            let last = cluster.nodes().map(|node| node.raft().last_index()).max();
+            cluster.nodes().all(|node| Some(node.raft().applied_index()) == last).then_some(())
+        });
+        let mut hashes = Vec::new();
+        for state in self.nodes().map(Replica::state) {
+            let state = state.read();
+            assert_eq!(state.hash(), state.recompute_hash());
+            hashes.push((state.hash(), state.hash_history()));
+        }
+        assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
+    }
+
+    pub(crate) fn advance(&mut self, ms: u64) {
+        (0..ms).for_each(|_| self.step());
     }
 
     /// Steps until `look` returns a value. Panics after ten simulated seconds.

@@ -19,8 +19,7 @@ pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
     for name in names {
         let command = Command::Put { key: Bytes::from_static(name.as_bytes()), value: value(name) };
-        let request = cluster.propose(leader, Origin::NONE, &command);
-        assert!(matches!(cluster.answer(leader, request), Answer::Outcome(Outcome::Put { .. })));
+        assert!(matches!(cluster.execute(leader, &command), Answer::Outcome(Outcome::Put { .. })));
     }
     (0..60).for_each(|number| assert!(put(&mut cluster, leader, number)));
     let index = cluster.node(leader).raft().commit_index().0;
@@ -51,21 +50,6 @@ fn check_swapped(cluster: &mut Cluster, leader: u64, requests: impl IntoIterator
     }
 }
 
-/// Waits until all nodes have applied every entry, and asserts that their states are equal.
-pub(crate) fn check_equal(cluster: &mut Cluster) {
-    let leader = cluster.leader();
-    let index = cluster.node(leader).raft().commit_index().0;
-    let mut hash = |id| {
-        cluster.run_until(|cluster| {
-            let state = cluster.node(id).state();
-            let state = state.read();
-            (state.applied_index() >= index).then(|| state.hash())
-        })
-    };
-    let hashes = [1, 2, 3].map(&mut hash);
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
-}
-
 /// Regression: two nodes each had a different corrupt value and exited at every start, although
 /// each value was intact on two disks.
 #[test]
@@ -75,7 +59,7 @@ fn compared_values_that_are_corrupt_on_different_nodes_are_fetched() {
     corrupt(&mut cluster, leader % 3 + 1, &value("b"));
     let requests = ["a", "b"].map(|name| swap(&mut cluster, leader, name));
     check_swapped(&mut cluster, leader, requests);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
 }
 
 #[test]
@@ -87,7 +71,7 @@ fn both_values_that_an_entry_compares_are_fetched() {
     }
     let requests = ["a", "b"].map(|name| swap(&mut cluster, leader, name));
     check_swapped(&mut cluster, leader, requests);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
 }
 
 /// A lagging node needs a key's old value to apply a compare-and-set, but its own copy is corrupt.
@@ -102,7 +86,7 @@ fn lagging_node_fetches_a_compared_value_that_peers_have_overwritten() {
     assert!(put(&mut cluster, leader, 1));
     corrupt(&mut cluster, away, &value("a"));
     cluster.reconnect(away);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
 }
 
 /// A restarted node replays a compare-and-set whose stored value is corrupt. The node has no
@@ -114,10 +98,10 @@ fn replay_waits_for_a_compared_value() {
     let follower = leader % 3 + 1;
     let request = swap(&mut cluster, leader, "a");
     check_swapped(&mut cluster, leader, [request]);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
     corrupt(&mut cluster, follower, &value("a"));
     cluster.restart(follower);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
 }
 
 /// A leader cannot apply an entry because a stored value is unreadable. It serves no client in the
@@ -130,9 +114,9 @@ fn leader_blocked_on_a_value_transfers_leadership() {
     corrupt(&mut cluster, second, &value("a"));
     cluster.isolate(third);
     swap(&mut cluster, leader, "a");
-    (0..3_000).for_each(|_| cluster.step());
+    cluster.advance(3_000);
     cluster.reconnect(third);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
 }
 
 /// An entry compares against a stored value that no node can read. A node must then exit instead of

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use replica::Answer;
-use state::{Command, Origin, Outcome};
+use state::{Command, Outcome};
 
 use crate::cluster::Cluster;
 use crate::space::{check_count, put};
@@ -28,8 +28,7 @@ fn with_corrupt_leader((mut cluster, leader): (Cluster, u64), keys: u64) -> (Clu
     cluster.isolate(away);
     let marker = b"a value that rots while the node runs";
     let (key, value) = (Bytes::from_static(b"marked"), Bytes::from_static(marker));
-    let request = cluster.propose(leader, Origin::NONE, &Command::Put { key, value });
-    cluster.answer(leader, request);
+    cluster.execute(leader, &Command::Put { key, value });
     for id in (1..=3).filter(|id| *id != away) {
         cluster.restart(id);
     }

@@ -15,8 +15,7 @@ const BATCH_KEYS: u64 = 20;
 fn cluster() -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led();
     (1..=3).for_each(|id| cluster.node(id).remove_in_portions_of(2 * BATCH_KEYS));
-    let level = |cluster: &mut Cluster| cluster.node(leader).state().read().level();
-    cluster.run_until(|cluster| (level(cluster) >= EXPIRY_BATCH_LEVEL).then_some(()));
+    cluster.await_state(leader, |state| state.level() >= EXPIRY_BATCH_LEVEL);
     (cluster, leader)
 }
 

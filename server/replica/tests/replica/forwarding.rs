@@ -172,8 +172,7 @@ fn snapshot_that_holds_the_entry_leaves_the_outcome_unknown() {
     let value = Bytes::from(vec![7; 100 << 10]);
     for _ in 0..60 {
         let put = Command::Put { key: Bytes::from_static(b"large"), value: value.clone() };
-        let large = cluster.propose(leader, state::Origin::NONE, &put);
-        cluster.answer(leader, large);
+        cluster.execute(leader, &put);
     }
     cluster.reconnect(follower);
     assert_eq!(certainty(&cluster.answer(follower, request)).1, Certainty::Unknown);

@@ -23,14 +23,12 @@ fn unpurged(cluster: &mut Cluster, id: u64) -> u64 {
 fn cluster() -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led();
     (1..=3).for_each(|id| cluster.node(id).remove_in_portions_of(8));
-    let level = |cluster: &mut Cluster| cluster.node(leader).state().read().level();
-    cluster.run_until(|cluster| (level(cluster) >= HISTORY_LEVEL).then_some(()));
+    cluster.await_state(leader, |state| state.level() >= HISTORY_LEVEL);
     for first in (0..KEYS).step_by(100) {
         let put = |at| Operation::put_for(Lifetime::Millis(3_600_000), key(at), "");
         let puts: Vec<_> = (first..first + 100).map(put).collect();
         let fill = Command::Transaction { operations: encode_operations(&puts) };
-        let request = cluster.propose(leader, Origin::NONE, &fill);
-        cluster.answer(leader, request);
+        cluster.execute(leader, &fill);
     }
     (cluster, leader)
 }
@@ -69,10 +67,9 @@ fn event_loop_does_not_scan_unpurged_keys() {
     let value = Bytes::from(vec![7; 32 << 10]);
     for _ in 0..20 {
         let put = Command::Put { key: "other".into(), value: value.clone() };
-        let request = cluster.propose(leader, Origin::NONE, &put);
-        cluster.answer(leader, request);
+        cluster.execute(leader, &put);
     }
-    (0..200).for_each(|_| cluster.step());
+    cluster.advance(200);
     assert!(unpurged(&mut cluster, leader) > 0);
     assert_eq!(state::UNPURGED_VISITS.get(), 0);
 }
@@ -99,7 +96,7 @@ fn put_that_waits_for_the_purge_is_announced_only_after_it_is_applied() {
     let (mut cluster, leader) = after_delete();
     let put = Command::Put { key: key(KEYS - 1).into(), value: Bytes::new() };
     let request = cluster.propose(leader, Origin::NONE, &put);
-    (0..50).for_each(|_| cluster.step());
+    cluster.advance(50);
     let is_waiting = |cluster: &mut Cluster, id| {
         let applied = cluster.node(id).state().read().applied_index();
         cluster.node(id).raft().commit_index().0 > applied
@@ -114,13 +111,7 @@ fn node_that_restarts_during_the_purge_shows_none_of_the_keys() {
     let follower = leader % 3 + 1;
     cluster.run_until(|cluster| (unpurged(cluster, follower) > 0).then_some(()));
     cluster.restart(follower);
-    let hashes = |cluster: &mut Cluster, id| {
-        let state = cluster.node(id).state();
-        let state = state.read();
-        (state.applied_index(), state.hash(), state.hash_history())
-    };
-    cluster.run_until(|it| (hashes(it, follower).0 == hashes(it, leader).0).then_some(()));
-    assert_eq!(hashes(&mut cluster, follower), hashes(&mut cluster, leader));
+    cluster.assert_converges();
     assert_eq!(cluster.node(follower).state().read().keys(), 0);
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use protocol::ErrorCode;
 use replica::{Answer, MemoryLimits};
-use state::{Command, Origin, Outcome};
+use state::{Command, Outcome};
 
 use crate::cluster::Cluster;
 
@@ -16,8 +16,7 @@ fn key(number: u32) -> Bytes {
 /// Returns whether the leader accepted the put.
 fn put(cluster: &mut Cluster, leader: u64, number: u32) -> bool {
     let command = Command::Put { key: key(number), value: Bytes::new() };
-    let request = cluster.propose(leader, Origin::NONE, &command);
-    let Answer::Error(error) = cluster.answer(leader, request) else { return true };
+    let Answer::Error(error) = cluster.execute(leader, &command) else { return true };
     assert_eq!(error.code, ErrorCode::ResourceExhausted, "{error:?}");
     assert!(error.message.contains("--memory-max"), "{error:?}");
     false

@@ -8,25 +8,14 @@ use std::path::Path;
 use bytes::Bytes;
 use engine::Dumped;
 use engine::disk::simulated::{SimDisk, SimImage};
+use fastrand::Rng;
 use replica::{Answer, Input};
-use state::{Command, Origin};
+use state::{Command, Origin, State};
 
 use crate::cluster::Cluster;
 
 const KEYS: u64 = 40;
 const VALUE_BYTES: usize = 300;
-
-/// A small random number generator, seeded per case.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) % end
-    }
-}
 
 /// An idle cluster whose disks can be restored to their current contents.
 struct Fixture {
@@ -76,7 +65,7 @@ impl Fixture {
 
     /// Flips bits in payloads, on at most two nodes per entry. Returns the number of corrupted
     /// copies.
-    fn damage(&mut self, random: &mut Random) -> usize {
+    fn damage(&mut self, random: &mut Rng) -> usize {
         let entries: Vec<u64> = self.payloads[&1].keys().copied().collect();
         let Fixture { cluster, images, payloads } = self;
         for (id, image) in images {
@@ -85,10 +74,10 @@ impl Fixture {
         }
         // Pick the first of three adjacent entries, each of which is corrupted on a different node.
         // The loop below adds random entries.
-        let first = random.below(entries.len() as u64 - 2);
+        let first = random.u64(..entries.len() as u64 - 2);
         let mut hits: Vec<(u64, u64)> = (1..=3).map(|id| (id, first + id - 1)).collect();
-        for _ in 0..random.below(entries.len() as u64) {
-            let (entry, spared) = (random.below(entries.len() as u64), 1 + random.below(3));
+        for _ in 0..random.u64(..entries.len() as u64) {
+            let (entry, spared) = (random.u64(..entries.len() as u64), 1 + random.u64(..3));
             if hits.iter().all(|(_, hit)| *hit != entry) {
                 hits.extend((1..=3).filter(|id| *id != spared).map(|id| (id, entry)));
             }
@@ -96,8 +85,8 @@ impl Fixture {
         for (id, entry) in &hits {
             let index = entries[usize::try_from(*entry).expect("the number is small")];
             let (file, place) = &payloads[id][&index];
-            for _ in 0..=random.below(3) {
-                let bit = place.start * 8 + random.below((place.end - place.start) * 8);
+            for _ in 0..=random.u64(..3) {
+                let bit = place.start * 8 + random.u64(..(place.end - place.start) * 8);
                 cluster.disk(*id).flip_bit(file, bit);
             }
         }
@@ -115,19 +104,13 @@ impl Fixture {
             self.cluster.push(id, Input::Read(reply_to));
             let answer = self.cluster.answer(id, reply_to.request);
             assert!(matches!(answer, Answer::ReadNow), "{what}: {answer:?}");
-            let (reply_to, node) = (self.cluster.reply_to(), self.cluster.node(id));
-            let (pin, state) = (node.reader().pin(), node.state());
-            let wanted = (0..KEYS).map(|number| {
-                let state = state.read();
-                let item = state.get(&key(number)).expect("the key exists");
-                item.value_request(&key(number)).expect("the value is not inline")
-            });
-            let fetch = Input::Fetch { reply_to, wanted: wanted.collect(), pin };
-            self.cluster.push(id, fetch);
-            let answer = self.cluster.answer(id, reply_to.request);
-            let Answer::Values(values) = answer else { panic!("{what}: {answer:?}") };
-            for (number, found) in (0..KEYS).zip(values) {
-                assert_eq!(found.ok(), Some(value(number)), "{what}: node {id}, key {number}");
+            let wanted = |number| {
+                let request = |state: &State| state.get(&key(number))?.value_request(&key(number));
+                self.cluster.read(id, request).expect("the key exists, and its value is not inline")
+            };
+            let wanted = (0..KEYS).map(wanted).collect();
+            for (number, found) in (0..KEYS).zip(self.cluster.fetch(id, wanted)) {
+                assert_eq!(found, Some(value(number)), "{what}: node {id}, key {number}");
             }
         }
     }
@@ -154,11 +137,11 @@ fn payloads_on(disk: &SimDisk) -> BTreeMap<u64, (String, Range<u64>)> {
     payloads
 }
 
-fn damage_everywhere(led: fn() -> (Cluster, u64), seeds: Range<u64>) {
-    let mut fixture = Fixture::new(led());
+fn damage_everywhere(seeds: Range<u64>) {
+    let mut fixture = Fixture::new(Cluster::led());
     let mut hits = 0;
     for seed in seeds.clone() {
-        hits += fixture.damage(&mut Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1));
+        hits += fixture.damage(&mut Rng::with_seed(seed));
         fixture.check(&format!("seed {seed}"));
     }
     assert!(hits as u64 > 5 * (seeds.end - seeds.start), "{hits}");
@@ -168,11 +151,11 @@ fn damage_everywhere(led: fn() -> (Cluster, u64), seeds: Range<u64>) {
 /// Every node marked the whole frame as corrupt, so the cluster was down permanently.
 #[test]
 fn different_corrupt_entries_in_shared_frames_lose_no_data() {
-    damage_everywhere(Cluster::led, 0..30);
+    damage_everywhere(0..30);
 }
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn five_hundred_cases_of_damage_on_all_nodes_are_served_without_an_operator() {
-    damage_everywhere(Cluster::led, 0..500);
+    damage_everywhere(0..500);
 }

@@ -36,7 +36,7 @@ fn removal_is_rejected_while_a_remaining_voter_is_recovering() {
     assert!(names_it, "{}", error.message);
     cluster.run_until(|cluster| cluster.node(rebuilt).raft().recovery_id().is_none().then_some(()));
     cluster.put(leader);
-    (0..100).for_each(|_| cluster.step());
+    cluster.advance(100);
     assert!(matches!(remove(&mut cluster, leader, other), Answer::Reply(_)));
 }
 
@@ -80,7 +80,7 @@ fn recovery_ends_only_when_there_is_space_to_record_it() {
     let used = cluster.disk(rebuilt).used_bytes();
     cluster.disk(rebuilt).set_capacity(Some(used));
     cluster.run_until(|cluster| cluster.node(rebuilt).raft().can_end_recovery().then_some(()));
-    (0..300).for_each(|_| cluster.step());
+    cluster.advance(300);
     cluster.put(leader);
     assert!(cluster.node(rebuilt).raft().recovery_id().is_some());
     cluster.disk(rebuilt).set_capacity(None);

@@ -11,16 +11,9 @@ fn receive(cluster: &mut Cluster, follower: u64, bytes: u64) {
     });
 }
 
-fn check_caught_up(cluster: &mut Cluster, (leader, follower): (u64, u64), keys: u64) {
+fn check_caught_up(cluster: &mut Cluster, keys: u64) {
     check_count(cluster, usize::try_from(keys).expect("the number is small"));
-    cluster.run_until(|cluster| {
-        let hashes = [leader, follower].map(|id| {
-            let state = cluster.node(id).state();
-            let state = state.read();
-            (state.applied_index(), state.hash())
-        });
-        (hashes[0] == hashes[1]).then_some(())
-    });
+    cluster.assert_converges();
 }
 
 #[test]
@@ -35,19 +28,19 @@ fn snapshot_download_resumes_after_a_power_failure() {
     receive(&mut cluster, follower, 0);
     let first = cluster.node(follower).outbox().pulls[0];
     assert!(first > 6 << 20, "8 MiB had arrived, and the transfer resumes from {first}");
-    check_caught_up(&mut cluster, (leader, follower), keys);
+    check_caught_up(&mut cluster, keys);
     // After a restart the follower has all data, and no partial download remains.
     cluster.restart(follower);
-    check_caught_up(&mut cluster, (leader, follower), keys);
+    check_caught_up(&mut cluster, keys);
     assert!(cluster.node(follower).outbox().pulls.is_empty());
 }
 
 #[test]
 fn snapshot_download_resumes_on_a_new_link() {
-    let (mut cluster, leader, follower, keys) = with_follower_behind();
+    let (mut cluster, _, follower, keys) = with_follower_behind();
     cluster.reconnect(follower);
     receive(&mut cluster, follower, 8 << 20);
     cluster.reconnect(follower);
-    check_caught_up(&mut cluster, (leader, follower), keys);
+    check_caught_up(&mut cluster, keys);
     assert_eq!(cluster.node(follower).outbox().installs_begun(), 1);
 }

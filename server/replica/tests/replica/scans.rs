@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use replica::{HistoryLimits, Input};
-use state::{CREDENTIAL_LEVEL, Command, Origin};
+use state::{CREDENTIAL_LEVEL, Command};
 
 use crate::cluster::Cluster;
 
@@ -13,12 +13,10 @@ fn leader_retains_the_revision_that_a_follower_serves() {
     let history = HistoryLimits { changes: 2, ..HistoryLimits::default() };
     let (mut cluster, leader) = Cluster::led_with(|settings| settings.history = history);
     let follower = leader % 3 + 1;
-    let level = |cluster: &mut Cluster| cluster.node(follower).state().read().level();
-    cluster.run_until(|cluster| (level(cluster) >= CREDENTIAL_LEVEL).then_some(()));
+    cluster.await_state(follower, |state| state.level() >= CREDENTIAL_LEVEL);
     for number in 0..20 {
         let put = Command::Put { key: format!("key-{number}").into(), value: Bytes::new() };
-        let request = cluster.propose(leader, Origin::NONE, &put);
-        cluster.answer(leader, request);
+        cluster.execute(leader, &put);
     }
     cluster.push(follower, Input::Scan { revision: 10 });
     let oldest = |cluster: &mut Cluster| cluster.node(leader).state().read().oldest_revision();

@@ -29,8 +29,10 @@ fn put(cluster: &mut Cluster, leader: u64, keys: u64) {
     for key in 0..keys {
         let key = Bytes::from(format!("{key:03}"));
         let value = Bytes::from(vec![7; 30]);
-        let request = cluster.propose(leader, Origin::NONE, &Command::Put { key, value });
-        assert!(matches!(cluster.answer(leader, request), Answer::Outcome(_)));
+        assert!(matches!(
+            cluster.execute(leader, &Command::Put { key, value }),
+            Answer::Outcome(_)
+        ));
     }
 }
 
@@ -50,18 +52,6 @@ fn ended(cluster: &mut Cluster, id: u64) -> usize {
     steps
 }
 
-/// Waits until all nodes have applied every entry and hold the same state.
-fn assert_same_states(cluster: &mut Cluster) {
-    cluster.run_until(|cluster| {
-        let looks = [1, 2, 3].map(|id| {
-            let state = cluster.node(id).state();
-            let state = state.read();
-            (state.applied_index(), state.hash(), state.recompute_hash())
-        });
-        (looks[0] == looks[1] && looks[1] == looks[2] && looks[0].1 == looks[0].2).then_some(())
-    });
-}
-
 #[test]
 fn flipped_bit_is_found_within_one_pass_and_repaired() {
     for what in [BitFlip::Key, BitFlip::Value, BitFlip::Session, BitFlip::Lock] {
@@ -76,7 +66,7 @@ fn flipped_bit_is_found_within_one_pass_and_repaired() {
             let leader = cluster.leader();
             assert!(!is_leader || leader != id, "a quarantined leader transfers leadership");
             put(&mut cluster, leader, 10);
-            assert_same_states(&mut cluster);
+            cluster.assert_converges();
         }
     }
 }
@@ -94,7 +84,7 @@ fn node_that_differs_from_the_majority_reloads_its_state() {
         assert!(matches!(cluster.reload(id), Finding::Minority(_)));
         let leader = cluster.leader();
         put(&mut cluster, leader, 10);
-        assert_same_states(&mut cluster);
+        cluster.assert_converges();
     }
 }
 
@@ -136,7 +126,7 @@ fn two_differing_nodes_without_a_majority_both_reload() {
     cluster.reconnect(third);
     let leader = cluster.leader();
     put(&mut cluster, leader, 64);
-    assert_same_states(&mut cluster);
+    cluster.assert_converges();
     assert!(cluster.node(leader).raft().commit_index() > LogIndex(128));
 }
 

@@ -23,8 +23,7 @@ pub(crate) fn put(cluster: &mut Cluster, leader: u64, number: u64) -> bool {
     let value = Bytes::from(vec![number.to_le_bytes()[0]; VALUE_BYTES]);
     loop {
         let command = Command::Put { key: key(number), value: value.clone() };
-        let request = cluster.propose(leader, Origin::NONE, &command);
-        let answer = cluster.answer(leader, request);
+        let answer = cluster.execute(leader, &command);
         let Answer::Error(error) = answer else {
             assert!(matches!(answer, Answer::Outcome(Outcome::Put { .. })), "{answer:?}");
             return true;
@@ -69,13 +68,7 @@ fn fill(cluster: &mut Cluster, leader: u64, first: u64) -> u64 {
 }
 
 pub(crate) fn check_count(cluster: &mut Cluster, count: usize) {
-    for id in 1..=3 {
-        cluster.run_until(|cluster| {
-            let state = cluster.node(id).state();
-            let state = state.read();
-            (state.keys() == count).then_some(())
-        });
-    }
+    (1..=3).for_each(|id| cluster.await_state(id, |state| state.keys() == count));
 }
 
 /// Which half of the keys is deleted.
@@ -234,9 +227,9 @@ fn full_leader_can_transfer_leadership() {
     let target = leader % 3 + 1;
     for _ in 0..10 {
         start_failing_transfer(&mut cluster, leader, target);
-        (0..300).for_each(|_| cluster.step());
+        cluster.advance(300);
         cluster.reconnect(target);
-        (0..100).for_each(|_| cluster.step());
+        cluster.advance(100);
     }
     check_count(&mut cluster, usize::try_from(keys).unwrap());
 }
@@ -308,7 +301,7 @@ fn full_follower_aborts_a_snapshot_and_retries_when_space_is_freed() {
     let used = cluster.disk(follower).used_bytes();
     cluster.disk(follower).set_capacity(Some(used));
     cluster.reconnect(follower);
-    (0..5_000).for_each(|_| cluster.step());
+    cluster.advance(5_000);
     let begun = cluster.node(follower).outbox().installs_begun();
     assert!((2..=4).contains(&begun), "begun {begun} times in five seconds");
     assert_eq!(logged.count("no disk space for a"), 1);

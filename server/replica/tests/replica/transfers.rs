@@ -21,7 +21,7 @@ fn transfer_to_an_unreachable_voter_is_retryable() {
     let (mut cluster, leader) = Cluster::led();
     let target = leader % 3 + 1;
     cluster.isolate(target);
-    (0..500).for_each(|_| cluster.step());
+    cluster.advance(500);
     assert_eq!(transfer(&mut cluster, leader, target), Err(ErrorCode::Unavailable));
     cluster.reconnect(target);
     cluster.run_until(|cluster| transfer(cluster, leader, target).ok());

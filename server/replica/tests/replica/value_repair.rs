@@ -2,22 +2,17 @@
 
 use bytes::Bytes;
 use engine::Location;
-use state::{Command, Origin};
+use state::Command;
 
 use crate::cluster::Cluster;
-use crate::compares::{check_equal, stored, value};
+use crate::compares::{stored, value};
 use crate::corruption::corrupt;
 use crate::space::put;
 
 /// The location of a key's value on a node.
 fn place(cluster: &mut Cluster, id: u64, key: &[u8]) -> Location {
-    let state = cluster.node(id).state();
-    let state = state.read();
-    state
-        .get(key)
-        .and_then(|item| item.value_request(key))
-        .expect("the value is not inline")
-        .location
+    let request = cluster.read(id, |state| state.get(key)?.value_request(key));
+    request.expect("the value is not inline").location
 }
 
 /// Partitions a follower until it needs a snapshot, and returns its ID.
@@ -46,7 +41,7 @@ fn snapshot_includes_a_value_fetched_from_a_peer() {
     // are counted.
     let offers = cluster.node(leader).outbox().offers;
     cluster.reconnect(away);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
     assert_eq!(cluster.node(leader).outbox().offers, offers + 1);
     cluster.run_until(|cluster| (place(cluster, leader, b"a") != before).then_some(()));
 }
@@ -57,18 +52,15 @@ fn unreadable_snapshot_backs_off_until_the_lost_value_is_deleted() {
     let away = leave_behind(&mut cluster, leader);
     (1..=3).for_each(|id| corrupt(&mut cluster, id, &value("a")));
     cluster.reconnect(away);
-    (0..9_000).for_each(|_| cluster.step());
+    cluster.advance(9_000);
     let offers = cluster.node(leader).outbox().offers;
     assert!((2..8).contains(&offers), "{offers} within nine seconds");
     let key = Bytes::from_static(b"a");
-    let request = cluster.propose(leader, Origin::NONE, &Command::Delete { key });
-    cluster.answer(leader, request);
+    cluster.execute(leader, &Command::Delete { key });
     // Compact all history, because old revisions still reference the deleted value.
     let revision = cluster.node(leader).state().read().revision() + 1;
-    let request =
-        cluster.propose(leader, Origin::NONE, &Command::Compact { revision, by_leader: true });
-    cluster.answer(leader, request);
-    check_equal(&mut cluster);
+    cluster.execute(leader, &Command::Compact { revision, by_leader: true });
+    cluster.assert_converges();
 }
 
 /// The scrubber must trigger the repair even though no client reads the corrupt values. Otherwise
@@ -85,8 +77,7 @@ fn scrubber_triggers_the_repair_of_corrupt_values() {
     // revision that wrote it was compacted.
     let revision = cluster.node(leader).state().read().revision() + 1;
     let compact = Command::Compact { revision, by_leader: true };
-    let request = cluster.propose(leader, Origin::NONE, &compact);
-    cluster.answer(leader, request);
+    cluster.execute(leader, &compact);
     cluster.settings.engine.scrub_bytes_per_second = 16 << 20;
     cluster.restart(follower);
     cluster.run_until(|cluster| {
@@ -94,5 +85,5 @@ fn scrubber_triggers_the_repair_of_corrupt_values() {
         (now[0] != before[0] && now[1] != before[1]).then_some(())
     });
     cluster.restart(follower);
-    check_equal(&mut cluster);
+    cluster.assert_converges();
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kit::{Capability, require};
 use serde::Deserialize;
 use tempfile::TempDir;
 
@@ -26,16 +27,21 @@ pub(crate) struct Set {
 }
 
 impl Set {
-    pub(crate) fn unpack(name: &str) -> Set {
+    /// Returns `None` if the test must be skipped.
+    pub(crate) fn unpack(name: &str) -> Option<Set> {
+        ["tar", "xz"].map(Capability::Program).into_iter().all(require).then_some(())?;
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden");
         let file = |extension: &str| golden.join(format!("{name}.{extension}"));
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let mut tar = Command::new("tar");
         tar.arg("-xJf").arg(file("tar.xz")).arg("-C").arg(dir.path());
         let unpacked = tar.status().expect("`tar` can be run");
-        assert!(unpacked.success(), "cannot unpack {name}: is `xz` installed?");
+        assert!(unpacked.success(), "cannot unpack {name}");
         let contents = std::fs::read(file("json")).expect("every set has a manifest");
-        Set { dir, contents: serde_json::from_slice(&contents).expect("the manifest is valid") }
+        Some(Set {
+            dir,
+            contents: serde_json::from_slice(&contents).expect("the manifest is valid"),
+        })
     }
 
     /// Returns the files of each node as (relative path, contents), by node ID.

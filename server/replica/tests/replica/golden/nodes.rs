@@ -1,8 +1,8 @@
 //! Runs the test cluster on the data directories of an earlier release.
 
 use bytes::Bytes;
-use replica::{Answer, Input};
-use state::{Command, Origin, Outcome, State, ValueRef};
+use replica::Answer;
+use state::{Command, Origin, Outcome, ValueRef};
 
 use super::contents::Set;
 use crate::cluster::Cluster;
@@ -22,17 +22,9 @@ impl Cluster {
         cluster
     }
 
-    pub(crate) fn read<T>(&mut self, id: u64, probe: impl FnOnce(&State) -> T) -> T {
-        probe(&self.node(id).state().read())
-    }
-
-    /// Runs until all running nodes have applied the longest log among them. Checks that no node
-    /// has closed a link.
+    /// Runs until all running nodes have the same state. Checks that no node has closed a link.
     pub(crate) fn catch_up(&mut self) {
-        self.run_until(|cluster| {
-            let last = cluster.nodes().map(|node| node.raft().last_index()).max();
-            cluster.nodes().all(|node| Some(node.raft().applied_index()) == last).then_some(())
-        });
+        self.assert_converges();
         for id in self.nodes().map(|node| node.raft().id()).collect::<Vec<_>>() {
             assert_eq!(self.node(id.0).outbox().closed, []);
         }
@@ -41,7 +33,6 @@ impl Cluster {
     /// Reads all keys of a node as (key, value, [create revision, mod revision, version]).
     pub(crate) fn items(&mut self, id: u64) -> Vec<(Bytes, Bytes, [u64; 3])> {
         let node = self.node(id);
-        let pin = node.reader().pin();
         let (mut items, mut wanted) = (Vec::new(), Vec::new());
         for (key, item) in node.state().read().scan(b"", None) {
             let value = match item.value {
@@ -53,22 +44,10 @@ impl Cluster {
             items.push((Bytes::copy_from_slice(&key.bytes()), value, history, located.is_some()));
             wanted.extend(located);
         }
-        let reply_to = self.reply_to();
-        self.push(id, Input::Fetch { reply_to, wanted, pin });
-        let Answer::Values(values) = self.answer(id, reply_to.request) else {
-            panic!("a fetch returns values")
-        };
-        let mut values = values.into_iter().map(|value| value.expect("every value can be read"));
-        let whole = |(key, value, history, is_located)| {
-            (
-                key,
-                if is_located {
-                    values.next().expect("the fetch returns one value per request")
-                } else {
-                    value
-                },
-                history,
-            )
+        let mut values = self.fetch(id, wanted).into_iter();
+        let whole = |(key, inline, history, is_located)| {
+            let value = if is_located { values.next().flatten() } else { Some(inline) };
+            (key, value.expect("every value can be read"), history)
         };
         items.into_iter().map(whole).collect()
     }
