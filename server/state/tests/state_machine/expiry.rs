@@ -6,29 +6,28 @@ use state::fuzzing::generator::Random;
 use state::fuzzing::harness::*;
 use state::{
     AbortReason, ApplyBudget, Command, EXPIRY_BATCH_LEVEL, EntryError, LEASE_LEVEL, LoadedValues,
-    Origin, Outcome, RestoreError, Restorer, encode_operations,
+    Origin, Outcome, RestoreError, Restorer,
 };
 
-fn run(node: &mut Node, operations: &[Operation]) -> Outcome {
-    let operations = encode_operations(operations);
-    node.outcome(Origin::NONE, Command::Transaction { operations })
-}
+use crate::shorthands::{node_at, transact};
 
 /// A key that is overwritten without its session must survive the end of that session.
 #[test]
 fn session_end_deletes_its_ephemeral_keys_in_one_revision() {
-    let mut node = Node::new();
-    node.raise(1);
+    let mut node = node_at(1);
     let session = node.open(1);
     let own = |key: &'static str| Operation::put_for(Lifetime::Session(session), key, "here");
-    run(&mut node, &[own("a"), own("b"), own("c"), own("d"), Operation::put("e", "")]);
-    run(&mut node, &[Operation::put("b", "mine"), Operation::delete("c"), Operation::put("c", "")]);
-    run(&mut node, &[Operation::put("n", "1"), own("n"), Operation::add("a", 0)]);
+    transact(&mut node, &[own("a"), own("b"), own("c"), own("d"), Operation::put("e", "")]);
+    transact(
+        &mut node,
+        &[Operation::put("b", "mine"), Operation::delete("c"), Operation::put("c", "")],
+    );
+    transact(&mut node, &[Operation::put("n", "1"), own("n"), Operation::add("a", 0)]);
     let revision = node.state.revision();
     node.outcome(Origin::NONE, Command::SessionClose { session });
     assert_eq!(node.all_keys(), ["b", "c", "e"]);
     assert_eq!(node.state.revision(), revision + 1);
-    let resolved = run(&mut node, &[Operation::put("b", ""), own("late")]);
+    let resolved = transact(&mut node, &[Operation::put("b", ""), own("late")]);
     let why = AbortReason::SessionUnknown;
     assert_eq!(resolved, Outcome::TransactionUndone { revision: revision + 1, operation: 1, why });
     assert_eq!(node.value("b").as_deref(), Some(&b"mine"[..]));
@@ -37,18 +36,17 @@ fn session_end_deletes_its_ephemeral_keys_in_one_revision() {
 /// A rate-limit counter would never expire if every increment renewed its TTL.
 #[test]
 fn put_renews_the_ttl_and_add_does_not() {
-    let mut node = Node::new();
-    node.raise(1);
+    let mut node = node_at(1);
     let end = |node: &Node| node.state.get(b"k").map(|item| item.end);
     let counter = || Operation::put_for(Lifetime::Millis(5), "k", "1");
-    run(&mut node, &[counter()]);
+    transact(&mut node, &[counter()]);
     let first = node.state.time_ms() + 5;
-    run(&mut node, &[Operation::add("k", 1)]);
+    transact(&mut node, &[Operation::add("k", 1)]);
     assert_eq!(end(&node), Some(Expiry::Time(first)));
     let condition = Condition::absent("k");
-    run(&mut node, &[counter(), Operation::Require(condition)]);
+    transact(&mut node, &[counter(), Operation::Require(condition)]);
     assert_eq!((end(&node), node.state.next_expiry_ms()), (Some(Expiry::Time(first)), Some(first)));
-    run(&mut node, &[counter()]);
+    transact(&mut node, &[counter()]);
     assert_eq!(end(&node), Some(Expiry::Time(first + 3)));
     node.outcome(Origin::NONE, put("k", "3"));
     assert_eq!((end(&node), node.state.next_expiry_ms()), (Some(Expiry::Never), None));
@@ -56,10 +54,12 @@ fn put_renews_the_ttl_and_add_does_not() {
 
 #[test]
 fn expired_keys_are_deleted_in_one_revision() {
-    let mut node = Node::new();
-    node.raise(1);
+    let mut node = node_at(1);
     let lasting = |key: &'static str, ms| Operation::put_for(Lifetime::Millis(ms), key, "");
-    run(&mut node, &[lasting("a", 1), lasting("b", 9), lasting("c", 0), Operation::put("d", "")]);
+    transact(
+        &mut node,
+        &[lasting("a", 1), lasting("b", 9), lasting("c", 0), Operation::put("d", "")],
+    );
     let expire = |now_ms| entry(now_ms, &[(Origin::NONE, Command::Expire)]);
     let (now_ms, one) = (node.state.time_ms(), ApplyBudget::new(1));
     assert!(!node.state.exceeds_budget(&expire(now_ms), &one));
@@ -73,10 +73,9 @@ fn expired_keys_are_deleted_in_one_revision() {
 
 #[test]
 fn batch_deletes_the_earliest_expired_keys_and_no_others() {
-    let mut node = Node::new();
-    node.raise(EXPIRY_BATCH_LEVEL);
+    let mut node = node_at(EXPIRY_BATCH_LEVEL);
     let lasting = |key: &'static str, ms| Operation::put_for(Lifetime::Millis(ms), key, "");
-    run(&mut node, &[lasting("a", 1), lasting("b", 1), lasting("c", 0), lasting("d", 99)]);
+    transact(&mut node, &[lasting("a", 1), lasting("b", 1), lasting("c", 0), lasting("d", 99)]);
     let batch = |keys_max| Command::ExpireBatch { keys_max };
     let (now_ms, two) = (node.state.time_ms() + 1, ApplyBudget::new(2));
     assert_eq!((node.state.expiring_keys(now_ms), node.state.expiring_keys(u64::MAX)), (3, 4));
@@ -97,7 +96,7 @@ fn batch_larger_than_the_budget_is_applied_atomically_in_steps() {
     let put = |number| Operation::put_for(Lifetime::Millis(0), format!("{number}"), "");
     for node in [&mut whole, &mut stepped] {
         node.raise(EXPIRY_BATCH_LEVEL);
-        run(node, &(0..30).map(put).collect::<Vec<_>>());
+        transact(node, &(0..30).map(put).collect::<Vec<_>>());
     }
     let keys = whole.state.scan(b"", None);
     let keys = keys.map(|(key, item)| (key.to_vec().into(), to_model(&whole, &key.bytes(), &item)));
@@ -110,8 +109,7 @@ fn batch_larger_than_the_budget_is_applied_atomically_in_steps() {
 
 #[test]
 fn batch_is_invalid_below_its_feature_level() {
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
+    let mut node = node_at(LEASE_LEVEL);
     let payload = entry(1, &[(Origin::NONE, Command::ExpireBatch { keys_max: 1 })]);
     let (index, place) = (node.state.applied_index() + 1, node.log.put(&payload));
     let result = node.state.apply(index, &payload, place, &LoadedValues::new(), &mut Vec::new());
@@ -121,9 +119,8 @@ fn batch_is_invalid_below_its_feature_level() {
 /// Regression test: an out-of-range session ID caused a panic when its ephemeral keys were counted.
 #[test]
 fn out_of_range_session_id_matches_no_keys() {
-    let mut node = Node::new();
-    node.raise(1);
-    run(&mut node, &[Operation::put_for(Lifetime::Millis(9), "k", "")]);
+    let mut node = node_at(1);
+    transact(&mut node, &[Operation::put_for(Lifetime::Millis(9), "k", "")]);
     for session in [u64::MAX, 1 << 63] {
         let closed = Outcome::SessionClosed { session, existed: false };
         assert_eq!(node.outcome(Origin::NONE, Command::SessionClose { session }), closed);
@@ -136,10 +133,9 @@ fn out_of_range_session_id_matches_no_keys() {
 /// An ephemeral key without a session would never be deleted.
 #[test]
 fn snapshot_with_orphaned_ephemeral_keys_is_rejected() {
-    let mut node = Node::new();
-    node.raise(1);
+    let mut node = node_at(1);
     let session = node.open(1);
-    run(&mut node, &[Operation::put_for(Lifetime::Session(session), "k", "")]);
+    transact(&mut node, &[Operation::put_for(Lifetime::Session(session), "k", "")]);
     let mut bytes = checkpoint(&node.state);
     let life_and_key = [&session.to_le_bytes()[..], b"k"].concat();
     let at = bytes.windows(life_and_key.len()).position(|some| some == life_and_key).unwrap();

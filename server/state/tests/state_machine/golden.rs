@@ -14,7 +14,7 @@ use state::{
 };
 
 use crate::imports::import_commands;
-use crate::transactions::transaction;
+use crate::shorthands::{node_at, transaction};
 use crate::tree_golden::tree_commands;
 
 pub(crate) fn check(name: &str, bytes: &[u8]) {
@@ -181,8 +181,7 @@ fn an_entry_that_compares_the_values_of_ranges_keeps_its_bytes() {
 
 #[test]
 fn a_snapshot_with_history_keeps_its_bytes() {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     node.apply(&every_command());
     node.apply(&history_commands());
     check("snapshot_history.bin", &snapshot(&node));
@@ -206,8 +205,7 @@ pub(crate) fn lease_commands() -> Vec<(Origin, Command)> {
 }
 
 pub(crate) fn node_with_leases() -> Node {
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
+    let mut node = node_at(LEASE_LEVEL);
     node.apply(&every_command());
     node.apply(&lease_commands());
     node
@@ -238,8 +236,7 @@ fn an_entry_with_an_expiry_batch_keeps_its_bytes() {
 
 #[test]
 fn a_snapshot_with_leases_keeps_its_bytes() {
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
+    let mut node = node_at(LEASE_LEVEL);
     node.apply(&every_command());
     node.apply(&lease_commands());
     node.apply(&hide_history());
@@ -262,8 +259,7 @@ fn metadata_commands() -> Vec<(Origin, Command)> {
 #[test]
 fn metadata_keeps_its_bytes_in_an_entry_and_in_a_snapshot() {
     check("entry_metadata.bin", &entry(1_700_000_000_005, &metadata_commands()));
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
+    let mut node = node_at(LEASE_LEVEL);
     node.apply(&metadata_commands());
     check("snapshot_metadata.bin", &snapshot(&node));
 }

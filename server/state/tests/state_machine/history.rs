@@ -6,18 +6,10 @@ use state::{
     CONSUMERS_MAX, Command, HISTORY_LEVEL, Origin, Outcome, Retention, RevisionError, State, Wait,
 };
 
-fn node() -> Node {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
-    node
-}
-
-fn run(node: &mut Node, command: Command) -> Outcome {
-    node.outcome(Origin::NONE, command)
-}
+use crate::shorthands::{execute, node_at};
 
 fn compact(node: &mut Node, revision: u64) -> Outcome {
-    run(node, Command::Compact { revision, by_leader: true })
+    execute(node, Command::Compact { revision, by_leader: true })
 }
 
 /// Returns the value that a key had at a revision.
@@ -29,10 +21,10 @@ fn value_at(node: &Node, key: &str, revision: u64) -> Option<String> {
 
 #[test]
 fn key_can_be_read_at_every_revision() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let long = "long ".repeat(40);
     for command in [put("a", "1"), put("a", &long), delete("a"), put("b", "x"), put("a", "2")] {
-        run(&mut node, command);
+        execute(&mut node, command);
     }
     let values: Vec<_> = (1..=6).map(|revision| value_at(&node, "a", revision)).collect();
     let expected = [None, Some("1"), Some(&long), None, None, Some("2")];
@@ -50,11 +42,11 @@ fn read_of_later_revision_mutant_is_caught() {
 #[test]
 fn history_starts_when_the_feature_level_is_raised() {
     let mut node = Node::new();
-    run(&mut node, put("a", "1"));
-    run(&mut node, put("a", "2"));
+    execute(&mut node, put("a", "1"));
+    execute(&mut node, put("a", "2"));
     assert_eq!(node.state.readable(2), Err(RevisionError::NoHistory));
     node.raise(HISTORY_LEVEL);
-    run(&mut node, put("a", "3"));
+    execute(&mut node, put("a", "3"));
     assert_eq!((value_at(&node, "a", 3).unwrap(), value_at(&node, "a", 4).unwrap()), two("2", "3"));
     assert_eq!(node.state.readable(2), Err(RevisionError::Compacted { revision: 2, oldest: 3 }));
 }
@@ -67,10 +59,10 @@ fn two(first: &str, second: &str) -> (String, String) {
 /// page unreadable.
 #[test]
 fn current_revision_stays_readable_after_full_compaction() {
-    let mut node = node();
-    run(&mut node, put("a", "1"));
+    let mut node = node_at(HISTORY_LEVEL);
+    execute(&mut node, put("a", "1"));
     compact(&mut node, 3);
-    run(&mut node, put("a", "2"));
+    execute(&mut node, put("a", "2"));
     assert_eq!(value_at(&node, "a", 2).unwrap(), "1");
 }
 
@@ -78,10 +70,10 @@ fn current_revision_stays_readable_after_full_compaction() {
 /// `holdfast tail --from 1` then failed, although every change was retained.
 #[test]
 fn watch_from_revision_1_works_until_a_change_is_compacted() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     compact(&mut node, 2);
-    run(&mut node, put("a", "1"));
-    run(&mut node, put("a", "2"));
+    execute(&mut node, put("a", "1"));
+    execute(&mut node, put("a", "2"));
     let revisions = |node: &Node| {
         let changes = node.state.changes_after(0.into())?;
         Ok(changes.map(|change| change.revision).collect::<Vec<_>>())
@@ -96,12 +88,12 @@ fn watch_from_revision_1_works_until_a_change_is_compacted() {
 /// changes recorded another.
 #[test]
 fn snapshots_do_not_depend_on_untrimmed_changes() {
-    let mut node = node();
-    run(&mut node, put("a", "1"));
+    let mut node = node_at(HISTORY_LEVEL);
+    execute(&mut node, put("a", "1"));
     compact(&mut node, 3);
     let mut restored = restore(&snapshot(&node));
     for node in [&mut node, &mut restored] {
-        run(node, put("a", "2"));
+        execute(node, put("a", "2"));
     }
     assert_eq!(snapshot(&restored), snapshot(&node));
 }
@@ -110,12 +102,12 @@ fn snapshots_do_not_depend_on_untrimmed_changes() {
 /// revisions returned the data from before the jump.
 #[test]
 fn revisions_skipped_by_a_bump_are_unreadable() {
-    let mut node = node();
-    run(&mut node, put("a", "1"));
+    let mut node = node_at(HISTORY_LEVEL);
+    execute(&mut node, put("a", "1"));
     node.state.bump_revision(1_800_000_000);
     let refused = node.state.readable(3);
     assert!(matches!(refused, Err(RevisionError::Compacted { .. })), "{refused:?}");
-    run(&mut node, put("a", "2"));
+    execute(&mut node, put("a", "2"));
     assert_eq!(node.state.hash(), node.state.recompute_hash());
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
@@ -123,10 +115,10 @@ fn revisions_skipped_by_a_bump_are_unreadable() {
 /// Regression test: deletes did not free a full disk until the retention period ended.
 #[test]
 fn full_compaction_frees_all_superseded_values() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let long = "long ".repeat(40);
-    run(&mut node, put("a", &long));
-    run(&mut node, delete("a"));
+    execute(&mut node, put("a", &long));
+    execute(&mut node, delete("a"));
     let held = |state: &State| (0..9).map(|slot| state.superseded_bytes(slot)).sum::<u64>();
     assert!(held(&node.state) > 200);
     let nothing = Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
@@ -140,7 +132,7 @@ fn full_compaction_frees_all_superseded_values() {
 
 #[test]
 fn history_is_compacted_by_age_count_and_size() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let long = "long ".repeat(40);
     // Creates revisions 2 to 11, one second apart.
     for at in 1..=10 {
@@ -167,9 +159,9 @@ fn history_is_compacted_by_age_count_and_size() {
 /// Regression test: a backup of a large store under load failed because its revision was compacted.
 #[test]
 fn scan_pins_its_revision_until_old_versions_outnumber_keys() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     for key in ["a", "b", "c", "d"] {
-        run(&mut node, put(key, "1"));
+        execute(&mut node, put(key, "1"));
     }
     let nothing = Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
     let read = node.state.revision();
@@ -177,10 +169,10 @@ fn scan_pins_its_revision_until_old_versions_outnumber_keys() {
     assert_eq!(compact(&mut node, read), Outcome::Compacted { revision: read });
     trim(&mut node.state);
     for value in ["2", "3", "4"] {
-        run(&mut node, put("a", value));
+        execute(&mut node, put("a", value));
         assert_eq!(node.state.compactable_with_pins(Some(read), &nothing), None);
     }
-    run(&mut node, put("a", "5"));
+    execute(&mut node, put("a", "5"));
     assert_eq!(node.state.compactable_with_pins(Some(read), &nothing), Some(read + 1));
     // A scan at an already compacted revision does not hold back compaction.
     let next = node.state.revision() + 1;
@@ -191,26 +183,27 @@ fn scan_pins_its_revision_until_old_versions_outnumber_keys() {
 /// over.
 #[test]
 fn consumer_offsets_hold_back_compaction() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let keep = |reader, revision| {
         let reader = Bytes::copy_from_slice(format!("{reader}").as_bytes());
         Command::KeepPlace { reader, revision }
     };
     for key in ["a", "b", "c", "d"] {
-        run(&mut node, put(key, "1"));
+        execute(&mut node, put(key, "1"));
     }
     let nothing = Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
-    assert_eq!(run(&mut node, keep(1, 6)), Outcome::RevisionAhead { revision: 5 });
-    assert_eq!(run(&mut node, keep(1, 4)), Outcome::PlaceKept);
-    assert_eq!(run(&mut node, keep(2, 5)), Outcome::PlaceKept);
+    assert_eq!(execute(&mut node, keep(1, 6)), Outcome::RevisionAhead { revision: 5 });
+    assert_eq!(execute(&mut node, keep(1, 4)), Outcome::PlaceKept);
+    assert_eq!(execute(&mut node, keep(2, 5)), Outcome::PlaceKept);
     assert_eq!(node.state.compactable_with_pins(None, &nothing), Some(4));
-    assert_eq!(run(&mut node, keep(1, 0)), Outcome::PlaceKept);
+    assert_eq!(execute(&mut node, keep(1, 0)), Outcome::PlaceKept);
     assert_eq!(node.state.compactable_with_pins(None, &nothing), Some(5));
     assert!(node.state.consumers().eq([(&b"2"[..], 5)]));
-    (1..CONSUMERS_MAX)
-        .for_each(|reader| assert_eq!(run(&mut node, keep(10 + reader, 1)), Outcome::PlaceKept));
-    assert_eq!(run(&mut node, keep(1, 1)), Outcome::TooManyReaders);
-    assert_eq!(run(&mut node, keep(2, 3)), Outcome::PlaceKept);
+    (1..CONSUMERS_MAX).for_each(|reader| {
+        assert_eq!(execute(&mut node, keep(10 + reader, 1)), Outcome::PlaceKept)
+    });
+    assert_eq!(execute(&mut node, keep(1, 1)), Outcome::TooManyReaders);
+    assert_eq!(execute(&mut node, keep(2, 3)), Outcome::PlaceKept);
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
 
@@ -218,23 +211,23 @@ fn consumer_offsets_hold_back_compaction() {
 /// clients had seen from the old one.
 #[test]
 fn bump_of_an_empty_store_advances_all_counters() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let session = node.open(1);
-    run(&mut node, put("a", "1"));
+    execute(&mut node, put("a", "1"));
     let jump = || Command::JumpAhead { number: 1_000 };
-    assert_eq!(run(&mut node, jump()), Outcome::NotEmpty { keys: 1, locks: 0 });
-    run(&mut node, delete("a"));
+    assert_eq!(execute(&mut node, jump()), Outcome::NotEmpty { keys: 1, locks: 0 });
+    execute(&mut node, delete("a"));
     let token = node.outcome(from(session, 1), acquire("lock", Wait::Try));
     assert_eq!(token, Outcome::Granted { token: 1 });
-    assert_eq!(run(&mut node, jump()), Outcome::NotEmpty { keys: 0, locks: 1 });
+    assert_eq!(execute(&mut node, jump()), Outcome::NotEmpty { keys: 0, locks: 1 });
     node.outcome(from(session, 2), release("lock", 1));
 
     for _ in 0..2 {
-        assert_eq!(run(&mut node, jump()), Outcome::JumpedAhead { revision: 1_000 });
+        assert_eq!(execute(&mut node, jump()), Outcome::JumpedAhead { revision: 1_000 });
     }
     let compacted = RevisionError::Compacted { revision: 2, oldest: 1_000 };
     assert_eq!(node.state.readable(2), Err(compacted));
-    assert_eq!(run(&mut node, put("a", "2")), Outcome::Put { revision: 1_001 });
+    assert_eq!(execute(&mut node, put("a", "2")), Outcome::Put { revision: 1_001 });
     let token = node.outcome(from(session, 3), acquire("lock", Wait::Try));
     assert_eq!((token, node.open(2)), (Outcome::Granted { token: 1_001 }, 1_001));
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
@@ -244,7 +237,7 @@ fn bump_of_an_empty_store_advances_all_counters() {
 /// in only 16 bits.
 #[test]
 fn a_revision_of_a_hundred_thousand_changes_can_be_read() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let key = |number: u32| format!("{number:06}");
     for first in (0..100_000).step_by(10_000) {
         let puts = (first..first + 10_000).map(|number| (Origin::NONE, put(&key(number), "1")));
@@ -253,7 +246,7 @@ fn a_revision_of_a_hundred_thousand_changes_can_be_read() {
     let full = node.state.revision();
     let everything = Command::DeleteRange { start: bytes(""), end: None };
     assert_eq!(
-        run(&mut node, everything),
+        execute(&mut node, everything),
         Outcome::Deleted { revision: full + 1, deleted: 100_000 }
     );
     for number in [0, 1, 34_463, 34_464, 65_535, 65_536, 99_999] {

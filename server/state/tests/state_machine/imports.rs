@@ -8,6 +8,8 @@ use state::{
     RevisionError, encode_import_changes,
 };
 
+use crate::shorthands::node_at;
+
 const APPLIED: Outcome = Outcome::Imported { is_applied: true };
 const REFUSED: Outcome = Outcome::Imported { is_applied: false };
 const LONG: &str = "a value that is too long for the index, so that only the log stores its bytes";
@@ -56,8 +58,7 @@ fn run(node: &mut Node, command: Command) -> Outcome {
 }
 
 fn empty_node() -> Node {
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
+    let mut node = node_at(LEASE_LEVEL);
     node
 }
 

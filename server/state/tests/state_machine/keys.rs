@@ -4,9 +4,7 @@ use protocol::Expiry;
 use state::fuzzing::harness::*;
 use state::{Command, Expect, ItemRef, Origin, Outcome, ValueRef};
 
-fn none(node: &mut Node, command: Command) -> Outcome {
-    node.outcome(Origin::NONE, command)
-}
+use crate::shorthands::execute;
 
 fn swap(revision: u64, swapped: bool, mod_revision: u64) -> Outcome {
     Outcome::CompareAndSet { revision, swapped, mod_revision }
@@ -16,16 +14,16 @@ fn swap(revision: u64, swapped: bool, mod_revision: u64) -> Outcome {
 fn an_empty_store_is_at_revision_1_and_each_put_raises_it() {
     let mut node = Node::new();
     assert_eq!(node.state.revision(), 1);
-    assert_eq!(none(&mut node, put("a", "1")), Outcome::Put { revision: 2 });
-    assert_eq!(none(&mut node, put("a", "1")), Outcome::Put { revision: 3 });
+    assert_eq!(execute(&mut node, put("a", "1")), Outcome::Put { revision: 2 });
+    assert_eq!(execute(&mut node, put("a", "1")), Outcome::Put { revision: 3 });
 }
 
 #[test]
 fn key_tracks_create_revision_mod_revision_and_version() {
     let mut node = Node::new();
     for value in ["first", "same!", "longer than before", ""] {
-        none(&mut node, put("k", value));
-        none(&mut node, put("other", value));
+        execute(&mut node, put("k", value));
+        execute(&mut node, put("other", value));
     }
     let item = node.state.get(b"k").unwrap();
     let expected = ItemRef {
@@ -38,8 +36,8 @@ fn key_tracks_create_revision_mod_revision_and_version() {
         end: Expiry::Never,
     };
     assert_eq!(item, expected);
-    none(&mut node, delete("k"));
-    none(&mut node, put("k", "again"));
+    execute(&mut node, delete("k"));
+    execute(&mut node, put("k", "again"));
     let item = node.state.get(b"k").unwrap();
     assert_eq!((item.create_revision, item.mod_revision, item.version), (11, 11, 1));
 }
@@ -47,9 +45,9 @@ fn key_tracks_create_revision_mod_revision_and_version() {
 #[test]
 fn deleting_nothing_keeps_the_revision() {
     let mut node = Node::new();
-    none(&mut node, put("a", "1"));
-    assert_eq!(none(&mut node, delete("b")), Outcome::Deleted { revision: 2, deleted: 0 });
-    assert_eq!(none(&mut node, delete("a")), Outcome::Deleted { revision: 3, deleted: 1 });
+    execute(&mut node, put("a", "1"));
+    assert_eq!(execute(&mut node, delete("b")), Outcome::Deleted { revision: 2, deleted: 0 });
+    assert_eq!(execute(&mut node, delete("a")), Outcome::Deleted { revision: 3, deleted: 1 });
     assert_eq!(node.value("a"), None);
 }
 
@@ -57,18 +55,18 @@ fn deleting_nothing_keeps_the_revision() {
 fn range_delete_is_one_revision_and_excludes_its_end() {
     let mut node = Node::new();
     for key in ["a", "b", "bb", "c", "d"] {
-        none(&mut node, put(key, "1"));
+        execute(&mut node, put(key, "1"));
     }
     let range = |start, end: Option<&str>| Command::DeleteRange {
         start: bytes(start),
         end: end.map(bytes),
     };
-    let outcome = none(&mut node, range("b", Some("c")));
+    let outcome = execute(&mut node, range("b", Some("c")));
     assert_eq!(outcome, Outcome::Deleted { revision: 7, deleted: 2 });
     assert_eq!(node.all_keys(), ["a", "c", "d"]);
-    let outcome = none(&mut node, range("d", Some("a")));
+    let outcome = execute(&mut node, range("d", Some("a")));
     assert_eq!(outcome, Outcome::Deleted { revision: 7, deleted: 0 });
-    let outcome = none(&mut node, range("", None));
+    let outcome = execute(&mut node, range("", None));
     assert_eq!(outcome, Outcome::Deleted { revision: 8, deleted: 3 });
     assert_eq!(node.state.keys(), 0);
 }
@@ -78,23 +76,26 @@ fn compare_and_set_writes_only_if_its_precondition_holds() {
     let mut node = Node::new();
     let absent = || Expect::Absent;
     let value = |text| Expect::Value(bytes(text));
-    assert_eq!(none(&mut node, compare_and_set("k", value("0"), Some("1"))), swap(1, false, 0));
-    assert_eq!(none(&mut node, compare_and_set("k", absent(), Some("1"))), swap(2, true, 2));
-    assert_eq!(none(&mut node, compare_and_set("k", absent(), Some("2"))), swap(2, false, 2));
-    assert_eq!(none(&mut node, compare_and_set("k", value("2"), Some("3"))), swap(2, false, 2));
-    assert_eq!(none(&mut node, compare_and_set("k", value("1"), Some("2"))), swap(3, true, 3));
+    assert_eq!(execute(&mut node, compare_and_set("k", value("0"), Some("1"))), swap(1, false, 0));
+    assert_eq!(execute(&mut node, compare_and_set("k", absent(), Some("1"))), swap(2, true, 2));
+    assert_eq!(execute(&mut node, compare_and_set("k", absent(), Some("2"))), swap(2, false, 2));
+    assert_eq!(execute(&mut node, compare_and_set("k", value("2"), Some("3"))), swap(2, false, 2));
+    assert_eq!(execute(&mut node, compare_and_set("k", value("1"), Some("2"))), swap(3, true, 3));
     let at = Expect::Revision;
-    assert_eq!(none(&mut node, compare_and_set("k", at(2), Some("x"))), swap(3, false, 3));
-    assert_eq!(none(&mut node, compare_and_set("k", at(3), None)), swap(4, true, 0));
+    assert_eq!(execute(&mut node, compare_and_set("k", at(2), Some("x"))), swap(3, false, 3));
+    assert_eq!(execute(&mut node, compare_and_set("k", at(3), None)), swap(4, true, 0));
     assert_eq!(node.value("k"), None);
 }
 
 #[test]
 fn compare_and_set_that_holds_but_changes_nothing_keeps_the_revision() {
     let mut node = Node::new();
-    assert_eq!(none(&mut node, compare_and_set("k", Expect::Absent, None)), swap(1, true, 0));
-    assert_eq!(none(&mut node, compare_and_set("k", Expect::Revision(0), None)), swap(1, true, 0));
-    none(&mut node, compare_and_set("k", Expect::Revision(0), Some("v")));
+    assert_eq!(execute(&mut node, compare_and_set("k", Expect::Absent, None)), swap(1, true, 0));
+    assert_eq!(
+        execute(&mut node, compare_and_set("k", Expect::Revision(0), None)),
+        swap(1, true, 0)
+    );
+    execute(&mut node, compare_and_set("k", Expect::Revision(0), Some("v")));
     assert_eq!(node.value("k"), Some(bytes("v")));
 }
 
@@ -113,7 +114,7 @@ fn commands_of_one_entry_see_each_other_in_order() {
 fn range_stops_at_limit_and_bytes_but_gives_at_least_one_item() {
     let mut node = Node::new();
     for key in ["a", "b", "c", "d"] {
-        none(&mut node, put(key, "123456789"));
+        execute(&mut node, put(key, "123456789"));
     }
     let range = |limit, bytes_max| {
         let mut seen = Vec::new();
@@ -136,7 +137,7 @@ fn short_and_long_keys_sort_together() {
     let mut node = Node::new();
     let keys = ["k".repeat(29), "k".repeat(30), "k".repeat(31), "k".repeat(4096)];
     for key in &keys {
-        none(&mut node, put(key, "v"));
+        execute(&mut node, put(key, "v"));
     }
     assert_eq!(node.all_keys(), keys);
 }
@@ -156,11 +157,11 @@ fn cluster_time_follows_the_leader_and_never_decreases() {
 fn hash_depends_on_contents_and_not_on_applied_index() {
     let mut node = Node::new();
     let empty = node.state.hash();
-    none(&mut node, put("a", "1"));
+    execute(&mut node, put("a", "1"));
     let one = node.state.hash();
     assert_ne!(one, empty);
     let mut other = Node::new();
-    none(&mut other, put("a", "2"));
+    execute(&mut other, put("a", "2"));
     assert_ne!(other.state.hash(), one);
     let mut resolved = Node::new();
     resolved.state.set_applied_index(0x1000);

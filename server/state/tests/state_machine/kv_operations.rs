@@ -11,14 +11,9 @@ use state::{
 };
 
 use crate::golden::check;
+use crate::shorthands::{abort_reason, node_at};
 
 const LONG: &str = "a value that is too long to lie in the index, and so lies in the log alone";
-
-fn node() -> Node {
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
-    node
-}
 
 fn written(write: impl FnOnce(&mut OperationWriter)) -> Command {
     let mut writer = OperationWriter::default();
@@ -32,10 +27,6 @@ pub(crate) fn transaction(operations: &[Operation<'_>]) -> Command {
 
 fn run(node: &mut Node, operations: &[Operation<'_>]) -> Outcome {
     node.outcome(Origin::NONE, transaction(operations))
-}
-
-fn abort_reason(outcome: Outcome) -> Option<AbortReason> {
-    if let Outcome::TransactionUndone { why, .. } = outcome { Some(why) } else { None }
 }
 
 pub(crate) fn set<'a>(key: &'a str, value: Option<&'a str>, lease: Option<i64>) -> Operation<'a> {
@@ -88,8 +79,7 @@ fn an_entry_of_every_lease_level_operation_keeps_its_bytes() {
 
 #[test]
 fn operations_are_rejected_below_the_lease_level() {
-    let mut node = Node::new();
-    node.raise(CREDENTIAL_LEVEL);
+    let mut node = node_at(CREDENTIAL_LEVEL);
     let many_ifs = written(|writer| (0..65).for_each(|_| writer.write_if(|_| {}, |_| {}, |_| {})));
     for payload in [golden_entry(), entry(1, &[(Origin::NONE, many_ifs)])] {
         let error = node.apply_payload(2, &payload, &mut Vec::new()).unwrap_err();
@@ -99,7 +89,7 @@ fn operations_are_rejected_below_the_lease_level() {
 
 #[test]
 fn put_resolves_its_lease_when_it_is_applied() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     let attach = [set("b", Some("1"), Some(0)), set("a", Some("1"), Some(-7))];
     assert_eq!(abort_reason(run(&mut node, &attach)), Some(AbortReason::LeaseNotFound));
     assert_eq!((node.state.revision(), node.state.keys()), (1, 0));
@@ -111,7 +101,7 @@ fn put_resolves_its_lease_when_it_is_applied() {
 
 #[test]
 fn lease_condition_compares_signed_ids_of_every_key() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     assert!(leases_are(&mut node, Relation::Equal, 0), "an empty range counts as no lease");
     node.outcome(Origin::NONE, grant(-7));
     run(&mut node, &[set("a", Some("1"), Some(-7))]);
@@ -122,7 +112,7 @@ fn lease_condition_compares_signed_ids_of_every_key() {
 
 #[test]
 fn put_keeps_the_value_or_the_lease_of_an_existing_key_only() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     for put in [set("a", None, Some(0)), set("a", Some("1"), None)] {
         assert_eq!(abort_reason(run(&mut node, &[put])), Some(AbortReason::KeyNotFound));
     }
@@ -142,7 +132,7 @@ fn put_keeps_the_value_or_the_lease_of_an_existing_key_only() {
 
 #[test]
 fn read_of_an_unavailable_revision_aborts_the_transaction() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     node.apply(&vec![(Origin::NONE, put("a", "1")); 4]);
     node.outcome(Origin::NONE, Command::Compact { revision: 3, by_leader: false });
     let mut write_and_read =
@@ -154,7 +144,7 @@ fn read_of_an_unavailable_revision_aborts_the_transaction() {
 
 #[test]
 fn branches_beyond_the_sixty_fourth_are_taken() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     let keys: Vec<String> = (0..200).map(|number| format!("{number:03}")).collect();
     let command = written(|writer| {
         for (number, key) in (0..).zip(&keys) {
@@ -193,7 +183,7 @@ fn nesting_depth_is_limited() {
 
 #[test]
 fn unlimited_delete_spans_steps_and_is_atomic() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     let keys = TRANSACTION_KEYS_MAX + 1;
     let puts = (0..keys).map(|number| (Origin::NONE, put(&format!("{number:06}"), "1")));
     node.apply(&puts.collect::<Vec<_>>());
@@ -225,7 +215,7 @@ fn unlimited_delete_spans_steps_and_is_atomic() {
 /// behind, and must keep their log file in use until they are compacted.
 #[test]
 fn versions_that_share_a_location_each_hold_their_log_file() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     node.outcome(Origin::NONE, put("a", LONG));
     let wanted = node.state.get(b"a").unwrap().value_request(b"a").unwrap();
     let (old, footprint) = (wanted.location.slot(), node.state.live_bytes(wanted.location.slot()));

@@ -3,9 +3,12 @@
 use protocol::{ChangePosition, Lifetime};
 use state::fuzzing::harness::*;
 use state::{
-    ApplyBudget, Command, EntrySource, HISTORY_LEVEL, LEASE_LEVEL, LoadedValues, Operation,
-    OperationWriter, Order, Origin, Outcome, Progress, State, encode_operations,
+    ApplyBudget, Command, EntrySource, HISTORY_LEVEL, LEASE_LEVEL, LoadedValues, Operation, Order,
+    Origin, Outcome, Progress, State, encode_operations,
 };
+
+use crate::kv_operations::transaction;
+use crate::shorthands::node_at;
 
 const STEP_KEYS: u64 = 30;
 
@@ -23,14 +26,6 @@ fn filled(level: Option<u16>, keys: u32) -> Node {
 
 fn delete_from(start: &str) -> Command {
     Command::DeleteRange { start: bytes(start), end: None }
-}
-
-fn transaction(operations: &[Operation<'_>]) -> Command {
-    let mut writer = OperationWriter::default();
-    for operation in operations {
-        writer.write(operation);
-    }
-    Command::Transaction { operations: writer.finish() }
 }
 
 /// Applies a command in small steps, and calls `look` between the steps. Returns the outcome and
@@ -134,8 +129,7 @@ fn transaction_defers_its_delete_only_without_other_writes() {
 /// Regression: a scan or a delete skipped all hidden keys of a session in one step.
 #[test]
 fn hidden_keys_of_a_session_count_as_work() {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     let session = node.open(1);
     let put = |at| protocol::Operation::put_for(Lifetime::Session(session), format!("{at:03}"), "");
     let operations = encode_operations(&(0..300).map(put).collect::<Vec<_>>());

@@ -7,16 +7,7 @@ use state::{
 };
 
 use crate::kv_operations::{grant, set, transaction};
-
-fn node() -> Node {
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
-    node
-}
-
-fn run(node: &mut Node, command: Command) -> Outcome {
-    node.outcome(Origin::NONE, command)
-}
+use crate::shorthands::{execute, node_at};
 
 fn attach(key: &str, id: i64) -> Command {
     transaction(&[set(key, Some("1"), Some(id))])
@@ -28,8 +19,7 @@ fn revoke(id: i64) -> Command {
 
 #[test]
 fn lease_commands_and_snapshot_version_4_require_their_level() {
-    let mut node = Node::new();
-    node.raise(CREDENTIAL_LEVEL);
+    let mut node = node_at(CREDENTIAL_LEVEL);
     let index = node.state.applied_index() + 1;
     let refused = node.apply_payload(index, &entry(1, &[(Origin::NONE, grant(1))]), &mut vec![]);
     assert_eq!(refused.unwrap_err().source, EntryError::TooEarly { position: 0 });
@@ -41,53 +31,53 @@ fn lease_commands_and_snapshot_version_4_require_their_level() {
 #[test]
 fn chosen_id_is_positive_and_avoids_live_leases() {
     let chosen = |node: &mut Node| {
-        let Outcome::Lease(LeaseOutcome::Granted { id, .. }) = run(node, grant(0)) else {
+        let Outcome::Lease(LeaseOutcome::Granted { id, .. }) = execute(node, grant(0)) else {
             panic!()
         };
         id
     };
-    let (mut first, mut second) = (node(), node());
-    run(&mut first, grant(1));
+    let (mut first, mut second) = (node_at(LEASE_LEVEL), node_at(LEASE_LEVEL));
+    execute(&mut first, grant(1));
     let id = chosen(&mut first);
     // Occupy the ID that the second node would derive. Both nodes derive the same ID, because their
     // session numbers and times are equal.
-    run(&mut second, grant(id));
+    execute(&mut second, grant(id));
     let other = chosen(&mut second);
     assert!(id > 0 && other > 0 && other != id);
 }
 
 #[test]
 fn old_versions_keep_their_lease_id_until_they_are_compacted() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     for command in [grant(-7), attach("a", -7), attach("b", -7)] {
-        run(&mut node, command);
+        execute(&mut node, command);
     }
     let ended = LeaseOutcome::Ended { session: 1, revision: 4 };
-    assert_eq!(run(&mut node, revoke(-7)), Outcome::Lease(ended));
-    run(&mut node, grant(-7));
-    run(&mut node, Command::Compact { revision: 4, by_leader: false });
+    assert_eq!(execute(&mut node, revoke(-7)), Outcome::Lease(ended));
+    execute(&mut node, grant(-7));
+    execute(&mut node, Command::Compact { revision: 4, by_leader: false });
     let mut node = restore(&snapshot(&node));
     let deletes = node.state.changes_after(3.into()).unwrap();
     assert!(deletes.map(|change| node.state.lease_id(change.before.unwrap().end)).eq([-7, -7]));
     assert_eq!(node.state.lease_keys(2).count(), 0, "the new lease inherits no keys");
-    run(&mut node, Command::Compact { revision: 5, by_leader: true });
+    execute(&mut node, Command::Compact { revision: 5, by_leader: true });
     assert!(node.state.leases_from(0).map(|(session, _)| session).eq([2]));
 }
 
 #[test]
 fn leases_without_writes_leave_nothing_behind() {
-    let mut node = node();
+    let mut node = node_at(LEASE_LEVEL);
     for command in [grant(1), revoke(1), grant(1), revoke(1)] {
-        run(&mut node, command);
+        execute(&mut node, command);
     }
     assert_eq!(node.state.leases_from(0).count(), 0);
 }
 
 #[test]
 fn snapshot_with_an_impossible_lease_is_rejected() {
-    let mut node = node();
-    run(&mut node, grant(1));
-    run(&mut node, grant(2));
+    let mut node = node_at(LEASE_LEVEL);
+    execute(&mut node, grant(1));
+    execute(&mut node, grant(2));
     let valid = snapshot(&node);
     // The snapshot ends with the six words of the second lease.
     let words = [(0, 1), (0, 3), (1, 0), (1, 1), (2, u64::MAX), (3, 5), (4, 2), (5, 2)];

@@ -7,6 +7,8 @@ use state::{
     Command, HISTORY_LEVEL, LockTerms, LockView, Origin, Outcome, Wait, encode_lock_names,
 };
 
+use crate::shorthands::node_at;
+
 fn granted(token: u64) -> Outcome {
     Outcome::Granted { token }
 }
@@ -191,8 +193,7 @@ fn queue(names: &[&'static str], mode: LockMode) -> Command {
 }
 
 fn five() -> (Node, [u64; 5]) {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     let sessions = [1, 2, 3, 4, 5].map(|nonce| node.open(nonce));
     (node, sessions)
 }

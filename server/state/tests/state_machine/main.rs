@@ -20,6 +20,7 @@ mod model_test;
 mod permissions;
 mod self_check;
 mod sessions;
+mod shorthands;
 mod snapshots;
 mod transactions;
 mod tree;

@@ -3,14 +3,12 @@
 use bytes::Bytes;
 use protocol::{Condition, Lifetime, Operation};
 use state::fuzzing::harness::*;
-use state::{Command, HISTORY_LEVEL, Origin, State, encode_operations};
+use state::{Command, HISTORY_LEVEL, Origin, State};
+
+use crate::shorthands::{node_at, transact};
 
 fn long_key(number: u64) -> Bytes {
     format!("{number:060}").into()
-}
-
-fn transact(node: &mut Node, operations: &[Operation]) {
-    node.outcome(Origin::NONE, Command::Transaction { operations: encode_operations(operations) });
 }
 
 fn put_keys(node: &mut Node, count: u64) {
@@ -28,8 +26,7 @@ fn assert_one_allocation(state: &State) {
 
 #[test]
 fn long_key_is_shared_across_updates_rollbacks_restores_and_its_delete() {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     put_keys(&mut node, 1);
     put_keys(&mut node, 1);
     let fails = Operation::Require(Condition::absent("other"));
@@ -44,8 +41,7 @@ fn long_key_is_shared_across_updates_rollbacks_restores_and_its_delete() {
 
 #[test]
 fn retained_change_of_a_long_key_is_estimated_at_130_bytes() {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     put_keys(&mut node, 1_020);
     let before = node.state.memory_bytes();
     put_keys(&mut node, 1_020);
@@ -56,8 +52,7 @@ fn retained_change_of_a_long_key_is_estimated_at_130_bytes() {
 
 #[test]
 fn estimate_falls_when_the_data_is_deleted_and_compacted() {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     let session = node.open(1);
     let put = |number| Operation::put_for(Lifetime::Session(session), long_key(number), "inline");
     for number in 0..512 {

@@ -7,6 +7,8 @@ use state::{
     Outcome,
 };
 
+use crate::shorthands::node_at;
+
 fn raise_alarm(node: u64) -> (Origin, Command) {
     let key = MetadataKey { kind: MetadataKind::NoSpaceAlarm, node };
     let change = MetadataChange::Put(Bytes::new());
@@ -15,8 +17,7 @@ fn raise_alarm(node: u64) -> (Origin, Command) {
 
 #[test]
 fn metadata_is_bounded_creates_no_revision_and_survives_a_snapshot() {
-    let mut node = Node::new();
-    node.raise(LEASE_LEVEL);
+    let mut node = node_at(LEASE_LEVEL);
     let count = METADATA_RECORDS_MAX as u64;
     node.apply(&(0..count).map(raise_alarm).collect::<Vec<_>>());
     let outcomes = node.apply(&[raise_alarm(0), raise_alarm(count)]);

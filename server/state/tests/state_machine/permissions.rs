@@ -13,7 +13,7 @@ use state::{
 
 use crate::golden::check;
 use crate::kv_operations;
-use crate::transactions::transaction;
+use crate::shorthands::{node_at, transaction};
 
 /// A required permission: a verb on one name, or on a prefix if the name ends in a slash.
 type Need = (Verb, ResourceKind, &'static str);
@@ -66,8 +66,7 @@ fn set(node: &mut Node, record: Record<'_>) {
 
 /// Returns a node with one user who has these permissions, and the user's ID.
 fn node(needs: &[Need]) -> (Node, u64) {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     node.outcome(Origin::NONE, put("a", "1"));
     set(&mut node, Record::User("u"));
     set(&mut node, Record::Member { user: "u", role: "r" });

@@ -3,6 +3,8 @@
 use state::fuzzing::harness::*;
 use state::{Command, Expect, HISTORY_LEVEL, Origin, Outcome, SESSION_WINDOW, Wait};
 
+use crate::shorthands::node_at;
+
 fn expire(session: u64, generation: u64) -> Command {
     Command::SessionExpire { session, generation }
 }
@@ -123,8 +125,7 @@ fn session_mutants_are_caught() {
 /// its client assumed success.
 #[test]
 fn reused_sequence_number_is_rejected() {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
+    let mut node = node_at(HISTORY_LEVEL);
     let session = node.open(1);
     let first = node.outcome(from(session, 1), put("a", "1"));
     assert_eq!(node.outcome(from(session, 1), put("a", "1")), first);

@@ -8,22 +8,10 @@ use protocol::{
 use state::fuzzing::harness::*;
 use state::{
     AbortReason, ApplyBudget, Command, EntryError, EntryReader, EntrySource, HISTORY_LEVEL, Order,
-    Origin, Outcome, Progress, Wait, encode_operations,
+    Origin, Outcome, Progress, Wait,
 };
 
-fn node() -> Node {
-    let mut node = Node::new();
-    node.raise(HISTORY_LEVEL);
-    node
-}
-
-pub(crate) fn transaction(operations: &[Operation]) -> Command {
-    Command::Transaction { operations: encode_operations(operations) }
-}
-
-fn run(node: &mut Node, operations: &[Operation]) -> Outcome {
-    node.outcome(Origin::NONE, transaction(operations))
-}
+use crate::shorthands::{abort_reason, node_at, transact, transaction};
 
 fn choose(condition: Condition, then: Operation, otherwise: Operation) -> Operation {
     Operation::If { conditions: vec![condition], then: vec![then], otherwise: vec![otherwise] }
@@ -32,7 +20,7 @@ fn choose(condition: Condition, then: Operation, otherwise: Operation) -> Operat
 /// A transaction cannot be paused, so it has a key limit that a plain range delete does not have.
 #[test]
 fn transaction_over_too_many_keys_is_aborted() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let key = |number: u64| format!("{number:06}");
     let puts = (0..=TRANSACTION_KEYS_MAX).map(|number| (Origin::NONE, put(&key(number), "1")));
     let payload = entry(1, &puts.collect::<Vec<_>>());
@@ -53,12 +41,14 @@ fn transaction_over_too_many_keys_is_aborted() {
     for operations in [&all[..], &looks_twice, &chooses, &one_more] {
         let why = AbortReason::TooManyKeys;
         let undone = Outcome::TransactionUndone { revision, operation: 0, why };
-        assert_eq!(run(&mut node, operations), undone);
+        assert_eq!(transact(&mut node, operations), undone);
         assert_eq!(node.state.count(b"", None), TRANSACTION_KEYS_MAX + 1);
     }
     // A condition on an absent key visits nothing.
-    let outcome =
-        run(&mut node, &[Operation::Require(Condition::absent("a")), Operation::Delete(from(1))]);
+    let outcome = transact(
+        &mut node,
+        &[Operation::Require(Condition::absent("a")), Operation::Delete(from(1))],
+    );
     assert_eq!(
         outcome,
         Outcome::Transaction { revision: revision + 1, changed: true, branches: 0 }
@@ -70,14 +60,9 @@ fn require_values(prefix: &'static str, relation: Relation, value: &str) -> Oper
     Operation::Require(Condition::every_value(KeyRange::prefix(prefix), relation, bytes(value)))
 }
 
-fn why_undone(outcome: Outcome) -> Option<AbortReason> {
-    let Outcome::TransactionUndone { why, .. } = outcome else { return None };
-    Some(why)
-}
-
 #[test]
 fn range_value_condition_needs_a_nonempty_range_of_matching_values() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     // These values are too long to be inline in the index, so the conditions must load them from
     // the log.
     let [low, middle, high] = ["a", "b", "c"].map(|letter| letter.repeat(100));
@@ -96,7 +81,7 @@ fn range_value_condition_needs_a_nonempty_range_of_matching_values() {
         (vec![set(&middle), require_values("j/", Relation::Equal, &middle)], true),
     ] {
         let expected = (!is_met).then_some(AbortReason::ConditionFailed);
-        assert_eq!(why_undone(run(&mut node, &operations)), expected, "{operations:?}");
+        assert_eq!(abort_reason(transact(&mut node, &operations)), expected, "{operations:?}");
     }
 }
 
@@ -105,7 +90,7 @@ fn range_value_condition_needs_a_nonempty_range_of_matching_values() {
 /// keys.
 #[test]
 fn transaction_comparing_too_many_values_aborts_without_loading() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let (short, long) = ("v".repeat(100), "v".repeat(TRANSACTION_RANGE_VALUES_BYTES_MAX / 4));
     let many = (0..=TRANSACTION_RANGE_VALUES_MAX).map(|at| put(&format!("many/{at}"), &short));
     let large = (0..5).map(|at| put(&format!("large/{at}"), &long));
@@ -115,9 +100,12 @@ fn transaction_comparing_too_many_values_aborts_without_loading() {
         let operations = [one_less, require_values(prefix, Relation::Greater, "")];
         let payload = entry(1, &[(Origin::NONE, transaction(&operations))]);
         assert_eq!(node.state.values_to_load(&payload), []);
-        assert_eq!(why_undone(run(&mut node, &operations)), Some(AbortReason::TooManyValues));
-        run(&mut node, &operations[..1]);
-        assert_eq!(why_undone(run(&mut node, &operations)), None);
+        assert_eq!(
+            abort_reason(transact(&mut node, &operations)),
+            Some(AbortReason::TooManyValues)
+        );
+        transact(&mut node, &operations[..1]);
+        assert_eq!(abort_reason(transact(&mut node, &operations)), None);
     }
 }
 
@@ -125,7 +113,7 @@ fn transaction_comparing_too_many_values_aborts_without_loading() {
 /// of a following delete that was applied incrementally.
 #[test]
 fn range_values_are_loaded_only_when_their_transaction_is_next() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let puts = (0..10).map(|at| (Origin::NONE, put(&format!("j/{at}"), &"v".repeat(100))));
     node.apply(&puts.collect::<Vec<_>>());
     let compare = transaction(&[require_values("j/", Relation::Less, "w")]);
@@ -156,17 +144,17 @@ fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
 /// semantics, on which its users rely.
 #[test]
 fn if_conditions_see_the_state_before_the_transaction() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let is_new = || Condition::absent("a");
     let inner = choose(is_new(), Operation::put("inner", "new"), Operation::put("inner", "old"));
-    let outcome = run(&mut node, &[Operation::put("a", "1"), inner]);
+    let outcome = transact(&mut node, &[Operation::put("a", "1"), inner]);
     assert_eq!(outcome, Outcome::Transaction { revision: 2, changed: true, branches: 1 });
     assert_eq!(node.value("inner").unwrap(), "new");
 }
 
 #[test]
 fn require_sees_earlier_operations_and_rolls_back_on_failure() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let long = "long ".repeat(40);
     node.outcome(Origin::NONE, put("kept", &long));
     node.outcome(Origin::NONE, put("gone", "1"));
@@ -182,11 +170,11 @@ fn require_sees_earlier_operations_and_rolls_back_on_failure() {
         Operation::put("never", "1"),
     ];
     let undone = |operation, why| Outcome::TransactionUndone { revision: 4, operation, why };
-    assert_eq!(run(&mut node, &operations), undone(5, AbortReason::ConditionFailed));
-    run(&mut untouched, &[]);
+    assert_eq!(transact(&mut node, &operations), undone(5, AbortReason::ConditionFailed));
+    transact(&mut untouched, &[]);
     assert_eq!(node.state.hash(), untouched.state.hash());
     assert_eq!(snapshot(&node), snapshot(&untouched));
-    let outcome = run(&mut node, &operations[..5]);
+    let outcome = transact(&mut node, &operations[..5]);
     assert_eq!(outcome, Outcome::Transaction { revision: 5, changed: true, branches: 0 });
     assert_eq!(node.all_keys(), ["count", "gone"]);
 }
@@ -203,9 +191,9 @@ fn transaction_mutants_are_caught() {
 
 #[test]
 fn counters_are_stored_as_decimal_text() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     node.outcome(Origin::NONE, put("seven", "7"));
-    run(&mut node, &[Operation::add("seven", -9), Operation::add("new", 3)]);
+    transact(&mut node, &[Operation::add("seven", -9), Operation::add("new", 3)]);
     assert_eq!(
         (node.value("seven").unwrap(), node.value("new").unwrap()),
         ("-2".into(), "3".into())
@@ -221,7 +209,7 @@ fn counters_are_stored_as_decimal_text() {
     ] {
         let mut node = node.clone();
         node.outcome(Origin::NONE, put("seven", value));
-        assert_eq!(run(&mut node, &[Operation::add("seven", amount)]), undone(why), "{value}");
+        assert_eq!(transact(&mut node, &[Operation::add("seven", amount)]), undone(why), "{value}");
     }
 }
 
@@ -229,23 +217,23 @@ fn counters_are_stored_as_decimal_text() {
 /// holder.
 #[test]
 fn write_with_a_stale_fencing_token_is_rejected() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let (first, second) = (node.open(1), node.open(2));
     node.outcome(from(first, 1), acquire("l", Wait::Queue));
     node.outcome(from(second, 1), acquire("l", Wait::Queue));
     let write =
         |token| [Operation::Require(Condition::holds("l", token)), Operation::put("a", "1")];
-    assert!(matches!(run(&mut node, &write(1)), Outcome::Transaction { changed: true, .. }));
+    assert!(matches!(transact(&mut node, &write(1)), Outcome::Transaction { changed: true, .. }));
     node.run(Origin::NONE, Command::SessionExpire { session: first, generation: 1 });
     let why = AbortReason::NotHolder;
     let refused = Outcome::TransactionUndone { revision: 2, operation: 0, why };
-    assert_eq!(run(&mut node, &write(1)), refused);
-    assert!(matches!(run(&mut node, &write(2)), Outcome::Transaction { changed: true, .. }));
+    assert_eq!(transact(&mut node, &write(1)), refused);
+    assert!(matches!(transact(&mut node, &write(2)), Outcome::Transaction { changed: true, .. }));
 }
 
 #[test]
 fn range_condition_checks_every_key_and_treats_an_empty_range_as_zero() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     for key in ["j/1", "j/2", "j/2", "k"] {
         node.outcome(Origin::NONE, put(key, "x"));
     }
@@ -270,7 +258,7 @@ fn range_condition_checks_every_key_and_treats_an_empty_range_as_zero() {
         (Condition::unchanged("k", 5), true),
         (Condition::holds("nobody", 1), false),
     ] {
-        let outcome = run(&mut node, &[Operation::Require(condition.clone())]);
+        let outcome = transact(&mut node, &[Operation::Require(condition.clone())]);
         assert_eq!(matches!(outcome, Outcome::Transaction { .. }), is_met, "{condition:?}");
     }
 }
@@ -278,7 +266,7 @@ fn range_condition_checks_every_key_and_treats_an_empty_range_as_zero() {
 /// The reads of a transaction are evaluated after it is applied, possibly after later revisions.
 #[test]
 fn state_between_two_changes_of_a_revision_can_be_read() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     node.outcome(Origin::NONE, put("b", "0"));
     let operations = [
         Operation::put("a", "1"),
@@ -287,7 +275,7 @@ fn state_between_two_changes_of_a_revision_can_be_read() {
         Operation::put("c", "3"),
         Operation::put("a", "4"),
     ];
-    run(&mut node, &operations);
+    transact(&mut node, &operations);
     node.outcome(Origin::NONE, put("a", "5"));
     let seen = |changes| {
         let at = ChangePosition { revision: 2, changes };
@@ -305,7 +293,7 @@ fn state_between_two_changes_of_a_revision_can_be_read() {
 
 #[test]
 fn retried_transaction_returns_the_cached_response() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let session = node.open(1);
     let count = transaction(&[Operation::add("count", 1)]);
     let first = node.outcome(from(session, 1), count.clone());
@@ -319,8 +307,8 @@ fn retried_transaction_returns_the_cached_response() {
 /// checkpoint was rejected and the node did not start.
 #[test]
 fn key_that_a_transaction_sets_many_times_survives_a_snapshot() {
-    let mut node = node();
-    let outcome = run(&mut node, &[1, 1, 1].map(|one| Operation::add("count", one)));
+    let mut node = node_at(HISTORY_LEVEL);
+    let outcome = transact(&mut node, &[1, 1, 1].map(|one| Operation::add("count", one)));
     assert!(matches!(outcome, Outcome::Transaction { revision: 2, .. }), "{outcome:?}");
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
@@ -328,17 +316,17 @@ fn key_that_a_transaction_sets_many_times_survives_a_snapshot() {
 /// A range read returns sequential keys in creation order, regardless of which client created them.
 #[test]
 fn sequential_keys_sort_in_creation_order() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let make = |value: &'static str| Operation::put_sequential(Lifetime::Endless, "queue/", value);
     for value in ["first", "second"] {
-        run(&mut node, &[make(value)]);
-        run(&mut node, &[Operation::put("other", "")]);
+        transact(&mut node, &[make(value)]);
+        transact(&mut node, &[Operation::put("other", "")]);
     }
     let keys = node.state.scan(b"queue/", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
     assert_eq!(keys, [b"queue/00000000000000000002", b"queue/00000000000000000004"]);
     assert_eq!(node.value("queue/00000000000000000004").unwrap(), "second");
     // Two sequential puts with the same prefix in one transaction would create the same key.
-    let twice = run(&mut node, &[make("third"), make("fourth")]);
+    let twice = transact(&mut node, &[make("third"), make("fourth")]);
     let why = AbortReason::KeyExists;
     assert_eq!(twice, Outcome::TransactionUndone { revision: 5, operation: 1, why });
 }
@@ -347,13 +335,13 @@ fn sequential_keys_sort_in_creation_order() {
 /// holder has raised it, a paused former holder must be rejected.
 #[test]
 fn fencing_register_rejects_a_lower_token() {
-    let mut node = node();
+    let mut node = node_at(HISTORY_LEVEL);
     let advance = |token| [Operation::advance("printer", token), Operation::put("job", "mine")];
     for token in [5, 5, 9] {
-        assert!(matches!(run(&mut node, &advance(token)), Outcome::Transaction { .. }));
+        assert!(matches!(transact(&mut node, &advance(token)), Outcome::Transaction { .. }));
     }
     let why = AbortReason::TokenPassed;
-    let resolved = run(&mut node, &advance(5));
+    let resolved = transact(&mut node, &advance(5));
     assert_eq!(resolved, Outcome::TransactionUndone { revision: 4, operation: 0, why });
     assert_eq!(node.value("printer").unwrap(), "9");
 }

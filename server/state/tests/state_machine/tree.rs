@@ -19,6 +19,7 @@ use znode::{
     Tree, Write, Writer, encode_acl, keys,
 };
 
+use crate::shorthands::node_at;
 use crate::tree_model::Model;
 
 const USERS: [&str; 2] = ["ann", "bob"];
@@ -64,8 +65,7 @@ pub(crate) fn write_as(user: &str, ticket: Ticket, writes: &[Write]) -> Command 
 
 impl Trial {
     fn new(seed: u64) -> Trial {
-        let mut node = Node::new();
-        node.raise(TREE_LEVEL);
+        let mut node = node_at(TREE_LEVEL);
         node.outcome(Origin::NONE, open_session(1));
         Trial {
             random: Random::new(seed),
@@ -368,8 +368,7 @@ fn range_delete_that_reaches_the_tree_is_denied() {
 /// no client could delete.
 #[test]
 fn key_of_the_root_cannot_be_written_before_the_tree_exists() {
-    let mut node = Node::new();
-    node.raise(TREE_LEVEL);
+    let mut node = node_at(TREE_LEVEL);
     let put = Command::Put { key: keys::ROOT.into(), value: bytes("no record") };
     assert_eq!(node.outcome(Origin::NONE, put), Outcome::Forbidden(state::Denial::Tree));
 }
@@ -377,8 +376,7 @@ fn key_of_the_root_cannot_be_written_before_the_tree_exists() {
 /// Regression test: a client reconnected during a restore, which then overwrote its znodes.
 #[test]
 fn session_opens_only_after_an_import_has_finished() {
-    let mut node = Node::new();
-    node.raise(TREE_LEVEL);
+    let mut node = node_at(TREE_LEVEL);
     let key = Bytes::from(state::Record::Import.to_key());
     node.outcome(Origin::NONE, Command::Put { key: key.clone(), value: bytes("marker") });
     let outcome = node.outcome(Origin::NONE, open_session(1));

@@ -8,6 +8,7 @@ use state::{Command, EntryError, EntryReader, Origin, Outcome, TREE_LEVEL, TreeO
 use znode::{AclEntry, Mode, Permissions, Record, Scheme, Ticket, Write, Writer, encode_acl, keys};
 
 use crate::golden::{check, hex};
+use crate::shorthands::node_at;
 use crate::tree::{open_session, tree_command, write_as};
 
 const NOW_MS: u64 = 1_700_000_000_000;
@@ -75,8 +76,7 @@ pub(crate) fn tree_commands() -> Vec<(Origin, Command)> {
 }
 
 fn empty_node() -> Node {
-    let mut node = Node::new();
-    node.raise(TREE_LEVEL);
+    let mut node = node_at(TREE_LEVEL);
     node
 }
 
