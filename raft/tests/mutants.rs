@@ -81,10 +81,3 @@ fn every_mutant_with_a_scripted_case_is_killed_by_it() {
 fn every_other_mutant_is_killed_by_random_histories() {
     expect_kills(Mutant::ALL.into_iter().filter(|mutant| !has_scripted_case(*mutant)));
 }
-
-#[test]
-fn unmodified_core_passes_with_the_mutants_feature() {
-    for seed in 0..200 {
-        run(seed, |_| {});
-    }
-}

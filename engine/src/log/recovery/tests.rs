@@ -254,10 +254,13 @@ fn bit_flip_is_harmless_or_rejected_or_reported_as_torn_tail() {
         let end = (used.next_multiple_of(BLOCK_BYTES) + BLOCK_BYTES).min(SLOT_BYTES);
         let mut flipped = model.slots.clone();
         for bit in 0..end * 8 {
-            // Locate the bit to flip. The check below tests only one bit of each zero byte, because
-            // those bytes are mostly padding.
+            // Zero bytes are mostly padding, so flip only one bit of each. After the first two
+            // sectors of a block, which hold all headers, flip only both ends of each sector.
+            // `engine/tests/log/damage.rs` flips every bit.
             let (byte, mask) = (bit / 8, 1u8 << (bit % 8));
-            if model.slots.0[slot][byte] == 0 && byte % 8 != bit % 8 {
+            let is_sampled =
+                byte % BLOCK_BYTES < 2 * SECTOR_BYTES || (byte + 8) % SECTOR_BYTES < 16;
+            if model.slots.0[slot][byte] == 0 && (byte % 8 != bit % 8 || !is_sampled) {
                 continue;
             }
             flipped.0[slot][byte] ^= mask;
@@ -286,7 +289,7 @@ fn bit_flip_is_harmless_or_rejected_or_reported_as_torn_tail() {
     // `cut` counts the bit flips that recovery reports as a torn tail. Most of them are in the
     // newest frame, which has 128 + 32 + 700 bytes. Its headers are mostly zero bytes, and each
     // zero byte is flipped only once.
-    assert!(cut > 5_000 && refused > 9_000 && harmless > 10_000, "{cut} {refused} {harmless}");
+    assert!(cut > 5_000 && refused > 9_000 && harmless > 5_000, "{cut} {refused} {harmless}");
 }
 
 #[test]
@@ -402,16 +405,25 @@ fn torn_frame_is_truncated_for_all_sector_fates() {
     let acknowledged = model.log.durable_seq();
     model.append(Some(2), 8, 1, 1_500);
     let frames = model.build();
-    assert_eq!(frames.iter().map(|built| built.frame.as_slice().len()).sum::<usize>(), 4096);
+    let [built] = &frames[..] else { panic!("one entry makes one frame") };
+    let (start, new) = (usize::try_from(built.offset).unwrap(), built.frame.as_slice());
+    // The frame overwrites zeros, and its last four sectors are zero padding. A data sector thus has
+    // three distinct fates, and a padding sector has two.
+    assert_eq!(model.slots.0[built.slot as usize][start..start + new.len()], [0; 8 * SECTOR_BYTES]);
+    assert_eq!(new[4 * SECTOR_BYTES..], [0; 4 * SECTOR_BYTES]);
     let mut whole = 0;
-    for draw in 0..4u32.pow(8) {
-        let fate = |sector: usize| u8::try_from(draw >> (2 * sector) & 3).unwrap();
+    for mut draw in 0..3usize.pow(4) * 2usize.pow(4) {
+        let fate = |sector: usize| {
+            let fates: &[u8] = if sector < 4 { &[0, 1, 3] } else { &[0, 3] };
+            let fate = fates[draw % fates.len()];
+            draw /= fates.len();
+            fate
+        };
         let mut slots = tear(&model.slots, &frames, fate);
         whole += u64::from(model.check(&mut slots, acknowledged) > acknowledged);
     }
-    // The frame survives only if all four of its data sectors survive. Its four padding sectors do
-    // not matter, and each of them has four possible outcomes.
-    assert_eq!(whole, 4u64.pow(4));
+    // The frame survives only if all of its data sectors survive, whatever happens to its padding.
+    assert_eq!(whole, 2u64.pow(4));
 }
 
 #[test]
