@@ -1,9 +1,11 @@
 """Downloads jars from Maven Central, and compiles and formats our Java programs.
 
-usage: java_tools.py check     compiles every program without warnings and checks the formatting
-       java_tools.py format    formats every source file
+usage: PYTHONPATH=tests python3 -m interop.java_tools check|format
 
-A program is a directory under `java/` with source files and a `dependencies.txt`, which has one Maven coordinate per line.
+    check     compiles every program without warnings and checks the formatting
+    format    formats every source file
+
+A program is a directory with source files and a `dependencies.txt`, which has one Maven coordinate per line.
 """
 
 import hashlib
@@ -13,9 +15,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tools import HERE, Unavailable, cached, output
+from interop.programs import HERE, Unavailable, cached, output
 
-SOURCES = HERE / "java"
 ZOOKEEPER_VERSION = "3.9.4"
 # ZooKeeper declares the last three as optional, but its server and command line need them.
 ZOOKEEPER = [
@@ -62,13 +63,13 @@ def zookeeper_class_path() -> str:
 
 
 def build(program: str) -> str:
-    """Compiles `java/PROGRAM`, and returns a class path with its classes first, then ZooKeeper and the program's dependencies."""
-    lines = (SOURCES / program / "dependencies.txt").read_text().splitlines()
+    """Compiles the directory `program`, and returns a class path with its classes first, then ZooKeeper and the program's dependencies."""
+    lines = (HERE / program / "dependencies.txt").read_text().splitlines()
     jars = class_path([*ZOOKEEPER, LOGGER, *(line for line in lines if line and not line.startswith("#"))])
-    sources = sorted((SOURCES / program).rglob("*.java"))
+    sources = sorted((HERE / program).rglob("*.java"))
     # The `classfile` and `path` warnings concern the dependencies: annotations and manifest entries that refer to absent jars.
     javac = ["javac", *(f"-J{option}" for option in OPTIONS), "-Xlint:all,-classfile,-path", "-Werror", "-proc:none", "-cp", jars]
-    name = f"classes-{program}-{digest(jars, *(source.read_text() for source in sources))}"
+    name = f"classes-{Path(program).name}-{digest(jars, *(source.read_text() for source in sources))}"
     return f"{cached(name, lambda classes: output(*javac, '-d', classes, *sources))}:{jars}"
 
 
@@ -80,17 +81,17 @@ def run_formatter(*flags: str) -> str:
     packages = ("api", "code", "file", "parser", "tree", "util")
     exports = [f"--add-exports=jdk.compiler/com.sun.tools.javac.{package}=ALL-UNNAMED" for package in packages]
     main = ["-cp", class_path([FORMATTER]), "com.google.googlejavaformat.java.Main"]
-    return output(*JAVA, *exports, *main, *flags, *sorted(SOURCES.rglob("*.java")))
+    return output(*JAVA, *exports, *main, *flags, *sorted(HERE.rglob("*.java")))
 
 
 def main() -> None:
     if sys.argv[1:] == ["format"]:
         run_formatter("--replace")
     elif sys.argv[1:] == ["check"]:
-        for program in sorted(SOURCES.iterdir()):
-            build(program.name)
+        for dependencies in sorted(HERE.rglob("dependencies.txt")):
+            build(str(dependencies.parent.relative_to(HERE)))
         if unformatted := run_formatter("--dry-run"):
-            sys.exit(f"run `python3 tests/interop/java_tools.py format` to format:\n{unformatted}")
+            sys.exit(f"run `PYTHONPATH=tests python3 -m interop.java_tools format` to format:\n{unformatted}")
     else:
         sys.exit(__doc__)
 

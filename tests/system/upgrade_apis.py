@@ -38,7 +38,7 @@ def install_clients() -> str | None:
     """Returns what is missing, if anything."""
     if not shutil.which("etcdctl"):
         return "etcdctl is not installed"
-    pins = Path(ROOT, "tests/interop/requirements-kazoo.txt")
+    pins = Path(ROOT, "tests/interop/zookeeper/requirements.txt")
     install: list[str | Path] = [sys.executable, "-m", "pip", "install", "--quiet", "--constraint", pins, "--target", KAZOO, "kazoo"]
     if not (KAZOO / "kazoo").exists() and subprocess.run(install, check=False, capture_output=True).returncode != 0:
         return "pip cannot install kazoo"

@@ -1,0 +1,1 @@
+"""Continuous backup and point-in-time restore, against real object stores."""

@@ -1,0 +1,1 @@
+"""ClickHouse as a client of the ZooKeeper API."""

@@ -1,0 +1,1 @@
+"""Real clients on slow disks, dropped links and failing nodes."""

@@ -1,0 +1,140 @@
+"""The suites of `scripts/interop`. Each function downloads and builds what its suite needs, and returns the jobs."""
+
+import re
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from interop import programs
+from interop.jobs import BIN_PLACEHOLDER, Job
+
+SERVER = f"{BIN_PLACEHOLDER}/etcd"
+# The tests of etcd's e2e package that go through a client. The others test etcd's own files, flags, upgrades and proxies.
+CLIENT_FACING = r"Test(CtlV3|CurlV3|CurlWatch|Watch|HTTP|Lease|Txn|Delete|Resume|StartWatcher)"
+# These tests measure delays or start up to a thousand processes.
+EXCLUSIVE = r"TestWatchDelay|TestCurlV3_MaxStreams"
+URL = "http://127.0.0.1:2379"
+
+
+@dataclass(frozen=True)
+class Options:
+    jobs: int
+    seed: int
+    requests: int
+    runs: int
+    minutes: float
+    scale: float
+    bench: Path | None
+
+
+def script(module: str, *arguments: str | Path, python: str | Path = sys.executable) -> list[str | Path]:
+    """The command that runs a module of this package."""
+    path = f"{programs.ROOT}/tests:{programs.ROOT}/clients/python"
+    return ["env", f"PYTHONPATH={path}", python, "-u", "-m", f"interop.{module}", *arguments]
+
+
+def go_jobs(tests: tuple[Path, Path], pattern: str, *flags: str) -> list[Job]:
+    """One job per test, so that a panic or a leftover server affects no other test."""
+    program, directory = tests
+    names = re.findall(r"^Test\w+$", programs.output(program, "-test.list", f"^{pattern}", cwd=directory), re.MULTILINE)
+    command: list[str | Path] = [program, *flags, "-test.v", "-test.timeout=15m"]
+    return [
+        Job(name, [*command, f"-test.run=^{name}$"], 1000, directory, is_exclusive=bool(re.match(EXCLUSIVE, name)), skip=skip_go_tests)
+        for name in names
+    ]
+
+
+def skip_go_tests(names: Sequence[str]) -> list[str]:
+    return ["-test.skip=" + "|".join("/".join(f"^{re.escape(level)}$" for level in name.split("/")) for name in names)]
+
+
+def skip_python_tests(names: Sequence[str]) -> list[str]:
+    return [f"--deselect={name}" for name in names]
+
+
+def differential(options: Options) -> list[Job]:
+    program = programs.go_build("etcd", "./differential", "differential")
+    sizes = [f"-seed={options.seed}", f"-requests={options.requests}", f"-workers={2 * options.jobs}"]
+    return [Job("differential", [program, "-reference", programs.BIN / "etcd", "-candidate", SERVER, "-keep-going", *sizes], None)]
+
+
+def robustness(options: Options) -> list[Job]:
+    program = programs.go_build("etcd", "./robustness", "robustness")
+    sizes = [f"-seed={options.seed}", f"-runs={options.runs}", f"-workers={options.jobs}"]
+    return [Job("robustness", [program, "-program", SERVER, "-reports", programs.CACHE / "logs", *sizes], None)]
+
+
+def etcd_common(_: Options) -> list[Job]:
+    return go_jobs(programs.go_tests("etcd", "go.etcd.io/etcd/tests/v3/common", "-tags=e2e"), "Test", f"-bin-dir={BIN_PLACEHOLDER}")
+
+
+def etcd_e2e(_: Options) -> list[Job]:
+    return go_jobs(programs.go_tests("etcd", "go.etcd.io/etcd/tests/v3/e2e"), CLIENT_FACING, f"-bin-dir={BIN_PLACEHOLDER}")
+
+
+def kubernetes_storage(_: Options) -> list[Job]:
+    return go_jobs(programs.go_tests("kubernetes", "k8s.io/apiserver/pkg/storage/etcd3"), "Test")
+
+
+def kubernetes_cacher(_: Options) -> list[Job]:
+    return go_jobs(programs.go_tests("kubernetes", "k8s.io/apiserver/pkg/storage/cacher"), "Test")
+
+
+def pytest_job(package: str, tests: str, variable: str) -> Job:
+    environment = programs.python_environment()
+    pytest: list[str | Path] = [environment / "bin" / "python", "-m", "pytest", "-v", "--timeout=60", "-p", "no:cacheprovider", "--no-cov"]
+    command = script("etcd.with_server", "--", *pytest, tests)
+    return Job(package, command, 1800, environment / "sources" / package, {variable: URL}, skip=skip_python_tests)
+
+
+def aetcd(_: Options) -> list[Job]:
+    return [pytest_job("aetcd", "tests", "TEST_ETCD_HTTP_URL")]
+
+
+def etcd3gw(_: Options) -> list[Job]:
+    return [pytest_job("etcd3gw", "etcd3gw/tests", "TOOZ_TEST_HTTP_URL")]
+
+
+def rust_client(_: Options) -> list[Job]:
+    """The server settings are those that the crate's own CI uses."""
+    client, namespace = programs.rust_client_tests()
+
+    def job(name: str, flags: list[str], program: Path, *selection: str) -> Job:
+        server = ["--root-password=rootpwd", "--auth-token-ttl=2", *flags]
+        return Job(name, script("etcd.with_server", *server, "--", program, "--test-threads=1", "--include-ignored", *selection), 600)
+
+    return [
+        job("client", [], client, "--exact", "--skip=test_get_stream_chunked", "--skip=test_cluster"),
+        job("namespace", [], namespace),
+        job("chunked", ["--max-request-bytes=10240"], client, "--exact", "test_get_stream_chunked"),
+    ]
+
+
+def patroni(_: Options) -> list[Job]:
+    return [Job("patroni", script("patroni.failover", programs.python_environment(), programs.conda(programs.POSTGRESQL)), 900)]
+
+
+def kubernetes(options: Options) -> list[Job]:
+    command = script("kubernetes.scenarios", programs.conda(programs.KUBERNETES), "load", str(options.minutes))
+    return [Job("kubernetes", command, options.minutes * 60 + 1800)]
+
+
+def kubernetes_import(_: Options) -> list[Job]:
+    return [Job("kubernetes-import", script("kubernetes.scenarios", programs.conda(programs.KUBERNETES), "import"), 1800)]
+
+
+SUITES: dict[str, Callable[[Options], list[Job]]] = {
+    "differential": differential,
+    "etcd-common": etcd_common,
+    "etcd-e2e": etcd_e2e,
+    "kubernetes-storage": kubernetes_storage,
+    "kubernetes-cacher": kubernetes_cacher,
+    "aetcd": aetcd,
+    "etcd3gw": etcd3gw,
+    "rust-client": rust_client,
+    "patroni": patroni,
+    "kubernetes": kubernetes,
+    "kubernetes-import": kubernetes_import,
+    "robustness": robustness,
+}

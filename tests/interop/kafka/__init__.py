@@ -1,0 +1,1 @@
+"""Kafka as a client of the ZooKeeper API."""

@@ -1,0 +1,1 @@
+"""A real Kubernetes control plane as a client of the etcd API."""

@@ -1,0 +1,1 @@
+"""Patroni as a client of the etcd API."""

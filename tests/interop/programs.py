@@ -1,0 +1,127 @@
+"""Downloads and builds the outside programs, at pinned versions, into a cache under the target directory."""
+
+import functools
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+CACHE = TARGET / "interop"
+BIN = CACHE / "bin"
+# The Go modules, the requirements files and java_tools.py pin the other versions.
+KUBERNETES = "kubernetes-server=1.34.3"
+POSTGRESQL = "postgresql=18.6"
+PROTOBUF = "libprotobuf=7.35.1"
+RUST_CLIENT = "etcd-client-0.21.1"
+# The requirements file of each virtual environment, and the packages whose tests run in it.
+PYTHON_ENVIRONMENTS = {"etcd": ("etcd/requirements.txt", ["aetcd", "etcd3gw"]), "kazoo": ("zookeeper/requirements.txt", ["kazoo"])}
+
+
+class Unavailable(Exception):
+    """A tool is missing or a download failed, which says nothing about holdfast."""
+
+
+def output(*command: str | Path, cwd: Path = ROOT, env: Mapping[str, str] | None = None, downloads: bool = False) -> str:
+    if not shutil.which(command[0]):
+        raise Unavailable(f"{command[0]} is not installed")
+    done = subprocess.run(command, check=False, cwd=cwd, env={**os.environ, **(env or {})}, capture_output=True, text=True)
+    if done.returncode != 0:
+        message = f"`{' '.join(map(str, command))}` failed:\n{done.stderr or done.stdout}"
+        raise Unavailable(message) if downloads else SystemExit(message)
+    return done.stdout
+
+
+def cached(name: str, install: Callable[[Path], object]) -> Path:
+    """The cache directory `name`, which `install` fills the first time."""
+    directory = CACHE / name
+    if not (directory / "complete").exists():
+        shutil.rmtree(directory, ignore_errors=True)
+        CACHE.mkdir(parents=True, exist_ok=True)
+        install(directory)
+        (directory / "complete").touch()
+    return directory
+
+
+def build_holdfast() -> Path:
+    output("cargo", "build", "--release", "-p", "holdfast-server", "--bin", "holdfast", "--features", "cloud")
+    return TARGET / "release" / "holdfast"
+
+
+def build_bench() -> Path:
+    output("cargo", "build", "--release", "-p", "bench", "--bin", "holdfast-bench")
+    return TARGET / "release" / "holdfast-bench"
+
+
+def go_build(module: str, package: str, name: str) -> Path:
+    """Builds a program of the module in the directory `module`, or of one of its dependencies."""
+    output("go", "mod", "download", cwd=HERE / module, downloads=True)
+    output("go", "build", "-buildvcs=false", "-o", BIN / name, package, cwd=HERE / module)
+    return BIN / name
+
+
+def go_tests(module: str, package: str, *flags: str) -> tuple[Path, Path]:
+    """The test program of a package, and the directory in which it must run."""
+    program = BIN / f"{package.rpartition('/')[2]}.test"
+    output("go", "mod", "download", cwd=HERE / module, downloads=True)
+    output("go", "test", "-c", "-vet=off", *flags, "-o", program, package, cwd=HERE / module)
+    return program, Path(output("go", "list", *flags, "-f", "{{.Dir}}", package, cwd=HERE / module).strip())
+
+
+@functools.cache
+def build_etcd() -> None:
+    for name, package in {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}.items():
+        go_build("etcd", f"go.etcd.io/etcd/{package}/v3", name)
+
+
+def conda(package: str) -> Path:
+    """The prefix of an environment with one conda-forge package."""
+    create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge", package, "--prefix"]
+    return cached(package.replace("=", "-"), lambda prefix: output(*create, prefix, downloads=True))
+
+
+def python_environment(name: str = "etcd") -> Path:
+    """One of `PYTHON_ENVIRONMENTS`. Its directory `sources` has the source archives, which contain the tests."""
+    file, tested = PYTHON_ENVIRONMENTS[name]
+    requirements = HERE / file
+
+    def install(environment: Path) -> None:
+        output(sys.executable, "-m", "venv", environment, downloads=True)
+        pip, sources = environment / "bin" / "pip", environment / "sources"
+        output(pip, "install", "--requirement", requirements, downloads=True)
+        download = ["download", "--no-deps", "--no-binary", ",".join(tested), *tested]
+        output(pip, *download, "--constraint", requirements, "--dest", sources, downloads=True)
+        for path in sources.glob("*.tar.gz"):
+            with tarfile.open(path) as archive:
+                archive.extractall(sources, filter="data")
+            Path(str(path).removesuffix(".tar.gz")).rename(sources / path.name.partition("-")[0])
+
+    return cached(f"python-{hashlib.sha256(requirements.read_bytes()).hexdigest()[:8]}", install)
+
+
+def rust_client_tests() -> list[Path]:
+    """The test programs of the Rust client."""
+    name, _, version = RUST_CLIENT.rpartition("-")
+
+    def unpack(directory: Path) -> None:
+        output("cargo", "info", "--registry", "crates-io", f"{name}@{version}", downloads=True)
+        registry = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"), "registry")
+        with tarfile.open(next(registry.glob(f"cache/*/{RUST_CLIENT}.crate"))) as archive:
+            archive.extractall(CACHE, filter="data")
+        # Without its own workspace, cargo would take the crate for a member of ours.
+        with (directory / "Cargo.toml").open("a") as manifest:
+            manifest.write("\n[workspace]\n")
+        output("cargo", "fetch", "--locked", cwd=directory, downloads=True)
+
+    crate = cached(RUST_CLIENT, unpack)
+    env = {"PROTOC": str(conda(PROTOBUF) / "bin" / "protoc"), "CARGO_TARGET_DIR": str(crate / "target"), "CARGO_PROFILE_TEST_DEBUG": "none"}
+    build = ["cargo", "test", "--locked", "--no-run", "--test", "client", "--test", "namespace", "--message-format", "json"]
+    messages = map(json.loads, output(*build, cwd=crate, env=env).splitlines())
+    return sorted(Path(message["executable"]) for message in messages if message.get("executable"))

@@ -1,0 +1,1 @@
+"""The suites of the ZooKeeper API, and ensembles that serve it."""
