@@ -19,7 +19,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, Optional
 
-from cluster import HOST, UNCERTIFIED_HOST
+from clusters import HOST, UNCERTIFIED_HOST
 
 HEADER = struct.Struct("<4sIIBBHQ")
 """Magic and version, checksum, body length, kind, flags, reserved, request id."""

@@ -8,12 +8,10 @@ import json
 import logging
 import os
 import shlex
-import shutil
 import signal
 import ssl
 import subprocess
 import sys
-import tempfile
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
@@ -21,14 +19,12 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Optional
 
-from cluster import HOST, Cluster
+from clusters import HOST, TARGET, Failure, clear_settings, new_cluster, use_batch_scheduling
 from driver import Driver, Json
 from proxy import Proxy
-from scenario import STEP_SECONDS, Failure, Run
+from scenario import Run
 
 HERE = Path(__file__).resolve().parent
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or HERE.parent.parent / "target")
-SHARED_MEMORY = Path("/dev/shm")
 SHARED_RUNS_MAX = 8
 PRIVATE_RUNS_MAX = 4
 """How many scenarios each driver runs at once on the shared cluster, and on private clusters."""
@@ -40,10 +36,10 @@ ATTEMPTS_MAX = 5
 class Suite:
     """The resources that all runs share: one three-node cluster and the proxy's certificate."""
 
-    def __init__(self, program: str, directory: Path, is_verbose: bool) -> None:
-        self.shared = Cluster(program, directory, 3)
+    def __init__(self, program: str, is_verbose: bool) -> None:
+        self.shared = new_cluster(program, 3)
         self._program = program
-        self._directory = directory
+        self._directory = directory = self.shared.directory
         self._is_verbose = is_verbose
         self._leader: Optional[asyncio.Future[int]] = None
         for kind in (["authority"], ["node", HOST]):
@@ -92,18 +88,17 @@ class Suite:
         """Returns the failure, if any, and the longest stall of a node, the driver or the runner in seconds."""
         async with AsyncExitStack() as cleanup:
             if "cluster" in scenario:
-                cluster = Cluster(self._program, self._directory, **scenario["cluster"])
-                cleanup.push_async_callback(cluster.destroy)
-                await cluster.start(range(len(cluster.addresses)))
-                leader = await asyncio.wait_for(cluster.leader(), 3 * STEP_SECONDS)
+                cluster = new_cluster(self._program, **scenario["cluster"])
+                cleanup.push_async_callback(asyncio.to_thread, cluster.destroy)
+                leader = await asyncio.to_thread(cluster.launch)
             else:
-                self._leader = self._leader or asyncio.ensure_future(asyncio.wait_for(self.shared.leader(), 3 * STEP_SECONDS))
+                self._leader = self._leader or asyncio.ensure_future(asyncio.to_thread(self.shared.leader))
                 cluster, leader = self.shared, await self._leader
             options = dict(scenario.get("client", {}))
             is_tls = options.pop("tls", False)
             if is_tls:
                 options["cacert"] = str(self._directory / "ca.crt")
-            faulty, healthy = Proxy(cluster.addresses, self._tls if is_tls else None), Proxy(cluster.addresses)
+            faulty, healthy = Proxy(cluster.addresses(), self._tls if is_tls else None), Proxy(cluster.addresses())
             faulty.version_max = scenario.get("version")
             faulty.inflight_requests_max = scenario.get("inflight_requests_max")
             cleanup.callback(faulty.close)
@@ -153,14 +148,6 @@ def for_each_version(scenario: Json) -> list[Json]:
     return copies or [scenario]
 
 
-def data_directory() -> Path:
-    """Prefers memory: the suite does not test durability, and dozens of nodes that sync to one disk stall each other."""
-    if os.access(SHARED_MEMORY, os.W_OK) and shutil.disk_usage(SHARED_MEMORY).free > 1 << 30:
-        return SHARED_MEMORY
-    TARGET.mkdir(exist_ok=True)
-    return TARGET
-
-
 async def main() -> int:
     arguments = parse_arguments()
     commands = driver_commands(arguments.driver)
@@ -175,24 +162,23 @@ async def main() -> int:
     # The slowest scenarios start first.
     scenarios.sort(key=lambda scenario: -sum(step.get("seconds", 0) for step in scenario["steps"]))
 
-    # The caller's endpoints, credentials and settings must reach neither nodes nor clients.
-    for name in [name for name in os.environ if name.startswith("HOLDFAST_")]:
-        del os.environ[name]
+    clear_settings()
     os.environ["PYTHONPATH"] = arguments.python_package
     # asyncio logs each rejected TLS handshake and each write to a reset connection.
     logging.getLogger("asyncio").addFilter(lambda record: not any(word in record.getMessage() for word in ("SSL", "socket.send()")))
     task = asyncio.current_task()
     assert task
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(commands) * PRIVATE_RUNS_MAX + 2))
+    asyncio.get_running_loop().set_default_executor(
+        ThreadPoolExecutor(len(commands) * PRIVATE_RUNS_MAX + 2, initializer=use_batch_scheduling)
+    )
 
-    with tempfile.TemporaryDirectory(prefix="conformance-", dir=data_directory()) as directory:
-        suite = Suite(arguments.holdfast, Path(directory), arguments.verbose)
-        try:
-            await suite.shared.start(range(len(suite.shared.addresses)))
-            failed = await asyncio.gather(*(suite.run_driver(name, command, scenarios) for name, command in commands.items()))
-        finally:
-            await suite.shared.destroy()
+    suite = Suite(arguments.holdfast, arguments.verbose)
+    try:
+        await asyncio.to_thread(suite.shared.launch)
+        failed = await asyncio.gather(*(suite.run_driver(name, command, scenarios) for name, command in commands.items()))
+    finally:
+        suite.shared.destroy()
     return 1 if any(failed) else 0
 
 

@@ -8,7 +8,7 @@ import json
 from collections.abc import Awaitable, Sequence
 from typing import Any, Callable
 
-from cluster import Cluster
+from clusters import Cluster, Failure
 from driver import Driver, Json
 from proxy import REPLIES, Proxy, count_watches
 
@@ -21,10 +21,6 @@ REPLY_CHARACTERS_MAX = 2000
 """How much of an unexpected reply is printed."""
 RUNNER_FIELDS = ("expect", "error", "save", "start", "within")
 _SCOPES = itertools.count(1)
-
-
-class Failure(Exception):
-    """A step did not have the expected outcome."""
 
 
 def matches(expected: Any, actual: Any) -> bool:
@@ -51,8 +47,9 @@ class Run:
         self._driver = driver
         self._cluster = cluster
         self._proxy = proxy
-        nodes = range(len(cluster.addresses))
-        self._roles = {"all": list(nodes), "leader": [leader], "follower": [(leader + 1) % len(nodes)]}
+        # Nodes are numbered from 0 here and in the proxy, and from 1 in the cluster.
+        size = len(cluster.nodes)
+        self._roles = {"all": list(range(size)), "leader": [leader - 1], "follower": [leader % size]}
         self._scope = f"{next(_SCOPES)}/"
         self._saved: Json = {}
         self._started: dict[str, asyncio.Future[Json]] = {}
@@ -71,8 +68,8 @@ class Run:
             "sleep": lambda step: asyncio.sleep(step["seconds"], {"result": None}),
             "await_watch": lambda _: _until(proxy.has_waiting_watch),
             "await_lost_reply": lambda _: _until(lambda: proxy.reply_to_lose is None),
-            "stop_node": self._stop_node,
-            "start_node": self._start_node,
+            "stop_node": lambda step: self._control(cluster.stop, step),
+            "start_node": lambda step: self._control(cluster.start, step),
         }
         self._instant_actions: dict[str, Callable[[Json], object]] = {
             "break_connections": lambda step: proxy.break_connections(step["fault"], self._nodes(step)),
@@ -168,10 +165,10 @@ class Run:
         return {"result": written}
 
     async def _count_watches(self, step: Json) -> Json:
-        return {"result": sum([await count_watches(self._cluster.addresses[node]) for node in self._nodes(step)])}
+        return {"result": sum([await count_watches(self._cluster.address(node + 1)) for node in self._nodes(step)])}
 
     async def _count_sessions(self, _: Json) -> Json:
-        return {"result": await self._cluster.count_sessions()}
+        return {"result": max(node["sessions"] for node in await asyncio.to_thread(self._cluster.status))}
 
     async def _move_node(self, step: Json) -> Json:
         await self._proxy.move(*self._nodes(step))
@@ -205,12 +202,8 @@ class Run:
                 return {"result": None}
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _start_node(self, step: Json) -> Json:
-        await self._cluster.start(self._nodes(step))
-        return {"result": None}
-
-    async def _stop_node(self, step: Json) -> Json:
-        await self._cluster.stop(*self._nodes(step))
+    async def _control(self, action: Callable[..., None], step: Json) -> Json:
+        await asyncio.to_thread(action, *(node + 1 for node in self._nodes(step)))
         return {"result": None}
 
 

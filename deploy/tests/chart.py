@@ -7,16 +7,14 @@ import base64
 import json
 import os
 import re
-import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from typing import Any
 
 import yaml
-from sandbox import ROOT, CheckFailed, passed, require, run
-
-Object = dict[str, Any]
+from harness.checks import exit_on_failure, passed, require
+from harness.kubernetes import Object
+from harness.processes import ROOT, require_error, run
 
 CHART = ROOT / "deploy/helm/holdfast"
 MANIFEST = ROOT / "deploy/kubernetes/holdfast.yaml"
@@ -172,9 +170,7 @@ def value_sets() -> None:
 
 def rejected_values() -> None:
     for values, error in REJECTED:
-        command = ["helm", "template", str(CHART), "--values=-"]
-        done = subprocess.run(command, check=False, input=json.dumps(values), capture_output=True, text=True)
-        require(done.returncode != 0 and error in done.stderr, f"{values} must fail with `{error}`: {done.stderr}")
+        require_error(error, "helm", "template", CHART, "--values=-", stdin=json.dumps(values))
     passed("invalid values are rejected")
 
 
@@ -295,7 +291,5 @@ def check() -> None:
 
 
 if __name__ == "__main__":
-    try:
+    with exit_on_failure():
         check()
-    except CheckFailed as failure:
-        sys.exit(f"FAILED: {failure}")

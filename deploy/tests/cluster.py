@@ -8,11 +8,12 @@ import subprocess
 from pathlib import Path
 
 from containers import Image, Volume
-from control_plane import CORE, ControlPlane, Object
+from control_plane import ControlPlane
+from harness.checks import require, wait_until
+from harness.kubernetes import APPS, CORE, Object
+from harness.processes import ROOT, attempt, describe, run
 from kubelet import Kubelet, Pod, ServiceProxy
-from sandbox import ROOT, TIMEOUT_S, require, run, wait_until
 
-APPS = "/apis/apps/v1/namespaces/default"
 METRICS_PORT = 7430
 
 
@@ -43,19 +44,18 @@ class Cluster:
                 continue
             pod = self.kubelet.pods.get(remote[1]) or self.kubelet.ready({"app.kubernetes.io/name": remote[1]})[0]
             done = pod.container.exec(shlex.split(remote[2]))
-            require(done.returncode == 0, f"`{line}` exited with {done.returncode}: {done.stdout}{done.stderr}")
+            require(done.returncode == 0, describe(done))
             output = done.stdout
         return output
 
     def admin(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Runs a command outside the pods, through the Service."""
         tls = ["--cacert", "ca.crt", "--cert", f"{self.credentials}.crt", "--key", f"{self.credentials}.key"]
-        command = ["holdfast", *arguments, "--endpoints", "holdfast:7400", *tls]
-        return subprocess.run(command, check=False, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S)
+        return attempt("holdfast", *arguments, "--endpoints", "holdfast:7400", *tls, stdin=stdin)
 
     def must(self, *arguments: str, stdin: str = "") -> str:
         done = self.admin(*arguments, "--timeout", "30s", stdin=stdin)
-        require(done.returncode == 0, f"`holdfast {' '.join(arguments)}` exited with {done.returncode}: {done.stderr}")
+        require(done.returncode == 0, describe(done))
         return done.stdout
 
     def status(self) -> list[Object]:

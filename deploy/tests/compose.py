@@ -6,7 +6,9 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from containers import Container, Image, Network, Volume, secret_mount
-from sandbox import ROOT, main, passed, require, run, tool, wait_until
+from deployment import main, tool
+from harness.checks import passed, require, wait_until
+from harness.processes import ROOT, run
 
 FILE = ROOT / "deploy/docker/compose.yaml"
 NUMBERS = {"node1": 1, "node2": 2, "node3": 3}

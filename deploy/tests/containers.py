@@ -12,7 +12,9 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from sandbox import ROOT, TIMEOUT_S, mount_tmpfs, require, run, tool, wait_until
+from deployment import mount_tmpfs, tool
+from harness.checks import wait_until
+from harness.processes import ROOT, Process, attempt, run
 
 GATEWAY = "10.77.0.254"
 
@@ -88,7 +90,7 @@ class Volume:
         # A running node may allocate between the measurement and the remount.
         def shrink() -> bool:
             size = shutil.disk_usage(self.path).used + (1 << 20)
-            return subprocess.run(["mount", "-o", f"remount,size={size}", self.path], check=False).returncode == 0
+            return attempt("mount", "-o", f"remount,size={size}", self.path).returncode == 0
 
         wait_until("the volume has shrunk", shrink)
 
@@ -105,7 +107,7 @@ class Container:
     def __init__(self, name: str, image: Image, holder: int, environment: Mapping[str, str], mounts: Mapping[str, Path]) -> None:
         self.name = name
         self.environment = {**image.environment, **TEST_SETTINGS, **environment}
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.root = Path("containers", name).resolve()
         self.root.mkdir(parents=True, exist_ok=True)
         run("mount", "--bind", "-o", "ro", image.root, self.root)
@@ -115,26 +117,19 @@ class Container:
         self.enter = [tool("nsenter"), "--target", str(holder), "--net", tool("chroot"), f"--userspec={image.user}", str(self.root)]
 
     def start(self, command: Sequence[str]) -> None:
-        with open(f"{self.name}.log", "a") as log:
-            self.process = subprocess.Popen([*self.enter, *command], env=self.environment, stdout=log, stderr=log)
-
-    def is_running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        self.process = Process(self.name, *self.enter, *command, env=self.environment)
 
     def exec(self, command: Sequence[str], stdin: str = "") -> subprocess.CompletedProcess[str]:
-        full = [*self.enter, *command]
-        return subprocess.run(full, check=False, env=self.environment, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S)
+        return attempt(*self.enter, *command, stdin=stdin, env=self.environment)
 
     def kill(self) -> None:
         if self.process is not None:
             self.process.kill()
-            self.process.wait()
 
     def remove(self) -> None:
         """Sends SIGTERM, and unmounts the container once its process has exited cleanly."""
-        if self.process is not None and self.is_running():
-            self.process.terminate()
-            require(self.process.wait(TIMEOUT_S) == 0, f"{self.name} did not exit with 0 after SIGTERM")
+        if self.process is not None and self.process.poll() is None:
+            self.process.stop()
         run("umount", "--lazy", self.root)
 
 

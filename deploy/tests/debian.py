@@ -8,7 +8,9 @@ import re
 import shutil
 from pathlib import Path
 
-from sandbox import ROOT, main, mount_tmpfs, passed, require, run, tool
+from deployment import main, mount_tmpfs, tool
+from harness.checks import passed, require
+from harness.processes import ROOT, run
 
 SYSTEMCTL = """#!/bin/sh
 echo "$*" >>/systemctl.calls

@@ -4,23 +4,26 @@ The disaster recoveries run with a pause after every command, and with every com
 kubelet.py has the stand-ins for the rest.
 """
 
+import functools
 import itertools
 import json
 import signal
 import socket
 import ssl
-import subprocess
-import threading
 import time
 from pathlib import Path
 
 import yaml
 from cluster import METRICS_PORT, Cluster
-from control_plane import Object
-from holdfast_client import Client, HoldfastError, KeyRange
+from deployment import documented, main
+from harness import network
+from harness.checks import TIMEOUT_S, passed, require, wait_until
+from harness.kubernetes import Object
+from harness.processes import Process, attempt, require_error, run
+from harness.worker import Worker
+from holdfast_client import Client, KeyRange, Session
 from interruption import interrupt
 from kubelet import Pod, background, http_get
-from sandbox import TIMEOUT_S, documented, main, passed, require, run, wait_until
 
 CHART = "deploy/helm/holdfast"
 AGENT_PORT = 7490
@@ -57,33 +60,22 @@ class Load:
 
     def __init__(self) -> None:
         self.acknowledged: list[str] = []
-        self.failures: list[str] = []
         self.slowest_s = 0.0
         self.keys = itertools.count()
-        self.stopping = threading.Event()
-        self.stopped = threading.Semaphore(0)
-        for _ in range(self.CLIENTS):
-            background(self.write)
+        self.clients = [connect("app") for _ in range(self.CLIENTS)]
+        self.workers = [Worker("a client", functools.partial(self.write, client, client.session(ttl=60)), 0.02) for client in self.clients]
 
-    def write(self) -> None:
-        with connect("app") as client, client.session(ttl=60) as session:
-            while not self.stopping.wait(0.02):
-                key, began = f"app/{next(self.keys)}", time.monotonic()
-                try:
-                    session.put(key, key)
-                    self.acknowledged.append(key)
-                    if client.get(key) is None:
-                        self.failures.append(f"{key} is missing after its write")
-                except HoldfastError as error:
-                    self.failures.append(f"{key}: {error!r}")
-                self.slowest_s = max(self.slowest_s, time.monotonic() - began)
-        self.stopped.release()
+    def write(self, client: Client, session: Session) -> None:
+        key, began = f"app/{next(self.keys)}", time.monotonic()
+        session.put(key, key)
+        self.acknowledged.append(key)
+        require(client.get(key) is not None, f"{key} is missing after its write")
+        self.slowest_s = max(self.slowest_s, time.monotonic() - began)
 
     def passed(self, claim: str) -> None:
         """Requires that the clients still make progress, that no request has failed, and that no write is lost."""
-        goal = len(self.acknowledged) + 10
-        wait_until("the clients make progress", lambda: self.failures or len(self.acknowledged) >= goal)
-        require(not self.failures, f"{len(self.failures)} requests failed: {self.failures[:3]}")
+        for worker in self.workers:
+            worker.wait_for_steps(4)
         self.require_no_lost_write()
         passed(f"{claim} ({len(self.acknowledged)} writes so far, none failed or lost; slowest write and read {self.slowest_s:.1f} s)")
         self.slowest_s = 0
@@ -95,10 +87,9 @@ class Load:
         require(not lost, f"{len(lost)} acknowledged writes are lost, such as {sorted(lost)[:3]}")
 
     def stop(self) -> None:
-        self.stopping.set()
-        for _ in range(self.CLIENTS):
-            self.stopped.acquire()
-        require(not self.failures, f"requests failed: {self.failures[:3]}")
+        for worker, client in zip(self.workers, self.clients, strict=True):
+            worker.stop()
+            client.close()
 
 
 def set_values(**changes: object) -> None:
@@ -113,9 +104,7 @@ def upgrade(cluster: Cluster, **changes: object) -> None:
 
 
 def require_refused(changes: str, error: str) -> None:
-    command = ["helm", "upgrade", "--install", "holdfast", CHART, "--values=values.yaml", f"--set={changes}"]
-    done = subprocess.run(command, check=False, capture_output=True, text=True)
-    require(done.returncode != 0 and error in done.stderr, f"{changes} must fail with `{error}`: {done.stderr}")
+    require_error(error, "helm", "upgrade", "--install", "holdfast", CHART, "--values=values.yaml", f"--set={changes}")
 
 
 def voters(cluster: Cluster) -> list[int]:
@@ -135,8 +124,7 @@ def agents(cluster: Cluster) -> list[Pod]:
 
 
 def metric(pod: Pod, name: str) -> float:
-    lines = http_get(pod.number, AGENT_PORT, "/metrics", 5)[1].splitlines()
-    return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), 0)
+    return network.metric(http_get(pod.number, AGENT_PORT, "/metrics", 5)[1], name)
 
 
 def wait_for_backup(cluster: Cluster) -> None:
@@ -198,7 +186,7 @@ def kill_next_restore(cluster: Cluster) -> None:
     """Kills the next restore Job's process once it has begun to write. The process runs in short slices until then."""
     earlier = set(cluster.kubelet.pods.copy())
 
-    def running() -> list[subprocess.Popen[bytes]]:
+    def running() -> list[Process]:
         pods = (pod for name, pod in cluster.kubelet.pods.copy().items() if name.startswith("holdfast-restore-") and name not in earlier)
         return [pod.container.process for pod in pods if pod.phase == "Running" and pod.container.process]
 
@@ -229,7 +217,7 @@ def clients(cluster: Cluster) -> None:
         Path(f"{user}.{extension}").write_bytes(cluster.api.secret(f"holdfast-client-{user}")[f"tls.{extension}"])
     native = ["holdfast", "put", "app/first", "1", "--endpoints=holdfast.default.svc:7400", "--cacert=ca.crt", "--timeout=30s"]
     as_app = [*native, "--cert=app.crt", "--key=app.key"]
-    require(subprocess.run(as_app, check=False, capture_output=True).returncode == 1, "a certificate without a user has access")
+    require(attempt(*as_app).returncode == 1, "a certificate without a user has access")
     cluster.follow(documented("kubectl exec holdfast-1 -- holdfast user add app"))
     run(*as_app)
     run(*native, "--user=root", "--password-file=-", stdin="secret\n")
@@ -351,7 +339,7 @@ def volumes_lost_without_cluster_id(cluster: Cluster, load: Load) -> None:
     put = ["holdfast", "put", "app/a", "1", "--endpoints=holdfast:7400", "--cacert=ca.crt", "--cert=app.crt", "--key=app.key"]
 
     def is_refused() -> bool:
-        done = subprocess.run(put, check=False, capture_output=True, text=True)
+        done = attempt(*put)
         require(done.returncode != 0, "the empty cluster admits a client")
         return "--initial-admin" in done.stderr
 

@@ -13,8 +13,9 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from control_plane import SERVER, ControlPlane
-from sandbox import TIMEOUT_S, require
+from control_plane import ControlPlane
+from harness.checks import TIMEOUT_S, require
+from harness.kubernetes import KUBECONFIG, SERVER
 
 WORKLOADS = re.compile(r"/(statefulsets|jobs|pods|persistentvolumeclaims)\b")
 
@@ -33,7 +34,6 @@ def interrupt(api: ControlPlane, line: str) -> None:
             headers = {name: self.headers[name] for name in ("Accept", "Content-Type") if name in self.headers}
             body = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
             request = urllib.request.Request(SERVER + self.path, body, headers, method=self.command)
-            request.add_header("Authorization", f"Bearer {api.token}")
             try:
                 response = urllib.request.urlopen(request, context=api.tls)
             except urllib.error.HTTPError as error:
@@ -51,7 +51,7 @@ def interrupt(api: ControlPlane, line: str) -> None:
         do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = forward
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as proxy:
-        config = json.loads(Path("kubeconfig").read_text())
+        config = json.loads(KUBECONFIG.read_text())
         config["clusters"][0]["cluster"] = {"server": f"http://127.0.0.1:{proxy.server_port}"}
         Path("kubeconfig-proxy").write_text(json.dumps(config))
         environment = os.environ | {"KUBECONFIG": "kubeconfig-proxy"}

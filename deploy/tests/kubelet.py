@@ -20,8 +20,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from containers import Container, Image, Network, Volume, address, secret_mount
-from control_plane import CORE, ControlPlane, Object
-from sandbox import require, run, wait_until
+from control_plane import ControlPlane
+from harness.checks import require, wait_until
+from harness.kubernetes import CORE, Object
+from harness.processes import run
 
 ORDINALS = range(1, 6)
 SERVICE_NUMBER = 100

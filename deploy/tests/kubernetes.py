@@ -7,9 +7,11 @@ import itertools
 from pathlib import Path
 
 from cluster import METRICS_PORT, Cluster
-from control_plane import CORE
+from deployment import documented, main
+from harness.checks import passed, require, wait_until
+from harness.kubernetes import CORE
+from harness.processes import run
 from kubelet import http_get
-from sandbox import documented, main, passed, require, run, wait_until
 
 NUMBERS = (1, 2, 3)
 KEYS = (f"key-{number}" for number in itertools.count())

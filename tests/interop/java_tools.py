@@ -8,14 +8,15 @@ usage: PYTHONPATH=tests python3 -m interop.java_tools check|format
 A program is a directory with source files and a `dependencies.txt`, which has one Maven coordinate per line.
 """
 
-import hashlib
 import os
 import shutil
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from interop.programs import HERE, Unavailable, cached, output
+from harness.tools import Unavailable, cached, digest, output
+
+from interop.programs import HERE
 
 ZOOKEEPER_VERSION = "3.9.4"
 # ZooKeeper declares the last three as optional, but its server and command line need them.
@@ -71,10 +72,6 @@ def build(program: str) -> str:
     javac = ["javac", *(f"-J{option}" for option in OPTIONS), "-Xlint:all,-classfile,-path", "-Werror", "-proc:none", "-cp", jars]
     name = f"classes-{Path(program).name}-{digest(jars, *(source.read_text() for source in sources))}"
     return f"{cached(name, lambda classes: output(*javac, '-d', classes, *sources))}:{jars}"
-
-
-def digest(*texts: str) -> str:
-    return hashlib.sha256("\0".join(texts).encode()).hexdigest()[:8]
 
 
 def run_formatter(*flags: str) -> str:

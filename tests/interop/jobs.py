@@ -1,7 +1,7 @@
 """Runs the jobs of a suite and counts their results.
 
-Each job has its own network, process and mount namespaces, so it can use fixed ports, reaches only loopback and leaves no process behind.
-Its temporary directory is on tmpfs. `etcd` and `zookeeper` on its PATH start the server under test, and `$INTEROP_BIN` is their directory.
+Each job runs in its own sandbox, with a temporary directory on tmpfs.
+`etcd` and `zookeeper` on its PATH start the server under test, and `$INTEROP_BIN` is their directory.
 """
 
 import os
@@ -18,11 +18,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from interop.programs import BIN, CACHE, HERE
+from harness import sandbox
+from harness.processes import ROOT
 
-UNSHARE = ["unshare", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"]
-# The shell stays process 1, where it reaps orphans and leaves signals to the job's own processes.
-INIT = ["bash", "-c", 'ip link set lo up && "$@"; exit', "init"]
+from interop.programs import BIN, HERE, LOGS
+
 # In a job's command, this text stands for the value of `$INTEROP_BIN`.
 BIN_PLACEHOLDER = "{bin}"
 # The result lines of `go test -v` (which our own programs also print), `pytest -v` and `cargo test`.
@@ -32,6 +32,19 @@ RESULT_LINES = [
     re.compile(r"^test (?P<name>\S+) \.\.\. (?P<result>ok|FAIL|ignored)", re.MULTILINE),
 ]
 NOTE_LINE = re.compile(r"^result: (.*)", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class Options:
+    """The flags of `scripts/interop` that determine the jobs of a suite."""
+
+    jobs: int
+    seed: int
+    requests: int
+    runs: int
+    minutes: float
+    scale: float
+    bench: Path | None
 
 
 @dataclass(frozen=True)
@@ -86,8 +99,14 @@ class Results:
         return "; ".join(parts)
 
 
-def is_available() -> bool:
-    return bool(shutil.which("unshare")) and subprocess.run([*UNSHARE, *INIT, "true"], check=False, capture_output=True).returncode == 0
+def script(module: str, *arguments: str | Path, python: str | Path = sys.executable) -> list[str | Path]:
+    """The command that runs a module of this package."""
+    path = f"{ROOT}/tests:{ROOT}/clients/python"
+    return ["env", f"PYTHONPATH={path}", python, "-u", "-m", f"interop.{module}", *arguments]
+
+
+def skip_python_tests(names: Sequence[str]) -> list[str]:
+    return [f"--deselect={name}" for name in names]
 
 
 def listed_tests(file: str, suite: str) -> list[str]:
@@ -98,7 +117,7 @@ def listed_tests(file: str, suite: str) -> list[str]:
 def run_suite(suite: str, jobs: Sequence[Job], holdfast: Path | None, only: str, concurrency: int) -> Results:
     """Runs the jobs whose names match `only` against `holdfast`, or against the original server if that is None."""
     label = suite if holdfast else f"{suite}-original"
-    results, begun = Results(label, CACHE / "logs" / label), time.monotonic()
+    results, begun = Results(label, LOGS / label), time.monotonic()
     if not only:
         shutil.rmtree(results.logs, ignore_errors=True)
     results.logs.mkdir(parents=True, exist_ok=True)
@@ -129,17 +148,13 @@ def run_job(job: Job, arguments: Sequence[str], holdfast: Path | None, log_path:
         log.truncate(0)
         programs = Path(temporary, "bin")
         install_programs(programs, holdfast)
-        # etcd and holdfast read settings from these variables, and a proxy is not reachable.
-        env = {name: value for name, value in os.environ.items() if not re.match(r"(?i)ETCD|HOLDFAST_|.*_proxy$", name)}
-        env.update(job.env, PATH=f"{programs}:{env['PATH']}", TMPDIR=temporary, INTEROP_BIN=str(programs), PYTHONDONTWRITEBYTECODE="1")
-        command = [*UNSHARE, *INIT, *(str(part).replace(BIN_PLACEHOLDER, str(programs)) for part in job.command), *arguments]
+        env = {**job.env, "PATH": f"{programs}:{os.environ['PATH']}", "TMPDIR": temporary, "INTEROP_BIN": str(programs)}
+        command = [*(str(part).replace(BIN_PLACEHOLDER, str(programs)) for part in job.command), *arguments]
         try:
-            directory, null = job.directory or temporary, subprocess.DEVNULL
-            done = subprocess.run(command, check=False, cwd=directory, env=env, stdin=null, stdout=log, stderr=log, timeout=job.timeout_s)
+            return sandbox.run(command, Path(temporary), job.directory, env, stdout=log, stderr=log, timeout=job.timeout_s) == 0
         except subprocess.TimeoutExpired:
             log.write(f"\nstopped after {job.timeout_s} s\n")
             return False
-        return done.returncode == 0
 
 
 def install_programs(directory: Path, holdfast: Path | None) -> None:

@@ -1,21 +1,17 @@
-"""Downloads and builds the outside programs, at pinned versions, into a cache under the target directory."""
+"""Builds the Go programs and the test suites of other projects, at pinned versions."""
 
 import functools
-import hashlib
-import json
 import os
-import shutil
-import subprocess
 import sys
 import tarfile
-from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from harness.processes import TARGET
+from harness.tools import CACHE, cached, cargo_executables, conda, digest, output
+
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
-CACHE = TARGET / "interop"
-BIN = CACHE / "bin"
+BIN = TARGET / "interop" / "bin"
+LOGS = TARGET / "interop" / "logs"
 # The Go modules, the requirements files and java_tools.py pin the other versions.
 KUBERNETES = "kubernetes-server=1.34.3"
 POSTGRESQL = "postgresql=18.6"
@@ -23,41 +19,6 @@ PROTOBUF = "libprotobuf=7.35.1"
 RUST_CLIENT = "etcd-client-0.21.1"
 # The requirements file of each virtual environment, and the packages whose tests run in it.
 PYTHON_ENVIRONMENTS = {"etcd": ("etcd/requirements.txt", ["aetcd", "etcd3gw"]), "kazoo": ("zookeeper/requirements.txt", ["kazoo"])}
-
-
-class Unavailable(Exception):
-    """A tool is missing or a download failed, which says nothing about holdfast."""
-
-
-def output(*command: str | Path, cwd: Path = ROOT, env: Mapping[str, str] | None = None, downloads: bool = False) -> str:
-    if not shutil.which(command[0]):
-        raise Unavailable(f"{command[0]} is not installed")
-    done = subprocess.run(command, check=False, cwd=cwd, env={**os.environ, **(env or {})}, capture_output=True, text=True)
-    if done.returncode != 0:
-        message = f"`{' '.join(map(str, command))}` failed:\n{done.stderr or done.stdout}"
-        raise Unavailable(message) if downloads else SystemExit(message)
-    return done.stdout
-
-
-def cached(name: str, install: Callable[[Path], object]) -> Path:
-    """The cache directory `name`, which `install` fills the first time."""
-    directory = CACHE / name
-    if not (directory / "complete").exists():
-        shutil.rmtree(directory, ignore_errors=True)
-        CACHE.mkdir(parents=True, exist_ok=True)
-        install(directory)
-        (directory / "complete").touch()
-    return directory
-
-
-def build_holdfast() -> Path:
-    output("cargo", "build", "--release", "-p", "holdfast-server", "--bin", "holdfast", "--features", "cloud")
-    return TARGET / "release" / "holdfast"
-
-
-def build_bench() -> Path:
-    output("cargo", "build", "--release", "-p", "bench", "--bin", "holdfast-bench")
-    return TARGET / "release" / "holdfast-bench"
 
 
 def go_build(module: str, package: str, name: str) -> Path:
@@ -81,12 +42,6 @@ def build_etcd() -> None:
         go_build("etcd", f"go.etcd.io/etcd/{package}/v3", name)
 
 
-def conda(package: str) -> Path:
-    """The prefix of an environment with one conda-forge package."""
-    create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge", package, "--prefix"]
-    return cached(package.replace("=", "-"), lambda prefix: output(*create, prefix, downloads=True))
-
-
 def python_environment(name: str = "etcd") -> Path:
     """One of `PYTHON_ENVIRONMENTS`. Its directory `sources` has the source archives, which contain the tests."""
     file, tested = PYTHON_ENVIRONMENTS[name]
@@ -103,7 +58,7 @@ def python_environment(name: str = "etcd") -> Path:
                 archive.extractall(sources, filter="data")
             Path(str(path).removesuffix(".tar.gz")).rename(sources / path.name.partition("-")[0])
 
-    return cached(f"python-{hashlib.sha256(requirements.read_bytes()).hexdigest()[:8]}", install)
+    return cached(f"python-{digest(requirements.read_text())}", install)
 
 
 def rust_client_tests() -> list[Path]:
@@ -121,7 +76,5 @@ def rust_client_tests() -> list[Path]:
         output("cargo", "fetch", "--locked", cwd=directory, downloads=True)
 
     crate = cached(RUST_CLIENT, unpack)
-    env = {"PROTOC": str(conda(PROTOBUF) / "bin" / "protoc"), "CARGO_TARGET_DIR": str(crate / "target"), "CARGO_PROFILE_TEST_DEBUG": "none"}
-    build = ["cargo", "test", "--locked", "--no-run", "--test", "client", "--test", "namespace", "--message-format", "json"]
-    messages = map(json.loads, output(*build, cwd=crate, env=env).splitlines())
-    return sorted(Path(message["executable"]) for message in messages if message.get("executable"))
+    env = {"PROTOC": str(conda(PROTOBUF) / "protoc"), "CARGO_TARGET_DIR": str(crate / "target"), "CARGO_PROFILE_TEST_DEBUG": "none"}
+    return cargo_executables("test", "--locked", "--no-run", "--test=client", "--test=namespace", cwd=crate, env=env)

@@ -6,12 +6,11 @@ A command finds the binary in $HOLDFAST, the other programs in $PROGRAMS, and it
 import itertools
 import os
 import re
-import subprocess
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.single_node import ROOT
+from harness.processes import ROOT, run
 
 CORES = len(os.sched_getaffinity(0))
 NEEDS_ROOT = "unshare --net --mount true || exit 77"
@@ -131,7 +130,7 @@ def interop_checks() -> Iterator[Check]:
         "zookeeper-differential": ("--requests 200000", 5, 240),
         "zookeeper-lock": ("--runs 100", 2, 300),
     }
-    for suite in subprocess.run([Path(ROOT, "scripts/interop"), "--list"], check=True, stdout=subprocess.PIPE, text=True).stdout.split():
+    for suite in run(ROOT / "scripts/interop", "--list").split():
         flags, parts, seconds = sizes.get(suite, ("", 1, 240))
         for part in range(parts):
             name = f"interop-{suite}" + (f"-{part + 1}" if parts > 1 else "")

@@ -7,10 +7,10 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+from harness.checks import CANNOT_RUN
+
 from soak.record import Result
 
-# The exit code with which a script says that it cannot run on this machine.
-CANNOT_RUN = 77
 # The lines with which a check reports that it omitted a part of its work.
 OMISSION = re.compile(r"^skipped: (.*)", re.MULTILINE)
 # The lines with which a complete check reports a rare case that its seeds did not reach.

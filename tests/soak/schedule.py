@@ -5,6 +5,8 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from harness.checks import CANNOT_RUN
+
 from soak import runner
 from soak.checks import Check
 from soak.record import MODIFIED, Record, Result, Run
@@ -53,7 +55,7 @@ class Soak:
         path, begun = self.logs / f"{self.commit}-{check.name}-{len(earlier) + 1}.log", time.monotonic()
         if tools := [tool for tool in check.tools if not shutil.which(tool)]:
             path.write_text(f"skipped: {', '.join(tools)} not installed\n")
-            code: int | None = runner.CANNOT_RUN
+            code: int | None = CANNOT_RUN
         else:
             stops = sum(run.result is Result.STOPPED for run in earlier)
             limit = min((SLOWDOWN_MAX * check.seconds + GRACE_S) * 2**stops, self.left() + GRACE_S)

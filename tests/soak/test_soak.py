@@ -8,7 +8,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from harness.single_node import ROOT
+from harness.processes import ROOT
 
 from soak import schedule
 from soak.checks import Check, all_checks

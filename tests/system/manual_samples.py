@@ -20,28 +20,23 @@ The README needs `etcdctl` on the PATH.
 
 import json
 import os
-import random
 import re
-import select
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.single_node import ROOT
+from harness.checks import TIMEOUT_S, Failure, wait_until
+from harness.network import free_base_port
+from harness.processes import ROOT, Process, attempt, run
+from harness.servers import Port
 
-TIMEOUT_S = 120
 DEFAULT_PORT = 7400
-# `dev` uses ports up to this far above its base port.
-PORT_SPAN = 50
-ETCD_PORT_OFFSET = 30
 TUTORIALS = ["README.md", "docs/getting-started.md"]
 GUIDES = ["server/README.md", "docs/concepts.md", *sorted(f"docs/guide/{page.name}" for page in Path(ROOT, "docs/guide").glob("*.md"))]
 BENCHMARK_PAGES = ["docs/benchmarks.md", "docs/benchmarking.md"]
@@ -119,7 +114,7 @@ def compile_rust(rust: list[Sample], directory: Path) -> Path:
     """Compiles the samples into one program, whose argument is the place of the sample to run."""
     # With these flags cargo reuses the libraries that `cargo test --workspace` has built.
     cargo = ["cargo", "build", "--workspace", "--profile", "test", "--example", "kv", "--message-format", "json-render-diagnostics"]
-    built = subprocess.run(cargo, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+    built = run(*cargo, cwd=ROOT, timeout_s=None)
     artifacts = [message for message in map(json.loads, built.splitlines()) if message["reason"] == "compiler-artifact"]
     libraries = {artifact["target"]["name"]: file for artifact in artifacts for file in artifact["filenames"] if file.endswith(".rlib")}
     modules, arms = "", ""
@@ -138,44 +133,20 @@ def compile_rust(rust: list[Sample], directory: Path) -> Path:
     return directory / "samples"
 
 
-def free_base_port() -> int:
-    """Returns the start of a free range of ports, below the range that the kernel assigns to clients."""
-    while True:
-        base = random.randrange(10_000, 30_000)
-        try:
-            for port in range(base, base + PORT_SPAN):
-                socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        return base
+class Background(Process):
+    """A shell command that runs until the end of its page."""
 
-
-class Background:
-    """A command that runs until the end of its page."""
-
-    def __init__(self, process: subprocess.Popen[bytes]) -> None:
-        self.process = process
-        self.output = ""
+    def __init__(self, command: str, environment: dict[str, str], stack: ExitStack) -> None:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        super().__init__("command", "bash", "-c", f"exec {command}", directory=directory, cwd=None, env=environment, stderr=None)
+        stack.callback(self.wait)
+        stack.callback(self.terminate)
 
     def wait_for(self, is_complete: Callable[[str], object]) -> str:
         """Returns the output when it is complete, when the command exits, or after the timeout."""
-        assert self.process.stdout
-        deadline = time.monotonic() + TIMEOUT_S
-        while not is_complete(self.output) and select.select([self.process.stdout], [], [], max(0, deadline - time.monotonic()))[0]:
-            if not (chunk := os.read(self.process.stdout.fileno(), 65536)):
-                break
-            self.output += chunk.decode()
-        return self.output
-
-
-@contextmanager
-def background(command: str, environment: dict[str, str]) -> Iterator[Background]:
-    with subprocess.Popen(["bash", "-c", f"exec {command}"], env=environment, stdout=subprocess.PIPE) as process:
-        try:
-            yield Background(process)
-        finally:
-            process.terminate()
-            process.communicate()
+        with suppress(Failure):
+            wait_until("the output is complete", lambda: self.poll() is not None or is_complete(self.output()))
+        return self.output()
 
 
 class Cluster:
@@ -184,13 +155,13 @@ class Cluster:
     def __init__(self, nodes: int, stack: ExitStack) -> None:
         base = free_base_port()
         self.addresses = {f"127.0.0.1:{DEFAULT_PORT + node}": f"127.0.0.1:{base + node}" for node in range(nodes)}
-        offsets = range(ETCD_PORT_OFFSET, ETCD_PORT_OFFSET + nodes)
+        offsets = range(Port.ETCD, Port.ETCD + nodes)
         self.etcd_addresses = {f"127.0.0.1:{DEFAULT_PORT + offset}": f"127.0.0.1:{base + offset}" for offset in offsets}
-        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("HOLDFAST_")}
+        self.environment = dict(os.environ)
         command = f"holdfast dev --nodes {nodes} --base-port {base} 2>&1"
-        self.dev = stack.enter_context(background(command, {**self.environment, "HOLDFAST_SLOT_BYTES": "8MiB"}))
+        self.dev = Background(command, {**self.environment, "HOLDFAST_SLOT_BYTES": "8MiB"}, stack)
         if not (ready := READY.search(self.dev.wait_for(READY.search))):
-            sys.exit(f"`{command}` did not become ready:\n{self.dev.output}")
+            sys.exit(f"`{command}` did not become ready:\n{self.dev.output()}")
         self.ready_line = ready[0]
         self.environment["HOLDFAST_ENDPOINTS"] = ",".join(self.addresses.values())
         self.environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), f"{ROOT}/clients/python"]))
@@ -201,7 +172,7 @@ class Cluster:
         return text
 
     def run(self, sample: Sample, command: list[str]) -> str:
-        done = subprocess.run(command, env=self.environment, check=False, capture_output=True, text=True, timeout=TIMEOUT_S)
+        done = attempt(*command, env=self.environment)
         if done.returncode != 0:
             raise sample.fail(f"exit code {done.returncode}:\n{done.stdout}{done.stderr}")
         return done.stdout
@@ -209,7 +180,7 @@ class Cluster:
     def kill_leader(self, sample: Sample) -> None:
         nodes = json.loads(self.run(sample, ["holdfast", "status", "-o", "json"]))
         address = next(node["address"] for node in nodes if node.get("role") == "leader")
-        children = " ".join(file.read_text() for file in Path(f"/proc/{self.dev.process.pid}/task").glob("*/children")).split()
+        children = " ".join(file.read_text() for file in Path(f"/proc/{self.dev.pid}/task").glob("*/children")).split()
         leader = next(pid for pid in children if address in Path(f"/proc/{pid}/cmdline").read_text().split("\0"))
         os.kill(int(leader), signal.SIGKILL)
 
@@ -230,7 +201,7 @@ def run_in_order(sequence: list[Sample], nodes: int, rust_program: Path | None) 
             elif code.startswith("kill -9 "):
                 cluster.kill_leader(sample)
             elif sample.keeps_running:
-                command = stack.enter_context(background(code, cluster.environment))
+                command = Background(code, cluster.environment, stack)
                 running.append((sample, command))
                 # The current keys must be printed before the next sample changes them.
                 if "--now" in code:
@@ -269,7 +240,5 @@ def check_benchmark_commands(program: str) -> int:
     for command in commands:
         # A path to a server binary is checked for existence, so it is replaced with one that exists.
         arguments = [program if argument.endswith("/holdfast") else argument for argument in shlex.split(command)]
-        done = subprocess.run([program, *arguments, "--help"], check=False, capture_output=True, text=True)
-        if done.returncode != 0:
-            sys.exit(f"`holdfast-bench {command}` is rejected:\n{done.stderr}")
+        run(program, *arguments, "--help")
     return len(commands)

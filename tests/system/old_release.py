@@ -7,9 +7,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.single_node import ROOT
+from harness.processes import ROOT, TARGET, attempt, run
 
-TARGET = Path(ROOT, os.environ.get("CARGO_TARGET_DIR", "target"))
 PROGRAMS = ("holdfast", "holdfast-bench")
 
 
@@ -24,8 +23,8 @@ class Release:
         return str(self.path / "holdfast")
 
     @property
-    def bench(self) -> str:
-        return str(self.path / "holdfast-bench")
+    def bench(self) -> Path:
+        return self.path / "holdfast-bench"
 
     @property
     def python(self) -> str:
@@ -37,8 +36,7 @@ class Release:
 
 def is_in_history(commit: str) -> bool:
     """False in a shallow clone or a source archive."""
-    found = subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=ROOT, check=False, stderr=subprocess.DEVNULL)
-    return found.returncode == 0
+    return attempt("git", "cat-file", "-e", f"{commit}^{{commit}}", cwd=ROOT).returncode == 0
 
 
 def cached(commit: str) -> Release:
@@ -47,8 +45,7 @@ def cached(commit: str) -> Release:
 
 def workspace_packages(source: Path) -> list[str]:
     """The names of a release's own packages, which differ between releases."""
-    command = ["cargo", "metadata", "--no-deps", "--format-version", "1"]
-    metadata = json.loads(subprocess.run(command, cwd=source, check=True, stdout=subprocess.PIPE).stdout)
+    metadata = json.loads(run("cargo", "metadata", "--no-deps", "--format-version", "1", cwd=source))
     return [package["name"] for package in metadata["packages"]]
 
 

@@ -6,84 +6,56 @@ and leases, sessions, locks and watches must last through every restart.
 
 import importlib
 import logging
-import shutil
+import re
 import subprocess
 import sys
-import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from pathlib import Path
 from typing import Any
 
-from harness.single_node import ROOT
-from harness.three_nodes import WAIT_S, Cluster, wait_for
+from harness import tools
+from harness.checks import TIMEOUT_S, require, wait_until
+from harness.cluster import Cluster
+from harness.processes import ROOT, Process, attempt, run
+from harness.servers import Port
+from harness.worker import Worker
 
-from system.old_release import TARGET
-
-NODES = (1, 2, 3)
-ETCD_PORT_OFFSET, ZOOKEEPER_PORT_OFFSET = 30, 40
 SESSION_TTL_S = 20
 # The pause between a writer's requests, which leaves the nodes enough CPU.
 PACE_S = 0.05
-KAZOO = TARGET / "releases" / "kazoo"
 
 
-def expect(condition: object, problem: str) -> None:
-    if not condition:
-        sys.exit(f"FAILED: {problem}")
-
-
-def install_clients() -> str | None:
-    """Returns what is missing, if anything."""
-    if not shutil.which("etcdctl"):
-        return "etcdctl is not installed"
-    pins = Path(ROOT, "tests/interop/zookeeper/requirements.txt")
-    install: list[str | Path] = [sys.executable, "-m", "pip", "install", "--quiet", "--constraint", pins, "--target", KAZOO, "kazoo"]
-    if not (KAZOO / "kazoo").exists() and subprocess.run(install, check=False, capture_output=True).returncode != 0:
-        return "pip cannot install kazoo"
-    return None
-
-
-def address(cluster: Cluster, offset: int, node: int) -> str:
-    return f"127.0.0.1:{cluster.base_port + offset + node}"
-
-
-def open_ports(cluster: Cluster) -> None:
-    for node in NODES:
-        etcd, zookeeper = (address(cluster, offset, node) for offset in (ETCD_PORT_OFFSET, ZOOKEEPER_PORT_OFFSET))
-        cluster.own_flags[node] = [f"--etcd-listen={etcd}", f"--zookeeper-listen={zookeeper}"]
+def install_clients() -> None:
+    """Requires etcdctl, and puts the interoperability suites' version of kazoo on the module path."""
+    tools.output("etcdctl", "version")
+    [kazoo] = re.findall(r"^kazoo==.*", (ROOT / "tests/interop/zookeeper/requirements.txt").read_text(), re.MULTILINE)
+    sys.path.insert(0, str(tools.pip(kazoo)))
 
 
 class Writer:
     """Writes the numbers from 1 on, in a thread. `write` returns whether the number was acknowledged."""
 
-    def __init__(self, name: str, write: Callable[[int], bool], cleanup: ExitStack) -> None:
+    def __init__(self, name: str, write: Callable[[int], bool]) -> None:
         self.name, self.write = name, write
         self.acknowledged: list[int] = []
         self.unknown: list[int] = []
-        self.is_over = threading.Event()
-        cleanup.callback(self.is_over.set)
-        self.thread = threading.Thread(target=self.repeat, daemon=True)
-        self.thread.start()
+        self.worker = Worker(name, self.write_next, PACE_S)
 
-    def repeat(self) -> None:
-        while not self.is_over.wait(PACE_S):
-            number = len(self.acknowledged) + len(self.unknown) + 1
-            (self.acknowledged if self.write(number) else self.unknown).append(number)
+    def write_next(self) -> None:
+        number = len(self.acknowledged) + len(self.unknown) + 1
+        (self.acknowledged if self.write(number) else self.unknown).append(number)
 
     def progress(self) -> None:
         wanted = len(self.acknowledged) + 5
-        wait_for(f"writes of {self.name}", lambda: len(self.acknowledged) >= wanted or not self.thread.is_alive())
-        expect(self.thread.is_alive(), f"a write of {self.name} failed")
+        self.worker.wait_until(f"writes of {self.name} are acknowledged", lambda: len(self.acknowledged) >= wanted)
 
     def end(self, stored: Callable[[], list[int]], restarts: int) -> list[int]:
         """Stops writing, and returns the stored numbers after checking them. Each restart may interrupt one write."""
-        self.is_over.set()
-        self.thread.join()
+        self.worker.stop()
         numbers = stored()
-        expect([number for number in numbers if number not in self.unknown] == self.acknowledged, f"{self.name} lost a write")
-        expect(len(self.unknown) <= restarts, f"{len(self.unknown)} writes of {self.name} failed in {restarts} restarts")
+        require([number for number in numbers if number not in self.unknown] == self.acknowledged, f"{self.name} lost a write")
+        require(len(self.unknown) <= restarts, f"{len(self.unknown)} writes of {self.name} failed in {restarts} restarts")
         print(f"{self.name}: {len(self.acknowledged)} writes acknowledged and stored, {len(self.unknown)} with an unknown outcome")
         return numbers
 
@@ -91,65 +63,63 @@ class Writer:
 class EtcdLoad:
     """etcdctl writes, watches, holds a lock and waits for that lock. All keys are below `app/etcd/`."""
 
-    def __init__(self, cluster: Cluster, tls: dict[str, str], login: str, cleanup: ExitStack) -> None:
-        endpoints = ",".join(f"https://{address(cluster, ETCD_PORT_OFFSET, node)}" for node in NODES)
+    def __init__(self, cluster: Cluster, login: str, cleanup: ExitStack) -> None:
+        endpoints = ",".join(f"https://{address}" for address in cluster.addresses(Port.ETCD))
         self.command = ["etcdctl", f"--endpoints={endpoints}", "--dial-timeout=30s", "--command-timeout=30s"]
-        self.command += [f"--{name}={path}" for name, path in tls.items()]
-        self.cleanup = cleanup
-        # The long-running commands keep the token of their first login, which the new release must accept.
-        self.watch, self.events = self.start(f"--user={login}", "watch", "--prefix", "app/etcd/number/", "--rev=1")
-        self.holder, held = self.start(f"--user={login}", "lock", "app/etcd/lock", f"--ttl={SESSION_TTL_S}")
-        wait_for("`etcdctl lock` to acquire its lock", held.read_text)
-        self.waiter, self.granted = self.start(f"--user={login}", "lock", "app/etcd/lock", f"--ttl={SESSION_TTL_S}")
-        wait_for("the second `etcdctl lock` to wait", lambda: len(self.get("app/etcd/lock", "--keys-only")) == 2)
+        self.command += [f"--{name}={path}" for name, path in cluster.tls_files("app").items()]
+        self.cluster, self.login, self.cleanup = cluster, login, cleanup
+        self.watch = self.start("watch", "watch", "--prefix", "app/etcd/number/", "--rev=1")
+        self.holder = self.start("holder", "lock", "app/etcd/lock", f"--ttl={SESSION_TTL_S}")
+        self.holder.wait_for_output("app/etcd/lock")
+        self.waiter = self.start("waiter", "lock", "app/etcd/lock", f"--ttl={SESSION_TTL_S}")
+        wait_until("the second `etcdctl lock` waits", lambda: len(self.get("app/etcd/lock", "--keys-only")) == 2)
         self.lock_keys = self.get("app/etcd/lock", "--keys-only")
-        self.writer = Writer("etcdctl", self.put, cleanup)
+        self.writer = Writer("etcdctl", self.put)
 
-    def start(self, *arguments: str) -> tuple[subprocess.Popen[bytes], Path]:
-        output = self.cleanup.enter_context(tempfile.NamedTemporaryFile())  # noqa: SIM115
-        process = subprocess.Popen([*self.command, *arguments], stdout=output, stderr=subprocess.DEVNULL)
+    def start(self, name: str, *arguments: str) -> Process:
+        """Starts a long-running command. It keeps the token of its first login, which the new release must accept."""
+        command = [*self.command, f"--user={self.login}", *arguments]
+        process = Process(f"etcdctl-{name}", *command, directory=self.cluster.directory, stderr=subprocess.DEVNULL)
         self.cleanup.callback(process.kill)
-        return process, Path(output.name)
+        return process
 
     def put(self, number: int) -> bool:
-        put = [*self.command, "put", f"app/etcd/number/{number:08}", str(number)]
-        return subprocess.run(put, check=False, capture_output=True).returncode == 0
+        return attempt(*self.command, "put", f"app/etcd/number/{number:08}", str(number)).returncode == 0
 
     def get(self, prefix: str, flag: str) -> list[str]:
-        return subprocess.run([*self.command, "get", "--prefix", prefix, flag], check=True, capture_output=True, text=True).stdout.split()
+        return run(*self.command, "get", "--prefix", prefix, flag).split()
 
     def watched(self) -> list[int]:
-        return [int(line) for line in self.events.read_text().splitlines() if line.isdecimal()]
+        return [int(line) for line in self.watch.output().splitlines() if line.isdecimal()]
 
     def progress(self) -> None:
         self.writer.progress()
-        expect(all(process.poll() is None for process in (self.watch, self.holder, self.waiter)), "an etcdctl command has exited")
-        expect(self.get("app/etcd/lock", "--keys-only") == self.lock_keys and not self.granted.read_text(), "etcdctl lost its lock")
+        require(all(process.poll() is None for process in (self.watch, self.holder, self.waiter)), "an etcdctl command has exited")
+        require(self.get("app/etcd/lock", "--keys-only") == self.lock_keys and not self.waiter.output(), "etcdctl lost its lock")
 
     def end(self, restarts: int) -> None:
         self.progress()
         stored = self.writer.end(lambda: list(map(int, self.get("app/etcd/number/", "--print-value-only"))), restarts)
-        wait_for("`etcdctl watch` to catch up", lambda: len(self.watched()) >= len(stored))
-        expect(sorted(self.watched()) == stored, "`etcdctl watch` missed or repeated an event")
+        wait_until("`etcdctl watch` has caught up", lambda: len(self.watched()) >= len(stored))
+        require(sorted(self.watched()) == stored, "`etcdctl watch` missed or repeated an event")
         self.holder.terminate()
-        wait_for("the second `etcdctl lock` to get the released lock", self.granted.read_text)
+        wait_until("the second `etcdctl lock` gets the released lock", self.waiter.output)
         self.waiter.terminate()
 
 
 class ZooKeeperLoad:
     """One kazoo session writes and holds a lock. Another one watches, and waits for that lock."""
 
-    def __init__(self, cluster: Cluster, tls: dict[str, str], cleanup: ExitStack) -> None:
-        sys.path.insert(0, str(KAZOO))
+    def __init__(self, cluster: Cluster, cleanup: ExitStack) -> None:
         logging.getLogger("kazoo").setLevel(logging.CRITICAL)
-        hosts = ",".join(address(cluster, ZOOKEEPER_PORT_OFFSET, node) for node in NODES)
+        hosts, tls = ",".join(cluster.addresses(Port.ZOOKEEPER)), cluster.tls_files("app")
         options = {"use_ssl": True, "ca": tls["cacert"], "certfile": tls["cert"], "keyfile": tls["key"], "timeout": SESSION_TTL_S}
         self.connection_loss: type[Exception] = importlib.import_module("kazoo.exceptions").ConnectionLoss
         self.states: list[str] = []
         self.first, self.second = (importlib.import_module("kazoo.client").KazooClient(hosts, **options) for _ in range(2))
         for client in (self.first, self.second):
             client.add_listener(self.states.append)
-            client.start(WAIT_S)
+            client.start(TIMEOUT_S)
             cleanup.callback(client.stop)
         self.first.create("/numbers")
         self.watched: set[str] = set()
@@ -158,9 +128,9 @@ class ZooKeeperLoad:
         self.lock.acquire()
         self.is_granted = threading.Event()
         threading.Thread(target=self.await_lock, daemon=True).start()
-        wait_for("the second kazoo session to wait", lambda: len(self.children("/lock")) == 2)
+        wait_until("the second kazoo session waits", lambda: len(self.children("/lock")) == 2)
         self.lock_znodes = self.children("/lock")
-        self.writer = Writer("kazoo", self.create, cleanup)
+        self.writer = Writer("kazoo", self.create)
 
     def await_lock(self) -> None:
         self.second.Lock("/lock", "second").acquire()
@@ -176,14 +146,14 @@ class ZooKeeperLoad:
 
     def progress(self) -> None:
         self.writer.progress()
-        expect("LOST" not in self.states, "a kazoo session has expired")
-        expect(self.children("/lock") == self.lock_znodes and not self.is_granted.is_set(), "kazoo lost its lock")
+        require("LOST" not in self.states, "a kazoo session has expired")
+        require(self.children("/lock") == self.lock_znodes and not self.is_granted.is_set(), "kazoo lost its lock")
 
     def end(self, restarts: int) -> None:
         self.progress()
         stored = self.writer.end(lambda: list(map(int, self.children("/numbers"))), restarts)
-        wait_for("kazoo's watch to report every znode", lambda: sorted(map(int, self.watched)) == stored)
+        wait_until("kazoo's watch reports every znode", lambda: sorted(map(int, self.watched)) == stored)
         self.lock.release()
-        wait_for("the second kazoo session to get the released lock", self.is_granted.is_set)
+        wait_until("the second kazoo session gets the released lock", self.is_granted.is_set)
         for client in (self.first, self.second):
             client.stop()

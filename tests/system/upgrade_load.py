@@ -4,16 +4,14 @@ The caller chooses the Python client's release by putting it on `sys.path` befor
 """
 
 import json
-import subprocess
-import sys
-import tempfile
-import threading
 import time
-from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from harness.three_nodes import WAIT_S, wait_for
+from harness.checks import TIMEOUT_S, Failure, require, wait_until
+from harness.cluster import Cluster
+from harness.processes import Process
+from harness.worker import Worker
 from holdfast_client import Add, Client, Code, HoldfastError, KeyRange, Require, State, holds
 
 SESSION_TTL_S = 20
@@ -22,20 +20,11 @@ KEY_TTL_S = 2.0
 PACE_S = 0.02
 
 
-def expect(condition: object, problem: str) -> None:
-    if not condition:
-        sys.exit(f"FAILED: {problem}")
-
-
 class Load:
     """Workers that use the Python client, and two commands that use the Rust client. `cli` builds a command line with a login."""
 
-    def __init__(self, endpoints: str, cacert: str, password: str, cli: Callable[..., list[str]], cleanup: ExitStack) -> None:
-        self.client = Client(endpoints, cacert=cacert, user="app", password=password)
-        self.errors: list[str] = []
-        self.steps: Counter[str] = Counter()
-        self.is_over = threading.Event()
-        cleanup.callback(self.is_over.set)
+    def __init__(self, cluster: Cluster, password: str, cli: Callable[..., list[str]], cleanup: ExitStack) -> None:
+        self.client = Client(cluster.endpoints, cacert=cluster.tls_files("app")["cacert"], user="app", password=password)
 
         self.session = self.client.session(ttl=SESSION_TTL_S)
         self.session.put_ephemeral("app/ephemeral", "alive")
@@ -53,35 +42,22 @@ class Load:
         self.sent: dict[bytes, float] = {}
         self.expired: list[tuple[bytes, float]] = []
 
-        self.output = cleanup.enter_context(tempfile.NamedTemporaryFile("a+"))  # noqa: SIM115
         watch = cli("watch", "app/watched/counter", f"--revision={revision}", "--output=json")
-        self.rust_watch = subprocess.Popen(watch, stdout=self.output)
+        self.rust_watch = Process("watch", *watch, directory=cluster.directory, stderr=None)
         cleanup.callback(self.rust_watch.kill)
-        self.rust_lock = subprocess.Popen(
-            cli("lock", "app/rust", f"--ttl={SESSION_TTL_S}s"), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
-        )
+        self.rust_lock = Process("lock", *cli("lock", "app/rust", f"--ttl={SESSION_TTL_S}s"), directory=cluster.directory)
         cleanup.callback(self.rust_lock.kill)
-        wait_for("`holdfast lock` to acquire its lock", lambda: self.client.lock_state("app/rust").holder)
+        wait_until("`holdfast lock` has its lock", lambda: self.client.lock_state("app/rust").holder)
         self.rust_holder = self.client.lock_state("app/rust").holder
 
-        workers: dict[str, Callable[[], None]] = {
+        steps: dict[str, Callable[[], None]] = {
             "guarded increment": self.increment,
             "TTL put": self.put_with_ttl,
             "first lock contender": lambda: self.contend(0),
             "second lock contender": lambda: self.contend(1),
             "watch": self.watch,
         }
-        self.threads = {name: threading.Thread(target=self.repeat, args=(name, step), daemon=True) for name, step in workers.items()}
-        for thread in self.threads.values():
-            thread.start()
-
-    def repeat(self, name: str, step: Callable[[], None]) -> None:
-        try:
-            while not self.is_over.wait(PACE_S):
-                step()
-                self.steps[name] += 1
-        except (HoldfastError, SystemExit) as error:
-            self.errors.append(f"{name}: {error!r}")
+        self.workers = [Worker(name, step, PACE_S) for name, step in steps.items()]
 
     def increment(self) -> None:
         self.session.transaction([Require(holds("app/python", self.lock.token)), Add("app/watched/counter", 1)])
@@ -96,7 +72,7 @@ class Load:
         with self.contenders[number].lock("app/contended") as lock:
             self.tokens.append(lock.token)
             time.sleep(PACE_S)
-            expect(self.tokens[-1] == lock.token, "two sessions held an exclusive lock")
+            require(self.tokens[-1] == lock.token, "two sessions held an exclusive lock")
 
     def watch(self) -> None:
         for event in self.watcher.next(timeout=0.2):
@@ -106,51 +82,48 @@ class Load:
                 self.watched.append(int(event.item.value))
 
     def rust_watched(self) -> list[int]:
-        with open(self.output.name) as output:
-            return [int(json.loads(line)["value"]) for line in output if line.endswith("\n")]
+        complete_lines = self.rust_watch.output().split("\n")[:-1]
+        return [int(json.loads(line)["value"]) for line in complete_lines]
 
     def progress(self) -> None:
         """Waits until every worker has made progress, then checks what must hold at all times."""
-        before = self.steps.copy()
-        wait_for("the load to make progress", lambda: self.errors or all(self.steps[name] >= before[name] + 10 for name in self.threads))
-        expect(not self.errors, "; ".join(self.errors))
-        expect(all(session.state is not State.LOST for session in (self.session, *self.contenders)), "a session was lost")
-        expect(self.client.get("app/ephemeral"), "the ephemeral key is gone")
-        expect(self.client.get("app/lasting") == self.lasting, "the key with a TTL of one hour has changed")
-        expect(self.client.lock_state("app/rust").holder == self.rust_holder, "`holdfast lock` lost its lock")
-        expect(self.rust_lock.poll() is None and self.rust_watch.poll() is None, "`holdfast lock` or `holdfast watch` has exited")
+        for worker in self.workers:
+            worker.wait_for_steps(10)
+        require(all(session.state is not State.LOST for session in (self.session, *self.contenders)), "a session was lost")
+        require(self.client.get("app/ephemeral"), "the ephemeral key is gone")
+        require(self.client.get("app/lasting") == self.lasting, "the key with a TTL of one hour has changed")
+        require(self.client.lock_state("app/rust").holder == self.rust_holder, "`holdfast lock` lost its lock")
+        require(self.rust_lock.poll() is None and self.rust_watch.poll() is None, "`holdfast lock` or `holdfast watch` has exited")
         try:
             self.client.put("forbidden", "")
         except HoldfastError as error:
-            expect(error.code == Code.PERMISSION_DENIED, f"a forbidden put: {error!r}")
+            require(error.code == Code.PERMISSION_DENIED, f"a forbidden put: {error!r}")
         else:
-            sys.exit("FAILED: a user wrote a key outside its role")
+            raise Failure("a user wrote a key outside its role")
 
     def end(self) -> None:
         """Stops the workers, and checks that both watches saw every event once and that no key expired early."""
         self.progress()
-        self.is_over.set()
-        for thread in self.threads.values():
-            thread.join()
-        expect(not self.errors, "; ".join(self.errors))
+        for worker in self.workers:
+            worker.stop()
 
         def is_drained() -> bool:
             self.watch()
             return len(self.expired) >= len(self.sent) and self.counter in self.watched and self.counter in self.rust_watched()
 
-        wait_for("all TTL keys to expire and both watches to catch up", is_drained)
+        wait_until("all TTL keys have expired and both watches have caught up", is_drained)
         increments = list(range(1, self.counter + 1))
-        expect(self.watched == increments, "the Python watch missed, repeated or reordered an event")
-        expect(self.rust_watched() == increments, "the Rust watch missed, repeated or reordered an event")
-        expect(sorted(key for key, _ in self.expired) == sorted(self.sent), "the watch did not report each expiry once")
+        require(self.watched == increments, "the Python watch missed, repeated or reordered an event")
+        require(self.rust_watched() == increments, "the Rust watch missed, repeated or reordered an event")
+        require(sorted(key for key, _ in self.expired) == sorted(self.sent), "the watch did not report each expiry once")
         shortest = min(at - self.sent[key] for key, at in self.expired)
-        expect(shortest >= KEY_TTL_S, f"a key with a TTL of {KEY_TTL_S} s expired after {shortest:.3f} s")
-        expect(self.tokens == sorted(set(self.tokens)), "fencing tokens did not increase")
+        require(shortest >= KEY_TTL_S, f"a key with a TTL of {KEY_TTL_S} s expired after {shortest:.3f} s")
+        require(self.tokens == sorted(set(self.tokens)), "fencing tokens did not increase")
 
         self.lock.release()
         self.rust_lock.terminate()
-        self.rust_lock.communicate(timeout=WAIT_S)
-        expect(self.client.lock_state("app/rust").holder is None, "`holdfast lock` did not release its lock")
+        self.rust_lock.wait(TIMEOUT_S)
+        require(self.client.lock_state("app/rust").holder is None, "`holdfast lock` did not release its lock")
         self.client.close()
         print(f"watches: {self.counter} events each; locks: {len(self.tokens)} grants; TTL keys: {len(self.sent)}, ", end="")
         print(f"shortest lifetime {shortest:.3f} s of {KEY_TTL_S} s")

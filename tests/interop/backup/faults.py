@@ -13,7 +13,6 @@ import os
 import random
 import signal
 import sys
-import threading
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -22,13 +21,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from harness.checks import Failure, check, require, retry_until
+from harness.network import fetch
+from harness.processes import run
+from harness.servers import Port
+from harness.worker import Worker
 from holdfast_client import Client, Delete, HoldfastError, KeyRange, Put
-from kazoo.client import KazooClient  # type: ignore[import-not-found]
-from kazoo.exceptions import KazooException  # type: ignore[import-not-found]
-from kazoo.security import make_acl, make_digest_acl  # type: ignore[import-not-found]
+from kazoo.client import KazooClient
+from kazoo.exceptions import KazooException
+from kazoo.security import make_acl, make_digest_acl
 
-from interop.backup.servers import BUCKET, ETCD, S3, URL, ZOOKEEPER, Follower, Nodes, fetch, holdfast, use_new_key
-from interop.etcd.members import Failure, check, require, run, wait_until
+from interop.backup.servers import BUCKET, S3, URL, Follower, Nodes, holdfast, use_new_key
 
 LOAD_S, OUTAGE_S, RESTORES = 180, 60, 100
 SPOOL_WAIT_S = 5
@@ -51,22 +54,25 @@ class Load:
 
     def __init__(self, nodes: Nodes, seed: int) -> None:
         self.nodes, self.seed = nodes, seed
-        self.stop, self.succeeded = threading.Event(), Counter[str]()
+        self.succeeded = Counter[str]()
         self.client = Client(nodes.endpoints)
         self.session = self.client.session(ttl=600)
         self.leases: list[str] = []
-        self.zookeeper = KazooClient(nodes.addresses(ZOOKEEPER), timeout=30)
+        self.zookeeper = KazooClient(",".join(nodes.addresses(Port.ZOOKEEPER)), timeout=30)
         self.zookeeper.start()
         self.zookeeper.ensure_path(EPHEMERAL_PARENT)
         self.zookeeper.ensure_path(f"/{MARKER}/queue")
         self.writers = [(self.native, 0.005), (self.etcd, 0.01), (self.znodes, 0.02), (self.users, 0.3)]
 
-    def repeat(self, write: Callable[[random.Random], None], pause_s: float) -> None:
+    def start(self, write: Callable[[random.Random], None], pause_s: float) -> Worker:
         choices = random.Random(f"{self.seed} {write.__name__}")
-        while not self.stop.wait(pause_s):
+
+        def step() -> None:
             with suppress(*REQUEST_ERRORS):
                 write(choices)
                 self.succeeded[write.__name__] += 1
+
+        return Worker(write.__name__, step, pause_s)
 
     def native(self, choices: random.Random) -> None:
         key, value, kind = random_key(choices), random_value(choices), choices.random()
@@ -84,18 +90,18 @@ class Load:
             self.client.delete(KeyRange.prefix(key[:-1]))
 
     def etcd(self, choices: random.Random) -> None:
-        port, kind = choices.choice(self.nodes.ports), choices.random()
+        address, kind = choices.choice(self.nodes.addresses(Port.ETCD)), choices.random()
         put = {"key": encode(random_key(choices)), "value": encode(random_value(choices))}
         if kind < 0.04 or not self.leases:
-            self.leases.append(gateway(port, "lease/grant", {"TTL": 7200})["ID"])
+            self.leases.append(gateway(address, "lease/grant", {"TTL": 7200})["ID"])
         elif kind < 0.07:
-            gateway(port, "lease/revoke", {"ID": self.leases.pop(choices.randrange(len(self.leases)))})
+            gateway(address, "lease/revoke", {"ID": self.leases.pop(choices.randrange(len(self.leases)))})
         elif kind < 0.6:
-            gateway(port, "kv/put", put | {"lease": choices.choice(self.leases)})
+            gateway(address, "kv/put", put | {"lease": choices.choice(self.leases)})
         elif kind < 0.9:
-            gateway(port, "kv/put", put)
+            gateway(address, "kv/put", put)
         else:
-            gateway(port, "kv/deleterange", {"key": put["key"]})
+            gateway(address, "kv/deleterange", {"key": put["key"]})
 
     def znodes(self, choices: random.Random) -> None:
         path = f"/{MARKER}/" + "/".join(choices.choice("ab") for _ in range(choices.randint(1, 2)))
@@ -143,8 +149,8 @@ def encode(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def gateway(port: int, method: str, request: object) -> Any:
-    return json.loads(fetch(f"http://127.0.0.1:{port + ETCD}/v3/{method}", request))
+def gateway(address: str, method: str, request: object) -> Any:
+    return json.loads(fetch(f"http://{address}/v3/{method}", request))
 
 
 def read_state(nodes: Nodes, revision: int = 0) -> State:
@@ -156,7 +162,7 @@ def read_state(nodes: Nodes, revision: int = 0) -> State:
                 state["key", key] = (item.value, item.expires is not None)
         state.update((("user", key), item.value) for key, item in client.range(USER_KEYS, revision=revision))
     everything = {"key": encode(b"\0"), "range_end": encode(b"\0"), "revision": revision, "keys_only": False}
-    for pair in gateway(nodes.ports[0], "kv/range", everything).get("kvs", []):
+    for pair in gateway(nodes.address(1, Port.ETCD), "kv/range", everything).get("kvs", []):
         key = base64.b64decode(pair["key"])
         if "lease" in pair and ("key", key) in state:
             state["lease", key] = (pair["lease"], pair["create_revision"], pair["mod_revision"], pair["version"])
@@ -175,12 +181,7 @@ def inject_faults(nodes: Nodes, followers: list[Follower], choices: random.Rando
     while time.monotonic() < deadline or len(kills) < 2:
         time.sleep(choices.uniform(1, 8))
         if choices.random() < 0.4:
-            index = nodes.leader()
-            nodes.processes[index].kill()
-            nodes.processes[index].wait()
-            time.sleep(choices.uniform(0, 3))
-            nodes.processes[index] = nodes.start(index)
-            nodes.wait_until_ready()
+            nodes.kill_leader(choices.uniform(0, 3))
             kills["leader"] += 1
         else:
             follower = choices.choice(followers)
@@ -196,7 +197,7 @@ def interrupt_store(store: S3, followers: list[Follower], delay_s: float, second
     time.sleep(delay_s)
     store.process.send_signal(signal.SIGSTOP)
     time.sleep(seconds / 2)
-    store.kill()
+    store.process.kill()
     time.sleep(seconds / 2)
     # A follower that was just killed has not spooled anything yet.
     deadline = time.monotonic() + SPOOL_WAIT_S
@@ -213,7 +214,7 @@ def spans() -> list[tuple[int, int]]:
 
 def compare_restore(source: Nodes, revision: int) -> set[str]:
     """Returns the kinds of data that were compared."""
-    target = Nodes(1, 7500)
+    target = Nodes(1)
     run("holdfast", "backup", "restore", URL, f"--revision={revision}", target.flag)
     expected, found = read_state(source, revision), read_state(target)
     for name in sorted(expected.keys() | found.keys(), key=repr):
@@ -232,30 +233,26 @@ def main() -> None:
     logging.getLogger("kazoo").setLevel(logging.CRITICAL)
     choices = random.Random(seed)
     with check("followers-start"):
-        store, nodes = S3(minio), Nodes(3, 7400, ["--history=keep"])
+        store, nodes = S3(minio), Nodes(3, ["--history=keep"])
         use_new_key()
         load = Load(nodes, seed)
         flags = ["--every=1s", f"--base-every={max(10, int(45 * scale))}s", "--keep=forever", "--store-timeout=5s"]
         followers = [Follower(nodes, *flags)]
         followers[0].wait_for(first := nodes.revision())
         followers.append(Follower(nodes, *flags, port=7491))
-    with check("load-runs-through-faults"), ThreadPoolExecutor(len(load.writers) + 1) as pool:
-        try:
-            tasks = [pool.submit(load.repeat, *writer) for writer in load.writers]
-            outage = pool.submit(interrupt_store, store, followers, choices.uniform(0.1, 0.5) * LOAD_S * scale, OUTAGE_S * scale)
-            kills = inject_faults(nodes, followers, choices, LOAD_S * scale)
-            spools = outage.result()
-        finally:
-            load.stop.set()
-        for task in tasks:
-            task.result()
+    with check("load-runs-through-faults"), ThreadPoolExecutor(1) as pool:
+        workers = [load.start(*writer) for writer in load.writers]
+        outage = pool.submit(interrupt_store, store, followers, choices.uniform(0.1, 0.5) * LOAD_S * scale, OUTAGE_S * scale)
+        kills = inject_faults(nodes, followers, choices, LOAD_S * scale)
+        spools = outage.result()
+        for worker in workers:
+            worker.stop()
         require(len(load.succeeded) == len(load.writers), f"an API accepted no write: {load.succeeded}")
     with check("archive-has-no-gap"):
         last = nodes.revision()
-        wait_until(f"revision {last} is restorable", lambda: spans()[-1][1] >= last)
+        retry_until(f"revision {last} is restorable", lambda: spans()[-1][1] >= last)
         require(len(spans()) == 1 and spans()[0][0] <= first, f"the restorable spans are {spans()}")
         for follower in reversed(followers):
-            follower.require_running()
             follower.stop()
         run("holdfast", "backup", "verify", URL, "--deep")
     with check("restores-equal-reads-at-their-revisions"):

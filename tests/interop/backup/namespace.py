@@ -1,6 +1,6 @@
 """Deletes a namespace of a real Kubernetes control plane, and gets it back by restoring to the second before.
 
-usage: namespace.py MINIO KUBERNETES_PREFIX
+usage: namespace.py MINIO KUBERNETES_PROGRAMS
 """
 
 import sys
@@ -8,15 +8,26 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
+from harness.checks import check, require, wait_until
+from harness.kubernetes import Object
+from harness.network import certificates
+from harness.processes import run
+from harness.servers import Port
+
 from interop.backup.servers import S3, URL, Follower, Nodes, use_new_key
-from interop.etcd.members import WORK, check, make_certificates, require, run, wait_until
-from interop.kubernetes.control_plane import ControlPlane, Object
+from interop.kubernetes.control_plane import ControlPlane
 
 NAMESPACE = "/api/v1/namespaces/shop"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/shop/deployments"
 RESOURCES = [f"{NAMESPACE}/configmaps", f"{NAMESPACE}/secrets", f"{NAMESPACE}/pods", DEPLOYMENTS]
 OBJECTS, REPLICAS = 100, 3
-TLS = [f"--etcd-tls-cert={WORK}/server.crt", f"--etcd-tls-key={WORK}/server.key", f"--etcd-tls-ca={WORK}/ca.crt"]
+
+
+def start_store() -> tuple[Nodes, list[str]]:
+    """A cluster with mutual TLS on its etcd ports, and their URLs."""
+    files = {"cert": "server.crt", "key": "server.key", "ca": "ca.crt"}
+    nodes = Nodes(3, [f"--etcd-tls-{name}={certificates() / file}" for name, file in files.items()])
+    return nodes, [f"https://{address}" for address in nodes.addresses(Port.ETCD)]
 
 
 def populate(api: ControlPlane) -> None:
@@ -45,13 +56,12 @@ def objects(api: ControlPlane) -> dict[str, Object]:
 
 
 def main() -> None:
-    minio, prefix = Path(sys.argv[1]), Path(sys.argv[2])
+    minio, programs = Path(sys.argv[1]), Path(sys.argv[2])
     with check("control-plane-is-followed"):
-        make_certificates()
         S3(minio)
         use_new_key()
-        old = Nodes(3, 7400, TLS)
-        api = ControlPlane(prefix, old, compaction_s=30, event_ttl_s=3600)
+        old, urls = start_store()
+        api = ControlPlane(programs, urls, compaction_s=30, event_ttl_s=3600)
         follower = Follower(old, "--every=1s", "--exclude=/registry/leases/")
         follower.wait_for(old.revision())
         populate(api)
@@ -68,9 +78,9 @@ def main() -> None:
         api.stop()
         follower.stop()
         old.destroy()
-        new = Nodes(3, 7500, TLS)
+        new, urls = start_store()
         run("holdfast", "backup", "restore", URL, f"--at={second_before}", new.flag)
-        api.start(new)
+        api.start(urls)
         require(api.request("GET", NAMESPACE)["status"]["phase"] == "Active", "the namespace is not active")
         require(objects(api) == expected, "the namespace's objects differ")
         print(f"result: a namespace with {len(expected)} objects is back")

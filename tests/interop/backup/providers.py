@@ -17,11 +17,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest.mock import patch
 
+from harness.checks import check, require, retry_until
+from harness.processes import WORK, Process, run
 from holdfast_client import Client
 
 from interop.backup.servers import ACCESS_KEY, BUCKET, S3, S3_PORT, Follower, Nodes
 from interop.backup.stores import require_restore
-from interop.etcd.members import WORK, check, require, run, spawn, wait_until
 
 PROXY_PORT, AZURITE_PORT = 9100, 10000
 AZURE_ACCOUNT, AZURE_KEY = "interop", b"interop-secret"
@@ -114,7 +115,7 @@ def check_slow_uplink(nodes: Nodes, client: Client) -> None:
 
 def check_profile(store: S3, nodes: Nodes, client: Client) -> None:
     def renew(secret: str) -> None:
-        store.kill()
+        store.process.kill()
         store.secret, store.region = secret, "eu-west-3"
         store.start()
         (WORK / "credentials").write_text(f"[backup]\naws_access_key_id = {ACCESS_KEY}\naws_secret_access_key = {secret}\n")
@@ -145,13 +146,13 @@ def azure_put(path: str, *, is_container: bool) -> None:
 def check_azure(program: Path, nodes: Nodes, client: Client) -> None:
     key = base64.b64encode(AZURE_KEY).decode()
     flags = ["--blobHost=127.0.0.1", f"--blobPort={AZURITE_PORT}", "--inMemoryPersistence", "--disableTelemetry", "--skipApiVersionCheck"]
-    spawn("azurite", "env", f"AZURITE_ACCOUNTS={AZURE_ACCOUNT}:{key}", program, *flags)
+    Process("azurite", "env", f"AZURITE_ACCOUNTS={AZURE_ACCOUNT}:{key}", program, *flags)
 
     def has_container() -> bool:
         azure_put(BUCKET, is_container=True)
         return True
 
-    wait_until("the container is created", has_container)
+    retry_until("the container is created", has_container)
     connection = f"AccountName={AZURE_ACCOUNT};AccountKey={key};BlobEndpoint=http://127.0.0.1:{AZURITE_PORT}/{AZURE_ACCOUNT};"
     with patch.dict(os.environ, AZURE_STORAGE_CONNECTION_STRING=connection):
         del os.environ["HOLDFAST_STORE_ENDPOINT"]
@@ -163,7 +164,7 @@ def check_azure(program: Path, nodes: Nodes, client: Client) -> None:
 
 def main() -> None:
     with check("store-starts"):
-        store, nodes = S3(Path(sys.argv[1])), Nodes(1, 7400)
+        store, nodes = S3(Path(sys.argv[1])), Nodes(1)
         threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", PROXY_PORT), Proxy).serve_forever, daemon=True).start()
         os.environ["HOLDFAST_STORE_ENDPOINT"] = f"http://127.0.0.1:{PROXY_PORT}"
         client = Client(nodes.endpoints, timeout=60)

@@ -12,18 +12,18 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from holdfast_client import Client, HoldfastError
+from harness.checks import check, require
+from harness.processes import Process, run
+from harness.worker import Worker
+from holdfast_client import Client
 
 from interop.backup.servers import S3, URL, Follower, Nodes, holdfast, use_new_key
-from interop.etcd.members import check, require, run, spawn
 
 EVERY_S, LOSS_ALLOWANCE_S = 10, 2
 RATE, COST_MAX, ROUNDS, ROUND_S = 50_000, 0.15, 5, 20
@@ -40,7 +40,7 @@ class Setup:
 
     def put_load(self, nodes: Nodes, seconds: float, *flags: str) -> Any:
         load = ["--op=put", "--connections=30", "--inflight=33", f"--value-bytes={VALUE_BYTES}", f"--seconds={seconds}", "--timeout=60"]
-        return json.loads(run(self.bench, "run", nodes.flag, *load, *flags, "--json"))
+        return json.loads(run(self.bench, "run", nodes.flag, *load, *flags, "--json", timeout_s=None))
 
     def require_goal(self, is_met: bool, problem: str) -> None:
         require(is_met or self.scale < 1, problem)
@@ -49,24 +49,22 @@ class Setup:
 def recovery_point(setup: Setup) -> None:
     """Destroys the nodes and the follower together, just before an upload is due."""
     every_s = max(2, round(EVERY_S * setup.scale))
-    nodes, acknowledged, stop = Nodes(3, 7400, root=setup.root), list[float](), threading.Event()
+    nodes, acknowledged = Nodes(3, root=setup.root), list[float]()
     client = Client(nodes.endpoints)
 
     def write() -> None:
-        with suppress(HoldfastError):
-            while not stop.wait(0.002):
-                client.put("counter", str(len(acknowledged)))
-                acknowledged.append(time.monotonic())
+        client.put("counter", str(len(acknowledged)))
+        acknowledged.append(time.monotonic())
 
-    threading.Thread(target=write, daemon=True).start()
+    writer = Worker("the writer", write, 0.002)
     follower = Follower(nodes, f"--every={every_s}s")
     for _ in range(2):
         follower.wait_for(nodes.revision() + 1)
     time.sleep(every_s - 0.5)
     follower.kill()
     nodes.destroy()
-    stop.set()
-    begun, target = time.monotonic(), Nodes(3, 7500, root=setup.root)
+    writer.cancel()
+    begun, target = time.monotonic(), Nodes(3, root=setup.root)
     run("holdfast", "backup", "restore", URL, target.flag)
     restored = int(run("holdfast", "get", "counter", target.flag))
     lost_s = acknowledged[-1] - acknowledged[min(restored, len(acknowledged) - 1)]
@@ -76,7 +74,7 @@ def recovery_point(setup: Setup) -> None:
 
 def follow_cost(setup: Setup) -> None:
     """Compares the put throughput with and without a follower in alternating rounds, and then follows a fixed rate."""
-    nodes, seconds = Nodes(3, 7400, root=setup.root), max(2, ROUND_S * setup.scale)
+    nodes, seconds = Nodes(3, root=setup.root), max(2, ROUND_S * setup.scale)
     setup.put_load(nodes, seconds)
 
     def followed(name: str, *flags: str) -> tuple[float, float]:
@@ -112,8 +110,8 @@ def follow_cost(setup: Setup) -> None:
 def restore_time(setup: Setup) -> None:
     """Restores one base and all changes after it into three nodes."""
     keys, changes = round(KEYS * setup.scale), round(CHANGES * setup.scale)
-    source = Nodes(1, 7400, root=setup.root)
-    run(setup.bench, "fill", source.flag, f"--keys={keys}", f"--value-bytes={VALUE_BYTES}")
+    source = Nodes(1, root=setup.root)
+    run(setup.bench, "fill", source.flag, f"--keys={keys}", f"--value-bytes={VALUE_BYTES}", timeout_s=None)
     follower = Follower(source, "--every=2s", "--keep=forever")
     follower.wait_for(first := source.revision())
     while (remaining := first + changes - source.revision()) > 0:
@@ -126,8 +124,8 @@ def restore_time(setup: Setup) -> None:
     # The follower has taken newer bases, which would spare the restore most of the changes.
     for name in setup.store.names("/base/")[1:]:
         setup.store.request("DELETE", f"/{name}")
-    target, begun = Nodes(3, 7500, root=setup.root), time.monotonic()
-    process = spawn("restore", "env", f"TMPDIR={setup.root}", "holdfast", "backup", "restore", URL, f"--revision={last}", target.flag)
+    target, begun = Nodes(3, root=setup.root), time.monotonic()
+    process = Process("restore", "env", f"TMPDIR={setup.root}", "holdfast", "backup", "restore", URL, f"--revision={last}", target.flag)
     _, status, usage = os.wait4(process.pid, 0)
     seconds, mib = time.monotonic() - begun, usage.ru_maxrss >> 10
     require(status == 0, "the restore failed")

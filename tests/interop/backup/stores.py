@@ -4,15 +4,14 @@ usage: stores.py PROGRAM
 """
 
 import os
-import signal
-import subprocess
 import sys
 from pathlib import Path
 
+from harness.checks import check, require
+from harness.processes import WORK, attempt, paused, run
 from holdfast_client import Client, KeyRange
 
 from interop.backup.servers import BUCKET, S3, URL, Follower, Nodes, holdfast, use_new_key
-from interop.etcd.members import WORK, check, make_certificates, require, run
 
 BACKUP = f"s3://{BUCKET}/daily backups/monday+1.hfb"
 # A backup of this many values of 512 KiB needs a multipart upload.
@@ -22,7 +21,7 @@ LARGE_VALUES = 70
 def require_error(arguments: list[str], *parts: str, **env: str) -> None:
     """Requires that a backup command fails with all `parts` in its message. An empty value in `env` removes the variable."""
     variables = {name: value for name, value in (os.environ | env).items() if value}
-    done = subprocess.run(["holdfast", "backup", *arguments], check=False, capture_output=True, text=True, env=variables)
+    done = attempt("holdfast", "backup", *arguments, env=variables)
     output = done.stdout + done.stderr
     require(done.returncode not in (0, 101) and all(part in output for part in parts), f"{arguments}: exit {done.returncode}: {output}")
 
@@ -33,7 +32,7 @@ def contents(nodes: Nodes) -> dict[bytes, bytes]:
 
 
 def require_restore(source: Nodes, url: str) -> None:
-    target = Nodes(1, 7500)
+    target = Nodes(1)
     run("holdfast", "backup", "restore", url, target.flag)
     require(contents(target) == contents(source), f"the restore of {url} differs")
     target.destroy()
@@ -58,10 +57,8 @@ def check_single_backup(store: S3, nodes: Nodes) -> None:
         require_error(["verify", BACKUP], "encrypted with key", "--key-file", HOLDFAST_BACKUP_KEY_FILE="")
         run("holdfast", "backup", "keygen", WORK / "other-keys")
         require_error(["verify", BACKUP], "wrong key", HOLDFAST_BACKUP_KEY_FILE=str(WORK / "other-keys"))
-    with check("store-that-hangs-times-out"):
-        store.process.send_signal(signal.SIGSTOP)
+    with check("store-that-hangs-times-out"), paused(store.process):
         require_error(["verify", BACKUP, "--store-timeout=1s"], "did not respond within 1 s")
-        store.process.send_signal(signal.SIGCONT)
     with check("connection-needs-trust-but-no-system-certificates"):
         (WORK / "empty").mkdir()
         run("env", "SSL_CERT_FILE=/dev/null", f"SSL_CERT_DIR={WORK}/empty", "holdfast", "backup", "verify", BACKUP)
@@ -84,7 +81,7 @@ def check_archive(store: S3, nodes: Nodes, client: Client) -> None:
         run("holdfast", "backup", "verify", URL, "--deep")
         require_restore(nodes, URL)
     with check("damaged-archive-restores-nothing"):
-        target, names = Nodes(1, 7500), store.names("/changes/")
+        target, names = Nodes(1), store.names("/changes/")
         name, original = names[2], store.read(names[2])
         for damaged, cause in [
             (original[:-1], "truncated"),
@@ -103,8 +100,7 @@ def check_archive(store: S3, nodes: Nodes, client: Client) -> None:
 def main() -> None:
     program = Path(sys.argv[1])
     with check("store-starts"):
-        make_certificates()
-        store, nodes = S3(program, tls=program.name == "minio"), Nodes(1, 7400)
+        store, nodes = S3(program, tls=program.name == "minio"), Nodes(1)
         use_new_key()
         client = Client(nodes.endpoints, timeout=60)
         for number in range(LARGE_VALUES):

@@ -3,9 +3,10 @@
 from collections.abc import Callable
 from pathlib import Path
 
+from harness import tools
+
 from interop import programs
-from interop.etcd.suites import Options, script
-from interop.jobs import Job
+from interop.jobs import Job, Options, script
 
 MINIO = "minio-server=2025.01.20.14.49.07"
 SEAWEEDFS = "seaweedfs=4.18"
@@ -13,17 +14,17 @@ AZURITE = "azurite@3.37.0"
 
 
 def minio() -> Path:
-    return programs.conda(MINIO) / "bin" / "minio"
+    return tools.conda(MINIO) / "minio"
 
 
 def azurite() -> Path:
     install = ["npm", "install", "--silent", "--ignore-scripts", AZURITE, "--prefix"]
-    prefix = programs.cached(AZURITE.replace("@", "-"), lambda prefix: programs.output(*install, prefix, downloads=True))
+    prefix = tools.cached(AZURITE.replace("@", "-"), lambda prefix: tools.output(*install, prefix, downloads=True))
     return prefix / "node_modules" / ".bin" / "azurite-blob"
 
 
 def stores(_: Options) -> list[Job]:
-    servers = {"minio": minio(), "seaweedfs": programs.conda(SEAWEEDFS) / "bin" / "weed"}
+    servers = {"minio": minio(), "seaweedfs": tools.conda(SEAWEEDFS) / "weed"}
     jobs = [Job(name, script("backup.stores", program), 900) for name, program in servers.items()]
     return [*jobs, Job("providers", script("backup.providers", minio(), azurite()), 900)]
 
@@ -35,7 +36,7 @@ def faults(options: Options) -> list[Job]:
 
 
 def recovery(options: Options) -> list[Job]:
-    arguments = [minio(), options.bench or programs.build_bench(), programs.CACHE, str(options.scale)]
+    arguments = [minio(), options.bench or tools.build_bench(), programs.LOGS.parent, str(options.scale)]
     return [
         Job(name, script("backup.recovery", *map(str, arguments), name), 900 + 1800 * options.scale, is_exclusive=True)
         for name in ("recovery-point", "follow-cost", "restore-time")
@@ -43,7 +44,7 @@ def recovery(options: Options) -> list[Job]:
 
 
 def kubernetes(_: Options) -> list[Job]:
-    return [Job("kubernetes", script("backup.namespace", minio(), programs.conda(programs.KUBERNETES)), 1200)]
+    return [Job("kubernetes", script("backup.namespace", minio(), tools.conda(programs.KUBERNETES)), 1200)]
 
 
 SUITES: dict[str, Callable[[Options], list[Job]]] = {

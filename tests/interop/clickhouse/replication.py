@@ -5,13 +5,15 @@ usage: replication.py PREFIX
 
 import os
 import sys
-import threading
 import urllib.error
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from interop.etcd.members import WORK, Failure, check, require, spawn, wait_until
+from harness.checks import Failure, check, require, retry_until
+from harness.processes import WORK, Process
+from harness.servers import Port
+from harness.worker import Worker
+
 from interop.zookeeper.ensemble import Ensemble
 
 BLOCK_ROWS = 100
@@ -23,7 +25,7 @@ PARTS = "SELECT name FROM system.parts WHERE table = 'events' AND active ORDER B
 class Replica:
     def __init__(self, index: int, ensemble: Ensemble, prefix: Path) -> None:
         self.name, self.port, self.prefix = f"clickhouse-{index}", 8123 + index, prefix
-        nodes = "".join(f"<node><host>127.0.0.1</host><port>{port}</port></node>" for port in ensemble.client_ports)
+        nodes = "".join(f"<node><host>127.0.0.1</host><port>{ensemble.port(node, Port.ZOOKEEPER)}</port></node>" for node in ensemble.nodes)
         settings = {
             "logger": "<level>warning</level><console>1</console>",
             "listen_host": "127.0.0.1",
@@ -46,8 +48,8 @@ class Replica:
     def start(self) -> None:
         libraries = os.pathsep.join(sorted({str(library.parent) for library in self.prefix.rglob("*.so*")}))
         server = self.prefix / "usr/sbin/clickhouse-server"
-        spawn(self.name, "env", f"LD_LIBRARY_PATH={libraries}", server, f"--config-file={self.config}")
-        wait_until(f"{self.name} answers", lambda: self.query("SELECT 1"))
+        Process(self.name, "env", f"LD_LIBRARY_PATH={libraries}", server, f"--config-file={self.config}")
+        retry_until(f"{self.name} answers", lambda: self.query("SELECT 1"))
 
     def query(self, statement: str) -> str:
         try:
@@ -58,7 +60,7 @@ class Replica:
 
     def retry(self, statement: str) -> None:
         """ClickHouse opens a new session after every disconnect, and rejects writes until then."""
-        wait_until(f"`{statement[:60]}` succeeds", lambda: self.query(statement) is not None)
+        retry_until(f"`{statement[:60]}` succeeds", lambda: self.query(statement) is not None)
 
 
 class Writer:
@@ -71,33 +73,25 @@ class Writer:
         start = (self.first_block + 2 * count) * BLOCK_ROWS
         return range(start, start + BLOCK_ROWS)
 
-    def run(self, stop: threading.Event) -> None:
-        while not stop.wait(0.1):
-            self.replica.retry("INSERT INTO events VALUES " + ",".join(f"({row},'row {row}')" for row in self.block_ids(self.blocks)))
-            self.blocks += 1
-
-
-def wait_for_inserts(writers: list[Writer]) -> None:
-    wanted = [writer.blocks + 30 for writer in writers]
-    wait_until("both replicas take inserts", lambda: all(writer.blocks >= count for writer, count in zip(writers, wanted, strict=True)))
+    def insert(self) -> None:
+        self.replica.retry("INSERT INTO events VALUES " + ",".join(f"({row},'row {row}')" for row in self.block_ids(self.blocks)))
+        self.blocks += 1
 
 
 def main() -> None:
     with check("replicas-start"):
         ensemble = Ensemble(3)
         first, second = (Replica(index, ensemble, Path(sys.argv[1])) for index in range(2))
-    writers, stop = [Writer(first, 0), Writer(second, 1)], threading.Event()
-    with check("inserts-continue-through-leader-changes"), ThreadPoolExecutor() as pool:
-        running = [pool.submit(writer.run, stop) for writer in writers]
-        try:
-            for _ in range(LEADER_KILLS):
-                wait_for_inserts(writers)
+    writers = [Writer(first, 0), Writer(second, 1)]
+    with check("inserts-continue-through-leader-changes"):
+        workers = [Worker(f"the writer of {writer.replica.name}", writer.insert, 0.1) for writer in writers]
+        for kills in range(LEADER_KILLS + 1):
+            if kills > 0:
                 ensemble.kill_leader()
-            wait_for_inserts(writers)
-        finally:
-            stop.set()
-        for writer in running:
-            writer.result()
+            for worker in workers:
+                worker.wait_for_steps(30)
+        for worker in workers:
+            worker.stop()
     with check("parts-are-merged"):
 
         def is_merged() -> bool:
@@ -109,7 +103,7 @@ def main() -> None:
             replica.query("DETACH TABLE events")
             replica.query("ATTACH TABLE events")
             replica.retry("SYSTEM SYNC REPLICA events")
-        wait_until("both replicas have the same single part", is_merged)
+        retry_until("both replicas have the same single part", is_merged)
     with check("replicas-have-every-row-once"):
         ids = [row for writer in writers for count in range(writer.blocks) for row in writer.block_ids(count)]
         content = first.query(CONTENT)

@@ -4,9 +4,10 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
+from harness import tools
+
 from interop import programs
-from interop.etcd.suites import Options, script
-from interop.jobs import BIN_PLACEHOLDER, Job
+from interop.jobs import BIN_PLACEHOLDER, Job, Options, script
 
 # These conditions run once for each disk backend.
 DISK_CONDITIONS = [
@@ -24,13 +25,13 @@ OTHER_CONDITIONS = ["pauses", "link-drops", "leader-crash", "leader-hang"]
 
 
 def degraded(options: Options) -> list[Job]:
-    bench = options.bench or programs.build_bench()
-    prefixes = [programs.conda(programs.KUBERNETES), programs.python_environment("kazoo") / "bin" / "python"]
+    bench = options.bench or tools.build_bench()
+    arguments = [tools.conda(programs.KUBERNETES), programs.python_environment("kazoo") / "bin" / "python"]
 
     def job(name: str, *selection: str) -> Job:
-        clients = shlex.join(map(str, script("degraded.clients", name, *prefixes)))
+        clients = shlex.join(map(str, script("degraded.clients", name, *arguments)))
         once = ["--systems=holdfast", f"--holdfast={BIN_PLACEHOLDER}/holdfast", "--rounds=1", "--failovers=1"]
-        logs = f"--logs={programs.CACHE / 'logs' / 'degraded' / 'nodes'}"
+        logs = f"--logs={programs.LOGS / 'degraded' / 'nodes'}"
         command: list[str | Path] = [bench, "degraded", *selection, *once, logs, f"--command={clients}"]
         return Job(name, command, 1200)
 

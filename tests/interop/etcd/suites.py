@@ -1,13 +1,13 @@
-"""The suites of `scripts/interop`. Each function downloads and builds what its suite needs, and returns the jobs."""
+"""The suites of the etcd API. Each function downloads and builds what its suite needs, and returns the jobs."""
 
 import re
-import sys
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
+from harness import tools
+
 from interop import programs
-from interop.jobs import BIN_PLACEHOLDER, Job
+from interop.jobs import BIN_PLACEHOLDER, Job, Options, script, skip_python_tests
 
 SERVER = f"{BIN_PLACEHOLDER}/etcd"
 # The tests of etcd's e2e package that go through a client. The others test etcd's own files, flags, upgrades and proxies.
@@ -17,27 +17,10 @@ EXCLUSIVE = r"TestWatchDelay|TestCurlV3_MaxStreams"
 URL = "http://127.0.0.1:2379"
 
 
-@dataclass(frozen=True)
-class Options:
-    jobs: int
-    seed: int
-    requests: int
-    runs: int
-    minutes: float
-    scale: float
-    bench: Path | None
-
-
-def script(module: str, *arguments: str | Path, python: str | Path = sys.executable) -> list[str | Path]:
-    """The command that runs a module of this package."""
-    path = f"{programs.ROOT}/tests:{programs.ROOT}/clients/python"
-    return ["env", f"PYTHONPATH={path}", python, "-u", "-m", f"interop.{module}", *arguments]
-
-
 def go_jobs(tests: tuple[Path, Path], pattern: str, *flags: str) -> list[Job]:
     """One job per test, so that a panic or a leftover server affects no other test."""
     program, directory = tests
-    names = re.findall(r"^Test\w+$", programs.output(program, "-test.list", f"^{pattern}", cwd=directory), re.MULTILINE)
+    names = re.findall(r"^Test\w+$", tools.output(program, "-test.list", f"^{pattern}", cwd=directory), re.MULTILINE)
     command: list[str | Path] = [program, *flags, "-test.v", "-test.timeout=15m"]
     return [
         Job(name, [*command, f"-test.run=^{name}$"], 1000, directory, is_exclusive=bool(re.match(EXCLUSIVE, name)), skip=skip_go_tests)
@@ -49,10 +32,6 @@ def skip_go_tests(names: Sequence[str]) -> list[str]:
     return ["-test.skip=" + "|".join("/".join(f"^{re.escape(level)}$" for level in name.split("/")) for name in names)]
 
 
-def skip_python_tests(names: Sequence[str]) -> list[str]:
-    return [f"--deselect={name}" for name in names]
-
-
 def differential(options: Options) -> list[Job]:
     program = programs.go_build("etcd", "./differential", "differential")
     sizes = [f"-seed={options.seed}", f"-requests={options.requests}", f"-workers={2 * options.jobs}"]
@@ -62,7 +41,7 @@ def differential(options: Options) -> list[Job]:
 def robustness(options: Options) -> list[Job]:
     program = programs.go_build("etcd", "./robustness", "robustness")
     sizes = [f"-seed={options.seed}", f"-runs={options.runs}", f"-workers={options.jobs}"]
-    return [Job("robustness", [program, "-program", SERVER, "-reports", programs.CACHE / "logs", *sizes], None)]
+    return [Job("robustness", [program, "-program", SERVER, "-reports", programs.LOGS, *sizes], None)]
 
 
 def etcd_common(_: Options) -> list[Job]:
@@ -112,16 +91,16 @@ def rust_client(_: Options) -> list[Job]:
 
 
 def patroni(_: Options) -> list[Job]:
-    return [Job("patroni", script("patroni.failover", programs.python_environment(), programs.conda(programs.POSTGRESQL)), 900)]
+    return [Job("patroni", script("patroni.failover", programs.python_environment(), tools.conda(programs.POSTGRESQL)), 900)]
 
 
 def kubernetes(options: Options) -> list[Job]:
-    command = script("kubernetes.scenarios", programs.conda(programs.KUBERNETES), "load", str(options.minutes))
+    command = script("kubernetes.scenarios", tools.conda(programs.KUBERNETES), "load", str(options.minutes))
     return [Job("kubernetes", command, options.minutes * 60 + 1800)]
 
 
 def kubernetes_import(_: Options) -> list[Job]:
-    return [Job("kubernetes-import", script("kubernetes.scenarios", programs.conda(programs.KUBERNETES), "import"), 1800)]
+    return [Job("kubernetes-import", script("kubernetes.scenarios", tools.conda(programs.KUBERNETES), "import"), 1800)]
 
 
 SUITES: dict[str, Callable[[Options], list[Job]]] = {

@@ -7,14 +7,16 @@ import os
 import subprocess
 import sys
 
-from interop.etcd.members import WORK, Cluster
+from harness.checks import LOGS, print_logs
+
+from interop.etcd.members import Members
 
 
 def main() -> int:
     separator = sys.argv.index("--")
     flags, command = sys.argv[1:separator], sys.argv[separator + 1 :]
     password = flags.pop(0).partition("=")[2] if flags and flags[0].startswith("--root-password=") else None
-    cluster = Cluster(1, flags)
+    cluster = Members(1, flags)
     if password:
         cluster.etcdctl("user", "add", f"root:{password}")
         cluster.etcdctl("user", "grant-role", "root", "root")
@@ -22,7 +24,7 @@ def main() -> int:
     del os.environ["PYTHONPATH"]
     code = subprocess.run(command, check=False).returncode
     if code != 0:
-        print("== end of the server's log", (WORK / "etcd-0.log").read_text(errors="replace")[-5000:], sep="\n")
+        print_logs(LOGS)
     return code
 
 

@@ -8,9 +8,11 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from interop.etcd.members import WORK, check, require, spawn, wait_until
+from harness.checks import check, require, retry_until
+from harness.processes import WORK, Process, paused
+
 from interop.java_tools import JAVA
-from interop.zookeeper.ensemble import IS_HOLDFAST, Ensemble, paused
+from interop.zookeeper.ensemble import IS_HOLDFAST, Ensemble
 
 BROKERS = (1, 2, 3)
 TOPIC = "records"
@@ -19,15 +21,14 @@ QUIET = "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
 
 class Kafka:
     def __init__(self, ensemble: Ensemble, broker_class_path: str, driver_class_path: str) -> None:
-        self.class_path, self.connect = broker_class_path, f"{','.join(ensemble.addresses())}/kafka"
+        self.class_path, self.connect = broker_class_path, f"{ensemble.hosts()}/kafka"
         self.brokers = {number: self.start(number) for number in BROKERS}
         servers = ",".join(f"127.0.0.1:{9090 + number}" for number in BROKERS)
-        with (WORK / "driver.log").open("w") as log:
-            command = [*JAVA, "-Xmx256m", QUIET, "-cp", driver_class_path, "KafkaDriver", servers]
-            self.driver = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
-        wait_until("all brokers have registered", lambda: self.ask("brokers") == "1,2,3")
+        command = [*JAVA, "-Xmx256m", QUIET, "-cp", driver_class_path, "KafkaDriver", servers]
+        self.driver = Process("driver", *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        retry_until("all brokers have registered", lambda: self.ask("brokers") == "1,2,3")
 
-    def start(self, number: int) -> subprocess.Popen[bytes]:
+    def start(self, number: int) -> Process:
         settings = {
             "broker.id": number,
             "listeners": f"PLAINTEXT://127.0.0.1:{9090 + number}",
@@ -40,7 +41,7 @@ class Kafka:
         }
         file = WORK / f"broker-{number}.properties"
         file.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-        return spawn(f"broker-{number}", *JAVA, "-Xmx384m", QUIET, "-cp", self.class_path, "kafka.Kafka", file)
+        return Process(f"broker-{number}", *JAVA, "-Xmx384m", QUIET, "-cp", self.class_path, "kafka.Kafka", file)
 
     def ask(self, *words: object) -> str:
         """Executes a command of KafkaDriver.java."""
@@ -51,11 +52,11 @@ class Kafka:
         return result
 
     def wait_for_replicas(self, topic: str, replicas: str) -> None:
-        wait_until(f"{topic} is in sync on {replicas}", lambda: set(self.ask("replicas", topic).split()) == {f"{replicas}/{replicas}"})
+        retry_until(f"{topic} is in sync on {replicas}", lambda: set(self.ask("replicas", topic).split()) == {f"{replicas}/{replicas}"})
 
     def wait_for_records(self) -> None:
         wanted = int(self.ask("acknowledged")) + 2000
-        wait_until("more records are acknowledged", lambda: int(self.ask("acknowledged")) >= wanted)
+        retry_until("more records are acknowledged", lambda: int(self.ask("acknowledged")) >= wanted)
 
     def create(self, topic: str) -> None:
         self.ask("create", topic, len(BROKERS))
@@ -77,19 +78,18 @@ def create_topics(kafka: Kafka, ensemble: Ensemble) -> None:
         for topic in topics[:4]:
             kafka.ask("delete", topic)
         fault.result()
-        wait_until("the deleted topics are gone", lambda: set(kafka.ask("topics").split()) == {TOPIC, *topics[4:]})
+        retry_until("the deleted topics are gone", lambda: set(kafka.ask("topics").split()) == {TOPIC, *topics[4:]})
 
 
 def replace_controller(kafka: Kafka, ensemble: Ensemble) -> None:
     with check("new-controller-is-elected-during-a-leader-change"):
         former = int(kafka.ask("controller"))
         kafka.brokers[former].kill()
-        kafka.brokers[former].wait()
         ensemble.kill_leader()
         others = [number for number in BROKERS if number != former]
-        wait_until("another broker is the controller", lambda: int(kafka.ask("controller")) in others)
+        retry_until("another broker is the controller", lambda: int(kafka.ask("controller")) in others)
         in_sync = f"1,2,3/{others[0]},{others[1]}"
-        wait_until("the former controller is out of sync", lambda: set(kafka.ask("replicas", TOPIC).split()) == {in_sync})
+        retry_until("the former controller is out of sync", lambda: set(kafka.ask("replicas", TOPIC).split()) == {in_sync})
         kafka.wait_for_records()
         kafka.brokers[former] = kafka.start(former)
         kafka.wait_for_replicas(TOPIC, "1,2,3")
@@ -107,19 +107,17 @@ def reassign_partitions(kafka: Kafka, ensemble: Ensemble) -> None:
 def import_ensemble(kafka: Kafka, source: Ensemble) -> Ensemble:
     """Moves the running brokers to holdfast. They are paused during the switch, and find holdfast at ZooKeeper's addresses."""
     with check("import"):
-        target = Ensemble(3, 12181)
-        flags = [f"--from={source.addresses()[0]}", f"--endpoints={','.join(target.native_addresses())}"]
-        importer = spawn("import", "holdfast", "import", "zookeeper", *flags)
-        wait_until("the import follows ZooKeeper", lambda: importer.poll() is not None or "following" in (WORK / "import.log").read_text())
+        target = Ensemble(3)
+        importer = target.start_import(source)
+        importer.wait_for_output("following")
         kafka.create("created-during-the-import")
         with paused(*kafka.brokers.values()):
-            importer.send_signal(signal.SIGUSR1)
-            require(importer.wait() == 0, "the import failed")
+            importer.stop(signal.SIGUSR1)
             target.replace(source)
-        print((WORK / "import.log").read_text())
+        print(importer.output())
     with check("running-brokers-continue-on-holdfast"):
         # The brokers' cached metadata would also answer a query, but only a new controller can create a topic.
-        wait_until("a topic is created", lambda: "imported" in kafka.ask("topics") or kafka.ask("create", "imported", len(BROKERS)))
+        retry_until("a topic is created", lambda: "imported" in kafka.ask("topics") or kafka.ask("create", "imported", len(BROKERS)))
         for topic in ("imported", "created-during-the-import", TOPIC):
             kafka.wait_for_replicas(topic, "1,2,3")
         kafka.ask("delete", "imported")

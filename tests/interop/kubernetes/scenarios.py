@@ -1,7 +1,7 @@
 """Runs a Kubernetes control plane on three members with mutual TLS.
 
-usage: scenarios.py PREFIX load MINUTES    changes 10,000 objects for this long, and kills the store's leader twice
-       scenarios.py PREFIX import          starts on etcd, imports the data into holdfast, and continues there
+usage: scenarios.py PROGRAMS load MINUTES    changes 10,000 objects for this long, and kills the store's leader twice
+       scenarios.py PROGRAMS import          starts on etcd, imports the data into holdfast, and continues there
 """
 
 import itertools
@@ -9,21 +9,23 @@ import json
 import random
 import shutil
 import signal
-import subprocess
 import sys
-import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from interop.etcd.members import WORK, Cluster, Failure, check, make_certificates, require, spawn, wait_until
-from interop.etcd.shim import NATIVE_HOST
-from interop.kubernetes.control_plane import ControlPlane, Object
+from harness.checks import Failure, check, require, retry_until
+from harness.kubernetes import APPS, CORE, Object
+from harness.network import client_tls_flags
+from harness.processes import Process
+from harness.worker import Worker
 
-CORE = "/api/v1/namespaces/default"
+from interop.etcd.members import CLIENT_PORT, Members
+from interop.etcd.shim import NATIVE_HOST
+from interop.kubernetes.control_plane import ControlPlane
+
 WIDGETS = "/apis/example.com/v1/namespaces/default/widgets"
-DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
+DEPLOYMENTS = f"{APPS}/deployments"
 # The share of the objects, API version and kind of each resource.
 RESOURCES = {
     f"{CORE}/configmaps": (0.6, "v1", "ConfigMap"),
@@ -69,26 +71,29 @@ class Resource:
         missing = len(self.names) - len(self.listed()[0])
         require(missing <= 1, f"a list of {self.path} lacks {missing} objects")
 
-    def follow(self, stop: threading.Event) -> None:
-        """Lists once and then only watches, so that a lost event stays visible."""
-        self.watched, version = self.listed()
-        while not stop.is_set():
-            for event in self.api.watch(self.path, version):
-                if event["type"] == "ERROR":
-                    require(event["object"]["code"] != 410, f"the watch of {self.path} cannot resume: {event}")
-                    break
-                metadata = event["object"]["metadata"]
-                require(int(metadata["resourceVersion"]) >= int(version), f"the watch of {self.path} went back from {version}: {event}")
-                version, name = metadata["resourceVersion"], metadata.get("name", "")
-                if name.startswith("load-"):
-                    require((event["type"] == "ADDED") != (name in self.watched), f"the watch of {self.path} lost an event before {event}")
-                    self.watched[name] = value_of(event["object"])
-                    if event["type"] == "DELETED":
-                        del self.watched[name]
+    def follow(self) -> None:
+        """Lists once and then only watches, until `verify`, so that a lost event stays visible."""
+        self.watched, self.version = self.listed()
+        self.watcher = Worker(f"the watch of {self.path}", self.watch, 0)
+
+    def watch(self) -> None:
+        for event in self.api.watch(self.path, self.version):
+            if event["type"] == "ERROR":
+                require(event["object"]["code"] != 410, f"cannot resume: {event}")
+                return
+            metadata = event["object"]["metadata"]
+            require(int(metadata["resourceVersion"]) >= int(self.version), f"went back from {self.version}: {event}")
+            self.version, name = metadata["resourceVersion"], metadata.get("name", "")
+            if name.startswith("load-"):
+                require((event["type"] == "ADDED") != (name in self.watched), f"lost an event before {event}")
+                self.watched[name] = value_of(event["object"])
+                if event["type"] == "DELETED":
+                    del self.watched[name]
 
     def verify(self) -> None:
         require(self.listed()[0] == self.written, f"the list of {self.path} differs from what was written")
-        wait_until(f"the watch of {self.path} has seen every change", lambda: self.watched == self.written)
+        self.watcher.wait_until(f"the watch of {self.path} has seen every change", lambda: self.watched == self.written)
+        self.watcher.cancel()
 
 
 def value_of(item: Object) -> str:
@@ -102,7 +107,7 @@ def populate(api: ControlPlane, total: int) -> list[Resource]:
     api.request(
         "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {"metadata": {"name": "widgets.example.com"}, "spec": spec}
     )
-    wait_until("the custom resource is served", lambda: api.request("GET", WIDGETS))
+    retry_until("the custom resource is served", lambda: api.request("GET", WIDGETS))
     for number in range(5):
         api.request("POST", "/api/v1/nodes", {"metadata": {"name": f"node-{number}"}, "status": {"capacity": {"pods": "110"}}})
     # The nodes never become ready, so the pods tolerate every taint.
@@ -125,7 +130,7 @@ def scale(api: ControlPlane, replicas: int) -> None:
         pods = api.list(f"{CORE}/pods")[0].values()
         return len(pods) == replicas and all(pod["spec"].get("nodeName") for pod in pods)
 
-    wait_until(f"{replicas} pods are scheduled", is_scheduled)
+    retry_until(f"{replicas} pods are scheduled", is_scheduled)
 
 
 def create_event(api: ControlPlane) -> str:
@@ -135,41 +140,28 @@ def create_event(api: ControlPlane) -> str:
 
 
 def wait_for_expiry(api: ControlPlane) -> None:
-    wait_until("the Events have expired", lambda: not any(name.startswith("load-") for name in api.list(f"{CORE}/events")[0]))
+    retry_until("the Events have expired", lambda: not any(name.startswith("load-") for name in api.list(f"{CORE}/events")[0]))
 
 
-def run_load(api: ControlPlane, store: Cluster, resources: list[Resource], seconds: float) -> None:
+def run_load(api: ControlPlane, store: Members, resources: list[Resource], seconds: float) -> None:
     """Writes, lists and watches for `seconds`, kills the leader twice, and compares the results with what was written."""
-    stop_load, stop_watches = threading.Event(), threading.Event()
     replicas = itertools.cycle([30, 10])
-
-    def repeat(action: Callable[[], object], pause_s: float) -> None:
-        while not stop_load.wait(pause_s):
-            action()
-
-    actions: list[tuple[Callable[[], object], float]] = [(lambda: create_event(api), 0.5), (lambda: scale(api, next(replicas)), 15)]
+    load = [Worker("events", lambda: create_event(api), 0.5), Worker("scaling", lambda: scale(api, next(replicas)), 15)]
     for resource in resources:
-        actions += [(resource.change_one, 0.05), (resource.require_complete_list, 10)]
-    with ThreadPoolExecutor(len(actions) + len(resources)) as pool:
-        try:
-            watches = [pool.submit(resource.follow, stop_watches) for resource in resources]
-            load = [pool.submit(repeat, *action) for action in actions]
-            for third in range(3):
-                if third > 0:
-                    store.kill_leader(downtime_s=5)
-                time.sleep(seconds / 3)
-            stop_load.set()
-            for task in [*load, *(watch for watch in watches if watch.done())]:
-                task.result()
-            for resource in resources:
-                resource.verify()
-        finally:
-            stop_load.set()
-            stop_watches.set()
+        resource.follow()
+        load += [Worker("writes", resource.change_one, 0.05), Worker("lists", resource.require_complete_list, 10)]
+    for third in range(3):
+        if third > 0:
+            store.kill_leader(downtime_s=5)
+        time.sleep(seconds / 3)
+    for worker in load:
+        worker.stop()
+    for resource in resources:
+        resource.verify()
     api.require_running()
 
 
-def require_compaction(store: Cluster) -> None:
+def require_compaction(store: Members) -> None:
     try:
         store.etcdctl("get", "key", "--rev=2")
     except Failure as failure:
@@ -179,10 +171,10 @@ def require_compaction(store: Cluster) -> None:
     require(json.loads(store.etcdctl("get", "compact_rev_key", "--write-out=json")).get("kvs"), "kube-apiserver has not compacted")
 
 
-def load_scenario(prefix: Path, seconds: float) -> None:
+def load_scenario(programs: Path, seconds: float) -> None:
     with check("control-plane-starts"):
-        store = Cluster(3, STORE_FLAGS, tls=True)
-        api, started = ControlPlane(prefix, store, int(max(30, seconds / 4)), EVENT_TTL_S), time.monotonic()
+        store = Members(3, STORE_FLAGS, tls=True)
+        api, started = ControlPlane(programs, store.urls, int(max(30, seconds / 4)), EVENT_TTL_S), time.monotonic()
     with check("10000-objects-are-created"):
         resources = populate(api, 10_000)
     with check("lists-and-watches-match-the-writes-across-two-leader-kills"):
@@ -207,28 +199,29 @@ def load_scenario(prefix: Path, seconds: float) -> None:
         require(counts["success"] > 0 and counts["failure"] == 0, str(counts))
 
 
-def import_scenario(prefix: Path) -> None:
+def import_scenario(programs: Path) -> None:
     with check("control-plane-starts-on-etcd"):
-        source = Cluster(1, STORE_FLAGS, tls=True, program="etcd-original", port=12379)
-        api = ControlPlane(prefix, source, 60, 2 * EVENT_TTL_S)
+        source = Members(1, STORE_FLAGS, tls=True, program="etcd-original", port=12379)
+        api = ControlPlane(programs, source.urls, 60, 2 * EVENT_TTL_S)
         resources = populate(api, 2000)
         scale(api, 20)
     if not shutil.which("holdfast"):
         print("--- SKIP: import (only holdfast imports)")
         return
     with check("import"):
-        target = Cluster(3, STORE_FLAGS, tls=True)
-        importer = start_import(source)
+        target = Members(3, STORE_FLAGS, tls=True)
+        flags = [f"--from={source.urls[0]}", *client_tls_flags("from-"), f"--endpoints={NATIVE_HOST}:{CLIENT_PORT}", *client_tls_flags()]
+        importer = Process("import", "holdfast", "import", "etcd", *flags)
+        importer.wait_for_output("following etcd")
         for resource in resources * 100:
             resource.change_one()
         before = [api.list(path)[0] for path in RESOURCES]
         event = create_event(api)
         api.stop()
-        importer.send_signal(signal.SIGUSR1)
-        require(importer.wait() == 0, "the import failed")
-        source.stop()
+        importer.stop(signal.SIGUSR1)
+        source.destroy()
     with check("objects-keep-their-resource-versions"):
-        api.start(target)
+        api.start(target.urls)
         require([api.list(path)[0] for path in RESOURCES] == before, "the objects have changed")
     with check("control-plane-continues-on-holdfast"):
         run_load(api, target, resources, 60)
@@ -238,17 +231,7 @@ def import_scenario(prefix: Path) -> None:
         require(api.send("GET", f"{CORE}/events/{event}")[0] == 404, "the imported Event remains")
 
 
-def start_import(source: Cluster) -> subprocess.Popen[bytes]:
-    """Starts a live import into the cluster on the default port, and waits until the import follows etcd."""
-    files = {"cacert": "ca.crt", "cert": "client.crt", "key": "client.key"}
-    tls = [f"--{side}{flag}={file}" for side in ("", "from-") for flag, file in files.items()]
-    process = spawn("import", "holdfast", "import", "etcd", f"--from={source.urls[0]}", f"--endpoints={NATIVE_HOST}:2379", *tls)
-    wait_until("the import follows etcd", lambda: "following etcd" in (WORK / "import.log").read_text())
-    return process
-
-
 def main() -> None:
-    make_certificates()
     if sys.argv[2] == "load":
         load_scenario(Path(sys.argv[1]), float(sys.argv[3]) * 60)
     else:

@@ -8,9 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from interop import java_tools, programs
-from interop.etcd.suites import Options, script, skip_python_tests
 from interop.java_tools import JAVA, ZOOKEEPER_VERSION
-from interop.jobs import Job
+from interop.jobs import Job, Options, skip_python_tests
 
 CURATOR_VERSION = "5.9.0"
 CURATOR_TESTS = [f"org.apache.curator:curator-{module}:{CURATOR_VERSION}:tests" for module in ("framework", "recipes")]
@@ -43,7 +42,6 @@ CLIENT_FACING = re.compile(
 SUPER_DIGEST = "-Dzookeeper.DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 # One test expects that it cannot read a file, although it runs as root.
 WITHOUT_FILE_PRIVILEGES = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
-IMPORTED_ZNODES = 100_000
 
 
 def environment() -> dict[str, str]:
@@ -110,14 +108,8 @@ def curator(_: Options) -> list[Job]:
     return [junit_job(name, class_path, "-Dinterop.attempts=3") for name in classes_in(jars) if CURATOR_CLASSES.search(name)]
 
 
-def zookeeper_import(options: Options) -> list[Job]:
-    command = script("zookeeper.live_import", str(max(10, round(IMPORTED_ZNODES * options.scale))))
-    return [Job("import", command, 1800, env={"ZOOKEEPER_JARS": java_tools.zookeeper_class_path()}, is_exclusive=True)]
-
-
 SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "kazoo": kazoo,
     "zookeeper-client": zookeeper_client,
     "curator": curator,
-    "zookeeper-import": zookeeper_import,
 }

@@ -3,22 +3,22 @@
 import os
 import re
 import shutil
-import signal
 import socket
-import subprocess
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from interop.etcd.members import WORK, require, run, spawn, wait_until
+from harness.cluster import serve_arguments
+from harness.processes import Process, run
+from harness.servers import Port, Servers
+
 from interop.java_tools import JAVA
 
 IS_HOLDFAST = bool(shutil.which("holdfast"))
 # The digest of `super:test`.
 SUPER_DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
-# A member's other ports are at these distances from its client port. holdfast's native port takes the place of the election port.
-PEER, ELECTION, NATIVE = 100, 200, 200
+# ZooKeeper's election port takes the place of holdfast's native port.
+ELECTION = Port.NATIVE
 ZOOKEEPER_PROPERTIES = [
     "-Dzookeeper.extendedTypesEnabled=true",
     "-Dzookeeper.authProvider.2=org.apache.zookeeper.server.auth.X509AuthenticationProvider",
@@ -46,100 +46,81 @@ HOLDFAST_FLAGS = [
 ]
 
 
-class Ensemble:
-    """holdfast or ZooKeeper, with client ports from `port`. Neither deletes empty containers, which would depend on timing."""
+class Ensemble(Servers):
+    """Running members of holdfast or ZooKeeper. Neither deletes empty containers, which would depend on timing."""
 
-    def __init__(self, size: int, port: int = 2181, is_holdfast: bool = IS_HOLDFAST, holdfast_flags: Sequence[str] = ()) -> None:
+    def __init__(self, size: int, is_holdfast: bool = IS_HOLDFAST, holdfast_flags: Sequence[str] = ()) -> None:
+        super().__init__("holdfast" if is_holdfast else "zookeeper", size)
         self.is_holdfast, self.holdfast_flags = is_holdfast, [*HOLDFAST_FLAGS, *holdfast_flags]
-        self.ports = [port + index for index in range(size)]
-        self.client_ports = self.ports
-        self.processes = [self.start(index) for index in range(size)]
-        self.wait_until_serving()
+        self.replaced: Ensemble | None = None
+        self.launch()
 
-    def addresses(self) -> list[str]:
-        return [f"127.0.0.1:{port}" for port in self.client_ports]
+    def port(self, node: int, kind: Port) -> int:
+        return self.replaced.port(node, kind) if self.replaced and kind is Port.ZOOKEEPER else super().port(node, kind)
 
-    def native_addresses(self) -> list[str]:
-        return [f"127.0.0.1:{port + NATIVE}" for port in self.ports]
+    def hosts(self) -> str:
+        """The connection string of clients."""
+        return ",".join(self.addresses(Port.ZOOKEEPER))
 
-    def start(self, index: int) -> subprocess.Popen[bytes]:
-        name = f"{'holdfast' if self.is_holdfast else 'zookeeper'}-{self.ports[index]}"
-        command = (self.holdfast_command if self.is_holdfast else self.zookeeper_command)(index, WORK / name)
-        # Each member has its own user ID, by which `isolated` recognizes its packets. The capability preserves its access to files.
-        user = [f"--reuid={self.ports[index]}", "--securebits=+no_setuid_fixup", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]
-        return spawn(name, "setpriv", *user, *command)
+    def user_id(self, node: int) -> int:
+        """Each member has its own user ID, by which `isolated` recognizes its packets."""
+        return self.port(node, Port.PEER)
 
-    def holdfast_command(self, index: int, data: Path) -> list[str]:
-        peers = ",".join(f"{number}=127.0.0.1:{port + PEER}" for number, port in enumerate(self.ports, 1))
-        member = [f"--id={index + 1}", f"--data={data}", f"--peers={peers}", f"--peer-listen=127.0.0.1:{self.ports[index] + PEER}"]
-        listeners = [f"--listen={self.native_addresses()[index]}", f"--zookeeper-listen={self.addresses()[index]}"]
-        return ["holdfast", "serve", *member, *listeners, *self.holdfast_flags]
-
-    def zookeeper_command(self, index: int, data: Path) -> list[str]:
-        settings = [*ZOOKEEPER_SETTINGS, f"dataDir={data}", "clientPortAddress=127.0.0.1", f"clientPort={self.client_ports[index]}"]
-        if len(self.ports) > 1:
-            settings += [f"server.{number}=127.0.0.1:{port + PEER}:{port + ELECTION}" for number, port in enumerate(self.ports, 1)]
-        data.mkdir(exist_ok=True)
-        (data / "myid").write_text(str(index + 1))
-        (data / "zoo.cfg").write_text("\n".join(settings))
+    def command(self, node: int) -> list[str]:
+        # The capability preserves the member's access to files.
+        user = [
+            f"--reuid={self.user_id(node)}",
+            "--securebits=+no_setuid_fixup",
+            "--inh-caps=+dac_override",
+            "--ambient-caps=+dac_override",
+        ]
+        if self.is_holdfast:
+            return ["setpriv", *user, "holdfast", *serve_arguments(self, node, [Port.ZOOKEEPER]), *self.holdfast_flags]
         main = ["-cp", os.environ["ZOOKEEPER_JARS"], "org.apache.zookeeper.server.quorum.QuorumPeerMain"]
-        return [*JAVA, "-Xmx512m", *ZOOKEEPER_PROPERTIES, *main, str(data / "zoo.cfg")]
+        return ["setpriv", *user, *JAVA, "-Xmx512m", *ZOOKEEPER_PROPERTIES, *main, str(self.configure_zookeeper(node))]
 
-    def modes(self) -> list[str]:
-        """The role of each member according to `srvr`, or an empty string for a member that does not serve."""
+    def configure_zookeeper(self, node: int) -> Path:
+        data = self.data(node)
+        settings = [
+            *ZOOKEEPER_SETTINGS,
+            f"dataDir={data}",
+            f"clientPortAddress={self.host}",
+            f"clientPort={self.port(node, Port.ZOOKEEPER)}",
+        ]
+        if len(self.nodes) > 1:
+            settings += [f"server.{peer}={self.address(peer, Port.PEER)}:{self.port(peer, ELECTION)}" for peer in self.nodes]
+        data.mkdir(exist_ok=True)
+        (data / "myid").write_text(str(node))
+        (data / "zoo.cfg").write_text("\n".join(settings))
+        return data / "zoo.cfg"
 
-        def mode(port: int) -> str:
-            with suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=2) as connection:
-                connection.sendall(b"srvr")
-                if found := re.search(r"^Mode: (\w+)", connection.makefile().read(), re.MULTILINE):
-                    return found[1]
-            return ""
+    def connect(self, node: int, timeout_s: float | None = None) -> socket.socket:
+        return socket.create_connection((self.host, self.port(node, Port.ZOOKEEPER)), timeout_s)
 
-        return [mode(port) for port in self.client_ports]
+    def mode(self, node: int) -> str:
+        """The role of a member according to `srvr`, or an empty string if it does not serve."""
+        with suppress(OSError), self.connect(node, timeout_s=2) as connection:
+            connection.sendall(b"srvr")
+            if found := re.search(r"^Mode: (\w+)", connection.makefile().read(), re.MULTILINE):
+                return found[1]
+        return ""
 
-    def wait_until_serving(self) -> int:
-        """Waits until every member serves, and returns the index of the leader."""
-        leaders: list[int] = []
-
-        def is_serving() -> bool:
-            modes = self.modes()
-            leaders[:] = [index for index, mode in enumerate(modes) if mode in ("leader", "standalone")]
-            return all(modes) and len(leaders) == 1 or self.has_exited()
-
-        wait_until("all members serve", is_serving)
-        require(not self.has_exited(), "a member has exited")
-        return leaders[0]
-
-    def has_exited(self) -> bool:
-        return any(process.poll() is not None for process in self.processes)
-
-    def kill(self, indexes: Sequence[int]) -> None:
-        for index in indexes:
-            self.processes[index].kill()
-        for index in indexes:
-            self.processes[index].wait()
+    def find_leader(self) -> int | None:
+        modes = {node: self.mode(node) for node in self.nodes}
+        leaders = [node for node, mode in modes.items() if mode in ("leader", "standalone")]
+        return leaders[0] if all(modes.values()) and len(leaders) == 1 else None
 
     @contextmanager
-    def killed(self, *indexes: int) -> Iterator[None]:
-        self.kill(indexes)
-        yield
-        for index in indexes:
-            self.processes[index] = self.start(index)
-        self.wait_until_serving()
-
-    @contextmanager
-    def isolated(self, index: int) -> Iterator[None]:
+    def isolated(self, node: int) -> Iterator[None]:
         """Drops all packets between a member and its peers. Clients still reach the member."""
-        own = self.ports[index]
-        pairs = [pair for other in self.ports if other != own for pair in ((own, other), (other, own))]
-        offsets = [PEER] if self.is_holdfast else [PEER, ELECTION]
-        rules = [["uidrange", f"{source}-{source}", "dport", str(target + offset)] for source, target in pairs for offset in offsets]
+        pairs = [pair for other in self.nodes if other != node for pair in ((node, other), (other, node))]
+        kinds = [Port.PEER] if self.is_holdfast else [Port.PEER, ELECTION]
+        flows = [(self.user_id(source), self.port(target, kind)) for source, target in pairs for kind in kinds]
+        rules = [["uidrange", f"{user}-{user}", "dport", str(port)] for user, port in flows]
         # A reply does not show to which user it goes, so the rules also name the other end of each established connection.
-        for source, target in pairs:
-            listing = run("ss", "--no-header", "--tcp", "--numeric", "--extended", "state", "established")
-            for offset in offsets:
-                ports = re.findall(rf":(\d+) +\S+:{target + offset} .*\buid:{source}\b", listing)
-                rules += [["sport", str(target + offset), "dport", port] for port in ports]
+        listing = run("ss", "--no-header", "--tcp", "--numeric", "--extended", "state", "established")
+        for user, port in flows:
+            rules += [["sport", str(port), "dport", end] for end in re.findall(rf":(\d+) +\S+:{port} .*\buid:{user}\b", listing)]
         if "0:" in run("ip", "rule", "show", "pref", "0"):
             # The rule that delivers loopback packets must follow ours.
             run("ip", "rule", "add", "pref", "2", "lookup", "local")
@@ -150,21 +131,13 @@ class Ensemble:
         for rule in rules:
             run("ip", "rule", "del", "pref", "1", *rule, "blackhole")
 
-    def kill_leader(self, downtime_s: float = 3) -> None:
-        with self.killed(self.wait_until_serving()):
-            time.sleep(downtime_s)
+    def start_import(self, source: "Ensemble", *flags: str) -> Process:
+        """Starts a live import from `source`, which SIGUSR1 completes."""
+        addresses = [f"--from={source.address(1, Port.ZOOKEEPER)}", f"--endpoints={','.join(self.addresses())}"]
+        return Process("import", "holdfast", "import", "zookeeper", *addresses, *flags)
 
     def replace(self, other: "Ensemble") -> None:
         """Stops `other`, and restarts this ensemble on its client ports."""
-        other.kill(range(len(other.ports)))
-        with self.killed(*range(len(self.ports))):
-            self.client_ports = other.client_ports
-
-
-@contextmanager
-def paused(*processes: subprocess.Popen[bytes]) -> Iterator[None]:
-    for process in processes:
-        process.send_signal(signal.SIGSTOP)
-    yield
-    for process in processes:
-        process.send_signal(signal.SIGCONT)
+        other.kill(*other.nodes)
+        with self.killed(*self.nodes):
+            self.replaced = other

@@ -5,16 +5,16 @@ usage: live_import.py ZNODES
 
 import base64
 import hashlib
-import itertools
+import math
 import signal
-import socket
 import struct
 import sys
-import threading
 import time
 from collections.abc import Sequence
 
-from interop.etcd.members import WORK, check, require, spawn, wait_until
+from harness.checks import check, require
+from harness.worker import Worker
+
 from interop.zookeeper.ensemble import IS_HOLDFAST, Ensemble
 
 STOP_S_MAX = 10
@@ -55,8 +55,8 @@ def multi(requests: Sequence[Request]) -> Request:
 class Session:
     """A session of the superuser, which pipelines its requests."""
 
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port))
+    def __init__(self, ensemble: Ensemble, node: int) -> None:
+        self.socket = ensemble.connect(node)
         self.input = self.socket.makefile("rb")
         self.socket.sendall(text(struct.pack(">iqiq", 0, 0, 600_000, 0) + text(bytes(16)) + b"\0"))
         self.receive()
@@ -102,23 +102,13 @@ def names(listing: bytes) -> list[str]:
     return found
 
 
-class Writer(threading.Thread):
-    """Writes data, creates and deletes subtrees, and holds ephemeral znodes, until it is stopped."""
-
-    def __init__(self, port: int, leaves: Sequence[str]) -> None:
-        super().__init__(daemon=True)
-        self.session, self.leaves, self.writes, self.stopping = Session(port), leaves, 0, threading.Event()
-
-    def run(self) -> None:
-        for step in itertools.count():
-            new, old = f"/app/job-{step}", f"/app/job-{step - 20}"
-            requests = [update(SET_DATA, self.leaves[step * 7919 % len(self.leaves)], text(str(step)))]
-            requests += [create(new), create(f"{new}/state", "app"), create("/app/lock-", flags=EPHEMERAL | SEQUENTIAL)]
-            requests += [update(DELETE, f"{old}/state"), update(DELETE, old)] if step >= 20 else []
-            self.writes += len(self.session.call(requests))
-            if self.stopping.wait(0.1):
-                self.session.call([(CLOSE, b"")])
-                return
+def write(session: Session, leaves: Sequence[str], step: int) -> int:
+    """Writes data, creates and deletes subtrees, and holds ephemeral znodes. Returns the number of writes."""
+    new, old = f"/app/job-{step}", f"/app/job-{step - 20}"
+    requests = [update(SET_DATA, leaves[step * 7919 % len(leaves)], text(str(step)))]
+    requests += [create(new), create(f"{new}/state", "app"), create("/app/lock-", flags=EPHEMERAL | SEQUENTIAL)]
+    requests += [update(DELETE, f"{old}/state"), update(DELETE, old)] if step >= 20 else []
+    return len(session.call(requests))
 
 
 def main() -> None:
@@ -129,37 +119,32 @@ def main() -> None:
         source = Ensemble(3, is_holdfast=False)
         leaves = [f"/app/group-{number // CHILDREN}/znode-{number}" for number in range(int(sys.argv[1]))]
         parents = ["/app", *dict.fromkeys(leaf.rpartition("/")[0] for leaf in leaves)]
-        session = Session(source.ports[0])
+        session = Session(source, 1)
         creates = [*map(create, parents), *(create(leaf, None if index % 10 else "app") for index, leaf in enumerate(leaves))]
         for start in range(0, len(creates), CHILDREN):
             session.call([multi(creates[start : start + CHILDREN])])
-        target = Ensemble(3, 12181)
+        target = Ensemble(3)
     with check("import-follows-the-writes"):
-        writer, log = Writer(source.ports[1], leaves), WORK / "import.log"
-        writer.start()
-        begun = time.monotonic()
-        flags = [f"--from={source.addresses()[0]}", "--from-user=super:test", f"--endpoints={','.join(target.native_addresses())}"]
-        importer = spawn("import", "holdfast", "import", "zookeeper", *flags)
-        # The copy may take longer than `wait_until` allows, so only the job's timeout limits it.
-        while "following" not in log.read_text():
-            require(importer.poll() is None, "the import has exited")
-            time.sleep(0.1)
-        copy_s, writes = time.monotonic() - begun, writer.writes
+        writing, writes = Session(source, 2), list[int]()
+        writer = Worker("the writer", lambda: writes.append(write(writing, leaves, len(writes))), 0.1)
+        begun, importer = time.monotonic(), target.start_import(source, "--from-user=super:test")
+        # The copy may take long, so only the job's timeout limits it.
+        importer.wait_for_output("following", math.inf)
+        copy_s = time.monotonic() - begun
         # No watch reports a change of an ACL.
         session.call([update(SET_ACL, leaves[1], acl("other"))])
-        wait_until("the writer has continued", lambda: writer.writes > writes + 200)
-        require("ACLs restrict access" in log.read_text(), "the import does not warn that the cluster has no authentication")
+        writer.wait_for_steps(40)
+        require("ACLs restrict access" in importer.output(), "the import does not warn that the cluster has no authentication")
     with check("switch-succeeds"):
         stopped = time.monotonic()
-        writer.stopping.set()
-        writer.join()
-        importer.send_signal(signal.SIGUSR1)
-        require(importer.wait() == 0, "the import failed")
+        writer.stop()
+        writing.call([(CLOSE, b"")])
+        importer.stop(signal.SIGUSR1)
         stop_s = time.monotonic() - stopped
-        print(log.read_text())
-        print(f"result: {len(leaves)} znodes copied in {copy_s:.0f} s during {writer.writes} writes; writers stopped for {stop_s:.1f} s")
+        print(importer.output())
+        print(f"result: {len(leaves)} znodes copied in {copy_s:.0f} s during {sum(writes)} writes; writers stopped for {stop_s:.1f} s")
     with check("trees-are-equal"):
-        expected, found = session.tree("/app"), Session(target.ports[0]).tree("/app")
+        expected, found = session.tree("/app"), Session(target, 1).tree("/app")
         different = [path for path in expected | found if expected.get(path) != found.get(path)]
         require(len(expected) > len(leaves) and not different, f"{len(different)} znodes differ, such as {different[:3]}")
     with check(f"writers-stop-for-at-most-{STOP_S_MAX}-s"):

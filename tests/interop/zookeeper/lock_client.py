@@ -13,8 +13,8 @@ import time
 from contextlib import suppress
 from typing import Any
 
-from kazoo.client import KazooClient  # type: ignore[import-not-found]
-from kazoo.exceptions import NodeExistsError, NoNodeError  # type: ignore[import-not-found]
+from kazoo.client import KazooClient
+from kazoo.exceptions import NodeExistsError, NoNodeError
 
 HOSTS, HISTORY, TIMEOUT_MS, NAME, COUNT = sys.argv[1:]
 HOLD_S = 0.02

@@ -14,7 +14,6 @@ append lines of the form `KIND MARKER TIME SEQUENCE` to one history, with times 
 
 import itertools
 import random
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -22,9 +21,11 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NamedTuple
 
-from interop.etcd.members import WORK, check, require, spawn, wait_until
+from harness.checks import check, require, wait_until
+from harness.processes import WORK, Process, paused
+
 from interop.java_tools import JAVA
-from interop.zookeeper.ensemble import Ensemble, paused
+from interop.zookeeper.ensemble import Ensemble
 
 HISTORY = WORK / "history"
 SECOND = 10**9
@@ -61,24 +62,21 @@ class Contention:
         self.processes = {name: self.start(name) for name in PROCESSES}
         self.wait_for_every_client()
 
-    def start(self, name: str) -> subprocess.Popen[bytes]:
+    def start(self, name: str) -> Process:
         program = self.curator if name.startswith("curator") else self.kazoo
-        hosts = ",".join(self.ensemble.addresses())
         self.incarnations[name] = f"{name}-{len(self.outages)}"
-        return spawn(name, *program, hosts, HISTORY, str(TIMEOUT_S * 1000), self.incarnations[name], str(PROCESSES[name]))
+        return Process(name, *program, self.ensemble.hosts(), HISTORY, str(TIMEOUT_S * 1000), self.incarnations[name], str(PROCESSES[name]))
 
     def wait_for_every_client(self) -> None:
         """No fault occurs during this wait, so no reconnect can wake a waiter whose watch was lost."""
         since = time.monotonic_ns()
 
-        def has_exited() -> bool:
-            return any(process.poll() is not None for process in self.processes.values())
-
         def served() -> set[str]:
+            for process in self.processes.values():
+                process.require_running()
             return {entry.marker.rpartition(".")[0] for entry in read_history() if entry.kind == "acquired" and entry.time > since}
 
-        wait_until("every client has held the lock", lambda: has_exited() or len(served()) >= sum(PROCESSES.values()))
-        require(not has_exited(), "a client has exited")
+        wait_until("every client has held the lock", lambda: len(served()) >= sum(PROCESSES.values()))
 
     def holder(self) -> str:
         marker = next(entry.marker for entry in reversed(read_history()) if entry.kind == "acquired")
@@ -86,24 +84,24 @@ class Contention:
 
     def faults(self) -> dict[str, Callable[[], None]]:
         ensemble = self.ensemble
-        leader = ensemble.wait_until_serving
+        leader = ensemble.leader
 
         def follower() -> int:
-            return (leader() + self.random.randint(1, 2)) % 3
+            return (leader() + self.random.randint(0, 1)) % 3 + 1
 
         def lasting(low_s: float, high_s: float, fault: AbstractContextManager[None]) -> None:
             with fault:
                 time.sleep(self.random.uniform(low_s, high_s))
 
-        def isolate(index: int) -> None:
-            with ensemble.isolated(index):
-                wait_until("the isolated member stops serving", lambda: not ensemble.modes()[index])
+        def isolate(node: int) -> None:
+            with ensemble.isolated(node):
+                wait_until("the isolated member stops serving", lambda: not ensemble.mode(node))
                 time.sleep(self.random.uniform(1, TIMEOUT_S))
 
         return {
             "kill-leader": lambda: lasting(1, 5, ensemble.killed(leader())),
             "kill-follower": lambda: lasting(1, 5, ensemble.killed(follower())),
-            "kill-all-members": lambda: lasting(0, 1, ensemble.killed(0, 1, 2)),
+            "kill-all-members": lambda: lasting(0, 1, ensemble.killed(*ensemble.nodes)),
             "pause-leader": lambda: lasting(3, TIMEOUT_S + 3, paused(ensemble.processes[leader()])),
             "pause-follower": lambda: lasting(3, TIMEOUT_S + 3, paused(ensemble.processes[follower()])),
             "isolate-leader": lambda: isolate(leader()),
@@ -124,7 +122,6 @@ class Contention:
     def kill_holder(self, meanwhile: Callable[[], None]) -> None:
         name, begun = self.holder(), time.monotonic_ns()
         self.processes[name].kill()
-        self.processes[name].wait()
         meanwhile()
         self.outages.append((self.incarnations[name], begun, sys.maxsize))
         self.processes[name] = self.start(name)
@@ -171,7 +168,7 @@ def main() -> None:
         for name, inject in faults:
             print(f"{time.monotonic_ns()} {name}")
             inject()
-            contention.ensemble.wait_until_serving()
+            contention.ensemble.leader()
             contention.wait_for_every_client()
         print(f"result: {len(faults)} faults")
     history = read_history()

@@ -6,7 +6,8 @@ usage: run_differential.py MEMBERS PROGRAM [FLAG...]
 import subprocess
 import sys
 
-from interop.etcd.members import check, require
+from harness.checks import check, require
+
 from interop.zookeeper.ensemble import Ensemble
 
 # A leader change closes connections, which would count as a difference. A busy machine must not cause one.
@@ -16,8 +17,8 @@ STABLE_LEADER = "--election-timeout-ms=10000"
 def main() -> None:
     size, *command = sys.argv[1:]
     with check(f"cluster-of-{size}-matches-zookeeper"):
-        reference, candidate = Ensemble(1, 12181, is_holdfast=False), Ensemble(int(size), holdfast_flags=[STABLE_LEADER])
-        addresses = [f"-reference={reference.addresses()[0]}", f"-candidate={','.join(candidate.addresses())}"]
+        reference, candidate = Ensemble(1, is_holdfast=False), Ensemble(int(size), holdfast_flags=[STABLE_LEADER])
+        addresses = [f"-reference={reference.hosts()}", f"-candidate={candidate.hosts()}"]
         require(subprocess.run([*command, *addresses], check=False).returncode == 0, "the servers differ")
 
 

@@ -1,23 +1,28 @@
-"""Our own tests of the ZooKeeper port: the differential test, the lock under faults, Kafka and ClickHouse."""
+"""Our own tests of the ZooKeeper port: the differential test, the lock under faults, the import, Kafka and ClickHouse."""
 
-import re
 from collections.abc import Callable
 from pathlib import Path
 
+from harness import tools
+
 from interop import java_tools, programs
-from interop.etcd.suites import Options, script
-from interop.jobs import Job
+from interop.jobs import Job, Options, script
 
 KAFKA = "org.apache.kafka:kafka_2.13:3.9.2"
 # Kafka logs through version 1 of SLF4J.
 KAFKA_LOGGER = "org.slf4j:slf4j-simple:1.7.36"
 # The lock test injects every kind of fault once for each this many runs.
 RUNS_PER_ROUND = 100
+IMPORTED_ZNODES = 100_000
 
 
-def job(name: str, command: list[str | Path], timeout_s: float | None) -> Job:
+def job(name: str, command: list[str | Path], timeout_s: float | None, is_exclusive: bool = False) -> Job:
     """A job whose script uses ensemble.py."""
-    return Job(name, command, timeout_s, env={"ZOOKEEPER_JARS": java_tools.zookeeper_class_path()})
+    return Job(name, command, timeout_s, env={"ZOOKEEPER_JARS": java_tools.zookeeper_class_path()}, is_exclusive=is_exclusive)
+
+
+def live_import(options: Options) -> list[Job]:
+    return [job("import", script("zookeeper.live_import", str(max(10, round(IMPORTED_ZNODES * options.scale)))), 1800, is_exclusive=True)]
 
 
 def differential(options: Options) -> list[Job]:
@@ -47,25 +52,12 @@ def kafka_job(scenario: str) -> Job:
     )
 
 
-def unpack_debian(package: str) -> Path:
-    """A directory with the files of a Debian package, and of those dependencies that are not installed."""
-
-    def install(prefix: Path) -> None:
-        prefix.mkdir()
-        plan = programs.output("apt-get", "install", "--simulate", "--no-install-recommends", "--reinstall", package, downloads=True)
-        programs.output("apt-get", "download", *re.findall(r"^Inst (\S+)", plan, re.MULTILINE), cwd=prefix, downloads=True)
-        for archive in prefix.glob("*.deb"):
-            programs.output("dpkg-deb", "--extract", archive, prefix)
-            archive.unlink()
-
-    return programs.cached(f"debian-{package}", install)
-
-
 def clickhouse(_: Options) -> list[Job]:
-    return [job("clickhouse", script("clickhouse.replication", unpack_debian("clickhouse-server")), 900)]
+    return [job("clickhouse", script("clickhouse.replication", tools.debian("clickhouse-server")), 900)]
 
 
 SUITES: dict[str, Callable[[Options], list[Job]]] = {
+    "zookeeper-import": live_import,
     "zookeeper-differential": differential,
     "zookeeper-lock": lock,
     "kafka": lambda _: [kafka_job("faults")],

@@ -1,0 +1,36 @@
+"""Real nodes for the scenarios. They are started and stopped in threads, because a blocked event loop would stall every proxy."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+
+from harness.checks import Failure
+from harness.cluster import Cluster, memory_directory
+from harness.network import private_host
+from harness.processes import TARGET, clear_settings
+
+__all__ = ["TARGET", "Cluster", "Failure", "clear_settings"]
+
+# All addresses have the same length, so that the proxy can replace one with another in a frame.
+HOST = private_host()
+UNCERTIFIED_HOST = private_host(network=197)
+"""A host that the proxy's certificate does not name."""
+
+_SMALL = ("--slot-bytes", "1MiB", "--value-bytes-max", "16KiB", "--client-threads", "1", "--tick-ms", "100", "--heartbeat-ms", "500")
+
+
+def new_cluster(program: str, nodes: int, flags: Sequence[str] = ()) -> Cluster:
+    # A long election timeout keeps the leader in place on a loaded machine.
+    return Cluster(program, nodes, [*_SMALL, "--election-timeout-ms", "3000", *flags], parent=memory_directory())
+
+
+def use_batch_scheduling() -> None:
+    """Nodes inherit the policy of the thread that starts them. Otherwise each frame that the proxy sends would preempt the proxy."""
+    with suppress(OSError):
+        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
