@@ -8,20 +8,21 @@ from __future__ import annotations
 import argparse
 import asyncio
 import importlib
-import os
-import socket
 import statistics
-import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager
+from pathlib import Path
 from typing import Any, Callable
 
-from nodes import LINK_BITS, PACKAGE, Cluster, LinkedCluster, wait_for
+from nodes import LINK_BITS, PROGRAM, LinkedCluster
 
-sys.path.insert(0, PACKAGE)
+# isort: split
+from harness.cluster import Cluster
+from harness.network import free_base_port
+from harness.processes import Process, clear_settings
 
 from holdfast_client import Client, HoldfastError, State, aio
 
@@ -36,34 +37,14 @@ Work = Callable[[list[str]], Any]
 
 
 @contextmanager
-def redis_server(directory: str) -> Iterator[int]:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    options = [
-        "--bind",
-        "127.0.0.1",
-        "--port",
-        str(port),
-        "--dir",
-        directory,
-        "--save",
-        "",
-        "--appendonly",
-        "yes",
-        "--appendfsync",
-        "always",
-    ]
-
-    def is_listening() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    with subprocess.Popen(["redis-server", *options], stdout=subprocess.DEVNULL) as server:
-        try:
-            wait_for(is_listening, "Redis to start")
-            yield port
-        finally:
-            server.kill()
+def redis_server(directory: Path) -> Iterator[int]:
+    port, durability = free_base_port(), ["--save", "", "--appendonly", "yes", "--appendfsync", "always"]
+    server = Process("redis", "redis-server", "--bind", "127.0.0.1", "--port", str(port), *durability, directory=directory)
+    try:
+        server.wait_for_output("Ready to accept connections")
+        yield port
+    finally:
+        server.kill()
 
 
 def measure(work: Work, seconds: float) -> tuple[float, float]:
@@ -110,7 +91,7 @@ def speed(cluster: Cluster, seconds: float) -> None:
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     run = loop.run_until_complete
-    with redis_server(cluster.data) as port, Client(cluster.endpoints) as ours, redis.Redis("127.0.0.1", port) as theirs:
+    with redis_server(cluster.directory) as port, Client(cluster.endpoints) as ours, redis.Redis("127.0.0.1", port) as theirs:
         ours_aio, theirs_aio = aio.Client(cluster.endpoints), aioredis.Redis(host="127.0.0.1", port=port, max_connections=2 * TASKS)
         puts_of(ours.pipeline(), "put", KEYS).run()
         puts_of(theirs.pipeline(transaction=False), "set", KEYS).execute()
@@ -217,17 +198,11 @@ def main() -> None:
     parser.add_argument("--rows", nargs="+", choices=["speed", "overload", "locks"], default=["speed", "overload", "locks"])
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies all durations")
     arguments = parser.parse_args()
-    for name in [name for name in os.environ if name.startswith("HOLDFAST_")]:
-        del os.environ[name]
-    with ExitStack() as cleanup:
-        direct = Cluster(19580, election_timeout_ms=1000, size=1)
-        cleanup.callback(direct.stop)
-        direct.wait_until_ready()
-        if "speed" in arguments.rows:
+    clear_settings()
+    if "speed" in arguments.rows:
+        with Cluster(PROGRAM, 1, ["--election-timeout-ms=1000"]).running() as direct:
             speed(direct, arguments.scale)
-        cluster = LinkedCluster(19560)
-        cleanup.callback(cluster.stop)
-        cluster.wait_until_ready()
+    with LinkedCluster().running() as cluster:
         for case, seconds in ((overload, 60), (locks, 20)):
             if case.__name__ in arguments.rows:
                 print(f"\n| Client | Case, at {LINK_BITS / 1e6:g} Mbit/s | Result |\n| --- | --- | --- |")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import threading
 import time
+import unittest
 from contextlib import suppress
 from typing import Any, Callable
 
@@ -17,16 +18,37 @@ from holdfast_client._frames import FrameReader, encode_body, encode_frame
 WELCOME = m.Welcome(3, 77, 1, None, 4096, 1 << 20, 4096, 1 << 24)
 GOT = m.Got(9, Item(2, 9, 3, 0, b"Bonn"))
 
+REPLIES: dict[type, Any] = {
+    m.Get: GOT,
+    m.Put: m.PutDone(9),
+    m.Transaction: m.TransactionDone(9, ()),
+    m.SessionOpen: m.SessionOpened(5, 1, 600_000),
+    m.SessionClose: m.SessionClosed(True),
+    m.LockAcquire: m.LockGranted(41),
+    m.LockRelease: m.LockReleased(),
+    m.Ping: m.Pong(),
+}
+"""The replies of a healthy node."""
+
 DEFAULT_RESPONSES = {m.Hello: WELCOME, m.Status: m.Error(500, m.Certainty.NOT_DONE, "who else there is does not matter here")}
 
 
+def healthy(request: Any) -> Any:
+    return REPLIES.get(type(request), m.Pong())
+
+
+def silent_on(*kinds: type) -> Callable[[Any], Any]:
+    """The answers of a node that is healthy, except that it never answers these requests."""
+    return lambda request: None if isinstance(request, kinds) else healthy(request)
+
+
 class Node:
-    """Responds to each request with the result of `answer`, or stays silent if that is `None`.
+    """Responds to each request with the result of `answer`, or stays silent if that is `None`. It closes at the end of `test`.
 
     If `answer` returns a pair, the second element responds to the oldest unanswered request.
     """
 
-    def __init__(self, answer: Callable[[Any], Any]) -> None:
+    def __init__(self, test: unittest.TestCase, answer: Callable[[Any], Any] = healthy) -> None:
         self.answer = answer
         self.defaults: dict[Any, Any] = DEFAULT_RESPONSES
         self.connections = 0
@@ -45,6 +67,7 @@ class Node:
         self._listener.listen(256)
         self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
+        test.addCleanup(self.close)
 
     def close(self) -> None:
         self._listener.shutdown(socket.SHUT_RDWR)

@@ -11,6 +11,7 @@ import support  # noqa: F401 (finds the package)
 from holdfast_client import _messages as m
 from holdfast_client._codec import Reader, codec_of
 from holdfast_client._core import Core
+from holdfast_client._sessions import SessionState
 from holdfast_client._steps import Callback, Flow, Send, Undo, Wait
 from holdfast_client.errors import Code
 
@@ -63,6 +64,21 @@ class Script:
                 self.play(self.core.spawned.pop(0), left)
             elif isinstance(step, Wait):
                 self.core.now = max(self.core.now, step.until)
+
+    def open_session(self) -> SessionState:
+        """Opens session 5 with a TTL of 9 s, and forgets that request."""
+        session = self.play(SessionState.open(self.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
+        self.sent.clear()
+        return session
+
+    def after(self, seconds: float, reply: object) -> Answer:
+        """A scripted reply that takes `seconds` to arrive."""
+
+        def answer() -> object:
+            self.core.now += seconds
+            return reply
+
+        return answer
 
     def messages(self) -> list[Any]:
         return [message for _, message in self.sent]

@@ -1,4 +1,4 @@
-"""Shared test setup: a cluster of three real nodes, and the package from the checkout."""
+"""Shared test setup: real clusters, base classes with a client, and the package from the checkout."""
 
 from __future__ import annotations
 
@@ -9,29 +9,41 @@ import importlib.util
 import itertools
 import logging
 import os
+import socket
 import sys
+import threading
 import time
 import unittest
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 from typing import Any, Callable, TypeVar
 from unittest import mock
 
-from nodes import PACKAGE, ROOT, TIMEOUT, Cluster, LinkedCluster, wait_for
+from nodes import PACKAGE, LinkedCluster, SmallCluster, StableCluster
 
-__all__ = ["PACKAGE", "ROOT", "TIMEOUT", "wait_for"]
+# isort: split
+from harness.checks import wait_until
+from harness.cluster import Cluster
+from harness.processes import ROOT
+
+from holdfast_client import Client, KeyRange, _core, _locks, _platform, _protocol, _sockets, _streams, aio
+
+__all__ = ["PACKAGE", "ROOT"]
 
 C = TypeVar("C", bound=Cluster)
+T = TypeVar("T")
 
-GOLDEN = os.path.join(ROOT, "protocol", "tests", "golden")
+GOLDEN = ROOT / "protocol" / "tests" / "golden"
+TIMEOUT = 30.0
+"""How many seconds any cluster operation may take before a test fails."""
+CLUSTERS = ExitStack()
+"""Destroys the clusters that this process has started."""
+atexit.register(CLUSTERS.close)
 
 # Silence asyncio's warnings about slow callbacks. Its debug mode is on in tests, and logs many of them on a busy machine.
 logging.getLogger("asyncio").setLevel(logging.ERROR)
-
-sys.path.insert(0, PACKAGE)
-
-from holdfast_client import _core, _locks, _platform, _protocol, _sockets, _streams
 
 # Lengthen the client's timeouts. These tests never hang a node, so a silent node is only short of CPU time.
 _protocol.DEAD_SECONDS = _core.DISCOVERY_SECONDS = TIMEOUT
@@ -60,6 +72,10 @@ def counted_calls() -> Iterator[list[int]]:
         result.append(next(calls))
 
 
+def wait_for(condition: Callable[[], object], what: str) -> None:
+    wait_until(what, condition, TIMEOUT)
+
+
 async def eventually(condition: Callable[[], object], what: str) -> None:
     """Like `wait_for`, but keeps the event loop running."""
     await asyncio.to_thread(wait_for, condition, what)
@@ -80,34 +96,86 @@ def extra(module: str) -> Any:
 
 def program_environment() -> dict[str, str]:
     """The environment for a Python program that uses this package and the shared cluster."""
-    path = os.pathsep.join(filter(None, [PACKAGE, os.environ.get("PYTHONPATH")]))
-    return {**os.environ, "PYTHONPATH": path, "HOLDFAST_ENDPOINTS": ",".join(cluster().endpoints)}
+    path = os.pathsep.join(filter(None, [str(PACKAGE), os.environ.get("PYTHONPATH")]))
+    return {**os.environ, "PYTHONPATH": path, "HOLDFAST_ENDPOINTS": cluster().endpoints}
 
 
 @functools.cache
 def cluster() -> Cluster:
     """The cluster that most tests share. They must not stop its nodes."""
-    # A stall of the machine must not change the leader, which would leave writes with unknown outcomes.
-    return _ready(Cluster(19500, election_timeout_ms=10_000))
+    return _launched(StableCluster())
 
 
 @functools.cache
 def failover_cluster() -> Cluster:
     """The cluster for tests that stop nodes. Its leader can change at any time, so writes that must succeed need a session."""
-    return _ready(Cluster(19540, election_timeout_ms=700))
+    return _launched(SmallCluster(3, "--tick-ms=50", "--heartbeat-ms=100", "--election-timeout-ms=700"))
 
 
 @functools.cache
 def linked_cluster() -> LinkedCluster:
     """One node behind a slow link."""
-    return _ready(LinkedCluster(19560))
+    return _launched(LinkedCluster())
 
 
-def _ready(started: C) -> C:
-    try:
-        started.wait_until_ready()
-    except BaseException:
-        started.stop()
-        raise
-    atexit.register(started.stop)
-    return started
+def _launched(nodes: C) -> C:
+    return CLUSTERS.enter_context(nodes.running())
+
+
+def kill_leader(test: unittest.TestCase) -> None:
+    """Kills the leader of `failover_cluster` until the end of the test."""
+    leader = failover_cluster().leader()
+    failover_cluster().kill(leader)
+    test.addCleanup(failover_cluster().launch, leader)
+
+
+def connect(test: unittest.TestCase, endpoints: str) -> Client:
+    """A client that is closed at the end of the test."""
+    client = Client(endpoints, timeout=TIMEOUT)
+    test.addCleanup(client.close)
+    return client
+
+
+def connect_async(test: unittest.IsolatedAsyncioTestCase, endpoints: str) -> aio.Client:
+    client = aio.Client(endpoints, timeout=TIMEOUT)
+    test.addAsyncCleanup(client.close)
+    return client
+
+
+def refusing_endpoint(test: unittest.TestCase) -> str:
+    """An endpoint that refuses connections: its port is bound but not listening."""
+    bound = socket.socket()
+    test.addCleanup(bound.close)
+    bound.bind(("127.0.0.1", 0))
+    return f"127.0.0.1:{bound.getsockname()[1]}"
+
+
+def in_threads(count: int, function: Callable[[int], T]) -> list[T]:
+    """Calls `function` with each number below `count`, in threads that start together."""
+    start = threading.Barrier(count)
+
+    def run(number: int) -> T:
+        start.wait(TIMEOUT)
+        return function(number)
+
+    with ThreadPoolExecutor(count) as pool:
+        return list(pool.map(run, range(count)))
+
+
+class ClusterTest(unittest.TestCase):
+    """Each test has a client of the shared cluster, which has no keys."""
+
+    def setUp(self) -> None:
+        self.client = connect(self, cluster().endpoints)
+        self.client.delete(KeyRange.all())
+
+    def wait_for_waiter(self, name: str) -> None:
+        wait_for(lambda: self.client.lock_state(name).waiters, f"a waiter for the lock {name}")
+
+
+class AsyncClusterTest(unittest.IsolatedAsyncioTestCase):
+    """Each test has an asyncio client of the shared cluster, which has no keys."""
+
+    async def asyncSetUp(self) -> None:
+        self.client = connect_async(self, cluster().endpoints)
+        await self.client.delete(KeyRange.all())

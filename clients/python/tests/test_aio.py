@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import unittest
 
-from support import TIMEOUT, cluster
+from support import (
+    cluster,
+    connect_async,
+)
 
 import holdfast_client
 from holdfast_client import KeyRange, Order, Put, aio
@@ -13,8 +16,7 @@ from holdfast_client import KeyRange, Order, Put, aio
 
 class Tasks(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
-        self.client = aio.Client(cluster().endpoint(3), timeout=TIMEOUT)
-        self.addAsyncCleanup(self.client.close)
+        self.client = connect_async(self, cluster().address(3))
         await self.client.delete(KeyRange.all())
 
     async def test_keys_are_written_and_read(self) -> None:

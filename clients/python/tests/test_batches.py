@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import logging
 import threading
 import unittest
 from typing import Any, Callable
+from unittest import mock
 
-from fake_node import GOT, Node
-from support import TIMEOUT, cluster
+from fake_node import GOT, Node, healthy
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    cluster,
+    connect,
+)
 
 from holdfast_client import (
     Certainty,
     Client,
     Code,
     Compacted,
-    KeyRange,
     NotACounter,
     OutcomeUnknown,
     PipelineFailed,
@@ -27,15 +33,8 @@ from holdfast_client import (
 )
 from holdfast_client import _messages as m
 
-SESSION = {m.SessionOpen: m.SessionOpened(5, 1, 600_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
 
-
-class Batches(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-        self.client.delete(KeyRange.all())
-
+class Batches(ClusterTest):
     def test_each_call_has_its_own_result(self) -> None:
         for writer in (self.client, self.client.session(ttl=600)):
             self.client.transaction([Put("text", "Bonn"), Put("old", "1"), Put("n", "4"), Put("swap", "a")])
@@ -112,11 +111,8 @@ class Batches(unittest.TestCase):
 
 class Failures(unittest.TestCase):
     def connect(self, answer: Callable[[Any], Any]) -> Client:
-        node = Node(lambda request: SESSION.get(type(request)) or answer(request))
-        self.addCleanup(node.close)
-        client = Client(node.endpoint, timeout=TIMEOUT)
-        self.addCleanup(client.close)
-        return client
+        node = Node(self, lambda request: answer(request) if isinstance(request, (m.Get, m.GetAt, m.Put)) else healthy(request))
+        return connect(self, node.endpoint)
 
     def test_only_calls_that_are_safe_to_repeat_are_retried(self) -> None:
         sent: list[Any] = []
@@ -147,6 +143,9 @@ class Failures(unittest.TestCase):
             kinds = [type(error) for error in pipeline.run(timeout=0.5, raise_on_error=False)]
             self.assertEqual(kinds[1024:], [Unavailable] * (3000 - 1024))
             self.assertGreaterEqual(kinds.count(OutcomeUnknown), next(received) - 1 if writer is client else 0)
+        # A close would wait for the replies to these writes, and then log a warning.
+        with mock.patch.object(logging.getLogger("holdfast_client"), "disabled", True):
+            client.close(timeout=0)
 
     def test_multi_get_starts_again_if_its_revision_is_compacted(self) -> None:
         revisions = itertools.count(1)

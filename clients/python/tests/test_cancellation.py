@@ -11,8 +11,14 @@ from collections.abc import Coroutine, Generator
 from random import Random
 from typing import Any, Callable
 
-from fake_node import GOT, Node
-from support import TIMEOUT, eventually, linked_cluster
+from concurrency import concurrently
+from fake_node import Node, healthy
+from support import (
+    TIMEOUT,
+    connect_async,
+    eventually,
+    linked_cluster,
+)
 
 from holdfast_client import KeyRange, Put, State, aio
 from holdfast_client import _messages as m
@@ -55,13 +61,8 @@ class EveryAwaitPoint(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         asyncio.get_running_loop().set_debug(False)
         self.random = Random(SEED)
-        self.client, self.other = self.connect(), self.connect()
+        self.client, self.other = (connect_async(self, linked_cluster().link.endpoint) for _ in range(2))
         await self.client.delete(KeyRange.all())
-
-    def connect(self) -> aio.Client:
-        client = aio.Client(linked_cluster().link.endpoint, timeout=TIMEOUT)
-        self.addAsyncCleanup(client.close)
-        return client
 
     async def cancel_everywhere(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         for _ in range(3):
@@ -182,8 +183,7 @@ class EveryAwaitPoint(unittest.IsolatedAsyncioTestCase):
 
 class Progress(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
-        self.client = aio.Client(linked_cluster().link.endpoint, timeout=TIMEOUT)
-        self.addAsyncCleanup(self.client.close)
+        self.client = connect_async(self, linked_cluster().link.endpoint)
 
     async def test_iterators_progress_although_every_wait_is_cancelled(self) -> None:
         # Regression: each cancellation discarded the request for the first page, so a mirror never started.
@@ -213,22 +213,14 @@ class Progress(unittest.IsolatedAsyncioTestCase):
         # Regression: they overtook the write on another connection, so it took effect under the next holder of the lock.
         seen: list[type] = []
         may_reply = threading.Event()
-        replies = {
-            m.SessionOpen: m.SessionOpened(5, 1, 600_000),
-            m.LockAcquire: m.LockGranted(41),
-            m.Put: m.PutDone(9),
-            m.LockRelease: m.LockReleased(),
-            m.SessionClose: m.SessionClosed(True),
-        }
 
         def answer(request: Any) -> Any:
             seen.append(type(request))
             if isinstance(request, m.Put):
                 may_reply.wait(TIMEOUT)
-            return replies.get(type(request), m.Pong())
+            return healthy(request)
 
-        node = Node(answer)
-        self.addCleanup(node.close)
+        node = Node(self, answer)
         async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
             lock, session = client.lock("job"), await client.session()
             await lock.acquire()
@@ -251,12 +243,11 @@ class Progress(unittest.IsolatedAsyncioTestCase):
 
         def answer(request: Any) -> Any:
             if not isinstance(request, m.Status):
-                return GOT if isinstance(request, m.Get) else m.Pong()
+                return healthy(request)
             statuses.append(request)
             return None if len(statuses) == 1 else m.Error(500, m.Certainty.NOT_DONE, "no status")
 
-        node = Node(answer)
-        self.addCleanup(node.close)
+        node = Node(self, answer)
         node.defaults = {m.Hello: node.defaults[m.Hello]}
         async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
             call = asyncio.ensure_future(client.get("a"))
@@ -265,3 +256,6 @@ class Progress(unittest.IsolatedAsyncioTestCase):
             await asyncio.wait([call])
             await client.get("a")
         self.assertEqual(len(statuses), 2)
+
+
+load_tests = concurrently(EveryAwaitPoint)

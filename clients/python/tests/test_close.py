@@ -13,7 +13,13 @@ from typing import Any
 from unittest import mock
 
 from fake_node import Node
-from support import TIMEOUT, cluster, program_environment, wait_for
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    cluster,
+    program_environment,
+    wait_for,
+)
 
 from holdfast_client import Client, HoldfastError, KeyRange, aio
 from holdfast_client import _messages as m
@@ -26,8 +32,7 @@ class Close(unittest.TestCase):
         self.ids, self.delay = itertools.count(1), 0.0
         self.sent: list[int] = []
         self.closed: set[int] = set()
-        self.node = Node(self.answer)
-        self.addCleanup(self.node.close)
+        self.node = Node(self, self.answer)
 
     def answer(self, request: Any) -> Any:
         if isinstance(request, m.SessionOpen):
@@ -67,13 +72,9 @@ class Close(unittest.TestCase):
         self.assertIn("could not close 1 sessions", logs.output[0])
 
 
-class Waiters(unittest.TestCase):
-    def setUp(self) -> None:
-        self.observer = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.observer.close)
-
+class Waiters(ClusterTest):
     def wait_for_waiters(self, name: str) -> None:
-        wait_for(lambda: self.observer.lock_state(name).waiters == 4, "the waiters to queue")
+        wait_for(lambda: self.client.lock_state(name).waiters == 4, "the waiters to queue")
 
     def test_close_fails_waiting_threads_and_leaves_nothing_behind(self) -> None:
         # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
@@ -83,7 +84,7 @@ class Waiters(unittest.TestCase):
             self.wait_for_waiters("close/threads")
         for waiter in waiters:
             self.assertRaisesRegex(HoldfastError, "closed", waiter.result)
-        self.assertEqual(list(self.observer.locks("close/threads")), [])
+        self.assertEqual(list(self.client.locks("close/threads")), [])
 
     def test_close_fails_waiting_tasks_and_leaves_nothing_behind(self) -> None:
         # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
@@ -96,14 +97,10 @@ class Waiters(unittest.TestCase):
 
         for result in asyncio.run(main()):
             self.assertIsInstance(result, HoldfastError)
-        self.assertEqual(list(self.observer.locks("close/tasks")), [])
+        self.assertEqual(list(self.client.locks("close/tasks")), [])
 
 
-class Exit(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-
+class Exit(ClusterTest):
     def run_program(self, program: str) -> str:
         """Runs a Python program and returns its standard error."""
         prelude = "import atexit, threading, holdfast_client as h\nh._exit.EXIT_SECONDS_MAX = h._protocol.DEAD_SECONDS = 30\n"
@@ -136,7 +133,6 @@ asyncio.run(client.lock("exit/asyncio", ttl=600).acquire())
 
     def test_exit_handler_can_lock_and_write(self) -> None:
         # Regression: Python 3.12.1 starts no threads in exit handlers, and the keep-alive raised RuntimeError.
-        self.client.delete("handler")
         errors = self.run_program("""
 @atexit.register
 def say_goodbye():
@@ -152,8 +148,7 @@ def say_goodbye():
 
         self.client.put("no threads", "1")
         watcher = self.client.watch("no threads")
-        node = Node(lambda request: m.PutDone(9))
-        self.addCleanup(node.close)
+        node = Node(self)
         with mock.patch("_thread.start_new_thread", refuse), self.assertLogs("holdfast_client", "WARNING"):
             with Client(node.endpoint.replace("127.0.0.1", "localhost"), timeout=TIMEOUT) as client:
                 self.assertEqual(client.put("a", "b"), 9)

@@ -8,7 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 from unittest import mock
 
-from support import TIMEOUT
+from support import (
+    TIMEOUT,
+)
 
 from holdfast_client._codec import Reader, codec_of
 

@@ -12,7 +12,9 @@ import unittest
 from inspect import Parameter
 from typing import Any
 
-from support import PACKAGE
+from support import (
+    PACKAGE,
+)
 
 import holdfast_client
 

@@ -11,11 +11,18 @@ import unittest
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, Callable, Optional
+from typing import Any, Optional
 from unittest import mock
 
-from fake_node import GOT, Node
-from support import TIMEOUT, client_clock, cluster
+from fake_node import GOT, Node, healthy, silent_on
+from support import (
+    TIMEOUT,
+    client_clock,
+    cluster,
+    in_threads,
+    refusing_endpoint,
+    wait_for,
+)
 
 from holdfast_client import Client, Item, KeyRange, OutcomeUnknown, Unavailable, aio
 from holdfast_client import _messages as m
@@ -44,19 +51,14 @@ def quick_failure_detection() -> Iterator[None]:
 
 
 class Connections(unittest.TestCase):
-    def node(self, answer: Callable[[Any], Any]) -> Node:
-        node = Node(answer)
-        self.addCleanup(node.close)
-        return node
-
     @quick_failure_detection()
     def test_silent_node_makes_a_read_fail_over_and_a_write_unknown(self) -> None:
-        silent, healthy = self.node(lambda request: None), self.node(lambda request: GOT if isinstance(request, m.Get) else None)
+        silent, other = Node(self, lambda request: None), Node(self, lambda request: GOT if isinstance(request, m.Get) else None)
         for call in (on_threads, on_tasks):
             with self.subTest(call.__name__):
-                self.assertEqual(call([silent.endpoint, healthy.endpoint], "get", "city"), GOT.item)
+                self.assertEqual(call([silent.endpoint, other.endpoint], "get", "city"), GOT.item)
                 with self.assertRaisesRegex(OutcomeUnknown, "unresponsive for"):
-                    call([silent.endpoint, healthy.endpoint], "put", "city", "Bonn")
+                    call([silent.endpoint, other.endpoint], "put", "city", "Bonn")
 
     @mock.patch("holdfast_client._protocol.PING_SECONDS", 0.01)
     def test_slow_node_that_answers_pings_is_not_abandoned(self) -> None:
@@ -70,11 +72,11 @@ class Connections(unittest.TestCase):
                 return None
 
             with self.subTest(call.__name__):
-                self.assertEqual(call([self.node(answer).endpoint], "put", "city", "Bonn"), 9)
+                self.assertEqual(call([Node(self, answer).endpoint], "put", "city", "Bonn"), 9)
 
     @quick_failure_detection()
     def test_large_value_on_a_slow_network_does_not_break_the_connection(self) -> None:
-        node = self.node(lambda request: m.PutDone(9) if isinstance(request, m.Put) else m.Pong())
+        node = Node(self)
         node.reads_slowly = True
 
         def elapsed(real: float) -> float:
@@ -86,13 +88,10 @@ class Connections(unittest.TestCase):
                 self.assertEqual(call([node.endpoint], "put", "city", b"x" * (1 << 20)), 9)
 
     def test_error_names_the_unreachable_node(self) -> None:
-        # Create an endpoint that refuses connections: its port is bound but not listening.
-        with socket.socket() as deaf:
-            deaf.bind(("127.0.0.1", 0))
-            endpoint = f"127.0.0.1:{deaf.getsockname()[1]}"
-            for call in (on_threads, on_tasks):
-                with self.subTest(call.__name__), self.assertRaisesRegex(Unavailable, endpoint):
-                    call([endpoint], "put", "city", "Bonn", timeout=0.2)
+        endpoint = refusing_endpoint(self)
+        for call in (on_threads, on_tasks):
+            with self.subTest(call.__name__), self.assertRaisesRegex(Unavailable, endpoint):
+                call([endpoint], "put", "city", "Bonn", timeout=0.2)
 
     def test_dns_lookup_respects_the_timeout(self) -> None:
         ended = threading.Event()
@@ -107,7 +106,7 @@ class Connections(unittest.TestCase):
             on_threads(["node.test:1"], "get", "city", timeout=0.2)
 
     def test_node_may_have_several_addresses(self) -> None:
-        node = self.node(lambda request: GOT)
+        node = Node(self, lambda request: GOT)
         port = int(node.endpoint.rpartition(":")[2])
         deaf = socket.socket()
         self.addCleanup(deaf.close)
@@ -123,7 +122,7 @@ class Connections(unittest.TestCase):
             self.assertEqual(on_threads([f"node.test:{port}"], "get", "city"), GOT.item)
 
     def test_connection_closed_while_idle_does_not_make_a_write_unknown(self) -> None:
-        node = self.node(lambda request: m.PutDone(9) if isinstance(request, m.Put) else None)
+        node = Node(self, lambda request: m.PutDone(9) if isinstance(request, m.Put) else None)
         node.hangs_up = True
         with Client(node.endpoint, timeout=TIMEOUT) as client:
             for _ in range(3):
@@ -132,7 +131,7 @@ class Connections(unittest.TestCase):
                 node.hung_up.clear()
 
     def test_cancelled_call_leaves_its_connection_usable(self) -> None:
-        node = self.node(lambda request: GOT if isinstance(request, m.Get) else m.Pong() if isinstance(request, m.Ping) else None)
+        node = Node(self, silent_on(m.Put))
 
         async def cancel() -> Optional[Item]:
             async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
@@ -154,12 +153,11 @@ class Connections(unittest.TestCase):
         def answer(request: Any) -> Any:
             if isinstance(request, m.Put):
                 all_connected.wait(TIMEOUT)
-            return GOT if isinstance(request, m.Get) else m.PutDone(9) if isinstance(request, m.Put) else m.Pong()
+            return healthy(request)
 
-        node = self.node(answer)
+        node = Node(self, answer)
         with Client(node.endpoint, timeout=TIMEOUT) as client:
-            with ThreadPoolExecutor(8) as pool:
-                list(pool.map(lambda _: client.put("a", "b"), range(8)))
+            in_threads(8, lambda _: client.put("a", "b"))
             node.dead_connections = node.connections
             with quick_failure_detection():
                 self.assertEqual(client.get("city"), GOT.item)
@@ -167,7 +165,7 @@ class Connections(unittest.TestCase):
 
     def test_asyncio_connection_that_timed_out_in_silence_is_not_reused(self) -> None:
         # Regression: calls with a short timeout, such as keep-alives, kept using a dead connection until its ping timed out.
-        node = self.node(lambda request: GOT if isinstance(request, m.Get) else m.Pong())
+        node = Node(self)
 
         async def read() -> None:
             async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
@@ -203,13 +201,11 @@ class Interrupts(unittest.TestCase):
         with Client(cluster().endpoints, timeout=TIMEOUT) as client, client.lock("job"):
 
             def interrupt() -> None:
-                while not client.lock_state("job").waiters:
-                    pass
+                wait_for(lambda: client.lock_state("job").waiters, "the acquire to queue")
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
 
             threading.Thread(target=interrupt, daemon=True).start()
             with self.assertRaises(KeyboardInterrupt):
                 client.lock("job").acquire()
-            while client.lock_state("job").waiters:
-                pass
+            wait_for(lambda: not client.lock_state("job").waiters, "the withdrawal")
             self.assertEqual(client.count(KeyRange("no such key", "no such kez")), 0)

@@ -13,6 +13,7 @@ from holdfast_client._steps import Rejected, Unreachable
 from holdfast_client._types import EVERYTHING, Consistency, Item, KeyRange, Order, RangeItem
 
 ITEM = Item(2, 9, 3, 0, b"Bonn")
+NO_CONNECTION = Unreachable(Code.TIMEOUT, m.Certainty.NOT_DONE, "no connection in time")
 
 
 def refusal(code: Code, certainty: m.Certainty = m.Certainty.NOT_DONE, leader: str = "", retry_after_ms: int = 0) -> m.Error:
@@ -63,22 +64,14 @@ class Retries(unittest.TestCase):
 
     def test_rejected_login_is_reported_although_a_node_is_down(self) -> None:
         # Regression: a revoked token ended in a timeout unless every node had rejected it.
-        def time_out() -> m.Error:
-            self.script.core.now += 5
-            return Unreachable(Code.TIMEOUT, m.Certainty.NOT_DONE, "no connection in time")
-
         with self.assertRaises(HoldfastError) as caught:
-            self.put(Rejected(Code.UNAUTHENTICATED, m.Certainty.NOT_DONE, "unknown token"), time_out)
+            self.put(Rejected(Code.UNAUTHENTICATED, m.Certainty.NOT_DONE, "unknown token"), self.script.after(5, NO_CONNECTION))
         self.assertEqual(caught.exception.code, Code.UNAUTHENTICATED)
 
     def test_next_call_avoids_a_leader_that_did_not_accept_a_connection_in_time(self) -> None:
         # Regression: every call with a short timeout spent its whole timeout trying to connect to the unreachable leader.
-        def time_out() -> m.Error:
-            self.script.core.now += 5
-            return Unreachable(Code.TIMEOUT, m.Certainty.NOT_DONE, "no connection in time")
-
         redirect = refusal(Code.NOT_LEADER, leader="d:1")
-        self.assertRaises(Unavailable, self.put, redirect, time_out)
+        self.assertRaises(Unavailable, self.put, redirect, self.script.after(5, NO_CONNECTION))
         self.put(redirect, m.PutDone(9))
         self.assertEqual(self.script.forwardable[2:], [False, True])
 

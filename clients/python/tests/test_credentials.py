@@ -13,7 +13,9 @@ from contextlib import suppress
 from typing import Optional
 from unittest import mock
 
-from support import missing
+from support import (
+    missing,
+)
 
 from holdfast_client._credentials import Credentials
 

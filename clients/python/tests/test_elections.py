@@ -9,10 +9,13 @@ import unittest
 from typing import Optional
 
 from script import BROKEN, Script
-from support import TIMEOUT, cluster
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    cluster,
+)
 
 from holdfast_client import (
-    Client,
     Code,
     HoldfastError,
     Items,
@@ -31,7 +34,6 @@ from holdfast_client import (
 from holdfast_client import _messages as m
 from holdfast_client import _transactions as t
 from holdfast_client._elections import LeadershipState, LeaderStream
-from holdfast_client._sessions import SessionState
 from holdfast_client._steps import Send, Wait
 from holdfast_client._types import ChangePosition, Event, Item, RangeItem
 
@@ -45,9 +47,8 @@ DONE = m.TransactionDone(9, (t.Done(), t.Done()))
 class Scripted(unittest.TestCase):
     def setUp(self) -> None:
         self.script = Script()
-        session = self.script.play(SessionState.open(self.script.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
+        session = self.script.open_session()
         self.script.core.spawned.clear()
-        self.script.sent.clear()
         self.leads = LeadershipState(self.script.core, b"chief", "a", session, None)
 
     def test_leader_puts_the_key_under_its_token_and_deletes_it_before_the_lock_is_free(self) -> None:
@@ -114,12 +115,7 @@ class Scripted(unittest.TestCase):
         self.assertEqual(list(stream.ready), [None, None, Leader(b"b", 5, 9)])
 
 
-class Elections(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-        self.client.delete("elections/chief")
-
+class Elections(ClusterTest):
     def test_candidates_lead_in_order_and_observers_see_every_change(self) -> None:
         observer = self.client.observe("chief")
         self.assertIsNone(next(observer))
@@ -138,8 +134,7 @@ class Elections(unittest.TestCase):
             with self.assertRaises(LockNotAcquired), second.campaign("chief", "second", timeout=0):
                 self.fail("two lead")
             following.start()
-            while not self.client.lock_state("chief").waiters:
-                pass
+            self.wait_for_waiter("chief")
             revision = leads.proclaim("first, still")
         self.assertEqual(self.values(observer, 4), [b"first", b"first, still", None, b"second"])
         leader = next(self.client.observe("chief"))

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import sys
 import unittest
 import warnings
 from typing import Any, Callable
 
-from fake_node import GOT, Node
-from support import TIMEOUT, cluster, extra
+from fake_node import Node, healthy
+from support import (
+    TIMEOUT,
+    cluster,
+    counted_calls,
+    extra,
+)
 
 from holdfast_client import State, aio
 from holdfast_client import _messages as m
@@ -85,19 +89,14 @@ class EventLoops(unittest.TestCase):
 class IdleSessions(unittest.TestCase):
     def test_idle_sessions_add_no_work_to_a_call(self) -> None:
         # Regression: after each I/O step, the client checked every waiting background task, so idle sessions slowed down all calls.
-        replies = {m.Get: GOT, m.SessionOpen: m.SessionOpened(5, 1, 86_400_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
-        node = Node(lambda request: replies[type(request)])
-        self.addCleanup(node.close)
+        opened = m.SessionOpened(5, 1, 86_400_000)
+        node = Node(self, lambda request: opened if isinstance(request, m.SessionOpen) else healthy(request))
 
         async def function_calls_of_a_get(client: aio.Client) -> int:
             await client.get("a")
-            calls = itertools.count()
-            sys.setprofile(lambda *_: next(calls))
-            try:
+            with counted_calls() as calls:
                 await client.get("a")
-            finally:
-                sys.setprofile(None)
-            return next(calls)
+            return calls[0]
 
         async def main() -> None:
             async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:

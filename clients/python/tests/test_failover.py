@@ -7,32 +7,35 @@ import threading
 import unittest
 from typing import Callable
 
-from support import TIMEOUT, failover_cluster
+from concurrency import concurrently
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    connect,
+    failover_cluster,
+    kill_leader,
+)
 
-from holdfast_client import Client, KeyRange, OutcomeUnknown, State, aio
+from holdfast_client import KeyRange, OutcomeUnknown, Put, State, aio
 
 WRITERS = 4
 WRITES = 20
 """Writes per writer. The leader is killed after a third of all writes."""
 
 
-class Failover(unittest.TestCase):
+class Failover(ClusterTest):
     def setUp(self) -> None:
-        self.client = Client(failover_cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
+        self.client = connect(self, failover_cluster().endpoints)
         with self.client.session(ttl=TIMEOUT) as session:
             session.delete(KeyRange.all())
 
     def kill_leader(self) -> None:
-        leader = failover_cluster().leader()
-        failover_cluster().kill(leader)
-        self.addCleanup(failover_cluster().start, leader)
+        kill_leader(self)
 
     def stop_leader(self) -> None:
         leader = failover_cluster().leader()
-        failover_cluster().nodes[leader].terminate()
-        failover_cluster().nodes[leader].wait()
-        self.addCleanup(failover_cluster().start, leader)
+        failover_cluster().stop(leader)
+        self.addCleanup(failover_cluster().launch, leader)
 
     def write_while(self, leader_ends: Callable[[], None], write: Callable[[str], None]) -> None:
         """Runs writer threads with distinct keys, and stops the leader while they are writing."""
@@ -106,15 +109,37 @@ class Failover(unittest.TestCase):
 
         waiter = threading.Thread(target=wait)
         waiter.start()
-        while not self.client.lock_state("job").waiters:
-            pass
+        self.wait_for_waiter("job")
         self.kill_leader()
-        while not self.client.lock_state("job").waiters:
-            pass
+        self.wait_for_waiter("job")
         self.assertFalse(got.is_set())
         held.release()
         waiter.join()
         self.assertTrue(got.is_set())
+
+    def test_watch_loses_and_doubles_no_event(self) -> None:
+        count, told = 100, threading.Semaphore(0)
+        watcher = self.client.watch(KeyRange.prefix("n/"))
+        seen: list[tuple[int, bytes]] = []
+
+        def watch() -> None:
+            while len(seen) < count:
+                event = next(watcher)
+                seen.append((event.revision, event.key))
+                told.release()
+
+        watching = threading.Thread(target=watch, daemon=True)
+        watching.start()
+        written = []
+        with self.client.session(ttl=TIMEOUT) as session:
+            for number in range(count):
+                if number == count // 2:
+                    self.assertTrue(told.acquire(timeout=TIMEOUT))
+                    kill_leader(self)
+                key = b"n/%03d" % number
+                written.append((session.transaction([Put(key, "")]).revision, key))
+        watching.join(TIMEOUT)
+        self.assertEqual(seen, written)
 
     def test_session_without_a_quorum_is_lost_and_notifies_listeners(self) -> None:
         states, lost = [], threading.Event()
@@ -126,9 +151,8 @@ class Failover(unittest.TestCase):
 
         session = self.client.session(ttl=5)
         session.on_change(note)
-        for node in (1, 2):
-            failover_cluster().kill(node)
-            self.addCleanup(failover_cluster().start, node)
+        failover_cluster().kill(1, 2)
+        self.addCleanup(failover_cluster().launch, 1, 2)
         self.assertTrue(session.wait(State.LOST, timeout=TIMEOUT))
         self.assertTrue(lost.wait(TIMEOUT))
         self.assertIs(states[-1], State.LOST)
@@ -140,7 +164,8 @@ class TaskFailover(unittest.IsolatedAsyncioTestCase):
             await session.delete(KeyRange.all())
             writes = [asyncio.create_task(session.add("sum")) for _ in range(200)]
             await writes[50]
-            leader = failover_cluster().leader()
-            failover_cluster().kill(leader)
-            self.addCleanup(failover_cluster().start, leader)
+            kill_leader(self)
             self.assertEqual(sorted(await asyncio.gather(*writes)), list(range(1, 201)))
+
+
+load_tests = concurrently(Failover, TaskFailover)

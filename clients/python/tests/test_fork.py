@@ -16,7 +16,13 @@ from typing import Callable
 
 from fake_node import Node
 from forking import Child
-from support import TIMEOUT, cluster, extra, program_environment, wait_for
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    cluster,
+    extra,
+    program_environment,
+)
 
 from holdfast_client import ChangePosition, Client, SessionLost, State, aio
 from holdfast_client import _messages as m
@@ -43,11 +49,7 @@ def application(environ, start_response):
 """
 
 
-class Fork(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-
+class Fork(ClusterTest):
     def test_inherited_session_refuses_every_use(self) -> None:
         # Regression: forked children reused the session's sequence numbers, so they shared an exclusive lock and lost writes.
         session = self.client.session(ttl=TIMEOUT)
@@ -77,7 +79,7 @@ class Fork(unittest.TestCase):
         # Regression: the child's close ended the parent's session and shut down the parent's sockets.
         with ThreadPoolExecutor(1) as pool, self.client.lock("fork/close", ttl=TIMEOUT) as lock:
             waiter = pool.submit(self.client.lock("fork/close", ttl=TIMEOUT).acquire)
-            wait_for(lambda: self.client.lock_state("fork/close").waiters, "the waiter to queue")
+            self.wait_for_waiter("fork/close")
             connections = list(self.client._runner._pool._busy)
             for close in (self.client.close, lock.session.close):
                 Child(close).result()
@@ -119,8 +121,7 @@ class Fork(unittest.TestCase):
                 return None
             return m.Events(ChangePosition(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
 
-        node = Node(answer)
-        self.addCleanup(node.close)
+        node = Node(self, answer)
         with Client(node.endpoint, timeout=TIMEOUT) as client:
             watchers = [client.watch("quiet")]
             while not polls:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import unittest
 
-from support import GOLDEN
+from support import (
+    GOLDEN,
+)
 
 from holdfast_client import _messages as m
 from holdfast_client import _transactions as t

@@ -6,25 +6,27 @@ import gc
 import itertools
 import signal
 import threading
-import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
 from unittest import mock
 
 from interrupting import interrupt_at
-from support import TIMEOUT, cluster, wait_for
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    wait_for,
+)
 
-from holdfast_client import Client, KeyRange
+from holdfast_client import KeyRange
 
 STRIDE = 23
 """These tests interrupt the client at every `STRIDE`th executed line. The stress tests choose lines at random."""
 
 
-class Interrupts(unittest.TestCase):
+class Interrupts(ClusterTest):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
+        super().setUp()
         # Ignore the warning when the garbage collector closes a socket that an interrupt has orphaned.
         warnings.filterwarnings("ignore", category=ResourceWarning)
 
@@ -67,7 +69,7 @@ class Interrupts(unittest.TestCase):
             raise TimeoutError(message)
 
         def interrupt() -> None:
-            wait_for(lambda: self.client.lock_state(name).waiters, "the acquire to queue")
+            self.wait_for_waiter(name)
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGALRM)
 
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, time_out))

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import threading
 import time
 import unittest
 
-from support import TIMEOUT, cluster
+from support import (
+    cluster,
+    connect,
+    in_threads,
+)
 
-from holdfast_client import Client, Code, Compacted, Filter, HoldfastError, KeyRange, Order, Unavailable
+from holdfast_client import Code, Compacted, Filter, HoldfastError, KeyRange, Order, Unavailable
 
 
 class Keys(unittest.TestCase):
     def setUp(self) -> None:
         # One endpoint is enough: the client discovers the other nodes.
-        self.client = Client(cluster().endpoint(2), timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
+        self.client = connect(self, cluster().address(2))
         self.client.delete(KeyRange.all())
 
     def test_key_is_set_read_changed_and_deleted(self) -> None:
@@ -86,11 +88,7 @@ class Keys(unittest.TestCase):
             for number in range(20):
                 self.client.put(f"{name}/{number}", str(number))
 
-        threads = [threading.Thread(target=put, args=(name,)) for name in range(8)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+        in_threads(8, put)
         self.assertEqual(self.client.count(KeyRange.all()), 160)
 
     def test_bad_input_is_refused_with_a_reason(self) -> None:

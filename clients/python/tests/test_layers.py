@@ -7,7 +7,9 @@ import graphlib
 import unittest
 from pathlib import Path
 
-from support import PACKAGE
+from support import (
+    PACKAGE,
+)
 
 
 def imported_siblings(path: Path) -> set[str]:

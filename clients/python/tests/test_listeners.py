@@ -7,10 +7,12 @@ import queue
 import sys
 import threading
 import unittest
-from typing import Any
 
-from fake_node import Node
-from support import TIMEOUT, wait_for
+from fake_node import Node, healthy
+from support import (
+    TIMEOUT,
+    wait_for,
+)
 
 from holdfast_client import Client, Code, SessionLost, State, aio
 from holdfast_client import _messages as m
@@ -20,13 +22,8 @@ class Listeners(unittest.TestCase):
     """Tests session listeners against a fake node that answers every put by reporting that the session has expired."""
 
     def setUp(self) -> None:
-        replies: dict[type, Any] = {
-            m.SessionOpen: m.SessionOpened(5, 1, 600_000),
-            m.Put: m.Error(Code.SESSION_UNKNOWN, m.Certainty.NOT_DONE, "no such session"),
-            m.Ping: m.Pong(),
-        }
-        self.node = Node(lambda request: replies.get(type(request)))
-        self.addCleanup(self.node.close)
+        expired = m.Error(Code.SESSION_UNKNOWN, m.Certainty.NOT_DONE, "no such session")
+        self.node = Node(self, lambda request: expired if isinstance(request, m.Put) else healthy(request))
 
     def test_listener_that_exits_or_blocks_does_not_silence_the_others(self) -> None:
         # Regression: `sys.exit` in a listener ended the keep-alive thread, and later listeners were never called.

@@ -12,21 +12,23 @@ from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
 
-from fake_node import GOT, Node
-from support import TIMEOUT, cluster, counted_calls, eventually, linked_cluster, program_environment
+from concurrency import concurrently
+from fake_node import GOT, Node, silent_on
+from support import (
+    TIMEOUT,
+    cluster,
+    connect_async,
+    counted_calls,
+    eventually,
+    linked_cluster,
+    program_environment,
+    wait_for,
+)
 
 from holdfast_client import Certainty, Client, Code, State, Unavailable, aio
 from holdfast_client import _messages as m
 
 MEGABYTE = b"x" * 1_000_000
-REPLIES = {
-    m.SessionOpen: m.SessionOpened(5, 1, 600_000),
-    m.SessionClose: m.SessionClosed(True),
-    m.LockAcquire: m.LockGranted(41),
-    m.LockRelease: m.LockReleased(),
-    m.Transaction: m.TransactionDone(9, ()),
-    m.Ping: m.Pong(),
-}
 
 
 class SlowLink(unittest.IsolatedAsyncioTestCase):
@@ -87,11 +89,7 @@ class SlowLinkWithThreads(SlowLink):
 class Control(unittest.IsolatedAsyncioTestCase):
     async def connect(self, answer: Callable[[Any], Any]) -> aio.Client:
         asyncio.get_running_loop().set_debug(False)
-        node = Node(answer)
-        self.addCleanup(node.close)
-        client = aio.Client(node.endpoint, timeout=TIMEOUT)
-        self.addAsyncCleanup(client.close)
-        return client
+        return connect_async(self, Node(self, answer).endpoint)
 
     def start(self, calls: Any) -> list[asyncio.Future[Any]]:
         tasks = [asyncio.ensure_future(call) for call in calls]
@@ -100,7 +98,7 @@ class Control(unittest.IsolatedAsyncioTestCase):
 
     async def test_lock_and_leadership_overtake_the_writes_of_their_session(self) -> None:
         # Regression: an acquire waited for a sequence number behind the session's writes.
-        client = await self.connect(lambda request: REPLIES.get(type(request)))
+        client = await self.connect(silent_on(m.Put))
         session = await client.session()
         writes = self.start(session.put("a", MEGABYTE[:1000]) for _ in range(2000))
         await asyncio.sleep(0)
@@ -121,7 +119,7 @@ class Control(unittest.IsolatedAsyncioTestCase):
 
     async def test_acquire_behind_a_full_window_of_waiters_fails_early_and_names_the_limit(self) -> None:
         # Regression: the acquire waited for the client's whole timeout.
-        client = await self.connect(lambda request: None if isinstance(request, m.LockAcquire) else REPLIES[type(request)])
+        client = await self.connect(silent_on(m.LockAcquire))
         session = await client.session()
         self.start(session.lock("hot").acquire() for _ in range(1024))
         await asyncio.sleep(0)
@@ -129,8 +127,7 @@ class Control(unittest.IsolatedAsyncioTestCase):
             await asyncio.wait_for(session.lock("free").acquire(), TIMEOUT / 2)
 
     async def test_lock_uses_an_open_connection_if_the_node_accepts_no_more(self) -> None:
-        node = Node(lambda request: REPLIES.get(type(request), GOT))
-        self.addCleanup(node.close)
+        node = Node(self)
         async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
             await client.get("a")
             node.defaults = {m.Hello: m.Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, "too many connections")}
@@ -140,8 +137,7 @@ class Control(unittest.IsolatedAsyncioTestCase):
     def test_threads_share_one_connection_if_the_node_accepts_no_more(self) -> None:
         # Regression: control requests and data each insisted on their own connection.
         for first in ("get", "session"):
-            node = Node(lambda request: REPLIES.get(type(request), GOT))
-            self.addCleanup(node.close)
+            node = Node(self)
             with self.subTest(first=first), Client(node.endpoint, timeout=TIMEOUT / 10) as client:
                 client.get("a") if first == "get" else client.session()
                 node.defaults = {m.Hello: m.Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, "too many connections")}
@@ -150,7 +146,7 @@ class Control(unittest.IsolatedAsyncioTestCase):
 
     async def test_cleanups_after_many_cancellations_start_a_few_at_a_time(self) -> None:
         # Regression: all cleanups ran in one iteration of the event loop, and an unrelated session missed its keep-alives.
-        client = await self.connect(lambda request: None if isinstance(request, m.LockAcquire) else REPLIES[type(request)])
+        client = await self.connect(silent_on(m.LockAcquire))
         session = await client.session()
         waiters = self.start(session.lock("hot").acquire() for _ in range(900))
         await asyncio.sleep(0)
@@ -177,13 +173,8 @@ print(lock.session.wait(h.State.LOST, timeout=6))
 
 
 class Costs(unittest.TestCase):
-    def node(self, answer: Callable[[Any], Any]) -> Node:
-        node = Node(answer)
-        self.addCleanup(node.close)
-        return node
-
     def assert_linear(self, work: Callable[[aio.Client, int], Awaitable[object]], count: int) -> None:
-        node = self.node(lambda request: m.PutDone(9) if isinstance(request, m.Put) else REPLIES[type(request)])
+        node = Node(self)
 
         async def calls_per_item(count: int) -> float:
             async with aio.Client(node.endpoint, timeout=10 * TIMEOUT) as client:
@@ -232,7 +223,8 @@ class Costs(unittest.TestCase):
 
         with Client(cluster().endpoints, timeout=TIMEOUT) as client:
             client.put("costs", b"v" * 256)
-            self.assertLessEqual(min(calls_of_a_get() for _ in range(50)), 130)
+            # A reply that the machine delays takes a slower path.
+            wait_for(lambda: calls_of_a_get() <= 130, "a get with at most 130 function calls")
 
     def test_slow_reply_to_a_quick_get_is_still_delivered(self) -> None:
         gets, is_slow = itertools.count(), threading.Event()
@@ -242,7 +234,7 @@ class Costs(unittest.TestCase):
                 return None
             return GOT if isinstance(request, m.Get) else (m.Pong(), GOT)
 
-        with Client(self.node(answer).endpoint, timeout=TIMEOUT) as client:
+        with Client(Node(self, answer).endpoint, timeout=TIMEOUT) as client:
             for _ in range(10):
                 client.get("a")
             is_slow.set()
@@ -256,7 +248,7 @@ class Costs(unittest.TestCase):
 
         def start() -> Node:
             address: list[str] = []
-            node = self.node(lambda request: answer(address, request))
+            node = Node(self, lambda request: answer(address, request))
             node.hangs_up = True
             address.append(node.endpoint)
             return node
@@ -275,3 +267,6 @@ async def cancel(tasks: list[Any]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+load_tests = concurrently(SlowLink, SlowLinkWithThreads, Control)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import threading
 import time
 import unittest
@@ -11,9 +10,17 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Callable
 from unittest import mock
 
-from fake_node import Node
+from concurrency import concurrently
+from fake_node import Node, silent_on
 from script import BROKEN, Script, advance
-from support import TIMEOUT, cluster, wait_for
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    cluster,
+    connect,
+    refusing_endpoint,
+    wait_for,
+)
 
 from holdfast_client import Client, Code, HoldfastError, KeyRange, Lock, LockNotAcquired, NotHolder, TokenPassed, Unavailable, aio
 from holdfast_client import _messages as m
@@ -26,8 +33,7 @@ from holdfast_client._sessions import SessionState
 class Scripted(unittest.TestCase):
     def setUp(self) -> None:
         self.script = Script()
-        self.session = self.script.play(SessionState.open(self.script.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
-        self.script.sent.clear()
+        self.session = self.script.open_session()
 
     def test_only_a_plain_lock_is_sent_as_lock_acquire(self) -> None:
         for claim, sent in (
@@ -50,10 +56,9 @@ class Scripted(unittest.TestCase):
         self.assertEqual([locks.keys for locks in self.script.messages()], [(b"j", b"k"), (b"j1\0", b"k"), (b"j1\0", b"k")])
 
 
-class Locks(unittest.TestCase):
+class Locks(ClusterTest):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
+        super().setUp()
         self.session = self.client.session(ttl=TIMEOUT, label="worker 3")
 
     def holders(self, name: str) -> int:
@@ -85,8 +90,7 @@ class Locks(unittest.TestCase):
         dying = self.client.session(ttl=5)
         self.assertTrue(dying.lock("oven", delay=TIMEOUT).acquire())
         dying._state.reason = "keep-alives have stopped"
-        while self.holders("oven"):
-            pass
+        wait_for(lambda: not self.holders("oven"), "the expiry of the holder")
         (oven,) = self.client.locks("oven")
         self.assertGreater(oven.closed_until_ms, 0)
         self.assertFalse(self.session.lock("oven").acquire(timeout=0.1))
@@ -95,8 +99,7 @@ class Locks(unittest.TestCase):
         with self.session.lock("job/1") as held, self.session.lock("job/2", "job/3", limit=3):
             waiting = threading.Thread(target=lambda: self.client.lock("job/1").acquire())
             waiting.start()
-            while not self.client.lock_state("job/1").waiters:
-                pass
+            self.wait_for_waiter("job/1")
             locks = list(self.client.locks(KeyRange.prefix("job/")))
             self.assertEqual(
                 [(lock.name, lock.holders, lock.waiters) for lock in locks], [(b"job/1", 1, 1), (b"job/2", 1, 0), (b"job/3", 1, 0)]
@@ -161,12 +164,11 @@ class Locks(unittest.TestCase):
                 self.assertEqual((caught.exception.code, caught.exception.certainty), (code, m.Certainty.NOT_DONE))
 
 
-class SharedObjects(unittest.TestCase):
+class SharedObjects(ClusterTest):
     def setUp(self) -> None:
         self.pool = ThreadPoolExecutor(2)
         self.addCleanup(self.pool.shutdown, wait=False)
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
+        super().setUp()
 
     def test_two_threads_take_turns_with_one_lock_object(self) -> None:
         # Regression: the second thread overwrote the session of the first, and the lock stayed held.
@@ -178,7 +180,7 @@ class SharedObjects(unittest.TestCase):
 
         with self.client.lock("turns", ttl=TIMEOUT):
             first = self.pool.submit(work)
-            wait_for(lambda: self.client.lock_state("turns").waiters, "the first thread to queue")
+            self.wait_for_waiter("turns")
             second = self.pool.submit(work)
             self.assertFalse(lock.acquire(timeout=0.05))
         self.assertLess(first.result(TIMEOUT), second.result(TIMEOUT))
@@ -210,18 +212,12 @@ class Timeouts(unittest.TestCase):
 
     def test_timeout_covers_opening_the_session(self) -> None:
         # Regression: the lock's own session was opened with the client's timeout instead of the acquire's.
-        with socket.socket() as deaf:
-            deaf.bind(("127.0.0.1", 0))
-            with Client(f"127.0.0.1:{deaf.getsockname()[1]}", timeout=TIMEOUT) as client:
-                self.assert_ends_early(client.lock("a"))
+        self.assert_ends_early(connect(self, refusing_endpoint(self)).lock("a"))
 
     def test_timeout_covers_a_node_that_does_not_reply(self) -> None:
         # Regression: if the node did not reply, an acquire waited for the client's timeout in addition to the acquire's timeout.
-        replies = {m.SessionOpen: m.SessionOpened(5, 1, 600_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
-        node = Node(lambda request: replies.get(type(request)))
-        self.addCleanup(node.close)
-        with Client(node.endpoint, timeout=TIMEOUT) as client:
-            self.assert_ends_early(client.session(ttl=600).lock("a"))
+        node = Node(self, silent_on(m.LockAcquire))
+        self.assert_ends_early(connect(self, node.endpoint).session(ttl=600).lock("a"))
 
     def test_silent_node_leaves_time_to_open_the_session_at_another(self) -> None:
         # Regression: the first attempt to open the lock's session used the whole timeout of the acquire.
@@ -272,3 +268,6 @@ class TaskLocks(unittest.IsolatedAsyncioTestCase):
             await client.revoke_lock("to", shared.token)
             with self.assertRaises(NotHolder):
                 await shared.release()
+
+
+load_tests = concurrently(Locks)

@@ -7,9 +7,11 @@ import unittest
 from typing import Any
 
 from script import BROKEN, REFUSED, Script
-from support import TIMEOUT, cluster
+from support import (
+    ClusterTest,
+)
 
-from holdfast_client import Client, Code, Compacted, HoldfastError, Item, OutcomeUnknown, Put, Require, Unavailable
+from holdfast_client import Code, Compacted, HoldfastError, Item, OutcomeUnknown, Put, Require, Unavailable
 from holdfast_client import _messages as m
 from holdfast_client._calls import Writes
 from holdfast_client._optimistic import OptimisticTxnState
@@ -73,12 +75,7 @@ class Errors(unittest.TestCase):
         self.assertEqual([type(operation) for operation in self.script.messages()[-1].operations], [Require, Put])
 
 
-class Ttls(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-        self.client.delete("lease")
-
+class Ttls(ClusterTest):
     def expires(self) -> bool:
         item = self.client.get("lease")
         return item is not None and item.expires is not None

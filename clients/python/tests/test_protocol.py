@@ -6,7 +6,10 @@ import os
 import unittest
 from typing import Any
 
-from support import GOLDEN
+from fake_node import WELCOME
+from support import (
+    GOLDEN,
+)
 
 from holdfast_client import Code
 from holdfast_client import _messages as m
@@ -14,7 +17,6 @@ from holdfast_client._frames import HEADER, FrameReader, encode_body, encode_fra
 from holdfast_client._protocol import DEAD_SECONDS, PING_SECONDS, ConnectionState
 from holdfast_client._types import Consistency
 
-WELCOME = m.Welcome(3, 77, 1, None, 4096, 1 << 20, 4096, 1 << 24)
 GET = encode_body(m.Get(Consistency.LINEARIZABLE, "city"))
 GOT = m.Got(9, None)
 

@@ -10,7 +10,12 @@ import unittest
 from typing import Any
 from unittest import mock
 
-from support import PACKAGE, ROOT, TIMEOUT, cluster
+from support import (
+    PACKAGE,
+    ROOT,
+    TIMEOUT,
+    cluster,
+)
 
 from holdfast_client import Client, KeyRange, aio
 
@@ -23,7 +28,7 @@ class Readme(unittest.TestCase):
             client.delete(KeyRange.all())
         names: dict[str, Any] = {}
         patient = [mock.patch.dict(kind.__init__.__kwdefaults__, timeout=TIMEOUT) for kind in (Client, aio.Client)]
-        with mock.patch.dict(os.environ, HOLDFAST_ENDPOINTS=",".join(cluster().endpoints)), patient[0], patient[1]:
+        with mock.patch.dict(os.environ, HOLDFAST_ENDPOINTS=cluster().endpoints), patient[0], patient[1]:
             for example in examples:
                 with self.subTest(example), contextlib.redirect_stdout(io.StringIO()) as printed:
                     exec(example, names)  # noqa: S102 (it is ours)

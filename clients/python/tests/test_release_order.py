@@ -7,20 +7,14 @@ import threading
 import unittest
 from typing import Any
 
-from fake_node import GOT, Node
-from support import TIMEOUT
+from fake_node import Node, healthy
+from support import (
+    TIMEOUT,
+)
 
 from holdfast_client import Client, OutcomeUnknown, aio
 from holdfast_client import _messages as m
 
-REPLIES = {
-    m.SessionOpen: m.SessionOpened(5, 1, 600_000),
-    m.SessionClose: m.SessionClosed(True),
-    m.LockAcquire: m.LockGranted(41),
-    m.LockRelease: m.LockReleased(),
-    m.Put: m.PutDone(9),
-    m.Get: GOT,
-}
 PUT_TIMEOUT = 0.5
 
 
@@ -28,8 +22,7 @@ class ReleaseOrder(unittest.TestCase):
     def setUp(self) -> None:
         self.executed: list[type] = []
         self.released, self.written = threading.Event(), threading.Event()
-        self.node = Node(self.answer)
-        self.addCleanup(self.node.close)
+        self.node = Node(self, self.answer)
 
     def answer(self, request: Any) -> Any:
         if isinstance(request, m.Put):
@@ -39,7 +32,7 @@ class ReleaseOrder(unittest.TestCase):
         elif isinstance(request, (m.LockRelease, m.SessionClose)):
             self.executed.append(type(request))
             self.released.set()
-        return REPLIES.get(type(request), m.Pong())
+        return healthy(request)
 
     def assert_put_was_first(self) -> None:
         self.assertTrue(self.written.wait(TIMEOUT))

@@ -5,54 +5,41 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import subprocess
-import tempfile
 import unittest
 from typing import Any
 from unittest import mock
 
-from support import TIMEOUT, cluster, extra
+from nodes import SmallCluster
+from support import (
+    TIMEOUT,
+    extra,
+)
 
 from holdfast_client import Client, Code, HoldfastError, aio
 from holdfast_client._credentials import Credentials
 
 
-class TlsNode:
-    """A node with TLS that listens for clients on `port` and for peers on the next port."""
+class TlsNode(SmallCluster):
+    """A node with TLS that runs until all tests of `tests` have ended."""
 
-    def __init__(self, port: int = 19521) -> None:
-        self.program = cluster().program
-        self.dir = tempfile.mkdtemp(prefix="secured-", dir=os.path.dirname(cluster().data))
-        self.endpoint = f"{cluster().address}:{port}"
-        for kind in (["authority"], ["node", cluster().address], ["user", "admin"]):
-            self.run("cert", *kind, "--dir", self.dir)
-        node = self.file(cluster().address)
-        serve = [self.program, "serve", "--listen", self.endpoint, "--peer-listen", f"{cluster().address}:{port + 1}"]
-        serve += ["--data", f"{self.dir}/data", "--tls-cert", f"{node}.crt", "--tls-key", f"{node}.key", "--tls-ca", self.file("ca.crt")]
-        with open(self.file("log"), "w") as log:
-            self.node = subprocess.Popen(serve, stdout=log, stderr=log)
+    def __init__(self, tests: type[unittest.TestCase]) -> None:
+        super().__init__(1)
+        tests.addClassCleanup(self.destroy)
+        self.require_tls()
+        self.client_flags.append(f"--timeout={TIMEOUT:.0f}s")
+        self.launch()
 
     def file(self, name: str) -> str:
-        return os.path.join(self.dir, name)
-
-    def run(self, *arguments: str) -> None:
-        subprocess.run([self.program, *arguments], check=True, stdout=subprocess.PIPE)
+        return str(self.directory / name)
 
     def secret(self, name: str, text: str) -> str:
         """Writes `text` to a file and returns its path."""
-        with open(self.file(name), "w") as file:
-            file.write(f"{text}\n")
+        (self.directory / name).write_text(f"{text}\n")
         return self.file(name)
-
-    def command(self, *arguments: str) -> str:
-        """Runs a CLI command as the administrator and returns its output."""
-        shown = ["--cacert", self.file("ca.crt"), "--cert", self.file("admin.crt"), "--key", self.file("admin.key")]
-        command = [self.program, *arguments, "--endpoints", self.endpoint, "--timeout", f"{TIMEOUT:.0f}s", *shown]
-        return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
     def admin(self) -> dict[str, Any]:
         """The `Client` arguments for connecting as the administrator."""
-        return {"cacert": self.file("ca.crt"), "cert": self.file("admin.crt"), "key": self.file("admin.key"), "timeout": TIMEOUT}
+        return {**self.tls_files("admin"), "timeout": TIMEOUT}
 
 
 class Security(unittest.TestCase):
@@ -60,17 +47,14 @@ class Security(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls) -> None:
-        cls.secured = TlsNode()
-        cls.addClassCleanup(shutil.rmtree, cls.secured.dir)
-        cls.addClassCleanup(cls.secured.node.wait)
-        cls.addClassCleanup(cls.secured.node.kill)
+        cls.secured = TlsNode(cls)
 
     def test_certificate_authenticates_both_clients(self) -> None:
-        with Client(self.secured.endpoint, **self.secured.admin()) as client:
+        with Client(self.secured.endpoints, **self.secured.admin()) as client:
             client.put("secured", "yes")
 
         async def read() -> bytes:
-            async with aio.Client(self.secured.endpoint, **self.secured.admin()) as client:
+            async with aio.Client(self.secured.endpoints, **self.secured.admin()) as client:
                 item = await client.get("secured")
                 assert item
                 return item.value
@@ -79,7 +63,7 @@ class Security(unittest.TestCase):
 
     def test_tls_works_under_uvloop(self) -> None:
         async def write() -> int:
-            async with aio.Client(self.secured.endpoint, **self.secured.admin()) as client:
+            async with aio.Client(self.secured.endpoints, **self.secured.admin()) as client:
                 return await client.put("secured", "yes")
 
         self.assertGreater(extra("uvloop").run(write()), 0)
@@ -92,7 +76,7 @@ class Security(unittest.TestCase):
             ({"cacert": ca, "token": "guess"}, "token is unknown"),
         ]
         for given, says in cases:
-            with self.subTest(given=given), Client(self.secured.endpoint, timeout=TIMEOUT, **given) as client:
+            with self.subTest(given=given), Client(self.secured.endpoints, timeout=TIMEOUT, **given) as client:
                 with self.assertRaises(HoldfastError) as refused:
                     client.get("secured")
                 self.assertEqual(refused.exception.code, Code.UNAUTHENTICATED)
@@ -105,7 +89,7 @@ class Security(unittest.TestCase):
         files = given["cacert"], given["cert"], given["key"]
         credentials = Credentials(*files, None, None, None)
         before = credentials.context()
-        shutil.copy(self.secured.file(f"{cluster().address}.key"), given["key"])
+        shutil.copy(self.secured.file(f"{self.secured.host}.key"), given["key"])
         self.assertIs(credentials.context(), before)
         with self.assertRaises(OSError):
             Credentials(*files, None, None, None)
@@ -114,7 +98,7 @@ class Security(unittest.TestCase):
         cases: list[dict[str, Any]] = [{"cert": "a"}, {"cert": "a", "key": "b"}, {"user": "a"}]
         for given in cases:
             with self.subTest(given=given), self.assertRaises(ValueError):
-                Client(self.secured.endpoint, **given)
+                Client(self.secured.endpoints, **given)
 
 
 class Logins(unittest.TestCase):
@@ -125,19 +109,16 @@ class Logins(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls) -> None:
-        secured = cls.secured = TlsNode(19523)
-        cls.addClassCleanup(shutil.rmtree, secured.dir)
-        cls.addClassCleanup(secured.node.wait)
-        cls.addClassCleanup(secured.node.kill)
-        secured.command("role", "grant", "app", "read,write", "--prefix", "app/")
-        secured.command("user", "add", "app", "--role", "app", "--new-password-file", secured.secret("password", "opened"))
-        secured.command("user", "add", "root", "--role", "admin", "--no-password")
-        cls.token = secured.command("user", "token", "app")
+        secured = cls.secured = TlsNode(cls)
+        secured.run("role", "grant", "app", "read,write", "--prefix", "app/")
+        secured.run("user", "add", "app", "--role", "app", "--new-password-file", secured.secret("password", "opened"))
+        secured.run("user", "add", "root", "--role", "admin", "--no-password")
+        cls.token = secured.run("user", "token", "app").strip()
 
     def assert_is_app(self, **login: Any) -> None:
         """Asserts that both clients have exactly the permissions of the user `app`."""
         given: dict[str, Any] = {"cacert": self.secured.file("ca.crt"), "timeout": TIMEOUT, **login}
-        with Client(self.secured.endpoint, **given) as client:
+        with Client(self.secured.endpoints, **given) as client:
             client.put("app/last", self.id())
             with self.assertRaises(HoldfastError) as refused:
                 client.get("other")
@@ -145,7 +126,7 @@ class Logins(unittest.TestCase):
         self.assertIn("user app may not", refused.exception.message)
 
         async def read() -> bytes:
-            async with aio.Client(self.secured.endpoint, **given) as client:
+            async with aio.Client(self.secured.endpoints, **given) as client:
                 item = await client.get("app/last")
                 assert item
                 return item.value
@@ -165,7 +146,3 @@ class Logins(unittest.TestCase):
     def test_token_comes_from_the_file_that_the_environment_names(self) -> None:
         with mock.patch.dict(os.environ, HOLDFAST_USER="", HOLDFAST_TOKEN_FILE=self.secured.secret("token", self.token)):
             self.assert_is_app()
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -10,14 +10,21 @@ import unittest
 import warnings
 from typing import Any
 
-from fake_node import Node
+from concurrency import concurrently
+from fake_node import Node, healthy
 from script import REFUSED, Script, advance
-from support import TIMEOUT, cluster, program_environment, wait_for
+from support import (
+    TIMEOUT,
+    cluster,
+    connect,
+    program_environment,
+    wait_for,
+)
 
 from holdfast_client import Client, Code, Consistency, SessionLost, State, Unavailable, aio
 from holdfast_client import _messages as m
 from holdfast_client._calls import Reads
-from holdfast_client._sessions import Listener, SessionState
+from holdfast_client._sessions import Listener
 
 TTL = 3.0
 
@@ -26,8 +33,7 @@ class WithoutKeepAlives(unittest.TestCase):
     """Once another client has the lock, its former holder reports `LOST`, although none of its background work has run."""
 
     def setUp(self) -> None:
-        self.other = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.other.close)
+        self.other = connect(self, cluster().endpoints)
         self.client = aio.Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(lambda: asyncio.run(self.client.close()))
         warnings.filterwarnings("ignore", category=ResourceWarning)
@@ -72,7 +78,7 @@ class SaturatedLink(unittest.TestCase):
         # Regression: the client dropped the connection when the session entered jeopardy, and reconnecting used up the rest of the TTL.
         script = Script()
         core = script.core
-        session = script.play(SessionState.open(core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
+        session = script.open_session()
         states: list[State] = []
         session.listeners.append(Listener(states.append))
         load = [Reads(core).get("a", 0, Consistency.LINEARIZABLE, 60) for _ in range(10)]
@@ -91,7 +97,7 @@ class ClosingALostSession(unittest.TestCase):
 
     def setUp(self) -> None:
         self.script = Script()
-        self.session = self.script.play(SessionState.open(self.script.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
+        self.session = self.script.open_session()
 
     def lose(self) -> None:
         self.script.play(self.script.core.spawned.pop(), iter(lambda: REFUSED, None))
@@ -117,15 +123,16 @@ class ClosingALostSession(unittest.TestCase):
 
     def test_leaving_the_block_of_a_lost_lock_closes_its_session(self) -> None:
         requests: list[Any] = []
-        replies = {m.SessionOpen: m.SessionOpened(5, 1, 600_000), m.LockAcquire: m.LockGranted(41), m.SessionClose: m.SessionClosed(True)}
 
         def answer(request: Any) -> Any:
             requests.append(request)
-            return replies.get(type(request), m.Pong())
+            return healthy(request)
 
-        node = Node(answer)
-        self.addCleanup(node.close)
+        node = Node(self, answer)
         with Client(node.endpoint, timeout=TIMEOUT) as client:
             with self.assertRaises(SessionLost), client.lock("job") as lock:
                 lock.session._state._confirmed_at -= 600
             wait_for(lambda: any(isinstance(request, m.SessionClose) for request in requests), "the close")
+
+
+load_tests = concurrently(WithoutKeepAlives)

@@ -8,8 +8,14 @@ import threading
 import unittest
 from typing import Any, Callable
 
+from concurrency import concurrently
 from script import BROKEN, REFUSED, Script, advance
-from support import TIMEOUT, cluster
+from support import (
+    TIMEOUT,
+    AsyncClusterTest,
+    ClusterTest,
+    cluster,
+)
 
 from holdfast_client import (
     Client,
@@ -25,14 +31,13 @@ from holdfast_client import (
     SessionLost,
     State,
     Unavailable,
-    aio,
     holds,
 )
 from holdfast_client import _messages as m
 from holdfast_client._claims import Claim
 from holdfast_client._locks import LockState
 from holdfast_client._sequences import RESERVED, WINDOW
-from holdfast_client._sessions import FOREVER_MS, Listener, SessionState
+from holdfast_client._sessions import FOREVER_MS, Listener
 from holdfast_client._steps import Send
 
 JOB = Claim((b"job",))
@@ -44,10 +49,9 @@ class Scripted(unittest.TestCase):
     def setUp(self) -> None:
         self.script = Script()
         self.core = self.script.core
-        self.session = self.script.play(SessionState.open(self.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
+        self.session = self.script.open_session()
         (self.keep_alive,) = self.core.spawned
         self.core.spawned.clear()
-        self.script.sent.clear()
         self.lock = LockState(self.core, JOB, self.session, 9.0, None)
 
     def listen(self, function: Callable[[State], object]) -> None:
@@ -89,11 +93,7 @@ class Scripted(unittest.TestCase):
         self.script.play(self.session.release(b"other", 41, None), [m.LockReleased()])
 
     def test_retried_acquire_sends_its_remaining_wait(self) -> None:
-        def lost_after_a_second() -> Any:
-            self.core.now += 1
-            return BROKEN
-
-        self.script.play(self.lock.acquire(3.0), [lost_after_a_second, m.LockGranted(41)])
+        self.script.play(self.lock.acquire(3.0), [self.script.after(1, BROKEN), m.LockGranted(41)])
         self.assertEqual(self.lock.held(), 41)
         first, second = self.script.messages()
         self.assertEqual((first.wait_ms, first.origin), (3000, second.origin))
@@ -115,15 +115,8 @@ class Scripted(unittest.TestCase):
         states: list[tuple[float, State]] = []
         self.listen(lambda state: states.append((self.core.now - 1000, state)))
 
-        def late(seconds: float) -> Any:
-            def answer() -> Any:
-                self.core.now += seconds
-                return m.SessionAlive(9000)
-
-            return answer
-
         # The keep-alive is sent at 3 s and acknowledged at 5 s, so the session is in jeopardy from 9 s and lost at 12 s.
-        self.script.play(self.keep_alive, itertools.chain([late(2)], itertools.repeat(REFUSED)))
+        self.script.play(self.keep_alive, itertools.chain([self.script.after(2, m.SessionAlive(9000))], itertools.repeat(REFUSED)))
         self.assertEqual([state for _, state in states], [State.JEOPARDY, State.LOST])
         self.assertAlmostEqual(states[0][0], 9.0)
         self.assertAlmostEqual(states[1][0], 12.0)
@@ -167,12 +160,7 @@ class Scripted(unittest.TestCase):
         self.assertEqual({acquire.wait_ms for acquire in self.script.messages()}, {FOREVER_MS})
 
 
-class Sessions(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-        self.client.delete(KeyRange.all())
-
+class Sessions(ClusterTest):
     def test_session_writes_and_can_be_closed(self) -> None:
         with self.client.session(ttl=50, label="a test") as session:
             self.assertEqual((session.state, session.ttl), (State.SAFE, 50))
@@ -213,8 +201,7 @@ class Sessions(unittest.TestCase):
 
         waiter = threading.Thread(target=wait)
         waiter.start()
-        while not self.client.lock_state("job").waiters:
-            pass
+        self.wait_for_waiter("job")
         order.append("first")
         held.release()
         waiter.join()
@@ -257,11 +244,7 @@ class Sessions(unittest.TestCase):
         self.assertTrue(self.client.lock("job").acquire(timeout=0))
 
 
-class TaskSessions(unittest.IsolatedAsyncioTestCase):
-    async def asyncSetUp(self) -> None:
-        self.client = aio.Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addAsyncCleanup(self.client.close)
-
+class TaskSessions(AsyncClusterTest):
     async def test_session_and_locks(self) -> None:
         async with await self.client.session(ttl=TIMEOUT) as session:
             await session.put("city", "Bonn")
@@ -282,3 +265,6 @@ class TaskSessions(unittest.IsolatedAsyncioTestCase):
                 waiting.cancel()
                 while (await self.client.lock_state("job")).waiters:
                     pass
+
+
+load_tests = concurrently(Sessions)

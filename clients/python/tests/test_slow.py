@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import unittest
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 from fake_node import WELCOME, Node
@@ -25,14 +25,6 @@ def status(node: int, role: m.Role, term: int, *peers: m.Peer) -> m.NodeStatus:
     return m.NodeStatus(node, 77, "test", role, term, None, 0, 0, 0, 0, 0, 0, 0, 0, 0, "test", False, 0, peers)
 
 
-def after(script: Script, seconds: float, answer: Any) -> Callable[[], Any]:
-    def wait() -> Any:
-        script.core.now += seconds
-        return answer
-
-    return wait
-
-
 def put(script: Script, responses: Any) -> int:
     return script.play(Writes(script.core).put("city", "Bonn", None), responses)
 
@@ -52,7 +44,7 @@ class Timeouts(unittest.TestCase):
     def test_default_timeout_follows_the_latency_of_writes_up_and_down(self) -> None:
         script = Script(timeout=None)
         self.assertEqual(self.seconds_until_failure(script), 5)
-        put(script, [after(script, 2, m.PutDone(9))])
+        put(script, [script.after(2, m.PutDone(9))])
         self.assertEqual(self.seconds_until_failure(script), 21)
         for _ in range(8):
             script.core.now += 10
@@ -62,7 +54,7 @@ class Timeouts(unittest.TestCase):
     def test_session_that_opens_late_counts_its_ttl_from_a_keep_alive(self) -> None:
         # Regression: a session whose opening took longer than its TTL was lost at once.
         script = Script(timeout=None)
-        responses = [after(script, 6, m.SessionOpened(5, 1, 5000)), m.SessionAlive(5000)]
+        responses = [script.after(6, m.SessionOpened(5, 1, 5000)), m.SessionAlive(5000)]
         self.assertIs(script.play(SessionState.open(script.core, 5.0, "test", None), responses).state(), State.SAFE)
 
     @mock.patch.object(_protocol, "DEAD_SECONDS", 1.75)
@@ -115,9 +107,7 @@ class Failover(unittest.TestCase):
 
     def test_write_leaves_a_hung_leader_as_soon_as_another_node_leads(self) -> None:
         # Regression: the client waited 2 s for a hung leader, although the cluster had replaced it after 0.3 s.
-        hung, successor = Node(lambda request: None), Node(lambda request: None)
-        self.addCleanup(hung.close)
-        self.addCleanup(successor.close)
+        hung, successor = Node(self, lambda request: None), Node(self, lambda request: None)
         hung.defaults = {m.Hello: WELCOME._replace(leader=m.Leader(WELCOME.node, hung.endpoint))}
         successor.defaults = {m.Hello: WELCOME._replace(node=2), m.Status: status(2, m.Role.LEADER, 5)}
         for call in (on_threads, on_tasks):

@@ -17,15 +17,19 @@ import time
 import unittest
 import warnings
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Callable, TypeVar
+from typing import Any, Callable
 
 from forking import Child
 from interrupting import interrupt_at
-from support import TIMEOUT, cluster, wait_for
+from support import (
+    TIMEOUT,
+    cluster,
+    connect,
+    in_threads,
+    wait_for,
+)
 
 from holdfast_client import Client, HoldfastError, KeyRange, Put, SessionLost, aio
-
-T = TypeVar("T")
 
 ROUNDS = int(os.environ.get("HOLDFAST_STRESS_ROUNDS", "1"))
 THREADS = 4
@@ -46,21 +50,9 @@ def in_rounds(test: Callable[[Stress, Client, str], None]) -> Callable[[Stress],
     return run
 
 
-def in_threads(function: Callable[[], T]) -> list[T]:
-    start = threading.Barrier(THREADS)
-
-    def run(_: int) -> T:
-        start.wait(TIMEOUT)
-        return function()
-
-    with ThreadPoolExecutor(THREADS) as pool:
-        return list(pool.map(run, range(THREADS)))
-
-
 class Stress(unittest.TestCase):
     def setUp(self) -> None:
-        self.observer = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.observer.close)
+        self.observer = connect(self, cluster().endpoints)
         self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
         sys.setswitchinterval(1e-5)
         # Ignore the warning when the garbage collector closes a socket that an interrupt has orphaned.
@@ -84,7 +76,7 @@ class Stress(unittest.TestCase):
                     inside.release()
             return turns
 
-        counts, tokens = zip(*sorted(turn for turns in in_threads(work) for turn in turns))
+        counts, tokens = zip(*sorted(turn for turns in in_threads(THREADS, lambda _: work()) for turn in turns))
         self.assertEqual(list(counts), list(range(1, 2 * THREADS + 1)))
         self.assertEqual(list(tokens), sorted(set(tokens)))
         self.assertIsNone(client.lock_state(prefix).holder)
@@ -101,12 +93,12 @@ class Stress(unittest.TestCase):
                 session.put(unwritten.pop(), "")
                 seen.extend([event.key for event in watcher.next(timeout=random.choice([0, 0.001, 0.005]))])
 
-        in_threads(write_and_watch)
+        in_threads(THREADS, lambda _: write_and_watch())
         watcher.request_progress()
         seen.extend(event.key for event in watcher.next(timeout=0))
         self.assertEqual(sorted(seen), keys)
         items = client.range(KeyRange.prefix(prefix))
-        self.assertEqual(sorted(key for part in in_threads(lambda: list(items)) for key, _ in part), keys)
+        self.assertEqual(sorted(key for part in in_threads(THREADS, lambda _: list(items)) for key, _ in part), keys)
 
     @in_rounds
     def test_fork_while_threads_use_the_client(self, client: Client, prefix: str) -> None:
@@ -155,7 +147,7 @@ class Stress(unittest.TestCase):
             self.interrupt_after(random.uniform(1e-5, duration), use)
         gc.collect()
         self.wait_until_released(prefix)
-        in_threads(lambda: session.add(prefix))
+        in_threads(THREADS, lambda _: session.add(prefix))
 
     def interrupt_after(self, seconds: float, function: Callable[[], None]) -> None:
         is_armed = True

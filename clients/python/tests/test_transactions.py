@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import threading
-import unittest
 from typing import Callable
 
-from support import TIMEOUT, client_clock, cluster
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    client_clock,
+    in_threads,
+)
 
 from holdfast_client import (
     Add,
     Added,
     Advance,
-    Client,
     ConditionFailed,
     Created,
     CreateRevision,
@@ -38,12 +40,7 @@ from holdfast_client import (
 )
 
 
-class Transactions(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-        self.client.delete(KeyRange.all())
-
+class Transactions(ClusterTest):
     def test_every_operation_returns_its_result(self) -> None:
         self.client.put("job/1", "a")
         done = self.client.transaction(
@@ -125,11 +122,7 @@ class Transactions(unittest.TestCase):
                     if draft.commit():
                         break
 
-        threads = [threading.Thread(target=count) for _ in range(4)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+        in_threads(4, lambda _: count())
         item = self.client.get("sum")
         self.assertEqual(item and item.value, b"20")
 

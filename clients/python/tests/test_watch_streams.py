@@ -11,9 +11,14 @@ from contextlib import suppress
 from typing import Any, Optional
 from unittest import mock
 
+from concurrency import concurrently
 from fake_node import DEFAULT_RESPONSES, WELCOME, Node
 from forking import Child
-from support import TIMEOUT, client_clock, wait_for
+from support import (
+    TIMEOUT,
+    client_clock,
+    wait_for,
+)
 
 from holdfast_client import (
     ChangePosition,
@@ -39,7 +44,7 @@ MEBIBYTE = b"x" * (1 << 20)
 class WatchNode(Node):
     """A fake node that serves long polls and watch streams. Every watch matches every event. Each reply has at most one event."""
 
-    def __init__(self) -> None:
+    def __init__(self, test: unittest.TestCase) -> None:
         self.version = 4
         self.revision = 4
         self.compacted = 0
@@ -52,7 +57,7 @@ class WatchNode(Node):
         self._events: list[Event] = []
         self._open: set[socket.socket] = set()
         self._lock = threading.RLock()
-        super().__init__(lambda _: None)
+        super().__init__(test)
 
     @property
     def streams(self) -> list[tuple[socket.socket, int]]:
@@ -164,8 +169,7 @@ class ThreadStreams(unittest.TestCase):
     client: Any
 
     def setUp(self) -> None:
-        self.node = WatchNode()
-        self.addCleanup(self.node.close)
+        self.node = WatchNode(self)
         self.client = self.connect()
         self.addCleanup(lambda: self.done(self.client.close()))
 
@@ -374,8 +378,7 @@ class TaskStreams(ThreadStreams):
 
 class Lifetimes(unittest.TestCase):
     def setUp(self) -> None:
-        self.node = WatchNode()
-        self.addCleanup(self.node.close)
+        self.node = WatchNode(self)
 
     def test_watcher_continues_on_a_new_event_loop(self) -> None:
         client = aio.Client(self.node.endpoint, timeout=TIMEOUT)
@@ -427,3 +430,6 @@ class Lifetimes(unittest.TestCase):
         self.assertEqual([type(reply) for reply in iter(subscription.take, None)], [m.Events] * 8 + [m.Error])
         state.receive(encode_frame(3, encode_body(m.WatchCanceled())), 0.0)
         self.assertEqual((state.ended, state.outstanding()), (None, 0))
+
+
+load_tests = concurrently(ThreadStreams, TaskStreams)

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain, repeat
 from typing import Optional
 
 from fake_node import Node
-from script import BROKEN, REFUSED, Answer, Script, advance
-from support import TIMEOUT, cluster, failover_cluster, wait_for
+from script import BROKEN, REFUSED, Script, advance
+from support import (
+    TIMEOUT,
+    ClusterTest,
+    cluster,
+    eventually,
+    wait_for,
+)
 
-from holdfast_client import ChangePosition, Client, Compacted, Event, EventKind, HoldfastError, Item, KeyRange, Put, Unavailable, aio
+from holdfast_client import ChangePosition, Client, Compacted, Event, EventKind, HoldfastError, Item, KeyRange, Unavailable, aio
 from holdfast_client import _messages as m
 from holdfast_client._steps import Flow, Send, Unreachable
 from holdfast_client._types import RangeItem
@@ -114,15 +119,6 @@ class Scripted(unittest.TestCase):
         )
         self.assertEqual([watch.wait for watch in self.script.messages()[-3:]], [True, False, True])
 
-    def after(self, seconds: float, reply: object) -> Answer:
-        """A scripted reply that takes `seconds` to arrive."""
-
-        def answer() -> object:
-            self.script.core.now += seconds
-            return reply
-
-        return answer
-
     def test_outage_is_reported_one_timeout_after_the_long_poll_fails(self) -> None:
         # Regression: the 30 s for which a node may hold a long poll were added to the deadline of the retries.
         core = self.script.core
@@ -130,19 +126,19 @@ class Scripted(unittest.TestCase):
             with self.subTest(held=held):
                 failed_at = core.now + held
                 with self.assertRaisesRegex(Unavailable, "timed out after 5 s"):
-                    self.script.play(self.stream.fetch(), chain([self.after(held, BROKEN)], repeat(REFUSED)))
+                    self.script.play(self.stream.fetch(), chain([self.script.after(held, BROKEN)], repeat(REFUSED)))
                 self.assertAlmostEqual(core.now, failed_at + core.timeout)
 
     def test_time_spent_connecting_counts_against_the_timeout(self) -> None:
         core, unreachable = self.script.core, Unreachable(*REFUSED)
         until = core.until(None)
         with self.assertRaises(Unavailable):
-            self.script.play(self.stream.fetch(), chain([self.after(3.0, unreachable)], repeat(REFUSED)))
+            self.script.play(self.stream.fetch(), chain([self.script.after(3.0, unreachable)], repeat(REFUSED)))
         self.assertAlmostEqual(core.now, until)
 
     def test_failover_late_in_a_long_poll_gets_the_whole_timeout(self) -> None:
         reply = m.Events(ChangePosition(6), False, (event(6),))
-        self.script.play(self.stream.fetch(), [self.after(29.0, BROKEN), self.after(4.0, REFUSED), reply])
+        self.script.play(self.stream.fetch(), [self.script.after(29.0, BROKEN), self.script.after(4.0, REFUSED), reply])
         self.assertEqual(list(self.stream.ready), [event(6)])
 
     def test_long_poll_that_is_compacted_late_is_retried_from_the_current_position(self) -> None:
@@ -163,12 +159,7 @@ class Scripted(unittest.TestCase):
         self.assertEqual(self.script.messages()[-1].after, ChangePosition(12))
 
 
-class Watches(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-        self.client.delete(KeyRange.all())
-
+class Watches(ClusterTest):
     def test_watch_delivers_changes_after_its_start(self) -> None:
         self.client.put("job/0", "before")
         watcher = self.client.watch(KeyRange.prefix("job/"), previous=True)
@@ -216,46 +207,13 @@ class Watches(unittest.TestCase):
         self.assertEqual(self.client.readers(), [])
 
 
-class WatchFailover(unittest.TestCase):
-    def setUp(self) -> None:
-        self.client = Client(failover_cluster().endpoints, timeout=TIMEOUT)
-        self.addCleanup(self.client.close)
-
-    def test_no_event_is_lost_or_doubled_when_the_leader_is_killed(self) -> None:
-        count, told = 100, threading.Semaphore(0)
-        watcher = self.client.watch(KeyRange.prefix("n/"))
-        seen: list[tuple[int, bytes]] = []
-
-        def watch() -> None:
-            while len(seen) < count:
-                event = next(watcher)
-                seen.append((event.revision, event.key))
-                told.release()
-
-        watching = threading.Thread(target=watch, daemon=True)
-        watching.start()
-        written = []
-        with self.client.session(ttl=TIMEOUT) as session:
-            for number in range(count):
-                if number == count // 2:
-                    self.assertTrue(told.acquire(timeout=TIMEOUT))
-                    leader = failover_cluster().leader()
-                    failover_cluster().kill(leader)
-                    self.addCleanup(failover_cluster().start, leader)
-                key = b"n/%03d" % number
-                written.append((session.transaction([Put(key, "")]).revision, key))
-        watching.join(TIMEOUT)
-        self.assertEqual(seen, written)
-
-
 class LongPolls(unittest.TestCase):
     """Tests against a fake node that holds each long poll until a ping follows a put, and then reports progress to revision 20."""
 
     def setUp(self) -> None:
         self.polls: list[m.Watch] = []
         self.has_changed = False
-        self.node = Node(self.answer)
-        self.addCleanup(self.node.close)
+        self.node = Node(self, self.answer)
 
     def answer(self, request: object) -> object:
         if isinstance(request, m.Watch) and request.wait:
@@ -285,11 +243,11 @@ class LongPolls(unittest.TestCase):
             async with aio.Client(self.node.endpoint, timeout=TIMEOUT) as client:
                 watcher = await client.watch("quiet")
                 waiting = asyncio.ensure_future(watcher.__anext__())
-                await asyncio.to_thread(wait_for, lambda: self.polls, "the long poll")
+                await eventually(lambda: self.polls, "the long poll")
                 waiting.cancel()
                 await asyncio.wait([waiting])
                 await client.put("other", "x")
-                await asyncio.to_thread(wait_for, lambda: watcher.upto == ChangePosition(20), "the progress")
+                await eventually(lambda: watcher.upto == ChangePosition(20), "the progress")
 
         asyncio.run(cancel())
 
