@@ -93,6 +93,10 @@ class Cluster(Servers):
 
     def launch(self, *nodes: int) -> int:
         """Also waits until the cluster accepts writes."""
-        leader = super().launch(*nodes)
-        wait_until("the cluster accepts writes", lambda: self.succeeds("status", "--ready"))
-        return leader
+        self.start(*nodes)
+        wait_until("the cluster accepts writes", self._accepts_writes)
+        return self.leader()
+
+    def _accepts_writes(self) -> bool:
+        self.require_running()
+        return self.succeeds("status", "--ready")

@@ -76,13 +76,16 @@ class Servers(ABC):
         self.start(*nodes)
         return self.leader()
 
+    def require_running(self) -> None:
+        require(self.processes, f"no node of {self.name} is running")
+        for process in list(self.processes.values()):
+            process.require_running()
+
     def leader(self) -> int:
         """Waits until every running node serves, and returns the leader. It fails at once if a node has exited."""
 
         def find() -> Optional[int]:
-            require(self.processes, f"no node of {self.name} is running")
-            for process in list(self.processes.values()):
-                process.require_running()
+            self.require_running()
             return self.find_leader()
 
         return wait_until(f"all nodes of {self.name} follow one leader", find)
