@@ -9,7 +9,6 @@ import importlib.util
 import itertools
 import logging
 import os
-import socket
 import sys
 import threading
 import time
@@ -140,14 +139,6 @@ def connect_async(test: unittest.IsolatedAsyncioTestCase, endpoints: str) -> aio
     client = aio.Client(endpoints, timeout=TIMEOUT)
     test.addAsyncCleanup(client.close)
     return client
-
-
-def refusing_endpoint(test: unittest.TestCase) -> str:
-    """An endpoint that refuses connections: its port is bound but not listening."""
-    bound = socket.socket()
-    test.addCleanup(bound.close)
-    bound.bind(("127.0.0.1", 0))
-    return f"127.0.0.1:{bound.getsockname()[1]}"
 
 
 def in_threads(count: int, function: Callable[[int], T]) -> list[T]:

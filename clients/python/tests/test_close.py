@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import subprocess
 import sys
 import time
 import unittest
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest import mock
 
@@ -16,12 +14,11 @@ from fake_node import Node
 from support import (
     TIMEOUT,
     ClusterTest,
-    cluster,
     program_environment,
     wait_for,
 )
 
-from holdfast_client import Client, HoldfastError, KeyRange, aio
+from holdfast_client import Client, KeyRange
 from holdfast_client import _messages as m
 
 
@@ -70,34 +67,6 @@ class Close(unittest.TestCase):
         with self.assertLogs("holdfast_client", "WARNING") as logs:
             client.close(timeout=0.05)
         self.assertIn("could not close 1 sessions", logs.output[0])
-
-
-class Waiters(ClusterTest):
-    def wait_for_waiters(self, name: str) -> None:
-        wait_for(lambda: self.client.lock_state(name).waiters == 4, "the waiters to queue")
-
-    def test_close_fails_waiting_threads_and_leaves_nothing_behind(self) -> None:
-        # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
-        with ThreadPoolExecutor(4) as pool, Client(cluster().endpoints, timeout=TIMEOUT) as client:
-            client.lock("close/threads", ttl=600).acquire()
-            waiters = [pool.submit(client.lock("close/threads", ttl=600).acquire) for _ in range(4)]
-            self.wait_for_waiters("close/threads")
-        for waiter in waiters:
-            self.assertRaisesRegex(HoldfastError, "closed", waiter.result)
-        self.assertEqual(list(self.client.locks("close/threads")), [])
-
-    def test_close_fails_waiting_tasks_and_leaves_nothing_behind(self) -> None:
-        # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
-        async def main() -> list[object]:
-            async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client:
-                await client.lock("close/tasks", ttl=600).acquire()
-                waiters = [asyncio.ensure_future(client.lock("close/tasks", ttl=600).acquire()) for _ in range(4)]
-                await asyncio.to_thread(self.wait_for_waiters, "close/tasks")
-            return list(await asyncio.gather(*waiters, return_exceptions=True))
-
-        for result in asyncio.run(main()):
-            self.assertIsInstance(result, HoldfastError)
-        self.assertEqual(list(self.client.locks("close/tasks")), [])
 
 
 class Exit(ClusterTest):

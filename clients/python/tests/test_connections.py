@@ -20,7 +20,6 @@ from support import (
     client_clock,
     cluster,
     in_threads,
-    refusing_endpoint,
     wait_for,
 )
 
@@ -88,10 +87,13 @@ class Connections(unittest.TestCase):
                 self.assertEqual(call([node.endpoint], "put", "city", b"x" * (1 << 20)), 9)
 
     def test_error_names_the_unreachable_node(self) -> None:
-        endpoint = refusing_endpoint(self)
-        for call in (on_threads, on_tasks):
-            with self.subTest(call.__name__), self.assertRaisesRegex(Unavailable, endpoint):
-                call([endpoint], "put", "city", "Bonn", timeout=0.2)
+        # Create an endpoint that refuses connections: its port is bound but not listening.
+        with socket.socket() as deaf:
+            deaf.bind(("127.0.0.1", 0))
+            endpoint = f"127.0.0.1:{deaf.getsockname()[1]}"
+            for call in (on_threads, on_tasks):
+                with self.subTest(call.__name__), self.assertRaisesRegex(Unavailable, endpoint):
+                    call([endpoint], "put", "city", "Bonn", timeout=0.2)
 
     def test_dns_lookup_respects_the_timeout(self) -> None:
         ended = threading.Event()

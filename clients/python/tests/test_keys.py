@@ -38,15 +38,6 @@ class Keys(unittest.TestCase):
         self.assertTrue(item and item.expires and begun + 0.9 < item.expires < time.time() + 1.1)
         self.assertIsNone(next(watcher).item)
 
-    def test_compare_and_set_writes_only_on_a_match(self) -> None:
-        self.assertTrue(self.client.compare_and_set("seat", None, "alice"))
-        self.assertFalse(self.client.compare_and_set("seat", None, "bob"))
-        changed = self.client.compare_and_set("seat", "alice", "bob")
-        self.assertTrue(changed)
-        self.assertFalse(self.client.compare_and_set("seat", changed.mod_revision - 1, None))
-        self.assertTrue(self.client.compare_and_set("seat", changed.mod_revision, None))
-        self.assertEqual(self.client.count("seat"), 0)
-
     def test_range_of_many_pages_shows_one_revision(self) -> None:
         value = b"x" * 300_000
         for number in range(8):

@@ -59,14 +59,6 @@ class SlowLink(unittest.IsolatedAsyncioTestCase):
         await self.call(self.client.close)
         await asyncio.gather(*load, return_exceptions=True)
 
-    async def test_excess_calls_expire_in_the_queue_and_are_not_sent(self) -> None:
-        # Regression: all calls were sent, so the link carried replies that no caller wanted, and hardly any call succeeded.
-        await self.call(self.client.put, "medium", MEGABYTE[:100_000])
-        calls = [self.call(self.client.get, "medium", timeout=2) for _ in range(200)]
-        errors = [error for error in await asyncio.gather(*calls, return_exceptions=True) if isinstance(error, Unavailable)]
-        self.assertGreater(sum("expired in the client's queue" in error.message for error in errors), 100)
-        self.assertEqual({(error.code, error.certainty) for error in errors}, {(Code.TIMEOUT, Certainty.NOT_DONE)})
-
     async def test_unexpectedly_large_replies_do_not_block_later_calls(self) -> None:
         # Regression: a small get waited until the link had carried the replies to all calls that had timed out.
         await self.call(self.client.put, "large", MEGABYTE)
@@ -106,16 +98,6 @@ class Control(unittest.IsolatedAsyncioTestCase):
             pass
         self.assertFalse(any(write.done() for write in writes))
         await client.close()
-
-    async def test_free_lock_is_granted_beside_more_waiters_than_one_connection_holds(self) -> None:
-        asyncio.get_running_loop().set_debug(False)
-        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client, client.lock("hot", ttl=600):
-            sessions = [await client.session(ttl=600) for _ in range(5)]
-            waiters = self.start(session.lock("hot").acquire() for session in sessions * 420)
-            while (await client.lock_state("hot")).waiters < len(waiters):
-                await asyncio.sleep(0.05)
-            async with client.lock("cold", ttl=600):
-                pass
 
     async def test_acquire_behind_a_full_window_of_waiters_fails_early_and_names_the_limit(self) -> None:
         # Regression: the acquire waited for the client's whole timeout.

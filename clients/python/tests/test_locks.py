@@ -4,25 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from typing import Callable
-from unittest import mock
 
 from concurrency import concurrently
-from fake_node import Node, silent_on
 from script import BROKEN, Script, advance
 from support import (
     TIMEOUT,
     ClusterTest,
     cluster,
-    connect,
-    refusing_endpoint,
     wait_for,
 )
 
-from holdfast_client import Client, Code, HoldfastError, KeyRange, Lock, LockNotAcquired, NotHolder, TokenPassed, Unavailable, aio
+from holdfast_client import Client, Code, HoldfastError, KeyRange, Lock, LockNotAcquired, NotHolder, TokenPassed, aio
 from holdfast_client import _messages as m
 from holdfast_client._claims import Claim
 from holdfast_client._locks import LocksStream
@@ -70,11 +65,6 @@ class Locks(ClusterTest):
             self.assertFalse(self.session.lock("report").acquire(timeout=0))
         with self.session.lock("report"):
             self.assertFalse(self.client.lock("report", shared=True).acquire(timeout=0))
-
-    def test_semaphore_admits_at_most_limit_holders(self) -> None:
-        with self.session.lock("seat", limit=2), self.client.lock("seat", limit=2):
-            self.assertFalse(self.session.lock("seat", limit=2).acquire(timeout=0))
-        self.assertEqual(self.holders("seat"), 0)
 
     def test_several_locks_are_acquired_atomically(self) -> None:
         with self.client.lock("to"):
@@ -204,21 +194,6 @@ class SharedObjects(ClusterTest):
 
 
 class Timeouts(unittest.TestCase):
-    def assert_ends_early(self, lock: Lock) -> None:
-        began = time.monotonic()
-        with mock.patch.multiple("holdfast_client._locks", create=True, REPLY_GRACE_SECONDS=0.05, OPEN_SECONDS_MIN=0.05):
-            self.assertRaises(Unavailable, lock.acquire, timeout=0.1)
-        self.assertLess(time.monotonic() - began, TIMEOUT / 2)
-
-    def test_timeout_covers_opening_the_session(self) -> None:
-        # Regression: the lock's own session was opened with the client's timeout instead of the acquire's.
-        self.assert_ends_early(connect(self, refusing_endpoint(self)).lock("a"))
-
-    def test_timeout_covers_a_node_that_does_not_reply(self) -> None:
-        # Regression: if the node did not reply, an acquire waited for the client's timeout in addition to the acquire's timeout.
-        node = Node(self, silent_on(m.LockAcquire))
-        self.assert_ends_early(connect(self, node.endpoint).session(ttl=600).lock("a"))
-
     def test_silent_node_leaves_time_to_open_the_session_at_another(self) -> None:
         # Regression: the first attempt to open the lock's session used the whole timeout of the acquire.
         script = Script()

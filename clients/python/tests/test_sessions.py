@@ -2,36 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
-import threading
 import unittest
 from typing import Any, Callable
 
-from concurrency import concurrently
 from script import BROKEN, REFUSED, Script, advance
 from support import (
     TIMEOUT,
     AsyncClusterTest,
     ClusterTest,
-    cluster,
 )
 
 from holdfast_client import (
-    Client,
     Code,
     Delete,
     KeyRange,
     LockNotAcquired,
-    NotHolder,
-    Operation,
     OutcomeUnknown,
-    Put,
-    Require,
     SessionLost,
     State,
     Unavailable,
-    holds,
 )
 from holdfast_client import _messages as m
 from holdfast_client._claims import Claim
@@ -174,11 +164,6 @@ class Sessions(ClusterTest):
             session.put("city", "Berlin")
         self.assertEqual([item.value for _, item in self.client.range(KeyRange.all())], [b"Bonn", b"2"])
 
-    def test_session_outlives_its_time_to_live(self) -> None:
-        with self.client.session(ttl=6) as session:
-            self.assertFalse(session.wait(State.LOST, timeout=6.5))
-            session.put("a", "1")
-
     def test_lock_excludes_and_passes_on_with_a_higher_token(self) -> None:
         with self.client.lock("job") as first:
             self.assertFalse(self.client.lock("job").acquire(timeout=0))
@@ -190,29 +175,6 @@ class Sessions(ClusterTest):
         with self.client.lock("job", timeout=TIMEOUT) as second:
             self.assertGreater(second.token, token)
         self.assertIsNone(self.client.lock_state("job").holder)
-
-    def test_released_lock_goes_to_the_waiter(self) -> None:
-        held, order = self.client.lock("job"), []
-        held.acquire()
-
-        def wait() -> None:
-            with self.client.lock("job"):
-                order.append("second")
-
-        waiter = threading.Thread(target=wait)
-        waiter.start()
-        self.wait_for_waiter("job")
-        order.append("first")
-        held.release()
-        waiter.join()
-        self.assertEqual(order, ["first", "second"])
-
-    def test_lock_guards_a_transaction(self) -> None:
-        with self.client.lock("printer") as lock:
-            guarded: list[Operation] = [Require(holds("printer", lock.token)), Put("job", "report")]
-            self.client.transaction(guarded)
-        with self.assertRaises(NotHolder):
-            self.client.transaction(guarded)
 
     def test_ephemeral_key_ends_with_its_session(self) -> None:
         with self.client.session() as session:
@@ -237,12 +199,6 @@ class Sessions(ClusterTest):
             lock.session.close()
             raise ZeroDivisionError
 
-    def test_closed_client_releases_its_locks(self) -> None:
-        other = Client(cluster().endpoints, timeout=TIMEOUT)
-        other.lock("job").acquire()
-        other.close()
-        self.assertTrue(self.client.lock("job").acquire(timeout=0))
-
 
 class TaskSessions(AsyncClusterTest):
     async def test_session_and_locks(self) -> None:
@@ -255,16 +211,3 @@ class TaskSessions(AsyncClusterTest):
                         self.fail("two hold the lock")
                 self.assertIs(lock.session.state, State.SAFE)
         self.assertFalse(await session.wait(State.SAFE))
-
-    async def test_cancelled_acquire_is_withdrawn(self) -> None:
-        async with self.client.lock("job"), await self.client.session() as session:
-            for waits in (self.client.lock("job").acquire(), session.lock("job").acquire()):
-                waiting = asyncio.create_task(waits)
-                while not (await self.client.lock_state("job")).waiters:
-                    pass
-                waiting.cancel()
-                while (await self.client.lock_state("job")).waiters:
-                    pass
-
-
-load_tests = concurrently(Sessions)

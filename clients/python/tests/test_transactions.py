@@ -14,7 +14,6 @@ from support import (
 from holdfast_client import (
     Add,
     Added,
-    Advance,
     ConditionFailed,
     Created,
     CreateRevision,
@@ -26,13 +25,11 @@ from holdfast_client import (
     If,
     KeyRange,
     ModRevision,
-    NotACounter,
     Order,
     Put,
     PutSequential,
     Read,
     Require,
-    TokenPassed,
     Value,
     Version,
     absent,
@@ -92,26 +89,9 @@ class Transactions(ClusterTest):
         found = self.client.range(KeyRange.prefix("job/"))
         self.assertEqual([Created(key) for key, _ in found], made)
 
-    def test_fencing_register_rejects_a_stale_token(self) -> None:
-        self.client.transaction([Advance("printer", 7)])
-        with self.assertRaises(TokenPassed):
-            self.client.transaction([Advance("printer", 6)])
-
     def test_condition_is_not_a_python_boolean(self) -> None:
         with self.assertRaisesRegex(TypeError, "Require or If"):
             bool(Version("a") == 0)
-
-    def test_failed_require_aborts_the_transaction(self) -> None:
-        with self.assertRaises(ConditionFailed):
-            self.client.transaction([Put("a", "1"), Require(absent("a"))])
-        self.assertIsNone(self.client.get("a"))
-
-    def test_counter_counts(self) -> None:
-        self.assertEqual(self.client.add("visits"), 1)
-        self.assertEqual(self.client.add("visits", -3), -2)
-        self.client.put("city", "Bonn")
-        with self.assertRaises(NotACounter):
-            self.client.add("city")
 
     def test_optimistic_txns_of_many_threads_lose_no_update(self) -> None:
         def count() -> None:

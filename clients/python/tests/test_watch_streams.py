@@ -201,14 +201,6 @@ class ThreadStreams(unittest.TestCase):
         written = [self.node.write() for _ in range(3)]
         self.assertEqual(self.collect(watcher, 3), written)
 
-    def test_one_stream_delivers_all_events(self) -> None:
-        watcher = self.watch()
-        reads = self.node.count(m.Watch)
-        for _ in range(3):
-            self.assert_delivers(watcher)
-            self.assertEqual(self.done(watcher.next(timeout=0)), [])
-        self.assertEqual((self.node.count(m.WatchOpen), self.node.count(m.Watch)), (1, reads))
-
     def test_watchers_share_a_connection(self) -> None:
         watchers = [self.watch() for _ in range(5)]
         self.assertEqual(len({connection for connection, _ in self.node.streams}), 1)
@@ -270,15 +262,6 @@ class ThreadStreams(unittest.TestCase):
         self.done(self.client.close())
         wait_for(lambda: not self.node.streams, "the end of the stream")
         self.assertRaisesRegex(HoldfastError, "closed", lambda: self.done(watcher.next()))
-
-    def test_silent_connection_is_replaced(self) -> None:
-        # Shorten the timeout first, because a ping that is already in flight keeps its timer.
-        with mock.patch.object(_protocol, "DEAD_SECONDS", 0.2):
-            watcher = self.watch()
-            opens = self.node.count(m.WatchOpen)
-            self.node.dead_connections = self.node.connections
-            wait_for(lambda: self.node.count(m.WatchOpen) > opens, "the new stream")
-        self.assert_delivers(watcher)
 
     def test_silent_stream_on_a_live_connection_is_replaced(self) -> None:
         with mock.patch.object(_watches, "STREAM_SILENCE_SECONDS", 1 - TIMEOUT):

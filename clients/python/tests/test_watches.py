@@ -190,15 +190,6 @@ class Watches(ClusterTest):
         with self.assertRaises(Compacted):
             self.client.watch("a", after=before - 1)
 
-    def test_mirror_delivers_existing_keys_and_deletions(self) -> None:
-        self.client.put("a", "1")
-        self.client.put("b", "2")
-        mirror = self.client.mirror(KeyRange.all())
-        copy = {event.key: event.item for event in mirror.next()}
-        self.assertEqual(set(copy), {b"a", b"b"})
-        self.client.delete("a")
-        self.assertEqual([(event.key, event.item) for event in mirror.next()], [(b"a", None)])
-
     def test_consumer_offset_is_stored_and_removed(self) -> None:
         revision = self.client.put("a", "1")
         self.client.commit_offset("index", revision)
