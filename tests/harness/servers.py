@@ -13,8 +13,6 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Optional, TypeVar
 
-from typing_extensions import Self
-
 from harness.checks import print_logs, require, wait_until
 from harness.network import free_base_port
 from harness.processes import WORK, Process
@@ -117,7 +115,7 @@ class Servers(ABC):
             shutil.rmtree(self.directory)
 
     @contextmanager
-    def running(self) -> Iterator[Self]:
+    def running(self: S) -> Iterator[S]:
         """Launches all nodes and destroys them after the block. If the block fails, it first prints their logs."""
         try:
             self.launch()
