@@ -13,8 +13,7 @@ use parking_lot::Mutex;
 use rustix::process::Signal;
 use support::text::counted;
 
-/// What to do after a restore or an import has stopped partway.
-pub const RESTART_HINT: &str = "the data is incomplete; run the command again with --restart";
+const RESTART_HINT: &str = "the data is incomplete; run the command again with --restart";
 
 /// The state that a command shares with its signal handler.
 #[derive(Clone, Debug, Default)]
@@ -115,6 +114,15 @@ impl Shared {
             Stage::Finished => failure("interrupted after all data was written"),
         })
     }
+}
+
+/// Adds the hint for a restore or an import that has failed after it began to write.
+pub fn with_restart_hint(failure: Failure) -> Failure {
+    let hint = match &failure.hint {
+        Some(hint) => format!("{hint}; {RESTART_HINT}"),
+        None => RESTART_HINT.to_owned(),
+    };
+    failure.hint(hint)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub use self::counters::{CLOCK_HINT, CounterArgs};
 use self::format::{Header, Totals};
 pub use self::format::{KeyRecord, LeaseRecord};
 pub use self::import::{ImportScope, ImportTarget, Importer, Unfinished, znode_problem};
-pub use self::interrupt::{Interrupts, RESTART_HINT};
+pub use self::interrupt::{Interrupts, with_restart_hint};
 pub use self::progress::Progress;
 use self::source::Place;
 pub use self::target::Target;

@@ -4,7 +4,6 @@
 //! because etcd's locks and elections order their waiters by create revision.
 
 use std::env;
-use std::io::Write;
 use std::time::Duration;
 
 use client::{Client, Condition, Error, Expect, Operation, Session};
@@ -30,7 +29,7 @@ use crate::import::{
     ImportScope, ImportTarget, Importer, Unfinished, encoded_bytes_max, importer_client,
     marker_key, znode_problem,
 };
-use crate::interrupt::{Interrupts, RESTART_HINT, Stage};
+use crate::interrupt::{Interrupts, Stage, with_restart_hint};
 use crate::live::{self, LiveArgs};
 use crate::point::{PointArgs, Wanted};
 use crate::progress::Progress;
@@ -195,8 +194,7 @@ fn restore(
     })?;
     let Restored { totals, reserved_keys, users_note, revision } = restored;
     if let Some(note) = users_note {
-        // A failed write to stderr cannot be reported anywhere.
-        writeln!(std::io::stderr().lock(), "note: {note}").ok();
+        notice(&format!("note: {note}"));
     }
     let mut output = Output::stdout();
     match args.output.format {
@@ -632,9 +630,5 @@ fn needs_imports() -> Failure {
 fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
     let keys = counted(done.keys, "key");
     let message = format!("the restore failed after about {keys}: {}", failure.message);
-    let hint = match &failure.hint {
-        Some(hint) => format!("{hint}; {RESTART_HINT}"),
-        None => RESTART_HINT.to_owned(),
-    };
-    Failure { message, ..failure }.hint(hint)
+    with_restart_hint(Failure { message, ..failure })
 }

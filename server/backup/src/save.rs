@@ -1,21 +1,15 @@
 //! `holdfast backup save`: writes all keys, leases and znodes at one revision to a file, an
 //! object or a stream.
 
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "any other response type, present or future, is a server bug"
-)]
-
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::io::{self, Write};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use client::{BulkClient, Client, Expiry, Item, KeyRange, RangeItem, RangePage, Scan};
-use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
+use client::{BulkClient, Client, KeyRange, RangeItem, RangePage, Scan};
+use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{OutputArgs, notice};
-use ctl::signals::{Signals, exit_of};
 use ctl::tree::Tree;
 use protocol::{ErrorCode, LeaseStatus, Request, Response};
 use state::RESERVED_KEYS;
@@ -61,12 +55,6 @@ pub(crate) struct SaveOptions<'a> {
     pub(crate) destination: &'a str,
 }
 
-impl Default for SaveOptions<'_> {
-    fn default() -> Self {
-        SaveOptions { exclude: &[], show_progress: false, destination: "the archive" }
-    }
-}
-
 /// The summary of a backup that has been written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Saved {
@@ -79,57 +67,38 @@ pub(crate) struct Saved {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
-    // Prompt for any password first, before creating the temporary file and catching signals.
-    // Ctrl-C can then still end the prompt.
     args.connect.target()?;
-    let mut target = Target::create(&args.place, args.force, &args.store)?;
-    let destination = target.name().to_owned();
-    let is_file = target.is_file();
-    let saved = block_on(async {
-        // When writing to a file, catch signals so that the temporary file can be removed. Do not
-        // catch them for a stream: it needs no cleanup, and a blocked write would delay the signal
-        // handling.
-        let mut signals = if is_file { Some(Signals::catch()?) } else { None };
-        let signal = async {
-            match &mut signals {
-                Some(signals) => signals.next().await,
-                None => pending().await,
-            }
-        };
+    let target = Target::create(&args.place, args.force, &args.store)?;
+    let (destination, is_file) = (target.name().to_owned(), target.is_file());
+    let saved = target.fill(async |target| {
         let client = args.connect.cluster()?.client;
         let bulk = args.connect.target()?.bulk_client(client.timeout().max(RETRY_TIMEOUT));
         let options = SaveOptions { exclude: &[], show_progress: true, destination: &destination };
-        tokio::select! {
-            saved = save(&client, bulk, options, |_| Ok(&mut target)) => saved.map(|it| Ok(it.0)),
-            signal = signal => Ok(Err(exit_of(signal.as_raw()))),
-        }
+        save(&client, bulk, options, target).await
     })?;
     let Saved { header, totals, reserved_keys, is_complete } = match saved {
-        Ok(saved) => saved,
-        Err(exit) => return Ok(exit),
+        ControlFlow::Continue(saved) => saved,
+        ControlFlow::Break(exit) => return Ok(exit),
     };
     if !is_complete {
         notice(USERS_OMITTED_WARNING);
     }
-    target.commit()?;
     if !is_file {
         return Ok(Exit::Done);
     }
     print_saved(args.output.format, &header, totals, reserved_keys)
 }
 
-/// Writes a backup to the writer that `open` returns once the revision is known. The writes block
-/// the calling thread. If the revision is compacted meanwhile, the failure has the code `Compacted`.
-pub(crate) async fn save<W: Write>(
+/// Writes a backup. The writes block the calling thread. If the revision is compacted meanwhile,
+/// the failure has the code `Compacted`.
+pub(crate) async fn save(
     client: &Client,
     bulk: BulkClient,
     options: SaveOptions<'_>,
-    open: impl FnOnce(&Header) -> Result<W, Failure>,
-) -> Result<(Saved, W), Failure> {
-    let status = match client.call(Request::Status).await? {
-        Response::Status(status) => *status,
-        other => return Err(unexpected(&other)),
-    };
+    to: &mut dyn Write,
+) -> Result<Saved, Failure> {
+    let response = client.call(Request::Status).await?;
+    let Response::Status(status) = response else { return Err(unexpected(&response)) };
     // The first reads are linearizable and have the user's `--timeout`. Without a quorum, the
     // backup fails here, instead of retrying for the `RETRY_TIMEOUT` that applies to the scan.
     if let Some(unfinished) = Unfinished::visible(client, 0).await? {
@@ -166,8 +135,7 @@ pub(crate) async fn save<W: Write>(
     let progress =
         if options.show_progress { Progress::new("saved", Some(keys)) } else { Progress::hidden() };
     let cannot_write = |error| cannot_write(options.destination, &error);
-    let mut to = open(&header)?;
-    let mut writer = Writer::begin(&mut to, &header).map_err(cannot_write)?;
+    let mut writer = Writer::begin(to, &header).map_err(cannot_write)?;
     for record in lease_records(&leases) {
         writer.push(&record).map_err(cannot_write)?;
     }
@@ -203,7 +171,7 @@ pub(crate) async fn save<W: Write>(
         saved.map_err(|failure| scan_failure(revision, failure))?;
     }
     let totals = writer.finish().map_err(cannot_write)?;
-    Ok((Saved { header, totals, reserved_keys: totals.keys - keys, is_complete: !is_denied }, to))
+    Ok(Saved { header, totals, reserved_keys: totals.keys - keys, is_complete: !is_denied })
 }
 
 /// Writes keys. `lease_ids` maps each session that represents a lease to the lease's ID.
@@ -213,19 +181,10 @@ fn push(
     lease_ids: &BTreeMap<u64, i64>,
 ) -> io::Result<()> {
     for RangeItem { key, item } in items {
-        let (expires_ms, lease) = match item.end() {
-            Expiry::Never => (0, 0),
-            Expiry::Time(ms) => (ms, 0),
-            Expiry::Session(session) => match lease_ids.get(&session) {
-                Some(id) => (0, *id),
-                // Skip ephemeral keys, because their sessions will not exist in a restored cluster.
-                None => continue,
-            },
-        };
-        let Item { value, create_revision, mod_revision, version, .. } = item;
-        let record =
-            KeyRecord { key, value, expires_ms, lease, create_revision, mod_revision, version };
-        writer.push(&Record::Key(record))?;
+        // Skip ephemeral keys, because their sessions will not exist in a restored cluster.
+        if let Some(record) = KeyRecord::of(key, item, |session| lease_ids.get(&session).copied()) {
+            writer.push(&Record::Key(record))?;
+        }
     }
     Ok(())
 }
@@ -254,14 +213,11 @@ fn lease_records(leases: &[LeaseStatus]) -> impl Iterator<Item = Record> {
 /// Returns the highest fencing token and the cluster's time. A restore to a point in time compares
 /// that time with the times of changes, so the local clock is only a fallback for older releases.
 async fn token_and_time(client: &Client) -> Result<(u64, u64), Failure> {
-    match client.call(Request::Figures).await? {
-        Response::Figures(figures) => {
-            let figure = |name: &str| figures.iter().find(|it| it.name == name).map(|it| it.value);
-            let time_ms = figure("clock_ms").unwrap_or_else(|| Clock::start().wall_ms());
-            Ok((figure("fencing_token").unwrap_or(0), time_ms))
-        }
-        other => Err(unexpected(&other)),
-    }
+    let response = client.call(Request::Figures).await?;
+    let Response::Figures(figures) = response else { return Err(unexpected(&response)) };
+    let figure = |name: &str| figures.iter().find(|it| it.name == name).map(|it| it.value);
+    let time_ms = figure("clock_ms").unwrap_or_else(|| Clock::start().wall_ms());
+    Ok((figure("fencing_token").unwrap_or(0), time_ms))
 }
 
 fn scan_failure(revision: u64, error: impl Into<Failure>) -> Failure {

@@ -3,10 +3,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::ops::ControlFlow;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use ctl::outcome::Failure;
+use ctl::connect::block_on;
+use ctl::outcome::{Exit, Failure};
+use ctl::signals::{Signals, exit_of};
 use objects::{Encryptor, Keys, Store, Upload};
 use tempfile::{Builder, NamedTempFile};
 
@@ -17,7 +20,7 @@ use crate::store::{StoreArgs, store_failure};
 const TEMPORARY_PREFIX: &str = ".holdfast-backup-";
 const FORCE_HINT: &str = "--force replaces it once the new backup is complete";
 
-/// An open destination. Dropping it without [`Target::commit`] removes an incomplete file.
+/// An open destination. Dropping it before it is committed removes an incomplete file.
 pub struct Target {
     to: Encryptor<Destination>,
     is_stream: bool,
@@ -117,8 +120,31 @@ impl Target {
         move |error| cannot_write(&name, &error)
     }
 
+    /// Runs `write` in a new runtime, and commits the destination. If a signal ends the command
+    /// first, removes the temporary data and breaks with the exit code.
+    ///
+    /// Prompt for any password before this call, so that Ctrl-C can end the prompt.
+    pub fn fill<T>(
+        mut self,
+        write: impl AsyncFnOnce(&mut Target) -> Result<T, Failure>,
+    ) -> Result<ControlFlow<Exit, T>, Failure> {
+        let written = block_on(async {
+            // A stream needs no cleanup, and a blocked write would delay a caught signal.
+            let mut signals = self.is_file().then(Signals::catch).transpose()?;
+            let signal = async { Some(signals.as_mut()?.next().await) };
+            tokio::select! {
+                written = write(&mut self) => written.map(ControlFlow::Continue),
+                Some(signal) = signal => Ok(ControlFlow::Break(exit_of(signal.as_raw()))),
+            }
+        })?;
+        if written.is_continue() {
+            self.commit()?;
+        }
+        Ok(written)
+    }
+
     /// Syncs the backup and, for a file or an object, makes it visible.
-    pub fn commit(self) -> Result<(), Failure> {
+    pub(crate) fn commit(self) -> Result<(), Failure> {
         let name = self.name;
         let committed = self.to.finish().and_then(|to| match to {
             Destination::Stream(stream) => match stream.sync_all() {

@@ -1,16 +1,15 @@
 //! `holdfast export etcd`: writes all keys at one revision as an etcd snapshot file.
 
-use std::future::pending;
 use std::io::Write;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use backup::{Progress, RETRY_TIMEOUT, Target, Unfinished};
 use clap::Subcommand;
 use client::{BulkClient, Client, KeyRange, Scan};
-use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
+use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
-use ctl::signals::{Signals, exit_of};
 use ctl::tree::count_znodes;
 use etcd_snapshot::{Export, ExportOptions, ExportSummary, STORAGE_VERSION_MIN, ScanPage, Source};
 use protocol::{ErrorCode, LeaseStatus, Request, Response};
@@ -71,29 +70,13 @@ struct EtcdArgs {
 /// Runs `holdfast export`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let ExportFormat::Etcd(args) = &args.format;
-    // Prompt for any password before catching signals, so that Ctrl-C can end the prompt.
     args.connect.target()?;
-    let mut target = Target::open(&args.file, args.force)?;
+    let target = Target::open(&args.file, args.force)?;
     let is_file = target.is_file();
-    let exported = block_on(async {
-        // Catch signals only if there is a temporary file to remove.
-        let mut signals = is_file.then(Signals::catch).transpose()?;
-        let signal = async {
-            match &mut signals {
-                Some(signals) => signals.next().await,
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            summary = export(args, &mut target) => summary.map(Ok),
-            signal = signal => Ok(Err(exit_of(signal.as_raw()))),
-        }
-    })?;
-    let summary = match exported {
-        Ok(summary) => summary,
-        Err(exit) => return Ok(exit),
+    let summary = match target.fill(async |target| export(args, target).await)? {
+        ControlFlow::Continue(summary) => summary,
+        ControlFlow::Break(exit) => return Ok(exit),
     };
-    target.commit()?;
     warn_of_losses(&summary);
     if is_file {
         report(&summary, args.output.format)?;

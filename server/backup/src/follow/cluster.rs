@@ -137,10 +137,10 @@ impl Cluster for Remote {
     }
 
     fn save(&mut self, excluded: &[Bytes], to: &mut dyn Write) -> Result<Header, Failure> {
-        let options = SaveOptions { exclude: excluded, ..SaveOptions::default() };
+        let options =
+            SaveOptions { exclude: excluded, show_progress: false, destination: "the archive" };
         let bulk = self.connect.target()?.bulk_client(self.client.timeout().max(RETRY_TIMEOUT));
-        let saving = save(&self.client, bulk, options, |_| Ok(to));
-        let (saved, _) = self.runtime.block_on(saving)?;
+        let saved = self.runtime.block_on(save(&self.client, bulk, options, to))?;
         if !saved.is_complete {
             let failure =
                 Failure::failed("the backup agent may not read the users, roles and znodes");

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use protocol::{ChangePosition, Event, Expiry, Item, KeyRange};
+use protocol::{ChangePosition, Event, KeyRange};
 use state::RESERVED_KEYS;
 
 use super::cluster::Page;
@@ -195,32 +195,11 @@ impl Recorder {
                 continue;
             }
             self.begin(revision, user);
-            let change = self.key_change(key, item);
-            self.writer.push(&change);
+            let lease_of = |session| self.leases.reference(session);
+            let record = item.and_then(|item| KeyRecord::of(key.clone(), item, lease_of));
+            // A backup omits the keys of native sessions, but such a key may have existed before.
+            self.writer.push(&record.map_or(Change::Delete(key), Change::Put));
         }
-    }
-
-    fn key_change(&mut self, key: Bytes, item: Option<Item>) -> Change {
-        let Some(item) = item else { return Change::Delete(key) };
-        let (expires_ms, lease) = match item.end() {
-            Expiry::Never => (0, 0),
-            Expiry::Time(ms) => (ms, 0),
-            Expiry::Session(session) => match self.leases.reference(session) {
-                Some(id) => (0, id),
-                // A backup omits the keys of native sessions, but the key may have existed before.
-                None => return Change::Delete(key),
-            },
-        };
-        let Item { value, create_revision, mod_revision, version, .. } = item;
-        Change::Put(KeyRecord {
-            key,
-            value,
-            expires_ms,
-            lease,
-            create_revision,
-            mod_revision,
-            version,
-        })
     }
 
     fn write_tree(&mut self, revision: u64) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! The records of a backup, and their encoding in each format version.
 
 use bytes::{Buf, BufMut, Bytes};
-use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use protocol::{Expiry, Item, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::tree::{AclRecord, ZNODE_NUMBERS, ZnodeRecord};
 
@@ -70,6 +70,22 @@ pub struct LeaseRecord {
 }
 
 impl KeyRecord {
+    /// Converts a key of a cluster. Returns `None` if the key belongs to a session for which
+    /// `lease_of` has no lease ID.
+    pub(crate) fn of(
+        key: Bytes,
+        item: Item,
+        lease_of: impl FnOnce(u64) -> Option<i64>,
+    ) -> Option<KeyRecord> {
+        let (expires_ms, lease) = match item.end() {
+            Expiry::Never => (0, 0),
+            Expiry::Time(ms) => (ms, 0),
+            Expiry::Session(session) => (0, lease_of(session)?),
+        };
+        let Item { value, create_revision, mod_revision, version, .. } = item;
+        Some(KeyRecord { key, value, expires_ms, lease, create_revision, mod_revision, version })
+    }
+
     /// The combined size of the key and the value.
     pub fn bytes(&self) -> usize {
         self.key.len() + self.value.len()

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use backup::{ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished};
+use backup::{
+    ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished, with_restart_hint,
+};
 use clap::ArgGroup;
 use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
@@ -15,7 +17,7 @@ use super::limits::Limits;
 use super::live::LiveCluster;
 use super::revisions::{RevisionArgs, Rule};
 use super::screen::Screen;
-use super::target::{check_target, interrupted};
+use super::target::check_target;
 use super::users::Users;
 use crate::etcd_client::{EtcdArgs, EtcdClient};
 
@@ -134,10 +136,10 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         } else {
             target.begin(scope, interrupts).await?
         };
-        start.apply(&mut importer).await.map_err(interrupted)?;
+        start.apply(&mut importer).await.map_err(with_restart_hint)?;
         let summary = copy(args, source, importer, screen(), &users, interrupts)
             .await
-            .map_err(interrupted)?;
+            .map_err(with_restart_hint)?;
         report(&summary, &users, args.output.format)
     })
 }

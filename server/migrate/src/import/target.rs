@@ -1,6 +1,6 @@
 //! The rules for the cluster that receives an import, whatever its source is.
 
-use backup::{ImportTarget, RESTART_HINT};
+use backup::ImportTarget;
 use ctl::outcome::{Exit, Failure};
 use support::text::counted;
 
@@ -30,13 +30,4 @@ pub(super) async fn check_target(
         return Err(Failure::new(Exit::ConditionFalse, message));
     }
     Ok(false)
-}
-
-/// Adds the hint for a failure after the import has begun.
-pub(super) fn interrupted(failure: Failure) -> Failure {
-    let hint = match &failure.hint {
-        Some(hint) => format!("{hint}; {RESTART_HINT}"),
-        None => RESTART_HINT.to_owned(),
-    };
-    failure.hint(hint)
 }

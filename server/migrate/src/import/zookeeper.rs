@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use backup::{ImportScope, ImportTarget, Importer, Interrupts};
+use backup::{ImportScope, ImportTarget, Importer, Interrupts, with_restart_hint};
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
@@ -22,7 +22,7 @@ use self::mirror::{Depth, Mirror};
 use self::walk::{Survey, Walk};
 use super::limits::Limits;
 use super::revisions::{RevisionArgs, Rule, Start};
-use super::target::{check_target, interrupted};
+use super::target::check_target;
 use crate::zookeeper_client::{ZooKeeperArgs, ZooKeeperClient};
 
 mod mirror;
@@ -142,7 +142,7 @@ async fn import(
         target.begin(scope, interrupts).await?
     };
     let (last, revision) =
-        copy(args, source, importer, start, interrupts).await.map_err(interrupted)?;
+        copy(args, source, importer, start, interrupts).await.map_err(with_restart_hint)?;
     // A znode may have grown or stopped fitting since the first survey.
     last.report_problems();
     warn(&last);
