@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use protocol::{Login, Operation, Origin, Request, Response};
 use service::authenticator::Caller;
 use service::{Credentials, Output, OutputQueue};
@@ -123,25 +124,25 @@ impl Target<'_> {
         actors: &[Actor],
         ask: impl AsyncFn(&Actor, &P) -> Answer,
     ) -> Vec<String> {
-        let mut differences = Vec::new();
-        for (Row { call, need, probe }, actor) in
-            rows.iter().flat_map(|row| actors.iter().map(move |actor| (row, actor)))
-        {
-            let is_allowed = need.allows(actor.who);
-            if self.is_cut_off && (is_allowed || *need == Need::Diagnosis) {
-                continue;
-            }
+        let cells = rows.iter().flat_map(|row| actors.iter().map(move |actor| (row, actor)));
+        let cells = cells.filter(|(Row { need, .. }, actor)| {
+            !(self.is_cut_off && (need.allows(actor.who) || *need == Need::Diagnosis))
+        });
+        let ask = &ask;
+        let checks = cells.map(|(Row { call, need, probe }, actor)| async move {
             let answer = ask(actor, probe).await;
             let is_expected = match answer {
-                Answer::Served => is_allowed,
-                Answer::Refused => !is_allowed,
+                Answer::Served => need.allows(actor.who),
+                Answer::Refused => !need.allows(actor.who),
                 Answer::Undecided(_) => self.is_cut_off,
             };
-            if !is_expected {
-                differences.push(format!("{call} ({need:?}) by {:?}: {answer:?}", actor.who));
-            }
-        }
-        differences
+            (!is_expected).then(|| format!("{call} ({need:?}) by {:?}: {answer:?}", actor.who))
+        });
+        // Served calls depend on their order. A node that is cut off must serve none of its calls,
+        // so their timeouts can run together.
+        let concurrency = if self.is_cut_off { rows.len() * actors.len() } else { 1 };
+        let results: Vec<_> = stream::iter(checks).buffered(concurrency).collect().await;
+        results.into_iter().flatten().collect()
     }
 
     /// Runs the whole matrix. `session` belongs to the owner.

@@ -165,7 +165,7 @@ pub(super) async fn ask(
     probe: &Probe,
 ) -> Answer {
     let client = actor.token.as_ref().map_or(client.clone(), |token| client.with("token", token));
-    let limit = Duration::from_millis(if target.is_cut_off { 20 } else { 60_000 });
+    let limit = Duration::from_secs(if target.is_cut_off { 1 } else { 60 });
     let refusals = [errors::USER_EMPTY, errors::INVALID_AUTH_TOKEN, errors::PERMISSION_DENIED];
     // etcd has the same error for a missing login and for an empty name in a request.
     let is_refusal = |text: &str| {
