@@ -2,90 +2,34 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
 
 use bytes::BytesMut;
-use client::{Client, ClientOptions, Login};
+use client::{ClientOptions, Login};
 use protocol::{ErrorCode, Hello, Response, frame, kind};
-use rustix::process::Signal;
-use tempfile::TempDir;
 
-use crate::support::{Node, Process, Run, free_port, holdfast, run};
+use crate::lock::{BEYOND_TTL, SHORT_TTL};
+use crate::support::{Node, PASSWORD, Process, holdfast, login, run};
 
 mod admins;
 mod contexts;
 mod ports;
 mod secrets;
 
-/// A single-node cluster with users, and a directory for their password files.
-struct AuthCluster {
-    node: Node,
-    secrets: TempDir,
-}
-
-impl AuthCluster {
-    /// Starts a node, writes `app/a`, and enables authentication by adding the administrator
-    /// `root`.
-    fn start() -> AuthCluster {
-        let secured = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
-        secured.node.run(&["put", "app/a", "1"]).expect(0, &[]);
-        let password = secured.secret("root", "correct horse");
-        let add = ["user", "add", "root", "--new-password-file", password.to_str().unwrap()];
-        let added = secured.node.run(&[&add[..], &["--role", "admin"]].concat());
-        added.expect(0, &["authentication is now enabled"]);
-        secured
-    }
-
-    fn secret(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.secrets.path().join(name);
-        std::fs::write(&path, format!("{text}\n")).unwrap();
-        path
-    }
-
-    /// Runs a command as `user`, with the password from that user's file.
-    fn run_as(&self, user: &str, arguments: &[&str]) -> Run {
-        let password = self.secrets.path().join(user);
-        let login = ["--user", user, "--password-file", password.to_str().unwrap()];
-        // Put the login flags first, because `put -- KEY VALUE` accepts no options at the end.
-        self.node.run(&[&login[..], arguments].concat())
-    }
-
-    /// Builds a command that runs a bash script in the directory of the password files. `$H` holds
-    /// the path of the `holdfast` binary.
-    fn shell(&self, script: &str) -> Command {
-        self.wrapped("bash", &["-c", script])
-    }
-
-    /// Builds a command that runs another program with a client's environment.
-    fn wrapped(&self, program: &str, arguments: &[&str]) -> Command {
-        let client = self.node.client(&[]);
-        let mut command = Command::new(program);
-        for (name, value) in client.get_envs() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        command.env("H", client.get_program()).current_dir(self.secrets.path());
-        command.args(arguments).stdin(Stdio::null());
-        command
-    }
-
-    fn add(&self, user: &str, role: &str) {
-        let password = self.secret(user, "opened");
-        let add = ["user", "add", user, "--role", role, "--new-password-file"];
-        self.run_as("root", &[&add[..], &[password.to_str().unwrap()]].concat()).expect(0, &[]);
-    }
+/// Starts a node, writes `app/a`, and enables authentication by adding the administrator `root`.
+fn start() -> Node {
+    let node = Node::start();
+    node.put("app/a", "1");
+    node.add_root();
+    node
 }
 
 #[test]
 fn users_have_exactly_the_permissions_of_their_roles() {
-    let secured = AuthCluster::start();
-    secured.node.run(&["get", "app/a"]).expect(1, &["log in as a user", "unauthenticated"]);
-    secured.add("app", "app");
-    let root = |arguments: &[&str]| secured.run_as("root", arguments);
-    let app = |arguments: &[&str]| secured.run_as("app", arguments);
+    let node = start();
+    node.run(&["get", "app/a"]).expect(1, &["log in as a user", "unauthenticated"]);
+    node.add_user("app", "app");
+    let root = |arguments: &[&str]| node.run_as("root", arguments);
+    let app = |arguments: &[&str]| node.run_as("app", arguments);
     app(&["get", "app/a"]).expect(1, &["user app may not read these keys"]);
     root(&["role", "grant", "app", "read,write", "--prefix", "app/"]).expect(0, &[]);
     assert_eq!(app(&["get", "app/a"]).expect(0, &[]).text(), "1\n");
@@ -126,52 +70,24 @@ fn users_have_exactly_the_permissions_of_their_roles() {
     assert_eq!(root(&["user", "list"]).expect(0, &[]).text(), "root admin\n");
 }
 
-#[test]
-fn denied_request_is_audited_with_its_user() {
-    let dir = tempfile::tempdir().unwrap();
-    let [listen, peers] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
-    let mut serve = holdfast(&["serve", "--listen", &listen, "--peer-listen", &peers]);
-    serve.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB", "--data"]);
-    serve.arg(dir.path().join("data")).env("HOLDFAST_LOG", "audit=warn");
-    let mut node = Process::spawn(serve.stderr(Stdio::piped()));
-    let ask = |arguments: &[&str]| run(holdfast(arguments).env("HOLDFAST_ENDPOINTS", &listen));
-    ask(&["get", "a", "--timeout", "60s"]).expect(3, &[]);
-    let password = dir.path().join("password");
-    std::fs::write(&password, "opened\n").unwrap();
-    let password = password.to_str().unwrap();
-    ask(&["user", "add", "app", "--new-password-file", password]).expect(0, &[]);
-    ask(&["user", "add", "root", "--role", "admin", "--new-password-file", password])
-        .expect(0, &[]);
-    ask(&["get", "a", "--user", "app", "--password-file", password]).expect(1, &["may not"]);
-    node.signal(Signal::TERM);
-    let log = node.read_stderr();
-    let parts = ["audit", "refused: no permission to read these keys", "user=\"app\""];
-    assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{log}");
-}
-
 /// Regression test: adding the first user enabled authentication and disconnected all applications.
 /// There was no way to give them credentials in advance.
 #[test]
 fn users_can_log_in_before_authentication_is_enabled() {
-    let cluster = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
-    cluster.node.run(&["put", "app/a", "1"]).expect(0, &[]);
-    cluster.node.run(&["role", "grant", "app", "read,watch", "--all"]).expect(0, &[]);
-    let password = cluster.secret("app", "opened");
-    let file = password.to_str().unwrap();
-    let add = ["user", "add", "app", "--role", "app", "--new-password-file", file];
-    cluster.node.run(&add).expect(0, &["authentication is still disabled"]);
-    let login = ["--user", "app", "--password-file", file];
-    let mut command = cluster.node.client(&[&login[..], &["watch", "--prefix", "app/"]].concat());
-    let mut watch = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    cluster.secret("wrong", "guess");
-    let guess = cluster.secrets.path().join("wrong");
-    let guess = ["get", "app/a", "--user", "app", "--password-file", guess.to_str().unwrap()];
-    cluster.node.run(&guess).expect(1, &["wrong user or password"]);
-    cluster.run_as("app", &["put", "app/a", "2"]).expect(0, &[]);
-    let grant = ["user", "grant", "app", "admin"];
-    cluster.node.run(&grant).expect(0, &["authentication is now enabled"]);
-    cluster.node.run(&["get", "app/a"]).expect(1, &["unauthenticated"]);
-    cluster.run_as("app", &["put", "app/a", "3"]).expect(0, &[]);
+    let node = Node::start();
+    node.put("app/a", "1");
+    node.run(&["role", "grant", "app", "read,watch", "--all"]).expect(0, &[]);
+    let add = ["user", "add", "app", "--role", "app", "--new-password-file", "password"];
+    node.run(&add).expect(0, &["authentication is still disabled"]);
+    let mut watch = Process::piped(node.client(&["watch", "app/a", "--now"]).args(login("app")));
+    watch.read_line();
+    node.files().write("wrong", "guess\n");
+    node.run(&["get", "app/a", "--user", "app", "--password-file", "wrong"])
+        .expect(1, &["wrong user or password"]);
+    node.run_as("app", &["put", "app/a", "2"]).expect(0, &[]);
+    node.run(&["user", "grant", "app", "admin"]).expect(0, &["authentication is now enabled"]);
+    node.run(&["get", "app/a"]).expect(1, &["unauthenticated"]);
+    node.run_as("app", &["put", "app/a", "3"]).expect(0, &[]);
     watch.read_until(|line| line.ends_with('3'));
 }
 
@@ -179,29 +95,25 @@ fn users_can_log_in_before_authentication_is_enabled() {
 /// had the new password.
 #[test]
 fn running_command_reloads_its_password_file() {
-    let secured = AuthCluster::start();
-    secured.add("job", "admin");
-    let file = secured.secrets.path().join("job");
-    let login = ["--user", "job", "--password-file", file.to_str().unwrap()];
-    let run = ["lock", "job", "--ttl", "2s", "--", "sh", "-c", "echo held; read line; echo done"];
-    let mut command = secured.node.client(&[&login[..], &run].concat());
-    let mut holder = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+    let node = start();
+    node.add_user("job", "admin");
+    node.files().write("job", PASSWORD);
+    let spawn = |arguments: &[&str]| {
+        node.spawn(&[&["--user", "job", "--password-file", "job"], arguments].concat())
+    };
+    let script = "echo held; read line; echo done";
+    let mut holder = spawn(&["lock", "job", "--ttl", SHORT_TTL, "--", "sh", "-c", script]);
     holder.read_until(|line| line == "held");
-    let watch = [&login[..], &["watch", "app/a", "--now"]].concat();
-    let mut watch = Process::spawn(secured.node.client(&watch).stdout(Stdio::piped()));
+    let mut watch = spawn(&["watch", "app/a", "--now"]);
     watch.read_until(|line| line.contains("app/a"));
-    let next = secured.secret("next", "changed");
-    let set = ["user", "password", "job", "--new-password-file", next.to_str().unwrap()];
-    secured.run_as("root", &set).expect(0, &[]);
-    std::fs::copy(next, &file).unwrap();
-    // Wait 4 s for the lock, which is longer than the holder's 2 s session TTL. The wait would
-    // succeed if the holder's keep-alives had stopped.
-    let wait = ["lock", "job", "--wait", "4s", "--", "true"];
-    secured.run_as("root", &wait).expect(4, &[]);
-    holder.0.stdin.take().unwrap().write_all(b"go\n").unwrap();
+    node.files().write("job", "changed\n");
+    node.run_as("root", &["user", "password", "job", "--new-password-file", "job"]).expect(0, &[]);
+    // The wait would succeed if the holder's keep-alives had stopped.
+    node.run_as("root", &["lock", "job", "--wait", BEYOND_TTL, "--", "true"]).expect(4, &[]);
+    holder.write(b"go\n");
     holder.read_until(|line| line == "done");
     assert!(holder.wait().success());
-    secured.run_as("root", &["put", "app/a", "after"]).expect(0, &[]);
+    node.run_as("root", &["put", "app/a", "after"]).expect(0, &[]);
     watch.read_until(|line| line.ends_with("after"));
 }
 
@@ -227,66 +139,61 @@ fn malformed_login_is_distinguished_from_a_missing_login() {
 
 #[test]
 fn token_authenticates_until_it_is_revoked_or_its_user_is_removed() {
-    let secured = AuthCluster::start();
-    secured.add("app", "admin");
-    let token = secured.run_as("root", &["user", "token", "app", "--ttl", "1h"]).expect(0, &[]);
-    let file = secured.secret("token", token.text().trim());
-    let get = ["get", "app/a", "--token-file", file.to_str().unwrap()];
-    secured.node.run(&get).expect(0, &[]);
+    let node = start();
+    node.add_user("app", "admin");
+    let token = node.run_as("root", &["user", "token", "app", "--ttl", "1h"]).expect(0, &[]);
+    node.files().write("token", token.text());
+    let get = ["get", "app/a", "--token-file", "token"];
+    node.run(&get).expect(0, &[]);
     // A login on the command line takes precedence over the environment.
-    run(secured.node.client(&get).env("HOLDFAST_USER", "nobody")).expect(0, &[]);
-    let show = || secured.run_as("root", &["user", "show", "app"]).text().to_owned();
+    run(node.client(&get).env("HOLDFAST_USER", "nobody")).expect(0, &[]);
+    let show = || node.run_as("root", &["user", "show", "app"]).text().to_owned();
     let shown = show();
     let listed = shown.lines().last().unwrap();
     let (id, _) = listed.strip_prefix("token ").unwrap().split_once(", expires ").unwrap();
-    secured.run_as("root", &["user", "token", "app", "--revoke", "0"]).expect(3, &["no token 0"]);
-    secured.run_as("root", &["user", "token", "app", "--revoke", id]).expect(0, &[]);
+    node.run_as("root", &["user", "token", "app", "--revoke", "0"]).expect(3, &["no token 0"]);
+    node.run_as("root", &["user", "token", "app", "--revoke", id]).expect(0, &[]);
     assert!(!show().contains("token"));
-    secured.node.run(&get).expect(1, &["the token is unknown, expired or revoked"]);
-    let token = secured.run_as("root", &["user", "token", "app"]).expect(0, &[]);
-    secured.secret("token", token.text().trim());
-    secured.node.run(&get).expect(0, &[]);
-    secured.run_as("root", &["user", "remove", "app"]).expect(0, &[]);
-    secured.node.run(&get).expect(1, &["the token is unknown, expired or revoked"]);
+    node.run(&get).expect(1, &["the token is unknown, expired or revoked"]);
+    let token = node.run_as("root", &["user", "token", "app"]).expect(0, &[]);
+    node.files().write("token", token.text());
+    node.run(&get).expect(0, &[]);
+    node.run_as("root", &["user", "remove", "app"]).expect(0, &[]);
+    node.run(&get).expect(1, &["the token is unknown, expired or revoked"]);
 }
 
 /// A watch is a long poll of up to 30 s, and the user's permission can be revoked while the request
 /// waits.
 #[test]
 fn watch_ends_when_its_permission_is_revoked() {
-    let secured = AuthCluster::start();
-    secured.add("app", "app");
+    let node = start();
+    node.add_user("app", "app");
     let grant = ["role", "grant", "app", "read,watch", "--all"];
-    secured.run_as("root", &grant).expect(0, &[]);
-    let password = secured.secrets.path().join("app");
-    let login = ["--user", "app", "--password-file", password.to_str().unwrap()];
-    let mut command = secured.node.client(&[&login[..], &["watch", "app/a", "--now"]].concat());
-    let mut watch = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    node.run_as("root", &grant).expect(0, &[]);
+    let mut watch = Process::piped(node.client(&["watch", "app/a", "--now"]).args(login("app")));
     watch.read_until(|line| line.contains("app/a"));
-    secured.run_as("root", &["role", "revoke", "app", "read,watch", "--all"]).expect(0, &[]);
-    secured.run_as("root", &["put", "app/a", "secret"]).expect(0, &[]);
-    assert!(!watch.wait().success());
-    assert!(watch.read_stderr().contains("may not watch these keys"));
+    node.run_as("root", &["role", "revoke", "app", "read,watch", "--all"]).expect(0, &[]);
+    node.run_as("root", &["put", "app/a", "secret"]).expect(0, &[]);
+    watch.finish().expect(1, &["may not watch these keys"]);
 }
 
 #[test]
 fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
-    let secured = AuthCluster::start();
-    let right = secured.secrets.path().join("root");
-    let kept = std::fs::read(&right).unwrap();
-    secured.run_as("root", &["get", "app/a"]).expect(0, &[]);
-    let guess = |number: u32| {
-        secured.secret("root", &format!("guess {number}"));
-        secured.run_as("root", &["get", "app/a", "--timeout", "900ms"])
+    let node = start();
+    node.run_as("root", &["get", "app/a"]).expect(0, &[]);
+    let guess = |number: u32, timeout| {
+        node.files().write("password", format!("guess {number}"));
+        node.run_as("root", &["get", "app/a", "--timeout", timeout])
     };
-    (0..4).for_each(|number| drop(guess(number).expect(1, &["wrong user or password"])));
+    (0..4).for_each(|number| drop(guess(number, "60s").expect(1, &["wrong user or password"])));
     // Keep guessing until the client is throttled.
-    let paused = (4..24).map(guess).find(|run| run.code != Some(1));
-    paused.expect("a throttled guess").expect(5, &["too many wrong passwords for root"]);
+    let mut guesses = (4..100).map(|number| guess(number, "900ms"));
+    let throttled = guesses.find(|run| run.stderr.contains("too many wrong passwords for root"));
+    throttled.expect("a throttled guess").expect(5, &[]);
     // Throttling does not affect the right password.
-    std::fs::write(&right, kept).unwrap();
-    secured.run_as("root", &["get", "app/a"]).expect(0, &[]);
-    let root = |arguments: &[&str]| secured.run_as("root", arguments);
+    node.files().write("password", PASSWORD);
+    node.run_as("root", &["get", "app/a"]).expect(0, &[]);
+    let root = |arguments: &[&str]| node.run_as("root", arguments);
     let glob = ["role", "grant", "glob", "read", "--prefix", "app/*"];
     root(&glob).expect(0, &["* is a literal character"]);
     let range = ["role", "grant", "r", "read", "--from", "b", "--to", "a"];
@@ -305,14 +212,10 @@ fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
     root(&["user", "add", "root", "--no-password", "--if-absent"]).expect(0, &["was not changed"]);
     // `setsid` starts a new Unix session, which has no terminal for the password prompt, even if
     // the tests run in a terminal.
-    run(&mut secured.shell("setsid --wait $H get app/a --user root"))
-        .expect(2, &["--password-file"]);
+    node.shell("setsid --wait $H get app/a --user root").expect(2, &["--password-file"]);
     // With an unauthenticated client, `status` must blame the credentials and not report
     // unreachable nodes.
-    secured
-        .node
-        .run(&["status"])
-        .expect(1, &["accepts this client's credentials", "--password-file"]);
+    node.run(&["status"]).expect(1, &["accepts this client's credentials", "--password-file"]);
     let add = ["user", "add", "typo", "--role", "raeder", "--no-password"];
     root(&add).expect(0, &["role raeder does not exist yet"]);
 }
@@ -320,65 +223,53 @@ fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
 /// Regression test: backups contained all keys, but not the users and roles.
 #[test]
 fn backup_restores_users_and_roles() {
-    let (secured, fresh) = (AuthCluster::start(), Node::start());
-    secured.add("app", "app");
-    let root = |arguments: &[&str]| secured.run_as("root", arguments);
+    let (node, fresh) = (start(), Node::start());
+    node.add_user("app", "app");
+    let root = |arguments: &[&str]| node.run_as("root", arguments);
     root(&["role", "grant", "app", "read", "--all"]).expect(0, &[]);
-    let backup = secured.secrets.path().join("backup");
-    let backup = backup.to_str().unwrap();
-    secured
-        .run_as("app", &["backup", "save", "--force", backup])
+    let backup = &node.files().path("backup");
+    node.run_as("app", &["backup", "save", "--force", backup])
         .expect(0, &["users and roles are not in the backup"]);
     root(&["role", "grant", "app", "backup"]).expect(0, &[]);
-    secured.run_as("app", &["backup", "save", "--force", backup]).expect(0, &[]);
+    node.run_as("app", &["backup", "save", "--force", backup]).expect(0, &[]);
     let without = Node::start();
     without.run(&["backup", "restore", backup, "--without-users"]).expect(0, &[]);
     assert_eq!(without.run(&["get", "app/a"]).expect(0, &[]).text(), "1\n");
     let restored = fresh.run(&["backup", "restore", backup]);
     restored.expect(0, &["tokens of the backup; administrators: root"]);
     fresh.run(&["get", "app/a"]).expect(1, &["unauthenticated"]);
-    let restored = AuthCluster { node: fresh, secrets: secured.secrets };
-    assert_eq!(restored.run_as("app", &["get", "app/a"]).expect(0, &[]).text(), "1\n");
-    restored.run_as("app", &["put", "app/a", "2"]).expect(1, &["may not write"]);
-    restored.run_as("root", &["put", "app/a", "2"]).expect(0, &[]);
+    assert_eq!(fresh.run_as("app", &["get", "app/a"]).expect(0, &[]).text(), "1\n");
+    fresh.run_as("app", &["put", "app/a", "2"]).expect(1, &["may not write"]);
+    fresh.run_as("root", &["put", "app/a", "2"]).expect(0, &[]);
 }
 
 /// Regression test: after a holder's permission on a lock was revoked, the holder could not release
 /// the lock until its session ended.
 #[test]
 fn lock_can_be_released_after_its_permission_is_revoked() {
-    let secured = AuthCluster::start();
-    secured.add("app", "app");
-    let root = |arguments: &[&str]| secured.run_as("root", arguments);
+    let node = start();
+    node.add_user("app", "app");
+    let root = |arguments: &[&str]| node.run_as("root", arguments);
     root(&["role", "grant", "app", "write", "--locks", "--all"]).expect(0, &[]);
-    let password = secured.secrets.path().join("app");
-    let login = ["--user", "app", "--password-file", password.to_str().unwrap()];
-    let run = ["lock", "job", "--", "sh", "-c", "echo held; read line"];
-    let mut command = secured.node.client(&[&login[..], &run].concat());
-    let mut holder = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+    let lock = ["lock", "job", "--ttl", "24h", "--", "sh", "-c", "echo held; read line"];
+    let mut holder = node.spawn(&[&login("app")[..], &lock].concat());
     holder.read_until(|line| line == "held");
     root(&["role", "revoke", "app", "write", "--locks", "--all"]).expect(0, &[]);
-    drop(holder.0.stdin.take());
     holder.wait();
-    root(&["lock", "job", "--timeout", "1s", "--", "true"]).expect(0, &[]);
+    root(&["lock", "job", "--try", "--", "true"]).expect(0, &[]);
 }
 
 /// Regression test: after its password was set again, a running client could no longer send
 /// requests and lost its session.
 #[test]
 fn client_logs_in_again_after_its_login_is_invalidated() {
-    let secured = AuthCluster::start();
-    let file = secured.secrets.path().join("root");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let mut options = ClientOptions::default();
-        let (user, password) = ("root".to_owned(), "correct horse".to_owned());
-        options.login = Some(Login::Password { user, password });
-        let client =
-            Client::connect(std::slice::from_ref(&secured.node.endpoint), options).unwrap();
+    let node = start();
+    let mut options = ClientOptions::default();
+    options.login = Some(Login::Password { user: "root".into(), password: PASSWORD.into() });
+    node.with_client(options, async |client| {
         client.get("app/a").await.unwrap().item.unwrap();
-        let set = ["user", "password", "root", "--new-password-file", file.to_str().unwrap()];
-        secured.run_as("root", &set).expect(0, &[]);
+        let set = ["user", "password", "root", "--new-password-file", "password"];
+        node.run_as("root", &set).expect(0, &[]);
         let rejected = client.get("app/a").await.unwrap_err();
         assert!(rejected.to_string().contains("log in again"), "{rejected}");
         client.get("app/a").await.unwrap().item.unwrap();
@@ -435,10 +326,9 @@ fn range_without_from_starts_at_the_first_key() {
 /// omitted the cluster's existing administrators, who remain.
 #[test]
 fn restore_reports_the_administrators_of_the_merged_users() {
-    let secured = AuthCluster::start();
-    let root = |arguments: &[&str]| secured.run_as("root", arguments).expect(0, &[]);
-    let backup = secured.secrets.path().join("backup");
-    let backup = backup.to_str().unwrap();
+    let node = start();
+    let root = |arguments: &[&str]| node.run_as("root", arguments).expect(0, &[]);
+    let backup = &node.files().path("backup");
     root(&["user", "add", "app", "--no-password"]);
     root(&["backup", "save", backup]);
     root(&["user", "grant", "app", "admin"]);

@@ -11,22 +11,22 @@ fn backup(arguments: &[&str]) -> Run {
 
 #[test]
 fn encrypted_backup_restores_after_a_rotation_and_a_rename() {
-    let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
-    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let (key, other, saved, moved) = (path("key"), path("other"), path("a.hfb"), path("moved"));
+    let node = Node::start();
+    let [key, other, saved, moved] =
+        ["key", "other", "a.hfb", "moved"].map(|it| node.files().path(it));
     let id = backup(&["keygen", &key, "-o", "json"]).expect(0, &[]).json()["key_id"].clone();
     let id = id.as_str().unwrap();
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
     backup(&["keygen", &key]).expect(1, &["already exists", "hint: --rotate"]);
     fs::write(&other, backup(&["keygen", "-"]).expect(0, &[]).stdout).unwrap();
 
-    node.run(&["put", "city", "Berlin"]).expect(0, &[]);
+    node.put("city", "Berlin");
     node.run(&["backup", "save", &format!("file://{saved}"), "--key-file", &key]).expect(0, &[]);
     let bytes = fs::read(&saved).unwrap();
     assert!(!bytes.windows(6).any(|window| window == b"Berlin"));
     backup(&["verify", &saved]).expect(1, &[id, "hint: pass the key file"]);
     backup(&["verify", &saved, "--key-file", &other]).expect(1, &["wrong key", id]);
-    let plain = node.run(&["backup", "save", "-"]).expect(0, &[]).stdout;
+    let plain = node.save();
     let verify = || holdfast(&["backup", "verify", "-", "--key-file", &key]);
     run_with_input(&mut verify(), &plain).expect(1, &["stdin", "not encrypted"]);
     run_with_input(&mut verify(), &bytes).expect(0, &[]);

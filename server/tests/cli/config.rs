@@ -1,16 +1,14 @@
-//! Tests of `holdfast config`: its messages, and configuration files in various encodings.
+//! Tests of `holdfast config`: its checks, its messages and its output.
 
-use std::fs;
-
+use kit::ports;
 use serde_json::json;
 
-use crate::support::{free_port, holdfast, run};
+use crate::support::{Certificates, Dir, holdfast, run};
 
 #[test]
 fn check_reports_every_error_and_exits_with_2() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("node.toml");
-    fs::write(&file, "id = 0\ndatadir = '/x'\nio = fast\n").unwrap();
+    let dir = Dir::new();
+    let file = dir.write("node.toml", "id = 0\ndatadir = '/x'\nio = fast\n");
     let wrong = [
         "error: id in ",
         "node.toml, line 1: `0` is not an integer",
@@ -23,36 +21,18 @@ fn check_reports_every_error_and_exits_with_2() {
         assert_eq!(rejected.stderr.matches("error: ").count(), 3, "{rejected:?}");
         assert!(rejected.stdout.is_empty(), "{rejected:?}");
     }
+    run(holdfast(&["serve"]).env("HOLDFAST_CONFIG", &file)).expect(2, &wrong);
 }
 
-/// Covers byte-order marks, CRLF line endings and UTF-16, as editors and Windows shells write them.
 #[test]
-fn printed_configuration_is_accepted_in_common_encodings() {
-    let dir = tempfile::tempdir().unwrap();
+fn printed_configuration_is_accepted() {
     let peers = ["--id", "2", "--peers", "1=10.0.0.1:7410,2=10.0.0.2:7410", "--insecure"];
     let printed = run(holdfast(&["config", "print"]).args(peers)).expect(0, &[]);
     let text = printed.text();
     assert!(text.contains("\nid = 2 # --id\n") && text.contains("\n[peers] # --peers\n"), "{text}");
-    let windows = text.replace('\n', "  \r\n");
-    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let saved = [
-        text.as_bytes().to_vec(),
-        ["\u{feff}", &windows].concat().into(),
-        [vec![0xFF, 0xFE], utf16].concat(),
-    ];
-    for bytes in saved {
-        let file = dir.path().join("node.toml");
-        fs::write(&file, bytes).unwrap();
-        let checked = run(holdfast(&["config", "check", "--config"]).arg(&file)).expect(0, &[]);
-        assert_eq!(checked.text(), "valid: node 2 of 2, data in holdfast-data\n");
-    }
-}
-
-#[test]
-fn check_warns_about_unknown_variables() {
-    let mut check = holdfast(&["config", "check"]);
-    run(check.env("HOLDFAST_DATA_DIR", "/x"))
-        .expect(0, &["warning: ", "did you mean HOLDFAST_DATA?"]);
+    let dir = Dir::with(&[("node.toml", &text.replace('\n', "  \r\n"))]);
+    let checked = dir.run(&["config", "check", "--config", "node.toml"]).expect(0, &[]);
+    assert_eq!(checked.text(), "valid: node 2 of 2, data in holdfast-data\n");
 }
 
 #[test]
@@ -61,7 +41,9 @@ fn check_and_print_support_json_output() {
         let mut command = holdfast(&["config", action, "-o", "json", "--id", "2", "--join"]);
         command.args(["--peers", "1=127.0.0.1:7410,2=127.0.0.1:7411", "--data", "/nowhere"]);
         command.env("HOLDFAST_SPACE_MAX", "1GiB").env("HOLDFAST_DATA_DIR", "/x");
-        run(&mut command).expect(0, &["warning: HOLDFAST_DATA_DIR"]).json()
+        run(&mut command)
+            .expect(0, &["warning: HOLDFAST_DATA_DIR", "did you mean HOLDFAST_DATA?"])
+            .json()
     };
     let checked = json("check");
     let summary = json!([checked["node"], checked["nodes"], checked["data"]]);
@@ -92,30 +74,25 @@ fn check_reads_the_certificates() {
 /// then rejected.
 #[test]
 fn certificate_that_does_not_match_the_peer_address_is_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let cert = |arguments: &[&str]| {
-        run(holdfast(&["cert"]).args(arguments).current_dir(&dir)).expect(0, &[])
-    };
-    cert(&["authority"]);
-    cert(&["node", "db1.example.com", "10.0.0.1"]);
+    let certificates = Certificates::new();
+    certificates.issue("node db1.example.com 10.0.0.1");
     let check = |peers: &str| {
         let own = ["--tls-cert", "db1.example.com.crt", "--tls-key", "db1.example.com.key"];
         let files = [&own[..], &["--tls-ca", "ca.crt"]].concat();
         let node = ["--id", "1", "--peer-listen", "0.0.0.0:7410", "--peers", peers];
-        run(holdfast(&["config", "check"]).args(node).args(files).current_dir(&dir))
+        run(certificates.0.command(&["config", "check"]).args(node).args(files))
     };
     check("1=db1.example.com:7410,2=db2.example.com:7410").expect(0, &[]);
     check("1=10.0.0.1:7410,2=10.0.0.2:7410").expect(0, &[]);
     check("1=db3.example.com:7410,2=db2.example.com:7410")
         .expect(2, &["is not for db3.example.com", "holdfast cert node db3.example.com"]);
-    cert(&["show", "ca.crt"]);
 }
 
 /// Regression test: `config check` and `doctor` passed settings that `serve` rejected.
 #[test]
 fn check_and_doctor_reject_what_serve_rejects() {
-    let dir = tempfile::tempdir().unwrap();
-    let (port, peers) = (free_port(), format!("127.0.0.1:{}", free_port()));
+    let dir = Dir::new();
+    let (port, peers) = (ports::port(), ports::address());
     let [open, local, name] =
         ["0.0.0.0", "127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
     for (flags, filter, why) in [
@@ -126,11 +103,11 @@ fn check_and_doctor_reject_what_serve_rejects() {
     ] {
         let [serve, check, doctor] =
             [&["serve"][..], &["config", "check"], &["doctor"]].map(|name| {
-                let mut command = holdfast(name);
+                let mut command = dir.command(name);
                 // Use a data directory that `doctor` cannot write to, so that it skips the slow
                 // disk measurement.
                 command.args(["--data", "/proc/holdfast", "--peer-listen", &peers]).args(flags);
-                run(command.env("HOLDFAST_LOG", filter).current_dir(&dir))
+                run(command.env("HOLDFAST_LOG", filter))
             });
         assert!(serve.code != Some(0) && serve.stderr.contains(why), "{serve:?}");
         check.expect(2, &[why]);

@@ -1,63 +1,46 @@
 //! Tests of `holdfast dev`.
 
+use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
+use kit::limit::{self, Permit};
+use kit::{ports, wait};
 use rustix::process::{Pid, Signal, kill_process};
-use support::clock::Clock;
 
-use crate::support::{Process, Run, free_ports, holdfast, run};
+use crate::support::{Dir, Process, Run, holdfast, program, run};
 
-/// Returns a free `--base-port` for three nodes. The peer, admin and etcd ports (base + 10, 20 and
-/// 30) are free too.
+/// Returns a `--base-port` at which the five ports of each of three nodes are free.
 fn base_port() -> u16 {
-    free_ports(33)
+    ports::reserve(43).unwrap()
 }
 
-/// Builds a `holdfast` command that starts with SIGHUP ignored, as under `nohup`.
-fn under_nohup(arguments: &[&str]) -> Command {
-    let direct = holdfast(arguments);
-    let mut command = Command::new("sh");
-    command.args(["-c", "trap '' HUP; exec \"$0\" \"$@\""]).arg(direct.get_program());
-    for (name, value) in direct.get_envs() {
-        match value {
-            Some(value) => command.env(name, value),
-            None => command.env_remove(name),
-        };
-    }
-    command.args(direct.get_args()).stdin(Stdio::null());
-    command
-}
-
-struct Cluster {
+/// A running `holdfast dev`.
+struct Dev {
     process: Process,
     endpoints: String,
+    _permit: Permit,
 }
 
-impl Cluster {
-    fn start(flags: &[&str]) -> Cluster {
-        Cluster::start_at(base_port(), flags)
-    }
-
-    fn start_at(base: u16, flags: &[&str]) -> Cluster {
-        let mut dev = under_nohup(&["dev", "--base-port", &base.to_string()]);
-        dev.args(flags);
-        let mut process = Process::spawn(dev.stdout(Stdio::piped()).stderr(Stdio::piped()));
+impl Dev {
+    /// Starts `dev` with SIGHUP ignored, as under `nohup`, and with `dir` as its `TMPDIR`.
+    fn start(dir: &Dir, flags: &[&str]) -> Dev {
+        let (permit, base) = (limit::acquire(3), base_port());
+        let mut dev = program("sh", &["-c", "trap '' HUP; exec \"$H\" dev \"$@\"", "sh"]);
+        dev.args(["--base-port", &base.to_string()]).args(flags).current_dir(dir.root());
+        dev.env("TMPDIR", dir.root()).env("HOLDFAST_ELECTION_TIMEOUT_MS", "1000");
+        let mut process = Process::piped(&mut dev);
+        let endpoints = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", base + offset)).join(",");
         let ready = process.read_until(|line| line.starts_with("ready "));
-        let expected: Vec<String> =
-            (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
-        assert_eq!(ready, format!("ready {}", expected.join(",")));
-        Cluster { process, endpoints: expected.join(",") }
+        assert_eq!(ready, format!("ready {endpoints}"));
+        Dev { process, endpoints, _permit: permit }
     }
 
     fn run(&self, arguments: &[&str]) -> Run {
-        run(holdfast(arguments).args(["--endpoints", &self.endpoints, "--timeout", "30s"]))
+        run(holdfast(arguments).args(["--endpoints", &self.endpoints, "--timeout", "60s"]))
     }
 
-    /// Stops the cluster with SIGINT, as ctrl-C does.
-    fn stop(mut self) {
-        self.process.signal(Signal::INT);
-        assert!(self.process.wait().success());
+    fn stop(self, signal: Signal) {
+        self.process.stop(signal).expect(0, &[]);
     }
 }
 
@@ -84,8 +67,8 @@ fn process_of(dir: &Path, id: u64) -> Pid {
 
 #[test]
 fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(&["--dir", dir.path().to_str().unwrap()]);
+    let dir = Dir::new();
+    let mut cluster = Dev::start(&dir, &["--dir", dir.root().to_str().unwrap()]);
     let leader = cluster.process.read_until(|line| line.starts_with("leader: "));
     for (number, endpoint) in cluster.endpoints.split(',').enumerate() {
         let key = format!("key-{number}");
@@ -103,7 +86,7 @@ fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
     // `nohup`.
     cluster.process.signal(Signal::HUP);
     let (old, address) = leader_of(&leader);
-    kill_process(process_of(dir.path(), old), Signal::KILL).unwrap();
+    kill_process(process_of(dir.root(), old), Signal::KILL).unwrap();
     let (new, _) = leader_of(&cluster.process.read_until(|line| line.starts_with("leader: ")));
     assert_ne!(old, new);
     assert_eq!(
@@ -114,62 +97,19 @@ fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
     let status = cluster.run(&["status"]).expect(0, &[]);
     let row = status.text().lines().find(|line| line.contains(&address)).unwrap();
     assert!(row.contains("unreachable"), "{row}");
-    cluster.stop();
-}
-
-/// Regression test: without a quorum, `backup save` waited for 60 s and `watch --revision` for 36
-/// s, regardless of `--timeout`.
-#[test]
-fn long_running_commands_time_out_if_started_during_an_outage() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(&["--dir", dir.path().to_str().unwrap()]);
-    cluster.run(&["put", "key", "value"]).expect(0, &[]);
-    for id in [1, 2] {
-        kill_process(process_of(dir.path(), id), Signal::KILL).unwrap();
-    }
-    let file = dir.path().join("backup");
-    let begun = Clock::start();
-    for arguments in [
-        &["backup", "save", file.to_str().unwrap()][..],
-        &["watch", "--revision", "2"],
-        &["watch"],
-        &["tail", "--from", "2"],
-    ] {
-        let last = ["--timeout", "1s", "--endpoints", &cluster.endpoints];
-        run(holdfast(arguments).args(last)).expect(5, &["request timed out ("]);
-    }
-    assert!(begun.now().0 < 30_000_000, "{:?}", begun.now());
-    cluster.stop();
-}
-
-#[test]
-fn cluster_restarts_from_its_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let flags = ["--dir", dir.path().to_str().unwrap()];
-    let cluster = Cluster::start(&flags);
-    cluster.run(&["put", "kept", "yes"]).expect(0, &[]);
-    cluster.stop();
-    // Restart the same members on different ports.
-    let cluster = Cluster::start(&flags);
-    assert_eq!(cluster.run(&["get", "kept"]).expect(0, &[]).text(), "yes\n");
-    cluster.stop();
+    cluster.stop(Signal::INT);
 }
 
 #[test]
 fn temporary_directory_is_removed_on_exit() {
-    let parent = tempfile::tempdir().unwrap();
-    let base = base_port();
-    let mut dev = holdfast(&["dev", "--base-port", &base.to_string()]);
-    dev.env("TMPDIR", parent.path());
-    let mut process = Process::spawn(dev.stdout(Stdio::piped()));
-    process.read_until(|line| line.starts_with("ready "));
-    assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 1);
+    let parent = Dir::new();
+    let cluster = Dev::start(&parent, &[]);
+    assert_eq!(Dir::names(parent.root()).len(), 1);
     // The data must stay small, because a temporary directory may be in memory.
-    let bytes = bytes_below(parent.path());
+    let bytes = bytes_below(parent.root());
     assert!(bytes < 400 << 20, "three empty nodes take {bytes} bytes");
-    process.signal(Signal::TERM);
-    assert!(process.wait().success());
-    assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 0);
+    cluster.stop(Signal::TERM);
+    assert!(parent.is_empty());
 }
 
 /// The total size of all files under `path`.
@@ -185,18 +125,21 @@ fn bytes_below(path: &Path) -> u64 {
 }
 
 #[test]
-fn nodes_die_with_dev() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(&["--dir", dir.path().to_str().unwrap()]);
-    let nodes: Vec<Pid> = (1..=3).map(|id| process_of(dir.path(), id)).collect();
+fn nodes_die_with_dev_and_restart_from_its_directory() {
+    let dir = Dir::new();
+    let flags = ["--dir", dir.root().to_str().unwrap()];
+    let mut cluster = Dev::start(&dir, &flags);
+    cluster.run(&["put", "kept", "yes"]).expect(0, &[]);
+    let nodes = [1, 2, 3].map(|id| process_of(dir.root(), id));
     cluster.process.signal(Signal::KILL);
     cluster.process.wait();
-    for node in nodes {
-        // The orphaned node may not be reaped for a while, so a zombie counts as exited.
-        while is_running(node) {}
-    }
+    wait::until("the nodes have exited", || !nodes.into_iter().any(is_running));
+    // Restart the same members on different ports.
+    let cluster = Dev::start(&dir, &flags);
+    assert_eq!(cluster.run(&["get", "kept"]).expect(0, &[]).text(), "yes\n");
 }
 
+/// An orphan may not be reaped for a while, so a zombie counts as exited.
 fn is_running(pid: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
     let state = stat.ok().and_then(|stat| stat.rsplit(')').next()?.trim().chars().next());
@@ -205,9 +148,19 @@ fn is_running(pid: Pid) -> bool {
 
 #[test]
 fn dev_fails_with_the_log_of_a_node_that_cannot_start() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Dir::new();
     let base = base_port().to_string();
-    let mut dev = holdfast(&["dev", "--base-port", &base, "--dir", dir.path().to_str().unwrap()]);
+    let mut dev = holdfast(&["dev", "--base-port", &base, "--dir", dir.root().to_str().unwrap()]);
     dev.env("HOLDFAST_VALUE_BYTES_MAX", "huge");
     run(&mut dev).expect(1, &["node ", " exited (", "HOLDFAST_VALUE_BYTES_MAX: `huge`"]);
+}
+
+#[test]
+fn dev_names_a_port_in_use_before_it_starts_anything() {
+    let (dir, base) = (Dir::new(), base_port());
+    let _taken = TcpListener::bind(("127.0.0.1", base + 10)).unwrap();
+    let use_of_port = format!("port {}, the peer port of node 1, is in use", base + 10);
+    dir.run(&["dev", "--nodes", "1", "--base-port", &base.to_string(), "--dir", "."])
+        .expect(1, &[&use_of_port, "hint: ", "--base-port"]);
+    assert!(dir.is_empty());
 }

@@ -1,20 +1,8 @@
 //! Tests of `holdfast doctor`, including next to a running node.
 
-use std::fs;
-use std::path::Path;
-
 use serde_json::Value;
 
-use crate::support::{Node, holdfast, run};
-
-/// The top-level entries of a data directory. Subdirectories are not listed, because the running
-/// node creates files in them.
-fn names(dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
-    let mut names: Vec<String> = entries.map(|name| name.into_string().unwrap()).collect();
-    names.sort();
-    names
-}
+use crate::support::{Dir, Node, holdfast, run};
 
 fn check<'a>(report: &'a Value, name: &str) -> &'a Value {
     let checks = report["checks"].as_array().unwrap();
@@ -24,7 +12,7 @@ fn check<'a>(report: &'a Value, name: &str) -> &'a Value {
 #[test]
 fn doctor_does_not_disturb_a_running_node() {
     let node = Node::start();
-    node.run(&["put", "city", "Berlin"]).expect(0, &[]);
+    node.put("city", "Berlin");
     let mut doctor = node.client(&["doctor", "-o", "json", "--listen", &node.endpoint]);
     doctor.args(["--endpoints", &node.endpoint, "--data"]).arg(node.directory());
     let report = run(&mut doctor).json();
@@ -36,7 +24,8 @@ fn doctor_does_not_disturb_a_running_node() {
         "{report}"
     );
     assert!(check(&report, "node")["clock_difference_ms"].is_u64(), "{report}");
-    assert_eq!(names(node.directory()), ["LOCK", "META", "ckpt", "seg"]);
+    // Subdirectories are not listed, because the running node creates files in them.
+    assert_eq!(Dir::names(&node.directory()), ["LOCK", "META", "ckpt", "seg"]);
     assert_eq!(node.run(&["get", "city"]).expect(0, &[]).stdout, b"Berlin\n");
 }
 

@@ -1,50 +1,49 @@
-//! Tests recovery from quorum loss: the last of three nodes forms a new cluster, and another node
-//! joins it.
+//! Tests of quorum loss, and of the recovery from it.
 
-use rustix::process::Signal;
+use support::clock::Clock;
 
-use crate::machines::Machines;
-use crate::support::{Process, holdfast, run};
+use crate::support::{Cluster, Process, holdfast, layout, run, words};
 
-fn fencing_token(machines: &Machines) -> u64 {
-    let printed = machines.run(0, &["lock", "job", "--", "sh", "-c", "echo $HOLDFAST_FENCE"]);
+fn fencing_token(cluster: &Cluster) -> u64 {
+    let printed = cluster.run(1, &["lock", "job", "--", "sh", "-c", "echo $HOLDFAST_FENCE"]);
     printed.expect(0, &[]).text().trim().parse().unwrap()
 }
 
 #[test]
-#[ignore = "long: scripts/soak runs it"]
 fn last_surviving_node_forms_a_new_cluster_that_others_join() {
-    let mut machines = Machines::three();
-    let mut nodes: Vec<Process> = (0..3).map(|index| machines.start(index, &[])).collect();
-    machines.run(0, &["put", "kept", "yes", "--timeout", "60s"]).expect(0, &[]);
-    let token = fencing_token(&machines);
-    for node in &mut nodes {
-        node.signal(Signal::KILL);
-        node.wait();
-    }
+    let mut cluster = Cluster::start(layout(3));
+    cluster.run(1, &["put", "kept", "yes"]).expect(0, &[]);
+    let token = fencing_token(&cluster);
+    cluster.kill_all();
 
-    let dir = machines.machines[0].data.path().to_str().unwrap();
-    run(&mut holdfast(&["member", "force-new-cluster", dir]))
-        .expect(1, &["would abandon the cluster", "--yes"]);
-    run(&mut holdfast(&["member", "force-new-cluster", "--yes", dir])).expect(0, &[]);
+    let mut force = holdfast(&["member", "force-new-cluster"]);
+    run(force.arg(cluster.data(1))).expect(1, &["would abandon the cluster", "--yes"]);
+    run(force.arg("--yes")).expect(0, &[]);
 
     // Restart the survivor with its original settings.
-    let _survivor = machines.start(0, &[]);
-    assert_eq!(
-        machines.run(0, &["get", "kept", "--timeout", "60s"]).expect(0, &[]).text(),
-        "yes\n"
-    );
-    assert!(fencing_token(&machines) > token + (1 << 40));
+    cluster.start_node(1);
+    let get = ["get", "kept", "--timeout", "60s"];
+    assert_eq!(cluster.run(1, &get).expect(0, &[]).text(), "yes\n");
+    assert!(fencing_token(&cluster) > token + (1 << 40));
 
-    machines.machines[1].data = tempfile::tempdir().unwrap();
-    let _joined = machines.start(1, &["--join"]);
-    // Build a `member add` call to retry. The command is rejected until node 2 has contacted the
-    // leader.
-    let add = |_| machines.run(0, &["member", "add", "2", "--timeout", "60s"]);
-    let added = (0..1000).map(add).find(|added| added.code != Some(1));
-    added.expect("node 2 contacts the leader within 500 ms").expect(0, &[]);
-    assert_eq!(
-        machines.run(1, &["get", "kept", "--timeout", "60s"]).expect(0, &[]).text(),
-        "yes\n"
-    );
+    cluster.rejoin(2);
+    cluster.change_members(&["member", "add", "2"]);
+    assert_eq!(cluster.run(2, &get).expect(0, &[]).text(), "yes\n");
+}
+
+/// Regression test: without a quorum, `backup save` waited for 60 s and `watch --revision` for 36
+/// s, regardless of `--timeout`.
+#[test]
+fn long_running_commands_time_out_if_started_during_an_outage() {
+    let mut cluster = Cluster::start(layout(3));
+    cluster.run(1, &["put", "key", "value"]).expect(0, &[]);
+    cluster.kill(2);
+    cluster.kill(3);
+    let begun = Clock::start();
+    let commands = ["backup save file", "watch --revision 2", "watch", "tail --from 2"]
+        .map(|line| Process::piped(cluster.client(1, &words(line)).args(["--timeout", "1s"])));
+    for command in commands {
+        command.finish().expect(5, &["request timed out ("]);
+    }
+    assert!(begun.now().0 < 30_000_000, "{:?}", begun.now());
 }

@@ -4,8 +4,7 @@
 use std::net::TcpListener;
 use std::thread;
 
-use crate::machines::Machines;
-use crate::support::Process;
+use crate::support::{Cluster, layout};
 
 /// Returns an address that closes every connection. The test's nodes advertise it, so that clients
 /// cannot follow redirects to the leader.
@@ -18,17 +17,14 @@ fn closing_address() -> String {
 
 #[test]
 fn commands_work_with_the_address_of_any_one_node() {
-    let (machines, closing_address) = (Machines::three(), closing_address());
-    let _nodes: Vec<Process> =
-        (0..3).map(|index| machines.start(index, &["--advertise", &closing_address])).collect();
-    machines.run(0, &["put", "begun", "yes", "--timeout", "60s"]).expect(0, &[]);
-    for index in 0..3 {
-        let tell = |arguments: &[&str]| machines.run(index, arguments).expect(0, &[]);
-        let (key, fence) = (format!("key-{index}"), "echo $HOLDFAST_FENCE");
+    let cluster = Cluster::start(layout(3).flags(["--advertise", &closing_address()]));
+    for id in 1..=3 {
+        let tell = |arguments: &[&str]| cluster.run(id, arguments).expect(0, &[]);
+        let (key, fence) = (format!("key-{id}"), "echo $HOLDFAST_FENCE");
         tell(&["put", &key, "v"]);
         assert_eq!(tell(&["get", &key]).text(), "v\n");
         assert_ne!(tell(&["lock", "job", "--", "sh", "-c", fence]).text(), "\n");
         tell(&["del", &key]);
-        machines.run(index, &["get", &key]).expect(3, &[]);
+        cluster.run(id, &["get", &key]).expect(3, &[]);
     }
 }

@@ -4,40 +4,25 @@ use serde_json::json;
 
 use crate::support::Node;
 
-/// Starts a node that sets `city` at revisions 2 and 3, deletes it at 4, and sets `town` at 5.
-pub(crate) fn node_with_history() -> Node {
-    let node = Node::start();
-    for arguments in [
-        &["put", "city", "Bonn"][..],
-        &["put", "city", "Berlin"],
-        &["del", "city"],
-        &["put", "town", "Ulm"],
-    ] {
-        node.run(arguments).expect(0, &[]);
-    }
-    node
-}
-
 #[test]
 fn keys_are_read_and_counted_at_past_revisions() {
-    let node = node_with_history();
-    let text = |arguments: &[&str]| node.run(arguments).expect(0, &[]).text().to_owned();
-    assert_eq!(text(&["get", "city", "--revision", "2"]), "Bonn\n");
-    assert_eq!(text(&["range", "--revision", "3"]), "city\tBerlin\n");
-    assert_eq!(text(&["get", "--prefix", "ci", "--revision", "2"]), "city\tBonn\n");
-    assert_eq!(text(&["count", "--revision", "4"]), "0\n");
-    assert_eq!(text(&["count", "t"]), "1\n");
+    let node = Node::with_history();
+    assert_eq!(node.text(&["get", "city", "--revision", "2"]), "Bonn\n");
+    assert_eq!(node.text(&["range", "--revision", "3"]), "city\tBerlin\n");
+    assert_eq!(node.text(&["get", "--prefix", "ci", "--revision", "2"]), "city\tBonn\n");
+    assert_eq!(node.text(&["count", "--revision", "4"]), "0\n");
+    assert_eq!(node.text(&["count", "t"]), "1\n");
     node.run(&["get", "city", "--revision", "4"])
         .expect(3, &["key `city` does not exist at revision 4"]);
 
-    node.run(&["put", "city", "Rome"]).expect(0, &[]);
-    assert_eq!(text(&["range", "--reverse", "--keys-only"]), "town\ncity\n");
-    assert_eq!(text(&["range", "--reverse", "--limit", "1"]), "town\tUlm\n");
+    node.put("city", "Rome");
+    assert_eq!(node.text(&["range", "--reverse", "--keys-only"]), "town\ncity\n");
+    assert_eq!(node.text(&["range", "--reverse", "--limit", "1"]), "town\tUlm\n");
 }
 
 #[test]
 fn history_lists_the_newest_change_first() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let all = node.run(&["history", "city"]).expect(0, &[]);
     assert_eq!(all.text(), "4\tdeleted\n3\tset\tBerlin\n2\tcreated\tBonn\n");
     let last = node.run(&["history", "city", "--limit", "1", "-o", "json"]).expect(0, &[]).json();
@@ -49,7 +34,7 @@ fn history_lists_the_newest_change_first() {
 /// Regression test: `compact` left a gap in the archive of a healthy agent without a warning.
 #[test]
 fn compaction_warns_if_it_discards_changes_that_a_reader_needs() {
-    let node = node_with_history();
+    let node = Node::with_history();
     for (reader, position) in [("holdfast/backup/0a", "2"), ("search", "3")] {
         node.run(&["tail", "--as", reader, "--from", position, "--limit", "1"]).expect(0, &[]);
     }
@@ -65,7 +50,7 @@ fn compaction_warns_if_it_discards_changes_that_a_reader_needs() {
 
 #[test]
 fn compacted_and_future_revisions_are_rejected_with_the_valid_range() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let compacted = node.run(&["compact", "3"]).expect(0, &[]);
     assert_eq!(compacted.text(), "revision 3\n");
     node.run(&["compact", "3"]).expect(0, &[]);

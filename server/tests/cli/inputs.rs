@@ -2,9 +2,8 @@
 //! ambiguous one gets a message that names the cause.
 
 use std::fs;
-use std::path::Path;
 
-use crate::support::{Node, Run, dead_endpoint, holdfast, run, run_with_input};
+use crate::support::{Node, Run, dead_endpoint, holdfast, run, run_with_input, words};
 
 /// A way in which an editor or a shell saves text.
 type Encoding = (&'static str, fn(&str) -> Vec<u8>);
@@ -31,7 +30,7 @@ struct Input {
 }
 
 impl Input {
-    fn run(&self, node: &Node, dir: &Path, file: &str, stdin: &[u8]) -> Run {
+    fn run(&self, node: &Node, file: &str, stdin: &[u8]) -> Run {
         let line = self.line.replace("FILE", file);
         let mut words: Vec<&str> = line.split(' ').collect();
         let variable = words[0].split_once('=');
@@ -40,18 +39,15 @@ impl Input {
         if let Some((name, value)) = variable {
             command.env(name, value).env_remove("HOLDFAST_ENDPOINTS");
         }
-        run_with_input(command.current_dir(dir), stdin)
+        run_with_input(&mut command, stdin)
     }
 }
 
-/// Creates the files of a cluster with authentication in `dir`, and returns the inputs.
-fn inputs(node: &Node, dir: &Path) -> Vec<Input> {
-    let output = |line: &str| {
-        let words: Vec<&str> = line.split(' ').collect();
-        run(node.client(&words).current_dir(dir)).expect(0, &[]).text().to_owned()
-    };
-    let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
-    fs::write(dir.join("password"), " pässword \n").unwrap();
+/// Creates the files of a cluster with authentication, and returns the inputs.
+fn inputs(node: &Node) -> Vec<Input> {
+    let (dir, output) = (node.files(), |line: &str| node.text(&words(line)));
+    let read = |name: &str| dir.read(name);
+    dir.write("password", " pässword \n");
     for line in [
         "put city Köln",
         "cert ca",
@@ -62,8 +58,7 @@ fn inputs(node: &Node, dir: &Path) -> Vec<Input> {
     ] {
         output(line);
     }
-    fs::write(dir.join("token"), output("user token root --user root --password-file password"))
-        .unwrap();
+    dir.write("token", output("user token root --user root --password-file password"));
     let context = format!("[prod]\nendpoints = \"http://{}/\"\n", node.endpoint);
     let tls = "config check --tls-cert db.crt --tls-key db.key --tls-ca ca.crt";
     let sasl = "config check --zookeeper-listen 127.0.0.1:2181 --zookeeper-sasl-users FILE";
@@ -91,19 +86,19 @@ fn inputs(node: &Node, dir: &Path) -> Vec<Input> {
 /// Regression test: each kind of file had its own reader, and each reader missed some of the forms.
 #[test]
 fn every_file_is_read_in_every_encoding_and_from_a_pipe() {
-    let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    let node = Node::start();
     let mut failures = Vec::new();
-    for input in inputs(&node, dir.path()) {
+    for input in inputs(&node) {
         let mut check = |form: &str, ended: Run| {
             if ended.code != Some(0) {
                 failures.push(format!("{}, {form}: {}", input.name, ended.stderr));
             }
         };
         for (form, encode) in ENCODINGS {
-            fs::write(dir.path().join("input"), encode(&input.text)).unwrap();
-            check(form, input.run(&node, dir.path(), "input", b""));
+            node.files().write("input", encode(&input.text));
+            check(form, input.run(&node, "input", b""));
         }
-        check("pipe", input.run(&node, dir.path(), "/dev/stdin", input.text.as_bytes()));
+        check("pipe", input.run(&node, "/dev/stdin", input.text.as_bytes()));
     }
     assert!(failures.is_empty(), "{}", failures.concat());
 }
@@ -172,8 +167,7 @@ fn ambiguous_value_names_the_cause() {
         ("backup make file:///absent out --at 2026-03-14T09:26:53", "no zone"),
     ] {
         let line = line.replace("ADDR", &dead);
-        let words: Vec<&str> = line.split(' ').collect();
-        let rejected = run(&mut holdfast(&words)).expect(2, &[cause]);
+        let rejected = run(&mut holdfast(&words(&line))).expect(2, &[cause]);
         assert!(!rejected.stderr.contains("secret"), "{rejected:?}");
     }
 }

@@ -2,11 +2,9 @@
 
 use std::path::Path;
 
-use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::machines::Machines;
-use crate::support::{Node, holdfast, run};
+use crate::support::{Cluster, Node, holdfast, layout, run, words};
 
 /// The words of `line`, followed by `-o json`.
 fn with_json(line: &str) -> Vec<&str> {
@@ -16,9 +14,6 @@ fn with_json(line: &str) -> Vec<&str> {
 #[test]
 fn user_and_role_changes_print_json_on_request_and_nothing_otherwise() {
     let node = Node::start();
-    let password = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&password, "secret\n").unwrap();
-    let set_password = format!("user password u --new-password-file {}", password.path().display());
     let changes = [
         (
             "role grant r read,write --all",
@@ -26,7 +21,10 @@ fn user_and_role_changes_print_json_on_request_and_nothing_otherwise() {
         ),
         ("role revoke r write --all", json!({ "role": "r", "verbs": ["write"], "revoked": true })),
         ("user add u --no-password --role r", json!({ "user": "u", "roles": ["r"] })),
-        (&set_password, json!({ "user": "u", "password_changed": true })),
+        (
+            "user password u --new-password-file password",
+            json!({ "user": "u", "password_changed": true }),
+        ),
         ("user revoke u r", json!({ "user": "u", "role": "r", "revoked": true })),
         ("user grant u r", json!({ "user": "u", "role": "r", "granted": true })),
         ("user remove u", json!({ "user": "u", "removed": true })),
@@ -36,8 +34,7 @@ fn user_and_role_changes_print_json_on_request_and_nothing_otherwise() {
         assert_eq!(node.run(&with_json(line)).expect(0, &[]).json(), *expected, "{line}");
     }
     for (line, _) in &changes {
-        let words: Vec<&str> = line.split(' ').collect();
-        assert_eq!(node.run(&words).expect(0, &[]).text(), "", "{line}");
+        assert_eq!(node.text(&words(line)), "", "{line}");
     }
 }
 
@@ -54,9 +51,8 @@ fn cert_prints_the_paths_of_the_new_files_as_json() {
 #[test]
 fn offline_member_commands_print_json() {
     let mut node = Node::start();
-    node.run(&["put", "city", "Berlin"]).expect(0, &[]);
-    node.process.signal(Signal::TERM);
-    assert!(node.process.wait().success());
+    node.put("city", "Berlin");
+    node.stop();
     let offline =
         |line| run(holdfast(&with_json(line)).arg(node.directory())).expect(0, &[]).json();
 
@@ -73,33 +69,21 @@ fn offline_member_commands_print_json() {
 
 #[test]
 fn membership_changes_print_json() {
-    let mut machines = Machines::three();
-    let mut nodes: Vec<_> = (0..3).map(|index| machines.start(index, &[])).collect();
-    // Runs one `member` command and returns its JSON output. Retries, because the leader rejects a
-    // membership change until it has heard from the affected nodes.
-    let change = |machines: &Machines, line| -> Value {
-        let words = [with_json(line), vec!["--timeout", "60s"]].concat();
-        let mut attempts = (0..1_000).map(|_| machines.run(0, &words));
-        attempts.find(|attempt| attempt.code != Some(1)).expect(line).expect(0, &[]).json()
-    };
-    assert_eq!(change(&machines, "member transfer 1"), json!({ "leader": 1 }));
+    let mut cluster = Cluster::start(layout(3));
+    let change = |cluster: &Cluster, line| cluster.change_members(&with_json(line)).json();
+    assert_eq!(change(&cluster, "member transfer 1"), json!({ "leader": 1 }));
     let quorums = json!({ "election_quorum": 2, "commit_quorum": 2 });
-    assert_eq!(change(&machines, "member quorum 0"), quorums);
+    assert_eq!(change(&cluster, "member quorum 0"), quorums);
 
-    let mut rejoin = |machines: &mut Machines| {
-        nodes.pop();
-        machines.machines[2].data = tempfile::tempdir().unwrap();
-        nodes.push(machines.start(2, &["--join"]));
-    };
-    rejoin(&mut machines);
-    assert_eq!(change(&machines, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
-    assert_eq!(change(&machines, "member remove 3"), json!({ "node": 3, "removed": true }));
-    rejoin(&mut machines);
+    cluster.rejoin(3);
+    assert_eq!(change(&cluster, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
+    assert_eq!(change(&cluster, "member remove 3"), json!({ "node": 3, "removed": true }));
+    cluster.rejoin(3);
     let learner = json!({ "node": 3, "role": "learner" });
-    assert_eq!(change(&machines, "member add 3 --learner"), learner);
+    assert_eq!(change(&cluster, "member add 3 --learner"), learner);
     // Regression: replacing a learner under the same ID made it a voter.
-    rejoin(&mut machines);
-    assert_eq!(change(&machines, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
-    assert_eq!(change(&machines, "member list")["members"][2]["role"], "learner");
-    assert_eq!(change(&machines, "member promote 3"), json!({ "node": 3, "role": "voter" }));
+    cluster.rejoin(3);
+    assert_eq!(change(&cluster, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
+    assert_eq!(change(&cluster, "member list")["members"][2]["role"], "learner");
+    assert_eq!(change(&cluster, "member promote 3"), json!({ "node": 3, "role": "voter" }));
 }

@@ -6,27 +6,18 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::support::{Node, run, run_with_input};
+use crate::support::{Node, dead_endpoint, run, run_with_input};
 
 #[test]
 fn put_get_and_del_have_the_documented_output_and_exit_codes() {
     let node = Node::start();
-    let put = node.run(&["put", "city", "Berlin"]).expect(0, &[]);
-    assert_eq!(put.text(), "revision 2\n");
-    assert_eq!(node.run(&["get", "city"]).expect(0, &[]).text(), "Berlin\n");
-    assert_eq!(node.run(&["get", "city", "--stale"]).expect(0, &[]).text(), "Berlin\n");
-    assert_eq!(node.run(&["del", "city"]).expect(0, &[]).text(), "deleted 1\n");
+    assert_eq!(node.text(&["put", "city", "Berlin"]), "revision 2\n");
+    assert_eq!(node.text(&["get", "city"]), "Berlin\n");
+    assert_eq!(node.text(&["get", "city", "--stale"]), "Berlin\n");
+    assert_eq!(node.text(&["del", "city"]), "deleted 1\n");
     assert_eq!(node.run(&["del", "city"]).expect(3, &[]).text(), "deleted 0\n");
     let absent = node.run(&["get", "city"]).expect(3, &["key `city` does not exist"]);
     assert!(absent.stdout.is_empty());
-}
-
-#[test]
-fn acknowledged_keys_survive_a_restart() {
-    let mut node = Node::start();
-    node.run(&["put", "kept", "yes"]).expect(0, &[]);
-    node.restart();
-    assert_eq!(node.run(&["get", "kept"]).expect(0, &[]).text(), "yes\n");
 }
 
 #[test]
@@ -59,10 +50,10 @@ fn conditional_put_applies_only_if_its_condition_holds() {
 #[test]
 fn key_json_includes_revisions_and_version() {
     let node = Node::start();
-    node.run(&["put", "other", "x"]).expect(0, &[]);
+    node.put("other", "x");
     let put = node.run(&["put", "k", "a", "-o", "json"]).expect(0, &[]);
     assert_eq!(put.json(), json!({ "swapped": true, "revision": 3 }));
-    node.run(&["put", "k", "b"]).expect(0, &[]);
+    node.put("k", "b");
     let expected = json!({
         "key": "k", "value": "b", "create_revision": 3, "mod_revision": 4, "version": 2, "revision": 4
     });
@@ -95,7 +86,7 @@ fn range_returns_keys_in_order_within_its_bounds() {
     let empty = node.run(&["range", "x", "-o", "json"]).expect(0, &[]).json();
     assert_eq!(empty, json!({ "items": [], "more": false, "revision": 5 }));
 
-    assert_eq!(node.run(&["del", "--prefix", "b/"]).expect(0, &[]).text(), "deleted 2\n");
+    assert_eq!(node.text(&["del", "--prefix", "b/"]), "deleted 2\n");
     assert_eq!(node.run(&["del", "--from", "b", "--to", "d"]).text(), "deleted 1\n");
     assert_eq!(node.run(&["del", "--all"]).text(), "deleted 1\n");
     node.run(&["del", "--all"]).expect(3, &[]);
@@ -144,7 +135,7 @@ fn status_shows_reachable_and_unreachable_endpoints() {
     assert!(rows[1].starts_with(&format!("1     {}", node.endpoint)), "{rows:?}");
     assert!(rows[1].contains("leader"), "{rows:?}");
 
-    let dead = crate::support::dead_endpoint();
+    let dead = dead_endpoint();
     let both = format!("{dead},{}", node.endpoint);
     let status = node.run(&["status", "-o", "json", "--endpoints", &both]).expect(0, &[]).json();
     let [one, other] = status.as_array().unwrap().as_slice() else { panic!("{status}") };
@@ -157,23 +148,4 @@ fn status_shows_reachable_and_unreachable_endpoints() {
         "a single node commits only durable entries: {one}"
     );
     assert_eq!((&other["reachable"], &other["address"]), (&json!(false), &json!(dead)));
-}
-
-#[test]
-fn second_node_on_the_same_directory_is_rejected() {
-    let node = Node::start();
-    let listen = format!("127.0.0.1:{}", crate::support::free_port());
-    let peers = format!("127.0.0.1:{}", crate::support::free_port());
-    let mut second = node.client(&["serve", "--listen", &listen, "--peer-listen", &peers]);
-    second.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB", "--data"]);
-    let rejected = run(second.arg(node.directory())).expect(1, &["error: "]);
-    assert!(rejected.stderr.contains(&node.directory().display().to_string()), "{rejected:?}");
-}
-
-#[test]
-fn port_in_use_is_reported_with_address_and_flag() {
-    let node = Node::start();
-    let dir = tempfile::tempdir().unwrap();
-    let mut second = node.client(&["serve", "--listen", &node.endpoint, "--data"]);
-    run(second.arg(dir.path())).expect(1, &["error: ", &node.endpoint, "--listen"]);
 }

@@ -1,27 +1,44 @@
 //! Tests of `holdfast lock` against a single-node cluster.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use kit::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
 use self::terminal::{CTRL_C, CTRL_Z, Terminal};
-use crate::support::{Node, Process, run_with_input};
+use crate::support::{BINARY, Node, Process, run, run_with_input};
 
 mod terminal;
+
+/// The TTL in tests that wait for a session to expire. It is long enough that a live session does
+/// not expire on a busy machine.
+pub(crate) const SHORT_TTL: &str = "4s";
+pub(crate) const BEYOND_TTL: &str = "5s";
 
 /// A command that prints `runs` and its fencing token, and then sleeps until it is stopped.
 const LONG_RUNNING: [&str; 3] = ["sh", "-c", "echo runs $HOLDFAST_FENCE; exec sleep 600"];
 
-fn hold(node: &Node, flags: &[&str], command: &[&str]) -> Process {
+fn start_lock(node: &Node, flags: &[&str], command: &[&str]) -> Process {
     let mut lock = node.client(&["lock", "job"]);
     // Keep the process out of the foreground of any terminal that the tests run in.
-    lock.process_group(0).args(flags).arg("--").args(command);
-    Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()))
+    Process::piped(lock.process_group(0).args(flags).arg("--").args(command))
+}
+
+/// Starts `lock`, and waits until its command has printed `runs`.
+fn hold(node: &Node, flags: &[&str], command: &[&str]) -> Process {
+    let mut holder = start_lock(node, flags, command);
+    holder.read_until(|line| line.starts_with("runs"));
+    holder
+}
+
+fn wait_for_waiter(node: &Node) {
+    let count =
+        || node.run(&["locks", "waiters", "job", "-o", "json"]).json()["waiter_count"].take();
+    wait::until("a session waits for the lock", || count() == 1);
 }
 
 fn token(line: &str) -> u64 {
@@ -50,8 +67,7 @@ fn command_sees_token_and_name_and_its_code_is_the_exit_code() {
 #[test]
 fn lock_set_is_acquired_atomically_and_the_command_sees_all_names() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
+    let _holder = hold(&node, &[], &LONG_RUNNING);
     let rejected = ["lock", "other", "job", "--try", "--", "true"];
     node.run(&rejected).expect(4, &["the lock `other` with `job` is held"]);
     let show = "echo $HOLDFAST_LOCK; echo \"$HOLDFAST_LOCKS\"";
@@ -63,17 +79,11 @@ fn lock_set_is_acquired_atomically_and_the_command_sees_all_names() {
 fn shared_locks_and_semaphores_allow_concurrent_holders() {
     let node = Node::start();
     let alone = || node.run(&["lock", "job", "--try", "--", "true"]);
-    let mut readers = [(); 2].map(|()| hold(&node, &["--shared", "--try"], &LONG_RUNNING));
-    for reader in &mut readers {
-        reader.read_until(|line| line.starts_with("runs"));
-    }
+    let readers = [(); 2].map(|()| hold(&node, &["--shared", "--try"], &LONG_RUNNING));
     alone().expect(4, &[]);
     drop(readers);
-    while alone().code != Some(0) {}
-    let mut builders = [(); 2].map(|()| hold(&node, &["--limit", "2", "--try"], &LONG_RUNNING));
-    for builder in &mut builders {
-        builder.read_until(|line| line.starts_with("runs"));
-    }
+    wait::until("the readers have released the lock", || alone().code == Some(0));
+    let _builders = [(); 2].map(|()| hold(&node, &["--limit", "2", "--try"], &LONG_RUNNING));
     node.run(&["lock", "job", "--limit", "2", "--try", "--", "true"]).expect(4, &[]);
 }
 
@@ -81,26 +91,22 @@ fn shared_locks_and_semaphores_allow_concurrent_holders() {
 fn without_a_command_the_token_is_printed_and_the_lock_held_until_a_signal() {
     let node = Node::start();
     for signal in [Signal::TERM, Signal::INT] {
-        let mut holder = Process::spawn(node.client(&["lock", "job"]).stdout(Stdio::piped()));
-        let token = holder.read_until(|_| true);
+        let mut holder = node.spawn(&["lock", "job"]);
+        let token = holder.read_line();
         let guarded = format!(r#"{{"require": {{"lock": "job", "token": {token}}}}}"#);
         run_with_input(&mut node.client(&["txn"]), guarded.as_bytes()).expect(0, &[]);
-        holder.signal(signal);
-        assert_eq!(holder.wait().code(), Some(0));
+        holder.stop(signal).expect(0, &[]);
         node.run(&["lock", "job", "--try", "--", "true"]).expect(0, &[]);
     }
 }
 
 #[test]
 fn without_a_command_a_lost_lock_is_reported() {
-    let node = Node::start();
-    let mut lock = node.client(&["lock", "job", "--ttl", "1s"]);
-    let mut holder = Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    holder.read_until(|_| true);
-    node.process.signal(Signal::KILL);
-    assert_eq!(holder.wait().code(), Some(5));
-    let stderr = holder.read_stderr();
-    assert!(stderr.contains("error: the lock `job` was lost\nhint: "), "{stderr}");
+    let mut node = Node::start();
+    let mut holder = node.spawn(&["lock", "job", "--ttl", SHORT_TTL]);
+    holder.read_line();
+    node.kill();
+    holder.finish().expect(5, &["error: the lock `job` was lost\nhint: "]);
 }
 
 /// Regression test: `holdfast lock job | { read token; … }` never exited. After the reading script
@@ -109,28 +115,21 @@ fn without_a_command_a_lost_lock_is_reported() {
 #[test]
 fn without_a_command_the_lock_is_released_when_stdout_is_closed() {
     let node = Node::start();
-    let start = || {
-        let mut lock = node.client(&["lock", "job", "--ttl", "24h"]);
-        Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()))
-    };
+    let start = || node.spawn(&["lock", "job", "--ttl", "24h"]);
     let mut holder = start();
-    holder.read_until(|_| true);
+    holder.read_line();
     let waiter = start();
-    while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
+    wait_for_waiter(&node);
     for (mut process, code, reported) in [
         (waiter, 4, "error: stopped waiting for the lock `job`: the reader closed"),
         (holder, 0, "releasing the lock `job`: the reader closed"),
     ] {
         drop(process.0.stdout.take());
-        assert_eq!(process.wait().code(), Some(code));
-        let stderr = process.read_stderr();
-        assert!(stderr.contains(reported), "{stderr}");
+        process.finish().expect(code, &[reported]);
     }
     // Run the example from the help text.
-    let mut script = Command::new("sh");
-    script.args(["-c", "$H lock job --try | { read token && echo has $token; }"]);
-    script.env("H", env!("CARGO_BIN_EXE_holdfast")).env("HOLDFAST_ENDPOINTS", &node.endpoint);
-    let script = run_with_input(&mut script, b"").expect(0, &[]);
+    let script =
+        node.shell("$H lock job --try | { read token && echo has $token; }").expect(0, &[]);
     assert!(script.text().starts_with("has "), "{script:?}");
 }
 
@@ -139,13 +138,9 @@ fn without_a_command_the_lock_is_released_when_stdout_is_closed() {
 #[test]
 fn missing_double_dash_is_pointed_out() {
     let node = Node::start();
-    let mut lock = node.client(&["lock", "job", "job.sh"]);
-    let mut lock = Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    lock.read_until(|_| true);
-    lock.signal(Signal::TERM);
-    assert_eq!(lock.wait().code(), Some(0));
-    let stderr = lock.read_stderr();
-    assert!(stderr.contains("no command was given after `--`"), "{stderr}");
+    let mut lock = node.spawn(&["lock", "job", "job.sh"]);
+    lock.read_line();
+    lock.stop(Signal::TERM).expect(0, &["no command was given after `--`"]);
 }
 
 /// Regression test: a supervisor process stops the child command if `holdfast lock` dies.
@@ -153,13 +148,9 @@ fn missing_double_dash_is_pointed_out() {
 #[test]
 fn killed_supervisor_is_reported_and_stops_the_command() {
     let node = Node::start();
-    let mut holder = hold(&node, &["--ttl", "1s"], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
+    let holder = hold(&node, &["--ttl", SHORT_TTL], &LONG_RUNNING);
     kill_process(supervisor_of(&holder), Signal::KILL).unwrap();
-    wait_for_eof(holder.0.stdout.take().unwrap());
-    assert_eq!(holder.wait().code(), Some(5));
-    let stderr = holder.read_stderr();
-    assert!(stderr.contains("error: the session keeper process was killed\nhint: "), "{stderr}");
+    holder.finish().expect(5, &["error: the session keeper process was killed\nhint: "]);
 }
 
 /// Regression test: only the supervisor process watched the session's deadline. While that process
@@ -167,12 +158,9 @@ fn killed_supervisor_is_reported_and_stops_the_command() {
 #[test]
 fn paused_supervisor_does_not_keep_the_command_running() {
     let node = Node::start();
-    let mut holder = hold(&node, &["--ttl", "2s"], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
+    let holder = hold(&node, &["--ttl", SHORT_TTL], &LONG_RUNNING);
     kill_process(supervisor_of(&holder), Signal::STOP).unwrap();
-    wait_for_eof(holder.0.stdout.take().unwrap());
-    assert_eq!(holder.wait().code(), Some(5));
-    let stderr = holder.read_stderr();
+    let stderr = holder.finish().expect(5, &[]).stderr;
     assert_eq!(stderr.matches("error: the lock `job` was lost").count(), 1, "{stderr}");
 }
 
@@ -180,30 +168,24 @@ fn paused_supervisor_does_not_keep_the_command_running() {
 /// had filled the stderr pipe, that write blocked, and the command kept running without the lock.
 #[test]
 fn full_stderr_does_not_keep_the_command_running() {
-    let node = Node::start();
+    let mut node = Node::start();
     let noisy = "yes >&2 & echo runs; wait";
-    let mut holder = hold(&node, &["--ttl", "2s"], &["sh", "-c", noisy]);
-    holder.read_until(|line| line == "runs");
+    let holder = hold(&node, &["--ttl", SHORT_TTL], &["sh", "-c", noisy]);
     let id = holder.0.id();
-    node.process.signal(Signal::KILL);
+    node.kill();
     // The supervisor is the only child once the command has been reaped.
     let children = || std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap();
-    while children().split_whitespace().count() > 1 {
-        std::thread::yield_now();
-    }
-    wait_for_eof(holder.0.stderr.take().unwrap());
-    assert_eq!(holder.wait().code(), Some(5));
+    wait::until("the command has exited", || children().split_whitespace().count() <= 1);
+    holder.finish().expect(5, &[]);
 }
 
-/// Starts `lock` with a TTL of `ttl`, and pauses it so that its supervisor alone acquires the lock.
-fn paused_before_the_grant(node: &Node, ttl: &str) -> Process {
-    let mut holder = hold(node, &[], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
-    let waiter = hold(node, &["--ttl", ttl], &["sh", "-c", "echo runs; sleep 0.2"]);
-    while node.run(&["locks", "waiters", "job", "-o", "json"]).json()["waiter_count"] != 1 {}
+/// Starts `lock` with a short TTL, and pauses it so that its supervisor alone acquires the lock.
+fn paused_before_the_grant(node: &Node) -> Process {
+    let holder = hold(node, &[], &LONG_RUNNING);
+    let waiter = start_lock(node, &["--ttl", SHORT_TTL], &["sh", "-c", "echo runs; sleep 0.2"]);
+    wait_for_waiter(node);
     waiter.signal(Signal::STOP);
-    holder.signal(Signal::TERM);
-    holder.wait();
+    holder.stop(Signal::TERM);
     waiter
 }
 
@@ -212,10 +194,9 @@ fn paused_before_the_grant(node: &Node, ttl: &str) -> Process {
 #[test]
 fn lock_granted_during_a_pause_is_still_held_afterward() {
     let node = Node::start();
-    let mut waiter = paused_before_the_grant(&node, "3s");
-    node.run(&["lock", "job", "--wait", "4s", "--", "true"]).expect(4, &[]);
-    waiter.signal(Signal::CONT);
-    assert_eq!(waiter.wait().code(), Some(0), "{}", waiter.read_stderr());
+    let waiter = paused_before_the_grant(&node);
+    node.run(&["lock", "job", "--wait", BEYOND_TTL, "--", "true"]).expect(4, &[]);
+    waiter.stop(Signal::CONT).expect(0, &[]);
 }
 
 /// Regression test: when `lock` resumed after a pause in which the lock was granted and lost again,
@@ -223,15 +204,12 @@ fn lock_granted_during_a_pause_is_still_held_afterward() {
 #[test]
 fn command_does_not_start_if_the_lock_was_lost_during_a_pause() {
     let node = Node::start();
-    let mut waiter = paused_before_the_grant(&node, "3s");
+    let waiter = paused_before_the_grant(&node);
     node.run(&["lock", "job", "--wait", "1s", "--", "true"]).expect(4, &[]);
     let supervisor = supervisor_of(&waiter);
     kill_process(supervisor, Signal::STOP).unwrap();
     node.run(&["lock", "job", "--wait", "60s", "--", "true"]).expect(0, &[]);
-    waiter.signal(Signal::CONT);
-    let mut output = String::new();
-    waiter.0.stdout.take().unwrap().read_to_string(&mut output).unwrap();
-    assert_eq!((waiter.wait().code(), output.as_str()), (Some(5), ""));
+    assert_eq!(waiter.stop(Signal::CONT).expect(5, &[]).text(), "");
 }
 
 #[test]
@@ -245,8 +223,7 @@ fn unrunnable_command_gives_the_shell_exit_code_and_releases_the_lock() {
 #[test]
 fn try_and_timed_wait_fail_on_a_held_lock() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
+    let _holder = hold(&node, &[], &LONG_RUNNING);
     for flags in [&["--try"][..], &["--wait", "50ms"]] {
         let command = [&["lock", "job"], flags, &["--", "echo", "ran"]].concat();
         let rejected = node.run(&command).expect(4, &["error: ", "`job` is held"]);
@@ -260,10 +237,10 @@ fn signal_is_forwarded_and_the_waiter_gets_the_lock() {
     let node = Node::start();
     let quiet = [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM];
     for signal in quiet {
-        let mut holder = hold(&node, &[], &LONG_RUNNING);
+        let mut holder = start_lock(&node, &[], &LONG_RUNNING);
         let first = token(&holder.read_until(|line| line.starts_with("runs")));
         let mut waiter =
-            hold(&node, &["--wait", "60s"], &["sh", "-c", "echo runs $HOLDFAST_FENCE"]);
+            start_lock(&node, &["--wait", "60s"], &["sh", "-c", "echo runs $HOLDFAST_FENCE"]);
         holder.signal(signal);
         assert_eq!(holder.wait().code(), Some(128 + signal.as_raw()));
         let second = token(&waiter.read_until(|line| line.starts_with("runs")));
@@ -276,39 +253,30 @@ fn signal_is_forwarded_and_the_waiter_gets_the_lock() {
 fn command_can_exit_gracefully_after_a_signal() {
     let node = Node::start();
     let graceful = "trap 'echo cleaned; exit 9' TERM; echo runs; while :; do sleep 0.02; done";
-    let mut holder = hold(&node, &[], &["sh", "-c", graceful]);
-    holder.read_until(|line| line == "runs");
-    holder.signal(Signal::TERM);
-    holder.read_until(|line| line == "cleaned");
-    assert_eq!(holder.wait().code(), Some(9));
+    let holder = hold(&node, &[], &["sh", "-c", graceful]);
+    assert_eq!(holder.stop(Signal::TERM).expect(9, &[]).text(), "cleaned\n");
 }
 
 #[test]
 fn signal_while_waiting_leaves_the_queue() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
-    let mut waiter = hold(&node, &[], &LONG_RUNNING);
-    // Poll until the waiting process has opened its session. It is then in the lock's queue, or
-    // about to join it.
-    while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
-    waiter.signal(Signal::INT);
-    assert_eq!(waiter.wait().code(), Some(130));
-    holder.signal(Signal::TERM);
-    holder.wait();
+    let holder = hold(&node, &[], &LONG_RUNNING);
+    let waiter = start_lock(&node, &[], &LONG_RUNNING);
+    wait_for_waiter(&node);
+    waiter.stop(Signal::INT).expect(130, &[]);
+    holder.stop(Signal::TERM);
     node.run(&["lock", "job", "--try", "--", "true"]).expect(0, &[]);
 }
 
 /// A script with descendants that are hard to find: an orphan, and a process in its own process
-/// group. All of them keep the FIFO at `$PIPE` open.
+/// group. All of them keep the FIFO `pipe` open.
 const SPAWN_DESCENDANTS: &str =
-    "exec 3<>$PIPE; (sleep 600 &); timeout 600 sleep 600 & echo runs; wait";
+    "exec 3<>pipe; (sleep 600 &); timeout 600 sleep 600 & echo runs; wait";
 
-/// Creates a FIFO in `dir` and returns its path.
-fn pipe(dir: &Path) -> String {
-    let path = dir.join("pipe").to_str().unwrap().to_owned();
-    assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
-    path
+/// Creates the FIFO `pipe` in the working directory of a node's clients, and returns its path.
+fn pipe(node: &Node) -> String {
+    node.shell("mkfifo pipe").expect(0, &[]);
+    node.files().path("pipe")
 }
 
 /// Blocks until every process that has the pipe open for writing has exited.
@@ -321,11 +289,8 @@ fn wait_for_eof(mut file: impl Read) {
 #[test]
 fn killing_lock_kills_all_descendants_and_releases_the_lock() {
     let node = Node::start();
-    let pipe = pipe(node.directory());
-    let mut lock =
-        node.client(&["lock", "job", "--ttl", "24h", "--", "sh", "-c", SPAWN_DESCENDANTS]);
-    let mut holder = Process::spawn(lock.env("PIPE", &pipe).stdout(Stdio::piped()));
-    holder.read_until(|line| line == "runs");
+    let pipe = pipe(&node);
+    let holder = hold(&node, &["--ttl", "24h"], &["sh", "-c", SPAWN_DESCENDANTS]);
     let spread = File::open(pipe).unwrap();
     holder.signal(Signal::KILL);
     wait_for_eof(spread);
@@ -341,40 +306,31 @@ fn killing_lock_kills_the_command_in_a_pid_namespace() {
         return;
     }
     let node = Node::start();
-    let pipe = pipe(node.directory());
-    let works_in_container = |script: &str| {
-        let mut container = Command::new("unshare");
-        container.args(kit::tool::USER_NAMESPACES);
-        container.args(["sh", "-c", script]).stdin(Stdio::null());
-        container
-            .env("HOLDFAST_ENDPOINTS", &node.endpoint)
-            .env("H", env!("CARGO_BIN_EXE_holdfast"));
-        container.env("SPREAD", SPAWN_DESCENDANTS).env("PIPE", &pipe).status().unwrap().success()
-    };
+    pipe(&node);
     // The shell, and not `holdfast lock`, must be PID 1 in the container, because killing PID 1
     // would kill all other processes.
-    assert!(works_in_container(
-        r#"mkfifo "$PIPE.out"
-        "$H" lock job --ttl 24h -- sh -c "$SPREAD" >"$PIPE.out" &
-        read runs <"$PIPE.out"
-        exec 3<"$PIPE"
+    let script = r#"mkfifo out
+        "$H" lock job --ttl 24h -- sh -c "$SPREAD" >out &
+        read runs <out
+        exec 3<pipe
         kill -KILL $!
         cat <&3
-        exec "$H" lock job --wait 60s -- true"#
-    ));
+        exec "$H" lock job --wait 60s -- true"#;
+    let mut container = node.program("unshare", &kit::tool::USER_NAMESPACES);
+    run(container.args(["sh", "-c", script]).env("SPREAD", SPAWN_DESCENDANTS)).expect(0, &[]);
 }
 
 /// Regression test: when `holdfast lock` ran at a terminal and lost its lock, it stopped only the
 /// shell of its command. The shell's descendants kept running.
 #[test]
 fn lost_lock_stops_all_descendants_at_a_terminal() {
-    let node = Node::start();
-    let pipe = pipe(node.directory());
+    let mut node = Node::start();
+    let pipe = pipe(&node);
     let mut terminal = Terminal::start(&node, SPAWN_DESCENDANTS);
-    terminal.type_keys(&format!("PIPE={pipe} $H lock job --ttl 1s -- sh -c \"$JOB\"\n"));
+    terminal.type_keys(&format!("$H lock job --ttl {SHORT_TTL} -- sh -c \"$JOB\"\n"));
     terminal.until("runs");
     let spread = File::open(pipe).unwrap();
-    node.process.signal(Signal::KILL);
+    node.kill();
     wait_for_eof(spread);
     terminal.until("error: the lock `job` was lost");
     terminal.expect_code(5);
@@ -436,14 +392,11 @@ fn command_in_a_pipeline_leaves_the_terminal_to_its_neighbour_until_it_reads_fro
 fn signals_that_were_ignored_at_the_start_stay_ignored() {
     let node = Node::start();
     let patient = "kill -HUP $$; echo runs; read line; echo \"has read $line\"";
-    let lock = node.client(&["lock", "job", "--", "sh", "-c", patient]);
-    let mut nohup = Command::new("nohup");
-    nohup.arg(lock.get_program()).args(lock.get_args()).env("HOLDFAST_ENDPOINTS", &node.endpoint);
-    nohup.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut holder = Process::spawn(&mut nohup);
+    let lock = [BINARY, "lock", "job", "--", "sh", "-c", patient];
+    let mut holder = Process::piped(&mut node.program("nohup", &lock));
     holder.read_until(|line| line == "runs");
     holder.signal(Signal::HUP);
-    holder.0.stdin.take().unwrap().write_all(b"a line\n").unwrap();
+    holder.write(b"a line\n");
     holder.read_until(|line| line == "has read a line");
     assert_eq!(holder.wait().code(), Some(0));
 }
@@ -454,21 +407,17 @@ fn signals_that_were_ignored_at_the_start_stay_ignored() {
 #[ignore = "long: scripts/soak runs it"]
 #[expect(clippy::disallowed_methods, reason = "sessions expire in real time")]
 fn command_is_signaled_and_killed_before_the_session_expires() {
-    let node = Node::start();
+    let mut node = Node::start();
     let stubborn = "trap 'echo told' TERM; echo runs; while :; do sleep 0.02; done";
     let mut holder = hold(&node, &["--ttl", "6s"], &["sh", "-c", stubborn]);
-    holder.read_until(|line| line == "runs");
-    node.process.signal(Signal::KILL);
+    node.kill();
     let begun = Instant::now();
     holder.read_until(|line| line == "told");
     wait_for_eof(holder.0.stdout.take().unwrap());
     // Allow some slack beyond the 6 s TTL for a busy machine.
     assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
-    assert_eq!(holder.wait().code(), Some(5));
-    let stderr = holder.read_stderr();
-    for part in ["warning: the lock `job` is lost", "error: the lock `job` was lost", "hint: "] {
-        assert!(stderr.contains(part), "{stderr}");
-    }
+    let parts = ["warning: the lock `job` is lost", "error: the lock `job` was lost", "hint: "];
+    holder.finish().expect(5, &parts);
 }
 
 /// Regression test: a process that waited for a lock gave up once the cluster had been down for one
@@ -476,14 +425,11 @@ fn command_is_signaled_and_killed_before_the_session_expires() {
 #[test]
 fn waiter_rejoins_the_queue_after_an_outage() {
     let mut node = Node::start();
-    let mut holder = hold(&node, &["--ttl", "1s"], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
-    let mut waiter = hold(&node, &["--ttl", "1s"], &["echo", "ran"]);
-    while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
-    node.process.signal(Signal::KILL);
-    node.process.wait();
-    let mut lines = BufReader::new(waiter.0.stderr.take().unwrap()).lines();
-    lines.find(|line| line.as_ref().unwrap().contains("rejoining the queue")).unwrap().unwrap();
+    let _holder = hold(&node, &["--ttl", SHORT_TTL], &LONG_RUNNING);
+    let mut waiter = start_lock(&node, &["--ttl", SHORT_TTL], &["echo", "ran"]);
+    wait_for_waiter(&node);
+    node.kill();
+    waiter.wait_for_stderr("rejoining the queue");
     node.start_again();
     waiter.read_until(|line| line == "ran");
     assert_eq!(waiter.wait().code(), Some(0));
@@ -494,18 +440,15 @@ fn waiter_rejoins_the_queue_after_an_outage() {
 #[test]
 fn command_runs_although_the_binary_was_replaced_meanwhile() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LONG_RUNNING);
-    holder.read_until(|line| line.starts_with("runs"));
-    let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
+    let holder = hold(&node, &[], &LONG_RUNNING);
+    let binary = Path::new(BINARY);
     let installed = tempfile::tempdir_in(binary.parent().unwrap()).unwrap();
     let path = installed.path().join("holdfast");
     std::fs::hard_link(binary, &path).unwrap();
-    let mut waiter = Command::new(&path);
-    waiter.args(["lock", "job", "--", "echo", "ran"]).env("HOLDFAST_ENDPOINTS", &node.endpoint);
-    let mut waiter = Process::spawn(waiter.stdout(Stdio::piped()));
-    while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
+    let lock = ["lock", "job", "--", "echo", "ran"];
+    let waiter = Process::piped(&mut node.program(path.to_str().unwrap(), &lock));
+    wait_for_waiter(&node);
     std::fs::remove_file(path).unwrap();
     holder.signal(Signal::TERM);
-    waiter.read_until(|line| line == "ran");
-    assert_eq!(waiter.wait().code(), Some(0));
+    assert_eq!(waiter.finish().expect(0, &[]).text(), "ran\n");
 }

@@ -1,34 +1,30 @@
 //! Tests of `holdfast locks` against a single-node cluster.
 
-use std::process::Stdio;
-
 use bytes::Bytes;
+use kit::wait;
 use protocol::{LockMode, Origin, Request, Response, Wait};
 use rustix::process::Signal;
 
+use crate::lock::SHORT_TTL;
 use crate::rejections::send_raw;
 use crate::support::{Node, Process};
 
 /// Starts `holdfast lock` with the given arguments in the background.
 fn lock(node: &Node, names: &[&str]) -> Process {
-    Process::spawn(node.client(&["lock"]).args(names).stdout(Stdio::piped()))
+    node.spawn(&[&["lock"], names].concat())
 }
 
 /// Polls `locks why` until its output contains `part`, and returns the output.
 fn why_until(node: &Node, name: &str, part: &str) -> String {
-    loop {
-        let shown = node.run(&["locks", "why", name]);
-        if shown.text().contains(part) {
-            return shown.text().to_owned();
-        }
-    }
+    let why = || node.run(&["locks", "why", name]).text().to_owned();
+    wait::until_some(part, || Some(why()).filter(|shown| shown.contains(part)))
 }
 
 #[test]
 fn holders_waiters_and_blocking_locks_are_shown() {
     let node = Node::start();
     let (mut a, mut b) = (lock(&node, &["a"]), lock(&node, &["b"]));
-    let [token_a, token_b] = [&mut a, &mut b].map(|holder| holder.read_until(|_| true));
+    let [token_a, token_b] = [&mut a, &mut b].map(Process::read_line);
     let mut both = lock(&node, &["a", "b"]);
     let why = why_until(&node, "a", "waiting: ");
     let lines: Vec<&str> = why.lines().collect();
@@ -42,7 +38,7 @@ fn holders_waiters_and_blocking_locks_are_shown() {
     let lines: Vec<&str> = list.text().lines().collect();
     assert_eq!(lines.len(), 2, "{list:?}");
     assert!(lines[0].starts_with("a\theld by session ") && lines[0].ends_with("; waiting: 1"));
-    assert_eq!(node.run(&["locks", "list", "--prefix", "c"]).expect(0, &[]).text(), "");
+    assert_eq!(node.text(&["locks", "list", "--prefix", "c"]), "");
     let json = node.run(&["locks", "list", "--prefix", "b", "-o", "json"]).expect(0, &[]).json();
     assert_eq!(json["locks"][0]["name"], "b");
     assert_eq!(json["locks"][0]["holders"][0]["token"].to_string(), token_b);
@@ -60,7 +56,7 @@ fn holders_waiters_and_blocking_locks_are_shown() {
     assert!(free.text().contains("not held"), "{free:?}");
     node.run(&["lock", "a", "--try", "--", "true"]).expect(4, &["holdfast locks why"]);
     node.run(&["locks", "release", "b", "--token", &token_b, "-o", "json"]).expect(0, &[]);
-    let token_both = both.read_until(|_| true);
+    let token_both = both.read_line();
     // The old token no longer releases the lock, and the old holder's exit does not affect the new
     // grant.
     node.run(&["locks", "release", "a", "--token", &token_a]).expect(4, &[&token_both]);
@@ -71,7 +67,7 @@ fn holders_waiters_and_blocking_locks_are_shown() {
 #[test]
 fn lock_delay_is_shown_with_its_end_time() {
     let node = Node::start();
-    let open = Request::SessionOpen { nonce: 1, ttl_ms: 1_000, label: Bytes::from_static(b"x") };
+    let open = Request::SessionOpen { nonce: 1, ttl_ms: 4_000, label: Bytes::from_static(b"x") };
     let Response::SessionOpened { session, .. } = send_raw(&node, &open) else {
         panic!("open failed")
     };
@@ -83,7 +79,7 @@ fn lock_delay_is_shown_with_its_end_time() {
         panic!("the lock was not granted")
     };
     // Wait for the lock delay to begin. The holder's session gets no keep-alives, so it expires
-    // after its 1 s TTL.
+    // after its 4 s TTL.
     let why = why_until(&node, "disk", "closed until 20");
     assert!(why.contains("lock delay after a holder failed"), "{why}");
     let list = node.run(&["locks", "list"]).expect(0, &[]);
@@ -102,10 +98,12 @@ fn lock_delay_applies_after_a_kill_but_not_after_a_clean_exit() {
     node.run(&["lock", "disk", "--delay", "1h", "--", "true"]).expect(0, &[]);
     let command = ["--", "sh", "-c", "echo runs; exec sleep 1000"];
     let mut holder =
-        lock(&node, &[&["disk", "--ttl", "3s", "--delay", "1h"], &command[..]].concat());
+        lock(&node, &[&["disk", "--ttl", SHORT_TTL, "--delay", "1h"], &command[..]].concat());
     holder.read_until(|line| line == "runs");
     holder.signal(Signal::KILL);
-    while node.run(&["locks", "list"]).text().contains("held by session") {}
+    wait::until("the holder is gone", || {
+        !node.text(&["locks", "list"]).contains("held by session")
+    });
     let closed = "error: the lock `disk` is closed until 20";
     node.run(&["lock", "disk", "--try", "--", "true"]).expect(4, &[closed]);
 }
@@ -115,7 +113,7 @@ fn lock_delay_applies_after_a_kill_but_not_after_a_clean_exit() {
 fn try_on_a_free_lock_with_a_queue_does_not_claim_that_it_is_held() {
     let node = Node::start();
     let mut holder = lock(&node, &["a"]);
-    holder.read_until(|_| true);
+    holder.read_line();
     let _set = lock(&node, &["a", "b"]);
     why_until(&node, "b", "waiting: ");
     let queued = ["the lock `b` is not held, but other sessions wait for it"];

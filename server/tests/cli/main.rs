@@ -20,7 +20,6 @@ mod json;
 mod keys;
 mod lock;
 mod locks;
-mod machines;
 mod migrate;
 mod offline;
 mod recovery;

@@ -6,19 +6,17 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kit::{Capability, require};
-use rustix::process::Signal;
+use kit::{Capability, require, wait};
 
-use crate::support::{Node, holdfast, run};
+use crate::support::{BINARY, Dir, Node, holdfast, run, run_until_timeout};
 
 /// Regression test: after `rebuild` and `force-vote`, the only node of a cluster became leader with
 /// an empty log and reported every key as missing.
 #[test]
 fn rebuilt_node_with_a_forced_vote_never_serves_an_empty_store() {
     let mut node = Node::start();
-    node.run(&["put", "city", "Berlin"]).expect(0, &[]);
-    node.process.signal(Signal::TERM);
-    assert!(node.process.wait().success());
+    node.put("city", "Berlin");
+    node.stop();
     let dir = node.directory().to_str().unwrap().to_owned();
     let member = |arguments: &[&str]| run(holdfast(&["member"]).args(arguments).arg(&dir));
     member(&["trust"]).expect(0, &[]);
@@ -30,9 +28,8 @@ fn rebuilt_node_with_a_forced_vote_never_serves_an_empty_store() {
         "nothing changed: the node can already vote\n"
     );
     node.start_without_waiting();
-    let is_up = (0..1_000).any(|_| node.run(&["status"]).code == Some(0));
-    assert!(is_up, "the node should report its status");
-    node.run(&["get", "city", "--timeout", "1s"]).expect(5, &["no leader is known"]);
+    wait::until("the node reports its status", || node.run(&["status"]).code == Some(0));
+    run_until_timeout(|| node.client(&["get", "city"]), &["no leader is known"]);
 }
 
 /// The user and group of a node that does not run as root.
@@ -44,24 +41,26 @@ fn tree(path: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| tree(&entry.unwrap().path())).chain([path.to_owned()]).collect()
 }
 
-/// Returns a stopped node whose files belong to [`OWNER`]. Returns `None` if the tests do not run
-/// as root.
-fn node_of_another_user() -> Option<Node> {
+/// Returns the data directory of a stopped node, whose files belong to [`OWNER`]. Returns `None` if
+/// the tests do not run as root.
+fn data_of_another_user() -> Option<Dir> {
     let mut node = require(Capability::Root).then(Node::start)?;
-    node.process.signal(Signal::TERM);
-    assert!(node.process.wait().success());
-    for path in tree(node.directory()) {
+    node.stop();
+    // Other users may have no access to the build directory, which holds the node's data.
+    let data = Dir::new();
+    run(Command::new("cp").arg("-aT").arg(node.directory()).arg(data.root())).expect(0, &[]);
+    for path in tree(data.root()) {
         chown(path, Some(OWNER), Some(OWNER)).unwrap();
     }
-    Some(node)
+    Some(data)
 }
 
 /// Regression test: run as root, the offline commands left root-owned files, and the node could not
 /// start.
 #[test]
 fn offline_commands_run_as_root_leave_every_file_to_the_owner() {
-    let Some(node) = node_of_another_user() else { return };
-    let dir = node.directory();
+    let Some(data) = data_of_another_user() else { return };
+    let dir = data.root();
     for arguments in [
         &["wal", "verify"][..],
         &["wal", "dump"],
@@ -92,11 +91,11 @@ fn offline_commands_run_as_root_leave_every_file_to_the_owner() {
 /// directory. The command replaced `META` with a file that the owner could not read.
 #[test]
 fn offline_commands_reject_a_user_that_is_neither_the_owner_nor_root() {
-    let Some(node) = node_of_another_user() else { return };
+    let Some(data) = data_of_another_user() else { return };
     // Other users may have no access to the build directory, so run the binary through an open file
     // descriptor.
-    let binary = fs::File::open(env!("CARGO_BIN_EXE_holdfast")).unwrap();
-    for path in tree(node.directory()) {
+    let binary = fs::File::open(BINARY).unwrap();
+    for path in tree(data.root()) {
         fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
     }
     for arguments in
@@ -104,7 +103,7 @@ fn offline_commands_reject_a_user_that_is_neither_the_owner_nor_root() {
     {
         let mut command = Command::new("/proc/self/fd/0");
         command.stdin(binary.try_clone().unwrap()).uid(OWNER + 1).gid(OWNER);
-        run(command.arg("member").args(arguments).arg(node.directory()))
+        run(command.arg("member").args(arguments).arg(data.root()))
             .expect(1, &["belongs to user 4242", "--as-current-user"]);
     }
 }

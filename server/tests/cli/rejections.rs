@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Stdio;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
@@ -11,7 +10,7 @@ use protocol::{
     Request, Response, Scan, frame,
 };
 
-use crate::support::{Node, Process, run_with_input};
+use crate::support::{Node, run_with_input};
 
 /// Sends a raw request to a node, bypassing all client-side validation.
 pub(crate) fn send_raw(node: &Node, request: &Request) -> Response {
@@ -34,7 +33,7 @@ pub(crate) fn send_raw(node: &Node, request: &Request) -> Response {
 }
 
 /// Starts a node on which revisions 2, 3 and 4 change `city`, and revisions below 3 are compacted.
-fn node_with_history() -> Node {
+fn compacted_node() -> Node {
     let node = Node::start();
     for name in ["Bonn", "Berlin", "Rome"] {
         node.run(&["put", "city", name]).expect(0, &[]);
@@ -66,7 +65,7 @@ type Row<'a> = (&'a [&'a str], &'a str, i32, Request, ErrorCode, &'a str);
 
 #[test]
 fn each_rejection_has_its_code_and_names_the_limit() {
-    let node = node_with_history();
+    let node = compacted_node();
     let ifs = format!("[{}]", ["{\"if\": []}"; 65].join(","));
     let large =
         |bytes| format!("{{\"put\": {{\"key\": \"k\", \"value\": \"{}\"}}}}", "v".repeat(bytes));
@@ -152,7 +151,7 @@ fn each_rejection_has_its_code_and_names_the_limit() {
 
 #[test]
 fn invalid_key_lifetimes_are_rejected() {
-    let node = node_with_history();
+    let node = compacted_node();
     let put_for = |life| transaction(vec![Operation::put_for(life, "k", "v")]);
     let (too_short, ended) = (put_for(Lifetime::Millis(999)), put_for(Lifetime::Session(77)));
     let rows: [Row<'_>; 3] = [
@@ -184,8 +183,8 @@ type LockRow<'a> = (&'a [&'a str], i32, &'a [&'a str]);
 fn invalid_lock_and_session_requests_are_rejected_with_a_hint() {
     let node = Node::start();
     let held = ["lock", "job", "--limit", "3"];
-    let mut holder = Process::spawn(node.client(&held).stdout(Stdio::piped()));
-    let token = holder.read_until(|_| true);
+    let mut holder = node.spawn(&held);
+    let token = holder.read_line();
     let wrong = (token.parse::<u64>().unwrap() + 1).to_string();
     let many: Vec<String> = (0..101).map(|lock| format!("l{lock}")).collect();
     let many: Vec<&str> = ["lock"].into_iter().chain(many.iter().map(String::as_str)).collect();
@@ -207,7 +206,7 @@ fn invalid_lock_and_session_requests_are_rejected_with_a_hint() {
     for (arguments, exit, parts) in rows {
         node.run(arguments).expect(exit, &["error: "]).expect(exit, parts);
     }
-    assert_eq!(node.run(&["range"]).expect(0, &[]).text(), "");
+    assert_eq!(node.text(&["range"]), "");
 }
 
 /// Checks that both the command line and the server reject each case, and that no key changes.
@@ -221,14 +220,14 @@ fn assert_all_rejected(node: &Node, rows: &[Row<'_>]) {
         assert_eq!(error.code, *code, "{error}");
         assert!(error.message.contains(limit), "{error}");
     }
-    assert_eq!(node.run(&["range"]).expect(0, &[]).text(), "city\tRome\n");
+    assert_eq!(node.text(&["range"]), "city\tRome\n");
 }
 
 /// A range whose end precedes its start is empty, as in etcd and in the first release. Clients that
 /// paginate rely on this.
 #[test]
 fn inverted_range_is_empty() {
-    let node = node_with_history();
+    let node = compacted_node();
     let inverted = KeyRange::between("d", "a");
     let empty: Bytes =
         node.run(&["range", "--from", "d", "--to", "a"]).expect(0, &[]).stdout.into();

@@ -1,97 +1,63 @@
 //! Tests of point-in-time restore, and of restoring into a running cluster.
 
 use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use client::{BulkClient, ClientOptions};
+use kit::wait;
 use protocol::BulkRequest;
 use serde_json::{Value, json};
-use support::clock::Clock;
-use tempfile::TempDir;
 
-use crate::support::{Node, Process, Run, holdfast, run, run_with_input};
+use crate::support::archive::Archive;
+use crate::support::{Node, Run, block_on, holdfast, run, run_with_input, words};
 
 /// A backup in which `city` has the lease `0x1234`, and `empty` has expired.
 const LEASED: &[u8] = include_bytes!("../../backup/tests/golden_backup/version_2.hfb");
 
-/// An archive in a temporary directory, and the agent that writes it.
-pub(crate) struct Archive {
-    _agent: Process,
-    dir: TempDir,
+/// Waits until the node's current revision is restorable, and returns it with its time.
+fn catch_up(archive: &Archive, node: &Node) -> (u64, u64) {
+    let revision = node.run(&["range", "-o", "json"]).json()["revision"].as_u64().unwrap();
+    wait::until_some("the archive lists the revision", || {
+        let listed = archive.run("list", &["-o", "json"]);
+        let listed: Value = serde_json::from_slice(&listed.stdout).ok()?;
+        let last = &listed["clusters"][0]["spans"][0]["last"];
+        (last["revision"].as_u64()? >= revision)
+            .then(|| (revision, last["time_ms"].as_u64().unwrap()))
+    })
 }
 
-impl Archive {
-    /// Starts to follow `node`, and waits for the first base.
-    pub(crate) fn follow(node: &Node) -> Archive {
-        let dir = tempfile::tempdir().unwrap();
-        let mut command = node.client(&["backup", "follow", "--every", "100ms"]);
-        command.arg(dir.path().join("archive")).env("TMPDIR", dir.path());
-        let agent = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
-        let archive = Archive { _agent: agent, dir };
-        archive.catch_up(node);
-        archive
-    }
-
-    pub(crate) fn url(&self) -> String {
-        format!("file://{}/archive", self.dir.path().display())
-    }
-
-    /// Waits until the node's current revision is restorable, and returns it with its time.
-    pub(crate) fn catch_up(&self, node: &Node) -> (u64, u64) {
-        let revision = node.run(&["range", "-o", "json"]).json()["revision"].as_u64().unwrap();
-        let deadline_ms = Clock::start().wall_ms() + 60_000;
-        loop {
-            let listed = self.run("list", &["-o", "json"]);
-            let listed: Value = serde_json::from_slice(&listed.stdout).unwrap_or_default();
-            let last = &listed["clusters"][0]["spans"][0]["last"];
-            if last["revision"].as_u64() >= Some(revision) {
-                return (revision, last["time_ms"].as_u64().unwrap());
-            }
-            assert!(Clock::start().wall_ms() < deadline_ms, "{revision} is not in {listed}");
-        }
-    }
-
-    pub(crate) fn run(&self, command: &str, flags: &[&str]) -> Run {
-        run(holdfast(&["backup", command, &self.url()]).args(flags))
-    }
-
-    fn newest_change_file(&self) -> PathBuf {
-        let newest = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).max();
-        newest(&newest(&self.dir.path().join("archive")).unwrap().join("changes")).unwrap()
-    }
+fn newest_change_file(archive: &Archive) -> PathBuf {
+    let newest = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).max();
+    newest(&newest(Path::new(&archive.url())).unwrap().join("changes")).unwrap()
 }
 
 fn put_all(node: &Node, pairs: &[(&str, &str)]) {
     for (key, value) in pairs {
-        node.run(&["put", key, value]).expect(0, &[]);
+        node.put(key, value);
     }
 }
 
-fn save(node: &Node) -> Vec<u8> {
-    node.run(&["backup", "save", "-"]).expect(0, &[]).stdout
-}
-
 fn into_live(node: &Node, backup: &[u8], flags: &[&str]) -> Run {
-    run_with_input(node.client(&["backup", "restore", "-", "--into-live"]).args(flags), backup)
+    node.restore(backup, &[&["--into-live"], flags].concat())
 }
 
 #[test]
 fn archive_is_restored_to_a_revision_a_time_or_its_latest_state() {
     let (source, target) = (Node::start(), Node::start());
     put_all(&source, &[("app/a", "1")]);
-    let archive = Archive::follow(&source);
+    let archive = Archive::new();
+    let _agent = archive.follow(&source, &[]);
+    catch_up(&archive, &source);
     put_all(&source, &[("app/a", "2"), ("app/b", "3")]);
-    let (revision, time_ms) = archive.catch_up(&source);
-    let (revision, saved) = (revision.to_string(), save(&source));
+    let (revision, time_ms) = catch_up(&archive, &source);
+    let (revision, saved) = (revision.to_string(), source.save());
     let time = ctl::date::utc(time_ms).replace(" UTC", &format!(".{:03}Z", time_ms % 1_000));
     // Repeat a write until the cluster's clock has advanced, so that the delete has a later time.
-    while archive.catch_up(&source).1 <= time_ms {
+    while catch_up(&archive, &source).1 <= time_ms {
         put_all(&source, &[("tick", "")]);
     }
     source.run(&["del", "--prefix", "app/"]).expect(0, &[]);
-    archive.catch_up(&source);
+    catch_up(&archive, &source);
 
     // Only the time and the fencing token in the header may differ from those of a saved backup.
     let made = archive.run("make", &["--revision", &revision, "-"]).expect(0, &[&revision]).stdout;
@@ -110,10 +76,10 @@ fn archive_is_restored_to_a_revision_a_time_or_its_latest_state() {
 
     restore(&source, &["--at", &time, "--prefix", "app/", "--into-live", "--yes"]).expect(0, &[]);
     assert_eq!(source.run(&["range"]).text(), "app/a\t2\napp/b\t3\ntick\t\n");
-    archive.catch_up(&source);
+    catch_up(&archive, &source);
     assert!(archive.run("verify", &["--deep"]).expect(0, &[]).text().contains("restorable"));
 
-    let file = archive.newest_change_file();
+    let file = newest_change_file(&archive);
     fs::write(&file, &fs::read(&file).unwrap()[..100]).unwrap();
     let name = file.file_name().unwrap().to_str().unwrap();
     archive.run("verify", &[]).expect(1, &[name, "truncated"]);
@@ -124,10 +90,9 @@ fn archive_is_restored_to_a_revision_a_time_or_its_latest_state() {
 #[test]
 fn backup_with_a_value_above_the_limit_restores_nothing() {
     let (source, target) = (Node::start(), Node::start_with(&["--value-bytes-max", "65536"]));
-    let file = tempfile::NamedTempFile::new().unwrap();
     put_all(&source, &[("a", "small"), ("b", &"x".repeat(65_537))]);
-    fs::write(&file, save(&source)).unwrap();
-    run(target.client(&["backup", "restore"]).arg(file.path()))
+    target
+        .run(&["backup", "restore", &target.files().write("backup", source.save())])
         .expect(1, &["key `b` has 65537 bytes", "--value-bytes-max"]);
     assert_eq!(target.run(&["count"]).text(), "0\n");
 }
@@ -138,7 +103,7 @@ fn prefix_is_put_back_only_after_confirmation() {
     put_all(&node, &[("a", "0"), ("p/changed", "1"), ("p/deleted", "2"), ("p/same", "3")]);
     node.run(&["put", "p/ttl", "4", "--ttl", "1h"]).expect(0, &[]);
     let expires_ms = || node.run(&["get", "p/ttl", "-o", "json"]).json()["expires_ms"].as_u64();
-    let (backup, deadline_ms) = (save(&node), expires_ms().unwrap());
+    let (backup, deadline_ms) = (node.save(), expires_ms().unwrap());
     put_all(&node, &[("a", "outside"), ("p/changed", "new"), ("p/new", "5"), ("q", "outside")]);
     node.run(&["del", "p/deleted"]).expect(0, &[]);
     node.run(&["del", "p/ttl"]).expect(0, &[]);
@@ -179,7 +144,7 @@ fn every_overwrite_and_delete_is_shown_before_the_confirmation() {
     let puts = (0..60).map(put).collect::<Value>().to_string();
     run_with_input(&mut node.client(&["txn"]), puts.as_bytes()).expect(0, &[]);
     put_all(&node, &[("p/permanent", "1")]);
-    let backup = save(&node);
+    let backup = node.save();
     node.run(&["del", "--prefix", "p/gone/"]).expect(0, &[]);
     node.run(&["put", "p/permanent", "1", "--ttl", "1h"]).expect(0, &[]);
     put_all(&node, &[("p/recent", "2")]);
@@ -189,24 +154,19 @@ fn every_overwrite_and_delete_is_shown_before_the_confirmation() {
 
 #[test]
 fn key_written_after_the_comparison_is_not_overwritten() {
-    let (node, file) = (Node::start(), tempfile::NamedTempFile::new().unwrap());
+    let node = Node::start();
     // The difference exceeds the capacity of a pipe, so the restore waits until it has been read.
     let long = |index| json!({"put": {"key": format!("p/{index:04000}"), "value": ""}});
     let puts = (0..40).map(long).collect::<Value>().to_string();
     run_with_input(&mut node.client(&["txn"]), puts.as_bytes()).expect(0, &[]);
     put_all(&node, &[("p/contended", "old")]);
-    fs::write(&file, save(&node)).unwrap();
+    node.files().write("backup", node.save());
     node.run(&["del", "--all"]).expect(0, &[]);
 
-    let mut command = node.client(&["backup", "restore", "--prefix", "p/", "--into-live", "--yes"]);
-    let mut restore =
-        Process::spawn(command.arg(file.path()).stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let mut restore = node.spawn(&words("backup restore backup --prefix p/ --into-live --yes"));
     restore.read_until(|line| line.starts_with('+'));
     put_all(&node, &[("p/contended", "new")]);
-    restore.0.stdout.take().unwrap().read_to_end(&mut Vec::new()).unwrap();
-    let error = restore.read_stderr();
-    assert!(error.contains("restored 40 keys") && error.contains("`p/contended`"), "{error}");
-    assert_eq!(restore.wait().code(), Some(4));
+    restore.finish().expect(4, &["restored 40 keys", "`p/contended`"]);
     assert_eq!(node.run(&["get", "p/contended"]).text().trim(), "new");
 }
 
@@ -221,7 +181,7 @@ fn key_is_put_back_only_while_its_ttl_or_lease_lasts() {
 
     let mut bulk = BulkClient::new(std::slice::from_ref(&node.endpoint), ClientOptions::default());
     let grant = [BulkRequest::GrantLease { id: 0x1234, ttl_s: 3_600, remaining_ms: 3_600_000 }];
-    ctl::connect::block_on(async { Ok(bulk.call_all(&grant).await?) }).unwrap();
+    block_on(bulk.call_all(&grant)).unwrap();
     restore("city").expect(0, &["etcd lease"]);
     let item = node.run(&["get", "city", "-o", "json"]).json();
     assert!(item["value"] == "Berlin" && item["expires_ms"].is_u64(), "{item}");
@@ -235,8 +195,8 @@ fn values_at_the_size_limit_are_restored() {
     put_all(&source, &[("app/big", &"x".repeat(65_536)), ("app/z", "last")]);
     let put_ttl = |bytes| source.run(&["put", "app/ttl", &"x".repeat(bytes), "--ttl", "1h"]);
     (65_400..65_490).rev().find(|bytes| put_ttl(*bytes).code == Some(0)).unwrap();
-    let (backup, keys) = (save(&source), source.run(&["range"]).stdout);
-    run_with_input(&mut target.client(&["backup", "restore", "-"]), &backup).expect(0, &[]);
+    let (backup, keys) = (source.save(), source.run(&["range"]).stdout);
+    target.restore(&backup, &[]).expect(0, &[]);
     assert!(target.run(&["range"]).stdout == keys);
     assert!(target.run(&["get", "app/ttl", "-o", "json"]).json()["expires_ms"].is_u64());
 
@@ -259,7 +219,7 @@ fn backup_of_another_cluster_destroys_data_only_with_a_flag() {
     let (source, other) = (Node::start(), Node::start());
     put_all(&source, &[("p/saved", "1")]);
     put_all(&other, &[("p/own", "2")]);
-    let backup = save(&source);
+    let backup = source.save();
     let restore = |flags: &[&str]| {
         into_live(&other, &backup, &[&["--prefix", "p/", "--yes"], flags].concat())
     };
@@ -273,12 +233,12 @@ fn backup_of_another_cluster_destroys_data_only_with_a_flag() {
 /// Regression: `restore` and `make` read the key file twice, and found a pipe empty the second time.
 #[test]
 fn key_file_may_be_a_pipe() {
-    let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    let node = Node::start();
     let key = run(&mut holdfast(&["backup", "keygen", "-"])).expect(0, &[]).stdout;
     put_all(&node, &[("city", "Berlin")]);
     for command in ["save", "restore"] {
-        let mut backup = node.client(&["backup", command, "--key-file", "/dev/stdin"]);
-        run_with_input(backup.arg(dir.path().join("a.hfb")), &key).expect(0, &[]);
+        let mut backup = node.client(&["backup", command, "a.hfb", "--key-file", "/dev/stdin"]);
+        run_with_input(&mut backup, &key).expect(0, &[]);
         assert_eq!(node.run(&["get", "city"]).text(), "Berlin\n");
         node.run(&["del", "--all"]).expect(0, &[]);
     }

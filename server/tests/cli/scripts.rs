@@ -1,8 +1,6 @@
 //! Tests of typical shell script usage against a single-node cluster.
 
-use std::process::Command;
-
-use crate::support::{Node, run_with_input};
+use crate::support::{Node, run_with_input, words};
 
 #[test]
 fn raw_values_round_trip() {
@@ -19,9 +17,7 @@ fn raw_values_round_trip() {
 fn loop_over_lines_can_put_any_word() {
     let node = Node::start();
     let script = "while read -r key value; do $H put -- \"$key\" \"$value\"; done";
-    let mut shell = Command::new("sh");
-    shell.args(["-c", script]).env("H", env!("CARGO_BIN_EXE_holdfast"));
-    shell.env("HOLDFAST_ENDPOINTS", &node.endpoint);
+    let mut shell = node.program("sh", &["-c", script]);
     run_with_input(&mut shell, b"dash -\nflag --all\nword x\n").expect(0, &[]);
     let all = node.run(&["range"]).expect(0, &[]);
     assert_eq!(all.text(), "dash\t-\nflag\t--all\nword\tx\n");
@@ -66,13 +62,11 @@ fn member_list_and_status_use_the_same_json_names() {
 fn prefix_may_follow_its_value_except_for_del() {
     let node = Node::start();
     for key in ["app/a", "app/b", "other"] {
-        node.run(&["put", key, "v"]).expect(0, &[]);
+        node.put(key, "v");
     }
     node.run(&["del", "app/", "--prefix"]).expect(2, &["hint: ", "`holdfast count --prefix app/`"]);
     node.run(&["del", "--prefix", "-o", "json", "a b"]).expect(2, &["count --prefix 'a b'"]);
-    let text = |line: &str| {
-        node.run(&line.split(' ').collect::<Vec<_>>()).expect(0, &[]).text().to_owned()
-    };
+    let text = |line: &str| node.text(&words(line));
     assert_eq!(text("get app/ --prefix"), "app/a\tv\napp/b\tv\n");
     assert_eq!(text("range app/ --prefix --keys-only"), "app/a\napp/b\n");
     assert_eq!(text("count app/ --prefix"), "2\n");
@@ -86,10 +80,10 @@ fn prefix_may_follow_its_value_except_for_del() {
 fn control_sequences_are_escaped_on_a_terminal_only() {
     let node = Node::start();
     let value = "\x1b[2J\u{9b}2J\n\\two";
-    node.run(&["put", "k\x1b[H", value]).expect(0, &[]);
-    node.run(&["put", "k", value]).expect(0, &[]);
+    node.put("k\x1b[H", value);
+    node.put("k", value);
     let on_terminal = |line: &str| {
-        let (mut shell, terminal) = node.on_terminal(std::path::Path::new("."), &[], line);
+        let (mut shell, terminal) = node.on_terminal(&[], line);
         let shown = std::io::read_to_string(terminal).unwrap();
         assert!(shell.wait().success(), "{line}: {shown}");
         shown.replace("\r\n", "\n")

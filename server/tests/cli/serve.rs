@@ -1,52 +1,19 @@
 //! Tests of `holdfast serve` as a process: logging, signals and startup.
 
 use std::io::{ErrorKind, PipeReader, PipeWriter, Read, Write, pipe};
-use std::process::{Command, Stdio};
 
+use kit::cluster::Port;
 use rustix::io::ioctl_fionbio;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use crate::support::{Process, free_port, holdfast, run};
+use crate::support::{
+    Cluster, Dir, Node, Process, assert_contains, assert_line, dead_endpoint, holdfast, layout, run,
+};
 
 mod foreign;
 mod listeners;
 mod sources;
-
-/// A running single-node cluster.
-struct RunningNode {
-    process: Process,
-    endpoint: String,
-    _data: TempDir,
-}
-
-impl RunningNode {
-    /// Starts a node and waits until it accepts writes.
-    fn start(stderr: impl Into<Stdio>, change: impl FnOnce(&mut Command)) -> RunningNode {
-        let data = tempfile::tempdir().unwrap();
-        let endpoint = format!("127.0.0.1:{}", free_port());
-        let peers = format!("127.0.0.1:{}", free_port());
-        let mut command = holdfast(&["serve", "--listen", &endpoint, "--peer-listen", &peers]);
-        command.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB", "--data"]);
-        change(command.arg(data.path()).stderr(stderr));
-        let process = Process::spawn(&mut command);
-        let node = RunningNode { process, endpoint, _data: data };
-        node.put("served");
-        node
-    }
-
-    fn put(&self, key: &str) {
-        let put = ["put", key, "v", "--timeout", "60s", "--endpoints", &self.endpoint];
-        run(&mut holdfast(&put)).expect(0, &[]);
-    }
-
-    /// Stops the node with SIGTERM and checks that it exits successfully.
-    fn stop(mut self) {
-        self.process.signal(Signal::TERM);
-        assert_eq!(self.process.wait().code(), Some(0));
-    }
-}
 
 /// Creates a full pipe, so that any further write blocks until the pipe is read.
 fn full_pipe() -> (PipeReader, PipeWriter) {
@@ -62,86 +29,84 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 /// heartbeats, votes and responses.
 #[test]
 fn blocked_stderr_does_not_stall_the_node() {
-    let (_reader, writer) = full_pipe();
-    let node = RunningNode::start(writer, |_| {});
-    node.stop();
+    let ((_reader, writer), cluster) = (full_pipe(), Cluster::new(layout(1)));
+    let node = Process::spawn(cluster.serve(1, &[]).stderr(writer));
+    cluster.run(1, &["put", "k", "v", "--timeout", "60s"]).expect(0, &[]);
+    node.stop(Signal::TERM).expect(0, &[]);
 }
 
 /// Regression test: SIGHUP, which `systemctl reload` and log rotation send, killed the node
 /// silently.
 #[test]
 fn reload_signals_are_logged_and_do_not_stop_the_node() {
-    let (mut reader, writer) = pipe().unwrap();
-    let node = RunningNode::start(writer, |_| {});
+    let mut node = Node::start();
     for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1")] {
-        node.process.signal(signal);
-        read_until(&mut reader, name);
+        node.signal(signal);
+        node.cluster.wait_for_log(1, name);
     }
-    node.put("after");
+    node.put("after", "v");
     node.stop();
-}
-
-/// Reads a node's log until a line contains `part`, and returns that line.
-fn read_until(log: &mut PipeReader, part: &str) -> String {
-    let mut line = Vec::new();
-    loop {
-        let mut byte = [0];
-        log.read_exact(&mut byte).expect("the node still logs");
-        line.extend(byte);
-        if byte == *b"\n" {
-            let text = String::from_utf8_lossy(&line).into_owned();
-            if text.contains(part) {
-                return text;
-            }
-            line.clear();
-        }
-    }
 }
 
 #[test]
 fn force_released_lock_is_logged() {
-    let (mut reader, writer) = pipe().unwrap();
-    let node = RunningNode::start(writer, |_| {});
-    let client = |arguments: &[&str]| {
-        let mut command = holdfast(arguments);
-        command.env("HOLDFAST_ENDPOINTS", &node.endpoint);
-        command
-    };
-    let mut holder = Process::spawn(client(&["lock", "job"]).stdout(Stdio::piped()));
-    let token = holder.read_until(|_| true);
-    run(&mut client(&["locks", "release", "job", "--token", &token])).expect(0, &[]);
-    let line = read_until(&mut reader, "force-released by a client");
-    for part in ["name=job".to_owned(), format!("token={token}"), "session=".to_owned()] {
-        assert!(line.contains(&part), "{part}: {line}");
-    }
-    node.stop();
+    let mut node = Node::start();
+    let mut holder = node.spawn(&["lock", "job"]);
+    let token = holder.read_line();
+    node.run(&["locks", "release", "job", "--token", &token]).expect(0, &[]);
+    let parts = ["force-released by a client", "name=job", &format!("token={token}"), "session="];
+    assert_line(&node.stop(), &parts);
 }
 
 /// Regression test: the first log line was a dump of a Rust struct, and no line named the bound
 /// addresses.
 #[test]
 fn log_starts_with_the_settings_as_fields_and_names_each_bound_address() {
-    let (mut reader, writer) = pipe().unwrap();
-    let node = RunningNode::start(writer, |command| {
-        command.args(["--log-format", "json"]);
-    });
-    let mut next = |part| serde_json::from_str::<Value>(&read_until(&mut reader, part)).unwrap();
-    let first = next("");
+    let mut node = Node::start_with(&["--log-format", "json"]);
+    let lines = json_log(&node.stop());
+    let first = &lines[0];
     assert_eq!((&first["message"], &first["node"]), (&json!("starting"), &json!(1)));
     assert!(first["listen"] == node.endpoint && first["data"].is_string(), "{first}");
     let settings = first["settings"].as_str().unwrap();
     assert!(settings.contains("slot_bytes=8MiB") && !settings.contains("tick_ms"), "{first}");
-    assert_eq!(next("listening")["address"], node.endpoint);
-    assert_eq!(next("listening")["listener"], "peer-listen");
-    node.stop();
+    let bound: Vec<_> = lines.iter().filter(|line| line["message"] == "listening").collect();
+    assert_eq!(bound[0]["address"], node.endpoint);
+    assert_eq!(bound[1]["listener"], "peer-listen");
+}
+
+fn json_log(log: &str) -> Vec<Value> {
+    log.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
+}
+
+#[test]
+fn json_log_has_one_object_per_line_including_the_fatal_error() {
+    let taken = dead_endpoint();
+    let rejected = Dir::new().run(&["serve", "--log-format", "json", "--listen", &taken]);
+    let lines = json_log(&rejected.expect(1, &[]).stderr);
+    let [first, .., last] = &lines[..] else { panic!("{lines:?}") };
+    assert_eq!((&first["message"], &last["level"]), (&json!("starting"), &json!("ERROR")));
+    assert_contains(last["message"].as_str().unwrap(), &[&format!("cannot listen on {taken}")]);
+}
+
+#[test]
+fn second_node_is_refused_a_port_or_a_directory_in_use_and_writes_nothing() {
+    let ((node, admin), dir) = (Node::listening(Port::Admin, &[]), Dir::new());
+    let (second, data) = (layout(1), node.directory().display().to_string());
+    let serve = |flags: &[&str]| run(&mut second.command(dir.root(), 1, flags));
+    for (flag, address) in [("--listen", &node.endpoint), ("--admin-listen", &admin)] {
+        serve(&[flag, address])
+            .expect(1, &[&format!("error: cannot listen on {address} ({flag})")]);
+    }
+    serve(&["--data", &data]).expect(1, &["error: ", &data, "in use"]);
+    assert!(dir.is_empty());
+    node.put("still", "served");
 }
 
 /// Regression test: every line had the priority `info` in the journal, so `journalctl -p warning`
 /// showed nothing.
 #[test]
 fn lines_have_a_priority_only_if_stderr_is_the_journal() {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let taken = taken.local_addr().unwrap().to_string();
+    let taken = dead_endpoint();
     let prefixes = |flags: &[&str], is_journal: bool| {
         let (mut reader, writer) = pipe().unwrap();
         let stat = rustix::fs::fstat(&writer).unwrap();
@@ -163,8 +128,8 @@ fn lines_have_a_priority_only_if_stderr_is_the_journal() {
 /// Regression test: `serve` rejected the three-node example of its own help, which had no TLS.
 #[test]
 fn examples_of_the_help_pass_validation() {
-    let dir = tempfile::tempdir().unwrap();
-    let run_there = |arguments: &[&str]| run(holdfast(arguments).current_dir(&dir)).expect(0, &[]);
+    let dir = Dir::new();
+    let run_there = |arguments: &[&str]| dir.run(arguments).expect(0, &[]);
     for kind in [&["authority"][..], &["node", "10.0.0.1"], &["node", "10.0.0.4"]] {
         run_there(&[&["cert"], kind].concat());
     }
@@ -186,7 +151,8 @@ fn short_help_is_grouped_and_fits_one_screen() {
     let help = run(&mut holdfast(&["serve", "-h"])).expect(0, &[]);
     let help = help.text();
     assert!(help.lines().count() <= 50, "{help}");
-    for part in ["\nAddresses:\n", "\nSecurity:\n", "--etcd-listen", "holdfast serve --help"] {
-        assert!(help.contains(part), "`{part}` is not in: {help}");
-    }
+    assert_contains(
+        help,
+        &["\nAddresses:\n", "\nSecurity:\n", "--etcd-listen", "holdfast serve --help"],
+    );
 }

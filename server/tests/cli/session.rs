@@ -1,7 +1,5 @@
 //! Tests of `holdfast session` and ephemeral keys against a single-node cluster.
 
-use std::process::Stdio;
-
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -11,25 +9,22 @@ use crate::support::{Node, Process};
 fn ephemeral_keys_are_deleted_when_the_command_exits() {
     let node = Node::start();
     let script = "$H put up yes --session $HOLDFAST_SESSION && $H get up; exit 7";
-    let mut session = node.client(&["session", "--", "sh", "-c", script]);
-    let run = crate::support::run(session.env("H", env!("CARGO_BIN_EXE_holdfast")));
-    assert!(run.expect(7, &[]).text().ends_with("\nyes\n"));
+    let ended = node.run(&["session", "--", "sh", "-c", script]);
+    assert!(ended.expect(7, &[]).text().ends_with("\nyes\n"));
     node.run(&["get", "up"]).expect(3, &[]);
 }
 
 #[test]
 fn session_without_a_command_lives_until_a_signal() {
     let node = Node::start();
-    let mut session =
-        Process::spawn(node.client(&["session", "--label", "x"]).stdout(Stdio::piped()));
-    let number = session.read_until(|_| true);
+    let mut session = node.spawn(&["session", "--label", "x"]);
+    let number = session.read_line();
     let put = ["put", "up", "yes", "--session", &number];
     node.run(&put).expect(0, &[]);
     node.run(&[&put[..], &["--if-value", "yes"]].concat()).expect(0, &[]);
     let item = node.run(&["get", "up", "-o", "json"]).expect(0, &[]).json();
     assert_eq!(item["session"].to_string(), number);
-    session.signal(Signal::TERM);
-    assert_eq!(session.wait().code(), Some(0));
+    session.stop(Signal::TERM).expect(0, &[]);
     node.run(&["get", "up"]).expect(3, &[]);
     // A put with an ended session exits with code 3, not 4. A script that loops on `--if-absent`
     // would take code 4 to mean that the key exists.
@@ -46,9 +41,8 @@ fn session_lock_and_elect_print_their_number_as_json() {
         (&["elect", "boss", "a"], "token"),
     ];
     for (command, field) in commands {
-        let mut holder =
-            Process::spawn(node.client(command).args(["-o", "json"]).stdout(Stdio::piped()));
-        let line: Value = serde_json::from_str(&holder.read_until(|_| true)).unwrap();
+        let mut holder = Process::piped(node.client(command).args(["-o", "json"]));
+        let line: Value = serde_json::from_str(&holder.read_line()).unwrap();
         let number = line[field].as_u64().expect(field).to_string();
         if field == "session" {
             node.run(&["put", "up", "yes", "--session", &number]).expect(0, &[]);
@@ -56,7 +50,6 @@ fn session_lock_and_elect_print_their_number_as_json() {
             let lock = node.run(&["locks", "why", command[1], "-o", "json"]).expect(0, &[]).json();
             assert_eq!(lock["holders"][0]["token"], line[field]);
         }
-        holder.signal(Signal::TERM);
-        assert_eq!(holder.wait().code(), Some(0));
+        holder.stop(Signal::TERM).expect(0, &[]);
     }
 }

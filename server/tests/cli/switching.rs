@@ -1,21 +1,15 @@
 //! Tests of the command lines that users of `etcdctl` and `zkCli.sh` type: each works, or its error
 //! names the equivalent.
 
-use std::process::Stdio;
+use kit::cluster::Port;
 
-use crate::history::node_with_history;
-use crate::support::{Node, Process, free_port, holdfast, run};
-
-/// Splits a command line at spaces. `''` is an empty argument.
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').map(|word| word.trim_matches('\'')).collect()
-}
+use crate::support::{BINARY, Node, holdfast, program, run, words};
 
 /// Regression test: all of these were usage errors.
 #[test]
 fn etcdctl_spellings_with_the_same_meaning_work() {
-    let node = node_with_history();
-    node.run(&["put", "tower", "Pisa"]).expect(0, &[]);
+    let node = Node::with_history();
+    node.put("tower", "Pisa");
     for (line, expected) in [
         ("get to --prefix --keys-only", "tower\ntown\n"),
         ("get --prefix to --limit=1", "tower\tPisa\n"),
@@ -117,7 +111,7 @@ fn command_without_a_separator_is_not_taken_for_lock_names() {
     }
     let node = Node::start();
     for line in ["lock from to", "lock a /jobs/echo", "lock job echo --hold"] {
-        let mut holder = Process::spawn(node.client(&words(line)).stdout(Stdio::piped()));
+        let mut holder = node.spawn(&words(line));
         holder.read_until(|token| token.parse::<u64>().is_ok());
     }
     node.run(&words("lock other true -- true")).expect(0, &[]);
@@ -126,18 +120,15 @@ fn command_without_a_separator_is_not_taken_for_lock_names() {
 /// A colon is valid in a user name, so etcdctl's `NAME:PASSWORD` cannot be split.
 #[test]
 fn password_in_a_user_name_causes_a_warning() {
-    let mut command = std::process::Command::new("setsid");
-    let get = holdfast(&words("get a --user root:secret"));
-    command.arg("--wait").arg(get.get_program()).args(get.get_args()).stdin(Stdio::null());
     // Without a terminal, the command ends at the prompt, before it connects.
-    run(command.env_clear()).expect(2, &["warning: the text after `:`", "--password-file"]);
+    run(&mut program("setsid", &["--wait", BINARY, "get", "a", "--user", "root:secret"]))
+        .expect(2, &["warning: the text after `:`", "--password-file"]);
 }
 
 /// Regression test: the admin port as an endpoint gave a timeout and `[48, 54, 54, 50]`.
 #[test]
 fn admin_port_identifies_itself() {
-    let admin: &'static str = format!("127.0.0.1:{}", free_port()).leak();
-    let _node = Node::start_with(vec!["--admin-listen", admin].leak());
-    run(&mut holdfast(&["get", "a", "--timeout", "20s", "--endpoints", admin]))
+    let (_node, admin) = Node::listening(Port::Admin, &[]);
+    run(&mut holdfast(&["get", "a", "--timeout", "20s", "--endpoints", &admin]))
         .expect(1, &["this port serves HTTP", "--listen"]);
 }

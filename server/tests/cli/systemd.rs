@@ -6,9 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use kit::{Capability, require};
-use rustix::process::Signal;
 
-use crate::support::{Process, free_port, free_ports, holdfast, run};
+use crate::support::{BINARY, Cluster, layout, run};
 
 /// Receives the next `sd_notify` message.
 fn next_notification(manager: &UnixDatagram) -> String {
@@ -26,44 +25,33 @@ fn wait_for_notification(manager: &UnixDatagram, part: &str) -> String {
     }
 }
 
-fn spawn_under_systemd(command: &mut Command, dir: &Path) -> (Process, UnixDatagram) {
-    let socket = dir.join("notify");
+/// Starts node 1, and returns the socket that receives its notifications.
+fn start_under_systemd(cluster: &mut Cluster) -> UnixDatagram {
+    let socket = cluster.files.path("notify");
     let manager = UnixDatagram::bind(&socket).unwrap();
-    let data = dir.join("data");
-    command.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB", "--data"]);
-    command.arg(data).env("NOTIFY_SOCKET", &socket).env("HOLDFAST_LOG", "warn");
-    (Process::spawn(command), manager)
+    let mut serve = cluster.serve(1, &[]);
+    cluster.spawn(1, serve.env("NOTIFY_SOCKET", socket));
+    manager
 }
 
 #[test]
 fn systemd_is_notified_of_readiness_and_shutdown() {
-    let dir = tempfile::tempdir().unwrap();
-    let ports = free_ports(2);
-    let [listen, peers] = [ports, ports + 1].map(|port| format!("127.0.0.1:{port}"));
-    let mut command = holdfast(&["serve", "--listen", &listen, "--peer-listen", &peers]);
-    let (mut node, manager) = spawn_under_systemd(&mut command, dir.path());
+    let mut cluster = Cluster::new(layout(1));
+    let manager = start_under_systemd(&mut cluster);
     assert_eq!(next_notification(&manager), "STATUS=opening the log\n");
     assert!(wait_for_notification(&manager, "STATUS=serving").starts_with("READY=1\n"));
-    node.signal(Signal::TERM);
+    assert!(cluster.stop(1).success());
     assert!(wait_for_notification(&manager, "STOPPING=1").contains("STATUS=stopping"));
-    assert!(node.wait().success());
 }
 
 /// Regression test: when machines were started one after another, systemd timed out waiting for the
 /// first node.
 #[test]
 fn first_node_of_a_new_cluster_reports_ready_before_its_peers_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let listen = format!("127.0.0.1:{}", free_port());
-    let first = free_ports(3);
-    let peers: Vec<String> =
-        (0..3).map(|at| format!("{}=127.0.0.1:{}", at + 1, first + at)).collect();
-    let peers = peers.join(",");
-    let mut command = holdfast(&["serve", "--id", "1", "--listen", &listen, "--peers", &peers]);
-    let (mut node, manager) = spawn_under_systemd(&mut command, dir.path());
+    let mut cluster = Cluster::new(layout(3));
+    let manager = start_under_systemd(&mut cluster);
     assert!(wait_for_notification(&manager, "READY=1").contains("waiting for all initial members"));
-    node.signal(Signal::TERM);
-    assert!(node.wait().success());
+    assert!(cluster.stop(1).success());
 }
 
 /// The Debian package collects files from across the repository, so moving any of those files can
@@ -76,7 +64,7 @@ fn debian_package_builds_with_all_its_files() {
     let target = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/deb");
     let mut build = Command::new(script);
-    build.arg(env!("CARGO_BIN_EXE_holdfast")).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
+    build.arg(BINARY).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
     run(build.env("CARGO_TARGET_DIR", target.path())).expect(0, &[]);
     let package = fs::read_dir(target.path()).unwrap().next().unwrap().unwrap().path();
     let listed = run(Command::new("dpkg-deb").arg("--contents").arg(&package)).expect(0, &[]);

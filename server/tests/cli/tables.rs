@@ -7,11 +7,9 @@ fn lists_are_written_in_columns_below_headings() {
     let node = Node::start();
     let long = "x".repeat(100);
     for (key, value) in [("größe", "1,80 m"), ("größe", "two\nlines"), ("ort", &long)] {
-        node.run(&["put", key, value]).expect(0, &[]);
+        node.put(key, value);
     }
-    let table = |arguments: &[&str]| {
-        node.run(&[arguments, &["-o", "table"]].concat()).expect(0, &[]).text().to_owned()
-    };
+    let table = |arguments: &[&str]| node.text(&[arguments, &["-o", "table"]].concat());
     let cut = "x".repeat(59);
     let expected = format!(
         "\

@@ -3,10 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use kit::ports;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::support::{Process, Run, free_port, holdfast, run};
+use crate::support::{Dir, Process, Run, holdfast, run};
 
 const FLAGS: &str = "--name=b --data-dir=/var/lib/etcd --client-cert-auth=true \
     --listen-client-urls=https://127.0.0.1:2379,https://10.0.0.2:2379 \
@@ -46,37 +46,13 @@ server.3=zk3:2888:3888;zk3.example.org:2182
 version=100000000
 ";
 
-/// A directory in which the commands run.
-struct Dir(TempDir);
+/// Runs `holdfast config` with the words of `line`.
+fn config(dir: &Dir, line: &str) -> Run {
+    run(dir.command(&["config"]).args(line.split_whitespace()))
+}
 
-impl Dir {
-    fn with(files: &[(&str, &str)]) -> Dir {
-        let dir = Dir(tempfile::tempdir().unwrap());
-        for (name, text) in files {
-            fs::write(dir.0.path().join(name), text).unwrap();
-        }
-        dir
-    }
-
-    fn run(&self, words: &str) -> Run {
-        run(holdfast(&[]).args(words.split_whitespace()).current_dir(&self.0))
-    }
-
-    fn translate(&self, words: &str) -> Value {
-        self.run(&format!("config {}", words.replacen(' ', " -o json ", 1))).expect(0, &[]).json()
-    }
-
-    /// Starts a node with the translation of `words`, and waits until it accepts a write.
-    fn serve(&self, words: &str) -> Process {
-        let endpoint = format!("127.0.0.1:{}", free_port());
-        let own = format!(" --set data=store --set slot_bytes=8MiB --set listen={endpoint} ");
-        let printed = self.run(&format!("config {}", words.replacen(' ', &own, 1))).expect(0, &[]);
-        fs::write(self.0.path().join("node.toml"), printed.stdout).unwrap();
-        let mut serve = holdfast(&["serve", "--config", "node.toml"]);
-        let node = Process::spawn(serve.env("HOLDFAST_LOG", "warn").current_dir(&self.0));
-        self.run(&format!("put k v --timeout 60s --endpoints {endpoint}")).expect(0, &[]);
-        node
-    }
+fn translate(dir: &Dir, line: &str) -> Value {
+    config(dir, &line.replacen(' ', " -o json ", 1)).expect(0, &[]).json()
 }
 
 /// Checks `KEY=VALUE` pairs. An empty value means that the key is absent.
@@ -113,7 +89,7 @@ fn flags_variables_yaml_and_manifest_give_the_same_translation() {
     );
     let environment = format!("\u{feff}# etcd\r\n{}", lines.concat());
     let dir = Dir::with(&[("etcd.yml", YAML), ("pod.yaml", &manifest), ("env", &environment)]);
-    let expected = dir.translate(&format!("from-etcd -- etcd {FLAGS}"));
+    let expected = translate(&dir, &format!("from-etcd -- etcd {FLAGS}"));
     assert_settings(
         &expected,
         "id=2 peers=1=10.0.0.1:2380,2=10.0.0.2:2380,3=10.0.0.3:2380 data=/var/lib/holdfast \
@@ -126,12 +102,12 @@ fn flags_variables_yaml_and_manifest_give_the_same_translation() {
     assert_note(&expected, "action", "listen");
     let spaced = format!("-- {}", FLAGS.replace("--name=", "-name ").replace("auth=true", "auth"));
     for source in ["etcd.yml", "pod.yaml", "env", "-- --config-file etcd.yml", &spaced] {
-        assert_eq!(dir.translate(&format!("from-etcd {source}")), expected, "{source}");
+        assert_eq!(translate(&dir, &format!("from-etcd {source}")), expected, "{source}");
     }
     let mut inherited = holdfast(&["config", "from-etcd", "-o", "json"]);
     assert_eq!(run(inherited.envs(variables)).expect(0, &[]).json(), expected);
     assert_settings(
-        &dir.translate("from-etcd --port-offset 10000 pod.yaml -- --name c"),
+        &translate(&dir, "from-etcd --port-offset 10000 pod.yaml -- --name c"),
         "id=3 etcd_advertise=https://10.0.0.2:12379 metrics_listen=127.0.0.1:12381",
     );
 }
@@ -139,7 +115,7 @@ fn flags_variables_yaml_and_manifest_give_the_same_translation() {
 #[test]
 fn restriction_of_etcd_is_never_dropped_silently() {
     let dir = Dir::with(&[("etcd.yml", &YAML.replace("allowed-cn: ", "allowed-cn: [a, b]"))]);
-    dir.run("config from-etcd etcd.yml").expect(1, &["peer-cert-allowed-cn"]);
+    config(&dir, "from-etcd etcd.yml").expect(1, &["peer-cert-allowed-cn"]);
     for flag in [
         "client-crl-file=crl",
         "peer-crl-file=crl",
@@ -154,11 +130,11 @@ fn restriction_of_etcd_is_never_dropped_silently() {
         "listen-peer-urls=http://10.0.0.2:1 --initial-cluster=a=http://a:1,b=http://b:1",
     ] {
         let (name, _) = flag.split_once('=').unwrap();
-        let refused = dir.run(&format!("config from-etcd -- {FLAGS} --{flag}"));
+        let refused = config(&dir, &format!("from-etcd -- {FLAGS} --{flag}"));
         let refused = refused.expect(1, &[&format!("--accept-weaker {name}\n")]);
         assert!(refused.stdout.is_empty() && !refused.stderr.contains("secret"), "{refused:?}");
         let accepted =
-            dir.translate(&format!("from-etcd --accept-weaker {name} -- {FLAGS} --{flag}"));
+            translate(&dir, &format!("from-etcd --accept-weaker {name} -- {FLAGS} --{flag}"));
         assert_note(&accepted, "weaker", name);
     }
 }
@@ -174,34 +150,32 @@ fn shell_syntax_in_a_file_of_variables_is_rejected() {
         "exec etcd --trusted-ca-file=/ca",
     ] {
         let dir = Dir::with(&[("env", &format!("ETCD_NAME=a # comment\n{line}\n"))]);
-        let refused = dir.run("config from-etcd env").expect(2, &["one variable per line"]);
+        let refused = config(&dir, "from-etcd env").expect(2, &["one variable per line"]);
         assert!(!refused.stderr.contains("ETCD_NAME"), "{refused:?}");
     }
 }
 
 #[test]
 fn ports_are_as_protected_as_those_of_etcd() {
-    let translate =
-        |flags| Dir::with(&[]).translate(&format!("from-etcd --tls-dir /tls -- {flags}"));
+    let etcd = |flags| translate(&Dir::new(), &format!("from-etcd --tls-dir /tls -- {flags}"));
     assert_settings(
-        &translate("--listen-client-urls http://0.0.0.0:2379 --listen-peer-urls http://:2380"),
+        &etcd("--listen-client-urls http://0.0.0.0:2379 --listen-peer-urls http://:2380"),
         "etcd_listen=http://[::]:2379 etcd_plaintext=true insecure=true listen=127.0.0.1:7400",
     );
     assert_settings(
-        &translate("--listen-client-urls https://a:1 --auto-tls --listen-metrics-urls https://a:2"),
+        &etcd("--listen-client-urls https://a:1 --auto-tls --listen-metrics-urls https://a:2"),
         "etcd_tls_cert=/tls/etcd.crt etcd_client_certs=off etcd_plaintext= metrics_listen=",
     );
     assert_settings(
-        &translate(
-            "--listen-client-urls https://a:1 --cert-file c --key-file k --client-cert-auth",
-        ),
+        &etcd("--listen-client-urls https://a:1 --cert-file c --key-file k --client-cert-auth"),
         "etcd_tls_ca=/tls/etcd-ca.crt tls_cert=c tls_ca=/tls/etcd-ca.crt listen=127.0.0.1:7400",
     );
 }
 
 #[test]
 fn units_and_limits_of_etcd_are_converted() {
-    let translation = Dir::with(&[]).translate(
+    let translation = translate(
+        &Dir::new(),
         "from-etcd -- --auto-compaction-retention 8 --election-timeout 2500 --auth-token-ttl 60 \
          --max-request-bytes 10485760 --quota-backend-bytes -1 \
          --experimental-watch-progress-notify-interval 1m",
@@ -230,7 +204,7 @@ fn unusable_source_is_rejected_with_the_cause() {
         ("from-zookeeper empty", "dataDir is missing"),
         ("from-zookeeper zoo.cfg", "no client port"),
     ] {
-        assert!(dir.run(&format!("config {words}")).expect(2, &[cause]).stdout.is_empty());
+        assert!(config(&dir, words).expect(2, &[cause]).stdout.is_empty());
     }
 }
 
@@ -245,8 +219,9 @@ fn ensemble_is_translated_with_its_myid_dynamic_file_and_java_options() {
         ("java.env", "SERVER_JVMFLAGS=\"-Xmx1g -Djava.security.auth.login.config=jaas\"\n"),
         ("jaas", jaas),
     ]);
-    dir.run("config from-zookeeper zoo.cfg").expect(2, &["--sasl-users FILE"]);
-    let translation = dir.translate(
+    config(&dir, "from-zookeeper zoo.cfg").expect(2, &["--sasl-users FILE"]);
+    let translation = translate(
+        &dir,
         "from-zookeeper zoo.cfg --sasl-users users -- -Djute.maxbuffer=0xa00000 \
          -Dzookeeper.sessionRequireClientSASLAuth=true -Dzookeeper.fips-mode=false",
     );
@@ -260,13 +235,13 @@ fn ensemble_is_translated_with_its_myid_dynamic_file_and_java_options() {
     assert_note(&translation, "changed", "jute.maxbuffer");
     assert_note(&translation, "ignored", "initLimit");
     assert!(!translation.to_string().contains("hunter2"));
-    let users = dir.0.path().join("users");
-    assert_eq!(fs::read_to_string(&users).unwrap(), "app:hunter2\n");
-    assert_eq!(fs::metadata(&users).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_settings(&dir.translate("from-zookeeper zoo.cfg --sasl-users users --myid 3"), "id=3");
-    dir.run("config from-zookeeper zoo.cfg --sasl-users jaas").expect(1, &["cannot create"]);
-    assert_eq!(fs::read_to_string(dir.0.path().join("jaas")).unwrap(), jaas);
-    let with_super = dir.translate(
+    assert_eq!(dir.read("users"), "app:hunter2\n");
+    assert_eq!(fs::metadata(dir.path("users")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_settings(&translate(&dir, "from-zookeeper zoo.cfg --sasl-users users --myid 3"), "id=3");
+    config(&dir, "from-zookeeper zoo.cfg --sasl-users jaas").expect(1, &["cannot create"]);
+    assert_eq!(dir.read("jaas"), jaas);
+    let with_super = translate(
+        &dir,
         "from-zookeeper zoo.cfg --sasl-users more-users -- \
          -Dzookeeper.SASLAuthenticationProvider.superPassword=secret",
     );
@@ -280,14 +255,14 @@ fn restriction_of_zookeeper_is_never_dropped_silently() {
          ssl.trustStore.location=/ca.pem\nquorum.auth.enableSasl=true\n{ENSEMBLE}"
     );
     let dir = Dir::with(&[("zoo.cfg", &file), ("myid", "1")]);
-    let translation = dir.translate("from-zookeeper zoo.cfg --tls-dir /tls");
+    let translation = translate(&dir, "from-zookeeper zoo.cfg --tls-dir /tls");
     assert_settings(
         &translation,
         "zookeeper_listen=[::]:2181,tls://[::]:2281 zookeeper_tls_key=/tls/zookeeper.key \
          zookeeper_tls_ca=/ca.pem zookeeper_client_certs=required tls_cert=/tls/node.crt insecure=",
     );
     assert!(!translation.to_string().contains("secret"));
-    dir.run("config from-zookeeper zoo.cfg -- -Djdk.tls.server.protocols=TLSv1.3")
+    config(&dir, "from-zookeeper zoo.cfg -- -Djdk.tls.server.protocols=TLSv1.3")
         .expect(1, &["--accept-weaker jdk.tls.server.protocols"]);
     assert_note(&translation, "action", "Java properties");
     for property in [
@@ -302,14 +277,14 @@ fn restriction_of_zookeeper_is_never_dropped_silently() {
         "authOfTheFuture=true",
     ] {
         let (name, _) = property.split_once('=').unwrap();
-        let refused = dir.run(&format!("config from-zookeeper zoo.cfg -- -Dzookeeper.{property}"));
+        let refused = config(&dir, &format!("from-zookeeper zoo.cfg -- -Dzookeeper.{property}"));
         assert!(refused.expect(1, &[&format!("--accept-weaker {name}\n")]).stdout.is_empty());
     }
 }
 
 #[test]
 fn node_starts_with_each_translation() {
-    let [first, second, peers] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let [first, second, peers] = [(); 3].map(|()| ports::address());
     let zoo = format!("dataDir=.\nserver.1={peers}:1;{first}\n");
     for words in [
         format!(
@@ -320,7 +295,12 @@ fn node_starts_with_each_translation() {
         "from-zookeeper zoo.cfg",
     ] {
         let dir = Dir::with(&[("zoo.cfg", &zoo)]);
-        let _node = dir.serve(words);
+        let endpoint = ports::address();
+        let own = format!(" --set data=store --set slot_bytes=8MiB --set listen={endpoint} ");
+        dir.write("node.toml", config(&dir, &words.replacen(' ', &own, 1)).expect(0, &[]).stdout);
+        let mut serve = dir.command(&["serve", "--config", "node.toml"]);
+        let _node = Process::spawn(serve.env("HOLDFAST_LOG", "warn"));
+        dir.run(&["put", "k", "v", "--timeout", "60s", "--endpoints", &endpoint]).expect(0, &[]);
         std::net::TcpStream::connect(&first).unwrap();
     }
 }
@@ -329,16 +309,19 @@ fn node_starts_with_each_translation() {
 /// wildcard beside an IPv4 address became a listener for IPv6 alone.
 #[test]
 fn wildcard_replaces_the_other_addresses_with_its_port() {
-    let dir = Dir::with(&[]);
+    let dir = Dir::new();
     for other in ["[::]", "0.0.0.0", "127.0.0.1", "[::1]", "localhost"] {
         let urls = |port: u16| format!("http://{other}:{port},http://0.0.0.0:{port}");
-        let translation = dir.translate(&format!(
-            "from-etcd -- --listen-client-urls={},http://127.0.0.1:12379 --listen-peer-urls={} \
+        let translation = translate(
+            &dir,
+            &format!(
+                "from-etcd -- --listen-client-urls={},http://127.0.0.1:12379 --listen-peer-urls={} \
              --listen-metrics-urls={}",
-            urls(2379),
-            urls(2380),
-            urls(2381)
-        ));
+                urls(2379),
+                urls(2380),
+                urls(2381)
+            ),
+        );
         assert_settings(
             &translation,
             "etcd_listen=http://[::]:2379,http://127.0.0.1:12379 peer_listen=[::]:2380 \
@@ -353,7 +336,7 @@ fn yaml_booleans_and_exponents_are_read_as_in_etcd() {
     let yaml = "name: node+1\nquota-backend-bytes: 8.589934592e+09\nstrict-reconfig-check: Off\n\
         enable-grpc-gateway: on\nclient-transport-security: {client-cert-auth: n}\n";
     assert_settings(
-        &Dir::with(&[("etcd.yml", yaml)]).translate("from-etcd etcd.yml"),
+        &translate(&Dir::with(&[("etcd.yml", yaml)]), "from-etcd etcd.yml"),
         "etcd_name=node+1 etcd_quota_bytes=8589934592 etcd_reconfig_stable_ms=0",
     );
 }
@@ -365,7 +348,7 @@ fn systemd_unit_is_rejected_with_the_inputs_to_use() {
         "[Service]\r\nEnvironment=\"ETCD_NAME=a\"\r\n",
         "[Unit]\nDescription=etcd\n\n[Service]\nExecStart=/usr/bin/etcd --name a\n",
     ] {
-        let refused = Dir::with(&[("unit", unit)]).run("config from-etcd unit");
+        let refused = config(&Dir::with(&[("unit", unit)]), "from-etcd unit");
         assert_eq!(refused.text(), "");
         assert!(refused.stderr.contains("systemd unit"), "{}", refused.stderr);
     }

@@ -1,17 +1,13 @@
 //! Tests of `holdfast txn` against a single-node cluster.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::support::{Node, Run, holdfast, run_with_input};
+use crate::support::{Node, Run, holdfast, run, run_with_input};
 
-/// Starts a node that accepts transactions, with `city` set at revision 2.
-fn ready() -> Node {
+/// Starts a node with `city` set at revision 2.
+fn start() -> Node {
     let node = Node::start();
-    // Retry: a new cluster enables transactions only shortly after it starts serving, once it knows
-    // that all members support them.
-    let is_ready = (0..1_000).any(|_| txn(&node, &[], b"{\"if\": []}").code == Some(0));
-    assert!(is_ready, "the node should accept transactions");
-    node.run(&["put", "city", "Bonn"]).expect(0, &[]);
+    node.put("city", "Bonn");
     node
 }
 
@@ -23,39 +19,21 @@ const SCRIPT: &str = "value(\"city\") = \"Bonn\"\n\nput city \"Köln am Rhein\"\
 
 #[test]
 fn script_runs_and_reports_the_branch_that_its_compares_select() {
-    let node = ready();
+    let node = start();
     let done = txn(&node, &[], SCRIPT.as_bytes()).expect(0, &[]);
     assert_eq!(done.text(), "SUCCESS\n\nrevision 3\n\ncity\tKöln am Rhein\n\ndeleted 0\n");
     let other = txn(&node, &[], SCRIPT.as_bytes()).expect(4, &[]);
     assert_eq!((other.text(), &other.stderr[..]), ("FAILURE\n\ncity\tKöln am Rhein\n\n", ""));
-}
-
-/// Scripts may come from other systems, with CRLF line endings, byte-order marks or UTF-16.
-#[test]
-fn script_is_accepted_in_common_encodings() {
-    let node = ready();
-    let windows = SCRIPT.replace('\n', "\r\n");
-    let utf16 = "\u{feff}".encode_utf16().chain(windows.encode_utf16());
-    for saved in [
-        windows.clone().into_bytes(),
-        format!("\u{feff}{SCRIPT}\n\n\n").into_bytes(),
-        SCRIPT.replace(' ', "\t").replace('\n', "  \n").into_bytes(),
-        utf16.flat_map(u16::to_le_bytes).collect(),
-    ] {
-        node.run(&["put", "city", "Bonn"]).expect(0, &[]);
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), &saved).unwrap();
-        let path = file.path().to_str().unwrap();
-        let done = node.run(&["txn", "--file", path]).expect(0, &[]);
-        assert!(done.text().starts_with("SUCCESS\n\nrevision "), "{done:?}");
-        let city = node.run(&["get", "city"]).expect(0, &[]);
-        assert_eq!(city.text().replace('\t', " "), "Köln am Rhein\n");
-    }
+    // Tabs, trailing spaces and trailing empty lines do not change the meaning.
+    node.put("city", "Bonn");
+    let padded = format!("{SCRIPT}\n\n\n").replace(' ', "\t").replace('\n', "  \n");
+    txn(&node, &[], padded.as_bytes()).expect(0, &[]);
+    assert_eq!(node.text(&["get", "city"]), "Köln\tam\tRhein\n");
 }
 
 #[test]
 fn json_transaction_returns_json_results() {
-    let node = ready();
+    let node = start();
     let operations = json!([
         { "require": { "key": "city", "mod_revision": 2 } },
         { "put": { "key": "raw", "value_hex": "00ff" } },
@@ -96,13 +74,12 @@ fn invalid_input_exits_with_2_before_connecting() {
 
 #[test]
 fn wal_dump_shows_the_operations_of_a_transaction() {
-    let mut node = ready();
+    let mut node = start();
     txn(&node, &[], SCRIPT.as_bytes()).expect(0, &[]);
-    node.process.signal(rustix::process::Signal::TERM);
-    assert!(node.process.wait().success());
+    node.stop();
     let dump = |format| {
         let arguments = ["wal", "dump", "--commands", "-o", format];
-        crate::support::run(holdfast(&arguments).arg(node.directory())).expect(0, &[])
+        run(holdfast(&arguments).arg(node.directory())).expect(0, &[])
     };
     let text = dump("plain").text().to_owned();
     let lines: Vec<&str> = text
@@ -120,8 +97,7 @@ fn wal_dump_shows_the_operations_of_a_transaction() {
         "delete town",
     ];
     assert!(lines.windows(expected.len()).any(|lines| lines == expected), "{text}");
-    let lines: Vec<Value> =
-        dump("json").text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let lines = dump("json").json_lines();
     let then = lines.iter().map(|line| &line["operations"][0]["then"]).find(|then| then.is_array());
     assert_eq!(then.unwrap()[1]["key"], "town");
 }

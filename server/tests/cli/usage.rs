@@ -7,7 +7,7 @@ use std::process::Stdio;
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode};
 
-use crate::support::{dead_endpoint, holdfast, run, run_with_input};
+use crate::support::{assert_contains, dead_endpoint, holdfast, run, run_with_input};
 
 #[test]
 fn no_arguments_prints_the_help_and_exits_with_2() {
@@ -17,9 +17,7 @@ fn no_arguments_prints_the_help_and_exits_with_2() {
 #[test]
 fn help_goes_to_stdout_and_has_examples_and_exit_codes() {
     let help = run(&mut holdfast(&["--help"])).expect(0, &[]);
-    for part in ["holdfast dev", "Exit codes:", "holdfast lock"] {
-        assert!(help.text().contains(part), "{part}");
-    }
+    assert_contains(help.text(), &["holdfast dev", "Exit codes:", "holdfast lock"]);
     assert!(!help.text().contains("__exec"));
 }
 
@@ -34,9 +32,8 @@ fn help_says_what_holdfast_is_and_groups_the_commands() {
     for argument in ["--help", "-h", "help"] {
         let help = run(&mut holdfast(&[argument])).expect(0, &[]);
         assert!(help.text().lines().next().unwrap().contains("key-value store"), "{help:?}");
-        for part in ["\nKeys:\n  put ", "\nSecurity:\n  user ", "\nOptions:\n  -h, --help"] {
-            assert!(help.text().contains(part), "{part}: {}", help.text());
-        }
+        let groups = ["\nKeys:\n  put ", "\nSecurity:\n  user ", "\nOptions:\n  -h, --help"];
+        assert_contains(help.text(), &groups);
     }
 }
 
@@ -53,9 +50,7 @@ fn help_of_serve_names_every_setting_with_its_variable() {
 fn completions_omit_hidden_commands_and_flags() {
     for shell in ["bash", "zsh", "fish"] {
         let script = run(&mut holdfast(&["completions", shell])).expect(0, &[]);
-        for part in ["completions", "txn", "member", "if-absent"] {
-            assert!(script.text().contains(part), "{shell}: {part}");
-        }
+        assert_contains(script.text(), &["completions", "txn", "member", "if-absent"]);
         let text = script.text().replace("zookeeper", "");
         for hidden in ["__exec", "keeper"] {
             assert!(!text.contains(hidden), "{shell}: {hidden}");
@@ -211,24 +206,10 @@ fn invalid_revision_is_a_usage_error() {
 fn serve_checks_its_settings_before_it_starts() {
     run(&mut holdfast(&["serve", "--id", "0"])).expect(2, &["error: --id: `0` is not"]);
     run(holdfast(&["serve"]).env("HOLDFAST_IO", "fast")).expect(2, &["HOLDFAST_IO: `fast`"]);
+    run(holdfast(&["serve"]).env("HOLDFAST_LOG", "server=loud")).expect(2, &["HOLDFAST_LOG"]);
     run(&mut holdfast(&["serve", "--peers", "1=a:1,2=b:1"])).expect(2, &["--id is required"]);
     run(&mut holdfast(&["serve", "--config", "/nowhere.toml"]))
         .expect(2, &["--config /nowhere.toml"]);
-}
-
-#[test]
-fn serve_reads_its_file_from_flag_or_environment_and_names_both_key_and_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("node.toml");
-    std::fs::write(&file, "idd = 1\n").unwrap();
-    let parts = ["error: ", "node.toml, line 1: unknown key `idd`; did you mean `id`?"];
-    run(holdfast(&["serve", "--config"]).arg(&file)).expect(2, &parts);
-    run(holdfast(&["serve"]).env("HOLDFAST_CONFIG", &file)).expect(2, &parts);
-}
-
-#[test]
-fn bad_log_level_is_bad_usage() {
-    run(holdfast(&["serve"]).env("HOLDFAST_LOG", "server=loud")).expect(2, &["HOLDFAST_LOG"]);
 }
 
 #[test]
@@ -248,15 +229,15 @@ fn unreachable_cluster_exits_with_5_and_a_hint() {
         &["locks", "list", "-o", "json"],
         &["locks", "release", "l", "--token", "7"],
         &["lock", "l"],
+        &["lock", "l", "--", "echo", "ran"],
         &["session"],
         &["elect", "--observe", "e"],
         &["status"],
         &["status", "--ready"],
     ];
     for arguments in commands {
-        let mut command = holdfast(arguments);
-        command.args(["--timeout", "200ms", "--endpoints", &unreachable]);
-        let ended = run(&mut command).expect(5, &["error: ", &unreachable, "hint: "]);
+        let mut command = holdfast(&["--timeout", "200ms", "--endpoints", &unreachable]);
+        let ended = run(command.args(*arguments)).expect(5, &["error: ", &unreachable, "hint: "]);
         assert!(ended.stdout.is_empty() || *arguments == ["status"], "{ended:?}");
     }
 }
@@ -285,30 +266,10 @@ fn unsupported_protocol_version_fails_immediately() {
 }
 
 #[test]
-fn command_does_not_run_without_its_lock() {
-    let unreachable = dead_endpoint();
-    let mut lock = holdfast(&["lock", "n", "--timeout", "200ms", "--endpoints", &unreachable]);
-    let ended = run(lock.args(["--", "echo", "ran"])).expect(5, &["error: "]);
-    assert_eq!(ended.text(), "");
-}
-
-#[test]
 fn oversized_value_on_stdin_is_rejected_before_connecting() {
     let long = vec![b'x'; protocol::VALUE_BYTES_MAX + 1];
     run_with_input(&mut holdfast(&["put", "k", "-"]), &long)
         .expect(1, &["exceeds the limit of 8388608"]);
-}
-
-#[test]
-fn dev_names_a_port_in_use_before_it_starts_anything() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = taken.local_addr().unwrap().port();
-    let base = (port - 10).to_string();
-    let dir = tempfile::tempdir().unwrap();
-    let mut dev = holdfast(&["dev", "--nodes", "1", "--base-port", &base, "--dir"]);
-    let use_of_port = format!("port {port}, the peer port of node 1, is in use");
-    run(dev.arg(dir.path())).expect(1, &[&use_of_port, "hint: ", "--base-port"]);
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[test]

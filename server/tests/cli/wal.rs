@@ -1,7 +1,7 @@
 //! Tests of `holdfast wal` on the data directories of stopped nodes.
 
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use engine::disk::open::{AnyDisk, Backend, open_disk};
@@ -9,7 +9,6 @@ use engine::{
     Append, CheckpointOrigin, Engine, Entry, Event, HardState, Identity, OnDamage, Opened, Options,
     Position, ValueBatch,
 };
-use rustix::process::Signal;
 
 use crate::support::{Node, Run, holdfast, run};
 
@@ -21,10 +20,9 @@ fn wal(arguments: &[&str], dir: &Path) -> Run {
 fn stopped() -> Node {
     let mut node = Node::start();
     for key in ["one", "two", "three"] {
-        node.run(&["put", key, "some value"]).expect(0, &[]);
+        node.put(key, "some value");
     }
-    node.process.signal(Signal::TERM);
-    assert!(node.process.wait().success());
+    node.stop();
     node
 }
 
@@ -33,19 +31,14 @@ fn slot(node: &Node) -> PathBuf {
 }
 
 fn flip_byte(path: &Path, at: u64) {
-    let mut file = File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.seek(SeekFrom::Start(at)).unwrap();
-    file.read_exact(&mut byte).unwrap();
-    file.seek(SeekFrom::Start(at)).unwrap();
-    file.write_all(&[byte[0] ^ 1]).unwrap();
+    let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
+    file.read_exact_at(&mut byte, at).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], at).unwrap();
 }
 
 /// The file offsets of all frames (one per durable write) in a node's log, according to `wal dump`.
 fn frames(node: &Node) -> Vec<u64> {
-    let dumped = wal(&["dump", "-o", "json"], node.directory());
-    let lines = dumped.text().lines().map(|line| serde_json::from_str(line).unwrap());
-    let lines: Vec<serde_json::Value> = lines.collect();
+    let lines = wal(&["dump", "-o", "json"], &node.directory()).json_lines();
     let frames = lines.iter().filter(|line| line["what"] == "frame" || line["what"] == "note");
     frames.map(|frame| frame["offset"].as_u64().unwrap()).collect()
 }
@@ -54,10 +47,10 @@ fn frames(node: &Node) -> Vec<u64> {
 fn stopped_node_verifies_and_is_not_modified() {
     let node = stopped();
     let before = fs::read(slot(&node)).unwrap();
-    let found = wal(&["verify", "-o", "json"], node.directory()).expect(0, &[]).json();
+    let found = wal(&["verify", "-o", "json"], &node.directory()).expect(0, &[]).json();
     assert_eq!((&found["state"], &found["node"]), (&"sound".into(), &1.into()));
     assert!(found["last_index"].as_u64() >= Some(4), "{found}");
-    let text = wal(&["verify"], node.directory()).expect(0, &[]);
+    let text = wal(&["verify"], &node.directory()).expect(0, &[]);
     assert!(text.text().ends_with("\nsound\n"), "{text:?}");
     assert!(fs::read(slot(&node)).unwrap() == before);
 }
@@ -66,7 +59,7 @@ fn stopped_node_verifies_and_is_not_modified() {
 fn directory_of_a_running_node_is_rejected() {
     let node = Node::start();
     for action in ["verify", "dump"] {
-        wal(&[action], node.directory()).expect(66, &["in use", "pid "]);
+        wal(&[action], &node.directory()).expect(66, &["in use", "pid "]);
     }
 }
 
@@ -75,22 +68,22 @@ fn corruption_in_a_durable_frame_is_reported_with_its_offset() {
     let node = stopped();
     let second = frames(&node)[1];
     flip_byte(&slot(&node), second + 140);
-    let found = wal(&["verify", "-o", "json"], node.directory()).expect(2, &[]).json();
+    let found = wal(&["verify", "-o", "json"], &node.directory()).expect(2, &[]).json();
     assert_eq!(found["state"], "damaged");
     assert_eq!(found["rotten"][0]["offset"], second);
-    let text = wal(&["verify"], node.directory()).expect(2, &[]);
+    let text = wal(&["verify"], &node.directory()).expect(2, &[]);
     assert!(text.text().contains(&format!("seg/00000000.seg at byte {second}")), "{text:?}");
-    wal(&["dump"], node.directory()).expect(2, &[]);
+    wal(&["dump"], &node.directory()).expect(2, &[]);
 }
 
 /// Opens a stopped node's log directly, in the mode that hands corrupt entries to the caller.
 fn open_log(node: &Node, seed: u64) -> Opened<AnyDisk> {
-    let (disk, _) = open_disk(node.directory(), Backend::Syscall).unwrap();
+    let (disk, _) = open_disk(&node.directory(), Backend::Syscall).unwrap();
     let slot_bytes = fs::metadata(slot(node)).unwrap().len();
     let on_damage = OnDamage::HandUp;
     let options = Options { slot_bytes, on_damage, seed: [seed, 1], ..Options::default() };
     let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
-    engine::open(disk, node.directory(), options, identity).unwrap()
+    engine::open(disk, &node.directory(), options, identity).unwrap()
 }
 
 /// Drives the engine until `wanted` accepts an event.
@@ -120,8 +113,8 @@ fn repaired_corruption_is_reported_and_passes_verification() {
     let file = fs::read(slot(&node)).unwrap();
     let at = file.windows(10).position(|window| window == b"some value").unwrap();
     flip_byte(&slot(&node), at as u64);
-    wal(&["verify"], node.directory()).expect(2, &[]);
-    let dumped = wal(&["dump"], node.directory()).expect(2, &[]);
+    wal(&["verify"], &node.directory()).expect(2, &[]);
+    let dumped = wal(&["dump"], &node.directory()).expect(2, &[]);
     assert!(dumped.text().contains("hole: frames "), "{dumped:?}");
 
     let Opened { mut engine, recovered } = open_log(&node, 2);
@@ -132,16 +125,16 @@ fn repaired_corruption_is_reported_and_passes_verification() {
     wait_for(&mut engine, |event| matches!(event, Event::Repaired { faulty: 0 }).then_some(()));
     engine.close();
 
-    let found = wal(&["verify", "-o", "json"], node.directory()).expect(0, &[]).json();
+    let found = wal(&["verify", "-o", "json"], &node.directory()).expect(0, &[]).json();
     assert_eq!(found["state"], "sound");
     let hole = &found["holes"][0];
     assert_eq!(hole["indices"], serde_json::json!([faulty.first, faulty.last]));
-    let text = wal(&["verify"], node.directory()).expect(0, &[]);
+    let text = wal(&["verify"], &node.directory()).expect(0, &[]);
     assert!(
         text.text().contains("repaired: later frames contain copies of its entries"),
         "{text:?}"
     );
-    let dumped = wal(&["dump"], node.directory()).expect(0, &[]);
+    let dumped = wal(&["dump"], &node.directory()).expect(0, &[]);
     assert!(dumped.text().contains(&format!("repair {}", faulty.after)), "{dumped:?}");
 }
 
@@ -181,19 +174,17 @@ fn value_segments_are_labeled_and_listed_after_log_segments() {
     wait_for(&mut engine, |event| matches!(event, Event::Durable { write: 1 }).then_some(()));
     engine.close();
 
-    let dumped = wal(&["dump", "-o", "json"], node.directory()).expect(0, &[]);
-    let lines = dumped.text().lines().map(|line| serde_json::from_str(line).unwrap());
-    let lines: Vec<serde_json::Value> = lines.collect();
+    let lines = wal(&["dump", "-o", "json"], &node.directory()).expect(0, &[]).json_lines();
     let segments = lines.iter().filter(|line| line["what"] == "segment");
     let named: Vec<_> =
         segments.map(|line| (line["kind"].clone(), line["number"].clone())).collect();
     assert_eq!(named, [("log".into(), 1.into()), ("val".into(), 1.into())]);
-    let text = wal(&["dump"], node.directory()).expect(0, &[]);
+    let text = wal(&["dump"], &node.directory()).expect(0, &[]);
     let places = ["LOG segment 1,", "VAL segment 1,"].map(|name| text.text().find(name));
     assert!(places.is_sorted() && places[0].is_some(), "{text:?}");
-    let found = wal(&["verify", "-o", "json"], node.directory()).expect(0, &[]).json();
+    let found = wal(&["verify", "-o", "json"], &node.directory()).expect(0, &[]).json();
     assert_eq!(found["held"], serde_json::json!([{ "slot": values, "kind": "val", "number": 1 }]));
-    let text = wal(&["verify"], node.directory()).expect(0, &[]);
+    let text = wal(&["verify"], &node.directory()).expect(0, &[]);
     assert!(
         text.text().contains("0 LOG and 1 VAL segments retained only for checkpoints"),
         "{text:?}"
@@ -202,12 +193,12 @@ fn value_segments_are_labeled_and_listed_after_log_segments() {
     // Corrupt the first write in the log file that holds only values. The second write records the
     // first as durable, so this is corruption and not a torn tail.
     flip_byte(&node.directory().join(format!("seg/{values:08x}.seg")), 4_096 + 200);
-    let found = wal(&["verify", "-o", "json"], node.directory()).expect(2, &[]).json();
+    let found = wal(&["verify", "-o", "json"], &node.directory()).expect(2, &[]).json();
     assert_eq!(
         (&found["rotten"][0]["kind"], &found["rotten"][0]["offset"]),
         (&"val".into(), &4_096.into())
     );
-    let text = wal(&["verify"], node.directory()).expect(2, &[]);
+    let text = wal(&["verify"], &node.directory()).expect(2, &[]);
     assert!(text.text().contains("VAL segment 1: frame 1 in seg/"), "{text:?}");
 }
 
@@ -216,20 +207,20 @@ fn corrupt_last_frame_is_a_torn_tail() {
     let node = stopped();
     let last = *frames(&node).last().unwrap();
     flip_byte(&slot(&node), last + 40);
-    let found = wal(&["verify", "-o", "json"], node.directory()).expect(1, &[]).json();
+    let found = wal(&["verify", "-o", "json"], &node.directory()).expect(1, &[]).json();
     assert_eq!((&found["state"], &found["torn"]["offset"]), (&"torn tail".into(), &last.into()));
-    let text = wal(&["verify"], node.directory()).expect(1, &[]);
+    let text = wal(&["verify"], &node.directory()).expect(1, &[]);
     assert!(text.text().ends_with("\ntorn tail\n"), "{text:?}");
 }
 
 #[test]
 fn dump_shows_the_commands_in_entries() {
     let node = stopped();
-    let plain = wal(&["dump"], node.directory()).expect(0, &[]);
+    let plain = wal(&["dump"], &node.directory()).expect(0, &[]);
     assert!(plain.text().contains("LOG segment 1,") && !plain.text().contains("put one"));
-    let commands = wal(&["dump", "--commands"], node.directory()).expect(0, &[]);
+    let commands = wal(&["dump", "--commands"], &node.directory()).expect(0, &[]);
     assert!(commands.text().contains("put one, 10-byte value"), "{commands:?}");
-    let json = wal(&["dump", "--commands", "-o", "json"], node.directory()).expect(0, &[]);
+    let json = wal(&["dump", "--commands", "-o", "json"], &node.directory()).expect(0, &[]);
     assert!(json.text().contains(r#""key":"three""#), "{json:?}");
 }
 

@@ -1,39 +1,27 @@
 //! Tests of `holdfast watch` and `holdfast tail` against a single-node cluster.
 
-use std::io::{BufRead, BufReader, Read};
-use std::process::Stdio;
+use std::io::Read;
 
+use kit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use support::clock::Clock;
 
-use crate::history::node_with_history;
-use crate::support::{Node, Process, run_with_input};
+use crate::support::{Node, Process, run_with_input, words};
 
 #[test]
 fn watch_reports_past_and_new_changes() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let past = node.run(&["watch", "city", "--revision", "2", "--limit", "3"]).expect(0, &[]);
     assert_eq!(past.text(), "2\tcreated\tcity\tBonn\n3\tset\tcity\tBerlin\n4\tdeleted\tcity\n");
 
     let arguments = ["watch", "--from", "c", "--now", "--keys-only"];
-    let mut watch = Process::spawn(node.client(&arguments).stdout(Stdio::piped()));
-    assert_eq!(watch.read_until(|_| true), "5\tcreated\ttown");
-    node.run(&["put", "city", "Rome"]).expect(0, &[]);
-    assert_eq!(watch.read_until(|_| true), "6\tcreated\tcity");
+    let mut watch = node.spawn(&arguments);
+    assert_eq!(watch.read_line(), "5\tcreated\ttown");
+    node.put("city", "Rome");
+    assert_eq!(watch.read_line(), "6\tcreated\tcity");
 
-    let arguments = [
-        "watch",
-        "--only",
-        "deleted",
-        "--previous",
-        "--revision",
-        "1",
-        "--limit",
-        "1",
-        "-o",
-        "json",
-    ];
+    let arguments = words("watch --only deleted --previous --revision 1 --limit 1 -o json");
     let deleted = node.run(&arguments).expect(0, &[]).json();
     assert_eq!((&deleted["revision"], &deleted["change"]), (&json!(4), &json!("deleted")));
     assert_eq!(deleted["previous"]["value"], "Berlin");
@@ -42,7 +30,7 @@ fn watch_reports_past_and_new_changes() {
 /// Regression test: a watch from a mistyped future revision printed nothing for 30 s.
 #[test]
 fn watch_from_a_future_revision_fails_immediately() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let begun = Clock::start();
     node.run(&["watch", "--revision", "70"])
         .expect(1, &["is in the future", "current revision is 5"]);
@@ -53,7 +41,7 @@ fn watch_from_a_future_revision_fails_immediately() {
 /// names the revision at which to resume.
 #[test]
 fn command_runs_for_each_revision_until_it_fails() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let script = "echo at $HOLDFAST_REVISION; cat; test $HOLDFAST_REVISION != 4 || exit 7";
     let arguments = ["watch", "city", "--revision", "3", "--", "sh", "-c", script];
     let run = node
@@ -67,7 +55,7 @@ fn command_runs_for_each_revision_until_it_fails() {
 
 #[test]
 fn command_runs_immediately_for_the_initial_state() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let arguments = ["watch", "--now", "--limit", "1", "--", "sh", "-c", "cat"];
     let run = node.run(&arguments).expect(0, &[]);
     assert_eq!((&run.json()["key"], &run.json()["value"]), (&json!("town"), &json!("Ulm")));
@@ -75,24 +63,23 @@ fn command_runs_immediately_for_the_initial_state() {
 
 fn revisions(node: &Node, arguments: &[&str]) -> Vec<u64> {
     let run = node.run(&[&["tail"], arguments].concat()).expect(0, &[]);
-    let lines = run.text().lines().map(|line| serde_json::from_str(line).unwrap());
-    lines.map(|line: Value| line["revision"].as_u64().unwrap()).collect()
+    run.json_lines().iter().map(|line| line["revision"].as_u64().unwrap()).collect()
 }
 
 #[test]
 fn tail_resumes_at_the_saved_position() {
-    let node = node_with_history();
+    let node = Node::with_history();
     assert_eq!(revisions(&node, &["--from", "1", "--no-wait"]), [2, 3, 4, 5]);
+    assert_eq!(revisions(&node, &["--from", "1", "--no-wait", "-o", "json"]), [2, 3, 4, 5]);
     assert_eq!(revisions(&node, &["--from", "2", "--limit", "2", "--as", "index"]), [2, 3]);
     let place = node.run(&["tail", "--readers"]).expect(0, &[]).json();
     assert_eq!(place, json!({ "reader": "index", "revision": 3 }));
     assert_eq!(revisions(&node, &["--as", "index", "--no-wait"]), [4, 5]);
     assert_eq!(revisions(&node, &["--as", "index", "--no-wait"]), [0; 0]);
 
-    let mut tail = node.client(&["tail", "--as", "index"]);
-    let mut tail = Process::spawn(tail.stdout(Stdio::piped()));
-    node.run(&["put", "city", "Rome"]).expect(0, &[]);
-    let line: Value = serde_json::from_str(&tail.read_until(|_| true)).unwrap();
+    let mut tail = node.spawn(&["tail", "--as", "index"]);
+    node.put("city", "Rome");
+    let line: Value = serde_json::from_str(&tail.read_line()).unwrap();
     assert_eq!(line["changes"][0]["value"], "Rome");
     tail.signal(Signal::TERM);
     assert_eq!(tail.wait().code(), Some(143));
@@ -100,7 +87,7 @@ fn tail_resumes_at_the_saved_position() {
 
     // With `--from`, `tail` saves the reader's position even if there are no new changes.
     assert_eq!(revisions(&node, &["--from", "7", "--as", "late", "--no-wait"]), [0; 0]);
-    node.run(&["put", "city", "Oslo"]).expect(0, &[]);
+    node.put("city", "Oslo");
     assert_eq!(revisions(&node, &["--as", "late", "--no-wait"]), [7]);
 
     node.run(&["tail", "--forget", "late"]).expect(0, &[]);
@@ -111,32 +98,12 @@ fn tail_resumes_at_the_saved_position() {
         .expect(1, &["has been compacted", "hint: resynchronize"]);
 }
 
-#[test]
-fn tail_prints_the_same_lines_with_json_output() {
-    let node = node_with_history();
-    assert_eq!(revisions(&node, &["--from", "1", "--no-wait", "-o", "json"]), [2, 3, 4, 5]);
-}
-
-/// Regression test: `tail` advanced its saved position as soon as it wrote a line. If the consumer
-/// crashed, the lines still in the pipe were never delivered.
-#[test]
-fn tail_repeats_lines_left_unread_in_the_pipe() {
-    let node = node_with_history();
-    let mut tail = node.client(&["tail", "--as", "index", "--from", "2"]);
-    let mut tail = Process::spawn(tail.stdout(Stdio::piped()));
-    tail.read_until(|line| line.contains("Bonn"));
-    drop(tail.0.stdout.take());
-    assert!(tail.wait().success());
-    assert_eq!(revisions(&node, &["--as", "index", "--no-wait"]), [3, 4, 5]);
-}
-
 /// Regression test: `holdfast watch KEY | head -1` kept running until the key changed a second
 /// time.
 #[test]
 fn watch_exits_when_stdout_is_closed() {
-    let node = node_with_history();
-    let mut watch = node.client(&["watch", "--revision", "5"]);
-    let mut watch = Process::spawn(watch.stdout(Stdio::piped()));
+    let node = Node::with_history();
+    let mut watch = node.spawn(&["watch", "--revision", "5"]);
     watch.read_until(|line| line.contains("town"));
     drop(watch.0.stdout.take());
     assert!(watch.wait().success());
@@ -146,27 +113,26 @@ fn watch_exits_when_stdout_is_closed() {
 /// SIGTERM.
 #[test]
 fn tail_saves_its_position_and_handles_signals_while_its_pipe_is_full() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let mut tail = blocked_tail(&node, &[]);
-    let begun = Clock::start();
-    while !node.run(&["tail", "--readers"]).text().contains(r#""revision":5"#) {
-        assert!(begun.now().0 < 120_000_000, "the position was not saved");
-    }
-    terminate(&mut tail);
+    let is_saved = || node.text(&["tail", "--readers"]).contains(r#""revision":5"#);
+    wait::until("the position is saved", is_saved);
+    tail.signal(Signal::TERM);
+    tail.wait_for_stderr("waiting for the reader");
     tail.signal(Signal::TERM);
     assert_eq!(tail.wait().code(), Some(143));
-    assert!(tail.read_stderr().contains("repeats the rest"));
+    tail.wait_for_stderr("repeats the rest");
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [6]);
 }
 
-/// Regression test: with `--no-wait` or `--limit`, `tail` saved its position after the last line
-/// that it wrote, even if the consumer exited without reading that line.
+/// Regression test: `tail` advanced its saved position as soon as it wrote a line. If the consumer
+/// crashed, the lines still in the pipe were never delivered. With `--no-wait` or `--limit`, it
+/// saved its position after the last line, even if the consumer exited without reading that line.
 #[test]
-fn bounded_tail_does_not_commit_unread_lines() {
-    let node = node_with_history();
-    for (reader, end) in [("all", "--no-wait"), ("some", "--limit=3")] {
-        let mut tail = node.client(&["tail", "--as", reader, "--from", "2", end]);
-        let mut tail = Process::spawn(tail.stdout(Stdio::piped()));
+fn tail_repeats_lines_left_unread_in_the_pipe() {
+    let node = Node::with_history();
+    for (reader, end) in [("endless", ""), ("all", " --no-wait"), ("some", " --limit=3")] {
+        let mut tail = node.spawn(&words(&format!("tail --as {reader} --from 2{end}")));
         tail.read_until(|line| line.contains("Bonn"));
         drop(tail.0.stdout.take());
         assert!(tail.wait().success());
@@ -178,7 +144,7 @@ fn bounded_tail_does_not_commit_unread_lines() {
 /// restarted at the current revision, and did not tell the user.
 #[test]
 fn tail_reports_the_start_revision_of_a_new_reader() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let arguments = ["tail", "--as", "index", "--no-wait"];
     node.run(&arguments).expect(0, &["reader `index` is new", "revision 6"]);
     let again = node.run(&arguments).expect(0, &[]);
@@ -190,7 +156,7 @@ fn tail_reports_the_start_revision_of_a_new_reader() {
 /// all keys.
 #[test]
 fn failed_initial_run_suggests_restarting_with_now() {
-    let node = node_with_history();
+    let node = Node::with_history();
     node.run(&["watch", "--now", "--", "sh", "-c", "exit 3"]).expect(3, &["hint: `--now`"]);
 }
 
@@ -198,7 +164,7 @@ fn failed_initial_run_suggests_restarting_with_now() {
 /// thus missed the deletion of the last key, and kept stale state.
 #[test]
 fn command_runs_for_an_empty_initial_state() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let script = "echo at $HOLDFAST_REVISION; cat";
     let arguments = ["watch", "--prefix", "e/", "--now", "--limit", "1", "--", "sh", "-c", script];
     assert_eq!(node.run(&arguments).expect(0, &[]).text(), "at 5\n");
@@ -208,14 +174,11 @@ fn command_runs_for_an_empty_initial_state() {
 /// middle of its work.
 #[test]
 fn watch_forwards_a_signal_and_waits_for_the_command() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let script = "trap 'echo tidied; exit 0' TERM; echo begun; while :; do sleep 0.1; done";
-    let mut watch = node.client(&["watch", "--now", "--", "sh", "-c", script]);
-    let mut watch = Process::spawn(watch.stdout(Stdio::piped()));
+    let mut watch = node.spawn(&["watch", "--now", "--", "sh", "-c", script]);
     watch.read_until(|line| line == "begun");
-    watch.signal(Signal::TERM);
-    watch.read_until(|line| line == "tidied");
-    assert_eq!(watch.wait().code(), Some(143));
+    assert_eq!(watch.stop(Signal::TERM).expect(143, &[]).text(), "tidied\n");
 }
 
 /// Regression test: `watch --now` passed its command the revision of the newest existing key
@@ -223,8 +186,8 @@ fn watch_forwards_a_signal_and_waits_for_the_command() {
 /// older revision.
 #[test]
 fn command_for_the_initial_state_gets_the_revision_of_the_read() {
-    let node = node_with_history();
-    node.run(&["put", "tower", "Pisa"]).expect(0, &[]);
+    let node = Node::with_history();
+    node.put("tower", "Pisa");
     node.run(&["del", "tower"]).expect(0, &[]);
     let script = "echo $HOLDFAST_REVISION";
     let arguments = ["watch", "--prefix", "t", "--now", "--limit", "1", "--", "sh", "-c", script];
@@ -236,36 +199,20 @@ fn command_for_the_initial_state_gets_the_revision_of_the_read() {
 fn blocked_tail(node: &Node, flags: &[&str]) -> Process {
     run_with_input(&mut node.client(&["put", "long", "-"]), &vec![b'v'; 1 << 20]).expect(0, &[]);
     let mut tail = node.client(&["tail", "--as", "slow", "--from", "5"]);
-    let mut tail = Process::spawn(tail.args(flags).stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let mut tail = Process::piped(tail.args(flags));
     tail.read_until(|line| line.contains("town"));
     tail.0.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     tail
-}
-
-/// Sends SIGTERM to `tail`, and returns once it reports that it is waiting for its stdout to be
-/// read.
-fn terminate(tail: &mut Process) {
-    tail.signal(Signal::TERM);
-    let mut stderr_text = String::new();
-    BufReader::with_capacity(1, tail.0.stderr.as_mut().unwrap())
-        .read_line(&mut stderr_text)
-        .unwrap();
-    assert!(stderr_text.contains("waiting for the reader"), "{stderr_text}");
-}
-
-fn rest_of_stdout(process: &mut Process) -> String {
-    std::io::read_to_string(process.0.stdout.take().unwrap()).unwrap()
 }
 
 /// Regression test: `tail --no-wait` exited only on an empty reply, so a steady stream of writes
 /// could keep it running forever.
 #[test]
 fn tail_without_waiting_ends_at_the_revision_that_was_newest_at_its_start() {
-    let node = node_with_history();
-    let mut tail = blocked_tail(&node, &["--no-wait"]);
-    node.run(&["put", "later", "v"]).expect(0, &[]);
-    assert_eq!(rest_of_stdout(&mut tail).lines().count(), 1);
-    assert!(tail.wait().success());
+    let node = Node::with_history();
+    let tail = blocked_tail(&node, &["--no-wait"]);
+    node.put("later", "v");
+    assert_eq!(tail.finish().expect(0, &[]).text().lines().count(), 1);
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [7]);
 }
 
@@ -273,20 +220,21 @@ fn tail_without_waiting_ends_at_the_revision_that_was_newest_at_its_start() {
 /// the lines in the pipe.
 #[test]
 fn tail_finishes_its_line_and_waits_for_its_reader_after_a_signal() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let mut tail = blocked_tail(&node, &[]);
-    terminate(&mut tail);
-    assert!(rest_of_stdout(&mut tail).ends_with("}\n"));
-    assert_eq!(tail.wait().code(), Some(143));
+    tail.signal(Signal::TERM);
+    tail.wait_for_stderr("waiting for the reader");
+    assert!(tail.finish().expect(143, &[]).text().ends_with("}\n"));
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [0; 0]);
 }
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn tail_gives_up_on_a_stalled_reader_after_a_signal() {
-    let node = node_with_history();
+    let node = Node::with_history();
     let mut tail = blocked_tail(&node, &[]);
-    terminate(&mut tail);
+    tail.signal(Signal::TERM);
+    tail.wait_for_stderr("waiting for the reader");
     assert_eq!(tail.wait().code(), Some(143));
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [6]);
 }

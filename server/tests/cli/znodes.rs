@@ -2,19 +2,20 @@
 //! and `export`. A holdfast node stands in for ZooKeeper as the source of an import.
 
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
-use std::process::Stdio;
 
 use client::{BulkClient, ClientOptions};
+use kit::cluster::Port;
 use protocol::{BulkRequest, ErrorCode};
 use rustix::process::Signal;
 use serde_json::json;
 use znode::{AclEntry, Command, Permissions, Scheme, Write};
 
-use self::session::{CONTAINER, EPHEMERAL, PERSISTENT, SEQUENTIAL, Seen, Session, TTL};
-use crate::migrate::SNAPSHOT;
-use crate::support::{Node, Process, Run, dead_endpoint, free_port, holdfast, run, run_with_input};
+use crate::support::http::get_console;
+use crate::support::{
+    Node, Process, Run, SNAPSHOT, dead_endpoint, holdfast, layout, login, run, run_with_input,
+};
+use crate::znodes::session::{CONTAINER, EPHEMERAL, PERSISTENT, SEQUENTIAL, Seen, Session, TTL};
 
 mod archive;
 mod golden;
@@ -23,10 +24,8 @@ mod restore;
 pub(crate) mod session;
 
 /// Starts a node, and returns it with the address of its ZooKeeper port.
-fn start(flags: &[&'static str]) -> (Node, &'static str) {
-    let address: &str = format!("127.0.0.1:{}", free_port()).leak();
-    let node = Node::start_with([&["--zookeeper-listen", address], flags].concat().leak());
-    (node, address)
+fn start(flags: &[&str]) -> (Node, String) {
+    Node::listening(Port::Zookeeper, flags)
 }
 
 fn digest_acl(world: Permissions) -> [AclEntry; 2] {
@@ -72,23 +71,19 @@ fn stat(node: &Node, path: &str) -> serde_json::Value {
 /// Returns a backup of the tree that [`populate`] writes.
 fn tree_backup() -> Vec<u8> {
     let (source, address) = start(&[]);
-    populate(address);
-    source.run(&["backup", "save", "-"]).expect(0, &[]).stdout
+    populate(&address);
+    source.save()
 }
 
 /// Restores a truncated stream, which leaves an unfinished import.
 fn interrupt_restore(node: &Node, truncated: &[u8]) {
-    run_with_input(&mut node.client(&["backup", "restore", "-"]), truncated)
-        .expect(1, &["truncated"]);
+    node.restore(truncated, &[]).expect(1, &["truncated"]);
 }
 
 /// Starts `import zookeeper`, and waits until it is following the source's changes.
 fn follow(target: &Node, flags: &[&str]) -> Process {
-    let mut command = target.client(&["import", "zookeeper"]);
-    let mut import =
-        Process::spawn(command.args(flags).stdout(Stdio::null()).stderr(Stdio::piped()));
-    let mut lines = BufReader::new(import.0.stderr.as_mut().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("following changes")));
+    let mut import = Process::piped(target.client(&["import", "zookeeper"]).args(flags));
+    import.wait_for_stderr("following changes");
     import
 }
 
@@ -100,31 +95,27 @@ fn get_import_marker(node: &Node, flags: &[&str]) -> Run {
 #[test]
 fn backup_restores_the_tree_without_its_ephemeral_znodes() {
     let ((source, from), (target, to)) = (start(&[]), start(&[]));
-    source.run(&["put", "city", "Berlin"]).expect(0, &[]);
-    let save = || source.run(&["backup", "save", "-"]).expect(0, &[]).stdout;
-    assert_eq!(save()[8], 2, "a backup without a tree keeps format version 2");
+    source.put("city", "Berlin");
+    assert_eq!(source.save()[8], 2, "a backup without a tree keeps format version 2");
 
-    let expected = without_ephemeral(populate(from).tree("/"));
-    let backup = save();
+    let expected = without_ephemeral(populate(&from).tree("/"));
+    let backup = source.save();
     let verified = run_with_input(&mut holdfast(&["backup", "verify", "-"]), &backup);
     assert!(verified.text().starts_with("1 key, 10 bytes, 12 znodes, "), "{verified:?}");
-    let restore = |flags: &[&str], input: &[u8]| {
-        run_with_input(target.client(&["backup", "restore", "-"]).args(flags), input)
-    };
-    restore(&[], &backup[..backup.len() - 1]).expect(1, &["truncated", "--restart"]);
+    target.restore(&backup[..backup.len() - 1], &[]).expect(1, &["truncated", "--restart"]);
     target.run(&["import", "status"]).expect(4, &[]);
-    restore(&[], &backup).expect(4, &["znodes", "--restart"]);
-    let restored = restore(&["--restart"], &backup).expect(0, &[]);
+    target.restore(&backup, &[]).expect(4, &["znodes", "--restart"]);
+    let restored = target.restore(&backup, &["--restart"]).expect(0, &[]);
     assert_eq!(restored.text(), "restored 1 key and 12 znodes\n");
 
-    let mut session = Session::open(to, 0);
+    let mut session = Session::open(&to, 0);
     assert_eq!(session.tree("/"), expected);
     assert_eq!(session.create("/queue/item-", None, SEQUENTIAL), "/queue/item-0000000004");
     assert_eq!(stat(&target, "/queue")["mode"], "container");
     assert_eq!(stat(&target, "/ttl")["ttl_ms"], 3_600_000);
 
     // `--restart` deletes nothing once the restore has finished.
-    restore(&["--restart"], &backup).expect(4, &["9 znodes"]);
+    target.restore(&backup, &["--restart"]).expect(4, &["9 znodes"]);
     assert_eq!(target.run(&["range"]).text(), "city\tBerlin\n");
 }
 
@@ -140,9 +131,8 @@ fn restore_sets_the_import_marker_before_it_raises_the_revision() {
 #[test]
 fn refused_restore_leaves_no_import_marker() {
     let (backup, (target, address)) = (tree_backup(), start(&[]));
-    Session::open(address, 0).create("/kept", None, PERSISTENT);
-    run_with_input(&mut target.client(&["backup", "restore", "-"]), &backup[..100])
-        .expect(4, &["1 znode;"]);
+    Session::open(&address, 0).create("/kept", None, PERSISTENT);
+    target.restore(&backup[..100], &[]).expect(4, &["1 znode;"]);
     target.run(&["import", "status"]).expect(0, &[]);
 }
 
@@ -150,17 +140,12 @@ fn refused_restore_leaves_no_import_marker() {
 #[test]
 fn restore_keeps_the_import_marker_until_it_writes_the_users() {
     let ((source, address), target) = (start(&[]), Node::start());
-    populate(address);
-    let password = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&password, "correct horse\n").unwrap();
-    let password = password.path().to_str().unwrap();
-    let login = ["--user", "root", "--password-file", password];
-    let add = ["user", "add", "root", "--role", "admin", "--new-password-file", password];
-    source.run(&add).expect(0, &[]);
-    let backup = run(source.client(&["backup", "save", "-"]).args(login)).expect(0, &[]).stdout;
+    populate(&address);
+    source.add_root();
+    let backup = source.run_as("root", &["backup", "save", "-"]).expect(0, &[]).stdout;
 
-    let mut restore = target.client(&["backup", "restore", "-", "-o", "json"]);
-    let summary = run_with_input(&mut restore, &backup).expect(0, &[]).json();
+    let (summary, login) =
+        (target.restore(&backup, &["-o", "json"]).expect(0, &[]).json(), login("root"));
     let before_users = (summary["revision"].as_u64().unwrap() - 1).to_string();
     get_import_marker(&target, &[&login[..], &["--revision", &before_users]].concat())
         .expect(0, &[]);
@@ -171,14 +156,12 @@ fn restore_keeps_the_import_marker_until_it_writes_the_users() {
 #[test]
 fn restart_with_a_corrupt_backup_deletes_nothing() {
     let (backup, target) = (tree_backup(), Node::start());
-    let (truncated, file) = (&backup[..backup.len() - 1], tempfile::NamedTempFile::new().unwrap());
+    let truncated = &backup[..backup.len() - 1];
     interrupt_restore(&target, truncated);
     let before = get_import_marker(&target, &[]).expect(0, &[]).json();
-    std::fs::write(&file, truncated).unwrap();
-    run(target.client(&["backup", "restore", "--restart"]).arg(file.path()))
-        .expect(1, &["truncated"]);
-    run_with_input(&mut target.client(&["backup", "restore", "--restart", "-"]), truncated)
-        .expect(1, &["truncated"]);
+    let file = target.files().write("backup", truncated);
+    target.run(&["backup", "restore", "--restart", &file]).expect(1, &["truncated"]);
+    target.restore(truncated, &["--restart"]).expect(1, &["truncated"]);
     assert_eq!(get_import_marker(&target, &[]).json(), before);
     target.run(&["import", "clear"]).expect(0, &[]);
     stat(&target, "/app");
@@ -190,10 +173,8 @@ fn etcd_import_does_not_restart_an_unfinished_import_of_znodes() {
     let ((_source, from), restored, imported) = (start(&[]), Node::start(), Node::start());
     let backup = tree_backup();
     interrupt_restore(&restored, &backup[..backup.len() - 1]);
-    populate(from);
-    let mut import = follow(&imported, &["--from", from]);
-    import.signal(Signal::KILL);
-    import.wait();
+    populate(&from);
+    follow(&imported, &["--from", &from]).stop(Signal::KILL);
     for target in [restored, imported] {
         let commands = ["import zookeeper --restart", "backup restore --restart"];
         target.run(&["import", "etcd", SNAPSHOT, "--restart"]).expect(4, &commands);
@@ -205,50 +186,39 @@ fn etcd_import_does_not_restart_an_unfinished_import_of_znodes() {
 #[test]
 fn import_names_a_znode_that_stops_fitting_while_it_follows() {
     let ((_source, from), target) = (start(&[]), Node::start());
-    let mut writer = populate(from);
-    let mut import = follow(&target, &["--from", from, "--skip-incompatible"]);
+    let mut writer = populate(&from);
+    let import = follow(&target, &["--from", &from, "--skip-incompatible"]);
     writer.set_acl("/app", &digest_acl(Permissions::WRITE));
-    import.signal(Signal::USR1);
-    assert!(import.wait().success(), "{}", import.read_stderr());
-    let stderr = import.read_stderr();
-    assert!(stderr.contains("`/app`: its ACL does not permit reading"), "{stderr}");
+    import.stop(Signal::USR1).expect(0, &["`/app`: its ACL does not permit reading"]);
 }
 
 #[test]
 fn reading_the_tree_needs_the_backup_permission() {
-    let ((node, address), secrets) = (start(&[]), tempfile::tempdir().unwrap());
-    let _owner = populate(address);
-    let password = secrets.path().join("password");
-    std::fs::write(&password, "correct horse\n").unwrap();
-    let password = password.to_str().unwrap();
-    let run_as = |user: &str, arguments: &[&str]| {
-        node.run(&[&["--user", user, "--password-file", password], arguments].concat())
-    };
-    let add = |user, role| ["user", "add", user, "--role", role, "--new-password-file", password];
-    node.run(&add("root", "admin")).expect(0, &[]);
-    run_as("root", &add("app", "app")).expect(0, &[]);
-    run_as("root", &["role", "grant", "app", "read", "--all"]).expect(0, &[]);
+    let (node, address) = start(&[]);
+    let _owner = populate(&address);
+    node.add_root();
+    node.add_user("app", "app");
+    node.run_as("root", &["role", "grant", "app", "read", "--all"]).expect(0, &[]);
 
-    run_as("app", &["znode", "get", "/app"]).expect(1, &["`backup` permission"]);
-    let partial = run_as("app", &["backup", "save", "-"]).expect(0, &["neither are any znodes"]);
+    node.run_as("app", &["znode", "get", "/app"]).expect(1, &["`backup` permission"]);
+    let partial =
+        node.run_as("app", &["backup", "save", "-"]).expect(0, &["neither are any znodes"]);
     assert!(!partial.stdout.windows(5).any(|bytes| bytes == b"queue"));
 
-    run_as("root", &["role", "grant", "app", "backup"]).expect(0, &[]);
-    run_as("app", &["znode", "watch", "-R", "--revision", "2", "--limit", "1"]).expect(0, &[]);
-    let (backup, fresh) = (run_as("app", &["backup", "save", "-"]).stdout, Node::start());
-    let restored = run_with_input(&mut fresh.client(&["backup", "restore", "-"]), &backup);
+    node.run_as("root", &["role", "grant", "app", "backup"]).expect(0, &[]);
+    node.run_as("app", &["znode", "watch", "-R", "--revision", "2", "--limit", "1"]).expect(0, &[]);
+    let (backup, fresh) = (node.run_as("app", &["backup", "save", "-"]).stdout, Node::start());
+    let restored = fresh.restore(&backup, &[]);
     assert!(restored.expect(0, &["administrators: root"]).text().ends_with("and 12 znodes\n"));
 }
 
 #[test]
 fn import_follows_its_source_until_the_switchover() {
     let ((_source, from), (target, to)) = (start(&[]), start(&[]));
-    let mut writer = populate(from);
-    let mut command = target.client(&["import", "zookeeper", "--from", from]);
-    let mut import = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    let mut stderr = BufReader::new(import.0.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(stderr.next().unwrap().starts_with("copied 10 znodes"));
-    target.run(&["import", "zookeeper", "--from", from]).expect(4, &["--restart"]);
+    let mut writer = populate(&from);
+    let mut import = target.spawn(&["import", "zookeeper", "--from", &from]);
+    import.wait_for_stderr("copied 10 znodes");
+    target.run(&["import", "zookeeper", "--from", &from]).expect(4, &["--restart"]);
 
     for path in ["/app/null", "/app/empty", "/app"] {
         writer.delete(path);
@@ -257,19 +227,18 @@ fn import_follows_its_source_until_the_switchover() {
     writer.set_acl("/ttl", &digest_acl(Permissions::ALL));
     import.signal(Signal::USR1);
     writer.set_data("/queue/item-0000000002", b"last");
-    assert!(import.read_until(|_| true).starts_with("imported 8 znodes"));
-    assert!(stderr.any(|line| line.contains("do not move (1 ephemeral znode of 1 session)")));
-    assert!(import.wait().success());
+    let imported = import.finish().expect(0, &["do not move (1 ephemeral znode of 1 session)"]);
+    assert!(imported.text().starts_with("imported 8 znodes"));
 
     // A client is accepted even if it has seen ZooKeeper's next epoch.
-    assert_eq!(Session::open(to, 1 << 32).tree("/"), without_ephemeral(writer.tree("/")));
-    target.run(&["import", "zookeeper", "--from", from, "--restart"]).expect(4, &["6 znodes"]);
+    assert_eq!(Session::open(&to, 1 << 32).tree("/"), without_ephemeral(writer.tree("/")));
+    target.run(&["import", "zookeeper", "--from", &from, "--restart"]).expect(4, &["6 znodes"]);
 }
 
 #[test]
 fn import_lists_what_does_not_fit_before_it_copies() {
     let ((_source, from), (target, _)) = (start(&[]), start(&["--value-bytes-max", "65536"]));
-    let mut writer = populate(from);
+    let mut writer = populate(&from);
     writer.set_acl("/app", &digest_acl(Permissions::READ));
     writer.set_acl("/ttl", &digest_acl(Permissions::WRITE));
     let problems = [
@@ -278,8 +247,8 @@ fn import_lists_what_does_not_fit_before_it_copies() {
         "`/ttl`: its ACL does not permit reading",
         "4 znodes do not fit",
     ];
-    target.run(&["import", "zookeeper", "--from", from]).expect(1, &problems);
-    let checked = ["import", "zookeeper", "--from", from, "--dry-run", "--skip-incompatible"];
+    target.run(&["import", "zookeeper", "--from", &from]).expect(1, &problems);
+    let checked = ["import", "zookeeper", "--from", &from, "--dry-run", "--skip-incompatible"];
     assert!(target.run(&checked).expect(0, &[]).text().starts_with("2 znodes at zxid 0x"));
     target.run(&["import", "zookeeper", "--from", &dead_endpoint()]).expect(5, &["ZooKeeper at"]);
     target.run(&["import", "status"]).expect(0, &[]);
@@ -289,7 +258,7 @@ fn import_lists_what_does_not_fit_before_it_copies() {
 #[tokio::test]
 async fn tree_batch_needs_a_valid_import_command_and_the_current_marker() {
     let (node, address) = start(&[]);
-    Session::open(address, 0).create("/kept", None, PERSISTENT);
+    Session::open(&address, 0).create("/kept", None, PERSISTENT);
     let mut client =
         BulkClient::new(std::slice::from_ref(&node.endpoint), ClientOptions::default());
     let encode = |command: Command<'_, &[Write]>| {
@@ -314,25 +283,29 @@ async fn tree_batch_needs_a_valid_import_command_and_the_current_marker() {
 #[test]
 fn znodes_are_listed_read_and_watched() {
     let (node, address) = start(&[]);
-    let mut session = populate(address);
-    let text = |arguments: &[&str]| node.run(arguments).expect(0, &[]).text().to_owned();
-    assert_eq!(text(&["znode", "ls"]), "/app\n/app-large\n/queue\n/ttl\n/zookeeper\n");
-    assert_eq!(text(&["znode", "ls", "-R", "/app"]), "/app/empty\n/app/null\n");
-    assert_eq!(text(&["znode", "get", "/app"]), "two\n");
-    assert_eq!(text(&["znode", "get", "/queue/item-0000000002"]), "\u{3}".repeat(100) + "\n");
+    let mut session = populate(&address);
+    assert_eq!(node.text(&["znode", "ls"]), "/app\n/app-large\n/queue\n/ttl\n/zookeeper\n");
+    assert_eq!(node.text(&["znode", "ls", "-R", "/app"]), "/app/empty\n/app/null\n");
+    assert_eq!(node.text(&["znode", "get", "/app"]), "two\n");
+    assert_eq!(node.text(&["znode", "get", "/queue/item-0000000002"]), "\u{3}".repeat(100) + "\n");
     let null = node.run(&["znode", "get", "/app/null", "-o", "json"]).json();
     assert_eq!(null.get("data"), Some(&json!(null)));
     let app = stat(&node, "/app");
     assert_eq!(app["acl"], json!(["world:anyone:cdrwa", "digest:ada:aGFzaA==:cdrwa"]));
-    assert_eq!(text(&["znode", "get", "/app", "--revision", &app["czxid"].to_string()]), "one\n");
-    assert!(text(&["znode", "stat", "/queue/owner"]).starts_with("mode             ephemeral\n"));
+    assert_eq!(
+        node.text(&["znode", "get", "/app", "--revision", &app["czxid"].to_string()]),
+        "one\n"
+    );
+    assert!(
+        node.text(&["znode", "stat", "/queue/owner"]).starts_with("mode             ephemeral\n")
+    );
     node.run(&["znode", "get", "/missing"]).expect(3, &["`/missing` does not exist"]);
     node.run(&["znode", "get", "app/"]).expect(2, &["absolute path"]);
 
     session.delete("/app/null");
     let changes = |flags: &[&str]| -> Vec<String> {
         let from = app["czxid"].to_string();
-        let lines = text(&[&["znode", "watch", "/app", "--revision", &from], flags].concat());
+        let lines = node.text(&[&["znode", "watch", "/app", "--revision", &from], flags].concat());
         lines.lines().map(|line| line.split_once('\t').unwrap().1.replace('\t', " ")).collect()
     };
     let own = ["created /app", "set /app", "acl /app"];
@@ -344,9 +317,9 @@ fn znodes_are_listed_read_and_watched() {
 #[test]
 fn commands_for_all_keys_neither_show_nor_delete_znodes() {
     let (node, address) = start(&[]);
-    let mut session = populate(address);
+    let mut session = populate(&address);
     let before = session.tree("/");
-    assert_eq!(node.run(&["range"]).expect(0, &[]).text(), "");
+    assert_eq!(node.text(&["range"]), "");
     let exported = node.run(&["export", "etcd", "-"]).expect(0, &["omits 9 znodes"]).stdout;
     assert!(!exported.windows(5).any(|bytes| bytes == b"queue"));
     node.run(&["del", "--all"]);
@@ -355,10 +328,10 @@ fn commands_for_all_keys_neither_show_nor_delete_znodes() {
 
 #[test]
 fn console_shows_a_znode_with_its_children() {
-    let http: &str = format!("127.0.0.1:{}", free_port()).leak();
-    let (_node, address) = start(&["--admin-listen", http]);
-    let _owner = populate(address);
-    let get = |query: &str| crate::admin::get_console(http, &format!("znodes?{query}"), "");
+    let node = Node::of(layout(1).listen(Port::Zookeeper).listen(Port::Admin));
+    let (address, http) = (node.address(Port::Zookeeper), node.address(Port::Admin));
+    let _owner = populate(&address);
+    let get = |query: &str| get_console(&http, &format!("znodes?{query}"), "");
     let (status, page) = get("path=/app&after=/app/empty");
     assert_eq!((status, &page["znode"]["data"]), (200, &json!("two")), "{page}");
     assert_eq!(page["znode"]["acl"][1], "digest:ada:x:cdrwa");

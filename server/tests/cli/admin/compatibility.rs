@@ -4,17 +4,14 @@
 //! and in its alert rules. The test collects the current names from running nodes, and checks that
 //! no listed name is missing.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::net::TcpStream;
-use std::process::Stdio;
 
+use kit::cluster::Port;
+use kit::wait;
 use serde_json::Value;
 
-use super::get;
-use super::overview::Cluster;
-use super::readiness::wait_until;
-use crate::support::{Process, free_port, holdfast, run};
+use crate::support::http::get;
+use crate::support::{Certificates, Cluster, Node, Process, layout};
 
 const INTERFACE: &str = include_str!("interface-0.1.1.txt");
 const ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yml");
@@ -77,61 +74,30 @@ impl Names {
     }
 }
 
-/// The metrics of a node with TLS. Only such a node exports the expiry of its certificate.
-fn tls_metrics() -> String {
-    let dir = tempfile::tempdir().unwrap();
-    for kind in [&["authority"][..], &["node", "n"]] {
-        run(holdfast(&["cert"]).args(kind).current_dir(dir.path())).expect(0, &[]);
-    }
-    let [listen, peers, metrics] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-    let mut serve = holdfast(&["serve", "--listen", &listen, "--peer-listen", &peers]);
-    serve.args(["--metrics-listen", &metrics, "--data", "data", "--slot-bytes", "8MiB"]);
-    serve.args(["--tls-cert", "n.crt", "--tls-key", "n.key", "--tls-ca", "ca.crt"]);
-    let _node = Process::spawn(serve.current_dir(dir.path()).stderr(Stdio::null()));
-    wait_until("the certificate metrics are exported", || {
-        TcpStream::connect(&metrics).is_ok()
-            && get(&metrics, "/metrics").1.contains("holdfast_certificate_")
-    });
-    get(&metrics, "/metrics").1
-}
-
-/// A guard that, when dropped, prints the HTTP and alert names of release 0.1.1 that the test has
-/// not found. It shows why the test timed out.
-struct Report<'a>(&'a RefCell<Names>);
-
-impl Drop for Report<'_> {
-    fn drop(&mut self) {
-        let missing = self.0.borrow().missing();
-        if !missing.is_empty() {
-            eprintln!("missing names:\n{}", missing.join("\n"));
-        }
-    }
-}
-
 #[test]
 fn every_metric_path_check_alert_and_json_field_of_0_1_1_still_exists() {
     let mut names = Names::default();
     let alerts = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     names.0.extend(alerts.map(|name| format!("alert {name}")));
-    names.add_metrics(&tls_metrics());
+    // Only a node with TLS exports the expiry of its certificate.
+    let certificates = Certificates::new();
+    let node = Node::of(layout(1).flags(certificates.of_node()));
+    names.add_metrics(&get(&node.address(Port::Metrics), "/metrics").1);
 
-    let cluster = Cluster::start();
-    let put = ["put", "a", "1", "--ttl", "1h", "--timeout", "60s"];
-    cluster.machines.run(0, &put).expect(0, &[]);
-    let status: Value = serde_json::from_str(&get(&cluster.admins[0], "/status").1).unwrap();
-    let spawn = |arguments: &[&str]| {
-        let mut client = holdfast(arguments);
-        client.env("HOLDFAST_ENDPOINTS", status["address"].as_str().unwrap());
-        Process::spawn(client.stdout(Stdio::piped()).stderr(Stdio::null()))
-    };
+    let cluster = Cluster::start(layout(3).listen(Port::Admin));
+    wait::until("node 1 is the leader", || cluster.elect_first());
+    cluster.run(1, &["put", "a", "1", "--ttl", "1h"]).expect(0, &[]);
     // One process holds the lock, and the other waits for it.
-    let _locks = [spawn(&["lock", "l"]), spawn(&["lock", "l"])];
-    let _watch = spawn(&["watch", "--prefix", "w"]);
+    let _clients = [&["lock", "l"][..], &["lock", "l"], &["watch", "--prefix", "w"]]
+        .map(|arguments| Process::piped(&mut cluster.client(1, arguments)));
 
-    let names = RefCell::new(names);
-    let _report = Report(&names);
-    wait_until("every name has appeared", || {
-        cluster.admins.iter().for_each(|admin| names.borrow_mut().add_pages(admin));
-        names.borrow().missing().is_empty()
+    let mut reported = Vec::new();
+    wait::until("every name has appeared", || {
+        (1..=3).for_each(|id| names.add_pages(&cluster.address(id, Port::Admin).to_string()));
+        if reported != names.missing() {
+            reported = names.missing();
+            eprintln!("missing names: {reported:?}");
+        }
+        reported.is_empty()
     });
 }

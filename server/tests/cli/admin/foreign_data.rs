@@ -1,52 +1,54 @@
 //! Tests of how the console shows the data of etcd and ZooKeeper clients.
 
+use kit::cluster::Port;
+use kit::wait;
 use serde_json::{Value, json};
 use znode::{AclEntry, Permissions, Scheme};
 
-use super::readiness::wait_until;
-use super::{get, get_console, post};
-use crate::support::{Node, free_port};
+use crate::support::http::{get, get_console, post};
+use crate::support::{Node, PASSWORD, layout};
 use crate::znodes::session::Session;
 
-/// Starts a node with the port that `flag` names. Returns it with that address and its admin address.
-fn start(flag: &'static str) -> (Node, &'static str, &'static str) {
-    let [api, admin] = [(); 2].map(|()| &*format!("127.0.0.1:{}", free_port()).leak());
-    (Node::start_with(vec![flag, api, "--admin-listen", admin].leak()), api, admin)
+/// Starts a node that listens on `port`. Returns it with that address and its admin address.
+fn start(port: Port) -> (Node, String, String) {
+    let node = Node::of(layout(1).listen(port).listen(Port::Admin));
+    let (api, admin) = (node.address(port), node.address(Port::Admin));
+    (node, api, admin)
 }
 
 /// Regression test: a leased key expired "with session 1", which the console did not list.
 #[test]
 fn leases_are_listed_and_named_at_their_keys() {
-    let (_node, etcd, admin) = start("--etcd-listen");
+    let (_node, etcd, admin) = start(Port::Etcd);
     for (path, body) in [
         ("/v3/lease/grant", r#"{"ID":"254","TTL":"600"}"#),
         ("/v3/lease/grant", r#"{"ID":"255","TTL":"600"}"#),
         ("/v3/kv/put", r#"{"key":"YQ==","lease":"255"}"#),
         ("/v3/lease/revoke", r#"{"ID":"254"}"#),
     ] {
-        wait_until(path, || post(etcd, path, body).0 == 200);
+        wait::until(path, || post(&etcd, path, body).0 == 200);
     }
-    assert_eq!(get_console(admin, "keys", "").1["items"][0]["lease"], "00000000000000ff");
-    let (_, page) = get_console(admin, "leases", "");
+    assert_eq!(get_console(&admin, "keys", "").1["items"][0]["lease"], "00000000000000ff");
+    let (_, page) = get_console(&admin, "leases", "");
     let [lease] = page["leases"].as_array().unwrap().as_slice() else { panic!("{page}") };
     assert_eq!((&lease["lease"], &lease["ttl_ms"]), (&json!("00000000000000ff"), &json!(600_000)));
-    let (_, rest) = get_console(admin, &format!("leases?after={}", lease["session"]), "");
+    let (_, rest) = get_console(&admin, &format!("leases?after={}", lease["session"]), "");
     assert_eq!(rest["leases"], json!([]));
 }
 
 /// Regression test: the records of znodes counted as keys, and ZooKeeper's watches were missing.
 #[test]
 fn znodes_are_not_counted_as_keys_and_their_watches_are_listed() {
-    let (node, zookeeper, admin) = start("--zookeeper-listen");
-    node.run(&["put", "a", "1"]).expect(0, &[]);
-    let mut session = Session::open(zookeeper, 0);
+    let (node, zookeeper, admin) = start(Port::Zookeeper);
+    node.put("a", "1");
+    let mut session = Session::open(&zookeeper, 0);
     session.create("/app", Some(b"one"), 0);
     session.watch("/app");
-    let status: Value = serde_json::from_str(&get(admin, "/status").1).unwrap();
+    let status: Value = serde_json::from_str(&get(&admin, "/status").1).unwrap();
     assert_eq!(status["application_keys"], 1);
     assert!(node.run(&["top", "--once"]).text().contains("; 1 key, 1 session, 0 locks\n"));
     assert_eq!(
-        get_console(admin, "watches", "").1["znodes"],
+        get_console(&admin, "watches", "").1["znodes"],
         json!([{ "path": "/app", "count": 1 }])
     );
 }
@@ -55,10 +57,11 @@ fn znodes_are_not_counted_as_keys_and_their_watches_are_listed() {
 /// ignores ACLs.
 #[test]
 fn hashes_are_masked_and_acls_without_authentication_cause_a_warning() {
-    let (node, zookeeper, admin) = start("--zookeeper-listen");
-    let mut session = Session::open(zookeeper, 0);
+    let (node, zookeeper, admin) = start(Port::Zookeeper);
+    let mut session = Session::open(&zookeeper, 0);
     session.create("/secret", Some(b"one"), 0);
-    let page = |path: &str, login| get_console(admin, &format!("znodes?path={path}"), login).1;
+    let page =
+        |path: &str, login: &str| get_console(&admin, &format!("znodes?path={path}"), login).1;
     let before = page("/", "");
     let id = "ada:aGFzaA==".to_owned();
     session.set_acl(
@@ -67,11 +70,8 @@ fn hashes_are_masked_and_acls_without_authentication_cause_a_warning() {
     );
     assert_eq!(page("/secret", "")["znode"]["acl"], json!(["digest:ada:x:cdrwa"]));
     assert_eq!([&before["are_acls_bypassed"], &page("/", "")["are_acls_bypassed"]], [false, true]);
-    assert_eq!(get_console(admin, &format!("keys?prefix={}z", "%ff".repeat(33)), "").0, 400);
+    assert_eq!(get_console(&admin, &format!("keys?prefix={}z", "%ff".repeat(33)), "").0, 400);
 
-    let password = node.directory().join("password");
-    std::fs::write(&password, "pass").unwrap();
-    let add = ["user", "add", "root", "--role", "admin", "--new-password-file"];
-    node.run(&[&add[..], &[password.to_str().unwrap()]].concat()).expect(0, &[]);
-    assert_eq!(page("/", "Authorization: Basic cm9vdDpwYXNz\r\n")["are_acls_bypassed"], false);
+    node.add_root();
+    assert_eq!(page("/", &format!("root:{PASSWORD}"))["are_acls_bypassed"], false);
 }

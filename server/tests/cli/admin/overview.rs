@@ -1,60 +1,39 @@
 //! Tests of the data behind the console's overview page: the plots of recent requests, and the
 //! member list.
 
+use kit::cluster::Port;
+use kit::wait;
 use serde_json::{Value, json};
 
-use super::readiness::wait_until;
-use super::{get, get_console, start_with_http};
-use crate::machines::Machines;
-use crate::support::{Process, free_port};
+use super::start_with_http;
+use crate::support::http::{get, get_console};
+use crate::support::{Cluster, layout};
 
-/// The index of the node whose console is opened: a follower.
-const VIEWER: usize = 1;
+/// The node whose console is opened: a follower.
+const VIEWER: u64 = 2;
 
-/// Three ready nodes with admin ports. Node 1 is the leader.
-pub(super) struct Cluster {
-    pub(super) nodes: Vec<Process>,
-    pub(super) machines: Machines,
-    pub(super) admins: [String; 3],
+/// Starts three nodes, of which node 1 is the leader. Returns them with the viewer's admin address.
+fn start() -> (Cluster, String) {
+    let cluster = Cluster::start(layout(3).listen(Port::Admin));
+    wait::until("node 1 is the leader", || cluster.elect_first());
+    let admin = cluster.address(VIEWER, Port::Admin).to_string();
+    (cluster, admin)
 }
 
-impl Cluster {
-    pub(super) fn start() -> Cluster {
-        let machines = Machines::three();
-        let admins = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-        let start = |index: usize| machines.start(index, &["--admin-listen", &admins[index]]);
-        let nodes = (0..3).map(start).collect();
-        for admin in &admins {
-            wait_until("the node is ready", || {
-                std::net::TcpStream::connect(admin).is_ok() && get(admin, "/readyz").0 == 200
-            });
-        }
-        let cluster = Cluster { nodes, machines, admins };
-        wait_until("node 1 is the leader", || cluster.elect_first());
-        cluster
-    }
-
-    /// Transfers leadership to node 1, and returns whether that succeeded. On a busy host, node 1
-    /// can lose the leadership again at any time.
-    pub(super) fn elect_first(&self) -> bool {
-        self.machines.run(0, &["member", "transfer", "1"]).code == Some(0)
-    }
-
-    /// Fetches the console's member list from the node at `index`. Returns where the list came from
-    /// (`leader` or `local`), and `field` of every member.
-    fn members(&self, index: usize, field: &str) -> (Value, Value) {
-        let (_, page) = get_console(&self.admins[index], "members", "");
-        let members = page["members"].as_array().into_iter().flatten();
-        (page["source"].clone(), members.map(|member| member[field].clone()).collect())
-    }
+/// Fetches the console's member list. Returns where the list came from (`leader` or `local`), and
+/// `field` of every member.
+fn members(admin: &str, field: &str) -> (Value, Value) {
+    let (_, page) = get_console(admin, "members", "");
+    let members = page["members"].as_array().into_iter().flatten();
+    (page["source"].clone(), members.map(|member| member[field].clone()).collect())
 }
 
 /// Regression test: the console's plots started empty, because only the browser kept samples.
 #[test]
 fn history_has_requests_from_before_the_console_was_opened() {
     let (node, admin, metrics) = start_with_http();
-    node.run(&["put", "a", "1"]).expect(0, &[]);
-    wait_until("a sample has the write", || {
+    node.put("a", "1");
+    wait::until("a sample has the write", || {
         let (_, history) = get_console(&admin, "history", "");
         history["samples"].as_array().unwrap().iter().any(|sample| {
             let is_timed = sample["duration_ms"].as_u64() > Some(0) && sample["age_ms"].is_u64();
@@ -69,18 +48,17 @@ fn history_has_requests_from_before_the_console_was_opened() {
 /// a follower's plots hid the writes that other nodes served.
 #[test]
 fn follower_shows_all_versions_the_feature_level_and_the_writes_of_the_cluster() {
-    let (cluster, version) = (Cluster::start(), env!("CARGO_PKG_VERSION"));
-    let (admin, level) = (&cluster.admins[VIEWER], state::SUPPORTED_LEVEL);
+    let (cluster, admin) = start();
+    let (version, level) = (env!("CARGO_PKG_VERSION"), state::SUPPORTED_LEVEL);
     let line = format!("\nversions: {version} (nodes 1, 2, 3); feature level {level}\n");
-    wait_until("the versions and the level are shown", || {
-        cluster.members(VIEWER, "version").1 == json!([version, version, version])
-            && cluster.members(VIEWER, "feature_level_max").1 == json!([level, level, level])
-            && cluster.machines.run(VIEWER, &["status"]).text().contains(&line)
-            && get(admin, "/metrics").1.contains(&format!("\nholdfast_feature_level {level}\n"))
+    wait::until("the versions and the level are shown", || {
+        members(&admin, "version").1 == json!([version, version, version])
+            && members(&admin, "feature_level_max").1 == json!([level, level, level])
+            && cluster.run(VIEWER, &["status"]).text().contains(&line)
     });
-    wait_until("a sample has a write of another node", || {
-        cluster.machines.run(0, &["put", "a", "1"]);
-        let (_, history) = get_console(admin, "history", "");
+    wait::until("a sample has a write of another node", || {
+        cluster.run(1, &["put", "a", "1"]);
+        let (_, history) = get_console(&admin, "history", "");
         let last = history["samples"].as_array().unwrap().last().cloned().unwrap_or_default();
         last["cluster"]["count"].as_u64() > Some(0) && last["write"]["count"] == 0
     });
@@ -89,25 +67,25 @@ fn follower_shows_all_versions_the_feature_level_and_the_writes_of_the_cluster()
 /// Regression test: the console showed no role for followers, and showed lag only on the leader.
 #[test]
 fn members_have_a_role_and_a_lag_while_there_is_a_leader() {
-    let mut cluster = Cluster::start();
+    let (mut cluster, admin) = start();
     let roles = (json!("leader"), json!(["leader", "follower", "follower"]));
-    wait_until("all roles are listed", || {
-        cluster.elect_first() && cluster.members(VIEWER, "role") == roles
+    wait::until("all roles are listed", || {
+        cluster.elect_first() && members(&admin, "role") == roles
     });
 
-    cluster.nodes.truncate(2);
-    cluster.machines.run(0, &["put", "a", "1", "--timeout", "60s"]).expect(0, &[]);
-    wait_until("only the stopped node lags", || {
+    cluster.kill(3);
+    cluster.run(1, &["put", "a", "1", "--timeout", "60s"]).expect(0, &[]);
+    wait::until("only the stopped node lags", || {
         cluster.elect_first() && {
-            let (_, lags) = cluster.members(VIEWER, "lag");
-            let (_, connected) = cluster.members(VIEWER, "connected");
+            let (_, lags) = members(&admin, "lag");
+            let (_, connected) = members(&admin, "connected");
             lags[1] == 0 && lags[2].as_u64() > Some(0) && connected == json!([true, true, false])
         }
     });
 
-    cluster.nodes.remove(0);
-    wait_until("the isolated node lists the members without lag", || {
-        cluster.members(1, "lag") == (json!("local"), json!([null, null, null]))
-            && cluster.members(1, "connected").1 == json!([false, true, false])
+    cluster.kill(1);
+    wait::until("the isolated node lists the members without lag", || {
+        members(&admin, "lag") == (json!("local"), json!([null, null, null]))
+            && members(&admin, "connected").1 == json!([false, true, false])
     });
 }

@@ -1,72 +1,36 @@
 //! Readiness of a node (`/readyz`, `status --node-ready`) and of the cluster (`status --ready`).
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::process::Stdio;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::net::Shutdown;
 
 use client::{Client, ClientOptions, Tls};
+use kit::cluster::{Layout, Port};
+use kit::wait;
 use protocol::ErrorCode;
 use support::readiness_probe as probe;
-use tempfile::TempDir;
 
-use super::{get, start_with_http};
-use crate::machines::Machines;
-use crate::support::{Node, Process, Run, dead_endpoint, free_port, holdfast, run, run_with_input};
+use super::start_with_http;
+use crate::support::http::{get, read_to_end, send};
+use crate::support::{
+    Certificates, Cluster, Node, Run, block_on, dead_endpoint, holdfast, layout, run,
+    run_with_input,
+};
 
 const PROBE: &str = "/readyz?exclude=disk";
 const SMALL_DISK: [&str; 2] = ["--space-max", "8MiB"];
 
-fn address() -> String {
-    format!("127.0.0.1:{}", free_port())
+/// Nodes with tiny log files, so that a disk fills quickly.
+fn small_files(count: u64) -> Layout {
+    layout(count).flags(["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"])
 }
 
-#[expect(clippy::disallowed_methods, reason = "real processes run in real time")]
-pub(crate) fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_mins(1);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(Duration::from_millis(20));
-    }
+fn node_ready(cluster: &Cluster, id: u64) -> Run {
+    run(&mut holdfast(&["status", "--node-ready", &cluster.address(id, Port::Metrics).to_string()]))
 }
 
-/// A node with a metrics port, and with small log files so that its disk fills quickly.
-struct Probed {
-    _process: Process,
-    _data: TempDir,
-    endpoint: String,
-    metrics: String,
-}
-
-impl Probed {
-    fn start(flags: &[&str]) -> Probed {
-        let (endpoint, metrics, data) = (address(), address(), tempfile::tempdir().unwrap());
-        let mut serve = holdfast(&["serve", "--listen", &endpoint, "--metrics-listen", &metrics]);
-        serve.args(["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB", "--data"]);
-        let process = Process::spawn(serve.arg(data.path()).args(flags).stderr(Stdio::null()));
-        Probed { _process: process, _data: data, endpoint, metrics }
-    }
-
-    fn run(&self, arguments: &[&str]) -> Run {
-        run(holdfast(arguments).env("HOLDFAST_ENDPOINTS", &self.endpoint))
-    }
-
-    fn node_ready(&self) -> Run {
-        run(&mut holdfast(&["status", "--node-ready", &self.metrics]))
-    }
-
-    /// Writes a new key with a value of 128 KiB.
-    fn put_large(&self, number: usize) -> Run {
-        let mut put = holdfast(&["put", &format!("key-{number}"), "-", "--timeout", "60s"]);
-        run_with_input(put.env("HOLDFAST_ENDPOINTS", &self.endpoint), &vec![b'v'; 128 << 10])
-    }
-
-    fn fill_disk(&self) {
-        let rejected =
-            (0..1_000).map(|number| self.put_large(number)).find(|it| it.code != Some(0));
-        rejected.expect("the disk fills").expect(1, &["resource_exhausted"]);
-    }
+/// Writes a new key with a value of 128 KiB.
+fn put_large(cluster: &Cluster, number: usize) -> Run {
+    let mut put = cluster.client(1, &["put", &format!("key-{number}"), "-", "--timeout", "60s"]);
+    run_with_input(&mut put, &vec![b'v'; 128 << 10])
 }
 
 /// Regression test: `status --ready` checks the cluster with a write, and that write needed read
@@ -74,15 +38,9 @@ impl Probed {
 #[test]
 fn cluster_is_ready_for_a_user_without_permissions() {
     let node = Node::start();
-    let dir = tempfile::tempdir().unwrap();
-    let password = dir.path().join("password");
-    std::fs::write(&password, "pass").unwrap();
-    let password = password.to_str().unwrap();
-    node.run(&["user", "add", "probe", "--new-password-file", password]).expect(0, &[]);
-    node.run(&["user", "add", "root", "--role", "admin", "--new-password-file", password])
-        .expect(0, &[]);
-    let login = ["--user", "probe", "--password-file", password, "--timeout", "60s"];
-    let as_probe = |arguments: &[&str]| node.run(&[arguments, &login].concat());
+    node.add_root();
+    node.add_user("probe", "none");
+    let as_probe = |arguments: &[&str]| node.run_as("probe", arguments);
     as_probe(&["put", "a", "1"]).expect(1, &["permission_denied"]);
     as_probe(&["status", "--ready"]).expect(0, &[]);
     assert_eq!(as_probe(&["status", "-o", "json"]).json()[0]["sessions"], 0);
@@ -93,57 +51,51 @@ fn cluster_is_ready_for_a_user_without_permissions() {
 /// own certificate failed with "there is no user".
 #[test]
 fn node_certificate_can_probe_the_cluster_and_do_nothing_else() {
-    let dir = tempfile::tempdir().unwrap();
-    for kind in [&["authority"][..], &["node", "n"], &["user", "admin"], &["user", "removed"]] {
-        run(holdfast(&["cert"]).args(kind).arg("--dir").arg(dir.path())).expect(0, &[]);
-    }
-    let file = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let [ca, cert, key] = ["ca.crt", "n.crt", "n.key"].map(file);
-    let machines = Machines::three();
-    let tls = ["--tls-ca", &ca, "--tls-cert", &cert, "--tls-key", &key];
-    let mut nodes: Vec<Process> = (0..3).map(|index| machines.start(index, &tls)).collect();
-    let run_as = |name: &str, index, timeout, arguments: &[&str]| {
-        let (cert, key) = (file(&format!("{name}.crt")), file(&format!("{name}.key")));
-        let login = ["--cacert", &ca, "--cert", &cert, "--key", &key, "--timeout", timeout];
-        machines.run(index, &[arguments, &login].concat())
+    let certificates = Certificates::new();
+    let (admin, node) = (certificates.of_new_user("admin"), certificates.of_client("node"));
+    let mut cluster = Cluster::start(layout(3).flags(certificates.of_node()));
+    let run_as = |user: &[String], id, arguments: &[&str]| {
+        run(cluster.client(id, arguments).args(user).args(["--timeout", "60s"]))
     };
-    std::fs::write(file("password"), "pass").unwrap();
-    let add = ["user", "add", "root", "--role", "admin", "--new-password-file", &file("password")];
-    run_as("admin", 0, "60s", &add).expect(0, &[]);
-    for index in 0..3 {
-        wait_until("a login is required", || {
-            run_as("n", index, "60s", &["get", "a"]).code == Some(1)
-        });
-        run_as("n", index, "60s", &["status", "--ready"]).expect(0, &[]);
+    let add = ["user", "add", "root", "--role", "admin", "--new-password-file", "password"];
+    run_as(&admin, 1, &add).expect(0, &[]);
+    for id in 1..=3 {
+        wait::until("a login is required", || run_as(&node, id, &["get", "a"]).code == Some(1));
+        run_as(&node, id, &["status", "--ready"]).expect(0, &[]);
     }
-    run_as("removed", 0, "60s", &["status", "--ready"]).expect(1, &["user removed does not exist"]);
+    run_as(&certificates.of_new_user("removed"), 1, &["status", "--ready"])
+        .expect(1, &["user removed does not exist"]);
 
-    let status = run_as("admin", 0, "60s", &["status", "-o", "json"]).json();
+    let [ca, cert, key] = ["ca.crt", "node.crt", "node.key"].map(|it| certificates.0.path(it));
     let mut options = ClientOptions::default();
     probe::CLIENT_NAME.clone_into(&mut options.name);
     options.tls = Some(Tls::new(&ca).with_identity(&cert, &key));
-    options.timeout = Duration::from_mins(1);
-    let endpoints = [status[0]["address"].as_str().unwrap().to_owned()];
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let read = runtime.block_on(async { Client::connect(&endpoints, options)?.get("a").await });
+    options.timeout = wait::TIMEOUT;
+    let read = block_on(async { Client::connect(&cluster.endpoints(), options)?.get("a").await });
     assert_eq!(read.unwrap_err().code(), ErrorCode::Unauthenticated);
 
-    nodes.truncate(1);
-    run_as("n", 0, "1s", &["status", "--ready"]).expect(5, &["the cluster is not ready"]);
+    cluster.kill(2);
+    cluster.kill(3);
+    run(cluster.client(1, &["status", "--ready", "--timeout", "1s"]).args(&node))
+        .expect(5, &["the cluster is not ready"]);
 }
 
 /// Regression test: full disks took every pod out of the Kubernetes Service, and the probe reported
 /// only a timeout.
 #[test]
 fn full_disk_leaves_the_node_ready_and_is_named_by_status_ready() {
-    let node = Probed::start(&[&SMALL_DISK[..], &["--peer-listen", &address()]].concat());
+    let node = Node::of(small_files(1).flags(SMALL_DISK));
+    let metrics = node.address(Port::Metrics);
     // Retry, because a checkpoint may free a log file after the first rejected write.
-    wait_until("the disk stays full", || {
-        node.fill_disk();
+    wait::until("the disk stays full", || {
+        let mut puts = (0..1_000).map(|number| put_large(&node.cluster, number));
+        puts.find(|it| it.code != Some(0))
+            .expect("the disk fills")
+            .expect(1, &["resource_exhausted"]);
         let cluster = node.run(&["status", "--ready", "--timeout", "500ms"]);
-        let (status, text) = get(&node.metrics, "/readyz");
-        assert_eq!(get(&node.metrics, PROBE), (200, "ok\n".to_owned()));
-        node.node_ready().expect(0, &[]);
+        let (status, text) = get(&metrics, "/readyz");
+        assert_eq!(get(&metrics, PROBE), (200, "ok\n".to_owned()));
+        node_ready(&node.cluster, 1).expect(0, &[]);
         let is_named = cluster.code == Some(5) && cluster.stderr.contains("the disk is full");
         is_named && status == 503 && text.starts_with("disk: ")
     });
@@ -153,23 +105,21 @@ fn full_disk_leaves_the_node_ready_and_is_named_by_status_ready() {
 /// far it lagged. A rolling upgrade therefore moved to the next node too early.
 #[test]
 fn lagging_follower_is_not_ready() {
-    let peers = format!("1={},2={},3={}", address(), address(), address());
-    let start =
-        |id, flags: &[&str]| Probed::start(&[&["--id", id, "--peers", &peers], flags].concat());
-    let nodes = [start("1", &[]), start("2", &[]), start("3", &SMALL_DISK)];
-    let [leader, _, lagging] = &nodes;
-    wait_until("all are ready", || nodes.iter().all(|node| node.node_ready().code == Some(0)));
-    wait_until("node 1 leads", || leader.run(&["member", "transfer", "1"]).code == Some(0));
+    let mut cluster = Cluster::new(small_files(3));
+    cluster.start_with(3, &SMALL_DISK);
+    cluster.start_all();
+    wait::until("all are ready", || (1..=3).all(|id| node_ready(&cluster, id).code == Some(0)));
+    wait::until("node 1 leads", || cluster.elect_first());
     for number in 0..64 {
-        leader.put_large(number).expect(0, &[]);
+        put_large(&cluster, number).expect(0, &[]);
     }
-    wait_until("the lag is the reason", || {
-        let probe = lagging.node_ready().expect(5, &["the node is not ready"]);
+    wait::until("the lag is the reason", || {
+        let probe = node_ready(&cluster, 3).expect(5, &["the node is not ready"]);
         ["has not caught up", "has fallen behind"]
             .iter()
             .any(|it| probe.stderr.contains(&format!("state: this node {it}")))
     });
-    wait_until("the leader is ready", || get(&leader.metrics, PROBE).0 == 200);
+    wait::until("the leader is ready", || cluster.page(1, PROBE).is_some_and(|it| it == "ok\n"));
 }
 
 /// Regression test: the container's health check needed credentials once the cluster had an
@@ -177,8 +127,7 @@ fn lagging_follower_is_not_ready() {
 #[test]
 fn node_ready_needs_no_login_and_takes_its_address_from_the_environment() {
     let (node, _, metrics) = start_with_http();
-    let mut add = node.client(&["user", "add", "root", "--role", "admin"]);
-    run_with_input(add.args(["--new-password-file", "-"]), b"pass\n").expect(0, &[]);
+    node.add_root();
     let check = |address: &str| {
         run(holdfast(&["status", "--node-ready"]).env("HOLDFAST_METRICS_LISTEN", address))
     };
@@ -196,11 +145,9 @@ fn node_ready_needs_no_login_and_takes_its_address_from_the_environment() {
 fn probe_that_half_closes_its_connection_gets_a_response() {
     let (_node, admin, metrics) = start_with_http();
     for address in [&admin, &metrics].repeat(20) {
-        let mut stream = TcpStream::connect(address).unwrap();
-        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+        let stream = send(address, "GET /readyz HTTP/1.0\r\n\r\n");
         stream.shutdown(Shutdown::Write).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
+        let response = read_to_end(stream);
         assert!(response.starts_with("HTTP/1.0 200"), "{response:?}");
     }
 }

@@ -1,7 +1,6 @@
 //! A test harness that types into an interactive shell on a pseudoterminal.
 
 use std::io::{Read, Write};
-use std::path::Path;
 
 use crate::support::{Node, Process};
 
@@ -24,7 +23,7 @@ impl Terminal {
         let variables =
             [("JOB", job), ("TERM", "dumb"), ("LC_ALL", "C"), ("HISTFILE", "/dev/null")];
         let line = "PS1='$ ' exec bash --norc --noprofile -i";
-        let (shell, device) = node.on_terminal(Path::new("."), &variables, line);
+        let (shell, device) = node.on_terminal(&variables, line);
         let mut terminal = Terminal { device, _shell: shell, shown: Vec::new() };
         terminal.until("$ ");
         terminal

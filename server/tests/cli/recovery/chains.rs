@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::Command;
 
+use kit::cluster::Port;
 use rustix::process::Signal;
 use support::clock::Clock;
 
-use super::command::{FakeTime, kill, kill_after, kill_partway};
+use super::command::{FakeTime, kill_after, kill_partway};
 use super::counters;
-use crate::follow::{Agent, Archive};
-use crate::migrate::SNAPSHOT;
-use crate::support::{Node, Process, Run, free_port, holdfast, run};
+use crate::support::archive::{Agent, Archive};
+use crate::support::{Node, Run, SNAPSHOT, holdfast, run};
 use crate::znodes::session::Session;
 
 /// A backup that release 0.1.3 saved after three restores in a row, each of which added 2^40.
@@ -188,7 +188,7 @@ impl Chain {
 
     fn save(&mut self) {
         self.count("save");
-        let path = self.archive.path(&format!("{}.hfb", self.backups.len()));
+        let path = self.archive.0.path(&format!("{}.hfb", self.backups.len()));
         self.node.run(&["backup", "save", &path]).expect(0, &[]);
         let (contents, is_ahead) = (contents(&self.node, &[]), self.cluster().hours_ahead > 0);
         self.backups.push(Backup { path, contents, is_ahead });
@@ -270,19 +270,12 @@ impl Chain {
         }
         self.count("clock ahead");
         self.archive();
-        kill(&mut self.node);
+        self.node.kill();
         self.cluster().hours_ahead += 1;
         let clock = format!("+{}h", self.cluster().hours_ahead);
-        let mut serve = holdfast(&["serve", "--listen", &self.node.endpoint, "--data"]);
-        serve.arg(self.node.directory()).args([
-            "--peer-listen",
-            &address(),
-            "--slot-bytes",
-            "8MiB",
-        ]);
-        serve.args(["--checkpoint-interval-bytes", "64MiB"]).env("HOLDFAST_LOG", "warn");
+        let mut serve = self.node.cluster.serve(1, &[]);
         self.fake_time.as_ref().unwrap().apply(&mut serve, &clock);
-        self.node.process = Process::spawn(&mut serve);
+        self.node.cluster.spawn(1, &mut serve);
         self.node.run(&["count", "--timeout", "60s"]).expect(0, &[]);
         self.write();
         self.node.restart();
@@ -296,8 +289,8 @@ impl Chain {
     }
 
     fn make(&self, flags: &[&str]) -> Run {
-        let (url, file) = (self.archive.url(), self.archive.path("made.hfb"));
-        run(holdfast(&["backup", "make", &url, &file, "--force", "-o", "json"]).args(flags))
+        let file = self.archive.0.path("made.hfb");
+        self.archive.run("make", &[&[&file, "--force", "-o", "json"], flags].concat())
     }
 
     /// Selects a point by a true time at which `revision` was current. Returns the selected revision
@@ -387,17 +380,18 @@ impl Chain {
             self.load(&arguments, SourceTime::Unknown, false, "city\tBerlin\nleased\tx\n");
         } else {
             self.count("import from ZooKeeper");
-            let address: &str = address().leak();
-            let source = Node::start_with(vec!["--zookeeper-listen", address].leak());
-            Session::open(address, 0).create("/app", Some(b"data"), 0);
-            let arguments = ["import", "zookeeper", "--from", address, "--once"];
+            let (source, address) = Node::listening(Port::Zookeeper, &[]);
+            Session::open(&address, 0).create("/app", Some(b"data"), 0);
+            let arguments = ["import", "zookeeper", "--from", &address, "--once"];
             self.load(&arguments, SourceTime::Unknown, false, &contents(&source, &[]));
         }
     }
 
     /// Destroys the cluster, and then its agent.
     fn lose_cluster(&mut self) {
-        kill(&mut self.node);
+        if self.node.cluster.is_running(1) {
+            self.node.kill();
+        }
         self.agent = None;
     }
 
@@ -495,10 +489,6 @@ fn contents(node: &Node, flags: &[&str]) -> String {
     let znodes = run(node.client(&["znode", "ls", "--recursive"]).args(flags).args(TIMEOUT));
     assert!(znodes.code == Some(0) || znodes.stderr.contains("no znode tree"), "{znodes:?}");
     [keys.text(), znodes.text()].concat()
-}
-
-fn address() -> String {
-    format!("127.0.0.1:{}", free_port())
 }
 
 fn now_ms() -> u64 {

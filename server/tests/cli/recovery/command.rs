@@ -1,13 +1,12 @@
 //! Runs a recovery command with a wrong clock, or kills it partway.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use state::Record;
 
 use crate::support::{Node, Process};
-use crate::unfinished::as_importer;
 
 /// How long a command runs between two checks of its progress.
 const SLICE: Duration = Duration::from_millis(1);
@@ -38,9 +37,8 @@ impl FakeTime {
 /// Runs a restore or an import in short slices until it has marked the cluster, and for `slices`
 /// more. Then kills the command and the node, like a power failure. The command may have finished.
 pub(super) fn kill_partway(node: &mut Node, command: &mut Command, mut slices: u64) {
-    let mut process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    as_importer(node, async |client| {
-        let client = client.with_timeout(Duration::from_mins(1));
+    let mut process = Process::piped(command);
+    node.as_importer(async |client| {
         while process.0.try_wait().unwrap().is_none() {
             process.signal(Signal::STOP);
             if client.get(Record::Import.to_key()).await.unwrap().item.is_some() {
@@ -52,17 +50,12 @@ pub(super) fn kill_partway(node: &mut Node, command: &mut Command, mut slices: u
         }
     });
     drop(process);
-    kill(node);
+    node.kill();
     node.start_without_waiting();
 }
 
 /// Kills a command that needs no node after `slices`, unless it has finished by then.
 pub(super) fn kill_after(command: &mut Command, slices: u32) {
-    let _process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let _process = Process::piped(command);
     std::thread::park_timeout(SLICE * slices);
-}
-
-pub(super) fn kill(node: &mut Node) {
-    node.process.0.kill().unwrap();
-    node.process.wait();
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{Node, holdfast, run};
+use crate::support::{Dir, Node, holdfast, run};
 
 fn create(directory: &Path, file: &str) {
     let file = directory.join(file);
@@ -36,11 +36,11 @@ fn data_directory_of_another_system_is_refused_unless_overridden() {
 #[test]
 fn directory_with_a_store_opens_beside_foreign_files() {
     let mut node = Node::start();
-    node.run(&["put", "k", "v", "--timeout", "60s"]).expect(0, &[]);
-    create(node.directory(), "member/snap/db");
-    create(node.directory(), "version-2/snapshot.0");
+    node.put("k", "v");
+    create(&node.directory(), "member/snap/db");
+    create(&node.directory(), "version-2/snapshot.0");
     node.restart();
-    node.run(&["get", "k", "--timeout", "60s"]).expect(0, &[]);
+    assert_eq!(node.text(&["get", "k"]), "v\n");
 }
 
 /// Regression test: with etcd's variables, a single node started without an etcd port or a warning.
@@ -61,9 +61,7 @@ fn foreign_configuration_file_gets_one_error_with_the_command_that_translates_it
         ("tickTime=2000\ndataDir=/x\nclientPort=2181\n", "config from-zookeeper file"),
         ("listen-client-urls = 'http://a:1'\n", "did you mean `etcd_listen`"),
     ] {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("file"), text).unwrap();
-        let serve = run(holdfast(&["serve", "--config", "file"]).current_dir(&dir));
+        let serve = Dir::with(&[("file", text)]).run(&["serve", "--config", "file"]);
         assert_eq!(serve.expect(2, &[answer]).stderr.matches("error: ").count(), 1);
     }
 }

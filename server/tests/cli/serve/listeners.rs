@@ -1,25 +1,19 @@
 //! Tests of ports with several addresses.
 
-use std::fs;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::time::Duration;
+use std::net::{Shutdown, TcpListener};
 
-use super::RunningNode;
-use crate::support::{Process, free_port, holdfast, run};
+use kit::ports;
+
+use crate::support::http::{read_to_end, send};
+use crate::support::{Certificates, Dir, Node, Process, holdfast, run};
 
 /// Sends `request`, and returns what the node answers before it closes the connection.
 fn ask(address: &str, request: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
-    stream.write_all(request.as_bytes()).unwrap();
+    let stream = send(address, request);
     if request.is_empty() {
         stream.shutdown(Shutdown::Write).unwrap();
     }
-    let mut answer = Vec::new();
-    let ended = stream.read_to_end(&mut answer).map_err(|error| error.kind());
-    assert_ne!(ended, Err(ErrorKind::WouldBlock), "{address} did not accept the connection");
-    String::from_utf8_lossy(&answer).into_owned()
+    read_to_end(stream)
 }
 
 const PROBE: &str = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -29,17 +23,16 @@ const PROBE: &str = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close
 fn every_port_serves_several_addresses_of_both_families() {
     let second = if TcpListener::bind("[::1]:0").is_ok() { "[::1]" } else { "127.0.0.2" };
     let [client, peer, admin, metrics, etcd, zookeeper] = [(); 6].map(|()| {
-        let port = free_port();
+        let port = ports::port();
         [format!("127.0.0.1:{port}"), format!("{second}:{port}")]
     });
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("node.toml");
-    fs::write(&file, format!("admin_listen = {admin:?}\npeer_listen = {peer:?}\n")).unwrap();
-    let mut serve = holdfast(&["serve", "--listen", &client[0], "--listen", &client[1]]);
+    let settings = format!("admin_listen = {admin:?}\npeer_listen = {peer:?}\n");
+    let dir = Dir::with(&[("node.toml", &settings)]);
+    let mut serve = dir.command(&["serve", "--listen", &client[0], "--listen", &client[1]]);
     serve.args(["--etcd-listen", &format!("http://{},http://{}/", etcd[0], etcd[1])]);
     serve.args(["--zookeeper-listen", &zookeeper.join(","), "--slot-bytes", "8MiB"]);
     serve.env("HOLDFAST_METRICS_LISTEN", metrics.join(",")).env("HOLDFAST_LOG", "warn");
-    let _node = Process::spawn(serve.arg("--config").arg(file).current_dir(&dir));
+    let _node = Process::spawn(serve.args(["--config", "node.toml"]));
     for at in 0..2 {
         let put = ["put", "k", "v", "--timeout", "60s", "--endpoints", &client[at]];
         run(&mut holdfast(&put)).expect(0, &[]);
@@ -53,16 +46,17 @@ fn every_port_serves_several_addresses_of_both_families() {
 
 #[test]
 fn each_address_of_the_etcd_port_follows_its_scheme() {
-    let dir = tempfile::tempdir().unwrap();
-    for arguments in [&["cert", "ca"][..], &["cert", "node", "localhost"]] {
-        run(holdfast(arguments).current_dir(&dir)).expect(0, &[]);
-    }
-    let [plain, secure] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
-    let _node = RunningNode::start(std::process::Stdio::null(), |serve| {
-        serve.args(["--etcd-listen", &format!("http://{plain},https://{secure}")]);
-        serve.args(["--etcd-tls-cert", "localhost.crt", "--etcd-tls-key", "localhost.key"]);
-        serve.current_dir(&dir);
-    });
+    let (certificates, plain, secure) = (Certificates::new(), ports::address(), ports::address());
+    let [cert, key] = ["node.crt", "node.key"].map(|name| certificates.0.path(name));
+    let urls = format!("http://{plain},https://{secure}");
+    let _node = Node::start_with(&[
+        "--etcd-listen",
+        &urls,
+        "--etcd-tls-cert",
+        &cert,
+        "--etcd-tls-key",
+        &key,
+    ]);
     assert!(ask(&plain, PROBE).starts_with("HTTP/1.1 200"));
     assert!(ask(&secure, PROBE).contains("requires TLS"));
 }

@@ -2,18 +2,16 @@
 //! handshake does.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use base64ct::{Base64, Encoding};
+use kit::cluster::Port;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
     Issuer, KeyPair, NameConstraints, date_time_ymd,
 };
-use tempfile::TempDir;
 
-use crate::support::{Process, Run, free_ports, holdfast, run};
+use crate::support::{Cluster, Run, assert_line, layout, run};
 
 const TLS: [&str; 6] = ["--tls-cert", "node.crt", "--tls-key", "node.key", "--tls-ca", "ca.crt"];
 
@@ -69,27 +67,22 @@ fn weakly_signed(signed: Signed) -> Signed {
     Signed { pem, ..signed }
 }
 
-/// The TLS setup of one test node: a directory with `ca.crt`, `node.crt` and `node.key`, the root
-/// CA, and the node's listen addresses.
+/// One node with the files `ca.crt`, `node.crt` and `node.key`, and its root CA.
 struct Site {
-    dir: TempDir,
+    cluster: Cluster,
     root: Signed,
-    addresses: [String; 3],
 }
 
 impl Site {
     fn new() -> Site {
-        let first = free_ports(3);
-        let addresses = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first + offset));
-        let site =
-            Site { dir: tempfile::tempdir().unwrap(), root: ca("root", None, |_| {}), addresses };
+        let site = Site { cluster: Cluster::new(layout(1)), root: ca("root", None, |_| {}) };
         site.install("ca", &site.root, &[]);
         site.install("node", &leaf(Some(&site.root), |_| {}), &[]);
         site
     }
 
     fn write(&self, name: &str, text: &str) {
-        fs::write(self.dir.path().join(name), text).unwrap();
+        self.cluster.files.write(name, text);
     }
 
     fn install(&self, name: &str, signed: &Signed, chain: &[&Signed]) {
@@ -99,15 +92,17 @@ impl Site {
     }
 
     fn run(&self, arguments: &[&str]) -> Run {
-        run(holdfast(arguments).current_dir(&self.dir))
+        self.cluster.files.run(arguments)
     }
 
     /// Builds a command with the node's settings as flags.
     fn command(&self, arguments: &[&str]) -> Command {
-        let [clients, peers, metrics] = &self.addresses;
-        let mut command = holdfast(arguments);
-        command.args(["--listen", clients, "--peer-listen", peers, "--metrics-listen", metrics]);
-        command.args(["--slot-bytes", "8MiB"]).args(TLS).current_dir(&self.dir);
+        let mut command = self.cluster.files.command(arguments);
+        let ports = [Port::Client, Port::Peer, Port::Metrics];
+        for (flag, port) in ["--listen", "--peer-listen", "--metrics-listen"].iter().zip(ports) {
+            command.arg(flag).arg(self.cluster.address(1, port).to_string());
+        }
+        command.args(["--slot-bytes", "8MiB"]).args(TLS);
         command
     }
 
@@ -115,39 +110,19 @@ impl Site {
         run(self.command(&["config", "check"]).args(flags))
     }
 
-    /// Starts the node and waits until it has opened its data directory. Returns the process and
-    /// its log output so far.
-    fn serve(&self, flags: &[&str]) -> (Process, String) {
-        let mut node = Process::spawn(self.command(&["serve"]).args(flags).stderr(Stdio::piped()));
-        let log = log_until(&mut node, "log opened");
-        (node, log)
+    /// Starts the node, and waits until it is ready.
+    fn serve(&mut self, flags: &[&str]) {
+        let mut serve = self.command(&["serve"]);
+        self.cluster.spawn(1, serve.args(flags));
+        self.cluster.wait_until_ready(1);
     }
 
     /// Waits until the node's metric reports that its certificate expires at the start of `year`.
     fn await_expiry(&self, year: i32) {
         let seconds = date_time_ymd(year, 1, 1).unix_timestamp();
-        let line = format!("\nholdfast_certificate_end_time_seconds {seconds}");
-        for _ in 0..100_000 {
-            let (mut stream, mut page) =
-                (TcpStream::connect(&self.addresses[2]).unwrap(), String::new());
-            stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-            stream.read_to_string(&mut page).unwrap();
-            if page.contains(&line) {
-                return;
-            }
-            std::thread::park_timeout(std::time::Duration::from_millis(1));
-        }
-        panic!("the metric never became {seconds}");
+        self.cluster
+            .wait_for_metric(1, &format!("holdfast_certificate_end_time_seconds {seconds}"));
     }
-}
-
-fn log_until(node: &mut Process, part: &str) -> String {
-    let mut log = String::new();
-    let mut stderr = BufReader::with_capacity(1, node.0.stderr.as_mut().unwrap());
-    while !log.contains(part) {
-        assert!(stderr.read_line(&mut log).unwrap() > 0, "`{part}` is not in: {log}");
-    }
-    log
 }
 
 /// Regression test: `config check` accepted certificates that made every handshake fail.
@@ -197,7 +172,7 @@ fn doctor_reports_what_check_reports() {
     };
     site.install("node", &leaf(Some(&site.root), remove_hosts), &[]);
     bad("has no host name");
-    fs::remove_file(site.dir.path().join("ca.crt")).unwrap();
+    fs::remove_file(site.cluster.files.root().join("ca.crt")).unwrap();
     bad("ca.crt: No such file");
     site.write("node.key", &KeyPair::generate().unwrap().serialize_pem());
     bad("key does not match the certificate");
@@ -238,11 +213,12 @@ fn expired_certificate_that_the_chain_does_not_need_is_ignored() {
 /// invalid. An existing node with such a certificate must still start after an upgrade.
 #[test]
 fn node_with_data_starts_despite_an_invalid_certificate() {
-    let site = Site::new();
+    let mut site = Site::new();
     site.install("node", &leaf(None, remove_hosts), &[]);
     for (flags, level) in [(&["--tls-allow-invalid"][..], " WARN "), (&[], " ERROR ")] {
-        let (_node, log) = site.serve(flags);
-        assert!(log.lines().any(|line| line.contains(level) && line.contains("no host")), "{log}");
+        site.serve(flags);
+        assert!(site.cluster.stop(1).success());
+        assert_line(&site.cluster.log(1), &[level, "no host"]);
     }
     site.check(&["--tls-allow-invalid", "--id", "2"]).expect(2, &["belongs to node 1"]);
 }
@@ -251,15 +227,15 @@ fn node_with_data_starts_despite_an_invalid_certificate() {
 /// anyway. That silenced the alert for the old certificate, which was still in use.
 #[test]
 fn expiry_metric_follows_the_certificates_in_use() {
-    let site = Site::new();
+    let mut site = Site::new();
     let until = |year| move |it: &mut CertificateParams| it.not_after = date_time_ymd(year, 1, 1);
     let issuing = ca("issuing", Some(&site.root), |it| it.not_after = date_time_ymd(3001, 1, 1));
     site.install("node", &leaf(Some(&issuing), until(3002)), &[&issuing, &ca("old", None, expire)]);
-    let (mut node, _) = site.serve(&[]);
+    site.serve(&[]);
     site.await_expiry(3001);
     let renewed = leaf(Some(&site.root), until(3003));
     site.write("node.crt", &renewed.pem);
-    log_until(&mut node, "key does not match the certificate");
+    site.cluster.wait_for_log(1, "key does not match the certificate");
     site.await_expiry(3001);
     site.install("node", &renewed, &[]);
     site.await_expiry(3003);
@@ -326,7 +302,7 @@ fn cert_writes_nothing_that_fails_verification() {
     let rejected = |arguments: &[&str], why: &str| {
         let command = [&["cert"], arguments].concat();
         site.run(&command).expect(1, &[why, "--no-verify"]);
-        assert!(!site.dir.path().join(format!("{}.key", arguments[1])).exists());
+        assert!(!site.cluster.files.root().join(format!("{}.key", arguments[1])).exists());
     };
     rejected(&["node", "*.holdfast-nodes"], "at least two labels");
     rejected(&["node", "db1", "a..b"], "would never match `a..b`");

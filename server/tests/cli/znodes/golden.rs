@@ -5,18 +5,19 @@ use std::fs;
 use std::process::Command;
 
 use base64ct::{Base64, Encoding};
-use serde_json::Value;
-use tempfile::TempDir;
+use kit::cluster::Port;
+use serde_json::{Value, json};
 
-use super::*;
-use crate::machines::Machines;
+use super::start;
+use crate::support::{Cluster, Dir, Run, holdfast, layout, run, run_with_input};
+use crate::znodes::session::{SEQUENTIAL, Seen, Session};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/2b420b19/apis");
 
 /// Unpacks the golden files, and returns them with their expected contents.
-fn unpack() -> (TempDir, Value) {
-    let (dir, mut tar) = (tempfile::tempdir().unwrap(), Command::new("tar"));
-    run(tar.args(["-xJf", &format!("{GOLDEN}/data.tar.xz"), "-C"]).arg(dir.path())).expect(0, &[]);
+fn unpack() -> (Dir, Value) {
+    let (dir, mut tar) = (Dir::new(), Command::new("tar"));
+    run(tar.args(["-xJf", &format!("{GOLDEN}/data.tar.xz"), "-C"]).arg(dir.root())).expect(0, &[]);
     (dir, serde_json::from_slice(&fs::read(format!("{GOLDEN}/contents.json")).unwrap()).unwrap())
 }
 
@@ -77,27 +78,24 @@ fn check_next_sequence(session: &mut Session, contents: &Value) {
 
 #[test]
 fn data_directories_of_2b420b19_keep_etcd_keys_leases_and_znodes() {
-    let ((dir, contents), machines) = (unpack(), Machines::three());
-    let address = format!("127.0.0.1:{}", free_port());
+    let (dir, contents) = unpack();
     let flags = contents["flags"].as_array().unwrap().iter().map(|flag| flag.as_str().unwrap());
-    let flags: Vec<&str> = flags.collect();
-    let _nodes =
-        [(0, &["--zookeeper-listen", &address][..]), (1, &[]), (2, &[])].map(|(index, port)| {
-            let (from, to) =
-                (dir.path().join(format!("{}/.", index + 1)), &machines.machines[index].data);
-            run(Command::new("cp").arg("-a").arg(from).arg(to.path())).expect(0, &[]);
-            machines.start(index, &[&flags, port].concat())
-        });
-    check_keys(|arguments| machines.run(0, arguments), &contents["now"], false);
+    let mut cluster = Cluster::new(layout(3).listen(Port::Zookeeper).flags(flags));
+    for id in 1..=3 {
+        let from = dir.path(&id.to_string());
+        run(Command::new("cp").args(["-aT", &from]).arg(cluster.data(id))).expect(0, &[]);
+        cluster.start_node(id);
+    }
+    let address = cluster.address(1, Port::Zookeeper).to_string();
+    check_keys(|arguments| cluster.run(1, arguments), &contents["now"], false);
     check_next_sequence(&mut check_znodes(&address, &contents, "now"), &contents);
 }
 
 #[test]
 fn backup_and_encrypted_archive_of_2b420b19_restore_etcd_keys_leases_and_znodes() {
     let (dir, contents) = unpack();
-    let path = |name| dir.path().join(name).to_str().unwrap().to_owned();
-    let (backup, archive, key) = (path("backup.hfb"), path("archive"), path("key"));
-    fs::write(&key, contents["archive_test_key"].as_str().unwrap()).unwrap();
+    let (backup, archive) = (dir.path("backup.hfb"), dir.path("archive"));
+    let key = dir.write("key", contents["archive_test_key"].as_str().unwrap());
     run(&mut holdfast(&["backup", "verify", "--deep", &archive, "--key-file", &key]))
         .expect(0, &[]);
     let past = contents["past_revision"].to_string();
@@ -110,7 +108,7 @@ fn backup_and_encrypted_archive_of_2b420b19_restore_etcd_keys_leases_and_znodes(
         // The files were written on a machine whose clock may have been later than this one's.
         run(node.client(&["backup", "restore", "--skip-clock-check"]).args(source)).expect(0, &[]);
         check_keys(|arguments| node.run(arguments), &contents[state], true);
-        let mut session = check_znodes(address, &contents, state);
+        let mut session = check_znodes(&address, &contents, state);
         if state == "now" {
             check_next_sequence(&mut session, &contents);
         }

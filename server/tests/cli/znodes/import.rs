@@ -1,64 +1,58 @@
 //! Tests of what `import zookeeper` checks, and of how it follows its source.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
 
 use rustix::process::Signal;
 use znode::{AclEntry, Permissions, Scheme};
 
-use super::session::{PERSISTENT, Session};
 use super::{digest_acl, follow, start};
 use crate::support::Node;
+use crate::znodes::session::{PERSISTENT, Session};
 
 /// Regression: a znode above the packet limit was imported silently, and writing it again closed
 /// the client's connection.
 #[test]
 fn import_names_the_packet_limit_that_a_znode_exceeds() {
     let (_source, from) = start(&[]);
-    Session::open(from, 0).create("/big", Some(&[7; 2_000]), PERSISTENT);
+    Session::open(&from, 0).create("/big", Some(&[7; 2_000]), PERSISTENT);
     let target = |max| start(&["--zookeeper-packet-bytes-max", max, "--value-bytes-max", "65536"]);
     let ((small, _), (exact, to)) = (target("2023"), target("2024"));
     let warning =
         "`/big`, again: the request has 2024 bytes, and --zookeeper-packet-bytes-max is 2023";
     for mode in ["--dry-run", "--once"] {
-        let import = ["import", "zookeeper", "--from", from, mode];
+        let import = ["import", "zookeeper", "--from", &from, mode];
         small.run(&import).expect(0, &[warning]);
         assert!(!exact.run(&import).expect(0, &[]).stderr.contains("warning"));
     }
-    Session::open(to, 0).set_data("/big", &[8; 2_000]);
+    Session::open(&to, 0).set_data("/big", &[8; 2_000]);
 }
 
 /// Regression: nothing said that the native and admin ports ignore the imported ACLs.
 #[test]
 fn import_warns_where_acls_and_authentication_do_not_match() {
     let ((_source, from), (target, _)) = (start(&[]), start(&[]));
-    let mut session = Session::open(from, 0);
+    let mut session = Session::open(&from, 0);
     session.create("/secret", Some(b"x"), PERSISTENT);
     let owner = AclEntry { permissions: Permissions::ALL, scheme: Scheme::Sasl, id: "ada".into() };
     session.set_acl("/secret", &[AclEntry::anyone(Permissions::READ), owner]);
-    let dry_run = ["import", "zookeeper", "--from", from, "--dry-run"];
+    let dry_run = ["import", "zookeeper", "--from", &from, "--dry-run"];
     let open = "ACLs restrict access to 1 znode, but the cluster has no authentication";
     target.run(&dry_run).expect(0, &[open, "--zookeeper-sasl-users"]);
 
-    let password = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&password, "correct horse\n").unwrap();
-    let password = password.path().to_str().unwrap();
-    target
-        .run(&["user", "add", "root", "--role", "admin", "--new-password-file", password])
-        .expect(0, &[]);
-    let checked =
-        target.run(&[&dry_run[..], &["--user", "root", "--password-file", password]].concat());
+    target.add_root();
+    let checked = target.run_as("root", &dry_run);
     assert!(!checked.expect(0, &["rejects ZooKeeper clients that are not"]).stderr.contains(open));
 }
 
 #[test]
 fn zxid_continues_from_the_clock_or_above_the_source() {
     let (_source, from) = start(&[]);
-    Session::open(from, 0).create("/app", None, PERSISTENT);
+    Session::open(&from, 0).create("/app", None, PERSISTENT);
     for (flags, bits) in [(&[][..], 50..53), (&["--first-revision", "source"], 40..41)] {
         let import =
-            [&["import", "zookeeper", "--from", from, "--once", "-o", "json"], flags].concat();
+            [&["import", "zookeeper", "--from", &from, "--once", "-o", "json"], flags].concat();
         let revision =
             Node::start().run(&import).expect(0, &[]).json()["revision"].as_u64().unwrap();
         assert!(bits.contains(&revision.ilog2()), "{revision}");
@@ -77,11 +71,12 @@ enum Watches {
 
 /// Starts a proxy for the ZooKeeper port `to`, and returns its address.
 #[expect(clippy::big_endian_bytes, reason = "ZooKeeper's protocol is big-endian")]
-fn proxy(to: &'static str, mut watches: Watches) -> String {
+fn proxy(to: &str, mut watches: Watches) -> String {
+    let to = to.to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let mut serve = move |mut client: TcpStream| -> std::io::Result<()> {
-        let mut server = TcpStream::connect(to)?;
+        let mut server = TcpStream::connect(&to)?;
         let (mut replies, mut back) = (server.try_clone()?, client.try_clone()?);
         thread::spawn(move || std::io::copy(&mut replies, &mut back));
         let mut syncs_with_watch = None;
@@ -115,11 +110,11 @@ fn proxy(to: &'static str, mut watches: Watches) -> String {
 fn switch_has_every_kind_of_change_with_and_without_a_watch() {
     for watches in [Watches::Forwarded, Watches::Unimplemented, Watches::LostOnce] {
         let ((_source, from), (target, to)) = (start(&[]), start(&[]));
-        let mut writer = Session::open(from, 0);
+        let mut writer = Session::open(&from, 0);
         for path in ["/a", "/a/b", "/a/b/c", "/a-b", "/acl"] {
             writer.create(path, Some(b"old"), PERSISTENT);
         }
-        let mut import = follow(&target, &["--from", &proxy(from, watches)]);
+        let import = follow(&target, &["--from", &proxy(&from, watches)]);
         for path in ["/a/b/c", "/a/b", "/a"] {
             writer.delete(path);
         }
@@ -128,30 +123,26 @@ fn switch_has_every_kind_of_change_with_and_without_a_watch() {
         }
         writer.set_data("/a-b", b"new");
         writer.set_acl("/acl", &digest_acl(Permissions::ALL));
-        import.signal(Signal::USR1);
-        assert!(import.wait().success(), "{}", import.read_stderr());
-        assert_eq!(Session::open(to, 0).tree("/"), writer.tree("/"));
+        import.stop(Signal::USR1).expect(0, &[]);
+        assert_eq!(Session::open(&to, 0).tree("/"), writer.tree("/"));
     }
 }
 
 #[test]
 fn switch_waits_until_the_writers_have_stopped() {
     let ((_source, from), (target, to)) = (start(&[]), start(&[]));
-    let mut writer = Session::open(from, 0);
+    let mut writer = Session::open(&from, 0);
     writer.create("/counter", None, PERSISTENT);
-    let mut import = follow(&target, &["--from", from]);
-    let stderr = BufReader::new(import.0.stderr.take().unwrap());
-    let mut lines = stderr.lines();
+    let mut import = follow(&target, &["--from", &from]);
+    import.signal(Signal::USR1);
     thread::scope(|scope| {
-        let noticed = scope.spawn(|| lines.any(|line| line.unwrap().contains("still changing")));
-        import.signal(Signal::USR1);
+        let noticed = scope.spawn(|| import.wait_for_stderr("still changing"));
         while !noticed.is_finished() {
             writer.set_data("/counter", b"x");
         }
-        assert!(noticed.join().unwrap());
     });
-    assert!(import.wait().success());
-    assert_eq!(Session::open(to, 0).tree("/"), writer.tree("/"));
+    import.finish().expect(0, &[]);
+    assert_eq!(Session::open(&to, 0).tree("/"), writer.tree("/"));
 }
 
 /// Regression: only the command that wrote an etcd snapshot said that it omits the znodes.
@@ -163,7 +154,7 @@ fn etcd_snapshot_records_the_data_that_it_omits() {
     let run = |node: &Node, command: &[&str]| {
         node.run(&[command, &[file.to_str().unwrap()]].concat()).expect(0, &[]).stderr
     };
-    let (mut session, target) = (Session::open(address, 0), Node::start());
+    let (mut session, target) = (Session::open(&address, 0), Node::start());
     assert_eq!((run(&source, &export), run(&target, &import)), (String::new(), String::new()));
     session.create("/app", None, PERSISTENT);
     for stderr in [run(&source, &export), run(&target, &import)] {

@@ -2,17 +2,18 @@
 
 use znode::Permissions;
 
-use super::session::{PERSISTENT, SEQUENTIAL, Session};
 use super::{digest_acl, populate, start, stat, without_ephemeral};
-use crate::restore::Archive;
-use crate::support::{run, run_with_input};
+use crate::support::archive::Archive;
+use crate::znodes::session::{PERSISTENT, SEQUENTIAL, Session};
 
 #[test]
 fn fold_of_the_tree_equals_a_backup_of_the_same_revision() {
     let (node, address) = start(&[]);
-    node.run(&["put", "city", "Berlin"]).expect(0, &[]);
-    let archive = Archive::follow(&node);
-    let mut session = populate(address);
+    node.put("city", "Berlin");
+    let archive = Archive::new();
+    let agent = archive.follow(&node, &[]);
+    agent.wait_for(2);
+    let mut session = populate(&address);
     let steps: [fn(&mut Session); 3] = [
         |_| (),
         |it| it.set_acl("/queue/item-0000000002", &digest_acl(Permissions::READ)),
@@ -21,10 +22,10 @@ fn fold_of_the_tree_equals_a_backup_of_the_same_revision() {
     let mut backups = Vec::new();
     for step in steps {
         step(&mut session);
-        let backup = node.run(&["backup", "save", "-"]).expect(0, &[]).stdout;
+        let backup = node.save();
         backups.push((u64::from_le_bytes(backup[28..36].try_into().unwrap()), backup));
     }
-    archive.catch_up(&node);
+    agent.wait_for(backups.last().unwrap().0);
     for (revision, saved) in backups {
         let made = archive.run("make", &["--revision", &revision.to_string(), "-"]).expect(0, &[]);
         assert!(made.stdout[..36] == saved[..36] && made.stdout[56..] == saved[56..], "{revision}");
@@ -34,13 +35,10 @@ fn fold_of_the_tree_equals_a_backup_of_the_same_revision() {
 #[test]
 fn deleted_subtree_is_put_back_into_a_running_cluster() {
     let (node, address) = start(&[]);
-    let mut session = populate(address);
+    let mut session = populate(&address);
     let (app, queue) = (session.tree("/app"), without_ephemeral(session.tree("/queue")));
-    let backup = node.run(&["backup", "save", "-"]).expect(0, &[]).stdout;
-    let restore = |path: &str| {
-        let flags = ["backup", "restore", "-", "--into-live", "--yes", "--znode", path];
-        run_with_input(&mut node.client(&flags), &backup)
-    };
+    let backup = node.save();
+    let restore = |path: &str| node.restore(&backup, &["--into-live", "--yes", "--znode", path]);
     let delete_subtree = |session: &mut Session, top: &str| {
         for (path, ..) in session.tree(top).iter().rev() {
             session.delete(path);
@@ -70,11 +68,10 @@ fn deleted_subtree_is_put_back_into_a_running_cluster() {
 #[test]
 fn backup_with_a_znode_above_the_limit_restores_nothing() {
     let ((source, address), (target, _)) = (start(&[]), start(&["--value-bytes-max", "65536"]));
-    source.run(&["put", "city", "Berlin"]).expect(0, &[]);
-    populate(address);
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, source.run(&["backup", "save", "-"]).expect(0, &[]).stdout).unwrap();
-    run(target.client(&["backup", "restore"]).arg(file.path()))
+    source.put("city", "Berlin");
+    populate(&address);
+    target
+        .run(&["backup", "restore", &target.files().write("backup", source.save())])
         .expect(1, &["znode `/app-large` does not fit", "nothing was restored"]);
     assert_eq!(target.run(&["count"]).text(), "0\n");
 }
