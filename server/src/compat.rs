@@ -2,7 +2,7 @@
 //! dependent crates still compile. Code in this workspace must not use these paths.
 //!
 //! A former method name is in the `compat` module of the crate that defines the type.
-//! `tests/released_paths/` lists every path that must keep resolving.
+//! `tests/cli/released_paths/` lists every path that must keep resolving.
 
 #[cfg(feature = "mutants")]
 pub use state::mutant::Mutant;

@@ -24,6 +24,7 @@ mod migrate;
 mod offline;
 mod recovery;
 mod rejections;
+mod released_paths;
 mod replacement;
 mod restore;
 mod scripts;

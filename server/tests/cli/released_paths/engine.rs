@@ -2,7 +2,7 @@
 
 use engine::disk::simulated::SimHandle;
 
-use crate::any;
+use super::any;
 
 fn root() {
     use engine::{

@@ -1,7 +1,7 @@
 //! Checks at compile time that the public paths of `server::commands` in release 0.1.1 still
 //! resolve.
 
-use crate::any;
+use super::any;
 
 fn commands_access_can_i() {
     use server::commands::access::can_i::{Args, run};

@@ -5,7 +5,7 @@ use engine::disk::simulated::SimHandle;
 use server::connection::Frames;
 use server::edge::Edge;
 
-use crate::any;
+use super::any;
 
 fn admin() {
     use server::admin::{Admin, Door, Way, serve};

@@ -3,7 +3,7 @@
 
 use std::iter::empty;
 
-use crate::any;
+use super::any;
 
 fn state_machine() {
     use server::state_machine::{
