@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Arg, ArgAction, ArgMatches};
 use ctl::outcome::Failure;
@@ -51,7 +52,10 @@ struct Settings(Vec<(&'static str, String)>);
 
 impl clap::Args for Settings {
     fn augment_args(command: clap::Command) -> clap::Command {
-        command.args(help::in_group_order().into_iter().map(argument))
+        // Every start of the binary defines all commands, and five of them have these flags.
+        static ARGUMENTS: LazyLock<Vec<Arg>> =
+            LazyLock::new(|| help::in_group_order().into_iter().map(argument).collect());
+        command.args(ARGUMENTS.iter())
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {

@@ -38,7 +38,7 @@ const SUMMARIES: &[(&str, &str)] = &[
 /// All settings, ordered by their group.
 pub(super) fn in_group_order() -> Vec<&'static Setting> {
     let mut settings: Vec<&Setting> = SETTINGS.iter().collect();
-    settings.sort_by_key(|setting| group(setting));
+    settings.sort_by_cached_key(|setting| group(setting));
     settings
 }
 
