@@ -99,8 +99,18 @@ func (e *episode) step(s session) error {
 // after a container with an ephemeral flag, which ZooKeeper treats as ephemeral until it commits.
 func (e *episode) pipeline(s session, batch []request) error {
 	for len(batch) > 0 {
-		count := len(batch)
-		if index := slices.IndexFunc(batch, isEphemeralContainer); index >= 0 {
+		count := slices.IndexFunc(batch, func(r request) bool { return r.op == opPing })
+		if count == 0 {
+			// A ping goes alone, because holdfast answers it out of order.
+			if err := e.sequence(s, barrier, batch[0]); err != nil {
+				return err
+			}
+			batch = batch[1:]
+			continue
+		} else if count < 0 {
+			count = len(batch)
+		}
+		if index := slices.IndexFunc(batch[:count], isEphemeralContainer); index >= 0 {
 			count = index + 1
 		}
 		part := append(slices.Clone(batch[:count]), barrier)
