@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use bench_report::{stats, table};
 use serde::Serialize;
 
 pub mod chart;
 pub mod rounds;
-pub mod stats;
-pub mod table;
 
 /// The results of one run. Serialized as the JSON output.
 #[derive(Debug, Clone, PartialEq, Serialize)]

@@ -1,29 +1,19 @@
 //! Benchmarks durable log appends against raw durable writes of the same size on the same disk.
 //!
-//! Entries hold 1, 64 or 1,024 commands of 256 bytes, and are appended one at a time or 64 at a
-//! time. A second group measures threads that share one log and each wait for their own entry.
+//! Entries hold 1, 64 or 1,024 commands of 256 bytes. They are appended one at a time, or by 64
+//! writers whose entries the engine commits as a group.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use engine::Options;
-use engine::disk::open::{AnyDisk, Backend};
-use engine::disk::syscall::{SyscallDisk, SyscallOptions};
-use shared_log::SharedLog;
-
-mod support;
-
-use support::{Node, Raw, checkpoint_if_due, micros_since, noise, now, on_threads, open_new};
+use engine::disk::open::Backend;
+use log_driver::{Driver, RawWriter, noise};
 
 const COMMAND_BYTES: usize = 256;
 const COMMANDS: [usize; 3] = [1, 64, 1024];
-/// Number of simulated concurrent writers. One thread queues an entry for each writer, then waits
-/// until all entries are durable.
+/// Number of concurrent writers. As in the server, one thread queues an entry for each of them.
 const WRITERS: usize = 64;
-const THREADS: [usize; 2] = [1, 64];
-/// Number of entries that a thread appends before it checks again whether a checkpoint is due.
-const CHECK_EVERY: u64 = 512;
 const BACKENDS: [(Backend, &str); 2] = [(Backend::Uring, "uring"), (Backend::Syscall, "syscall")];
 
 fn dir() -> tempfile::TempDir {
@@ -39,72 +29,34 @@ fn frame_bytes(payload: usize) -> usize {
 fn bench_append(criterion: &mut Criterion) {
     for (backend, name) in BACKENDS {
         let (log_dir, raw_dir) = (dir(), dir());
-        let Some(mut node) = Node::new(log_dir.path(), backend, Options::default()) else {
+        let Ok(mut log) = Driver::create(log_dir.path(), backend, &Options::default()) else {
             continue;
         };
-        let mut raw = Raw::new(raw_dir.path(), backend, 4096).expect("the backend is available");
+        let mut raw = RawWriter::create(raw_dir.path(), backend).expect("the backend is available");
         for commands in COMMANDS {
             let payload = noise(commands * COMMAND_BYTES);
+            let mut commit = |writers| {
+                for _ in 0..writers {
+                    log.append(&payload, 1);
+                }
+                log.recycle(&[]);
+                log.flush().expect("disk I/O succeeds");
+            };
             let mut group = criterion.benchmark_group(format!("{name}/{commands}-commands"));
             group.throughput(Throughput::Elements(commands as u64));
-            group.bench_function("append", |bencher| {
-                bencher.iter(|| {
-                    node.append(&payload, 1);
-                    node.wait_until_durable();
-                });
-            });
-            raw.resize(frame_bytes(payload.len()));
-            group.bench_function(BenchmarkId::new("raw-write", raw.frame_bytes()), |bencher| {
-                bencher.iter(|| raw.write(1));
+            group.bench_function("append", |bencher| bencher.iter(|| commit(1)));
+            let frame_bytes = frame_bytes(payload.len());
+            raw.resize(frame_bytes);
+            group.bench_function(BenchmarkId::new("raw-write", frame_bytes), |bencher| {
+                bencher.iter(|| raw.write(1).expect("disk I/O succeeds"));
             });
             group.throughput(Throughput::Elements((commands * WRITERS) as u64));
-            group.bench_function(BenchmarkId::new("logical-writers", WRITERS), |bencher| {
-                bencher.iter(|| {
-                    (0..WRITERS).for_each(|_| node.append(&payload, 1));
-                    node.wait_until_durable();
-                });
+            group.bench_function(BenchmarkId::new("group-commit", WRITERS), |bencher| {
+                bencher.iter(|| commit(WRITERS));
             });
             group.finish();
         }
     }
-}
-
-fn bench_waiting_threads(criterion: &mut Criterion) {
-    let dir = dir();
-    let options = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
-    let disk = SyscallDisk::open(dir.path(), options).expect("the directory is not locked");
-    let opened = open_new(AnyDisk::Syscall(disk), dir.path(), Options::default());
-    let started = now();
-    let log = SharedLog::new(opened, 1, move || micros_since(started));
-    let payload = noise(COMMAND_BYTES);
-    let mut group = criterion.benchmark_group("shared");
-    for threads in THREADS {
-        group.throughput(Throughput::Elements(threads as u64));
-        group.bench_function(BenchmarkId::new("waiting-threads", threads), |bencher| {
-            bencher.iter_custom(|entries| append_by_threads(&log, threads, entries, &payload));
-        });
-    }
-    group.finish();
-}
-
-/// Measures the time for `threads` threads to append `entries` entries each. A thread waits until
-/// its entry is durable before it appends the next one.
-fn append_by_threads<F: FnMut() -> u64 + Send>(
-    log: &SharedLog<AnyDisk, F>,
-    threads: usize,
-    entries: u64,
-    payload: &Bytes,
-) -> Duration {
-    let started: Instant = now();
-    on_threads(threads, |_| {
-        for entry in 0..entries {
-            log.append(0, payload.clone()).expect("disk I/O succeeds");
-            if entry % CHECK_EVERY == 0 {
-                log.with_engine(checkpoint_if_due);
-            }
-        }
-    });
-    started.elapsed()
 }
 
 criterion_group! {
@@ -113,6 +65,6 @@ criterion_group! {
         .sample_size(20)
         .warm_up_time(Duration::from_millis(500))
         .measurement_time(Duration::from_secs(3));
-    targets = bench_append, bench_waiting_threads
+    targets = bench_append
 }
 criterion_main!(benches);

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use criterion::{Bencher, Criterion, Throughput, criterion_group, criterion_main};
 use engine::tree::{Builder, Tree};
+use log_driver::now;
 
 type Key = [u8; 24];
 type Value = [u64; 6];
@@ -17,11 +18,6 @@ type Value = [u64; 6];
 const SIZES: [(u64, &str); 3] = [(100_000, "100k"), (2_000_000, "2M"), (10_000_000, "10M")];
 const GROUP: usize = 64;
 const STEP_NODES: usize = 100;
-
-#[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
-fn now() -> Instant {
-    Instant::now()
-}
 
 fn key(n: u64) -> Key {
     let mut key = *b"key-00000000000000000000";

@@ -4,13 +4,13 @@
 //! from disk, in batches of 1, 32 or 1,000 scattered values, or of 1,000 adjacent values as in a scan.
 
 use std::hint::black_box;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use engine::disk::open::{AnyDisk, Backend, open_disk};
-use engine::{Append, CachePolicy, Engine, Entry, Event, Identity, Options, ValueRequest, open};
+use engine::disk::open::Backend;
+use engine::{CachePolicy, Options, ValueRequest};
+use log_driver::{Driver, now};
 
 const KEY_BYTES: usize = 32;
 const VALUE_BYTES: usize = 1024;
@@ -21,33 +21,19 @@ const ENTRIES: u64 = 2_000;
 const CACHE_BYTES: usize = 1 << 30;
 
 struct Store {
-    engine: Engine<AnyDisk>,
+    log: Driver,
     values: Vec<ValueRequest>,
-    events: Vec<Event>,
-    started: Instant,
     _dir: tempfile::TempDir,
-}
-
-#[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
-fn now() -> Instant {
-    Instant::now()
 }
 
 impl Store {
     fn filled(caches_segments: bool) -> Store {
         let dir =
             tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the directory is writable");
-        let (disk, _) = open_disk(dir.path(), Backend::Auto).expect("some backend works");
-        let options = Options {
-            seed: [1, 2],
-            cache_bytes_max: CACHE_BYTES,
-            caches_segments,
-            ..Options::default()
-        };
-        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
-        let opened = open(disk, Path::new("bench"), options, identity).expect("a new directory");
-        let (values, events) = (Vec::new(), Vec::new());
-        let mut store = Store { engine: opened.engine, values, events, started: now(), _dir: dir };
+        let options =
+            Options { cache_bytes_max: CACHE_BYTES, caches_segments, ..Options::default() };
+        let log = Driver::create(dir.path(), Backend::Auto, &options).expect("some backend works");
+        let mut store = Store { log, values: Vec::new(), _dir: dir };
         (1..=ENTRIES).for_each(|index| store.append(index));
         store
     }
@@ -59,12 +45,7 @@ impl Store {
             payload.resize(payload.len() + VALUE_BYTES, u8::try_from(number).expect("below 64"));
         }
         let payload = Bytes::from(payload);
-        let entries = vec![Entry { index, term: 1, kind: 0, payload: payload.clone() }];
-        self.engine.append(Append { write: index, entries, ..Append::default() });
-        while !self.events.drain(..).any(|event| matches!(event, Event::Durable { .. })) {
-            self.turn();
-        }
-        let place = self.engine.location(index).expect("the entry is durable");
+        let place = self.log.store(&payload).expect("disk I/O succeeds");
         for number in 0..VALUES_PER_ENTRY {
             let start = number * (KEY_BYTES + VALUE_BYTES);
             let value = &payload[start + KEY_BYTES..][..VALUE_BYTES];
@@ -77,40 +58,24 @@ impl Store {
         }
     }
 
-    fn turn(&mut self) {
-        let now_us = u64::try_from(self.started.elapsed().as_micros())
-            .expect("the elapsed time fits in u64");
-        self.engine.turn(now_us, &mut self.events).expect("disk I/O succeeds");
-        if self.events.is_empty() {
-            self.engine.wait(Some(Duration::from_millis(10)));
-        }
-    }
-
     /// Loads the sealed log files into the segment cache, and returns the older half of the values.
     fn cache_older_half(&mut self) -> Vec<ValueRequest> {
-        let (old, reader) = (self.values[..self.values.len() / 2].to_vec(), self.engine.reader());
-        let slot_bytes = Options::default().slot_bytes;
+        let (old, reader) =
+            (self.values[..self.values.len() / 2].to_vec(), self.log.engine.reader());
+        let (slot_bytes, started) = (Options::default().slot_bytes, now());
         while !old.iter().all(|wanted| reader.has(wanted)) {
-            assert!(self.started.elapsed() < Duration::from_mins(2), "the cache does not fill");
-            self.engine.resize_caches(CACHE_BYTES as u64, &|_| slot_bytes);
-            self.turn();
+            assert!(started.elapsed() < Duration::from_mins(2), "the cache does not fill");
+            self.log.engine.resize_caches(CACHE_BYTES as u64, &|_| slot_bytes);
+            self.log.turn().expect("disk I/O succeeds");
+            self.log.wait(Some(Duration::from_millis(10)));
         }
         old
     }
 
     fn read(&mut self, wanted: Vec<ValueRequest>) {
-        self.engine.read_values(1, wanted, CachePolicy::Once);
-        loop {
-            self.turn();
-            let results = self.events.drain(..).find_map(|event| {
-                let Event::Values { results, .. } = event else { return None };
-                Some(results)
-            });
-            if let Some(results) = results {
-                assert!(black_box(results).iter().all(Result::is_ok));
-                return;
-            }
-        }
+        self.log.engine.read_values(1, wanted, CachePolicy::Once);
+        self.log.turn_until(|log| !log.values.is_empty()).expect("disk I/O succeeds");
+        assert!(self.log.values.drain(..).flatten().all(|value| black_box(value).is_ok()));
     }
 }
 
@@ -123,7 +88,7 @@ fn scattered(values: &[ValueRequest], from: usize, count: usize) -> Vec<ValueReq
 fn bench_values(criterion: &mut Criterion) {
     let mut store = Store::filled(false);
     let mut next = 0;
-    let reader = store.engine.reader();
+    let reader = store.log.engine.reader();
     let mut group = criterion.benchmark_group("value-read");
     group.throughput(Throughput::Elements(1));
     let recent = store.values[store.values.len() - 10_000..].to_vec();
@@ -151,7 +116,7 @@ fn bench_values(criterion: &mut Criterion) {
         });
     });
     let mut store = Store::filled(true);
-    let (old, reader) = (store.cache_older_half(), store.engine.reader());
+    let (old, reader) = (store.cache_older_half(), store.log.engine.reader());
     group.throughput(Throughput::Elements(1));
     group.bench_function("segment-cache", |bencher| {
         bencher.iter(|| {

@@ -23,8 +23,8 @@ use crate::load::run::runtime;
 use crate::load::scenarios::saturation::{self, LOCK_TTL, LOCKS};
 use crate::load::schedule::Window;
 use crate::load::workload::{Concurrency, Workload};
-use crate::report::rounds::{Sample, round_order};
-use crate::report::stats::{round_to_u64, to_f64};
+use crate::report::rounds::Sample;
+use crate::report::stats::{round_order, round_to_u64, to_f64};
 use crate::targets::library;
 
 mod link;

@@ -15,7 +15,8 @@ use crate::harness::machine::disk_write_rate;
 use crate::harness::rivals::{Programs, Rival};
 use crate::harness::{Harness, Servers, parse_node_count, parse_output_file, parse_program};
 use crate::load::scenarios::fanout::CHANGES_DEFAULT;
-use crate::report::rounds::{Sample, round_order};
+use crate::report::rounds::Sample;
+use crate::report::stats::round_order;
 use crate::targets::Target;
 
 mod report;

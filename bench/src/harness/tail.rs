@@ -17,8 +17,8 @@ use crate::error::{Error, usage};
 use crate::harness::holdfast::Holdfast;
 use crate::harness::{Harness, parse_output_file, parse_program};
 use crate::load::workload::Workload;
-use crate::report::rounds::{Sample, round_order};
-use crate::report::stats::round_to_u64;
+use crate::report::rounds::Sample;
+use crate::report::stats::{round_order, round_to_u64};
 
 mod event;
 mod report;

@@ -1,5 +1,4 @@
-//! Decides the order of the runs within each benchmark round, and aggregates the results of several
-//! rounds.
+//! Aggregates and compares the results of several benchmark rounds.
 
 use serde::Serialize;
 
@@ -103,19 +102,6 @@ pub fn ratio(above: &[Sample], below: &[Sample], metric: Metric) -> Option<f64> 
     median(ratios.filter(|ratio| ratio.is_finite()))
 }
 
-/// Returns the order in which the `count` compared systems or configurations run in round number
-/// `round`.
-///
-/// An odd round reverses the previous round, so that no participant always has the same
-/// predecessor. The order rotates only after each pair of rounds, because with two participants a
-/// rotation would undo the reversal.
-pub fn round_order(round: usize, count: usize) -> impl Iterator<Item = usize> {
-    (0..count).map(move |turn| {
-        let position = if round.is_multiple_of(2) { turn } else { count - 1 - turn };
-        (round / 2 + position) % count
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,13 +119,5 @@ mod tests {
         let rounds = [Some(1.0), Some(9.0), None, Some(2.0)]
             .map(|max_us| Sample { max_us, ..Sample::default() });
         assert_eq!(Sample::median(&rounds).max_us, Some(9.0));
-    }
-
-    #[test]
-    fn round_order_is_a_permutation_that_varies() {
-        let orders =
-            |count| [0, 1, 2, 3].map(|round| round_order(round, count).collect::<Vec<_>>());
-        assert_eq!(orders(3), [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]]);
-        assert_eq!(orders(2), [[0, 1], [1, 0], [1, 0], [0, 1]]);
     }
 }

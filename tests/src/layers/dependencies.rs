@@ -63,11 +63,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ]),
 
     ("tests/checker", &["protocol"]),
+    ("bench/report", &[]),
     ("tests/kit", &[]),
 ];
 
 /// Unpublished test and benchmark packages, which may depend on any package.
-const TOOLS: [&str; 5] = ["tests", "bench", "bench/criterion", "bench/shared-log", "fuzz"];
+const TOOLS: [&str; 5] = ["tests", "bench", "bench/criterion", "bench/log-costs", "fuzz"];
 
 fn violations(package: &Package) -> Vec<String> {
     let dir = package.dir.to_str().unwrap();

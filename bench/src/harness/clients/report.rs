@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::load::workload::Workload;
 use crate::report::rounds::{Sample, ratio};
-use crate::report::stats::{median, min_max, short, time};
+use crate::report::stats::{median, min_max, short, spread, time};
 use crate::report::table::{Table, cell, write_notes};
 
 /// The results of `clients`, round by round. Serialized as the JSON output.
@@ -92,13 +92,12 @@ impl ClientsReport {
         let mut table = Table::new(&["work", "client"], headers.as_flattened());
         for row in &self.speed {
             let median = Sample::median(&row.rounds);
-            let (low, high) = min_max(row.rounds.iter().filter_map(|round| round.ops_per_s));
             let names = [row.work.to_string(), row.case.to_string()];
             table.push(names.into_iter().chain(median.cells()).chain([
                 cell(median.client_cpu_us, time),
                 cell(self.ratio(row, &[Case::Raw, Case::RawSpread]), short),
                 cell(self.ratio(row, &[Case::RedisRs]), short),
-                format!("{} to {}", short(low), short(high)),
+                spread(row.rounds.iter().filter_map(|round| round.ops_per_s)),
             ]));
         }
         table

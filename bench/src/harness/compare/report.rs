@@ -10,7 +10,7 @@ use crate::load::plan::OpKind;
 use crate::load::workload::Workload;
 use crate::report::chart::{Chart, Panel, Ticks};
 use crate::report::rounds::{Metric, Sample, ratio};
-use crate::report::stats::{median, min_max, short};
+use crate::report::stats::{median, short, spread};
 use crate::report::table::{Table, cell, write_notes};
 
 /// The results of a comparison. Serialized as the JSON output.
@@ -138,11 +138,6 @@ impl fmt::Display for Comparison {
         )?;
         write_notes(&self.notes, f)
     }
-}
-
-fn spread(values: impl Iterator<Item = f64>) -> String {
-    let (low, high) = min_max(values);
-    format!("{} to {}", short(low), short(high))
 }
 
 #[cfg(test)]

@@ -4,8 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use engine::{CachePolicy, Location, ValueRequest};
-
-use crate::driver::Driver;
+use log_driver::{Driver, noise};
 
 /// Number of log entries whose values the background scan reads.
 const ENTRIES: u64 = 512;
@@ -41,7 +40,9 @@ pub(crate) struct Scan {
     /// The checksum of the payload after its first key. The [`Shape::Large`] access pattern reads
     /// those bytes as one value.
     checksum: u32,
-    slots: Vec<u32>,
+    /// The slots (log files) that hold the scanned values. Every checkpoint must reference these
+    /// files, or the engine would reuse them.
+    pub(crate) slots: Vec<u32>,
     next: u64,
     outstanding: usize,
     pub(crate) values: u64,
@@ -52,27 +53,16 @@ impl Scan {
     /// Writes the entries to scan. Then begins a checkpoint that references their log files, so
     /// that the engine does not reuse those files.
     pub(crate) fn prepare(driver: &mut Driver, shape: Shape) -> io::Result<Scan> {
-        let payload: Vec<u8> =
-            (0..ENTRY_BYTES).map(|at| u8::try_from(at / 7 % 251).expect("below 251")).collect();
-        let payload = Bytes::from(payload);
-        let mut locations = Vec::new();
-        let append = |driver: &mut Driver| {
-            let write = driver.append(&payload);
-            driver.wait_for(write)?;
-            let place = driver.engine.location(driver.last.index).expect("the entry is durable");
-            driver.engine.forget_locations_upto(driver.last.index);
-            io::Result::Ok(place)
-        };
-        for _ in 0..ENTRIES {
-            locations.push(append(driver)?);
-        }
+        let payload = noise(ENTRY_BYTES);
+        let locations = (0..ENTRIES).map(|_| driver.store(&payload));
+        let locations = locations.collect::<io::Result<Vec<Location>>>()?;
         for _ in 0..FILLER_BYTES / ENTRY_BYTES {
-            append(driver)?;
+            driver.store(&payload)?;
         }
         let mut slots: Vec<u32> = locations.iter().map(|place| place.slot()).collect();
         slots.sort_unstable();
         slots.dedup();
-        driver.begin_checkpoint(4_096, slots.clone());
+        driver.recycle(&slots);
         let checksums = payload.chunks(VALUE_STRIDE).map(checksum_after_key).collect();
         let checksum = checksum_after_key(&payload);
         Ok(Scan {
@@ -87,12 +77,6 @@ impl Scan {
             values: 0,
             bytes: 0,
         })
-    }
-
-    /// The slots (log files) that hold the scanned values. Every checkpoint must reference these
-    /// files, or the engine would reuse them.
-    pub(crate) fn slots(&self) -> Vec<u32> {
-        self.slots.clone()
     }
 
     /// Counts completed reads, and submits new ones until `OUTSTANDING` are in flight.
@@ -116,10 +100,7 @@ impl Scan {
 
     /// Waits for the outstanding reads and discards their results.
     pub(crate) fn end(&mut self, driver: &mut Driver) -> io::Result<()> {
-        while driver.values.len() < self.outstanding {
-            driver.wait(std::time::Duration::from_millis(10));
-            driver.turn()?;
-        }
+        driver.turn_until(|driver| driver.values.len() == self.outstanding)?;
         driver.values.clear();
         self.outstanding = 0;
         Ok(())

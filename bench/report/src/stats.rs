@@ -1,4 +1,17 @@
-//! Statistics and number formatting for reports.
+//! The order of rounds, statistics over them, and number formatting.
+
+/// Returns the order in which the `count` compared systems or configurations run in round number
+/// `round`.
+///
+/// An odd round reverses the previous round, so that no participant always has the same
+/// predecessor. The order rotates only after each pair of rounds, because with two participants a
+/// rotation would undo the reversal.
+pub fn round_order(round: usize, count: usize) -> impl Iterator<Item = usize> {
+    (0..count).map(move |turn| {
+        let position = if round.is_multiple_of(2) { turn } else { count - 1 - turn };
+        (round / 2 + position) % count
+    })
+}
 
 /// Returns the median, or `None` if there are no values. For an even count, averages the two middle
 /// values.
@@ -49,6 +62,12 @@ pub fn time(us: f64) -> String {
     }
 }
 
+/// Formats the minimum and the maximum of `values`: `1.20 k to 3.40 k`.
+pub fn spread(values: impl Iterator<Item = f64>) -> String {
+    let (low, high) = min_max(values);
+    format!("{} to {}", short(low), short(high))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,5 +86,13 @@ mod tests {
             ["0.457", "10.0", "1.00 k", "1.23 M"]
         );
         assert_eq!([45.67, 999.7, 2e6].map(time), ["45.7 µs", "1.00 ms", "2.00 s"]);
+    }
+
+    #[test]
+    fn round_order_is_a_permutation_that_varies() {
+        let orders =
+            |count| [0, 1, 2, 3].map(|round| round_order(round, count).collect::<Vec<_>>());
+        assert_eq!(orders(3), [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]]);
+        assert_eq!(orders(2), [[0, 1], [1, 0], [1, 0], [0, 1]]);
     }
 }
