@@ -28,10 +28,18 @@ pub(crate) fn parse_named<T: ValueEnum + fmt::Display>(name: &str) -> Result<T, 
     })
 }
 
-/// Writes the command-line name of an enum value.
-pub(crate) fn write_name(value: &impl ValueEnum, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    f.write_str(value.to_possible_value().expect("no value is hidden").get_name())
+/// Implements `Display` for enums, as the command-line name of each value.
+macro_rules! display_as_name {
+    ($($name:ty),+) => {$(
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                let value = clap::ValueEnum::to_possible_value(self);
+                f.write_str(value.expect("no value is hidden").get_name())
+            }
+        }
+    )+};
 }
+pub(crate) use display_as_name;
 
 /// Checks a value size against the protocol's limit.
 pub(crate) fn check_value_bytes(given: usize) -> Result<usize, Error> {

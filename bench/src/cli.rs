@@ -1,20 +1,7 @@
-//! The command line of `holdfast-bench`. Defines and validates the options, and converts them to
-//! plans: the parameter structs that the rest of the crate takes.
+//! The subcommands of `holdfast-bench`. The options of each stand beside the code that runs it.
 
-use std::path::PathBuf;
+use clap::{Parser, Subcommand};
 
-use clap::{Args, Parser, Subcommand};
-use client::Tls;
-
-pub use self::check::CheckOptions;
-pub use self::dataset::DatasetOptions;
-pub use self::fanout::FanoutOptions;
-pub use self::run::RunOptions;
-pub use self::sessions::SessionsOptions;
-pub use self::steady::SteadyOptions;
-pub use self::strain::StrainOptions;
-pub use self::watch::WatchOptions;
-use crate::error::{Error, usage};
 use crate::harness::clients::ClientsOptions;
 use crate::harness::compare::CompareOptions;
 use crate::harness::cost::CostOptions;
@@ -22,15 +9,14 @@ use crate::harness::degraded::{self, DegradedOptions};
 use crate::harness::kubernetes::{self, KubernetesOptions};
 use crate::harness::scale::ScaleOptions;
 use crate::harness::tail::TailOptions;
-
-mod check;
-mod dataset;
-mod fanout;
-mod run;
-mod sessions;
-mod steady;
-mod strain;
-mod watch;
+use crate::load::checker::CheckOptions;
+use crate::load::options::{self, RunOptions};
+use crate::load::scenarios::bad_clients::{self, StrainOptions};
+use crate::load::scenarios::dataset::{self, DatasetOptions};
+use crate::load::scenarios::fanout::{self, FanoutOptions};
+use crate::load::scenarios::sessions::{self, SessionsOptions};
+use crate::load::scenarios::steady::SteadyOptions;
+use crate::load::scenarios::watchers::{self, WatchOptions};
 
 /// Generates load on a cluster and measures its performance.
 #[derive(Debug, Parser)]
@@ -45,7 +31,7 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a workload on a cluster and report throughput and latency
-    #[command(after_help = run::HELP)]
+    #[command(after_help = options::HELP)]
     Run(RunOptions),
     /// Start holdfast, etcd, ZooKeeper and Redis, and run the same workloads in alternating rounds
     Compare(CompareOptions),
@@ -74,10 +60,10 @@ pub enum Command {
     ///
     /// Exits with 0 if every active watcher received every event exactly once and in order,
     /// otherwise with 1.
-    #[command(after_help = watch::HELP)]
+    #[command(after_help = watchers::HELP)]
     Watch(WatchOptions),
     /// Measure latency and the leader's memory with idle, slow and unresponsive clients
-    #[command(after_help = strain::HELP)]
+    #[command(after_help = bad_clients::HELP)]
     Strain(StrainOptions),
     /// Put keys until stdin closes, and report whether maintenance affected the client
     ///
@@ -103,63 +89,4 @@ pub enum Command {
     /// Exits with 0 if the history is legal, and with 1 if it is illegal or the check is
     /// inconclusive.
     Check(CheckOptions),
-}
-
-/// Options that locate a running cluster.
-#[derive(Debug, Clone, Args)]
-pub struct ClusterOptions {
-    /// Comma-separated host:port addresses of nodes; only the native API redirects to the leader
-    #[arg(
-        long,
-        env = "HOLDFAST_ENDPOINTS",
-        value_name = "ADDR,…",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:7400"
-    )]
-    endpoints: Vec<String>,
-}
-
-impl ClusterOptions {
-    /// Returns the trimmed, non-empty endpoints. Fails unless each has the form `host:port`.
-    fn endpoints(&self) -> Result<Vec<String>, Error> {
-        let trimmed = self.endpoints.iter().map(|endpoint| endpoint.trim().to_owned());
-        let endpoints: Vec<String> = trimmed.filter(|endpoint| !endpoint.is_empty()).collect();
-        let is_address = |endpoint: &String| {
-            let port = endpoint.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
-            matches!(port, Some(Ok(_)))
-        };
-        if let Some(bad) = endpoints.iter().find(|endpoint| !is_address(endpoint)) {
-            return Err(usage(format!("endpoint `{bad}` is not host:port")));
-        }
-        if endpoints.is_empty() {
-            return Err(usage("no endpoints given; name at least one node as host:port"));
-        }
-        Ok(endpoints)
-    }
-}
-
-/// Client TLS options.
-#[derive(Debug, Clone, Args)]
-pub struct TlsOptions {
-    /// CA certificates that verify the nodes, in PEM; enables TLS
-    #[arg(long, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-
-    /// Client certificate, in PEM
-    #[arg(long, value_name = "FILE", requires_all = ["cacert", "key"])]
-    cert: Option<PathBuf>,
-
-    /// Private key of the client certificate
-    #[arg(long, value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
-}
-
-impl TlsOptions {
-    fn tls(self) -> Option<Tls> {
-        let identity = self.cert.zip(self.key);
-        self.cacert.map(Tls::new).map(|tls| match identity {
-            Some((cert, key)) => tls.with_identity(cert, key),
-            None => tls,
-        })
-    }
 }

@@ -36,14 +36,6 @@ pub enum Error {
         /// Error counts by code.
         errors: BTreeMap<String, u64>,
     },
-    /// The history file could not be written or read.
-    #[error("history {path}: {source}", path = path.display())]
-    History {
-        /// The path of the history file.
-        path: PathBuf,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
     /// The history file is malformed.
     #[error("{path}: {source}", path = path.display())]
     BadHistory {

@@ -14,9 +14,10 @@ use self::placement::Placement;
 use self::sandbox::Sandbox;
 use crate::args::{check_value_bytes, parse_number, seconds_to_ns};
 use crate::error::Error;
+use crate::load::options::ClusterOptions;
 use crate::load::plan::{BATCH_DEFAULT, Driver, OpKind, Plan};
 use crate::load::run;
-use crate::load::scenarios::fanout::{self, FanoutPlan, FanoutReport};
+use crate::load::scenarios::fanout::{self, FanoutOptions, FanoutReport};
 use crate::load::workload::{Concurrency, Workload};
 use crate::report::Report;
 use crate::targets::etcd::kubernetes::Storage;
@@ -165,7 +166,6 @@ impl Harness {
             timeout_ns: REQUEST_TIMEOUT_NS,
             seed: 0,
             threads: self.threads,
-            json: self.json,
             history: None,
         })
     }
@@ -254,8 +254,8 @@ impl Servers {
 
     /// Delivers `changes` puts to each of `watchers` watchers, all connected to the leader.
     pub fn measure_fanout(&mut self, watchers: u32, changes: u32) -> Result<FanoutReport, Error> {
-        let report = fanout::run(&FanoutPlan {
-            endpoints: vec![self.leader_endpoint()?],
+        let report = fanout::run(&FanoutOptions {
+            cluster: ClusterOptions { endpoints: vec![self.leader_endpoint()?] },
             target: self.common.target,
             tls: self.common.tls.clone(),
             watchers,
@@ -263,7 +263,7 @@ impl Servers {
             changes,
             inflight: fanout::INFLIGHT_DEFAULT,
             value_bytes: self.common.value_bytes,
-            json: self.common.json,
+            json: false,
         });
         self.sandbox.require_alive()?;
         report

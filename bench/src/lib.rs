@@ -3,7 +3,7 @@
 //!
 //! The crate is layered, and each layer imports only from the layers listed after it:
 //!
-//! - [`cli`] parses the command line.
+//! - [`cli`] lists the subcommands.
 //! - [`harness`] starts temporary clusters and runs experiments on them.
 //! - [`load`] generates load on a running cluster.
 //! - [`targets`] implements the client protocols of holdfast, etcd, ZooKeeper and Redis.

@@ -1,5 +1,4 @@
-//! Generates load on a running cluster. This layer neither starts servers nor parses the command
-//! line.
+//! Generates load on a running cluster. This layer starts no servers.
 //!
 //! A [`run`] executes a [`plan`] with a fixed number of [workers](worker). Each worker has one
 //! task, one connection, and a fixed number of request slots. A slot holds at most one request in
@@ -16,6 +15,7 @@ pub mod counters;
 pub mod data;
 pub mod jobs;
 pub mod mix;
+pub mod options;
 pub mod plan;
 pub mod progress;
 pub mod random;

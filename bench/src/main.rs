@@ -6,21 +6,12 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use bench::cli::{
-    CheckOptions, Cli, Command, DatasetOptions, FanoutOptions, RunOptions, SessionsOptions,
-    SteadyOptions, StrainOptions, WatchOptions,
-};
+use bench::cli::{Cli, Command};
 use bench::error::Error;
-use bench::harness::clients::{self, ClientsOptions};
-use bench::harness::compare::{self, CompareOptions};
-use bench::harness::cost::{self, CostOptions};
-use bench::harness::degraded::{self, DegradedOptions};
-use bench::harness::kubernetes::{self, KubernetesOptions};
-use bench::harness::scale::{self, ScaleOptions};
-use bench::harness::tail::{self, TailOptions};
-use bench::load::checker::{CheckResult, check_history};
+use bench::harness::{clients, compare, cost, degraded, kubernetes, scale, tail};
+use bench::load::checker::{CheckOptions, CheckResult, check_history};
 use bench::load::run::run;
-use bench::load::scenarios::dataset::{self, Action};
+use bench::load::scenarios::dataset::{self, Action, DatasetOptions};
 use bench::load::scenarios::{bad_clients, fanout, sessions, steady, watchers};
 use checker::Verdict;
 use clap::Parser;
@@ -33,27 +24,9 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
     raise_file_limit();
-    let result = match Cli::parse().command {
-        Command::Run(options) => run_and_report(options),
-        Command::Compare(options) => compare_and_report(&options),
-        Command::Clients(options) => clients_and_report(&options),
-        Command::Cost(options) => cost_and_report(&options),
-        Command::Scale(options) => scale_and_report(&options),
-        Command::Tail(options) => tail_and_report(&options),
-        Command::Degraded(options) => degraded_and_report(&options),
-        Command::DegradedDisk => degraded::serve_disk().map(|()| ExitCode::SUCCESS),
-        Command::Kubernetes(options) => kubernetes_and_report(&options),
-        Command::Watch(options) => watch_and_report(options),
-        Command::Strain(options) => strain_and_report(options),
-        Command::Steady(options) => steady_and_report(options),
-        Command::Fanout(options) => fanout_and_report(options),
-        Command::Sessions(options) => sessions_and_report(options),
-        Command::Check(options) => check_and_report(&options),
-        Command::Fill(options) => dataset_and_report(options, Action::Fill),
-        Command::Verify(options) => dataset_and_report(options, Action::Verify),
-    };
-    match result {
-        Ok(code) => code,
+    match execute(&Cli::parse().command) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("holdfast-bench: {error}");
             ExitCode::from(error.exit_code())
@@ -68,125 +41,79 @@ fn raise_file_limit() {
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
 }
 
-fn run_and_report(options: RunOptions) -> Result<ExitCode, Error> {
-    let plan = options.plan()?;
-    let json = plan.json;
-    print_report(&run(plan)?, json)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn compare_and_report(options: &CompareOptions) -> Result<ExitCode, Error> {
-    let report = compare::run(options)?;
-    print_report(&report, options.harness.json)?;
-    if let Some(path) = &options.svg {
-        report.chart().save(path)?;
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn tail_and_report(options: &TailOptions) -> Result<ExitCode, Error> {
-    let report = tail::run(options)?;
-    print_report(&report, options.harness.json)?;
-    if let Some(path) = &options.svg {
-        report.chart().save(path)?;
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn clients_and_report(options: &ClientsOptions) -> Result<ExitCode, Error> {
-    print_report(&clients::run(options)?, options.harness.json)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn cost_and_report(options: &CostOptions) -> Result<ExitCode, Error> {
-    print_report(&cost::run(options)?, options.harness.json)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn scale_and_report(options: &ScaleOptions) -> Result<ExitCode, Error> {
-    let curves = scale::run(options)?;
-    if let Some(dir) = &options.svg_dir {
-        std::fs::create_dir_all(dir).map_err(Error::file(dir))?;
-    }
-    for curve in curves {
-        let curve = curve?;
-        print_report(&curve, options.harness.json)?;
-        if let Some(dir) = &options.svg_dir {
-            curve.chart().save(&dir.join(format!("scale-{}.svg", curve.axis)))?;
+/// Runs a command and prints its results. Returns whether the cluster passed the command's checks.
+fn execute(command: &Command) -> Result<bool, Error> {
+    match command {
+        Command::Run(options) => print_report(&run(options.plan()?)?, options.json)?,
+        Command::Clients(options) => print_report(&clients::run(options)?, options.harness.json)?,
+        Command::Cost(options) => print_report(&cost::run(options)?, options.harness.json)?,
+        Command::Strain(options) => print_report(&bad_clients::run(options)?, options.load.json)?,
+        Command::Sessions(options) => print_report(&sessions::run(options)?, options.json)?,
+        Command::Compare(options) => {
+            let report = compare::run(options)?;
+            print_report(&report, options.harness.json)?;
+            options.svg.iter().try_for_each(|path| report.chart().save(path))?;
         }
+        Command::Tail(options) => {
+            let report = tail::run(options)?;
+            print_report(&report, options.harness.json)?;
+            options.svg.iter().try_for_each(|path| report.chart().save(path))?;
+        }
+        Command::Scale(options) => {
+            scale::run(options, |curve| print_report(curve, options.harness.json))?
+        }
+        Command::DegradedDisk => degraded::serve_disk()?,
+        Command::Degraded(options) => {
+            let Some(report) = degraded::run(options)? else { return Ok(true) };
+            return judge(&report, options.json, degraded::DegradedReport::is_success);
+        }
+        Command::Kubernetes(options) => {
+            return judge(&kubernetes::run(options)?, options.json, |it| !it.has_errors());
+        }
+        Command::Watch(options) => {
+            return judge(
+                &watchers::run(options)?,
+                options.load.json,
+                watchers::WatchReport::is_success,
+            );
+        }
+        Command::Steady(options) => {
+            return judge(&steady::run(options)?, options.json, steady::SteadyReport::is_success);
+        }
+        Command::Fanout(options) => {
+            return judge(&fanout::run(options)?, options.json, |it| it.failed == 0);
+        }
+        Command::Fill(options) => return process_dataset(options, Action::Fill),
+        Command::Verify(options) => return process_dataset(options, Action::Verify),
+        Command::Check(options) => return check(options),
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(true)
 }
 
-fn degraded_and_report(options: &DegradedOptions) -> Result<ExitCode, Error> {
-    let Some(report) = degraded::run(options)? else { return Ok(ExitCode::SUCCESS) };
-    print_report(&report, options.json)?;
-    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+fn process_dataset(options: &DatasetOptions, action: Action) -> Result<bool, Error> {
+    judge(&dataset::run(options, action)?, options.json, |it| it.wrong == 0)
 }
 
-fn kubernetes_and_report(options: &KubernetesOptions) -> Result<ExitCode, Error> {
-    let report = kubernetes::run(options)?;
-    print_report(&report, options.json)?;
-    Ok(if report.has_errors() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
-}
-
-fn watch_and_report(options: WatchOptions) -> Result<ExitCode, Error> {
-    let plan = options.plan()?;
-    let report = watchers::run(&plan)?;
-    print_report(&report, plan.load.json)?;
-    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn strain_and_report(options: StrainOptions) -> Result<ExitCode, Error> {
-    let plan = options.plan()?;
-    print_report(&bad_clients::run(&plan)?, plan.load.json)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn steady_and_report(options: SteadyOptions) -> Result<ExitCode, Error> {
-    let json = options.json;
-    let report = steady::run(&options.plan()?)?;
-    print_report(&report, json)?;
-    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn fanout_and_report(options: FanoutOptions) -> Result<ExitCode, Error> {
-    let plan = options.plan()?;
-    let report = fanout::run(&plan)?;
-    print_report(&report, plan.json)?;
-    Ok(if report.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn sessions_and_report(options: SessionsOptions) -> Result<ExitCode, Error> {
-    let plan = options.plan()?;
-    print_report(&sessions::run(&plan)?, plan.json)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn dataset_and_report(options: DatasetOptions, action: Action) -> Result<ExitCode, Error> {
-    let plan = options.plan(action)?;
-    let report = dataset::run(&plan)?;
-    print_report(&report, plan.json)?;
-    Ok(if report.wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn check_and_report(options: &CheckOptions) -> Result<ExitCode, Error> {
-    let CheckResult { operations, unknown, verdict } = check_history(&options.plan())?;
+fn check(options: &CheckOptions) -> Result<bool, Error> {
+    let CheckResult { operations, unknown, verdict } = check_history(options)?;
     let file = options.file.display();
-    match verdict {
-        Verdict::Ok => {
-            print(&format!("ok: {file}: {operations} operations, {unknown} of unknown outcome"))?;
-            Ok(ExitCode::SUCCESS)
-        }
+    print(&match &verdict {
+        Verdict::Ok => format!("ok: {file}: {operations} operations, {unknown} of unknown outcome"),
         Verdict::Illegal { key, explanation } => {
-            print(&format!("illegal: {file}: key {key}: {explanation}"))?;
-            Ok(ExitCode::FAILURE)
+            format!("illegal: {file}: key {key}: {explanation}")
         }
-        Verdict::Unknown { reason } => {
-            print(&format!("inconclusive: {file}: {reason}"))?;
-            Ok(ExitCode::FAILURE)
-        }
-    }
+        Verdict::Unknown { reason } => format!("inconclusive: {file}: {reason}"),
+    })?;
+    Ok(verdict.is_ok())
+}
+
+/// Prints a report, and returns whether it is a success.
+fn judge<R: Display + Serialize>(
+    report: &R,
+    json: bool,
+    is_success: fn(&R) -> bool,
+) -> Result<bool, Error> {
+    print_report(report, json).map(|()| is_success(report))
 }
 
 /// Prints a report as one JSON line or as a table.

@@ -3,8 +3,8 @@
 //! The load generator uses holdfast's request and response types throughout. The clients for other
 //! systems translate these types, so the same code generates and times the load for every system.
 
+use std::io;
 use std::task::{Context, Poll};
-use std::{fmt, io};
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -12,7 +12,7 @@ use client::{Reply, Tls};
 use protocol::{Item, Request, Response};
 use tokio::net::TcpStream;
 
-use crate::args::write_name;
+use crate::args::display_as_name;
 
 pub(crate) mod etcd;
 mod holdfast;
@@ -52,11 +52,7 @@ impl Target {
     }
 }
 
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(Target);
 
 /// A pipelined connection to a leader. Request IDs are consecutive.
 pub trait Link: Send {

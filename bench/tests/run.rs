@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use bench::cli::{Cli, Command};
 use bench::clock::pause;
 use bench::error::Error;
-use bench::load::checker::{CheckPlan, check_history};
+use bench::load::checker::{CheckResult, check_history};
 use bench::load::data::key;
 use bench::load::scenarios::dataset::{Action, DatasetReport};
 use bench::report::Report;
@@ -119,14 +118,7 @@ impl Store {
                 Response::Put { revision: *revision }
             }
             Request::Get { key, .. } => {
-                let item = keys.get(&key).map(|value| Item {
-                    value: value.clone(),
-                    create_revision: 1,
-                    mod_revision: 1,
-                    version: 1,
-                    session: 0,
-                });
-                Response::Get { revision: *revision, item }
+                Response::Get { revision: *revision, item: keys.get(&key).map(item) }
             }
             Request::Delete { key, .. } => {
                 let deleted = u64::from(keys.remove(&key).is_some());
@@ -149,22 +141,18 @@ impl Store {
                 let end = range.end.expect("every range has an end");
                 let mut found = keys.range(range.start..end);
                 // Return at most seven keys per page, so that the `verify` command has to paginate.
-                let items = found.by_ref().take(7).map(|(key, value)| RangeItem {
-                    key: key.clone(),
-                    item: Item {
-                        value: value.clone(),
-                        create_revision: 1,
-                        mod_revision: 1,
-                        version: 1,
-                        session: 0,
-                    },
-                });
-                let items = items.collect();
+                let listed =
+                    |(key, value): (&Bytes, _)| RangeItem { key: key.clone(), item: item(value) };
+                let items = found.by_ref().take(7).map(listed).collect();
                 Response::Range { revision: *revision, items, more: found.next().is_some() }
             }
             other => panic!("unexpected request: {other:?}"),
         }
     }
+}
+
+fn item(value: &Bytes) -> Item {
+    Item { value: value.clone(), create_revision: 1, mod_revision: 1, version: 1, session: 0 }
 }
 
 /// Returns a fake node's request handler, which answers every request from `store`.
@@ -173,31 +161,36 @@ fn serving(store: &Arc<Store>) -> Behaviour {
     Arc::new(move |_, request| Reaction::Reply(store.answer(request)))
 }
 
-fn run(endpoint: SocketAddr, options: &[&str]) -> Result<Report, Error> {
-    let endpoint = endpoint.to_string();
-    let words = ["holdfast-bench", "run", "--endpoints", &endpoint, "--warmup", "0"];
-    let cli = Cli::try_parse_from(words.iter().chain(options)).expect("the options are valid");
-    let Command::Run(options) = cli.command else { unreachable!("the subcommand is run") };
+/// Parses the arguments of `holdfast-bench`.
+fn parse(words: &str) -> Command {
+    let words = ["holdfast-bench"].into_iter().chain(words.split_whitespace());
+    Cli::try_parse_from(words).expect("the options are valid").command
+}
+
+fn run(endpoint: SocketAddr, options: &str) -> Result<Report, Error> {
+    let Command::Run(options) = parse(&format!("run --endpoints {endpoint} --warmup 0 {options}"))
+    else {
+        unreachable!("the subcommand is run")
+    };
     bench::load::run::run(options.plan()?)
 }
 
 /// Fills or verifies 1,000 keys with 10-byte values.
 fn run_dataset(endpoint: SocketAddr, action: Action) -> Result<DatasetReport, Error> {
-    let endpoint = endpoint.to_string();
-    let word = if action == Action::Fill { "fill" } else { "verify" };
-    let words = ["holdfast-bench", word, "--endpoints", &endpoint, "--keys", "1000"];
-    let words = words.into_iter().chain(["--value-bytes", "10"]);
-    let cli = Cli::try_parse_from(words).expect("the options are valid");
-    let (Command::Fill(options) | Command::Verify(options)) = cli.command else {
-        unreachable!("the subcommand is fill or verify")
-    };
-    bench::load::scenarios::dataset::run(&options.plan(action)?)
+    let words = format!("fill --endpoints {endpoint} --keys 1000 --value-bytes 10");
+    let Command::Fill(options) = parse(&words) else { unreachable!("the subcommand is fill") };
+    bench::load::scenarios::dataset::run(&options, action)
 }
 
-fn verdict(history: &Path) -> (usize, Verdict) {
-    let plan = CheckPlan { file: history.to_owned(), ops_min: 1, final_reads: true };
-    let result = check_history(&plan).expect("the history is well formed");
-    (result.unknown, result.verdict)
+/// Runs with a history, and checks that history.
+fn run_and_check(endpoint: SocketAddr, options: &str) -> (Report, CheckResult) {
+    let file = tempfile::NamedTempFile::new().expect("the directory is writable");
+    let path = file.path().display();
+    let report = run(endpoint, &format!("{options} --history {path}")).expect("the run succeeds");
+    let Command::Check(options) = parse(&format!("check {path}")) else {
+        unreachable!("the subcommand is check")
+    };
+    (report, check_history(&options).expect("the history is well formed"))
 }
 
 #[test]
@@ -206,7 +199,7 @@ fn load_follows_the_leader_hint() {
     let leader = nodes.start(None, serving(&Arc::default()));
     let refuse: Behaviour = Arc::new(|_, request| panic!("a follower received {request:?}"));
     let follower = nodes.start(Some(leader), refuse);
-    let report = run(follower, &["--op", "put", "--seconds", "0.2", "--inflight", "3"]).unwrap();
+    let report = run(follower, "--op put --seconds 0.2 --inflight 3").unwrap();
     assert!(report.ops > 0);
     assert_eq!((report.errors, report.reconnects), (0, 0));
 }
@@ -244,7 +237,7 @@ fn deposed_leader_causes_errors_and_one_reconnect() {
         })
     });
     let deposed = nodes.start(None, deposed);
-    let report = run(deposed, &["--op", "put", "--seconds", "1", "--inflight", "4"]).unwrap();
+    let report = run(deposed, "--op put --seconds 1 --inflight 4").unwrap();
     assert!(report.ops > 9, "{report:?}");
     assert_eq!(report.errors_by_code.keys().collect::<Vec<_>>(), ["not_leader"]);
     assert_eq!((report.unknown, report.reconnects), (0, 1));
@@ -261,16 +254,11 @@ fn disconnect_records_requests_in_flight_as_unknown() {
         if number == 45 { Reaction::HangUp } else { Reaction::Reply(reply) }
     });
     let node = nodes.start(None, breaking);
-    let dir = tempfile::tempdir().unwrap();
-    let history = dir.path().join("run.jsonl");
-    let path = history.to_str().unwrap();
-    let options = ["--op", "mixed", "--seconds", "0.3", "--inflight", "4", "--history", path];
-    let report = run(node, &options).unwrap();
+    let (report, checked) = run_and_check(node, "--op mixed --seconds 0.3 --inflight 4");
     assert_eq!(report.errors_by_code.keys().collect::<Vec<_>>(), ["disconnected"]);
     assert!((1..=4).contains(&report.unknown), "{report:?}");
-    let (unknown, verdict) = verdict(&history);
-    verdict.expect_ok();
-    assert_eq!(unknown as u64, report.unknown);
+    checked.verdict.expect_ok();
+    assert_eq!(checked.unknown as u64, report.unknown);
 }
 
 #[test]
@@ -286,15 +274,7 @@ fn lost_write_makes_the_history_illegal() {
         Reaction::Reply(reply)
     });
     let node = nodes.start(None, lossy);
-    let dir = tempfile::tempdir().unwrap();
-    let history = dir.path().join("run.jsonl");
-    let path = history.to_str().unwrap();
-    run(
-        node,
-        &["--op", "put", "--keys", "1", "--rate", "200", "--seconds", "0.3", "--history", path],
-    )
-    .unwrap();
-    let (_, verdict) = verdict(&history);
+    let verdict = run_and_check(node, "--op put --keys 1 --rate 200 --seconds 0.3").1.verdict;
     assert!(matches!(verdict, Verdict::Illegal { .. }), "{verdict:?}");
 }
 
@@ -307,8 +287,8 @@ fn request_timeout_causes_a_reconnect() {
         _ => Reaction::Reply(store.answer(request)),
     });
     let node = nodes.start(None, silent);
-    let options = ["--op", "put", "--seconds", "1", "--inflight", "3", "--timeout", "0.1"];
-    let report = run(node, &options).unwrap();
+    let options = "--op put --seconds 1 --inflight 3 --timeout 0.1";
+    let report = run(node, options).unwrap();
     assert!(report.ops > 5, "{report:?}");
     assert_eq!(report.errors_by_code.keys().collect::<Vec<_>>(), ["no_answer"]);
     // The fake node ignores three requests. On a busy machine, other requests may time out as well.
@@ -320,8 +300,8 @@ fn request_timeout_causes_a_reconnect() {
 fn run_without_successes_fails_and_lists_the_errors() {
     let nodes = Nodes::new();
     let node = nodes.start(None, Arc::new(|_, _| Reaction::Silence));
-    let options = ["--op", "put", "--seconds", "0.3", "--timeout", "0.1", "--rate", "100"];
-    let error = run(node, &options).unwrap_err();
+    let options = "--op put --seconds 0.3 --timeout 0.1 --rate 100";
+    let error = run(node, options).unwrap_err();
     assert!(matches!(error, Error::NothingDone { .. }));
     let text = error.to_string();
     assert!(text.contains("no_answer") && text.contains("never_started"), "{text}");
@@ -333,8 +313,8 @@ fn keys_are_written_before_they_are_read() {
     let nodes = Nodes::new();
     let store: Arc<Store> = Arc::default();
     let node = nodes.start(None, serving(&store));
-    let options = ["--op", "get", "--keys", "300", "--value-bytes", "10", "--seconds", "0.1"];
-    let report = run(node, &options).unwrap();
+    let options = "--op get --keys 300 --value-bytes 10 --seconds 0.1";
+    let report = run(node, options).unwrap();
     assert!(report.ops > 0);
     let store = store.0.lock();
     assert_eq!(store.1.len(), 300);
@@ -380,14 +360,13 @@ fn sessions_run_sends_keep_alives_awaits_expiry_and_closes_sessions() {
     let (nodes, sessions) = (Nodes::new(), Arc::new(Sessions::default()));
     let shared = Arc::clone(&sessions);
     let answer = move |number, request| Reaction::Reply(shared.answer(number, request));
-    let (endpoint, pid) = (nodes.start(None, Arc::new(answer)), std::process::id().to_string());
-    let endpoint = endpoint.to_string();
-    let words = ["holdfast-bench", "sessions", "--endpoints", &endpoint, "--leader-pid", &pid];
-    let words = words.into_iter().chain(["--sessions", "3000", "--ending", "5", "--seconds", "1"]);
-    let Command::Sessions(options) = Cli::try_parse_from(words).unwrap().command else {
+    let (endpoint, pid) = (nodes.start(None, Arc::new(answer)), std::process::id());
+    let Command::Sessions(options) = parse(&format!(
+        "sessions --endpoints {endpoint} --leader-pid {pid} --sessions 3000 --ending 5 --seconds 1"
+    )) else {
         unreachable!("the subcommand is sessions")
     };
-    let report = bench::load::scenarios::sessions::run(&options.plan().unwrap()).unwrap();
+    let report = bench::load::scenarios::sessions::run(&options).unwrap();
     assert_eq!((report.sessions, report.ending.sessions), (3_000, 5));
     assert!(report.keep_alive_cores.is_some());
     let (left, kept) = &*sessions.0.lock();
@@ -425,8 +404,8 @@ fn status(sessions: u64) -> NodeStatus {
 fn read_modify_write_counts_as_one_operation() {
     let (nodes, store) = (Nodes::new(), Arc::<Store>::default());
     let node = nodes.start(None, serving(&store));
-    let options = ["--workload", "f", "--no-fill", "--rate", "1000", "--seconds", "0.1"];
-    let report = run(node, &options).unwrap();
+    let options = "--workload f --no-fill --rate 1000 --seconds 0.1";
+    let report = run(node, options).unwrap();
     assert_eq!((report.ops, report.errors), (100, 0));
     let writes = store.0.lock().0;
     assert!((35..65).contains(&writes), "{writes}");
@@ -439,8 +418,8 @@ fn an_open_loop_that_falls_behind_reports_the_rate_it_achieved() {
         pause(Duration::from_millis(20));
         Reaction::Reply(store.answer(request))
     });
-    let options = ["--op", "put", "--rate", "100", "--seconds", "0.05"];
-    let report = run(nodes.start(None, slow), &options).unwrap();
+    let options = "--op put --rate 100 --seconds 0.05";
+    let report = run(nodes.start(None, slow), options).unwrap();
     // One put at a time, at 20 ms each, allows at most 50 puts/s. A busy machine can only lower
     // that rate.
     assert!(report.ops_per_s <= 50.0, "{report:?}");

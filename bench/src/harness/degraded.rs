@@ -25,7 +25,7 @@ use super::holdfast::default_program;
 use super::rivals::{Programs, Rival};
 use super::sandbox::Sandbox;
 use super::{locate, parse_output_file, parse_program};
-use crate::args::write_name;
+use crate::args::display_as_name;
 use crate::clock::Clock;
 use crate::error::{Error, usage};
 
@@ -345,17 +345,7 @@ impl System {
     }
 }
 
-impl fmt::Display for System {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
-
-impl fmt::Display for Backend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(System, Backend);
 
 impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::holdfast::Holdfast;
 use super::rivals::{Programs, Rival};
 use super::{Harness, parse_program};
-use crate::args::{seconds_to_ns, write_name};
+use crate::args::{display_as_name, seconds_to_ns};
 use crate::error::{Error, usage};
 use crate::load::scenarios::kubernetes::{self, KubernetesPlan, KubernetesReport};
 use crate::report::stats::{short, time, to_f64};
@@ -210,11 +210,7 @@ fn verdict(run: &KubernetesReport) -> String {
     }
 }
 
-impl fmt::Display for System {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(System);
 
 impl fmt::Display for SearchReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

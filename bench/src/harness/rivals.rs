@@ -1,17 +1,17 @@
 //! Starts etcd, ZooKeeper, Redis and Valkey, each configured to make a write durable before
 //! acknowledging it.
 
+use std::fs;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fmt, fs};
 
 use clap::{Args, ValueEnum};
 
 use super::placement::Placement;
 use super::sandbox::Sandbox;
 use super::{Harness, Servers, locate};
-use crate::args::write_name;
+use crate::args::display_as_name;
 use crate::error::Error;
 use crate::targets::Target;
 
@@ -66,11 +66,7 @@ impl Rival {
     }
 }
 
-impl fmt::Display for Rival {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(Rival);
 
 /// The paths of the other systems' servers. The defaults match Debian's packages.
 #[derive(Debug, Clone, Args)]

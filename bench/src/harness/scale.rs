@@ -1,8 +1,8 @@
 //! The `scale` command: measures throughput and latency while varying connections, requests in
 //! flight, value size, keys or nodes.
 
-use std::fmt;
 use std::path::PathBuf;
+use std::{fmt, fs};
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -54,7 +54,7 @@ pub struct ScaleOptions {
 
     /// Write a chart of each axis to `scale-NAME.svg` in this directory
     #[arg(long, value_name = "DIR")]
-    pub svg_dir: Option<PathBuf>,
+    svg_dir: Option<PathBuf>,
 
     /// Options shared by all commands that start servers.
     #[command(flatten)]
@@ -88,15 +88,25 @@ pub struct Row {
     pub median: Sample,
 }
 
-/// Returns a lazy iterator over the results, one per varied parameter (axis). Each step runs the
-/// measurements for one axis, so the caller can print results as they arrive.
-pub fn run(options: &ScaleOptions) -> Result<impl Iterator<Item = Result<Curve, Error>>, Error> {
+/// Measures each varied parameter (axis) in turn, and passes its results to `show` at once.
+pub fn run(
+    options: &ScaleOptions,
+    show: impl Fn(&Curve) -> Result<(), Error>,
+) -> Result<(), Error> {
     options.harness.check()?;
+    options.svg_dir.iter().try_for_each(|dir| fs::create_dir_all(dir).map_err(Error::file(dir)))?;
     let mut axes = options.axis.clone();
     if axes.is_empty() {
         axes.extend(Axis::value_variants().iter().map(|axis| axis.default_points()));
     }
-    Ok(axes.into_iter().map(|points| measure_axis(options, &points)))
+    for points in &axes {
+        let curve = measure_axis(options, points)?;
+        show(&curve)?;
+        if let Some(dir) = &options.svg_dir {
+            curve.chart().save(&dir.join(format!("scale-{}.svg", curve.axis)))?;
+        }
+    }
+    Ok(())
 }
 
 fn measure_axis(options: &ScaleOptions, points: &Points) -> Result<Curve, Error> {

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use hdrhistogram::Histogram;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::report::stats::to_f64;
+
 /// The histogram's upper bound of one day, in nanoseconds. Larger latencies are clamped.
 const LATENCY_NS_MAX: u64 = 24 * 3600 * 1_000_000_000;
 
@@ -61,18 +63,6 @@ impl Counters {
         if count > 0 {
             *self.errors.entry(code.to_owned()).or_default() += count;
         }
-    }
-
-    /// Adds the counts of `other`.
-    pub fn merge(&mut self, other: &Counters) {
-        self.latency_ns.add(&other.latency_ns).expect("all histograms have the same bounds");
-        for (code, count) in &other.errors {
-            self.add_errors(code, *count);
-        }
-        self.unknown += other.unknown;
-        self.items += other.items;
-        self.conflicts += other.conflicts;
-        self.last_done_ns = self.last_done_ns.max(other.last_done_ns);
     }
 
     /// Number of successful operations.
@@ -150,9 +140,8 @@ impl Drop for Meter {
 }
 
 /// Converts nanoseconds to microseconds, truncated to one decimal place.
-#[expect(clippy::cast_precision_loss, reason = "tenths of microseconds below 2^53 are exact")]
 fn us(ns: u64) -> f64 {
-    (ns / 100) as f64 / 10.0
+    to_f64(ns / 100) / 10.0
 }
 
 #[cfg(test)]
@@ -160,15 +149,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merged_quantiles_cover_all_workers() {
+    fn quantiles_are_in_microseconds() {
         let mut all = Counters::default();
-        for worker in 0..10u64 {
-            let mut counters = Counters::default();
-            for number in 0..100 {
-                counters.done((worker * 100 + number + 1) * 1000);
-            }
-            all.merge(&counters);
-        }
+        (1..=1000).for_each(|us| all.done(us * 1000));
         assert_eq!(all.ops(), 1000);
         let near = |share, expected: f64| (all.quantile_us(share) / expected - 1.0).abs() < 0.002;
         assert!(near(0.5, 500.0), "{}", all.quantile_us(0.5));
@@ -179,11 +162,11 @@ mod tests {
 
     #[test]
     fn errors_are_counted_by_code_and_never_as_operations() {
-        let mut counters = Counters::default();
-        counters.failed("timeout", true);
-        counters.failed("not_leader", false);
-        let mut all = counters.clone();
-        all.merge(&counters);
+        let mut all = Counters::default();
+        for _ in 0..2 {
+            all.failed("timeout", true);
+            all.failed("not_leader", false);
+        }
         assert_eq!(all.errors, BTreeMap::from([("timeout".into(), 2), ("not_leader".into(), 2)]));
         assert_eq!((all.errors_count(), all.unknown, all.ops()), (4, 2, 0));
     }

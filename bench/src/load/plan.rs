@@ -1,12 +1,11 @@
 //! The parameters of one run.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
 use client::Tls;
 
-use crate::args::write_name;
+use crate::args::display_as_name;
 use crate::targets::Target;
 
 /// The default number of calls per batch.
@@ -51,8 +50,6 @@ pub struct Plan {
     pub seed: u64,
     /// Number of load generator threads.
     pub threads: u32,
-    /// Whether to print one JSON line instead of a table.
-    pub json: bool,
     /// The file in which to record every operation, if any.
     pub history: Option<PathBuf>,
 }
@@ -143,14 +140,4 @@ impl OpKind {
     }
 }
 
-impl fmt::Display for Driver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
-
-impl fmt::Display for OpKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(Driver, OpKind);

@@ -20,8 +20,7 @@ pub struct HistoryFile {
 impl HistoryFile {
     /// Creates or truncates the history file.
     pub fn create(path: &Path) -> Result<HistoryFile, Error> {
-        let file = File::create(path);
-        let file = file.map_err(|source| Error::History { path: path.to_owned(), source })?;
+        let file = File::create(path).map_err(Error::file(path))?;
         Ok(HistoryFile { path: path.to_owned(), out: Mutex::new(Ok(BufWriter::new(file))) })
     }
 
@@ -44,7 +43,7 @@ impl HistoryFile {
             Ok(out) => out.flush(),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         };
-        result.map_err(|source| Error::History { path: self.path.clone(), source })
+        result.map_err(Error::file(&self.path))
     }
 }
 

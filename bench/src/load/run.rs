@@ -2,17 +2,18 @@
 //! history is recorded, and builds the report.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::Client;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use self::summary::{RunTotals, build_report};
-use crate::clock::{Clock, cpu_time};
+use crate::clock::cpu_time;
 use crate::error::Error;
 use crate::load::counters::{Counters, Meter};
 use crate::load::data::{Values, key};
@@ -27,7 +28,6 @@ use crate::load::recorder::{HistoryFile, Recorder};
 use crate::load::revisions::Revisions;
 use crate::load::schedule::{Schedule, Window, pacer};
 use crate::load::tasks::Task;
-use crate::load::worker::leader_cache::LeaderCache;
 use crate::load::worker::{Shared, Worker};
 use crate::report::Report;
 use crate::targets::{Target, library};
@@ -54,12 +54,17 @@ pub fn write_keys(plan: Plan) -> Result<(), Error> {
 
 /// Builds a runtime with `threads` worker threads. With one thread, tasks run on the calling
 /// thread.
-pub fn runtime(threads: u32) -> Result<tokio::runtime::Runtime, Error> {
+pub fn runtime(threads: u32) -> Result<Runtime, Error> {
     let mut runtime = match threads {
-        1 => tokio::runtime::Builder::new_current_thread(),
-        _ => tokio::runtime::Builder::new_multi_thread(),
+        1 => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
     };
     runtime.worker_threads(threads as usize).enable_all().build().map_err(Error::Runtime)
+}
+
+/// Builds a runtime whose tasks run on one other thread, also while the calling thread blocks.
+pub fn background_runtime() -> Result<Runtime, Error> {
+    Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(Error::Runtime)
 }
 
 /// A worker, which drives one connection, with the state that it keeps between the phases of a run.
@@ -91,15 +96,8 @@ struct Run {
 impl Run {
     fn new(plan: Plan) -> Result<Run, Error> {
         let history = plan.history.as_deref().map(HistoryFile::create).transpose()?.map(Arc::new);
-        let shared = Shared {
-            clock: Clock::start(),
-            leader_cache: LeaderCache::new(plan.endpoints.clone()),
-            tls: plan.tls.clone(),
-            target: plan.target,
-            timeout_ns: plan.timeout_ns,
-            ops: AtomicU64::new(0),
-            reconnects: AtomicU64::new(0),
-        };
+        let shared =
+            Shared::new(plan.target, plan.endpoints.clone(), plan.tls.clone(), plan.timeout_ns);
         Ok(Run {
             shared: Arc::new(shared),
             values: Arc::new(Values::new(plan.value_bytes, plan.seed)),
@@ -370,7 +368,9 @@ async fn load_locks(mut state: WorkerState, mut locks: LockJob) -> Result<Worker
 
 /// Collects the results of all tasks. On the first error, aborts the remaining tasks and returns
 /// that error.
-async fn join<T: 'static>(mut tasks: JoinSet<Result<T, Error>>) -> Result<Vec<T>, Error> {
+pub(super) async fn join<T: 'static>(
+    mut tasks: JoinSet<Result<T, Error>>,
+) -> Result<Vec<T>, Error> {
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {
         results.push(result.expect("no task panics or is cancelled")?);

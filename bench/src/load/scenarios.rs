@@ -1,4 +1,4 @@
-//! Special-purpose measurements on a running cluster, each with its own plan and report.
+//! Special-purpose measurements on a running cluster, each with its own options and report.
 
 pub mod bad_clients;
 pub mod dataset;

@@ -68,6 +68,20 @@ pub struct Shared {
     pub reconnects: AtomicU64,
 }
 
+impl Shared {
+    /// Starts the clock of a run.
+    pub fn new(
+        target: Target,
+        endpoints: Vec<String>,
+        tls: Option<Tls>,
+        timeout_ns: u64,
+    ) -> Shared {
+        let (clock, leader_cache) = (Clock::start(), LeaderCache::new(endpoints));
+        let (ops, reconnects) = Default::default();
+        Shared { clock, target, leader_cache, tls, timeout_ns, ops, reconnects }
+    }
+}
+
 /// Runs jobs on a connection to the leader, and reconnects as needed.
 pub struct Worker {
     shared: Arc<Shared>,

@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
 use crate::clock::Clock;
 use crate::error::Error;
+use crate::load::run::background_runtime;
 
 /// How long one connection occupies the link before the next has its turn.
 const TURNS_PER_SECOND: u32 = 200;
@@ -54,8 +55,7 @@ impl Link {
         node: String,
         bits_per_second: u32,
     ) -> Result<Link, Error> {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = runtime.map_err(Error::Runtime)?;
+        let runtime = background_runtime()?;
         let listener = runtime.block_on(TcpListener::bind(addr));
         let listener = listener.map_err(|_| Error::NoPorts { host: *addr.ip() })?;
         let directions = [(); 2].map(|()| {

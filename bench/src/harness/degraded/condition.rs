@@ -1,6 +1,5 @@
 //! The conditions: the cluster, the fault and holdfast's target for each.
 
-use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -8,7 +7,7 @@ use clap::ValueEnum;
 use super::clients::Load;
 use super::disk::HUNG;
 use super::goal::Goal;
-use crate::args::write_name;
+use crate::args::display_as_name;
 
 /// A degraded environment. Clusters have three nodes unless the name says otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -174,8 +173,4 @@ impl Condition {
     }
 }
 
-impl fmt::Display for Condition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(Condition);

@@ -1,13 +1,12 @@
 //! The parameters that `scale` can vary, and the run configuration at each point.
 
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use clap::ValueEnum;
 use serde::Serialize;
 
-use crate::args::{parse_named, parse_number, write_name};
+use crate::args::{display_as_name, parse_named, parse_number};
 use crate::harness::Harness;
 use crate::load::workload::{CONNECTIONS, Concurrency, INFLIGHT};
 
@@ -112,11 +111,7 @@ impl Axis {
     }
 }
 
-impl fmt::Display for Axis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(Axis);
 
 impl FromStr for Points {
     type Err = String;

@@ -1,6 +1,5 @@
 //! The events that `tail` triggers during a run, and the checks that detect their completion.
 
-use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -9,7 +8,7 @@ use protocol::{KEY_TTL_MS_MIN, KeyRange, Operation};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
-use crate::args::write_name;
+use crate::args::display_as_name;
 use crate::clock::{Clock, pause};
 use crate::error::Error;
 use crate::harness::holdfast::Holdfast;
@@ -116,11 +115,7 @@ impl Event {
     }
 }
 
-impl fmt::Display for Event {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_name(self, f)
-    }
-}
+display_as_name!(Event);
 
 /// A cluster under test, with the client and state needed to trigger a disruptive event such as a
 /// failover.

@@ -27,7 +27,7 @@ pub(super) struct RunTotals {
 /// Builds the report for a run of `plan`.
 pub(super) fn build_report(plan: &Plan, counters: &Counters, totals: RunTotals) -> Report {
     let RunTotals { measured_ns, ops_in_all, inserted, reconnects, gap_ns, cpu } = totals;
-    let seconds = seconds(measured_ns);
+    let seconds = (to_f64(measured_ns) / 1e6).round() / 1000.0;
     Report {
         target: plan.target.to_string(),
         op: plan.op.to_string(),
@@ -47,7 +47,7 @@ pub(super) fn build_report(plan: &Plan, counters: &Counters, totals: RunTotals) 
         p99_us: counters.quantile_us(0.99),
         p999_us: counters.quantile_us(0.999),
         max_us: counters.max_us(),
-        gap_ms_max: (seconds_of(gap_ns) * 10_000.0).round() / 10.0,
+        gap_ms_max: (to_f64(gap_ns) / 1e5).round() / 10.0,
         client_cpu_us: (cpu.as_secs_f64() * 1e9 / to_f64(ops_in_all)).round() / 1000.0,
         errors: counters.errors_count(),
         unknown: counters.unknown,
@@ -59,17 +59,6 @@ pub(super) fn build_report(plan: &Plan, counters: &Counters, totals: RunTotals) 
 }
 
 /// Computes a rate, rounded to one decimal place.
-#[expect(clippy::cast_precision_loss, reason = "counts below 2^53 are exact")]
 fn per_second(count: u64, seconds: f64) -> f64 {
-    (count as f64 / seconds * 10.0).round() / 10.0
-}
-
-/// Converts nanoseconds to seconds, rounded to three decimal places.
-fn seconds(ns: u64) -> f64 {
-    (seconds_of(ns) * 1000.0).round() / 1000.0
-}
-
-#[expect(clippy::cast_precision_loss, reason = "times below 2^53 ns, some hundred days, are exact")]
-fn seconds_of(ns: u64) -> f64 {
-    ns as f64 / 1e9
+    (to_f64(count) / seconds * 10.0).round() / 10.0
 }

@@ -8,18 +8,18 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use client::{Client, ClientOptions, KeyRange};
+use clap::{Args, value_parser};
+use client::KeyRange;
 use protocol::{Hello, Origin, Request, Scan, encode_put_request};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
-use crate::load::plan::Plan;
+use crate::load::options::RunOptions;
 use crate::load::run;
 use crate::load::scenarios::sessions::find_leader;
 use crate::report::stats::median;
@@ -36,27 +36,51 @@ const NON_READER_LIFETIME: Duration = Duration::from_mins(1);
 /// How long to wait for the next misbehaving client to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The validated parameters of `strain`.
-#[derive(Debug, Clone)]
-pub struct StrainPlan {
+/// The examples in the command's help.
+pub const HELP: &str = "\
+Examples:
+  holdfast-bench strain --connections 8 --rate 5000 --seconds 20
+      with clients that are silent, send one byte per second, leave a request unfinished or never read
+  holdfast-bench strain --idle 10000 --silent 0 --slow 0 --unfinished 0 --deaf 0
+      with 10,000 idle clients only
+
+The connection limit (--connections-max) and both sides' file limits (ulimit -n) must be high enough. \
+Run this only against your own clusters.";
+
+/// Options of `strain`, which include the options of `run` for the measured load.
+#[derive(Debug, Clone, Args)]
+pub struct StrainOptions {
     /// The load whose latency is measured.
-    pub load: Plan,
-    /// Number of clients that send the handshake and nothing else.
-    pub idle: u32,
-    /// Number of clients that connect and send nothing.
-    pub silent: u32,
-    /// Number of clients that send one byte per second.
-    pub slow: u32,
-    /// Number of clients that never finish sending a request.
-    pub unfinished: u32,
-    /// Number of clients that never read their responses.
-    pub deaf: u32,
-    /// Number of rounds, each with one run without misbehaving clients and one with them.
-    pub rounds: u32,
+    #[command(flatten)]
+    pub load: RunOptions,
+
+    /// Clients that send the handshake and nothing else
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = value_parser!(u32).range(0..=100_000))]
+    idle: u32,
+
+    /// Clients that connect and send nothing
+    #[arg(long, value_name = "N", default_value_t = 500, value_parser = value_parser!(u32).range(0..=100_000))]
+    silent: u32,
+
+    /// Clients that send one byte per second
+    #[arg(long, value_name = "N", default_value_t = 500, value_parser = value_parser!(u32).range(0..=100_000))]
+    slow: u32,
+
+    /// Clients that never finish sending a 1 MiB put
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = value_parser!(u32).range(0..=100_000))]
+    unfinished: u32,
+
+    /// Clients that repeatedly scan all keys and never read the responses
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(0..=100_000))]
+    deaf: u32,
+
+    /// Number of rounds, each with one run without misbehaving clients and one with them
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
 }
 
 /// The results of `strain`. Serialized as the JSON output.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct StrainReport {
     /// Number of misbehaving clients that connected in the last round.
     pub clients: u32,
@@ -107,32 +131,25 @@ enum Behaviour {
     NonReading,
 }
 
-/// Runs all rounds of `plan`. Each round measures the load without and then with misbehaving
-/// clients.
-pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.map_err(Error::Runtime)?;
-    let mut report = StrainReport {
-        clients: 0,
-        alone_p99_us: Vec::new(),
-        beside_p99_us: Vec::new(),
-        ratio: 0.0,
-        errors: 0,
-        memory_before: 0,
-        memory_beside: 0,
+/// Runs all rounds. Each round measures the load without and then with misbehaving clients.
+pub fn run(options: &StrainOptions) -> Result<StrainReport, Error> {
+    let (load, runtime) = (options.load.plain_plan("strain")?, run::background_runtime()?);
+    let client = runtime.block_on(async { options.load.cluster.connect(None) })?;
+    let memory = |leader: &str| {
+        let figures = runtime.block_on(client.figures(leader));
+        figures.map(|figures| figures.get("memory_bytes").copied().unwrap_or(0))
     };
-    for round in 0..plan.rounds {
-        let alone = run::run(plan.load.clone())?;
-        let leader =
-            runtime.block_on(async { find_leader(&client(plan)?, &plan.load.endpoints).await })?;
+    let mut report = StrainReport::default();
+    for round in 0..options.rounds {
+        let alone = run::run(load.clone())?;
+        let leader = runtime.block_on(find_leader(&client, &load.endpoints))?;
         if round == 0 {
-            report.memory_before = memory(&runtime, plan, &leader)?;
+            report.memory_before = memory(&leader)?;
         }
-        let (clients, tasks) = runtime.block_on(start_clients(plan, &leader));
+        let (clients, tasks) = runtime.block_on(start_clients(options, &leader));
         report.clients = clients;
-        let beside = run::run(plan.load.clone())?;
-        report.memory_beside = report.memory_beside.max(memory(&runtime, plan, &leader)?);
+        let beside = run::run(load.clone())?;
+        report.memory_beside = report.memory_beside.max(memory(&leader)?);
         drop(tasks);
         report.alone_p99_us.push(alone.p99_us);
         report.beside_p99_us.push(beside.p99_us);
@@ -144,37 +161,19 @@ pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
     Ok(report)
 }
 
-impl StrainPlan {
-    fn behaviours(&self) -> impl Iterator<Item = (Behaviour, u32)> {
-        let StrainPlan { idle, silent, slow, unfinished, deaf, .. } = *self;
-        let behaviours = [
-            Behaviour::Idle,
-            Behaviour::Silent,
-            Behaviour::Slow,
-            Behaviour::Unfinished,
-            Behaviour::NonReading,
-        ];
-        behaviours.into_iter().zip([idle, silent, slow, unfinished, deaf])
-    }
-}
-
-fn client(plan: &StrainPlan) -> Result<Client, Error> {
-    Ok(Client::connect(&plan.load.endpoints, ClientOptions::default())?)
-}
-
-fn memory(runtime: &Runtime, plan: &StrainPlan, leader: &str) -> Result<u64, Error> {
-    let figures =
-        runtime.block_on(async { Ok::<_, Error>(client(plan)?.figures(leader).await?) })?;
-    Ok(figures.get("memory_bytes").copied().unwrap_or(0))
-}
-
 /// Starts the misbehaving clients, and waits until each has sent its initial data or failed. Stops
 /// waiting if no client connects within `CONNECT_TIMEOUT`. Returns the number of connected clients
 /// and the set of client tasks. Dropping the set stops the clients.
-async fn start_clients(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
+async fn start_clients(options: &StrainOptions, leader: &str) -> (u32, JoinSet<()>) {
     let (ready, mut ready_rx) = unbounded_channel();
     let mut tasks = JoinSet::new();
-    for (behaviour, count) in plan.behaviours() {
+    for (behaviour, count) in [
+        (Behaviour::Idle, options.idle),
+        (Behaviour::Silent, options.silent),
+        (Behaviour::Slow, options.slow),
+        (Behaviour::Unfinished, options.unfinished),
+        (Behaviour::NonReading, options.deaf),
+    ] {
         for _ in 0..count {
             tasks.spawn(misbehave(behaviour, leader.to_owned(), ready.clone()));
         }

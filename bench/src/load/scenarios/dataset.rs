@@ -9,17 +9,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use clap::{Args, value_parser};
 use protocol::{Consistency, KeyRange, RangeItem, Request, Response};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::clock::Clock;
+use crate::args::{check_value_bytes, seconds_to_ns};
 use crate::error::{Error, Failure};
 use crate::load::data::{key, value_of};
+use crate::load::options::ClusterOptions;
 use crate::load::progress;
+use crate::load::run::{join, runtime};
 use crate::load::worker::job::{Completed, Job, Next};
-use crate::load::worker::leader_cache::LeaderCache;
 use crate::load::worker::{Shared, Worker};
+use crate::report::stats::to_f64;
 use crate::targets::{Link, Target};
 
 /// A worker fails if it makes no progress for this many seconds.
@@ -38,26 +41,45 @@ pub enum Action {
     Verify,
 }
 
-/// The validated parameters of `fill` or `verify`.
-#[derive(Debug, Clone)]
-pub struct DatasetPlan {
-    /// Whether to write or verify the data set.
-    pub action: Action,
-    /// The addresses used to find the leader.
-    pub endpoints: Vec<String>,
-    /// Number of keys in the data set.
-    pub keys: u64,
-    /// Value size in bytes.
-    pub value_bytes: usize,
-    /// Number of connections.
-    pub connections: u32,
-    /// Requests in flight per connection.
-    pub inflight: u32,
-    /// Request timeout in nanoseconds.
-    pub timeout_ns: u64,
-    /// The seed from which all values are derived.
-    pub seed: u64,
-    /// Whether to print one JSON line instead of a table.
+/// The examples in the command's help.
+pub const HELP: &str = "\
+Examples:
+  holdfast-bench fill --keys 20000000 --value-bytes 1024
+  holdfast-bench verify --keys 20000000 --value-bytes 1024
+      write 20 GB, then verify every byte; both commands print the rate for each tenth of the keys";
+
+/// Options of `fill` and `verify`.
+#[derive(Debug, Clone, Args)]
+pub struct DatasetOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+
+    /// Number of keys in the data set
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = value_parser!(u64).range(10..=1_000_000_000_000))]
+    keys: u64,
+
+    /// Value size in bytes
+    #[arg(long, value_name = "V", default_value_t = 1024)]
+    value_bytes: usize,
+
+    /// TCP connections
+    #[arg(long, value_name = "C", default_value_t = 4, value_parser = value_parser!(u32).range(1..=10_000))]
+    connections: u32,
+
+    /// Requests in flight per connection [default: 256 to fill, 4 to verify]
+    #[arg(long, value_name = "P", value_parser = value_parser!(u32).range(1..=100_000))]
+    inflight: Option<u32>,
+
+    /// Request timeout in seconds; a timeout also closes the connection
+    #[arg(long, value_name = "S", default_value_t = 30.0)]
+    timeout: f64,
+
+    /// Seed from which all values are derived
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+
+    /// Print one JSON line instead of a table
+    #[arg(long)]
     pub json: bool,
 }
 
@@ -254,74 +276,57 @@ impl Job for DatasetJob {
 }
 
 /// Writes or verifies the whole data set on a new runtime.
-pub fn run(plan: &DatasetPlan) -> Result<DatasetReport, Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(Error::Runtime)?.block_on(process(plan))
+pub fn run(options: &DatasetOptions, action: Action) -> Result<DatasetReport, Error> {
+    runtime(1)?.block_on(process(options, action))
 }
 
-async fn process(plan: &DatasetPlan) -> Result<DatasetReport, Error> {
-    let shared = Arc::new(Shared {
-        clock: Clock::start(),
-        leader_cache: LeaderCache::new(plan.endpoints.clone()),
-        target: Target::Holdfast,
-        tls: None,
-        timeout_ns: plan.timeout_ns,
-        ops: AtomicU64::new(0),
-        reconnects: AtomicU64::new(0),
-    });
+async fn process(options: &DatasetOptions, action: Action) -> Result<DatasetReport, Error> {
+    let timeout_ns = seconds_to_ns("--timeout", options.timeout, true)?;
+    let endpoints = options.cluster.endpoints()?;
+    let shared = Arc::new(Shared::new(Target::Holdfast, endpoints, None, timeout_ns));
+    let inflight = options.inflight.unwrap_or(if action == Action::Fill { 256 } else { 4 });
     let dataset = Arc::new(Dataset {
-        action: plan.action,
-        keys: plan.keys,
-        value_bytes: plan.value_bytes,
-        seed: plan.seed,
+        action,
+        keys: options.keys,
+        value_bytes: check_value_bytes(options.value_bytes)?,
+        seed: options.seed,
         next: AtomicU64::new(0),
         wrong: AtomicU64::new(0),
         first_wrong: AtomicU64::new(u64::MAX),
     });
     let began = shared.clock.now_ns();
     let mut tasks = JoinSet::new();
-    for _ in 0..plan.connections {
-        let mut worker = Worker::new(Arc::clone(&shared), None, plan.inflight);
-        let mut job = DatasetJob::new(Arc::clone(&dataset), plan.inflight, began);
+    for _ in 0..options.connections {
+        let mut worker = Worker::new(Arc::clone(&shared), None, inflight);
+        let mut job = DatasetJob::new(Arc::clone(&dataset), inflight, began);
         tasks.spawn(async move {
             worker.run(&mut job).await?;
             job.finish()
         });
     }
-    let what = if plan.action == Action::Fill { "writing" } else { "reading" };
-    let keys = tokio::spawn(progress::show_keys(Arc::clone(&shared), what, plan.keys));
-    let tenths = tokio::spawn(progress::tenths(Arc::clone(&shared), plan.keys));
-    while let Some(result) = tasks.join_next().await {
-        result.expect("no task panics or is cancelled")?;
-    }
+    let what = if action == Action::Fill { "writing" } else { "reading" };
+    let keys = tokio::spawn(progress::show_keys(Arc::clone(&shared), what, options.keys));
+    let tenths = tokio::spawn(progress::tenths(Arc::clone(&shared), options.keys));
+    join(tasks).await?;
     keys.abort();
     let ended = shared.clock.now_ns();
     let tenths = tenths.await.expect("the progress task does not panic");
-    Ok(report(plan, &dataset, (began, ended), &tenths))
+    Ok(report(&dataset, (began, ended), &tenths))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
-fn report(
-    plan: &DatasetPlan,
-    dataset: &Dataset,
-    (began, ended): (u64, u64),
-    tenths: &[u64],
-) -> DatasetReport {
-    let seconds = (ended - began) as f64 / 1e9;
+fn report(dataset: &Dataset, (began, ended): (u64, u64), tenths: &[u64]) -> DatasetReport {
+    let (keys, seconds) = (to_f64(dataset.keys), to_f64(ended - began) / 1e9);
     let wrong = dataset.wrong.load(Ordering::Relaxed);
-    let first_wrong = Some(dataset.first_wrong.load(Ordering::Relaxed)).filter(|_| wrong > 0);
-    let keys = plan.keys - wrong;
-    let bytes = plan.keys as f64 * (key(0).len() + plan.value_bytes) as f64;
+    let bytes = keys * to_f64((key(0).len() + dataset.value_bytes) as u64);
     let starts = std::iter::once(began).chain(tenths.iter().copied());
-    let tenth = plan.keys as f64 / 10.0;
-    let rate = |(from, to): (u64, &u64)| tenth / ((*to - from).max(1) as f64 / 1e9);
+    let rate = |(from, to): (u64, &u64)| keys / 10.0 / (to_f64((*to - from).max(1)) / 1e9);
     DatasetReport {
-        keys,
-        value_bytes: plan.value_bytes,
+        keys: dataset.keys - wrong,
+        value_bytes: dataset.value_bytes,
         wrong,
-        first_wrong,
+        first_wrong: (wrong > 0).then(|| dataset.first_wrong.load(Ordering::Relaxed)),
         seconds,
-        keys_per_s: plan.keys as f64 / seconds,
+        keys_per_s: keys / seconds,
         mib_per_s: bytes / seconds / f64::from(1 << 20),
         tenths: starts.zip(tenths).map(rate).collect(),
     }

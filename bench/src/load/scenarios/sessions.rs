@@ -7,13 +7,16 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ClientOptions, Connection};
+use clap::{Args, value_parser};
+use client::{Client, Connection};
 use protocol::{Hello, NodeStatus, Request, Response, Role};
 use serde::Serialize;
 use tokio::time::interval;
 
 use crate::clock::Clock;
 use crate::error::Error;
+use crate::load::options::ClusterOptions;
+use crate::load::run::runtime;
 
 /// Interval between the keep-alives of one session, in seconds.
 const KEEP_ALIVE_EVERY_S: u32 = 30;
@@ -28,20 +31,38 @@ const OPENED_PER_MS: u64 = 10;
 /// The run fails if any of them remains after this grace period.
 const EXPIRY_GRACE_S: u64 = 60;
 
-/// The validated parameters of `sessions`.
-#[derive(Debug, Clone)]
-pub struct SessionsPlan {
-    /// The addresses used to find the leader.
-    pub endpoints: Vec<String>,
-    /// Number of long-lived sessions.
-    pub sessions: u32,
-    /// Number of additional sessions that expire together.
-    pub ending: u32,
-    /// The leader's PID, if its CPU time is to be measured.
-    pub leader_pid: Option<u32>,
-    /// Seconds for which the leader's CPU time is measured.
-    pub seconds: u32,
-    /// Whether to print one JSON line instead of a table.
+/// The examples in the command's help.
+pub const HELP: &str = "\
+Examples:
+  holdfast-bench sessions --sessions 1000000 --leader-pid PID
+      measure the cost of a million sessions; `holdfast dev` shows each node's PID
+  holdfast-bench sessions --sessions 1000 --ending 100000
+      measure put latency while 100,000 sessions expire together";
+
+/// Options of `sessions`.
+#[derive(Debug, Clone, Args)]
+pub struct SessionsOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+
+    /// Long-lived sessions, each with a keep-alive every 30 seconds
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u32).range(1..=100_000_000))]
+    sessions: u32,
+
+    /// Additional sessions that expire together
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u32).range(1..=1_000_000))]
+    ending: u32,
+
+    /// PID of the leader on this machine, to measure the CPU time of keep-alives
+    #[arg(long, value_name = "PID")]
+    leader_pid: Option<u32>,
+
+    /// Seconds to measure the leader's CPU time, once with keep-alives and once without
+    #[arg(long, value_name = "S", default_value_t = 10, value_parser = value_parser!(u32).range(1..=3_600))]
+    seconds: u32,
+
+    /// Print one JSON line instead of a table
+    #[arg(long)]
     pub json: bool,
 }
 
@@ -85,44 +106,43 @@ impl fmt::Display for SessionsReport {
     }
 }
 
-/// Runs the session measurements of `plan` on a new runtime.
-pub fn run(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(Error::Runtime)?.block_on(measure(plan))
+/// Runs the session measurements on a new runtime.
+pub fn run(options: &SessionsOptions) -> Result<SessionsReport, Error> {
+    runtime(1)?.block_on(measure(options))
 }
 
-async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
-    let client = Client::connect(&plan.endpoints, ClientOptions::default())?;
-    let leader = find_leader(&client, &plan.endpoints).await?;
+async fn measure(options: &SessionsOptions) -> Result<SessionsReport, Error> {
+    let client = options.cluster.connect(None)?;
+    let leader = find_leader(&client, &options.cluster.endpoints()?).await?;
     let mut connection = Connection::connect(&leader, &Hello::new("holdfast-bench")).await?;
 
     let clock = Clock::start();
     // Choose the TTLs. The sessions that expire together need a TTL longer than the time it takes
     // to open them all. The long-lived sessions need a TTL that covers the whole run. Their TTL
     // exceeds the run's duration only slightly, so that the sessions of a failed run soon expire.
-    let ending_ttl_ms = 10_000 + u64::from(plan.ending) / OPENED_PER_MS;
-    let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * EXPIRY_GRACE_S;
+    let ending_ttl_ms = 10_000 + u64::from(options.ending) / OPENED_PER_MS;
+    let measured_ms = 2_000 * u64::from(options.seconds) + 1_000 * EXPIRY_GRACE_S;
     let long_ttl_ms =
-        measured_ms + 2 * ending_ttl_ms + 2 * u64::from(plan.sessions) / OPENED_PER_MS;
-    let long_lived = open(&mut connection, plan.sessions, long_ttl_ms).await?;
-    let opened_per_s = f64::from(plan.sessions) / (ms_since(clock, 0) / 1_000.0);
-    let keep_alive_cores = match plan.leader_pid {
+        measured_ms + 2 * ending_ttl_ms + 2 * u64::from(options.sessions) / OPENED_PER_MS;
+    let long_lived = open(&mut connection, options.sessions, long_ttl_ms).await?;
+    let opened_per_s = f64::from(options.sessions) / (ms_since(clock, 0) / 1_000.0);
+    let keep_alive_cores = match options.leader_pid {
         Some(pid) => {
-            Some(measure_keep_alives(&mut connection, &long_lived, pid, plan.seconds).await?)
+            Some(measure_keep_alives(&mut connection, &long_lived, pid, options.seconds).await?)
         }
         None => None,
     };
     let others = client.status(&leader).await?.sessions;
-    let ending = open(&mut connection, plan.ending, ending_ttl_ms).await?;
+    let ending = open(&mut connection, options.ending, ending_ttl_ms).await?;
     // Sending one keep-alive per expiring session gives all of these sessions nearly the same
     // deadline.
     send_all(&mut connection, ending.into_iter().map(keep_alive_request)).await?;
-    let all = others + u64::from(plan.ending);
+    let all = others + u64::from(options.ending);
     let deadline_ns = clock.now_ns() + ending_ttl_ms * 1_000_000 + EXPIRY_GRACE_S * 1_000_000_000;
     let ending = put_until_expired(&client, &leader, (all, others), (clock, deadline_ns)).await?;
     let close = |session| Request::SessionClose { session };
     send_all(&mut connection, long_lived.into_iter().map(close)).await?;
-    Ok(SessionsReport { sessions: plan.sessions, opened_per_s, keep_alive_cores, ending })
+    Ok(SessionsReport { sessions: options.sessions, opened_per_s, keep_alive_cores, ending })
 }
 
 /// Returns the leader's address, as reported by the first endpoint that knows it.

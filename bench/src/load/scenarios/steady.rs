@@ -5,26 +5,36 @@
 
 use std::io::{copy, sink, stdin};
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fmt, thread};
 
-use client::{Client, ClientOptions, KeyRange, Tls};
+use clap::{Args, value_parser};
+use client::KeyRange;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::clock::Clock;
 use crate::error::Error;
+use crate::load::options::{ClusterOptions, TlsOptions};
+use crate::load::run::runtime;
 
-/// The validated parameters of `steady`.
-#[derive(Debug, Clone)]
-pub struct SteadyPlan {
-    /// The addresses used to find the cluster.
-    pub endpoints: Vec<String>,
-    /// The client's TLS configuration, if TLS is enabled.
-    pub tls: Option<Tls>,
-    /// Number of concurrent tasks, each with one put in flight.
-    pub tasks: u32,
+/// Options of `steady`.
+#[derive(Debug, Clone, Args)]
+pub struct SteadyOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+
+    #[command(flatten)]
+    tls: TlsOptions,
+
+    /// Concurrent tasks, each with one put in flight
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = value_parser!(u32).range(1..=10_000))]
+    tasks: u32,
+
+    /// Print one JSON line instead of a table
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// The results of `steady`. Serialized as the JSON output.
@@ -60,59 +70,43 @@ impl fmt::Display for SteadyReport {
 }
 
 /// Puts keys until stdin closes, then counts the stored keys.
-pub fn run(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(Error::Runtime)?;
-    runtime.block_on(put_until_stdin_closes(plan))
+pub fn run(options: &SteadyOptions) -> Result<SteadyReport, Error> {
+    runtime(1)?.block_on(put_until_stdin_closes(options))
 }
 
-async fn put_until_stdin_closes(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
-    let mut options = ClientOptions::default();
-    options.tls.clone_from(&plan.tls);
-    let client = Client::connect(&plan.endpoints, options)?;
-    let clock = Clock::start();
+async fn put_until_stdin_closes(options: &SteadyOptions) -> Result<SteadyReport, Error> {
+    let client = options.cluster.connect(options.tls.tls().as_ref())?;
     let prefix: Arc<str> = format!("steady/{}/", std::process::id()).into();
     client.delete_range(KeyRange::prefix(prefix.to_string())).await?;
-    let (stop, mut stopped) = watch::channel(false);
+    let (stop, stopped) = watch::channel(false);
     thread::spawn(move || {
         // An error while reading stdin stops the run, as the end of the input does.
         copy(&mut stdin(), &mut sink()).ok();
         stop.send_replace(true);
     });
-    let mut tasks = JoinSet::new();
-    for number in 0..plan.tasks {
+    let (mut tasks, report) = (JoinSet::new(), Arc::new(Mutex::new(SteadyReport::default())));
+    for number in 0..options.tasks {
         let (client, prefix, stopped) = (client.clone(), Arc::clone(&prefix), stopped.clone());
+        let report = Arc::clone(&report);
         tasks.spawn(async move {
-            let mut report = SteadyReport::default();
+            let mut puts = 0;
             while !*stopped.borrow() {
-                let (key, begun_ns) = (format!("{prefix}{number}/{}", report.puts), clock.now_ns());
-                let put = client.put(key, "").await;
-                let took_ms = Duration::from_nanos(clock.now_ns() - begun_ns).as_secs_f64() * 1e3;
-                report.longest_ms = report.longest_ms.max(took_ms);
+                let clock = Clock::start();
+                let put = client.put(format!("{prefix}{number}/{puts}"), "").await;
+                let mut report = report.lock();
+                report.longest_ms = report.longest_ms.max(clock.elapsed().as_secs_f64() * 1e3);
                 match put {
-                    Ok(_) => report.puts += 1,
-                    Err(error) => report.record_failure(error.to_string()),
+                    Ok(_) => puts += 1,
+                    Err(error) => {
+                        report.failed += 1;
+                        report.first_failure.get_or_insert_with(|| error.to_string());
+                    }
                 }
             }
-            report
+            puts
         });
     }
-    stopped.wait_for(|is_over| *is_over).await.ok();
-    let mut all = SteadyReport::default();
-    for report in tasks.join_all().await {
-        all.puts += report.puts;
-        all.failed += report.failed;
-        all.first_failure = all.first_failure.or(report.first_failure);
-        all.longest_ms = all.longest_ms.max(report.longest_ms);
-    }
+    let puts: u64 = tasks.join_all().await.into_iter().sum();
     let stored = client.count(0, KeyRange::prefix(prefix.to_string())).await?.count;
-    all.missing = all.puts.saturating_sub(stored);
-    Ok(all)
-}
-
-impl SteadyReport {
-    fn record_failure(&mut self, why: String) {
-        self.failed += 1;
-        self.first_failure.get_or_insert(why);
-    }
+    Ok(SteadyReport { puts, missing: puts.saturating_sub(stored), ..report.lock().clone() })
 }

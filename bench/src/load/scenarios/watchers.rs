@@ -9,7 +9,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Event, KeyRange, Watch, Watcher};
+use clap::{Args, value_parser};
+use client::{Client, Event, KeyRange, Watch, Watcher};
 use parking_lot::Mutex;
 use protocol::{Hello, Request};
 use serde::Serialize;
@@ -18,10 +19,12 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use crate::args::seconds_to_ns;
 use crate::clock::Clock;
-use crate::error::Error;
+use crate::error::{Error, usage};
 use crate::load::counters::Counters;
-use crate::load::plan::Plan;
+use crate::load::options::RunOptions;
+use crate::load::plan::OpKind;
 use crate::load::run;
 use crate::report::stats::median;
 
@@ -33,25 +36,48 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// Number of watches that each non-reading client requests.
 const UNREAD_WATCHES: usize = 64;
 
-/// The validated parameters of `watch`.
-#[derive(Debug, Clone)]
-pub struct WatchPlan {
+/// The examples in the command's help.
+pub const HELP: &str = "\
+Examples:
+  holdfast-bench watch --connections 8 --inflight 64 --seconds 4
+      compare runs without and with 10,000 watchers, 100 of which receive 200 events/s
+  holdfast-bench watch --connections 1 --idle 0 --deaf 10 --transfer 3
+      add clients that never read, and transfer leadership every 3 s";
+
+/// Options of `watch`, which include the options of `run` for the put load.
+#[derive(Debug, Clone, Args)]
+pub struct WatchOptions {
     /// The put load whose throughput is measured.
-    pub load: Plan,
-    /// Number of watchers on ranges that never change.
-    pub idle: u32,
-    /// Number of watchers that receive every change of the watched keys.
-    pub followers: u32,
-    /// Number of clients that watch all keys and never read.
-    pub deaf: u32,
-    /// Number of clients over which the watchers are spread.
-    pub clients: u32,
-    /// Writes per second to the watched keys.
-    pub changes: u32,
-    /// Number of rounds, each with one run without watchers and one with them.
-    pub rounds: u32,
-    /// Interval between leadership transfers, if any.
-    pub transfer: Option<Duration>,
+    #[command(flatten)]
+    pub load: RunOptions,
+
+    /// Watchers that each watch a separate range that never changes
+    #[arg(long, value_name = "N", default_value_t = 9_900)]
+    idle: u32,
+
+    /// Active watchers, which all watch the same changing keys
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
+    followers: u32,
+
+    /// Clients that watch all keys and never read
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    deaf: u32,
+
+    /// Number of clients over which the watchers are spread
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
+    clients: u32,
+
+    /// Writes per second to the watched keys
+    #[arg(long, value_name = "R", default_value_t = 200, value_parser = value_parser!(u32).range(1..=100_000))]
+    changes: u32,
+
+    /// Number of rounds, each with one run without watchers and one with them
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+
+    /// Transfer leadership every S seconds
+    #[arg(long, value_name = "S")]
+    transfer: Option<f64>,
 }
 
 /// The results of `watch`. Serialized as the JSON output.
@@ -109,28 +135,28 @@ impl fmt::Display for WatchReport {
     }
 }
 
-/// Runs all rounds of `plan`. Each round measures the put load without and then with watchers.
-pub fn run(plan: &WatchPlan) -> Result<WatchReport, Error> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.map_err(Error::Runtime)?;
-    let (mut alone, mut watched, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-    let mut all = Deliveries::default();
-    for _ in 0..plan.rounds {
-        let baseline = WatchPlan { idle: 0, followers: 0, deaf: 0, ..plan.clone() };
-        alone.push(round(&runtime, &baseline)?.0);
-        let (rate, deliveries) = round(&runtime, plan)?;
-        watched.push(rate);
-        all.merge(&deliveries);
-        ratios.push(watched[watched.len() - 1] / alone[alone.len() - 1]);
+/// Runs all rounds. Each round measures the put load without and then with watchers.
+pub fn run(options: &WatchOptions) -> Result<WatchReport, Error> {
+    if options.load.plain_plan("watch")?.op != OpKind::Put {
+        return Err(usage("`watch` supports only puts"));
     }
+    options.transfer.map(|every| seconds_to_ns("--transfer", every, true)).transpose()?;
+    let baseline = WatchOptions { idle: 0, followers: 0, deaf: 0, ..options.clone() };
+    let (runtime, deliveries) = (run::background_runtime()?, Arc::default());
+    let (mut alone, mut watched) = (Vec::new(), Vec::new());
+    for _ in 0..options.rounds {
+        alone.push(round(&runtime, &baseline, &deliveries)?);
+        watched.push(round(&runtime, options, &deliveries)?);
+    }
+    let ratio = median(watched.iter().zip(&alone).map(|(watched, alone)| watched / alone));
+    let all = deliveries.lock();
     Ok(WatchReport {
-        idle: plan.idle,
-        followers: plan.followers,
-        deaf: plan.deaf,
+        idle: options.idle,
+        followers: options.followers,
+        deaf: options.deaf,
         alone,
         watched,
-        ratio: median(ratios).expect("there is at least one round"),
+        ratio: ratio.expect("there is at least one round"),
         told: all.latency.ops(),
         p50_us: all.latency.quantile_us(0.5),
         p99_us: all.latency.quantile_us(0.99),
@@ -139,34 +165,40 @@ pub fn run(plan: &WatchPlan) -> Result<WatchReport, Error> {
     })
 }
 
-/// Runs the put load once. Returns its throughput and the watchers' delivery statistics.
-fn round(runtime: &Runtime, plan: &WatchPlan) -> Result<(f64, Deliveries), Error> {
+/// Runs the put load once, and returns its throughput.
+fn round(
+    runtime: &Runtime,
+    options: &WatchOptions,
+    deliveries: &Arc<Mutex<Deliveries>>,
+) -> Result<f64, Error> {
     let clock = Clock::start();
-    let watchers = runtime.block_on(Watchers::start(plan, clock))?;
+    let watchers = runtime.block_on(Watchers::start(options, clock, Arc::clone(deliveries)))?;
     let (stop, stopped) = watch::channel(false);
-    let writer = runtime.spawn(write_watched_keys(plan.clone(), clock, stopped));
-    let report = run::run(plan.load.clone())?;
+    let writer = runtime.spawn(write_watched_keys(options.clone(), clock, stopped));
+    let report = run::run(options.load.plan()?)?;
     stop.send_replace(true);
     let changes = runtime.block_on(writer).expect("the writer task does not panic")?;
-    Ok((report.ops_per_s, runtime.block_on(watchers.finish(&changes))))
+    runtime.block_on(watchers.finish(&changes));
+    Ok(report.ops_per_s)
 }
 
-fn connect(plan: &WatchPlan) -> Result<Client, Error> {
-    Ok(Client::connect(&plan.load.endpoints, ClientOptions::default())?.with_timeout(TIMEOUT))
+fn connect(options: &WatchOptions) -> Result<Client, Error> {
+    Ok(options.load.cluster.connect(None)?.with_timeout(TIMEOUT))
 }
 
 /// Writes the watched keys at a fixed rate until `stopped` is set. Each value holds its send time.
 /// Returns the revisions of the writes.
 async fn write_watched_keys(
-    plan: WatchPlan,
+    options: WatchOptions,
     clock: Clock,
     stopped: watch::Receiver<bool>,
 ) -> Result<BTreeSet<u64>, Error> {
-    let client = connect(&plan)?;
+    let client = connect(&options)?;
     let session = Arc::new(client.session(TIMEOUT, "holdfast-bench").await?);
-    let mut due = interval(Duration::from_secs(1) / plan.changes);
+    let mut due = interval(Duration::from_secs(1) / options.changes);
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let transfers = tokio::spawn(transfer_periodically(client, plan.transfer));
+    let transfers =
+        tokio::spawn(transfer_periodically(client, options.transfer.map(Duration::from_secs_f64)));
     let mut puts = JoinSet::new();
     for number in 0.. {
         due.tick().await;
@@ -208,7 +240,7 @@ struct Watchers {
 }
 
 /// Statistics on the delivery of watch events.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Deliveries {
     latency: Counters,
     lost: u64,
@@ -224,30 +256,27 @@ impl Deliveries {
         let late = received.array_windows().filter(|[a, b]| a >= b).count();
         self.misplaced += (late + once.difference(changes).count()) as u64;
     }
-
-    fn merge(&mut self, other: &Deliveries) {
-        self.latency.merge(&other.latency);
-        self.lost += other.lost;
-        self.misplaced += other.misplaced;
-    }
 }
 
 impl Watchers {
     /// Starts all watchers, and returns once their watches are established.
-    async fn start(plan: &WatchPlan, clock: Clock) -> Result<Watchers, Error> {
+    async fn start(
+        options: &WatchOptions,
+        clock: Clock,
+        deliveries: Arc<Mutex<Deliveries>>,
+    ) -> Result<Watchers, Error> {
         let (last, _) = watch::channel(None);
-        let deliveries = Arc::new(Mutex::new(Deliveries::default()));
         let (mut followers, mut idle, mut deaf) = (Vec::new(), JoinSet::new(), Vec::new());
-        let watcher_count = plan.idle + plan.followers;
-        let clients = (0..plan.clients.min(watcher_count)).map(|_| connect(plan));
+        let watcher_count = options.idle + options.followers;
+        let clients = (0..options.clients.min(watcher_count)).map(|_| connect(options));
         let clients = clients.collect::<Result<Vec<Client>, Error>>()?;
-        for (_, client) in (0..plan.followers).zip(clients.iter().cycle()) {
+        for (_, client) in (0..options.followers).zip(clients.iter().cycle()) {
             let watcher = client.watch(Watch::new(KeyRange::prefix(WATCHED_PREFIX))).await?;
             let (last, deliveries) = (last.subscribe(), Arc::clone(&deliveries));
             followers.push(tokio::spawn(receive_events(watcher, last, clock, deliveries)));
         }
         let mut begun = JoinSet::new();
-        for (number, client) in (0..plan.idle).zip(clients.iter().cycle()) {
+        for (number, client) in (0..options.idle).zip(clients.iter().cycle()) {
             let (client, range) = (client.clone(), KeyRange::prefix(format!("idle/{number}/")));
             begun.spawn(async move { client.watch(Watch::new(range)).await });
         }
@@ -261,15 +290,15 @@ impl Watchers {
                 }
             });
         }
-        for _ in 0..plan.deaf {
-            deaf.push(connect_non_reader(plan).await?);
+        for _ in 0..options.deaf {
+            deaf.push(connect_non_reader(options).await?);
         }
         Ok(Watchers { last, followers, idle, deaf, deliveries })
     }
 
     /// Waits until the watchers of the changing keys have finished, and checks their events against
     /// the written revisions in `changes`.
-    async fn finish(self, changes: &BTreeSet<u64>) -> Deliveries {
+    async fn finish(self, changes: &BTreeSet<u64>) {
         let Watchers { last, followers, idle, deaf, deliveries } = self;
         last.send_replace(changes.last().copied());
         for follower in followers {
@@ -277,7 +306,6 @@ impl Watchers {
             deliveries.lock().compare(&received, changes);
         }
         drop((idle, deaf));
-        deliveries.lock().clone()
     }
 }
 
@@ -319,10 +347,13 @@ fn sent_ns(event: &Event) -> u64 {
 }
 
 /// Opens a connection that watches all keys and never reads, like a hung client.
-async fn connect_non_reader(plan: &WatchPlan) -> Result<client::Connection, Error> {
-    let newest = connect(plan)?.get(WATCHED_PREFIX).await?.revision;
-    let mut connection =
-        client::Connection::connect(&plan.load.endpoints[0], &Hello::new("holdfast-bench")).await?;
+async fn connect_non_reader(options: &WatchOptions) -> Result<client::Connection, Error> {
+    let newest = connect(options)?.get(WATCHED_PREFIX).await?.revision;
+    let mut connection = client::Connection::connect(
+        &options.load.cluster.endpoints()?[0],
+        &Hello::new("holdfast-bench"),
+    )
+    .await?;
     let watch = Request::Watch(Watch::after(KeyRange::all(), newest));
     for _ in 0..UNREAD_WATCHES {
         connection.submit(&watch);

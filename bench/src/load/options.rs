@@ -1,17 +1,18 @@
-//! The command-line options of `holdfast-bench run`. The `watch` and `strain` commands reuse these
-//! options to describe their load.
+//! The options of `run`, which `watch` and `strain` reuse to describe their load, and the options
+//! that locate a running cluster.
 
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use client::{Client, Tls};
 
-use super::{ClusterOptions, TlsOptions};
 use crate::args::{check_value_bytes, seconds_to_ns};
 use crate::error::{Error, usage};
 use crate::load::plan::{BATCH_DEFAULT, Driver, OpKind, Plan};
-use crate::targets::Target;
+use crate::targets::{Target, library};
 
-pub(super) const HELP: &str = "\
+/// The examples in the command's help.
+pub const HELP: &str = "\
 Examples:
   holdfast-bench run --op put --connections 64 --inflight 64
       closed loop: each of 64 connections keeps 64 requests in flight
@@ -36,7 +37,7 @@ pub struct RunOptions {
     pub target: Target,
 
     #[command(flatten)]
-    cluster: ClusterOptions,
+    pub(super) cluster: ClusterOptions,
 
     #[command(flatten)]
     tls: TlsOptions,
@@ -118,10 +119,10 @@ pub struct RunOptions {
 
 impl RunOptions {
     /// Validates the options and converts them to the parameters of one benchmark run.
-    pub fn plan(self) -> Result<Plan, Error> {
+    pub fn plan(&self) -> Result<Plan, Error> {
         let (target, op) = (self.target, self.workload.unwrap_or(self.op));
         let is_recorded = self.history.is_some();
-        if target != Target::Holdfast && (is_recorded || self.uses_tls()) {
+        if target != Target::Holdfast && (is_recorded || self.tls.cacert.is_some()) {
             return Err(usage(format!(
                 "--history and certificates are not supported for {target}"
             )));
@@ -162,8 +163,7 @@ impl RunOptions {
             timeout_ns: seconds_to_ns("--timeout", self.timeout, true)?,
             seed: self.seed,
             threads: self.threads,
-            json: self.json,
-            history: self.history,
+            history: self.history.clone(),
         })
     }
 
@@ -192,17 +192,80 @@ impl RunOptions {
         Err(usage(format!("--driver {driver} does not support {unsupported}")))
     }
 
-    /// Whether the load uses TLS.
-    pub(super) fn uses_tls(&self) -> bool {
-        self.tls.cacert.is_some()
-    }
-
-    /// Fails unless the target is holdfast.
-    pub(super) fn require_holdfast(&self) -> Result<(), Error> {
+    /// Like [`RunOptions::plan`], for a `command` that supports only holdfast, without a history or
+    /// TLS.
+    pub(super) fn plain_plan(&self, command: &str) -> Result<Plan, Error> {
         if self.target != Target::Holdfast {
             return Err(usage(format!("only `run` and `compare` support {}", self.target)));
         }
-        Ok(())
+        if self.history.is_some() || self.tls.cacert.is_some() {
+            return Err(usage(format!("`{command}` does not support --history or certificates")));
+        }
+        self.plan()
+    }
+}
+
+/// Options that locate a running cluster.
+#[derive(Debug, Clone, Args)]
+pub struct ClusterOptions {
+    /// Comma-separated host:port addresses of nodes; only the native API redirects to the leader
+    #[arg(
+        long,
+        env = "HOLDFAST_ENDPOINTS",
+        value_name = "ADDR,…",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:7400"
+    )]
+    pub(crate) endpoints: Vec<String>,
+}
+
+impl ClusterOptions {
+    /// Returns the trimmed, non-empty endpoints. Fails unless each has the form `host:port`.
+    pub(super) fn endpoints(&self) -> Result<Vec<String>, Error> {
+        let trimmed = self.endpoints.iter().map(|endpoint| endpoint.trim().to_owned());
+        let endpoints: Vec<String> = trimmed.filter(|endpoint| !endpoint.is_empty()).collect();
+        let is_address = |endpoint: &String| {
+            let port = endpoint.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+            matches!(port, Some(Ok(_)))
+        };
+        if let Some(bad) = endpoints.iter().find(|endpoint| !is_address(endpoint)) {
+            return Err(usage(format!("endpoint `{bad}` is not host:port")));
+        }
+        if endpoints.is_empty() {
+            return Err(usage("no endpoints given; name at least one node as host:port"));
+        }
+        Ok(endpoints)
+    }
+
+    /// Creates a client with default options. Requires: the caller runs within a Tokio runtime.
+    pub(super) fn connect(&self, tls: Option<&Tls>) -> Result<Client, Error> {
+        Ok(library::holdfast(&self.endpoints()?, tls)?)
+    }
+}
+
+/// Client TLS options.
+#[derive(Debug, Clone, Args)]
+pub struct TlsOptions {
+    /// CA certificates that verify the nodes, in PEM; enables TLS
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+
+    /// Client certificate, in PEM
+    #[arg(long, value_name = "FILE", requires_all = ["cacert", "key"])]
+    cert: Option<PathBuf>,
+
+    /// Private key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+}
+
+impl TlsOptions {
+    pub(super) fn tls(&self) -> Option<Tls> {
+        let identity = self.cert.clone().zip(self.key.clone());
+        self.cacert.clone().map(Tls::new).map(|tls| match identity {
+            Some((cert, key)) => tls.with_identity(cert, key),
+            None => tls,
+        })
     }
 }
 
@@ -212,17 +275,15 @@ fn parse_workload(letter: &str) -> Result<OpKind, &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{Command, FromArgMatches};
 
     use super::*;
-    use crate::cli::{Cli, Command};
 
     fn plan(arguments: &[&str]) -> Result<Plan, Error> {
-        let words = ["holdfast-bench", "run"].iter().chain(arguments);
-        let Command::Run(options) = Cli::try_parse_from(words).unwrap().command else {
-            unreachable!("the subcommand is run")
-        };
-        options.plan()
+        let command = RunOptions::augment_args(Command::new("run").no_binary_name(true));
+        RunOptions::from_arg_matches(&command.try_get_matches_from(arguments).unwrap())
+            .unwrap()
+            .plan()
     }
 
     fn error_of(arguments: &[&str]) -> String {
