@@ -60,7 +60,7 @@ fn execute(command: &Command) -> Result<bool, Error> {
             options.svg.iter().try_for_each(|path| report.chart().save(path))?;
         }
         Command::Scale(options) => {
-            scale::run(options, |curve| print_report(curve, options.harness.json))?
+            scale::run(options, |curve| print_report(curve, options.harness.json))?;
         }
         Command::DegradedDisk => degraded::serve_disk()?,
         Command::Degraded(options) => {

@@ -31,14 +31,8 @@ fn key(n: u64) -> Key {
 
 /// Returns a million pseudo-random keys below `end`. Every run gets the same keys.
 fn keys(end: u64) -> Vec<Key> {
-    let mut random = 0x9e37_79b9_7f4a_7c15_u64;
-    let numbers = (0..1_000_000).map(|_| {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        random % end
-    });
-    numbers.map(key).collect()
+    let mut random = fastrand::Rng::with_seed(1);
+    (0..1_000_000).map(|_| key(random.u64(..end))).collect()
 }
 
 fn tree(size: u64) -> Tree<Value> {

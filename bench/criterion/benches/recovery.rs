@@ -26,7 +26,7 @@ fn bench_raw(criterion: &mut Criterion, group: &str, dir: &Path, part: &str, bac
     let mut group = criterion.benchmark_group(group);
     group.throughput(Throughput::Bytes(raw.bytes()));
     group.bench_function("raw-read", |bencher| {
-        bencher.iter(|| raw.read().expect("disk I/O succeeds"))
+        bencher.iter(|| raw.read().expect("disk I/O succeeds"));
     });
     group.finish();
 }
