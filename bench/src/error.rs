@@ -1,9 +1,8 @@
 //! Errors that end a benchmark run, and failures of single operations.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 /// An error that prevents a run or invalidates its results.
 #[derive(Debug, thiserror::Error)]
@@ -67,28 +66,9 @@ pub enum Error {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The load generator started a server or another program, and that program failed.
-    #[error("{name}: {problem}")]
-    Program {
-        /// The name of the program.
-        name: String,
-        /// A description of the failure, with the program's last lines of output.
-        problem: String,
-    },
-    /// Not enough ports are free for the servers.
-    #[error("cannot listen on any port of {host}; is the loopback interface up?")]
-    NoPorts {
-        /// The loopback address on which binding failed.
-        host: Ipv4Addr,
-    },
-    /// A file or directory could not be created or written.
-    #[error("{path}: {source}", path = path.display())]
-    File {
-        /// The path of the file or directory.
-        path: PathBuf,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    /// A file could not be read or written, or a server or another program failed.
+    #[error(transparent)]
+    Machine(#[from] kit::Error),
     /// The Tokio runtime or the open-loop timer failed.
     #[error("cannot start the runtime: {0}")]
     Runtime(#[source] io::Error),
@@ -97,7 +77,12 @@ pub enum Error {
 impl Error {
     /// Returns a function that wraps an I/O error on `path`, for use with `map_err`.
     pub fn file(path: &Path) -> impl FnOnce(io::Error) -> Error {
-        |source| Error::File { path: path.to_owned(), source }
+        |source| kit::Error::File { path: path.to_owned(), source }.into()
+    }
+
+    /// Returns a function that wraps a problem with the program `name`, for use with `map_err`.
+    pub fn program<E: fmt::Display>(name: &str) -> impl FnOnce(E) -> Error {
+        |problem| kit::Error::Program { name: name.to_owned(), problem: problem.to_string() }.into()
     }
 
     /// The process exit code: 2 for usage errors, otherwise 1.

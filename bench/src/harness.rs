@@ -9,9 +9,9 @@ use std::{env, thread};
 
 use clap::Args;
 use client::Tls;
+use kit::sandbox::Sandbox;
 
 use self::placement::Placement;
-use self::sandbox::Sandbox;
 use crate::args::{check_value_bytes, parse_number, seconds_to_ns};
 use crate::error::Error;
 use crate::load::options::ClusterOptions;
@@ -32,7 +32,6 @@ pub mod kubernetes;
 pub mod machine;
 pub mod placement;
 pub mod rivals;
-pub mod sandbox;
 pub mod scale;
 pub mod tail;
 

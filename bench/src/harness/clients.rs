@@ -16,7 +16,6 @@ use crate::args::seconds_to_ns;
 use crate::error::{Error, usage};
 use crate::harness::holdfast::Holdfast;
 use crate::harness::rivals::{Programs, Rival};
-use crate::harness::sandbox::free_addresses;
 use crate::harness::{Harness, Servers, parse_program};
 use crate::load::plan::{BATCH_DEFAULT, Driver, OpKind, Plan};
 use crate::load::run::runtime;
@@ -225,7 +224,7 @@ impl RemoteNode {
     fn start(options: &ClientsOptions) -> Result<RemoteNode, Error> {
         let (keys, value_bytes) = (OVERLOAD_KEYS, OVERLOAD_VALUE_BYTES);
         let harness = Harness { keys, value_bytes, age: 0.0, ..options.harness.clone() };
-        let addr = free_addresses(1)?[0];
+        let addr = harness.placement.addresses(1)?[0];
         let advertise = format!("--advertise={addr}");
         let node = Holdfast::start(&harness, options.holdfast.as_deref(), 1, &[&advertise])?;
         Ok(RemoteNode { node, addr })

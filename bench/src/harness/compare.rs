@@ -191,21 +191,17 @@ impl Participants {
         harness: &Harness,
     ) -> Result<(), Error> {
         let (builds, nodes) = (&options.holdfast, options.nodes);
-        let system = match api {
-            Api::Native => "holdfast",
-            Api::Etcd => "holdfast-etcd",
-            Api::Zookeeper => "holdfast-zookeeper",
+        let (system, target) = match api {
+            Api::Native => ("holdfast", Target::Holdfast),
+            Api::Etcd => ("holdfast-etcd", Target::Etcd),
+            Api::Zookeeper => ("holdfast-zookeeper", Target::Zookeeper),
         };
         for index in 0..builds.len().max(1) {
             let number = if builds.len() > 1 { format!(" {}", index + 1) } else { String::new() };
             let name = format!("{system}{number}{}", if harness.tls { " TLS" } else { "" });
             let program = builds.get(index).map(PathBuf::as_path);
-            self.add(name, || match api {
-                Api::Native => Ok(Holdfast::start(harness, program, nodes, &[])?.servers),
-                Api::Etcd => Holdfast::start_with_api(harness, program, nodes, Target::Etcd),
-                Api::Zookeeper => {
-                    Holdfast::start_with_api(harness, program, nodes, Target::Zookeeper)
-                }
+            self.add(name, || {
+                Ok(Holdfast::start_with_apis(harness, program, nodes, &[], &[target])?.servers)
             })?;
         }
         Ok(())

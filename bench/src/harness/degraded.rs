@@ -13,6 +13,7 @@ use std::time::Duration;
 use std::{env, fmt, thread};
 
 use clap::{Args, ValueEnum, value_parser};
+use kit::sandbox::Sandbox;
 use kit::tool::NAMESPACES;
 use parking_lot::Mutex;
 
@@ -23,7 +24,6 @@ pub use self::journal::{ApiFigures, Elections};
 pub use self::report::{DegradedReport, Outcome, Run};
 use super::holdfast::default_program;
 use super::rivals::{Programs, Rival};
-use super::sandbox::Sandbox;
 use super::{locate, parse_output_file, parse_program};
 use crate::args::display_as_name;
 use crate::clock::Clock;
@@ -38,7 +38,6 @@ mod goal;
 mod journal;
 mod links;
 mod report;
-mod tool;
 mod trial;
 
 /// The examples in the command's help.
@@ -232,8 +231,9 @@ fn perform(options: &DegradedOptions, trial: Trial) -> Run {
 fn perform_isolated(options: &DegradedOptions, trial: Trial) -> Result<Outcome, Error> {
     let parent = options.dir.canonicalize().map_err(Error::file(&options.dir))?;
     let mut sandbox = Sandbox::create(&parent, "the run")?;
+    let this = env::current_exe().map_err(Error::program("the path of this executable"))?;
     let mut command = Command::new("unshare");
-    command.args(NAMESPACES).arg(tool::this_program()?).args(env::args_os().skip(1));
+    command.args(NAMESPACES).arg(this).args(env::args_os().skip(1));
     command.arg(format!("--trial={trial}")).arg("--trial-dir").arg(sandbox.dir());
     eprint!("{}", sandbox.run(&mut command, CLUSTER_TIMEOUT * options.clusters(trial))?);
     let path = sandbox.dir().join(OUTCOME_FILE);

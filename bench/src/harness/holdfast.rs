@@ -1,42 +1,26 @@
 //! Starts and restarts holdfast nodes.
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddrV4, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Tls};
+use kit::cluster::{Layout, Port};
+use kit::sandbox::Sandbox;
 
-use super::sandbox::{Sandbox, own_host};
+use super::placement::host;
 use super::{Harness, Servers};
 use crate::error::{Error, usage};
+use crate::report::stats::round_to_u64;
 use crate::targets::{Target, library};
-
-const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running holdfast cluster that has elected a leader and holds the benchmark's keys.
 #[derive(Debug)]
 pub struct Holdfast {
     /// The cluster's nodes.
     pub servers: Servers,
-    launcher: Launcher,
-}
-
-/// The binary, options and addresses needed to start a node.
-#[derive(Debug)]
-struct Launcher {
-    program: PathBuf,
-    harness: Harness,
-    clients: Vec<SocketAddrV4>,
-    peers: Vec<SocketAddrV4>,
-    metrics: Vec<SocketAddrV4>,
-    /// The API that gets the load.
-    target: Target,
-    /// The addresses of the etcd API; empty if it is off.
-    etcd: Vec<SocketAddrV4>,
-    /// The addresses of the ZooKeeper API; empty if it is off.
-    zookeeper: Vec<SocketAddrV4>,
+    layout: Layout,
 }
 
 impl Holdfast {
@@ -48,34 +32,12 @@ impl Holdfast {
         nodes: usize,
         flags: &[&str],
     ) -> Result<Holdfast, Error> {
-        Holdfast::launch(harness, program, nodes, flags, &[Target::Holdfast])
+        Holdfast::start_with_apis(harness, program, nodes, flags, &[Target::Holdfast])
     }
 
-    /// Like [`Holdfast::start`], but all load goes to the nodes' ports for the API of `target`.
-    /// Requires: `harness` does not enable TLS.
-    pub fn start_with_api(
-        harness: &Harness,
-        program: Option<&Path>,
-        nodes: usize,
-        target: Target,
-    ) -> Result<Servers, Error> {
-        Ok(Holdfast::launch(harness, program, nodes, &[], &[target])?.servers)
-    }
-
-    /// Like [`Holdfast::start`], but the nodes also serve the etcd and ZooKeeper APIs.
-    /// Requires: `harness` does not enable TLS.
-    pub fn start_with_all_apis(
-        harness: &Harness,
-        program: Option<&Path>,
-        nodes: usize,
-        flags: &[&str],
-    ) -> Result<Holdfast, Error> {
-        let apis = [Target::Holdfast, Target::Etcd, Target::Zookeeper];
-        Holdfast::launch(harness, program, nodes, flags, &apis)
-    }
-
-    /// Starts nodes that serve the native protocol and `apis`. The first of `apis` gets the load.
-    fn launch(
+    /// Like [`Holdfast::start`], but the nodes also serve `apis`, of which the first gets the load.
+    /// Requires: `harness` enables TLS only for the native protocol.
+    pub fn start_with_apis(
         harness: &Harness,
         program: Option<&Path>,
         nodes: usize,
@@ -85,41 +47,39 @@ impl Holdfast {
         let program = program.map_or_else(default_program, |path| Ok(path.to_owned()))?;
         let mut sandbox = Sandbox::create(&harness.dir, &program.display().to_string())?;
         let version = sandbox.first_line(Command::new(&program).arg("--version"))?;
-        let tls = harness.tls.then(|| make_certificates(&mut sandbox, &program)).transpose()?;
-        let (target, placement) = (apis[0], &harness.placement);
-        let addresses_of = |api| placement.addresses(if apis.contains(&api) { nodes } else { 0 });
-        let launcher = Launcher {
-            program,
-            harness: harness.clone(),
-            clients: placement.addresses(nodes)?,
-            peers: placement.addresses(nodes)?,
-            metrics: placement.addresses(nodes)?,
-            target,
-            etcd: addresses_of(Target::Etcd)?,
-            zookeeper: addresses_of(Target::Zookeeper)?,
-        };
-        (0..nodes).try_for_each(|node| launcher.start(&mut sandbox, node, flags))?;
-        let plan = harness.plan(target, launcher.endpoints(target), tls)?;
-        Ok(Holdfast {
-            servers: Servers::fill(sandbox, launcher.describe(&version, flags), plan)?
-                .aged(harness)?,
-            launcher,
-        })
+        let mut layout = Layout::new(program, nodes as u64)?
+            .at(Arc::new(harness.placement.clone()))
+            .flags(&harness.serve_flag);
+        for api in apis {
+            layout = layout.listen(port(*api));
+        }
+        let mut tls = None;
+        if harness.tls {
+            let (flags, client) = make_certificates(&mut sandbox, &layout)?;
+            (layout, tls) = (layout.flags(flags), Some(client));
+        }
+        for node in 0..nodes {
+            sandbox.start(node, &mut layout.command(sandbox.dir(), host(node), flags))?;
+        }
+        let plan = harness.plan(apis[0], endpoints(&layout, apis[0]), tls)?;
+        let setup = describe(harness, &version, flags, apis[0]);
+        Ok(Holdfast { servers: Servers::fill(sandbox, setup, plan)?.aged(harness)?, layout })
     }
 
     /// Starts node number `node` with `flags`. Kills the node first if it is running.
     pub fn restart(&mut self, node: usize, flags: &[&str]) -> Result<(), Error> {
-        self.launcher.start(&mut self.servers.sandbox, node, flags)
+        let sandbox = &mut self.servers.sandbox;
+        Ok(sandbox.start(node, &mut self.layout.command(sandbox.dir(), host(node), flags))?)
     }
 
     /// The client address of a node.
     pub fn endpoint(&self, node: usize) -> String {
-        self.launcher.clients[node].to_string()
+        self.layout.endpoint(host(node))
     }
 
-    /// The nodes' addresses for the API of `target`; empty if that API is off.
+    /// The nodes' addresses for the API of `target`. Requires: the nodes serve that API.
     pub fn endpoints(&self, target: Target) -> Vec<String> {
-        self.launcher.endpoints(target)
+        endpoints(&self.layout, target)
     }
 
     /// Creates a client for the cluster. Requires: the caller runs within a Tokio runtime.
@@ -134,59 +94,39 @@ impl Holdfast {
 
     /// The current value of one series of a node's metrics.
     pub fn metric(&self, node: usize, series: &str) -> Result<u64, Error> {
-        let name = self.launcher.program.display().to_string();
-        read_metric(self.launcher.metrics[node], series).map_err(|error| Error::Program {
-            name,
-            problem: format!("cannot read metrics: {error}"),
-        })
+        let name = format!("the metrics of node {}", host(node));
+        let page = kit::http::get(self.layout.address(host(node), Port::Metrics), "/metrics");
+        let (_, page) = page.map_err(Error::program(&name))?;
+        let value = page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
+        value.map(round_to_u64).ok_or_else(|| Error::program(&name)(format!("{series} is missing")))
     }
 }
 
-impl Launcher {
-    fn endpoints(&self, target: Target) -> Vec<String> {
-        let addresses: &[SocketAddrV4] = match target {
-            Target::Holdfast => &self.clients,
-            Target::Etcd => &self.etcd,
-            Target::Zookeeper => &self.zookeeper,
-            Target::Redis => &[],
-        };
-        addresses.iter().map(ToString::to_string).collect()
+fn port(api: Target) -> Port {
+    match api {
+        Target::Holdfast => Port::Client,
+        Target::Etcd => Port::Etcd,
+        Target::Zookeeper => Port::Zookeeper,
+        Target::Redis => unreachable!("holdfast does not serve the protocol of Redis"),
     }
+}
 
-    fn start(&self, sandbox: &mut Sandbox, node: usize, flags: &[&str]) -> Result<(), Error> {
-        let peers: Vec<String> =
-            (1..).zip(&self.peers).map(|(id, addr)| format!("{id}={addr}")).collect();
-        let placement = &self.harness.placement;
-        let mut command = placement.command(node, &self.program);
-        command.args(["serve", "--data"]).arg(placement.data(sandbox, node)).args([
-            format!("--id={}", node + 1),
-            format!("--listen={}", self.clients[node]),
-            format!("--metrics-listen={}", self.metrics[node]),
-            format!("--peers={}", peers.join(",")),
-        ]);
-        command.args(self.etcd.get(node).map(|addr| format!("--etcd-listen={addr}")));
-        command.args(self.zookeeper.get(node).map(|addr| format!("--zookeeper-listen={addr}")));
-        if self.harness.tls {
-            command.arg("--tls-ca").arg(sandbox.dir().join("ca.crt"));
-            command.arg("--tls-cert").arg(sandbox.dir().join(format!("{}.crt", own_host())));
-            command.arg("--tls-key").arg(sandbox.dir().join(format!("{}.key", own_host())));
-        }
-        sandbox.start(node, command.args(flags).args(&self.harness.serve_flag))
-    }
+fn endpoints(layout: &Layout, api: Target) -> Vec<String> {
+    layout.ids().into_iter().map(|id| layout.address(id, port(api)).to_string()).collect()
+}
 
-    fn describe(&self, version: &str, flags: &[&str]) -> String {
-        let given = self.harness.serve_flag.iter().map(String::as_str);
-        let flags: Vec<&str> = flags.iter().copied().chain(given).collect();
-        let other =
-            if flags.is_empty() { String::new() } else { format!(" except `{}`", flags.join(" ")) };
-        let tls = if self.harness.tls { ", TLS to clients and peers" } else { "" };
-        let api = match self.target {
-            Target::Etcd => ", etcd's gRPC API without TLS",
-            Target::Zookeeper => ", ZooKeeper's protocol without TLS",
-            Target::Holdfast | Target::Redis => "",
-        };
-        format!("`{version}`, default settings{other}{tls}{api}; linearizable reads.")
-    }
+fn describe(harness: &Harness, version: &str, flags: &[&str], api: Target) -> String {
+    let given = harness.serve_flag.iter().map(String::as_str);
+    let flags: Vec<&str> = flags.iter().copied().chain(given).collect();
+    let other =
+        if flags.is_empty() { String::new() } else { format!(" except `{}`", flags.join(" ")) };
+    let tls = if harness.tls { ", TLS to clients and peers" } else { "" };
+    let api = match api {
+        Target::Etcd => ", etcd's gRPC API without TLS",
+        Target::Zookeeper => ", ZooKeeper's protocol without TLS",
+        Target::Holdfast | Target::Redis => "",
+    };
+    format!("`{version}`, default settings{other}{tls}{api}; linearizable reads.")
 }
 
 /// The `holdfast` binary next to this executable.
@@ -197,26 +137,22 @@ pub(super) fn default_program() -> Result<PathBuf, Error> {
     beside.filter(|path| path.is_file()).ok_or_else(missing)
 }
 
-/// Creates a CA, one certificate for all nodes, and a client certificate. Returns the client's TLS
-/// configuration.
-fn make_certificates(sandbox: &mut Sandbox, program: &Path) -> Result<Tls, Error> {
+/// Creates a CA, one certificate for all nodes, and a client certificate. Returns the nodes' flags
+/// and the client's TLS configuration.
+fn make_certificates(sandbox: &mut Sandbox, layout: &Layout) -> Result<([String; 3], Tls), Error> {
+    let address = |id| layout.address(id, Port::Client).ip().to_string();
+    let hosts: Vec<String> = layout.ids().into_iter().map(address).collect();
     let dir = sandbox.dir().to_owned();
-    for words in [&["authority"][..], &["node", &own_host().to_string()], &["user", "admin"]] {
-        sandbox.run(
-            Command::new(program).arg("cert").args(words).arg("--dir").arg(&dir),
-            Duration::ZERO,
-        )?;
+    for words in ["authority", &format!("node {}", hosts.join(" ")), "user admin"] {
+        let mut command = Command::new(layout.program());
+        command.arg("cert").args(words.split(' ')).arg("--dir").arg(&dir);
+        sandbox.run(&mut command, Duration::ZERO)?;
     }
-    Ok(Tls::new(dir.join("ca.crt")).with_identity(dir.join("admin.crt"), dir.join("admin.key")))
-}
-
-fn read_metric(addr: SocketAddrV4, name: &str) -> io::Result<u64> {
-    let (mut stream, mut page) = (TcpStream::connect(addr)?, String::new());
-    stream.set_read_timeout(Some(METRICS_TIMEOUT))?;
-    stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {addr}\r\n\r\n").as_bytes())?;
-    stream.read_to_string(&mut page)?;
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value
-        .map(crate::report::stats::round_to_u64)
-        .ok_or_else(|| io::Error::other(format!("{name} is missing")))
+    let (ca, node) = (dir.join("ca.crt"), dir.join(&hosts[0]));
+    let flags = [
+        format!("--tls-ca={}", ca.display()),
+        format!("--tls-cert={}.crt", node.display()),
+        format!("--tls-key={}.key", node.display()),
+    ];
+    Ok((flags, Tls::new(ca).with_identity(dir.join("admin.crt"), dir.join("admin.key"))))
 }

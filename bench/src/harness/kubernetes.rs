@@ -168,12 +168,11 @@ impl KubernetesOptions {
     ) -> Result<KubernetesReport, Error> {
         let harness = Harness::for_own_load(self.dir.clone(), self.serve_flag.clone());
         let mut servers = match system {
-            System::Holdfast => Holdfast::start_with_api(
-                &harness,
-                self.holdfast.as_deref(),
-                STORE_NODES,
-                Target::Etcd,
-            )?,
+            System::Holdfast => {
+                let program = self.holdfast.as_deref();
+                Holdfast::start_with_apis(&harness, program, STORE_NODES, &[], &[Target::Etcd])?
+                    .servers
+            }
             System::Etcd => programs.start(Rival::Etcd, &harness, STORE_NODES)?,
         };
         let endpoints = servers.common.endpoints.clone();

@@ -6,9 +6,9 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
+use kit::sandbox::Sandbox;
 use rustix::fs::OFlags;
 
-use super::sandbox::Sandbox;
 use crate::clock::{Clock, pause};
 use crate::error::Error;
 use crate::load::data::value_of;

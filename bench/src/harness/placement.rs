@@ -1,57 +1,52 @@
 //! Decides where the nodes of a temporary cluster run and keep their data.
 
-use std::fmt;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 
 use kit::cluster::Site;
+use kit::{network, ports};
 
-use super::sandbox::{Sandbox, free_addresses};
 use crate::error::Error;
 
-/// The hosts and disks of a cluster's nodes. By default, all nodes run on one loopback address and
-/// keep their data in their sandbox.
-#[derive(Clone, Default)]
-pub struct Placement(Option<Arc<dyn Site>>);
+/// The hosts of a cluster's nodes. By default, the nodes run on loopback addresses and keep their
+/// data in their sandbox.
+#[derive(Debug, Clone, Default)]
+pub struct Placement {
+    /// If set, the nodes run on the hosts of the virtual network. Holds the data directory of each
+    /// node, or none to keep the data in the sandbox.
+    pub(super) virtual_hosts: Option<Vec<PathBuf>>,
+}
 
 impl Placement {
-    /// Places node number `n` on host `n + 1` of `site`.
-    pub fn at(site: Arc<dyn Site>) -> Placement {
-        Placement(Some(site))
-    }
-
     /// Returns one address with an unused port for each of the first `nodes` nodes.
     pub(super) fn addresses(&self, nodes: usize) -> Result<Vec<SocketAddrV4>, Error> {
-        let mut addresses = free_addresses(nodes)?;
-        if let Some(site) = &self.0 {
-            for (node, addr) in addresses.iter_mut().enumerate() {
-                addr.set_ip(site.address(host(node)));
-            }
+        let port = ports::reserve(1)?;
+        Ok((0..nodes).map(|node| SocketAddrV4::new(self.address(host(node)), port)).collect())
+    }
+}
+
+impl Site for Placement {
+    fn address(&self, id: u64) -> Ipv4Addr {
+        match self.virtual_hosts {
+            Some(_) => network::address(id),
+            None => Ipv4Addr::new(127, 0, 0, u8::try_from(id).expect("a cluster is small")),
         }
-        Ok(addresses)
     }
 
-    /// The command that runs `program` on a node's host.
-    pub(super) fn command(&self, node: usize, program: &Path) -> Command {
-        let on_host = |site: &Arc<dyn Site>| site.command(host(node), program);
-        self.0.as_ref().map_or_else(|| Command::new(program), on_host)
+    fn command(&self, id: u64, program: &Path) -> Command {
+        match self.virtual_hosts {
+            Some(_) => network::command(id, program),
+            None => Command::new(program),
+        }
     }
 
-    /// A node's data directory.
-    pub(super) fn data(&self, sandbox: &Sandbox, node: usize) -> PathBuf {
-        self.0.as_ref().and_then(|site| site.data(host(node))).unwrap_or_else(|| sandbox.data(node))
-    }
-}
-
-impl fmt::Debug for Placement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "separate hosts" } else { "loopback" })
+    fn data(&self, id: u64) -> Option<PathBuf> {
+        self.virtual_hosts.as_ref()?.get(usize::try_from(id - 1).ok()?).cloned()
     }
 }
 
-/// The host of a node. Nodes are numbered from 0, and hosts from 1.
+/// The ID of a node and of its host. Nodes are numbered from 0, and IDs from 1.
 pub(super) fn host(node: usize) -> u64 {
     node as u64 + 1
 }

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::{Args, ValueEnum};
+use kit::cluster::Site;
+use kit::sandbox::Sandbox;
 
-use super::placement::Placement;
-use super::sandbox::Sandbox;
+use super::placement::{Placement, host};
 use super::{Harness, Servers, locate};
 use crate::args::display_as_name;
 use crate::error::Error;
@@ -150,8 +151,8 @@ impl Programs {
         let members: Vec<String> =
             (0..).zip(&peers).map(|(node, peer)| format!("n{node}=http://{peer}")).collect();
         for (node, (client, peer)) in clients.iter().zip(&peers).enumerate() {
-            let mut command = placement.command(node, &self.etcd);
-            command.arg("--data-dir").arg(placement.data(sandbox, node)).args([
+            let mut command = placement.command(host(node), &self.etcd);
+            command.arg("--data-dir").arg(data(placement, sandbox, node)).args([
                 format!("--name=n{node}"),
                 format!("--listen-client-urls=http://{client}"),
                 format!("--advertise-client-urls=http://{client}"),
@@ -190,17 +191,19 @@ impl Programs {
             common.push(format!("server.{id}={peer}:{}", election.port()));
         }
         for (node, client) in clients.iter().enumerate() {
-            let (data, common) = (placement.data(sandbox, node), common.join("\n"));
-            let (host, port) = (client.ip(), client.port());
+            let (data, common) = (data(placement, sandbox, node), common.join("\n"));
+            let (ip, port) = (client.ip(), client.port());
             // ZooKeeper rejects a relative path that does not start with `./`.
             let settings =
-                format!("{common}\ndataDir=./.\nclientPortAddress={host}\nclientPort={port}\n");
+                format!("{common}\ndataDir=./.\nclientPortAddress={ip}\nclientPort={port}\n");
             fs::create_dir(&data)
                 .and_then(|()| fs::write(data.join("myid"), (node + 1).to_string()))
                 .and_then(|()| fs::write(data.join("zoo.cfg"), settings))
                 .map_err(Error::file(&data))?;
-            let mut command =
-                self.java(placement.command(node, Path::new(JAVA)), "server.quorum.QuorumPeerMain");
+            let mut command = self.java(
+                placement.command(host(node), Path::new(JAVA)),
+                "server.quorum.QuorumPeerMain",
+            );
             command.arg(data.join("zoo.cfg")).current_dir(&data);
             sandbox.start(node, &mut command)?;
         }
@@ -250,4 +253,9 @@ impl Programs {
             REDIS_FLAGS.join(" ")
         ))
     }
+}
+
+/// A node's data directory.
+fn data(placement: &Placement, sandbox: &Sandbox, node: usize) -> PathBuf {
+    placement.data(host(node)).unwrap_or_else(|| sandbox.data(node))
 }

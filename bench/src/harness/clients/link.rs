@@ -57,7 +57,7 @@ impl Link {
     ) -> Result<Link, Error> {
         let runtime = background_runtime()?;
         let listener = runtime.block_on(TcpListener::bind(addr));
-        let listener = listener.map_err(|_| Error::NoPorts { host: *addr.ip() })?;
+        let listener = listener.map_err(Error::program("the link"))?;
         let directions = [(); 2].map(|()| {
             let wire = Mutex::new(Wire::new(bits_per_second / 8));
             Arc::new(Direction { clock: Clock::start(), wire })

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use kit::sandbox::Sandbox;
+
 use crate::error::Error;
 use crate::harness::Harness;
-use crate::harness::sandbox::Sandbox;
 use crate::load::plan::OpKind;
 use crate::load::workload::{Concurrency, Workload};
 
@@ -29,8 +30,7 @@ pub(super) fn measure(program: &Path, harness: &Harness, shape: Concurrency) -> 
     command.arg(sandbox.dir()).args([seconds.to_string(), shape.to_string()]);
     let printed = sandbox.run(&mut command, Duration::from_secs_f64(seconds))?;
     rate(&printed, shape).ok_or_else(|| {
-        let problem = format!("expected a line `{shape}: N puts/s`, found {printed:?}");
-        Error::Program { name, problem }
+        Error::program(&name)(format!("expected a line `{shape}: N puts/s`, found {printed:?}"))
     })
 }
 

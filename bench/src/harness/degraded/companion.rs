@@ -7,14 +7,12 @@ use std::thread;
 use std::time::Duration;
 
 use super::clients::Api;
-use super::tool::failure;
-use crate::clock::{Clock, pause};
 use crate::error::Error;
 
 const NAME: &str = "--command";
 /// The time that the command has to become ready, and to exit.
 const TIMEOUT: Duration = Duration::from_mins(5);
-const POLL: Duration = Duration::from_millis(50);
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A running command. If it does not exit, it ends with the run's PID namespace.
 pub(super) struct Companion {
@@ -31,7 +29,7 @@ impl Companion {
         }
         let child =
             command.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = child.map_err(failure(NAME))?;
+        let mut child = child.map_err(Error::program(NAME))?;
         let (output, (sender, ready)) =
             (child.stdout.take().expect("the stream is piped"), mpsc::channel());
         thread::spawn(move || {
@@ -41,23 +39,23 @@ impl Companion {
                 }
             }
         });
-        ready.recv_timeout(TIMEOUT).map_err(|_| "did not print `ready`").map_err(failure(NAME))?;
+        ready
+            .recv_timeout(TIMEOUT)
+            .map_err(|_| "did not print `ready`")
+            .map_err(Error::program(NAME))?;
         Ok(Companion { child, ready })
     }
 
     /// Closes the command's stdin and waits for its exit. Returns the reason if it has failed.
     pub(super) fn finish(mut self) -> Result<Option<String>, Error> {
         drop(self.child.stdin.take());
-        let clock = Clock::start();
-        while clock.elapsed() < TIMEOUT {
-            if let Some(status) = self.child.try_wait().map_err(failure(NAME))? {
-                // Let the thread print the last lines. It drops its sender at the end of the output,
-                // unless a child of the command keeps that open.
-                self.ready.recv_timeout(10 * POLL).ok();
-                return Ok((!status.success()).then(|| format!("the command exited, {status}")));
-            }
-            pause(POLL);
-        }
-        Ok(Some(format!("the command did not exit within {} s", TIMEOUT.as_secs())))
+        let Some(status) = kit::wait::within(TIMEOUT, || self.child.try_wait().transpose()) else {
+            return Ok(Some(format!("the command did not exit within {} s", TIMEOUT.as_secs())));
+        };
+        let status = status.map_err(Error::program(NAME))?;
+        // Let the thread print the last lines. It drops its sender at the end of the output, unless
+        // a child of the command keeps that open.
+        self.ready.recv_timeout(OUTPUT_TIMEOUT).ok();
+        Ok((!status.success()).then(|| format!("the command exited, {status}")))
     }
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use kit::disk::FileSystem;
 
-use super::tool::failure;
 use crate::error::Error;
 
 /// The flush delay of a disk that hangs. No run lasts this long.
@@ -24,7 +23,7 @@ impl Disk {
     pub(super) fn mount_all(dir: &Path, count: usize) -> Result<Vec<Disk>, Error> {
         let file_system = FileSystem::Ext4WithoutJournal;
         let disks = kit::disk::Disk::mount_all(dir, count, file_system, "degraded-disk");
-        Ok(disks.map_err(failure("fault injection"))?.into_iter().map(Disk).collect())
+        Ok(disks.map_err(Error::program("fault injection"))?.into_iter().map(Disk).collect())
     }
 
     /// The mount point.
@@ -34,7 +33,7 @@ impl Disk {
 
     /// Sets the duration of every flush, including one in progress.
     pub(super) fn delay_flushes(&self, delay: Duration) -> Result<(), Error> {
-        self.0.delay_flushes(delay).map_err(failure("the disk server"))
+        self.0.delay_flushes(delay).map_err(Error::program("the disk server"))
     }
 
     /// Takes all free space.
@@ -55,5 +54,5 @@ impl Disk {
 
 /// Runs the server process of one disk.
 pub fn serve_disk() -> Result<(), Error> {
-    kit::disk::serve().map_err(failure("the disk server"))
+    kit::disk::serve().map_err(Error::program("the disk server"))
 }

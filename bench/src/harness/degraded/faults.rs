@@ -23,7 +23,8 @@ const FILLING: Duration = Duration::from_secs(25);
 /// The time for which a cluster may have elections while it adapts.
 const ADAPTING: Duration = Duration::from_secs(30);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(10);
+/// The time that a signal may take to reach all threads of a node.
+const SIGNAL_DELAY: Duration = Duration::from_millis(10);
 
 /// The means to inject faults into one cluster.
 pub(super) struct Injector<'a> {
@@ -69,18 +70,6 @@ impl Injector<'_> {
         self.delay_flushes(Duration::ZERO)?;
         self.disks.iter().try_for_each(Disk::free)?;
         self.links.map_or(Ok(()), |links| links.set(Impairment::default()))
-    }
-
-    /// Waits until `condition` holds, for at most `limit`. Returns whether it holds.
-    pub(super) fn wait(&self, limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
-        let deadline = self.clients.now() + limit;
-        while !condition() {
-            if self.clients.now() > deadline {
-                return false;
-            }
-            pause(POLL);
-        }
-        true
     }
 
     /// Returns the time at which the leader was killed, if it was.
@@ -170,9 +159,8 @@ impl Injector<'_> {
         let leader = self.node(Victim::Leader);
         self.signal(leader, signal);
         let failed = self.clients.now();
-        // A signal takes a moment to reach all threads, so the earliest writes prove nothing.
-        self.wait(limit, || {
-            self.clients.have_written(failed + POLL) && self.node(Victim::Leader) != leader
+        wait(limit, || {
+            self.clients.have_written(failed + SIGNAL_DELAY) && self.node(Victim::Leader) != leader
         });
         failed
     }
@@ -200,6 +188,11 @@ impl Injector<'_> {
         let pid = Pid::from_raw(self.pids[node].cast_signed()).expect("a child has a process ID");
         kill_process(pid, signal).expect("no node is reaped while faults are injected");
     }
+}
+
+/// Waits until `condition` holds, for at most `limit`. Returns whether it holds.
+pub(super) fn wait(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    kit::wait::within(limit, || condition().then_some(())).is_some()
 }
 
 fn link(from: usize, to: usize) -> Link {

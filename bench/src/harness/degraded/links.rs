@@ -17,7 +17,6 @@ use std::time::Duration;
 use nfq::{Queue, Verdict};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::tool::{failure, run};
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::load::random::Random;
@@ -55,20 +54,21 @@ impl Links {
     pub(super) fn intercept() -> Result<Links, Error> {
         // A netlink socket belongs to the network namespace of the thread that opens it.
         let queue = thread::spawn(open_queue).join().expect("the thread does not panic");
-        let queue = queue.map_err(failure("the netfilter queue"))?;
+        let queue = queue.map_err(Error::program("the netfilter queue"))?;
         let (sender, changes) = mpsc::channel();
         thread::spawn(move || {
             if let Err(error) = forward(queue, &changes) {
                 eprintln!("cannot forward packets: {error}");
             }
         });
-        run(Command::new("ip").args(RULE.split(' ')))?;
+        kit::tool::run(Command::new("ip").args(RULE.split(' ')))
+            .map_err(Error::program("iptables"))?;
         Ok(Links(sender))
     }
 
     /// Applies `impairment` to all later packets. Fails if the forwarding thread has failed.
     pub(super) fn set(&self, impairment: Impairment) -> Result<(), Error> {
-        self.0.send(impairment).map_err(failure("the netfilter queue"))
+        self.0.send(impairment).map_err(Error::program("the netfilter queue"))
     }
 }
 

@@ -1,23 +1,19 @@
 //! One run: one system in one condition, inside private namespaces.
 
 use std::fs::{self, File};
-use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
-use kit::cluster::Site;
-use kit::network::{self, Network};
+use kit::network::Network;
 
 use super::clients::{Api, Clients};
 use super::companion::Companion;
 use super::condition::Fault;
 use super::disk::Disk;
-use super::faults::{Injector, STEADY};
+use super::faults::{Injector, STEADY, wait};
 use super::links::Links;
 use super::report::Outcome;
-use super::tool::{self, failure};
 use super::{DegradedOptions, Trial};
 use crate::clock::pause;
 use crate::error::Error;
@@ -33,25 +29,6 @@ const START_TIMEOUT: Duration = Duration::from_mins(1);
 const WARMUP: Duration = Duration::from_millis(200);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The hosts of the virtual network, with a data directory on each disk.
-struct Hosts {
-    data: Vec<PathBuf>,
-}
-
-impl Site for Hosts {
-    fn address(&self, id: u64) -> Ipv4Addr {
-        network::address(id)
-    }
-
-    fn command(&self, id: u64, program: &Path) -> Command {
-        network::command(id, program)
-    }
-
-    fn data(&self, id: u64) -> Option<PathBuf> {
-        (1..).zip(&self.data).find(|(host, _)| *host == id).map(|(_, data)| data.clone())
-    }
-}
-
 /// The surroundings of a run's clusters.
 struct Environment<'a> {
     options: &'a DegradedOptions,
@@ -64,15 +41,16 @@ struct Environment<'a> {
 /// Performs `trial` with its files in `dir`. Requires: this process has private namespaces.
 pub(super) fn run(options: &DegradedOptions, trial: Trial, dir: &Path) -> Result<Outcome, Error> {
     let (condition, nodes) = (trial.condition, trial.condition.nodes());
-    tool::run(Command::new("ip").args(["link", "set", "lo", "up"]))?;
-    Network::new(nodes as u64).map_err(failure("the virtual network"))?;
+    kit::tool::run(Command::new("ip").args(["link", "set", "lo", "up"]))
+        .map_err(Error::program("ip"))?;
+    Network::new(nodes as u64).map_err(Error::program("the virtual network"))?;
     let links =
         matches!(condition.fault(), Fault::Network(_)).then(Links::intercept).transpose()?;
     // The duration of a failover includes flushes, so it is measured on the real disk.
     let disks = Disk::mount_all(dir, if condition.is_failover() { 0 } else { nodes })?;
-    let hosts = Hosts { data: disks.iter().map(|disk| disk.path().join("data")).collect() };
+    let data = disks.iter().map(|disk| disk.path().join("data")).collect();
     let harness = Harness {
-        placement: Placement::at(Arc::new(hosts)),
+        placement: Placement { virtual_hosts: Some(data) },
         ..Harness::for_own_load(dir.to_owned(), options.serve_flag.clone())
     };
     let environment = Environment { options, trial, harness, disks, links };
@@ -117,10 +95,10 @@ impl Environment<'_> {
         let io = backend.map(|backend| format!("--io={backend}"));
         let flags: Vec<&str> = PLAINTEXT_FLAGS.into_iter().chain(io.as_deref()).collect();
         let program = options.holdfast.as_deref();
+        let apis = [Target::Holdfast, Target::Etcd, Target::Zookeeper];
         let cluster =
-            Holdfast::start_with_all_apis(&self.harness, program, condition.nodes(), &flags)?;
-        let apis = [Target::Holdfast, Target::Etcd, Target::Zookeeper]
-            .map(|api| (api, cluster.endpoints(api)));
+            Holdfast::start_with_apis(&self.harness, program, condition.nodes(), &flags, &apis)?;
+        let apis = apis.map(|api| (api, cluster.endpoints(api)));
         Ok((cluster.servers, apis.into()))
     }
 
@@ -133,8 +111,8 @@ impl Environment<'_> {
             Injector { clients: &clients, pids, disks: &self.disks, links: self.links.as_ref() };
         let is_ready =
             || clients.have_progressed(Duration::ZERO) && clients.journal().leader().is_some();
-        if !injector.wait(START_TIMEOUT, is_ready) {
-            return Err(failure("the clients")("no progress before the fault"));
+        if !wait(START_TIMEOUT, is_ready) {
+            return Err(Error::program("the clients")("no progress before the fault"));
         }
         pause(WARMUP);
 
@@ -146,7 +124,7 @@ impl Environment<'_> {
         injector.heal()?;
         let (window, mut notes) = (window?, Vec::new());
         // A client may learn that its session has ended only when the cluster serves it again.
-        if !injector.wait(RECOVERY_TIMEOUT, || clients.have_progressed(window.until)) {
+        if !wait(RECOVERY_TIMEOUT, || clients.have_progressed(window.until)) {
             notes.push(format!(
                 "a client was still blocked {} s after the fault",
                 RECOVERY_TIMEOUT.as_secs()
