@@ -7,6 +7,7 @@ use crate::harness::compare::CompareOptions;
 use crate::harness::cost::CostOptions;
 use crate::harness::degraded::{self, DegradedOptions};
 use crate::harness::kubernetes::{self, KubernetesOptions};
+use crate::harness::restart::RestartOptions;
 use crate::harness::scale::ScaleOptions;
 use crate::harness::tail::TailOptions;
 use crate::load::checker::CheckOptions;
@@ -43,6 +44,8 @@ pub enum Command {
     Scale(ScaleOptions),
     /// Start holdfast and measure tail latency during background work and failures
     Tail(TailOptions),
+    /// Start one node and measure its restart time after a crash and after a clean stop
+    Restart(RestartOptions),
     /// Run holdfast, etcd and ZooKeeper with slow disks, bad networks and failing nodes
     ///
     /// Needs root. Exits with 1 if holdfast missed a target or a run could not be completed.

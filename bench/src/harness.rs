@@ -1,5 +1,5 @@
 //! Starts temporary clusters and runs experiments on them: `clients`, `compare`, `cost`,
-//! `degraded`, `kubernetes`, `scale` and `tail`.
+//! `degraded`, `kubernetes`, `restart`, `scale` and `tail`.
 //!
 //! The servers and their files are removed when the load generator exits.
 
@@ -31,6 +31,7 @@ pub mod holdfast;
 pub mod kubernetes;
 pub mod machine;
 pub mod placement;
+pub mod restart;
 pub mod rivals;
 pub mod scale;
 pub mod tail;
@@ -90,7 +91,7 @@ pub struct Harness {
     pub json: bool,
 
     /// The hosts and disks of the nodes.
-    #[arg(skip)]
+    #[command(flatten)]
     pub placement: Placement,
 }
 
@@ -133,10 +134,12 @@ impl Harness {
         } else {
             String::new()
         };
+        let wrapper = self.placement.wrapper.as_ref();
+        let wrapper = wrapper.map_or_else(String::new, |it| format!(", which run under `{it}`"));
         let cores = thread::available_parallelism().map_or(1, usize::from);
         format!(
             "Runs of {seconds} s after {warmup} s of warm-up, {keys} keys, values of {value_bytes} B{aged}; \
-             the load goes to the leader and shares {cores} cores with the servers."
+             the load goes to the leader and shares {cores} cores with the servers{wrapper}."
         )
     }
 
@@ -272,6 +275,13 @@ impl Servers {
     pub fn put_for(&mut self, shape: Concurrency, measured_ns: u64) -> Result<Report, Error> {
         let plan = self.plan(Workload { op: OpKind::Put, shape, rate: None });
         self.run(Plan { warmup_ns: 0, measured_ns, ..plan })
+    }
+
+    /// The current and the peak resident memory of the leader, in MiB.
+    pub fn leader_memory_mib(&mut self) -> Result<[u64; 2], Error> {
+        let leader = self.leader()?;
+        let process = self.sandbox.pids().find(|(node, _)| *node == leader);
+        machine::resident_mib(process.expect("the leader is running").1)
     }
 
     /// Runs `plan`. Fails if a node has exited by the end of the run.

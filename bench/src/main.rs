@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use bench::cli::{Cli, Command};
 use bench::error::Error;
-use bench::harness::{clients, compare, cost, degraded, kubernetes, scale, tail};
+use bench::harness::{clients, compare, cost, degraded, kubernetes, restart, scale, tail};
 use bench::load::checker::{CheckOptions, CheckResult, check_history};
 use bench::load::run::run;
 use bench::load::scenarios::dataset::{self, Action, DatasetOptions};
@@ -47,6 +47,7 @@ fn execute(command: &Command) -> Result<bool, Error> {
         Command::Run(options) => print_report(&run(options.plan()?)?, options.json)?,
         Command::Clients(options) => print_report(&clients::run(options)?, options.harness.json)?,
         Command::Cost(options) => print_report(&cost::run(options)?, options.harness.json)?,
+        Command::Restart(options) => print_report(&restart::run(options)?, options.harness.json)?,
         Command::Strain(options) => print_report(&bad_clients::run(options)?, options.load.json)?,
         Command::Sessions(options) => print_report(&sessions::run(options)?, options.json)?,
         Command::Compare(options) => {

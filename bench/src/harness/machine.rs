@@ -1,4 +1,5 @@
-//! Probes the host: measures the disk's baseline write rate, and detects when the machine is idle.
+//! Probes the host: measures the disk's baseline write rate, detects when the machine is idle, and
+//! reads a process's memory.
 
 use std::fs::{self, File};
 use std::io;
@@ -63,6 +64,15 @@ pub fn wait_until_idle(timeout: Duration) {
             return;
         }
     }
+}
+
+/// The current and the peak resident memory of a process, in MiB.
+pub fn resident_mib(pid: u32) -> Result<[u64; 2], Error> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"));
+    let status = status.map_err(|source| Error::Process { pid, source })?;
+    let kib = |line: &str, name| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok();
+    let find = |name| status.lines().find_map(|line| kib(line, name)).unwrap_or(0_u64);
+    Ok(["VmRSS:", "VmHWM:"].map(|name| find(name) >> 10))
 }
 
 /// Total user, nice and system CPU time in ticks, or 0 if `/proc/stat` is unavailable.

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use clap::Args;
 use kit::cluster::Site;
 use kit::{network, ports};
 
@@ -11,10 +12,15 @@ use crate::error::Error;
 
 /// The hosts of a cluster's nodes. By default, the nodes run on loopback addresses and keep their
 /// data in their sandbox.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct Placement {
+    /// Command that executes each server, such as 'systemd-run --scope -p MemoryMax=512M'
+    #[arg(long, value_name = "WORDS")]
+    pub(super) wrapper: Option<String>,
+
     /// If set, the nodes run on the hosts of the virtual network. Holds the data directory of each
     /// node, or none to keep the data in the sandbox.
+    #[arg(skip)]
     pub(super) virtual_hosts: Option<Vec<PathBuf>>,
 }
 
@@ -35,10 +41,14 @@ impl Site for Placement {
     }
 
     fn command(&self, id: u64, program: &Path) -> Command {
-        match self.virtual_hosts {
-            Some(_) => network::command(id, program),
-            None => Command::new(program),
+        if self.virtual_hosts.is_some() {
+            return network::command(id, program);
         }
+        let wrapper = self.wrapper.iter().flat_map(|words| words.split_whitespace());
+        let mut words = wrapper.map(Path::new).chain([program]);
+        let mut command = Command::new(words.next().expect("the program is a word"));
+        command.args(words);
+        command
     }
 
     fn data(&self, id: u64) -> Option<PathBuf> {

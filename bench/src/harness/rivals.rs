@@ -131,8 +131,8 @@ impl Programs {
         let setup = match rival {
             Rival::Etcd => self.start_etcd(&mut sandbox, placement, &clients)?,
             Rival::Zookeeper => self.start_zookeeper(&mut sandbox, placement, &clients)?,
-            Rival::Redis => Self::start_redis(&self.redis, &mut sandbox, clients[0])?,
-            Rival::Valkey => Self::start_redis(&self.valkey, &mut sandbox, clients[0])?,
+            Rival::Redis => Self::start_redis(&self.redis, &mut sandbox, placement, clients[0])?,
+            Rival::Valkey => Self::start_redis(&self.valkey, &mut sandbox, placement, clients[0])?,
         };
         let endpoints = clients.iter().map(ToString::to_string).collect();
         let servers =
@@ -239,11 +239,12 @@ impl Programs {
     fn start_redis(
         program: &Path,
         sandbox: &mut Sandbox,
+        placement: &Placement,
         addr: SocketAddrV4,
     ) -> Result<String, Error> {
         let line = sandbox.first_line(Command::new(program).arg("--version"))?;
         let version = line.split(" sha=").next().unwrap_or_default();
-        let mut command = Command::new(program);
+        let mut command = placement.command(host(0), program);
         command.args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()]);
         command.arg("--dir").arg(sandbox.dir()).args(REDIS_FLAGS);
         sandbox.start(0, &mut command)?;

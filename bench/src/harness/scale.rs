@@ -83,6 +83,10 @@ pub struct Row {
     pub keys: u64,
     /// The number of nodes in the cluster.
     pub nodes: usize,
+    /// The leader's resident memory after the runs, in MiB.
+    pub resident_mib: u64,
+    /// The leader's peak resident memory since its start, in MiB.
+    pub resident_mib_max: u64,
     /// The medians over all rounds.
     #[serde(flatten)]
     pub median: Sample,
@@ -116,23 +120,17 @@ fn measure_axis(options: &ScaleOptions, points: &Points) -> Result<Curve, Error>
     for &at in &points.at {
         let setting = axis
             .apply(at, Setting { harness: options.harness.clone(), nodes: options.nodes, shape });
-        let mut servers = match kept.take() {
-            Some(servers) => servers,
-            None => {
-                Holdfast::start(
-                    &setting.harness,
-                    options.holdfast.as_deref(),
-                    setting.nodes,
-                    &FLAGS,
-                )?
-                .servers
-            }
+        let start = || {
+            Holdfast::start(&setting.harness, options.holdfast.as_deref(), setting.nodes, &FLAGS)
         };
+        let mut servers = kept.take().map_or_else(|| start().map(|cluster| cluster.servers), Ok)?;
         for &op in &options.op {
             let work = Workload { op, shape: setting.shape, rate: None };
             let median =
                 measure_point(options, &mut servers, work, &format!("{axis} {at}, {work}"))?;
-            rows.push(Row { at, work, keys: setting.harness.keys, nodes: setting.nodes, median });
+            let [resident_mib, resident_mib_max] = servers.leader_memory_mib()?;
+            let (keys, nodes) = (setting.harness.keys, setting.nodes);
+            rows.push(Row { at, work, keys, nodes, resident_mib, resident_mib_max, median });
         }
         setup.clone_from(&servers.setup);
         kept = axis.varies_concurrency().then_some(servers);
@@ -186,11 +184,13 @@ impl Curve {
 
 impl fmt::Display for Curve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new(&[&self.axis.to_string(), "work", "cluster"], &Sample::HEADERS);
-        for Row { at, work, keys, nodes, median } in &self.rows {
+        let columns = [&Sample::HEADERS[..], &["leader MiB", "peak MiB"]].concat();
+        let mut table = Table::new(&[&self.axis.to_string(), "work", "cluster"], &columns);
+        for Row { at, work, keys, nodes, resident_mib, resident_mib_max, median } in &self.rows {
             let names =
                 [self.axis.label(*at), work.to_string(), format!("of {nodes}, {keys} keys")];
-            table.push(names.into_iter().chain(median.cells()));
+            let memory = [resident_mib, resident_mib_max].map(u64::to_string);
+            table.push(names.into_iter().chain(median.cells()).chain(memory));
         }
         writeln!(f, "\n{table}")?;
         write_notes(&self.notes, f)

@@ -34,9 +34,9 @@ pub struct TailOptions {
     #[arg(long, value_name = "OP:CxP[@PEAK]", default_value = "put:4x256")]
     work: Workload,
 
-    /// Open-loop rates, in percent of the peak throughput
-    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "50,70", value_parser = clap::value_parser!(u8).range(1..=100))]
-    percent: Vec<u8>,
+    /// Open-loop rates, in percent of the peak throughput; above 100 they overload the cluster
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "50,70", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    percent: Vec<u16>,
 
     /// Events to trigger during the load; a baseline run without an event is always included
     #[arg(
@@ -65,13 +65,16 @@ pub struct TailOptions {
 }
 
 /// The results of one run that is disrupted by one event, such as a failover.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Trial {
     sample: Sample,
     /// Whether the disruptive event was observed to complete before the load ended.
     is_covered: bool,
     /// Number of checkpoints that the leader completed during the measurement.
     checkpoints: u64,
+    /// The increase of the Raft term during the load.
+    terms: u64,
+    lost_sessions: usize,
 }
 
 /// The milestones of a run, relative to the start of its load.
@@ -171,12 +174,13 @@ fn measure(options: &TailOptions, work: Workload, event: Event) -> Result<Trial,
     let timeline = Timeline::new(warmup, seconds);
     let mut scenario = Scenario::new(start(options, event)?, keys)?;
     scenario.prepare(event, timeline.lead)?;
+    scenario.open_sessions()?;
     // Wait for an idle machine, except in the run that measures key expiry. For that run, `prepare`
     // has already written the expiring keys, and their TTLs are running.
     if event != Event::Expiry {
         options.harness.wait_until_idle();
     }
-    let plan = scenario.cluster.servers.plan(work);
+    let (plan, term) = (scenario.cluster.servers.plan(work), scenario.term()?);
     let (report, seen) = thread::scope(|scope| {
         let (clock, running) = (Clock::start(), scope.spawn(|| crate::load::run::run(plan)));
         let wait_until = |at: Duration| pause(at.saturating_sub(clock.elapsed()));
@@ -187,7 +191,8 @@ fn measure(options: &TailOptions, work: Workload, event: Event) -> Result<Trial,
     scenario.cluster.servers.sandbox.require_alive()?;
     let (is_in_time, checkpoints) = seen?;
     let is_covered = is_in_time && (event != Event::Checkpoint || checkpoints > 0);
-    Ok(Trial { sample: Sample::of(report)?, is_covered, checkpoints })
+    let (terms, lost_sessions) = (scenario.term()? - term, scenario.lost_sessions());
+    Ok(Trial { sample: Sample::of(report)?, is_covered, checkpoints, terms, lost_sessions })
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub(super) fn run(options: &DegradedOptions, trial: Trial, dir: &Path) -> Result
     let disks = Disk::mount_all(dir, if condition.is_failover() { 0 } else { nodes })?;
     let data = disks.iter().map(|disk| disk.path().join("data")).collect();
     let harness = Harness {
-        placement: Placement { virtual_hosts: Some(data) },
+        placement: Placement { wrapper: None, virtual_hosts: Some(data) },
         ..Harness::for_own_load(dir.to_owned(), options.serve_flag.clone())
     };
     let environment = Environment { options, trial, harness, disks, links };

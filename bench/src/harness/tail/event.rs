@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use client::Client;
+use client::{Client, Session};
 use protocol::{KEY_TTL_MS_MIN, KeyRange, Operation};
 use serde::Serialize;
 use tokio::runtime::Runtime;
@@ -12,7 +12,7 @@ use crate::args::display_as_name;
 use crate::clock::{Clock, pause};
 use crate::error::Error;
 use crate::harness::holdfast::Holdfast;
-use crate::load::run::runtime;
+use crate::load::run::background_runtime;
 use crate::load::workload::Concurrency;
 use crate::report::rounds::Sample;
 
@@ -46,6 +46,10 @@ const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
 /// measured, and grow the revision history before a compaction is measured.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
+
+/// Number of idle sessions that must outlast the load and the event.
+const SESSIONS: usize = 8;
+const SESSION_TTL: Duration = Duration::from_secs(10);
 
 const EXPIRING_PREFIX: &str = "bench/expiring/";
 /// Number of additional keys written per transaction.
@@ -121,6 +125,7 @@ display_as_name!(Event);
 /// failover.
 pub(super) struct Scenario {
     pub(super) cluster: Holdfast,
+    sessions: Vec<Session>,
     client: Client,
     runtime: Runtime,
     leader: usize,
@@ -132,10 +137,11 @@ pub(super) struct Scenario {
 
 impl Scenario {
     pub(super) fn new(mut cluster: Holdfast, keys: u64) -> Result<Scenario, Error> {
-        let (runtime, leader) = (runtime(1)?, cluster.servers.leader()?);
+        let (runtime, leader) = (background_runtime()?, cluster.servers.leader()?);
         let client = runtime.block_on(async { cluster.client() })?;
         Ok(Scenario {
             cluster,
+            sessions: Vec::new(),
             client,
             runtime,
             leader,
@@ -178,6 +184,22 @@ impl Scenario {
     /// Number of checkpoints that the leader has completed.
     pub(super) fn checkpoints(&self) -> Result<u64, Error> {
         self.cluster.checkpoints(self.leader)
+    }
+
+    /// The leader's Raft term.
+    pub(super) fn term(&self) -> Result<u64, Error> {
+        self.cluster.metric(self.leader, "holdfast_raft_term")
+    }
+
+    /// Opens sessions that only send keep-alives.
+    pub(super) fn open_sessions(&mut self) -> Result<(), Error> {
+        let open = |_| self.runtime.block_on(self.client.session(SESSION_TTL, "holdfast-bench"));
+        self.sessions = (0..SESSIONS).map(open).collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    pub(super) fn lost_sessions(&self) -> usize {
+        self.sessions.iter().filter(|session| session.is_lost()).count()
     }
 
     fn burst(&mut self) -> Result<(), Error> {

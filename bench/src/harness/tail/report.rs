@@ -12,7 +12,7 @@ use crate::report::stats::{short, time, to_f64};
 use crate::report::table::{Table, cell, write_notes};
 
 const LEGEND: &str = "- Latency is measured from each operation's scheduled start, so the maximum is the longest pause that any client saw in any round.
-- Results are medians of the rounds; errors and leader checkpoints are totals; the ratio is relative to the p99.9 of `nothing` in the same round.
+- Results are medians of the rounds; errors, leader checkpoints, new terms and lost sessions are totals; the ratio is relative to the p99.9 of `nothing` in the same round.
 - A round is covered if the event completed within the run; only covered rounds count toward the p99.9 and its ratio. A longer `--seconds` covers more rounds.";
 
 /// The latency percentiles to plot, as `(x position, label, accessor)`. The x positions are evenly
@@ -41,7 +41,7 @@ pub struct TailReport {
 #[derive(Debug, Serialize)]
 pub struct Row {
     /// The open-loop rate, in percent of the peak throughput.
-    pub percent: u8,
+    pub percent: u16,
     /// The event that occurred during the runs.
     pub event: Event,
     /// The medians over all rounds. The p99.9 latency is an exception: it omits rounds in which the
@@ -55,6 +55,10 @@ pub struct Row {
     /// Number of checkpoints that the leader completed during the measurement, summed over all
     /// rounds.
     pub checkpoints: u64,
+    /// The increase of the Raft term, summed over all rounds.
+    pub terms: u64,
+    /// Number of idle sessions that ended, summed over all rounds.
+    pub lost_sessions: usize,
     /// Number of rounds in which the disruptive event completed before the load ended.
     pub covered: usize,
     /// The results of each round.
@@ -62,7 +66,7 @@ pub struct Row {
 }
 
 impl Row {
-    pub(super) fn new(percent: u8, event: Event, with: &[Trial], without: &[Trial]) -> Row {
+    pub(super) fn new(percent: u16, event: Event, with: &[Trial], without: &[Trial]) -> Row {
         let rounds: Vec<Sample> = with.iter().map(|trial| trial.sample).collect();
         let pairs = with.iter().zip(without).filter(|(trial, _)| trial.is_covered);
         let (covered, baseline): (Vec<_>, Vec<_>) =
@@ -73,6 +77,8 @@ impl Row {
             median: Sample { p999_us: Sample::median(&covered).p999_us, ..Sample::median(&rounds) },
             p999_ratio: ratio(&covered, &baseline, |round| round.p999_us),
             checkpoints: with.iter().map(|trial| trial.checkpoints).sum(),
+            terms: with.iter().map(|trial| trial.terms).sum(),
+            lost_sessions: with.iter().map(|trial| trial.lost_sessions).sum(),
             covered: covered.len(),
             rounds,
         }
@@ -103,7 +109,8 @@ impl TailReport {
 
 impl fmt::Display for TailReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let headers = [&Sample::HEADERS[..], &["p99.9", "ratio", "max", "checkpoints", "covered"]];
+        let own = ["p99.9", "ratio", "max", "checkpoints", "terms", "lost sessions", "covered"];
+        let headers = [&Sample::HEADERS[..], &own];
         let mut table = Table::new(&["of the peak", "event"], &headers.concat());
         for row in &self.rows {
             let names = [format!("{} %", row.percent), row.event.to_string()];
@@ -112,6 +119,8 @@ impl fmt::Display for TailReport {
                 cell(row.p999_ratio, short),
                 cell(row.median.max_us, time),
                 row.checkpoints.to_string(),
+                row.terms.to_string(),
+                row.lost_sessions.to_string(),
                 format!("{} of {}", row.covered, row.rounds.len()),
             ]));
         }
@@ -130,7 +139,7 @@ mod tests {
 
     fn trial(us: f64, is_covered: bool) -> Trial {
         let sample = Sample { p999_us: Some(us), max_us: Some(us), ..Sample::default() };
-        Trial { sample, is_covered, checkpoints: 0 }
+        Trial { sample, is_covered, ..Trial::default() }
     }
 
     #[test]

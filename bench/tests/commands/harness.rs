@@ -53,7 +53,7 @@ impl Workdir {
     fn report(&self, words: &str) -> Value {
         let node = kit::server_binary();
         let mut command =
-            self.command(&format!("{words} --json --keys 20 --seconds 1 --warmup 0 --settle 0"));
+            self.command(&format!("{words} --json --keys 20 --seconds 0.5 --warmup 0 --settle 0"));
         let output =
             command.arg("--holdfast").arg(node).output().expect("the load generator starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -187,6 +187,15 @@ fn transactions_and_watches_run_through_both_apis() {
 }
 
 #[test]
+fn wrapped_node_is_restarted_after_each_way_to_stop() {
+    let workdir = Workdir::new();
+    workdir.script("wrapper", r#"echo >>starts; exec "$@" --checkpoint-interval-bytes=1MiB"#);
+    let report = workdir.report("restart --rounds 1 --value-bytes 4096 --wrapper ./wrapper");
+    assert_eq!(report["rows"].as_array().unwrap().len(), 3);
+    assert_eq!(fs::read_to_string(workdir.path("starts")).unwrap().lines().count(), 1 + 3);
+}
+
+#[test]
 #[ignore = "long: scripts/soak runs it"]
 fn missing_rival_is_reported_and_skipped() {
     let workdir = Workdir::new();
@@ -215,7 +224,7 @@ fn costs_curves_and_tails_are_measured() {
 #[test]
 fn kubernetes_load_reaches_the_watch_caches_and_matches_the_lists() {
     let (workdir, node) = (Workdir::new(), kit::server_binary());
-    let words = "kubernetes --systems holdfast --nodes-simulated 300 --seconds 3 --period 1 --json";
+    let words = "kubernetes --systems holdfast --nodes-simulated 300 --seconds 2 --period 1 --json";
     let output = workdir.command(words).arg("--holdfast").arg(node).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     workdir.assert_cleaned_up();
