@@ -65,10 +65,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tests/checker", &["protocol"]),
     ("bench/report", &[]),
     ("tests/kit", &[]),
+    // The load generator knows only the client protocols, and starts the server as a program.
+    ("bench", &[
+        "protocol", "tls", "client", "server/etcd-api", "server/znode", "tests/checker", "tests/kit",
+        "bench/report",
+    ]),
 ];
 
 /// Unpublished test and benchmark packages, which may depend on any package.
-const TOOLS: [&str; 5] = ["tests", "bench", "bench/criterion", "bench/log-costs", "fuzz"];
+const TOOLS: [&str; 4] = ["tests", "bench/criterion", "bench/log-costs", "fuzz"];
 
 fn violations(package: &Package) -> Vec<String> {
     let dir = package.dir.to_str().unwrap();

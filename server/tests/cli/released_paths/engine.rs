@@ -291,6 +291,7 @@ fn tree() {
     }
 }
 
+#[cfg(feature = "mutants")]
 fn mutant() {
     use engine::Mutant;
     variants! {

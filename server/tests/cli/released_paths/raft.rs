@@ -22,7 +22,7 @@ fn root() {
     fields! {
         Config: id stands_from tick heartbeat_ticks election_ticks window_bytes_max window_count_max
         append_bytes_max cache_bytes_max uncommitted_bytes_max entry_bytes_max
-        committed_bytes_per_ready reads_max load_bytes_max lease mutant
+        committed_bytes_per_ready reads_max load_bytes_max lease
     }
     associated! { Config: new validate lease_max }
     fields! { Membership: voters outgoing learners context }
@@ -112,8 +112,10 @@ fn root() {
     fields! { DoubtId: 0 }
 }
 
+#[cfg(feature = "mutants")]
 fn mutant() {
-    use raft::Mutant;
+    use raft::{Config, Mutant};
+    fields! { Config: mutant }
     variants! {
         Mutant: NoClampOnTruncate AckWithoutDurableTerm AckWithoutDurableEntries VoteRequestAtOnce
         VoteGrantAtOnce LeaderCountsLastIndex CommitsPriorTerm CommitsBeyondMatched

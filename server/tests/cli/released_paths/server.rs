@@ -345,6 +345,7 @@ fn wire_trait<T: server::wire::Wire>() {
     let _ = T::keys(any(), any(), any(), |_| any());
 }
 
+#[cfg(feature = "mutants")]
 fn mutant() {
     use server::Mutant;
     variants! {
