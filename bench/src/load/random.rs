@@ -1,4 +1,6 @@
 //! A small seeded random number generator, so that the same seed reproduces the same load.
+//!
+//! The sequence must never change: `verify` derives from it the values that any release has filled.
 
 /// A splitmix64 generator.
 #[derive(Debug, Clone)]
