@@ -49,6 +49,8 @@ pub mod simulated;
 mod sink;
 pub mod socket;
 mod source;
+#[cfg(test)]
+mod testing;
 pub mod tree;
 mod watch;
 

@@ -411,36 +411,19 @@ fn item_ref<'a>(item: &StoredItem<'_>, value: &'a [u8]) -> ItemRef<'a> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
-    use engine::disk::simulated::{SimDisk, SimFaults};
     use protocol::{Operation, OperationResult};
-    use state::{Command, EntryBuilder, LoadedValues, Origin, encode_command};
 
     use super::*;
     use crate::output::OutputQueue;
+    use crate::testing::{apply, empty_log, entry_of};
 
     /// Runs `query` on numbered keys whose values have the given lengths, and returns the resulting
     /// fetch. Values too long to be inline are not in memory.
     fn fetch_for(values: impl IntoIterator<Item = usize>, query: Query) -> Box<Fetch> {
-        let identity = engine::Identity { node: 1, incarnation: 1, log_id: 1 };
-        let options = engine::Options { slot_bytes: 1 << 20, ..engine::Options::default() };
-        let dir = std::path::Path::new("simulated");
-        let disk = SimDisk::new(1, SimFaults::none());
-        let opened = engine::open(disk.handle(), dir, options, identity).unwrap();
-        let reader = opened.engine.reader();
-        let mut state = State::new();
-        let mut entry = EntryBuilder::new();
-        entry.begin(1);
-        for (number, value_bytes) in values.into_iter().enumerate() {
-            let (key, value) = (format!("{number:04}").into(), vec![7; value_bytes].into());
-            let mut command = BytesMut::new();
-            let origin = Origin { session: 0, sequence: 0, lowest_unanswered: 0 };
-            encode_command(origin, &Command::Put { key, value }, &mut command);
-            entry.push(&command);
-        }
-        let location = engine::Location::new(0, 1 << 16);
-        let payload = entry.finish();
-        state.apply(1, &payload, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
+        let (mut state, reader) = (State::new(), empty_log().reader());
+        let puts =
+            (0..).zip(values).map(|(number, bytes)| (format!("{number:04}"), vec![7; bytes]));
+        apply(&mut state, &entry_of(0, puts));
         let view = View { state: &state, reader: &reader, now_ms: 0 };
         let step = view.step((9, query), &mut OutputQueue::default(), &mut Usage::default());
         let Ok(Step::NeedsValues(fetch)) = step else {

@@ -1,24 +1,15 @@
 //! Tests of password checks and of their throttling.
 
-use bytes::BytesMut;
-use engine::Location;
-use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
 use support::password::token_hash;
 use tokio::task::JoinSet;
 
 use super::throttle::{FAILURES_BEFORE_PACING, PAUSE_MS_MAX};
 use super::*;
+use crate::testing::{apply, entry_of};
 
 /// Applies an entry that puts `record`.
 fn put(state: &RwLock<State>, record: Record<'_>, value: &[u8]) {
-    let (mut command, mut entry) = (BytesMut::new(), EntryBuilder::new());
-    let put = CommandRef::Put { key: &record.to_key(), value };
-    encode_command_ref(Origin::NONE, &put, &mut command);
-    entry.begin(0);
-    entry.push(&command);
-    let mut state = state.write();
-    let (index, location) = (state.applied_index() + 1, Location::new(0, 0));
-    state.apply(index, &entry.finish(), location, &LoadedValues::new(), &mut Vec::new()).unwrap();
+    apply(&mut state.write(), &entry_of(0, [(record.to_key(), value)]));
 }
 
 fn with_user() -> Arc<RwLock<State>> {

@@ -1,20 +1,16 @@
 //! Tests of one connection's dispatcher. Each test plays the part of the replica.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use engine::disk::simulated::{SimDisk, SimFaults};
-use engine::{Append, Engine, Event, Identity, Options};
+use engine::Append;
 use parking_lot::{Mutex, RwLock};
 use protocol::{Limits, frame};
 use raft::NodeId;
 use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::membership::{ClusterId, Member};
-use state::{
-    CommandRef, EntryBuilder, HISTORY_LEVEL, LoadedValues, Origin, encode_command_ref, encode_raise,
-};
+use state::{HISTORY_LEVEL, LoadedValues, encode_raise};
 
 use super::reads::LOCKED_BYTES;
 use super::*;
@@ -22,26 +18,12 @@ use crate::budget::Budget;
 use crate::inline_slots::InlineSlots;
 use crate::native::{Connection, STALLS_MAX};
 use crate::service::{ReplicaView, ServiceOptions};
+use crate::testing::{self, empty_log, entry_of};
 use protocol::{Consistency, Watch};
 use replica::Answer;
 use state::State;
 
 mod access;
-
-type Log = Engine<engine::disk::simulated::SimHandle>;
-
-/// Returns a log whose first entry, `payload`, is cached in memory.
-fn log_of(payload: &Bytes) -> Log {
-    let disk = SimDisk::new(1, SimFaults::none());
-    let options = Options { slot_bytes: 32 << 20, seed: [1, 1], ..Options::default() };
-    let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
-    let opened = engine::open(disk.handle(), Path::new("simulated"), options, identity);
-    let mut engine = opened.unwrap().engine;
-    let entry = engine::Entry { index: 1, term: 1, kind: 0, payload: payload.clone() };
-    engine.append(Append { write: 1, entries: vec![entry], ..Append::default() });
-    engine.turn(0, &mut Vec::<Event>::new()).unwrap();
-    engine
-}
 
 /// Returns a connection to a node whose key `k` has a value of `value_bytes` bytes.
 fn connection(value_bytes: usize) -> Connection {
@@ -63,19 +45,11 @@ fn node_within(
     puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
     budget: Arc<Budget>,
 ) -> Arc<Service> {
-    let mut entry = EntryBuilder::new();
-    entry.begin(0);
-    for (key, value) in puts {
-        let mut command = BytesMut::new();
-        encode_command_ref(
-            Origin::NONE,
-            &CommandRef::Put { key: &key, value: &value },
-            &mut command,
-        );
-        entry.push(&command);
-    }
-    let (mut state, entry) = (State::new(), entry.finish());
-    let log = log_of(&entry);
+    let (mut state, mut log, entry) = (State::new(), empty_log(), entry_of(0, puts));
+    // The log keeps the entry cached in memory.
+    let entries = vec![engine::Entry { index: 1, term: 1, kind: 0, payload: entry.clone() }];
+    log.append(Append { write: 1, entries, ..Append::default() });
+    log.turn(0, &mut Vec::new()).unwrap();
     let location = log.location(1).unwrap();
     state.apply(1, &entry, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
     let replica = ReplicaView {
@@ -113,6 +87,26 @@ fn get(key: &'static [u8]) -> Request {
     Request::Get { consistency: Consistency::Linearizable, key: Bytes::from_static(key) }
 }
 
+/// Submits `requests` with the IDs 1 to n.
+fn submit(connection: &mut Connection, requests: impl IntoIterator<Item = Request>) {
+    for (request_id, request) in (1..).zip(requests) {
+        request.encode_into(request_id, &mut connection.intake.buffer);
+    }
+    connection.parse().unwrap();
+}
+
+/// Submits `count` gets of the key `k`, and confirms them.
+fn confirm_gets(connection: &mut Connection, count: u64) {
+    submit(connection, (0..count).map(|_| get(b"k")));
+    confirm(&mut connection.dispatcher);
+}
+
+/// Takes the next reply and its request ID from the output.
+fn take_reply(connection: &mut Connection) -> Option<(u64, Response)> {
+    let frame = frame::decode(connection.output(), u32::MAX).unwrap()?;
+    Some((frame.header.request_id, Response::decode(frame.header.kind, frame.body).unwrap()))
+}
+
 /// Answers every pending read-index confirmation of the connection, as the replica would.
 fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
     let mut inputs = Vec::new();
@@ -137,25 +131,17 @@ fn hinted_puts_and_gets_in_a_large_index_find_the_right_values() {
     let puts: Vec<_> = first.chain((0..300).rev().map(|number| put(number, 1))).collect();
     let expected: BTreeMap<_, _> = puts.iter().cloned().collect();
     let mut connection = Connection::new(&node_after(puts), Caller::Nobody, BytesMut::new());
-    assert!(
-        !connection
-            .dispatcher
-            .service
-            .state()
-            .read()
-            .prefetch(4, [&b"k"[..]].into_iter())
-            .is_empty()
+    let state = connection.dispatcher.service.state();
+    assert!(!state.read().prefetch(4, [&b"k"[..]].into_iter()).is_empty());
+    let consistency = Consistency::Linearizable;
+    submit(
+        &mut connection,
+        (0..500).map(|number| Request::Get { consistency, key: key(number).into() }),
     );
-    for number in 0..500 {
-        let get = Request::Get { consistency: Consistency::Linearizable, key: key(number).into() };
-        get.encode_into(number as u64 + 1, &mut connection.intake.buffer);
-    }
-    connection.parse().unwrap();
     confirm(&mut connection.dispatcher);
     connection.dispatcher.process();
     for number in 0..500 {
-        let frame = frame::decode(connection.output(), u32::MAX).unwrap().unwrap();
-        let answer = Response::decode(frame.header.kind, frame.body).unwrap();
+        let (_, answer) = take_reply(&mut connection).unwrap();
         let Response::Get { item, .. } = answer else { panic!("{answer:?}") };
         assert_eq!(item.map(|item| item.value.to_vec()).as_ref(), expected.get(&key(number)));
     }
@@ -167,26 +153,15 @@ fn hinted_puts_and_gets_in_a_large_index_find_the_right_values() {
 fn request_unanswered_by_a_stopped_replica_fails_as_not_done() {
     for (closing, is_certain) in [(Closing::Stopped, true), (Closing::Failed, false)] {
         let mut connection = connection(10);
-        protocol::encode_put_request(
-            7,
-            protocol::Origin::NONE,
-            b"k",
-            b"v",
-            &mut connection.intake.buffer,
-        );
-        connection.parse().unwrap();
+        let (origin, key, value) = (protocol::Origin::NONE, "k".into(), "v".into());
+        submit(&mut connection, [Request::Put { origin, key, value }]);
         connection.dispatcher.close(closing);
-        let Some(frame) = frame::decode(connection.output(), u32::MAX).unwrap() else {
-            assert!(
-                !is_certain,
-                "without a reply, the client must assume that the put may be applied"
-            );
-            continue;
-        };
-        assert!(is_certain && frame.header.request_id == 7);
-        let answer = Response::decode(frame.header.kind, frame.body).unwrap();
-        let Response::Error(error) = answer else { panic!("{answer:?}") };
-        assert_eq!(error.certainty, protocol::Certainty::NotDone);
+        let certainty = take_reply(&mut connection).map(|reply| {
+            let (1, Response::Error(error)) = reply else { panic!("{reply:?}") };
+            error.certainty
+        });
+        // Without a reply, the client must assume that the put may be applied.
+        assert_eq!(certainty, is_certain.then_some(protocol::Certainty::NotDone));
     }
 }
 
@@ -198,10 +173,8 @@ fn stale_read_reports_no_key_as_absent_before_log_replay() {
     let read = |key| Request::Get { consistency: Consistency::Stale, key };
     let mut answer = |known_from, key: &'static [u8]| {
         connection.dispatcher.service.replica.known_from.store(known_from, Ordering::Relaxed);
-        read(Bytes::from_static(key)).encode_into(1, &mut connection.intake.buffer);
-        connection.parse().unwrap();
-        let frame = frame::decode(connection.output(), u32::MAX).unwrap().unwrap();
-        Response::decode(frame.header.kind, frame.body).unwrap()
+        submit(&mut connection, [read(Bytes::from_static(key))]);
+        take_reply(&mut connection).unwrap().1
     };
     assert!(matches!(answer(1, b"k"), Response::Get { item: Some(_), .. }));
     assert!(matches!(answer(2, b"k"), Response::Get { item: Some(_), .. }));
@@ -220,11 +193,7 @@ fn pipelined_large_reads_are_paced_by_the_client() {
     const READS: u64 = 64;
     let value_bytes = 1 << 20;
     let mut connection = connection(value_bytes);
-    for request_id in 1..=READS {
-        get(b"k").encode_into(request_id, &mut connection.intake.buffer);
-    }
-    connection.parse().unwrap();
-    confirm(&mut connection.dispatcher);
+    confirm_gets(&mut connection, READS);
     let mut answered = Vec::new();
     while !connection.dispatcher.confirmed.is_empty() {
         connection.dispatcher.process();
@@ -247,11 +216,7 @@ fn pipelined_large_reads_are_paced_by_the_client() {
 fn unread_replies_stay_within_the_budget_and_small_reads_succeed() {
     let budget = Arc::new(Budget::new(8 << 20));
     let send_gets = |connection: &mut Connection, reads| {
-        for request_id in 1..=reads {
-            get(b"k").encode_into(request_id, &mut connection.intake.buffer);
-        }
-        connection.parse().unwrap();
-        confirm(&mut connection.dispatcher);
+        confirm_gets(connection, reads);
         assert!(connection.work());
     };
     let mut unread: Vec<Connection> =
@@ -266,8 +231,7 @@ fn unread_replies_stay_within_the_budget_and_small_reads_succeed() {
     let answer = |value_bytes| {
         let mut connection = connection_within(value_bytes, &budget);
         send_gets(&mut connection, 1);
-        let reply = frame::decode(connection.output(), u32::MAX).unwrap().unwrap();
-        Response::decode(reply.header.kind, reply.body).unwrap()
+        take_reply(&mut connection).unwrap().1
     };
     assert!(matches!(answer(1_000), Response::Get { .. }));
     let rejected = answer(1 << 20);
@@ -324,15 +288,12 @@ fn overloaded_node_rejects_only_sheddable_requests() {
         Request::Get { consistency: Consistency::Stale, key },
         Request::Ping,
     ];
-    for (request_id, request) in (1..).zip(requests) {
-        request.encode_into(request_id, &mut connection.intake.buffer);
-    }
-    assert!(connection.work());
+    submit(&mut connection, requests);
     let mut rejected = Vec::new();
-    while let Some(reply) = frame::decode(connection.output(), u32::MAX).unwrap() {
-        if let Response::Error(error) = Response::decode(reply.header.kind, reply.body).unwrap() {
+    while let Some((request_id, reply)) = take_reply(&mut connection) {
+        if let Response::Error(error) = reply {
             assert!(error.retry_after_ms > Some(0), "{error:?}");
-            rejected.push((reply.header.request_id, error.code));
+            rejected.push((request_id, error.code));
         }
     }
     let busy = ErrorCode::TooManyRequests;
@@ -367,8 +328,7 @@ fn waiting_acquires_do_not_block_the_release() {
         (connection.dispatcher.inflight.waiting as u64, connection.dispatcher.inflight.requests),
         (acquires, 1)
     );
-    let rejected = frame::decode(connection.output(), u32::MAX).unwrap().unwrap();
-    assert_eq!(rejected.header.request_id, acquires + 1);
+    assert_eq!(take_reply(&mut connection).unwrap().0, acquires + 1);
     assert!(connection.dispatcher.has_capacity() && connection.output().is_empty());
 }
 
@@ -377,11 +337,7 @@ fn state_lock_is_released_between_read_batches() {
     const READS: u64 = 4000;
     let value_bytes = 100;
     let mut connection = connection(value_bytes);
-    for request_id in 1..=READS {
-        get(b"k").encode_into(request_id, &mut connection.intake.buffer);
-    }
-    connection.parse().unwrap();
-    confirm(&mut connection.dispatcher);
+    confirm_gets(&mut connection, READS);
     let mut batches = 0;
     while !connection.dispatcher.confirmed.is_empty() {
         let before = connection.output().len();
@@ -396,26 +352,16 @@ fn state_lock_is_released_between_read_batches() {
 fn change(connection: &Dispatcher<impl ReplySink>, key: &[u8], count: u64) {
     let mut state = connection.service.state().write();
     for _ in 0..count {
-        let (mut entry, mut command) = (EntryBuilder::new(), BytesMut::new());
-        encode_command_ref(Origin::NONE, &CommandRef::Put { key, value: b"v" }, &mut command);
-        if state.level() >= HISTORY_LEVEL && state.enforces_access_control() {
-            state::set_principal(state::ADMINISTRATOR, state::Credential::NONE, &mut command);
-        }
-        entry.begin(1);
-        entry.push(&command);
-        let (index, location) = (state.applied_index() + 1, engine::Location::new(0, 1 << 16));
-        state
-            .apply(index, &entry.finish(), location, &LoadedValues::new(), &mut Vec::new())
-            .unwrap();
+        let needs_user = state.level() >= HISTORY_LEVEL && state.enforces_access_control();
+        let user = if needs_user { state::ADMINISTRATOR } else { 0 };
+        testing::apply(&mut state, &entry_of(user, [(key, b"v")]));
     }
 }
 
 /// Applies the log entry that enables MVCC history in a new cluster, by raising the cluster's
 /// feature level.
 fn begin_history(connection: &Dispatcher<impl ReplySink>) {
-    let (location, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
-    let mut state = connection.service.state().write();
-    state.apply(2, &raise, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
+    testing::apply(&mut connection.service.state().write(), &encode_raise(1, HISTORY_LEVEL));
 }
 
 /// Regression test: all nodes restarted during a watch, and the client reached a node that had not
@@ -425,8 +371,7 @@ fn begin_history(connection: &Dispatcher<impl ReplySink>) {
 fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
     let mut connection = connection(10);
     let watch = Request::Watch(Watch::after(protocol::KeyRange::key("a"), 2));
-    watch.encode_into(1, &mut connection.intake.buffer);
-    connection.parse().unwrap();
+    submit(&mut connection, [watch]);
     assert!(connection.output().is_empty(), "the watch has no reply yet");
     begin_history(&connection.dispatcher);
     confirm(&mut connection.dispatcher);

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use protocol::{Consistency, Error, KeyRange, Origin, Request, Response, Watch};
+use protocol::{Consistency, Error, KeyRange, Operation, Origin, Request, Response, Watch};
 use service::authenticator::Caller;
 use service::simulated::Cluster;
 use service::{Dispatcher, EventPage, Op, Output, OutputQueue};
+use state::Record;
 
 pub(crate) struct Client {
     pub(crate) dispatcher: Dispatcher<OutputQueue>,
@@ -45,6 +46,24 @@ impl Client {
         result
     }
 
+    /// Submits a request, and returns the next output, which must be a reply.
+    pub(crate) fn call(
+        &mut self,
+        cluster: &mut Cluster,
+        request: Request,
+    ) -> Result<Response, Error> {
+        self.submit(request);
+        self.reply(cluster)
+    }
+
+    /// Opens a session, and returns its ID.
+    pub(crate) fn open_session(&mut self, cluster: &mut Cluster, label: &'static str) -> u64 {
+        let open = Request::SessionOpen { nonce: 1, ttl_ms: 60_000, label: label.into() };
+        let opened = self.call(cluster, open);
+        let Ok(Response::SessionOpened { session, .. }) = opened else { panic!("{opened:?}") };
+        session
+    }
+
     /// Returns the next output, which must be a page of events.
     pub(crate) fn page(&mut self, cluster: &mut Cluster) -> Arc<EventPage> {
         let output = self.next(cluster);
@@ -76,6 +95,15 @@ pub(crate) fn put(key: impl Into<String>, value_bytes: usize) -> Request {
 
 pub(crate) fn get(key: &'static str) -> Request {
     Request::Get { consistency: Consistency::Linearizable, key: key.into() }
+}
+
+pub(crate) fn transaction(operations: impl IntoIterator<Item = Operation>) -> Request {
+    Request::Transaction { origin: Origin::NONE, operations: operations.into_iter().collect() }
+}
+
+/// Returns the request that stores a user or a role without a value.
+pub(crate) fn put_record(record: Record<'_>) -> Request {
+    Request::Put { origin: Origin::NONE, key: record.to_key().into(), value: "".into() }
 }
 
 /// Executes requests at the leader, and returns its revision afterwards.

@@ -7,7 +7,7 @@ use service::simulated::Cluster;
 use service::{OpResult, Output};
 use state::{KEY_BYTES_MAX, Record};
 
-use crate::client::{Client, execute, put};
+use crate::client::{Client, execute, put, put_record};
 
 /// Returns the ID and the result of a key-value operation.
 #[expect(clippy::wildcard_enum_match_arm, reason = "any other output fails the test")]
@@ -19,7 +19,7 @@ pub(crate) fn result(output: Output) -> (u64, Result<KvResult, Error>) {
     }
 }
 
-fn call(cluster: &mut Cluster, op: KvOp) -> Result<KvResult, Error> {
+pub(crate) fn call(cluster: &mut Cluster, op: KvOp) -> Result<KvResult, Error> {
     let mut client = Client::of(cluster, 1);
     client.submit(op);
     result(client.next(cluster)).1
@@ -125,10 +125,7 @@ fn write_whose_result_is_compacted_reports_that_it_took_effect() {
 fn reserved_keys_are_never_read_deleted_or_written() {
     let (mut cluster, _) = filled(1);
     let role = Bytes::from(Record::Role("reader").to_key());
-    execute(
-        &mut cluster,
-        [Request::Put { origin: Origin::NONE, key: role.clone(), value: Bytes::new() }],
-    );
+    execute(&mut cluster, [put_record(Record::Role("reader"))]);
     for (keys, count) in
         [(Keys::One(role.clone()), 0), (Keys::Range(KeyRange::from(role.clone())), 0), (all(), 1)]
     {

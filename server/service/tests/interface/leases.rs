@@ -1,6 +1,6 @@
 //! Leases through followers, elections and expiry.
 
-use protocol::{ErrorCode, Origin, Request, Response};
+use protocol::{ErrorCode, Request, Response};
 use service::authenticator::Caller;
 use service::lease::{LeaseOp, LeaseResult};
 use service::simulated::Cluster;
@@ -8,7 +8,7 @@ use service::{OpResult, Output};
 use state::Record;
 use state::mutant::Mutant;
 
-use crate::client::{Client, put};
+use crate::client::{Client, put, put_record};
 
 fn call(cluster: &mut Cluster, node: u64, op: LeaseOp) -> LeaseResult {
     let mut client = Client::of(cluster, node);
@@ -118,9 +118,7 @@ fn renewal_after_an_outage_needs_no_user() {
     let mut cluster = with_lease(7, 61);
     let mut admin = Client::of(&cluster, cluster.leader());
     admin.dispatcher.set_caller(Caller::Administrator);
-    let key = Record::User("ann").to_key().into();
-    admin.submit(Request::Put { origin: Origin::NONE, key, value: "".into() });
-    admin.reply(&mut cluster).unwrap();
+    admin.call(&mut cluster, put_record(Record::User("ann"))).unwrap();
     let deadline_ms = |it: &Cluster| it.service(1).state().read().lease(7).unwrap().deadline_ms;
     let before_ms = deadline_ms(&cluster);
     lose_quorum(&mut cluster, 25);
@@ -148,8 +146,7 @@ fn stall_of_all_disks_counts_against_no_lease() {
     let mut cluster = with_lease(7, 2);
     (1..=3).for_each(|id| cluster.disk(id).stall(4_000_000));
     let mut writer = Client::of(&cluster, cluster.leader());
-    writer.submit(put("a", 1));
-    writer.reply(&mut cluster).unwrap();
+    writer.call(&mut cluster, put("a", 1)).unwrap();
     wait(&mut cluster, 1);
     assert_eq!(remaining_s(&mut cluster, 7), Some(0));
     wait(&mut cluster, 2);
@@ -161,10 +158,7 @@ fn lease_operations_and_session_requests_do_not_reach_each_other() {
     // The lease has session number 1, and the native session has number 2.
     let mut cluster = with_lease(1, 30);
     let mut client = Client::of(&cluster, cluster.follower());
-    client.submit(Request::SessionOpen { nonce: 1, ttl_ms: 30_000, label: "test".into() });
-    let Ok(Response::SessionOpened { session: 2, .. }) = client.reply(&mut cluster) else {
-        panic!()
-    };
+    assert_eq!(client.open_session(&mut cluster, "test"), 2);
     client.submit(Request::SessionKeepAlive { session: 1 });
     assert_eq!(client.reply(&mut cluster).unwrap_err().code, ErrorCode::SessionUnknown);
     client.submit(Request::SessionClose { session: 1 });

@@ -1,8 +1,6 @@
 //! A node never decides access on an older state than it has already enforced.
 
-use protocol::{
-    Consistency, Error, ErrorCode, EventKind, KeyRange, Origin, Request, Response, Watch,
-};
+use protocol::{Consistency, Error, ErrorCode, EventKind, KeyRange, Request, Response, Watch};
 use service::auth::{AuthError, Claims, Identity};
 use service::authenticator::Caller;
 use service::cluster::AdminError;
@@ -11,12 +9,11 @@ use service::simulated::Cluster;
 use service::{Credentials, Op, Output};
 use state::Record;
 
-use crate::client::{Client, catch_up, execute, put};
+use crate::client::{Client, catch_up, execute, put, put_record};
 
 /// Creates a user, which enables authentication, and returns the revision of that change.
 fn enable_authentication(cluster: &mut Cluster) -> u64 {
-    let (key, value) = (Record::User("root").to_key().into(), Vec::new().into());
-    execute(cluster, [Request::Put { origin: Origin::NONE, key, value }])
+    execute(cluster, [put_record(Record::User("root"))])
 }
 
 fn run(cluster: &mut Cluster, ms: u64) {
@@ -28,9 +25,7 @@ fn stale_get() -> Request {
 }
 
 fn read_anonymously(cluster: &mut Cluster, node: u64) -> Result<Response, Error> {
-    let mut client = Client::of(cluster, node);
-    client.submit(stale_get());
-    client.reply(cluster)
+    Client::of(cluster, node).call(cluster, stale_get())
 }
 
 /// Returns a cluster and a follower whose checkpoint contains the key `secret`.
@@ -108,9 +103,8 @@ fn permission_change_is_enforced_only_once_it_survives_a_power_loss() {
     let node = cluster.leader();
     let before = cluster.service(node).view().revision;
     cluster.disk(node).stall(200_000);
-    let (key, value) = (Record::User("root").to_key().into(), Vec::new().into());
     let mut client = Client::of(&cluster, node);
-    client.submit(Request::Put { origin: Origin::NONE, key, value });
+    client.submit(put_record(Record::User("root")));
     client.assert_silent(&mut cluster, 100);
     assert_eq!(cluster.service(node).view().revision, before);
     client.reply(&mut cluster).unwrap();
@@ -124,15 +118,12 @@ fn token_ends_only_once_that_survives_a_power_loss() {
         let node = cluster.leader();
         let mut client = Client::of(&cluster, node);
         client.dispatcher.set_caller(Caller::Administrator);
-        client.submit(Request::SessionOpen { ttl_ms: 60_000, nonce: 1, label: label.into() });
-        let opened = client.reply(&mut cluster);
-        let Ok(Response::SessionOpened { session, .. }) = opened else { panic!("{opened:?}") };
+        let session = client.open_session(&mut cluster, label);
         enable_authentication(&mut cluster);
         run(&mut cluster, 10);
         cluster.disk(node).stall(200_000);
         let start_ms = cluster.now_ms();
-        client.submit(Request::SessionClose { session });
-        client.reply(&mut cluster).unwrap();
+        client.call(&mut cluster, Request::SessionClose { session }).unwrap();
         assert_eq!(cluster.now_ms() >= start_ms + 200, is_token);
     }
 }

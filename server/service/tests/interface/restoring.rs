@@ -1,14 +1,14 @@
 //! What a cluster with an unfinished restore or import lets its clients do.
 
 use protocol::{
-    BulkRequest, Certainty, Consistency, ErrorCode, ImportBatch, ImportStep, KeyRange, Operation,
-    Origin, Request, Response, Scan,
+    BulkRequest, Certainty, Condition, Consistency, ErrorCode, ImportBatch, ImportStep, KeyRange,
+    Operation, Request, Response, Scan,
 };
 use service::simulated::Cluster;
 use service::{Op, Output};
 use state::{ImportMarker, RESERVED_KEYS, Record};
 
-use crate::client::{Client, catch_up, get, put};
+use crate::client::{Client, catch_up, get, put, transaction};
 
 fn batch(sequence: u64, step: ImportStep) -> BulkRequest {
     BulkRequest::Import(ImportBatch { import: 7, sequence, step, changes: Vec::new() })
@@ -43,10 +43,6 @@ fn begin(cluster: &mut Cluster, sequence: u64) {
     (1..=3).for_each(|node| catch_up(cluster, node, revision));
 }
 
-fn transaction(operations: impl Into<Vec<Operation>>) -> Request {
-    Request::Transaction { origin: Origin::NONE, operations: operations.into() }
-}
-
 #[test]
 fn only_the_importer_reaches_the_data_until_the_marker_is_deleted() {
     let cluster = &mut Cluster::start(3);
@@ -57,6 +53,8 @@ fn only_the_importer_reaches_the_data_until_the_marker_is_deleted() {
         Request::Get { consistency: Consistency::Stale, key: "a".into() },
         Request::Scan(Scan::new(KeyRange::all())),
         put("b", 1),
+        transaction([Operation::get("a")]),
+        transaction([Operation::Require(Condition::exists("a"))]),
         transaction([role(), Operation::put("b", "")]),
         transaction([role(), Operation::Read(Scan::new(KeyRange::key("a")))]),
     ];

@@ -79,8 +79,7 @@ fn write_forwarded_to_a_stopping_former_leader_is_safe_to_retry() {
     cluster.run_until(|it| (it.service(leader).term() > term).then_some(()));
     cluster.end_isolation();
     let mut client = Client::of(&cluster, follower);
-    client.submit(put("b", 1));
-    let error = client.reply(&mut cluster).unwrap_err();
+    let error = client.call(&mut cluster, put("b", 1)).unwrap_err();
     assert_eq!((error.code, error.certainty), (ErrorCode::Unavailable, Certainty::NotDone));
     assert!(error.message.starts_with(&format!("node {leader}:")), "{error}");
 }
