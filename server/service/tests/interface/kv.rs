@@ -1,8 +1,12 @@
 //! Key-value operations at sizes that need several steps, and at the edges of the key space.
 
 use bytes::Bytes;
-use protocol::{Certainty, Consistency, Error, ErrorCode, KeyRange, Origin, Request};
-use service::kv::{Content, Delete, Item, Keys, KvOp, KvResult, Put, Range, Transaction};
+use protocol::{
+    Certainty, Consistency, Error, ErrorCode, KeyRange, Origin, Relation, Request, Response,
+};
+use service::kv::{
+    Condition, Content, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Transaction,
+};
 use service::simulated::Cluster;
 use service::{OpResult, Output};
 use state::{KEY_BYTES_MAX, Record};
@@ -85,6 +89,28 @@ fn count_at_an_old_revision_takes_one_step_for_a_large_range() {
     }));
     let (items, count) = items_and_count(result(client.dispatcher.poll().unwrap()).1);
     assert_eq!((items.len(), count), (2, 20_000));
+    let (consistency, range) = (Consistency::Linearizable, KeyRange::all());
+    client.submit(Request::Count { consistency, revision, range });
+    let Some(Output::Reply { result, .. }) = client.dispatcher.poll() else { panic!("no reply") };
+    assert_eq!(result, Ok(Response::Counted { revision, count: 20_000 }));
+}
+
+#[test]
+fn condition_compares_values_from_disk_over_several_steps() {
+    let (mut cluster, _) = filled(2_500);
+    let holds = |cluster: &mut Cluster| {
+        let operand = Operand::Value(vec![8].into());
+        let conditions = vec![Condition { keys: all(), relation: Relation::Less, operand }];
+        let consistency = Consistency::Linearizable;
+        let op = Transaction { conditions, then: vec![], otherwise: vec![], consistency };
+        let result = call(cluster, KvOp::Transaction(op)).unwrap();
+        matches!(result, KvResult::Transaction { succeeded: true, .. })
+    };
+    assert!(holds(&mut cluster));
+    // The first key of the second page.
+    let (key, value) = ("01024".into(), vec![9; 100].into());
+    execute(&mut cluster, [Request::Put { origin: Origin::NONE, key, value }]);
+    assert!(!holds(&mut cluster));
 }
 
 #[test]

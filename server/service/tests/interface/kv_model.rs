@@ -138,7 +138,7 @@ fn keys() -> impl Strategy<Value = Keys> {
     prop_oneof![key().prop_map(Keys::One), range.prop_map(Keys::Range)]
 }
 
-fn range() -> impl Strategy<Value = KvOp> {
+pub(crate) fn range() -> impl Strategy<Value = KvOp> {
     let content = prop_oneof![4 => Just(Content::Values), 1 => Just(Content::Keys), 1 => Just(Content::Count)];
     let order = prop_oneof![Just(Order::Ascending), Just(Order::Descending)];
     let revision = || prop_oneof![2 => Just(0), 1 => 1..15_u64];
@@ -150,7 +150,7 @@ fn range() -> impl Strategy<Value = KvOp> {
     )
 }
 
-fn write() -> impl Strategy<Value = KvOp> {
+pub(crate) fn write() -> impl Strategy<Value = KvOp> {
     let put = (
         key(),
         prop::option::weighted(0.9, value()),
@@ -185,7 +185,7 @@ fn transaction(conditions: Vec<Condition>, then: Vec<KvOp>, otherwise: Vec<KvOp>
     })
 }
 
-fn nested(leaf: impl Strategy<Value = KvOp> + 'static) -> impl Strategy<Value = KvOp> {
+pub(crate) fn nested(leaf: impl Strategy<Value = KvOp> + 'static) -> impl Strategy<Value = KvOp> {
     leaf.prop_recursive(3, 48, 4, |op| {
         let branch = || prop::collection::vec(op.clone(), 0..4);
         (prop::collection::vec(condition(), 0..3), branch(), branch())

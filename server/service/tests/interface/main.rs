@@ -9,6 +9,7 @@ mod kv;
 mod kv_model;
 mod leases;
 mod local_watches;
+mod native_reads;
 mod outdated_access;
 mod restoring;
 mod sessions;
