@@ -102,8 +102,8 @@ pub mod config {
 pub mod connection {
     pub use service::Service as Shared;
     pub use service::admission::adjust_limits as admit;
-    pub use service::authorizer::Authorizer as Guard;
     pub use service::budget::{Budget, Work};
+    pub use service::compat::Authorizer as Guard;
     pub use service::compat::{Frames, ask, check_admin, enter, serve};
     pub use service::inline_slots::InlineSlots as Seats;
     pub use service::native::{Connection as Conversation, answer_hello, reject as refuse};
@@ -211,7 +211,7 @@ pub mod replica {
 }
 
 pub mod requests {
-    pub use service::requests::{
+    pub use service::compat::{
         Plan, plan, reply_for as reply_of, sheddable_work as work_that_can_wait,
     };
 }

@@ -18,7 +18,7 @@ use tls::{Port, Stream};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::authenticator::{Authenticator, Caller, CertificateRule};
-use crate::authorizer::Authorizer;
+pub use crate::authorizer::Authorizer;
 use crate::budget::Budget;
 use crate::clients::{ClientRegistration, Clients};
 use crate::counters::ClientCounters;
@@ -27,6 +27,7 @@ use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
 pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
 use crate::read::{Events, PageEnd, Reply, Step, Usage, explain};
+pub use crate::requests::{Plan, plan, reply_for, sheddable_work};
 use crate::source::{Api, Source};
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 

@@ -200,7 +200,7 @@ impl KvOp {
     }
 
     /// Returns the consistency level of an operation that cannot write, or `None` if it can.
-    pub fn read_consistency(&self) -> Option<Consistency> {
+    pub(crate) fn read_consistency(&self) -> Option<Consistency> {
         let is_write = |op: &KvOp| matches!(op, KvOp::Put(_) | KvOp::Delete(_));
         match self {
             KvOp::Range(range) => Some(range.consistency),

@@ -18,7 +18,7 @@
 mod audit;
 pub mod auth;
 pub mod authenticator;
-pub mod authorizer;
+mod authorizer;
 mod availability;
 pub mod clients;
 pub mod cluster;
@@ -41,7 +41,7 @@ pub mod outbox;
 mod output;
 mod queue;
 mod read;
-pub mod requests;
+mod requests;
 mod retry;
 mod service;
 #[cfg(feature = "simulated")]

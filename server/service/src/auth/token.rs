@@ -11,7 +11,7 @@
 //! - A user cannot turn an ordinary session into a token, because the MAC is keyed with the stored
 //!   password hash.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -195,9 +195,7 @@ fn label_of(secret: u128, user: &str, state: &State) -> Option<(String, u64)> {
     mac.update(&record.mod_revision.to_le_bytes());
     mac.update(&epoch.to_le_bytes());
     let mut label = TOKEN_LABEL_PREFIX.to_owned();
-    for byte in mac.sign().as_ref() {
-        write!(label, "{byte:02x}").expect("writing to a string cannot fail");
-    }
+    data_encoding::HEXLOWER.encode_append(mac.sign().as_ref(), &mut label);
     Some((label, record.mod_revision))
 }
 

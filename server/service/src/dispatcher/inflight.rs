@@ -297,7 +297,30 @@ impl Inflight {
 
     /// Returns the request with this slot number. For a batch of reads, returns the first read.
     pub(super) fn pending(&self, number: u64) -> Option<PendingRequest> {
-        match self.slots.get(usize::try_from(number).ok()?)? {
+        self.slots.get(usize::try_from(number).ok()?)?.pending()
+    }
+
+    /// The memory that all unanswered requests hold, including those that wait indefinitely.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.bytes + self.waiting_bytes
+    }
+
+    /// Returns the table indexes of the requests that certainly had no effect when the replica
+    /// ended. `closing` states whether the replica stopped cleanly or failed.
+    pub(super) fn without_effect(&self, closing: Closing) -> Vec<u64> {
+        let is_certain = |slot: &Slot| {
+            slot.reads() > 0 || closing == Closing::Stopped && !matches!(slot, Slot::Free { .. })
+        };
+        let certain = (0..).zip(&self.slots).filter(|(_, slot)| is_certain(slot));
+        certain.map(|(number, _)| number).collect()
+    }
+}
+
+impl Slot {
+    /// Returns the client's request. For a batch of reads, returns the first read.
+    #[inline]
+    fn pending(&self) -> Option<PendingRequest> {
+        match self {
             Slot::Free { .. } | Slot::Watches(_) | Slot::Fetch { waiter: Waiter::Watch(_), .. } => {
                 None
             }
@@ -315,35 +338,7 @@ impl Inflight {
         }
     }
 
-    /// The memory that all unanswered requests hold, including those that wait indefinitely.
-    pub(super) fn held_bytes(&self) -> u64 {
-        self.bytes + self.waiting_bytes
-    }
-
-    /// Returns the table indexes of the requests that certainly had no effect when the replica
-    /// ended. `closing` states whether the replica stopped cleanly or failed.
-    pub(super) fn without_effect(&self, closing: Closing) -> Vec<u64> {
-        let is_certain = |slot: &Slot| match slot {
-            Slot::Free { .. } => false,
-            Slot::One(_)
-            | Slot::Transaction { .. }
-            | Slot::Lease { .. }
-            | Slot::Tree { .. }
-            | Slot::KvWrite { .. }
-            | Slot::Acquire(_) => closing == Closing::Stopped,
-            Slot::Reads(_)
-            | Slot::Denial { .. }
-            | Slot::Fetch { .. }
-            | Slot::Progress(_)
-            | Slot::LocalWatch { .. }
-            | Slot::Watches(_) => true,
-        };
-        let certain = (0..).zip(&self.slots).filter(|(_, slot)| is_certain(slot));
-        certain.map(|(number, _)| number).collect()
-    }
-}
-
-impl Slot {
+    /// Returns how many requests without an effect the slot holds.
     fn reads(&self) -> usize {
         match self {
             Slot::Reads(reads) => reads.len(),
@@ -365,23 +360,15 @@ impl Slot {
 
     /// Returns how many in-flight requests, and how many bytes, this entry counts against the
     /// connection's limits.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other slot is one request")]
     fn cost(&self) -> (usize, u64) {
         match self {
             Slot::Free { .. } | Slot::Acquire(_) => (0, 0),
             // A read-index confirmation for watches stays in flight even if those watches are
             // canceled, so it counts as a separate request.
             Slot::Watches(keys) => (1, size_of_val(&keys[..]) as u64),
-            Slot::Fetch { waiter: Waiter::Watch(_), .. } => (1, 0),
-            Slot::One(pending)
-            | Slot::Progress(pending)
-            | Slot::LocalWatch { pending, .. }
-            | Slot::Transaction { pending, .. }
-            | Slot::KvWrite { pending, .. }
-            | Slot::Denial { pending, .. }
-            | Slot::Lease { pending, .. }
-            | Slot::Tree { pending, .. }
-            | Slot::Fetch { waiter: Waiter::Request(pending), .. } => (1, pending.bytes),
             Slot::Reads(reads) => (reads.len(), reads.iter().map(|read| read.pending.bytes).sum()),
+            _ => (1, self.pending().map_or(0, |pending| pending.bytes)),
         }
     }
 }
