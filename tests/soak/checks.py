@@ -88,7 +88,7 @@ def project_checks() -> Iterator[Check]:
     fresh = 'directory=$(mktemp -d -p "$PROGRAMS" packages.XXXXXX); trap \'rm -rf "$directory"\' EXIT'
     yield Check("packages", f"{fresh}; cargo package -p 'holdfast-*' --allow-dirty --target-dir \"$directory\"", 240)
     for number in range(1, MUTANT_PARTS + 1):
-        test = f"cargo test --workspace --test mutants -- --include-ignored --nocapture {MUTANT_TEST}"
+        test = f"cargo test --workspace --test integration -- --include-ignored --nocapture {MUTANT_TEST}"
         yield Check(f"mutants-{number}", f"HOLDFAST_MUTANT_PART={number}/{MUTANT_PARTS} {test}", 300)
 
 

@@ -16,6 +16,7 @@ use tests::sim::profile::degraded::{Condition, Scenario};
 
 /// The simulator's first failure message in `count` seeds starting at `first`, if any seed fails.
 fn failure(profile: Profile, (first, count): (u64, u64), mutant: Option<&str>) -> Option<String> {
+    let _permit = kit::limit::core();
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-sim"));
     command.args(["--seed", &first.to_string(), "--seeds", &count.to_string()]);
     command.args(["--threads", "1", "--profile", profile.name()]);

@@ -5,15 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tests::sim::{Options, Profile, Report, Summary, run, run_script};
 
-#[path = "sim/degraded.rs"]
 mod degraded;
-#[path = "sim/healing.rs"]
 mod healing;
-#[path = "sim/regressions.rs"]
 mod regressions;
 
 /// Runs one seed, and fails with the command that replays it.
 fn run_seed(profile: Profile, seed: u64) -> Report {
+    let _permit = kit::limit::core();
     let replay = format!("holdfast-sim --seed {seed} --profile {} --trace", profile.name());
     let ran = catch_unwind(AssertUnwindSafe(|| run(Options::new(profile, seed))));
     let (report, result) = ran.unwrap_or_else(|_| panic!("seed {seed} panicked; replay: {replay}"));
@@ -149,6 +147,7 @@ fn trace_is_determined_by_the_seed() {
 /// Replays the corpus of the fuzz target `cluster` on a stable compiler.
 #[test]
 fn fuzz_corpus_passes() {
+    let _permit = kit::limit::core();
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/cluster");
     let mut summary = Summary::default();
     for input in std::fs::read_dir(corpus).expect("the corpus is committed") {

@@ -81,6 +81,7 @@ fn client_keeps_its_lock_and_its_throughput_while_it_overloads_its_link() {
 
 #[test]
 fn fixed_timeouts_break_the_bounds_in_every_kind_of_slowness() {
+    let _permit = kit::limit::core();
     let mutant = Some(Mutant::by_name("FixedTimeouts").expect("the mutant exists"));
     for condition in [
         Condition::SlowDisks(300_000),

@@ -6,6 +6,7 @@ use tests::sim::profile::healing::{Episode, Interruption, Stage};
 use tests::sim::{Report, run_episode};
 
 fn run(episode: Episode, nodes: usize, seed: u64) -> Report {
+    let _permit = kit::limit::core();
     let (report, result) = run_episode(episode, nodes, seed);
     assert_eq!(result, Ok(()), "{episode:?} with {nodes} nodes and seed {seed}");
     report

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use tests::cluster::{Observe, WAIT_TIMEOUT, until};
 
 use super::{golden, unpacked};
-use crate::{STABLE, nodes, run};
+use crate::processes::{STABLE, nodes, run};
 
 /// An expected key. The fields are:
 ///

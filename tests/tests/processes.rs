@@ -1,8 +1,5 @@
 //! Fault tolerance tests with real processes on loopback, mostly under load.
 
-// The example programs that these tests include refer to the client crate by its published name.
-extern crate client as holdfast_client;
-
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
