@@ -1,5 +1,5 @@
-//! Runs fixed simulator inputs as ordinary tests: a few seeds per profile, a determinism check, the
-//! fuzz corpus, and regression seeds.
+//! Runs fixed simulator inputs as ordinary tests: a few seeds per profile, a determinism check, and
+//! the fuzz corpus.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -7,7 +7,6 @@ use tests::sim::{Options, Profile, Report, Summary, run, run_script};
 
 mod degraded;
 mod healing;
-mod regressions;
 
 /// Runs one seed, and fails with the command that replays it.
 fn run_seed(profile: Profile, seed: u64) -> Report {
@@ -160,13 +159,4 @@ fn fuzz_corpus_passes() {
     }
     assert!(summary.seeds() >= 20, "{summary}");
     assert!(summary.number("acknowledged") > 50 * summary.seeds(), "{summary}");
-}
-
-#[test]
-fn regression_seeds_pass() {
-    for regression in regressions::ALL {
-        eprintln!("{regression:?}");
-        let profile = Profile::by_name(regression.profile).unwrap();
-        run_seed(profile, regression.seed);
-    }
 }

@@ -173,21 +173,23 @@ fn only_the_pre_vote_of_the_leader_itself_allows_an_early_vote() {
     assert_eq!([2, 3].map(NodeId).map(is_allowed), [true, false]);
 }
 
-/// The old leader's heartbeat arrives together with its `TimeoutNow`, when the node is already
-/// a candidate. That heartbeat must not count as leader contact that forbids a vote.
+/// The old leader's heartbeat arrives together with its `TimeoutNow`, or with the vote request of
+/// the transfer's target. That heartbeat must not count as leader contact that forbids a vote.
 #[test]
-fn transfer_target_may_vote_despite_recent_leader_contact() {
-    let mut oracle = Oracle::new(3);
-    oracle.advance(1_000);
-    oracle.observe(view(1, 3, false, 0, 1));
-    let (term, last, transfer) = (Term(5), LogId::default(), false);
-    let ask = PeerMessage::Raft(Message::Vote { term, last, transfer });
-    let offer = PeerMessage::Raft(Message::TimeoutNow { term: Term(3) });
-    for message in [heartbeat(3), offer, heartbeat(3), ask] {
-        oracle.received(NodeId(1), NodeId(2), &message);
+fn participant_of_a_transfer_may_vote_despite_recent_leader_contact() {
+    let (term, last) = (Term(5), LogId::default());
+    let offer = Message::TimeoutNow { term: Term(3) };
+    for transfer in [offer, Message::Vote { term: Term(4), last, transfer: true }] {
+        let mut oracle = Oracle::new(3);
+        oracle.advance(1_000);
+        oracle.observe(view(1, 3, false, 0, 1));
+        let ask = PeerMessage::Raft(Message::Vote { term, last, transfer: false });
+        for message in [heartbeat(3), PeerMessage::Raft(transfer), heartbeat(3), ask] {
+            oracle.received(NodeId(1), NodeId(2), &message);
+        }
+        oracle.sent(NodeId(1), NodeId(2), &Message::VoteReply { term, granted: true });
+        assert_eq!(oracle.failure(), None);
     }
-    oracle.sent(NodeId(1), NodeId(2), &Message::VoteReply { term, granted: true });
-    assert_eq!(oracle.failure(), None);
 }
 
 #[test]
