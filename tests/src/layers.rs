@@ -44,13 +44,17 @@ fn workspace_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-fn packages() -> Vec<Package> {
+/// The output of `cargo metadata` for the workspace's own packages.
+pub(crate) fn metadata() -> Value {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["metadata", "--no-deps", "--format-version", "1"]);
     let output = cargo.current_dir(workspace_root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    serde_json::from_slice(&output.stdout).unwrap()
+}
 
+fn packages() -> Vec<Package> {
+    let metadata = metadata();
     let root = metadata["workspace_root"].as_str().unwrap();
     let relative = |path: &Value| Some(Path::new(path.as_str()?).strip_prefix(root).ok()?.into());
     let package = |package: &Value| {

@@ -2,9 +2,9 @@
 //! is also published, under a `holdfast-` name. Also checks their registry metadata and the build
 //! context of the container image.
 
-use std::process::Command;
-
 use serde_json::Value;
+
+use crate::layers::metadata;
 
 mod image;
 
@@ -35,12 +35,7 @@ const PUBLISHED: [&str; 23] = [
 ];
 
 fn packages() -> Vec<Value> {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["metadata", "--no-deps", "--format-version", "1"]);
-    let output = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
-    metadata["packages"].as_array().unwrap().clone()
+    metadata()["packages"].as_array().unwrap().clone()
 }
 
 fn published() -> Vec<Value> {

@@ -9,6 +9,7 @@
 //! - [`node`], [`links`], [`connections`], [`power`]: a node's disk and processes;
 //! - [`client`], [`values`], [`recorder`], [`monotonic_checker`]: clients, their values, and their
 //!   history;
+//! - [`service_client`]: the client of the workloads that run inside a node's process;
 //! - [`ledger`]: the workload and the model of the `state` profile;
 //! - [`watch_checker`]: checks watch events against the applied changes;
 //! - [`access`]: the credential rotation workload of the `access` profile;
@@ -67,6 +68,7 @@ pub mod recorder;
 pub mod report;
 pub mod schedule;
 pub mod script;
+pub mod service_client;
 pub mod trace;
 pub mod ttl_checker;
 pub mod values;

@@ -243,17 +243,7 @@ impl VirtualClient {
         let call_ns = self.now_ns();
         let answer = send(&self.client, &key, &op).await;
         let return_ns = self.now_ns();
-        let mut record = Record {
-            client: self.id,
-            seq: self.seq,
-            key,
-            op,
-            call_ns,
-            outcome: Outcome::Unknown,
-            revision: None,
-            node: None,
-            error: None,
-        };
+        let mut record = Record::called(self.id, self.seq, key, op, call_ns);
         self.seq += 1;
         let reply = match answer {
             Ok((reply, revision)) => {

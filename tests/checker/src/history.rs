@@ -158,6 +158,12 @@ pub enum HistoryError {
 }
 
 impl Record {
+    /// The record of a request that was just sent, whose outcome is still unknown.
+    pub fn called(client: u64, seq: u64, key: String, op: Op, call_ns: u64) -> Record {
+        let (outcome, revision, node, error) = (Outcome::Unknown, None, None, None);
+        Record { client, seq, key, op, call_ns, outcome, revision, node, error }
+    }
+
     /// When the response arrived, or `None` if there was no response.
     pub fn return_ns(&self) -> Option<u64> {
         match self.outcome {

@@ -12,17 +12,7 @@ use crate::{Verdict, lock};
 
 /// One operation of client `client` on key "k", called at `call`.
 fn record(client: u64, call: u64, op: Op, outcome: Outcome) -> Record {
-    Record {
-        client,
-        seq: call,
-        key: "k".to_owned(),
-        op,
-        call_ns: call,
-        outcome,
-        revision: None,
-        node: None,
-        error: None,
-    }
+    Record { outcome, ..Record::called(client, call, "k".to_owned(), op, call) }
 }
 
 fn ok(client: u64, call: u64, ret: u64, op: Op, reply: Reply) -> Record {

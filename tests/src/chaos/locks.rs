@@ -124,17 +124,8 @@ impl Holder<'_> {
             Err(Certainty::NotDone) => Outcome::Fail { return_ns: Some(return_ns) },
             Err(_) => Outcome::Unknown,
         };
-        self.locks.history.lock().push(Record {
-            client: self.id,
-            seq: self.seq,
-            key: key.to_owned(),
-            op,
-            call_ns,
-            outcome,
-            revision: None,
-            node: None,
-            error: None,
-        });
+        let called = Record::called(self.id, self.seq, key.to_owned(), op, call_ns);
+        self.locks.history.lock().push(Record { outcome, ..called });
         self.seq += 1;
     }
 

@@ -7,26 +7,23 @@
 //! and versions, and that it includes every batch that was acknowledged before the read began.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{
     BulkRequest, Expect, ImportBatch, ImportChange, ImportStep, KeyRange, Origin, Request,
 };
-use service::authenticator::Caller;
 use service::kv::{Item, Keys, KvOp, KvResult, Range};
-use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service};
+use service::{Op, OpResult};
 use state::Record;
 
 use super::random::Random;
+use super::service_client::ServiceClient;
 
 const PREFIX: &str = "imported/";
 /// The key whose version is the sequence number of the last batch.
 const LAST_KEY: &str = "imported/last";
 const KEYS: u64 = 16;
 const IMPORT_ID: u64 = 7;
-/// The maximum number of unanswered operations of one process.
-const PENDING_MAX: usize = 4;
 const PAUSE_US_MAX: u64 = 600_000;
 
 /// An operation in flight.
@@ -44,13 +41,7 @@ pub enum Submitted {
 }
 
 /// Sends import batches and reads to the service of one process.
-pub struct ImportClient {
-    dispatcher: Dispatcher<OutputQueue>,
-    random: Random,
-    pending: BTreeMap<u64, Submitted>,
-    last_id: u64,
-    next_us: u64,
-}
+pub type ImportClient = ServiceClient<Submitted>;
 
 /// Tracks the progress of the import, and checks the reads of all processes.
 #[derive(Debug, Default)]
@@ -60,44 +51,18 @@ pub struct ImportChecker {
 }
 
 impl ImportClient {
-    /// Opens a connection to `service`.
-    pub fn new(service: &Arc<Service>, random: Random) -> ImportClient {
-        let dispatcher = service.open(Caller::Administrator, OutputQueue::default());
-        ImportClient { dispatcher, random, pending: BTreeMap::new(), last_id: 0, next_us: 0 }
-    }
-
     /// Submits the next operation, if it is due.
     pub fn submit(&mut self, checker: &ImportChecker, now_us: u64) {
-        if now_us < self.next_us || self.pending.len() >= PENDING_MAX {
+        if !self.take_turn(now_us, PAUSE_US_MAX) {
             return;
         }
-        self.next_us = now_us + self.random.below(PAUSE_US_MAX);
         let submitted = match (checker.acknowledged, self.random.below(10)) {
             (None, _) => Submitted::Marker,
             (Some(acknowledged), 0..4) => Submitted::Read { acknowledged },
             (Some(acknowledged), 4) => Submitted::Batch(1 + self.random.below(acknowledged + 1)),
             (Some(acknowledged), _) => Submitted::Batch(acknowledged + 1),
         };
-        self.last_id += 1;
-        if self.dispatcher.submit(self.last_id, submitted.op()).is_ok() {
-            self.pending.insert(self.last_id, submitted);
-        }
-    }
-
-    /// Returns the next operation that has succeeded, with its result. Discards failed operations.
-    pub fn poll(&mut self) -> Option<(Submitted, OpResult)> {
-        loop {
-            #[expect(clippy::wildcard_enum_match_arm, reason = "the workload opens no stream")]
-            let (id, result) = match self.dispatcher.poll()? {
-                Output::Value { id, value, .. } => (id, Ok(value)),
-                Output::Reply { id, result, .. } => (id, result.map(OpResult::Response)),
-                _ => return None,
-            };
-            let submitted = self.pending.remove(&id).expect("an operation has one reply");
-            if let Ok(value) = result {
-                return Some((submitted, value));
-            }
-        }
+        self.send(submitted.op(), submitted);
     }
 }
 

@@ -9,22 +9,17 @@
 //! - no result is older than one that was received before its operation was submitted.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{Consistency, KeyRange, Relation};
-use service::authenticator::Caller;
 use service::kv::{
     Condition, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Transaction,
 };
-use service::{Dispatcher, OpResult, Output, OutputQueue, Service};
 
-use super::random::Random;
+use super::service_client::ServiceClient;
 
 const PREFIX: &str = "etcd/";
 const KEYS: u64 = 8;
-/// The maximum number of unanswered operations of one process.
-const PENDING_MAX: usize = 4;
 /// The number of revisions whose keys the checker remembers.
 const REVISIONS_MAX: usize = 64;
 
@@ -36,13 +31,7 @@ pub struct Submitted {
 }
 
 /// Sends random key-value operations to the service of one process.
-pub struct KvClient {
-    dispatcher: Dispatcher<OutputQueue>,
-    random: Random,
-    pending: BTreeMap<u64, Submitted>,
-    last_id: u64,
-    next_us: u64,
-}
+pub type KvClient = ServiceClient<Submitted>;
 
 /// Checks the results of all processes against each other.
 #[derive(Debug, Default)]
@@ -52,18 +41,11 @@ pub struct KvChecker {
 }
 
 impl KvClient {
-    /// Opens a connection to `service`.
-    pub fn new(service: &Arc<Service>, random: Random) -> KvClient {
-        let dispatcher = service.open(Caller::Administrator, OutputQueue::default());
-        KvClient { dispatcher, random, pending: BTreeMap::new(), last_id: 0, next_us: 0 }
-    }
-
     /// Submits the next operation, if it is due, and then pauses for at most `pause_us_max`.
     pub fn submit(&mut self, checker: &KvChecker, now_us: u64, pause_us_max: u64) {
-        if now_us < self.next_us || self.pending.len() >= PENDING_MAX {
+        if !self.take_turn(now_us, pause_us_max) {
             return;
         }
-        self.next_us = now_us + self.random.below(pause_us_max);
         let revisions: Vec<u64> = checker.seen.keys().copied().collect();
         let op = if revisions.is_empty() || self.random.chance(700_000) {
             let mut then = vec![KvOp::Range(read_all())];
@@ -74,26 +56,8 @@ impl KvClient {
             let (revision, limit) = (*self.random.pick(&revisions), self.random.below(4));
             KvOp::Range(Range { revision, limit, ..read_all() })
         };
-        self.last_id += 1;
-        if self.dispatcher.submit(self.last_id, op.clone()).is_ok() {
-            let revision_min = revisions.last().copied().unwrap_or(0);
-            self.pending.insert(self.last_id, Submitted { op, revision_min });
-        }
-    }
-
-    /// Returns the next operation that has succeeded, with its result. Discards failed operations.
-    pub fn poll(&mut self) -> Option<(Submitted, KvResult)> {
-        loop {
-            let output = self.dispatcher.poll()?;
-            if let Output::Value { id, value: OpResult::Kv(result), .. } = output {
-                return Some((
-                    self.pending.remove(&id).expect("an operation has one reply"),
-                    result,
-                ));
-            }
-            let Output::Reply { id, .. } = output else { return None };
-            self.pending.remove(&id).expect("an operation has one reply");
-        }
+        let revision_min = revisions.last().copied().unwrap_or(0);
+        self.send(op.clone(), Submitted { op, revision_min });
     }
 
     fn change(&mut self) -> KvOp {

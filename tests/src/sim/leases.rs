@@ -9,20 +9,15 @@
 //! - A long lease is checked against cluster time: its stored deadline must cover the TTL.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use service::authenticator::Caller;
 use service::lease::{LeaseOp, LeaseResult};
-use service::{Dispatcher, OpResult, Output, OutputQueue, Service};
 use state::{SHORT_LEASE_TTL_S_MAX, State};
 
-use super::random::Random;
+use super::service_client::ServiceClient;
 use super::ttl_checker::certain_us;
 
 /// The lease IDs and their TTLs in seconds.
 const LEASES: [(i64, u64); 7] = [(-2, 61), (-1, 2), (1, 1), (2, 2), (3, 5), (4, 61), (5, 3_600)];
-/// The maximum number of unanswered operations of one process.
-const PENDING_MAX: usize = 4;
 
 /// A lease operation, with the real time and the cluster time of its submission.
 #[derive(Clone, Copy, Debug)]
@@ -34,27 +29,15 @@ pub struct Submitted {
 }
 
 /// Sends random lease operations to the service of one process.
-pub struct LeaseClient {
-    dispatcher: Dispatcher<OutputQueue>,
-    random: Random,
-    pending: BTreeMap<u64, Submitted>,
-    last_id: u64,
-    next_us: u64,
-}
+pub type LeaseClient = ServiceClient<Submitted>;
 
 impl LeaseClient {
-    /// Opens a connection to `service`.
-    pub fn new(service: &Arc<Service>, random: Random) -> LeaseClient {
-        let dispatcher = service.open(Caller::Administrator, OutputQueue::default());
-        LeaseClient { dispatcher, random, pending: BTreeMap::new(), last_id: 0, next_us: 0 }
-    }
-
     /// Submits the next operation, if it is due, and then pauses for at most `pause_us_max`.
-    pub fn submit(&mut self, now_us: u64, pause_us_max: u64) {
-        if now_us < self.next_us || self.pending.len() >= PENDING_MAX {
+    /// `cluster_ms` is the cluster time in the node's state.
+    pub fn submit(&mut self, now_us: u64, cluster_ms: u64, pause_us_max: u64) {
+        if !self.take_turn(now_us, pause_us_max) {
             return;
         }
-        self.next_us = now_us + self.random.below(pause_us_max);
         let (id, ttl_s) = *self.random.pick(&LEASES);
         let op = match self.random.below(10) {
             0..3 => LeaseOp::Grant { id, ttl_s },
@@ -63,24 +46,7 @@ impl LeaseClient {
             8 => LeaseOp::TimeToLive { id, keys: self.random.chance(500_000) },
             _ => LeaseOp::List,
         };
-        self.last_id += 1;
-        let cluster_ms = self.dispatcher.service().state().read().time_ms();
-        if self.dispatcher.submit(self.last_id, op).is_ok() {
-            self.pending.insert(self.last_id, Submitted { op, at_us: now_us, cluster_ms });
-        }
-    }
-
-    /// Returns the next operation that has succeeded, with its result. Discards failed operations.
-    pub fn poll(&mut self) -> Option<(Submitted, LeaseResult)> {
-        loop {
-            let output = self.dispatcher.poll()?;
-            if let Output::Value { id, value: OpResult::Lease(reply), .. } = output {
-                let submitted = self.pending.remove(&id).expect("an operation has one reply");
-                return Some((submitted, reply.result));
-            }
-            let Output::Reply { id, .. } = output else { return None };
-            self.pending.remove(&id).expect("an operation has one reply");
-        }
+        self.send(op, Submitted { op, at_us: now_us, cluster_ms });
     }
 }
 

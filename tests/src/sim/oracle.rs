@@ -189,11 +189,6 @@ impl Oracle {
         self.leaders.len() as u64
     }
 
-    /// Number of distinct applied indexes at which a state machine hash was recorded.
-    pub fn states_seen(&self) -> u64 {
-        self.states.len() as u64
-    }
-
     /// Records a violation. Only the first one is kept.
     pub fn fail(&mut self, reason: impl FnOnce() -> String) {
         if self.failure.is_none() {

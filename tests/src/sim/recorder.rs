@@ -69,19 +69,7 @@ impl Recorder {
         kind: OpKind,
         now_us: u64,
     ) -> PendingOp {
-        let call_ns = self.stamp(now_us);
-        let record = Record {
-            client,
-            seq,
-            key,
-            op,
-            call_ns,
-            outcome: Outcome::Unknown,
-            revision: None,
-            node: None,
-            error: None,
-        };
-        PendingOp { record, kind }
+        PendingOp { record: Record::called(client, seq, key, op, self.stamp(now_us)), kind }
     }
 
     /// Records that a request succeeded.
@@ -131,17 +119,9 @@ impl Recorder {
         let return_ns = self.stamp(now_us);
         self.ranges += 1;
         for (at, (key, value)) in (1..).zip(values) {
-            self.records.push(Record {
-                client: client * 100 + at,
-                seq: self.ranges,
-                key,
-                op: Op::Get,
-                call_ns,
-                outcome: Outcome::Ok { return_ns, reply: Reply::Get { value } },
-                revision: Some(revision),
-                node: None,
-                error: None,
-            });
+            let called = Record::called(client * 100 + at, self.ranges, key, Op::Get, call_ns);
+            let outcome = Outcome::Ok { return_ns, reply: Reply::Get { value } };
+            self.records.push(Record { outcome, revision: Some(revision), ..called });
         }
     }
 

@@ -35,11 +35,6 @@ impl Trace {
         }
     }
 
-    /// Whether lines are printed.
-    pub fn is_printed(&self) -> bool {
-        self.print
-    }
-
     /// The hash of all events so far.
     pub fn hash(&self) -> u128 {
         self.hash

@@ -273,11 +273,7 @@ impl World {
                 })
             }
             Event::Client { client } => {
-                let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
-                self.clients
-                    .get_mut(client)
-                    .expect("the index is within bounds")
-                    .tick(ctx, recorder);
+                self.clients[client].tick(&mut self.ctx, &mut self.recorder);
                 Ok(())
             }
             Event::Operator => {
@@ -332,15 +328,11 @@ impl World {
             let to = note_output(&output, &mut self.ctx);
             match to {
                 Host::Client(at) => {
-                    let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
-                    self.clients
-                        .get_mut(at)
-                        .expect("the index is within bounds")
-                        .receive(output, ctx, recorder);
+                    self.clients[at].receive(output, &mut self.ctx, &mut self.recorder);
                 }
                 Host::Node(at) => {
                     let id = NodeId(at as u64 + 1);
-                    let start = self.nodes.get(at).expect("the index is within bounds").start();
+                    let start = self.nodes[at].start();
                     self.with_process(id, start, |process, ctx| process.receive(output, ctx))?;
                 }
             }
@@ -351,8 +343,7 @@ impl World {
     // Nodes.
 
     fn node(&mut self, id: NodeId) -> &mut Node {
-        let at = usize::try_from(id.0 - 1).expect("node ids are small");
-        self.nodes.get_mut(at).expect("the index is within bounds")
+        &mut self.nodes[index_of(id)]
     }
 
     /// Runs `action` on a node's process, unless the process identified by `start` is gone. If
@@ -363,8 +354,7 @@ impl World {
         start: u64,
         action: impl FnOnce(&mut Node, &mut Context) -> Result<(), Exit>,
     ) -> Result<(), String> {
-        let at = usize::try_from(id.0 - 1).expect("node ids are small");
-        let node = self.nodes.get_mut(at).expect("the index is within bounds");
+        let node = &mut self.nodes[index_of(id)];
         if !node.is_up() || node.start() != start {
             return Ok(());
         }
@@ -375,8 +365,7 @@ impl World {
     }
 
     fn boot(&mut self, id: NodeId) -> Result<(), String> {
-        let at = usize::try_from(id.0 - 1).expect("node ids are small");
-        let node = self.nodes.get_mut(at).expect("the index is within bounds");
+        let node = &mut self.nodes[index_of(id)];
         if node.is_up() || node.is_retired() {
             return Ok(());
         }
@@ -533,8 +522,7 @@ impl World {
                 }
             }
             FaultAction::Client(at) => {
-                let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
-                self.clients.get_mut(at).expect("the index is within bounds").crash(ctx, recorder);
+                self.clients[at].crash(&mut self.ctx, &mut self.recorder);
             }
             FaultAction::Rebuild { node } => self.schedule_rebuild(node),
         }
@@ -570,7 +558,7 @@ impl World {
         self.nemesis.healed();
         for at in 0..self.nodes.len() {
             let id = NodeId(at as u64 + 1);
-            let node = self.nodes.get_mut(at).expect("the index is within bounds");
+            let node = &mut self.nodes[at];
             node.disk().set_capacity(None);
             if node.is_paused() {
                 self.ctx.network.set_power(host_of(id), Power::Up);
@@ -722,6 +710,10 @@ impl World {
     fn report(&self, options: Options) -> Report {
         Report::new(options.seed, &self.plan, &self.ctx, &self.recorder, &self.nodes)
     }
+}
+
+fn index_of(id: NodeId) -> usize {
+    usize::try_from(id.0 - 1).expect("node ids are small")
 }
 
 fn note_output(output: &NetOutput, ctx: &mut Context) -> Host {

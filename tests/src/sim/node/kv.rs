@@ -1,5 +1,7 @@
 //! Runs the [key-value workload](crate::sim::kv) in a node's process.
 
+use service::OpResult;
+
 use super::{Node, Phase};
 use crate::sim::context::Context;
 use crate::sim::kv::KvClient;
@@ -22,6 +24,7 @@ impl Node {
             client.submit(&ctx.kv_checker, now_us, pause_us_max);
         }
         while let Some((submitted, result)) = client.poll() {
+            let OpResult::Kv(result) = result else { panic!("{submitted:?} returns {result:?}") };
             ctx.counters.kv_results += 1;
             ctx.note(&[node.0], || format!("node {node}: {submitted:?} returns {result:?}"));
             if let Err(reason) = ctx.kv_checker.record(&submitted, &result) {

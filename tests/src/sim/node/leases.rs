@@ -4,6 +4,7 @@
 use bytes::BytesMut;
 use protocol::IfNotLeader;
 use replica::{ClientId, Input, Proposal, ReplyTo, SpaceNeed};
+use service::OpResult;
 use state::{CommandRef, MetadataChange, MetadataKey, MetadataKind, Origin, encode_command_ref};
 
 use super::{Node, Phase};
@@ -27,9 +28,14 @@ impl Node {
             .get_or_insert_with(|| LeaseClient::new(serving, self.random.split()));
         let (node, now_us) = (self.id, ctx.now_us());
         if !ctx.faults_stopped {
-            client.submit(now_us, pause_us_max);
+            let cluster_ms = serving.state().read().time_ms();
+            client.submit(now_us, cluster_ms, pause_us_max);
         }
         while let Some((submitted, result)) = client.poll() {
+            let OpResult::Lease(reply) = result else {
+                panic!("a lease operation returns {result:?}")
+            };
+            let result = reply.result;
             ctx.counters.lease_results += 1;
             ctx.note(&[node.0], || format!("node {node}: {submitted:?} returns {result:?}"));
             if !ctx.faults_stopped && self.random.chance(250_000) {
