@@ -107,7 +107,6 @@ fn parent_items_comments_and_exempt_modules_form_no_cycle() {
         "/// See [`crate::a::A`].\nconst TEXT: &str = \"crate::a::A\";",
         "#[cfg(test)] mod tests { use crate::a::A; }",
         "#[cfg(test)] fn f<T, U>(a: crate::A) {}",
-        "mod fuzzing { use crate::a::A; }",
         "mod compat { use crate::a::A; }",
     ] {
         assert_no_violations(&check(code));

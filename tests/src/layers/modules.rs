@@ -39,11 +39,10 @@ pub(super) struct Module {
     globs: Vec<Segments>,
 }
 
-/// Returns whether a module is exempt from the structure checks. Modules named `fuzzing` or
-/// `compat` are exempt, because fuzz targets and aliases of renamed items import from their whole
-/// crate.
+/// Returns whether a module is exempt from the structure checks. Modules named `compat` are exempt,
+/// because aliases of renamed items import from their whole crate.
 pub(super) fn is_exempt(module: &[String]) -> bool {
-    module.iter().any(|name| name == "fuzzing" || name == "compat")
+    module.iter().any(|name| name == "compat")
 }
 
 impl Crate {

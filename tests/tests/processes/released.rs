@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::BytesMut;
+use data_encoding::HEXLOWER;
 use kit::cluster::{Cluster, Layout};
 use tests::cluster::{Observe, WAIT_TIMEOUT};
 
@@ -162,6 +163,5 @@ fn fits(reply: &[u8], expected: &str) -> bool {
 }
 
 fn bytes(digits: &str) -> Vec<u8> {
-    let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hexadecimal digits");
-    (0..digits.len()).step_by(2).map(byte).collect()
+    HEXLOWER.decode(digits.as_bytes()).expect("hexadecimal digits")
 }

@@ -3,13 +3,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::fmt::Write;
 use std::fs;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use client::{
     Client, ClientOptions, Consistency, ErrorCode, Expiry, KeyRange, Login, RangeItem, Scan, Wait,
 };
+use data_encoding::HEXLOWER;
 use kit::cluster::Cluster;
 use protocol::{Request, Response};
 use serde::Deserialize;
@@ -112,7 +112,7 @@ fn check_backup(commit: &str) {
 
         let restored = keys(&root, &endpoint, 0).await;
         let expected: Vec<&Key> =
-            contents.keys.iter().filter(|key| key.0 != hex(b"ephemeral")).collect();
+            contents.keys.iter().filter(|key| key.0 != HEXLOWER.encode(b"ephemeral")).collect();
         assert_eq!(restored.len(), expected.len());
         let revision_max = contents.keys.iter().map(|key| key.3).max().unwrap();
         for (found, (key, digest, .., expiry)) in restored.iter().zip(expected) {
@@ -201,15 +201,15 @@ async fn keys(client: &Client, endpoint: &str, revision: u64) -> Vec<Key> {
 fn describe(RangeItem { key, item }: &RangeItem) -> Key {
     #[expect(clippy::cast_precision_loss, reason = "milliseconds since 1970 are below 2^53")]
     let expiry = if let Expiry::Time(ms) = item.end() { Some(ms as f64 / 1e3) } else { None };
-    let digest = hex(&digest(&SHA256, &item.value).as_ref()[..8]);
-    (hex(key), digest, item.create_revision, item.mod_revision, item.version, expiry)
+    let digest = HEXLOWER.encode(&digest(&SHA256, &item.value).as_ref()[..8]);
+    (HEXLOWER.encode(key), digest, item.create_revision, item.mod_revision, item.version, expiry)
 }
 
 async fn locks(client: &Client) -> Vec<Lock> {
     let page = client.locks(KeyRange::all(), 0).await.expect("the cluster is available");
     let locks = page.locks.into_iter().map(|lock| {
         let tokens = lock.claims.iter().map(|claim| claim.token).collect();
-        (hex(&lock.name), lock.holders, lock.waiters, tokens)
+        (HEXLOWER.encode(&lock.name), lock.holders, lock.waiters, tokens)
     });
     locks.collect()
 }
@@ -218,11 +218,4 @@ fn stdout(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.run(arguments);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a string cannot fail");
-        text
-    })
 }
