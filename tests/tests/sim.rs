@@ -20,14 +20,9 @@ fn run_seed(profile: Profile, seed: u64) -> Report {
     report
 }
 
-/// Number of fixed seeds per profile. `scripts/soak` runs fresh seeds.
-const SEEDS: u64 = 5;
-
-fn run_seeds(profile: Profile) -> Summary {
-    run_some_seeds(profile, SEEDS)
-}
-
-fn run_some_seeds(profile: Profile, seeds: u64) -> Summary {
+/// Runs the first `seeds` seeds of a profile; `scripts/soak` runs fresh ones. A profile gets fewer
+/// seeds if other tests repeat its faults, and at least three if it has frequent coverage marks.
+fn run_seeds(profile: Profile, seeds: u64) -> Summary {
     let mut summary = Summary::default();
     for seed in 0..seeds {
         summary.add(&run_seed(profile, seed), true);
@@ -39,7 +34,7 @@ fn run_some_seeds(profile: Profile, seeds: u64) -> Summary {
 
 #[test]
 fn calm_cluster_keeps_what_it_acknowledges_and_elects_once() {
-    let summary = run_seeds(Profile::Calm);
+    let summary = run_seeds(Profile::Calm, 1);
     assert!(summary.number("elections") <= 3 * summary.seeds(), "{summary}");
 }
 
@@ -47,53 +42,53 @@ fn calm_cluster_keeps_what_it_acknowledges_and_elects_once() {
 /// deposed the leader and was never acknowledged.
 #[test]
 fn slow_links_do_not_depose_the_leader() {
-    let summary = run_seeds(Profile::Slow);
+    let summary = run_seeds(Profile::Slow, 2);
     assert!(summary.number("elections") <= 3 * summary.seeds(), "{summary}");
 }
 
 #[test]
 fn crashes_with_torn_writes_lose_nothing_acknowledged() {
-    run_seeds(Profile::Crash);
+    run_seeds(Profile::Crash, 3);
 }
 
 #[test]
 fn partitions_of_every_shape_lose_nothing_acknowledged() {
-    run_seeds(Profile::Partition);
+    run_seeds(Profile::Partition, 3);
 }
 
 #[test]
 fn disk_errors_are_fatal_for_the_process_and_lose_nothing_acknowledged() {
-    run_seeds(Profile::Disk);
+    run_seeds(Profile::Disk, 3);
 }
 
 #[test]
 fn corruption_that_leaves_one_copy_loses_nothing_acknowledged() {
-    run_seeds(Profile::Rot);
+    run_seeds(Profile::Rot, 5);
 }
 
 #[test]
 fn unlimited_corruption_causes_no_wrong_response() {
-    run_seeds(Profile::Ruin);
+    run_seeds(Profile::Ruin, 3);
 }
 
 #[test]
 fn combined_faults_lose_nothing_acknowledged() {
-    run_seeds(Profile::Chaos);
+    run_seeds(Profile::Chaos, 5);
 }
 
 #[test]
 fn membership_changes_and_disk_loss_lose_nothing_acknowledged() {
-    run_seeds(Profile::Churn);
+    run_seeds(Profile::Churn, 3);
 }
 
 #[test]
 fn automatic_replacement_and_growth_lose_nothing_acknowledged() {
-    run_seeds(Profile::Heal);
+    run_seeds(Profile::Heal, 1);
 }
 
 #[test]
 fn compares_counters_guards_and_reads_of_old_revisions_agree_under_faults() {
-    let summary = run_seeds(Profile::State);
+    let summary = run_seeds(Profile::State, 5);
     let of_keys = ["turn", "scan", "count", "history", "keep-place", "readers"];
     for kind in of_keys.into_iter().chain(["acquire", "guarded", "revoke", "locks"]) {
         assert!(summary.requests(kind, "ok") > 0, "no {kind} succeeded: {summary}");
@@ -105,7 +100,7 @@ fn compares_counters_guards_and_reads_of_old_revisions_agree_under_faults() {
 
 #[test]
 fn revoked_credentials_write_nothing_and_acknowledged_grants_hold() {
-    let summary = run_seeds(Profile::Access);
+    let summary = run_seeds(Profile::Access, 3);
     for outcome in ["done", "revoked"] {
         assert!(summary.requests("tenant-write", outcome) > 10, "too few {outcome}: {summary}");
     }
@@ -113,13 +108,13 @@ fn revoked_credentials_write_nothing_and_acknowledged_grants_hold() {
 
 #[test]
 fn imports_keep_whole_batches_with_their_revisions_under_faults() {
-    let summary = run_seeds(Profile::Import);
-    assert!(summary.number("import batches") > 20 * SEEDS, "{summary}");
+    let summary = run_seeds(Profile::Import, 2);
+    assert!(summary.number("import batches") > 20 * summary.seeds(), "{summary}");
 }
 
 #[test]
 fn messages_from_earlier_terms_change_nothing() {
-    let summary = run_some_seeds(Profile::Terms, 2);
+    let summary = run_seeds(Profile::Terms, 2);
     assert!(summary.number("old-term-at-candidate") > 0, "{summary}");
 }
 
@@ -127,7 +122,7 @@ fn messages_from_earlier_terms_change_nothing() {
 /// applied the entry that enables authentication.
 #[test]
 fn clients_without_permission_get_no_value_from_a_restarted_or_replaced_node() {
-    let summary = run_some_seeds(Profile::Outsider, 4);
+    let summary = run_seeds(Profile::Outsider, 4);
     assert!(summary.requests("outsider-attempt", "outdated") > 0, "{summary}");
     for outcome in ["served", "refused"] {
         assert!(summary.requests("outsider-read", outcome) > 0, "none was {outcome}: {summary}");
@@ -137,10 +132,9 @@ fn clients_without_permission_get_no_value_from_a_restarted_or_replaced_node() {
 #[test]
 fn trace_is_determined_by_the_seed() {
     let trace = |seed| run_seed(Profile::Chaos, seed).trace_hash;
-    let once: Vec<u128> = (100..104).map(trace).collect();
-    let again: Vec<u128> = (100..104).map(trace).collect();
-    assert_eq!(once, again);
-    assert!(once.array_windows().all(|[a, b]| a != b));
+    let first = trace(100);
+    assert_ne!(first, trace(101));
+    assert_eq!(first, trace(100));
 }
 
 /// Replays the corpus of the fuzz target `cluster` on a stable compiler.

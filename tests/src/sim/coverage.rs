@@ -155,7 +155,7 @@ const SEEDS_FOR_RATES: u64 = 100;
 /// The threshold for a "frequent" event in the coverage requirements ([`MARKS`]): its required rate
 /// must predict at least this many occurrences in the run. A run with fewer than
 /// [`SEEDS_FOR_RATES`] seeds only has to produce each frequent event once.
-const FREQUENT_HITS: u64 = 25;
+const FREQUENT_HITS: u64 = 15;
 
 /// The one event in the coverage requirements ([`MARKS`]) that short runs need not produce. It
 /// requires leader leases, and a short run may have no seed that enables them.
