@@ -40,6 +40,11 @@ class Link:
         self._server = asyncio.run_coroutine_threadsafe(self._listen(), self._loop).result()
         self.endpoint = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
+    def starved_seconds(self) -> float:
+        """How long the link's thread has waited for a processor so far."""
+        with open(f"/proc/self/task/{self._thread.native_id}/schedstat") as statistics:
+            return int(statistics.read().split()[1]) / 1e9
+
     def close(self) -> None:
         asyncio.run_coroutine_threadsafe(self._disconnect(), self._loop).result()
         self._loop.call_soon_threadsafe(self._loop.stop)

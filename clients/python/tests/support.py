@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
-from typing import Any, Callable, TypeVar
+from typing import Any, Callable, Optional, TypeVar
 from unittest import mock
 
 from nodes import PACKAGE, LinkedCluster, SmallCluster, StableCluster
@@ -93,10 +93,10 @@ def extra(module: str) -> Any:
     return importlib.import_module(module)
 
 
-def program_environment() -> dict[str, str]:
-    """The environment for a Python program that uses this package and the shared cluster."""
+def program_environment(endpoints: Optional[str] = None) -> dict[str, str]:
+    """The environment for a Python program that uses this package and `endpoints`, by default the shared cluster."""
     path = os.pathsep.join(filter(None, [str(PACKAGE), os.environ.get("PYTHONPATH")]))
-    return {**os.environ, "PYTHONPATH": path, "HOLDFAST_ENDPOINTS": cluster().endpoints}
+    return {**os.environ, "PYTHONPATH": path, "HOLDFAST_ENDPOINTS": endpoints or cluster().endpoints}
 
 
 @functools.cache

@@ -29,6 +29,9 @@ from holdfast_client import Certainty, Client, Code, State, Unavailable, aio
 from holdfast_client import _messages as m
 
 MEGABYTE = b"x" * 1_000_000
+STARVED_SECONDS = 1.0
+"""If the machine delays the link for this long, a correct client may lose a short session. The test then repeats."""
+ATTEMPTS_MAX = 5
 
 
 class SlowLink(unittest.IsolatedAsyncioTestCase):
@@ -50,14 +53,25 @@ class SlowLink(unittest.IsolatedAsyncioTestCase):
 
     async def test_lock_survives_reads_and_writes_that_saturate_the_link(self) -> None:
         # Regression: keep-alives waited behind the replies and the values on the same connection.
+        for _ in range(ATTEMPTS_MAX):
+            starved = self.link.starved_seconds()
+            if await self.lock_survives():
+                return
+            self.assertGreater(self.link.starved_seconds() - starved, STARVED_SECONDS, "the lock was lost although the link had CPU time")
+            self.client = self.connect()
+        self.fail("the lock was lost in every attempt")
+
+    async def lock_survives(self) -> bool:
         await self.call(self.client.put, "large", MEGABYTE)
         lock = self.client.lock("saturated", ttl=5)
         await self.call(lock.acquire)
         load = [self.call(self.client.get, "large") for _ in range(300)] + [self.call(self.client.put, "up", MEGABYTE) for _ in range(30)]
-        self.assertFalse(await self.call(lock.session.wait, State.LOST, timeout=6))
-        await self.call(lock.release)
+        is_lost = await self.call(lock.session.wait, State.LOST, timeout=6)
+        if not is_lost:
+            await self.call(lock.release)
         await self.call(self.client.close)
         await asyncio.gather(*load, return_exceptions=True)
+        return not is_lost
 
     async def test_unexpectedly_large_replies_do_not_block_later_calls(self) -> None:
         # Regression: a small get waited until the link had carried the replies to all calls that had timed out.
@@ -149,7 +163,7 @@ for _ in range(40):
     threading.Thread(target=waiters.lock("descriptors").acquire, daemon=True).start()
 print(lock.session.wait(h.State.LOST, timeout=6))
 """
-        environment = {**program_environment(), "HOLDFAST_ENDPOINTS": linked_cluster().link.endpoint}
+        environment = program_environment(linked_cluster().link.endpoint)
         ended = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, timeout=3 * TIMEOUT, check=False)
         self.assertEqual(ended.stdout, b"False\n", ended.stderr)
 
@@ -251,4 +265,4 @@ async def cancel(tasks: list[Any]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-load_tests = concurrently(SlowLink, SlowLinkWithThreads, Control)
+load_tests = concurrently(SlowLink, SlowLinkWithThreads, Control, Costs)
