@@ -23,8 +23,8 @@ import org.apache.kafka.common.serialization.LongDeserializer;
 import org.apache.kafka.common.serialization.LongSerializer;
 
 /**
- * Kafka's clients for ../scenarios.py. It reads one command per line, and prints one line for
- * each: `ok` with the result, or `error` with the reason.
+ * Kafka's clients for ../scenarios.py. It reads one command per line, and prints one line for each:
+ * `ok` with the result, or `error` with the reason.
  *
  * <p>Usage: KafkaDriver BOOTSTRAP_SERVERS
  */
