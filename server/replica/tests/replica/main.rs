@@ -160,6 +160,30 @@ fn keep_alive_is_not_refused_as_unknown_by_a_leader_that_just_stepped_down() {
     assert_ne!(error.code, ErrorCode::SessionUnknown);
 }
 
+/// Regression: a leader committed an acquire and stepped down before it applied the entry. The
+/// client then waited in a follower's lock queue, and never got a response.
+#[test]
+fn acquire_that_is_queued_after_its_leader_has_stepped_down_fails() {
+    let (mut cluster, leader, waiter) = with_held_lock();
+    let request = cluster.acquire(leader, origin(waiter), 60_000);
+    let is_append_reply =
+        |it: &PeerMessage| matches!(it, PeerMessage::Raft(Message::AppendReply { .. }));
+    let mut inputs = Vec::new();
+    for _ in 0..20 {
+        cluster.step();
+        inputs.extend(cluster.hold_back(leader, is_append_reply));
+    }
+    let term = raft::Term(cluster.node(leader).raft().term().0 + 1);
+    let message = PeerMessage::Raft(Message::VoteReply { term, granted: false });
+    inputs.push(Input::Peer { from: NodeId(leader % 3 + 1), link: Link(1), message });
+    cluster.inputs(leader).extend(inputs);
+    cluster.isolate(leader);
+    let Answer::Error(error) = cluster.answer(leader, request) else { panic!("the lock is held") };
+    assert_eq!((error.code, error.certainty), (ErrorCode::LeadershipLost, Certainty::Unknown));
+    let waiters = cluster.read(leader, |state| state.lock(b"lock").map(|lock| lock.waiters));
+    assert_eq!(waiters, Some(1), "the acquire was applied");
+}
+
 fn is_heartbeat_reply(input: &Input) -> bool {
     let Input::Peer { message: PeerMessage::Raft(message), .. } = input else { return false };
     matches!(message, Message::HeartbeatReply { .. })
