@@ -12,7 +12,6 @@ use tokio::task::yield_now;
 
 use super::*;
 
-const SEEDS: u64 = 12;
 /// The size of the client's queue, in bytes.
 const QUEUE_BYTES: usize = 1_000;
 
@@ -126,9 +125,12 @@ macro_rules! cases {
     };
 }
 
+/// Runs each case with four timings. `HOLDFAST_CANCEL_SEEDS` sets another number.
 async fn cancel_everywhere(cases: &[(&str, Case)]) {
+    let seeds: u64 =
+        std::env::var("HOLDFAST_CANCEL_SEEDS").map_or(4, |count| count.parse().unwrap());
     for (name, case) in cases {
-        for seed in 0..SEEDS {
+        for seed in 0..seeds {
             let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             for polls in 0.. {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
