@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use engine::disk::simulated::SimFaults;
+use engine::format::slot_path;
 use engine::fuzzing::{World, body_of, small_options};
 use engine::{
     CheckpointOrigin, Entry, Event, Location, OnDamage, Position, StoredValue, ValueBatch,
@@ -523,7 +524,7 @@ fn verify_detects_corrupt_value_segment() {
         engine::verify(world.disk.handle(), std::path::Path::new("data")).unwrap().rotten
     };
     assert_eq!(verify(&world), []);
-    let path = |slot| format!("seg/{slot:08x}.seg");
+    let path = |slot| slot_path(slot);
     let is_of_values = |at: &&Location| {
         let bytes = world.disk.read_file(&path(at.slot())).unwrap();
         bytes[36..40] == [2, 0, 0, 0]

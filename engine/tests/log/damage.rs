@@ -9,6 +9,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use engine::disk::simulated::{SimDisk, SimFaults, SimImage};
+use engine::format::slot_path;
 use engine::fuzzing::{Content, World, small_options};
 use engine::{
     CheckpointOrigin, Damage, Dumped, FrameView, OpenError, Position, Proof, Recovered, dump,
@@ -38,7 +39,7 @@ struct Segment {
 
 impl Segment {
     fn path(&self) -> String {
-        format!("seg/{:08x}.seg", self.slot)
+        slot_path(self.slot)
     }
 
     /// Offset just past the segment's last frame.
@@ -196,7 +197,7 @@ fn slot_with_wrong_length_fails_open() {
     let lengths: Vec<u64> = near.chain((0..slot_bytes).step_by(4093)).collect();
     for slot in 0..u32::try_from(slots).unwrap() {
         for length in lengths.iter().copied().chain([slot_bytes + 1, 2 * slot_bytes]) {
-            let cut = |disk: &SimDisk| disk.set_len(&format!("seg/{slot:08x}.seg"), length);
+            let cut = |disk: &SimDisk| disk.set_len(&slot_path(slot), length);
             let Err(OpenError::SlotLength { slot: named, found, expected, .. }) =
                 intact.open_after(cut)
             else {

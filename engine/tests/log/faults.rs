@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 
 use engine::disk::simulated::{OpKind, SimFaults};
+use engine::format::slot_path;
 use engine::fuzzing::{Content, World};
 use engine::{Damage, EngineError, Event, OpenError, Proof, ReadError};
 
@@ -238,7 +239,7 @@ fn lost_first_write_in_reused_slot_is_detected() {
     let error = world.try_open().err().unwrap();
     let OpenError::Damaged { damage, .. } = &error else { panic!("{error}") };
     let Some(Proof::OtherSlot { slot, .. }) = damage.proof else { panic!("{damage}") };
-    let file = world.disk.read_file(&format!("seg/{slot:08x}.seg")).unwrap();
+    let file = world.disk.read_file(&slot_path(slot)).unwrap();
     assert!(file.starts_with(b"HFSEG"), "the slot's previous header remains");
 }
 

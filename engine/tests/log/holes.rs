@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use engine::disk::simulated::{Fate, SimDisk, SimFaults, SimImage, Unsynced};
-use engine::format::TERM_UNKNOWN;
+use engine::format::{TERM_UNKNOWN, slot_path};
 use engine::fuzzing::{Content, World};
 use engine::{
     Dumped, Entry, Event, HoleFate, OnDamage, OpenError, Position, ReadError, Recovered, dump,
@@ -132,7 +132,7 @@ impl TestLog {
         let lost = self.entries_of(&[seq]).into_iter();
         let is_hit = |index: &u64| hit.is_none_or(|hit| frame.entries[hit].index == *index);
         self.lost.borrow_mut().extend(lost.filter(is_hit));
-        let path = format!("seg/{:08x}.seg", frame.slot);
+        let path = slot_path(frame.slot);
         self.world.disk.flip_bit(&path, (frame.offset + byte) * 8 + byte % 8);
     }
 
@@ -140,7 +140,7 @@ impl TestLog {
     fn lose(&self, seq: u64) {
         self.lost.borrow_mut().extend(self.entries_of(&[seq]));
         let frame = self.frame(seq);
-        let path = format!("seg/{:08x}.seg", frame.slot);
+        let path = slot_path(frame.slot);
         let mut bytes = self.world.disk.read_file(&path).unwrap();
         let start = usize::try_from(frame.offset).unwrap();
         bytes[start..start + usize::try_from(frame.bytes).unwrap()].fill(0);
@@ -832,7 +832,7 @@ fn corrupt_repair_can_be_repaired_again() {
     log.world.disk.kill();
     let newest = frames_of(&log.world);
     let repair_frame = newest.iter().rev().find(|frame| frame.used > 128).unwrap();
-    let path = format!("seg/{:08x}.seg", repair_frame.slot);
+    let path = slot_path(repair_frame.slot);
     for byte in [4, 130, repair_frame.used - 1] {
         let image = log.world.disk.snapshot();
         log.world.disk.flip_bit(&path, (repair_frame.offset + byte) * 8);
@@ -972,7 +972,7 @@ fn unreadable_blocks_make_entries_faulty() {
     for seed in 0..2 * blocks.len() {
         log.restore();
         for (slot, offset) in [blocks[seed % blocks.len()], blocks[seed * 7 % blocks.len()]] {
-            log.world.disk.make_page_unreadable(&format!("seg/{slot:08x}.seg"), offset);
+            log.world.disk.make_page_unreadable(&slot_path(slot), offset);
         }
         match log.world.try_open() {
             Ok(recovered) => {
@@ -1062,7 +1062,7 @@ fn corruption_before_torn_tail_does_not_change_log_end() {
             frames.iter().rev().filter(is_in_log).take(1 + usize::try_from(seed % 3).unwrap())
         {
             world.disk.restore(&image);
-            let path = format!("seg/{:08x}.seg", frame.slot);
+            let path = slot_path(frame.slot);
             let byte = [4, 130, frame.used - 1][usize::try_from(seed % 3).unwrap()];
             world.disk.flip_bit(&path, (frame.offset + byte) * 8);
             match world.try_open() {

@@ -93,12 +93,12 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
 fn run(test: &str, mutant: Mutant) -> Output {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test]).env("HOLDFAST_MUTANT", format!("{mutant:?}"));
-    command.output().unwrap()
+    // Resolving the backtrace of the expected panic would take longer than most tests.
+    command.env("RUST_BACKTRACE", "0").output().unwrap()
 }
 
 /// Enables each deliberate bug (mutant) in turn, and checks that the test assigned to it fails.
 /// Those tests are in this binary, so the same run shows that they pass without the bug.
-
 #[test]
 fn all_mutants_are_caught() {
     for mutant in Mutant::ALL {

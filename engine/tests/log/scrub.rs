@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 
 use engine::disk::simulated::{OpKind, SimImage};
+use engine::format::slot_path;
 use engine::fuzzing::World;
 use engine::{Check, Corruption, Damage, Event, Location, ScrubPlace, ScrubStatus, ValueBatch};
 
@@ -34,10 +35,6 @@ fn take_found(world: &mut World) -> Vec<Corruption> {
     events
         .filter_map(|event| if let Event::Damaged(rot) = event { Some(rot) } else { None })
         .collect()
-}
-
-fn slot_path(slot: u32) -> String {
-    format!("seg/{slot:08x}.seg")
 }
 
 /// Returns a simulated engine with several sealed log segments and two checkpoints. One log file is

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 
 use bytes::Bytes;
 use engine::disk::simulated::{OpKind, SimFaults};
+use engine::format::slot_path;
 use engine::fuzzing::{Content, World, small_options};
 use engine::{
     CheckpointInfo, CheckpointOrigin, Entry, Location, OnDamage, OpenError, ReadError, Recovered,
@@ -258,7 +259,7 @@ fn lost_first_write_is_detected_despite_other_corruption() {
         }
         world.settle();
         for slot in 0..world.engine().status().slots {
-            let path = format!("seg/{slot:08x}.seg");
+            let path = slot_path(slot.try_into().unwrap());
             let first_write = world.disk.read_file(&path).unwrap()[..FIRST_WRITE_BYTES].to_vec();
             let Some(old) = slots.insert(slot, first_write.clone()) else { continue };
             if old != first_write && number > 100 {

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 
 use bytes::Bytes;
 use engine::disk::simulated::OpKind;
+use engine::format::slot_path;
 use engine::fuzzing::World;
 use engine::{
     Check, CheckpointError, CheckpointOrigin, Entry, Event, Location, OpenError, Position,
@@ -212,7 +213,7 @@ fn missing_slot_referenced_by_checkpoint_fails_open_without_deleting() {
     world.slots = vec![0, last];
     world.checkpoint_here();
     world.engine = None;
-    world.disk.remove_file(&format!("seg/{last:08x}.seg"));
+    world.disk.remove_file(&slot_path(last));
     let files = world.disk.files();
     let error = world.try_open().err().unwrap();
     assert!(matches!(error, OpenError::SlotMissing { slot, .. } if slot == last), "{error}");
