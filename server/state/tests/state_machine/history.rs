@@ -200,7 +200,7 @@ fn consumer_offsets_hold_back_compaction() {
     assert_eq!(node.state.compactable_with_pins(None, &nothing), Some(5));
     assert!(node.state.consumers().eq([(&b"2"[..], 5)]));
     (1..CONSUMERS_MAX).for_each(|reader| {
-        assert_eq!(execute(&mut node, keep(10 + reader, 1)), Outcome::PlaceKept)
+        assert_eq!(execute(&mut node, keep(10 + reader, 1)), Outcome::PlaceKept);
     });
     assert_eq!(execute(&mut node, keep(1, 1)), Outcome::TooManyReaders);
     assert_eq!(execute(&mut node, keep(2, 3)), Outcome::PlaceKept);

@@ -57,14 +57,9 @@ fn run(node: &mut Node, command: Command) -> Outcome {
     node.run(Origin::NONE, command).0
 }
 
-fn empty_node() -> Node {
-    let mut node = node_at(LEASE_LEVEL);
-    node
-}
-
 /// Returns a node that has applied the first batch of import 5.
 fn importing(changes: &[ImportChange]) -> Node {
-    let mut node = empty_node();
+    let mut node = node_at(LEASE_LEVEL);
     assert_eq!(run(&mut node, batch(5, 1, ImportStep::Begin, changes)), APPLIED);
     node
 }
@@ -97,7 +92,7 @@ fn reads_and_watches_across_a_batch_fail_as_compacted() {
 
 #[test]
 fn key_that_was_deleted_before_its_import_is_scanned_once() {
-    let mut node = empty_node();
+    let mut node = node_at(LEASE_LEVEL);
     node.apply(&[(Origin::NONE, put("a", "1")), (Origin::NONE, delete("a"))]);
     run(&mut node, batch(5, 1, ImportStep::Begin, &[imported("a", "2", [2, 2, 1])]));
     let revision = node.state.revision();
@@ -108,7 +103,7 @@ fn key_that_was_deleted_before_its_import_is_scanned_once() {
 
 #[test]
 fn import_begins_only_in_an_empty_cluster() {
-    let mut node = empty_node();
+    let mut node = node_at(LEASE_LEVEL);
     run(&mut node, put("a", "1"));
     let begin = batch(5, 1, ImportStep::Begin, &[]);
     assert_eq!(run(&mut node, begin), Outcome::NotEmpty { keys: 1, locks: 0 });

@@ -75,15 +75,10 @@ pub(crate) fn tree_commands() -> Vec<(Origin, Command)> {
     commands.into_iter().map(|command| (Origin::NONE, command)).collect()
 }
 
-fn empty_node() -> Node {
-    let mut node = node_at(TREE_LEVEL);
-    node
-}
-
 #[test]
 fn tree_keeps_its_bytes_in_an_entry_and_in_a_snapshot() {
     check("entry_tree.bin", &entry(NOW_MS, &tree_commands()));
-    let mut node = empty_node();
+    let mut node = node_at(TREE_LEVEL);
     let applied = node.apply_at(NOW_MS, &tree_commands());
     assert_eq!(applied[3].outcome, Outcome::Tree(TreeOutcome::Done { revision: 4 }));
     check("snapshot_tree.bin", &snapshot(&node));
@@ -92,7 +87,8 @@ fn tree_keeps_its_bytes_in_an_entry_and_in_a_snapshot() {
 
 #[test]
 fn the_document_shows_one_create_with_its_keys_and_its_record() {
-    let (ticket, mut node) = (Ticket { session: 1, generation: 1, sequence: 1 }, empty_node());
+    let (ticket, mut node) =
+        (Ticket { session: 1, generation: 1, sequence: 1 }, node_at(TREE_LEVEL));
     let parent = write_as("ann", ticket, &[create("/a", None, Mode::Persistent, false)]);
     let writes = [create("/a/b", Some(b"hi"), Mode::Ttl { ttl_ms: 5_000 }, false)];
     let child = write_as("ann", Ticket { sequence: 2, ..ticket }, &writes);
@@ -110,7 +106,7 @@ fn the_document_shows_one_create_with_its_keys_and_its_record() {
 
 #[test]
 fn command_with_one_changed_or_missing_byte_is_rejected_or_applied_consistently() {
-    let (mut node, mut rejected) = (empty_node(), 0);
+    let (mut node, mut rejected) = (node_at(TREE_LEVEL), 0);
     for (origin, command) in tree_commands() {
         let Command::Tree { command: encoded } = &command else { unreachable!() };
         for position in 0..encoded.len() {
