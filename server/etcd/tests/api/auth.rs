@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
-use etcd::{Code, Status, errors};
+use etcd::{Code, Options, Status, errors};
 use etcd_api::permission::Type;
 use etcd_api::{
     AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
@@ -150,12 +150,13 @@ async fn altered_token_is_rejected() {
 
 #[tokio::test]
 async fn token_expires_unless_it_is_used() {
-    let cluster = Cluster::start(1).await;
+    let options = Options { token_ttl: Duration::from_secs(15), ..Options::default() };
+    let cluster = Cluster::with_options(1, options).await;
     let client = enable(&cluster).await;
     let used = authenticate(&client, "app", PASSWORD).await.unwrap();
     let unused = log_in(&client, "app").await;
     for _ in 0..2 {
-        cluster.advance(Duration::from_secs(160)).await;
+        cluster.advance(Duration::from_secs(8)).await;
         // Use a new connection, because the old connection has cached the identity, and that cache
         // expires in real time instead of simulated time.
         roles_of(&cluster.client(1).await.with("token", &used), "app").await.unwrap();

@@ -84,14 +84,14 @@ async fn revocation_and_expiry_delete_the_attached_keys_in_one_revision() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client(cluster.follower()).await;
     client.grant(-1, 600).await.unwrap();
-    client.grant(2, 30).await.unwrap();
+    client.grant(2, 5).await.unwrap();
     for (key, lease) in [("b", -1), ("a", -1), ("c", -1), ("c", 2), ("d", 2)] {
         attach(&client, key, lease).await;
     }
     assert_eq!(time_to_live(&client, -1).await.keys, ["a", "b"]);
     assert_eq!(client.revoke(-1).await.unwrap().header.unwrap().revision, 7);
     assert_eq!(leases_of_keys(&client, 0).await, [2, 2]);
-    cluster.advance(Duration::from_secs(31)).await;
+    cluster.advance(Duration::from_secs(6)).await;
     assert_eq!(leases_of_keys(&client, 0).await, [0; 0]);
     assert_eq!(time_to_live(&client, 2).await.header.unwrap().revision, 8);
     assert_eq!(leases_of_keys(&client, 6).await, [-1, -1, 2, 2]);
