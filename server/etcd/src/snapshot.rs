@@ -37,7 +37,7 @@ pub(crate) async fn snapshot(
         window_bytes: WINDOW_BYTES,
         with_users: true,
         storage_version: CLUSTER_VERSION,
-        znodes: call.service().tree_stats().znodes.saturating_sub(BUILT_IN_ZNODES),
+        znodes: call.service().znode_stats().znodes.saturating_sub(BUILT_IN_ZNODES),
     };
     let export = Export::begin(Node(call), options).await?;
     let summary = export.summary();

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::counters::ClientCounters;
 use crate::queue::{ClientQueue, Messages};
-use crate::watch::{TreeHub, WatchHub};
+use crate::watch::{WatchHub, ZnodeHub};
 
 /// Whether the replica has ended, and what that means for requests that it has not answered.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -43,7 +43,7 @@ pub struct Clients {
     /// Notified whenever a connection ends.
     unregistered: Notify,
     pub(crate) watches: WatchHub,
-    pub(crate) tree_watches: TreeHub,
+    pub(crate) znode_watches: ZnodeHub,
     pub(crate) counters: Arc<ClientCounters>,
 }
 
@@ -97,14 +97,14 @@ impl Clients {
             }
             Notice::Applied | Notice::Compacting { .. } => {}
         }
-        self.tree_watches.notify(&notice);
+        self.znode_watches.notify(&notice);
         self.watches.notify(notice);
     }
 
     /// Returns the revision up to which changes have been matched against the waiting watches, or
     /// `None` if no watch is waiting.
     pub fn matched_revision(&self) -> Option<u64> {
-        let revisions = [self.watches.matched_revision(), self.tree_watches.matched_revision()];
+        let revisions = [self.watches.matched_revision(), self.znode_watches.matched_revision()];
         revisions.into_iter().flatten().min()
     }
 

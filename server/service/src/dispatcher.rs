@@ -16,8 +16,8 @@ use replica::{Input, ReplyTo};
 
 use self::cursors::Cursors;
 use self::inflight::{Confirmed, Inflight, PendingRequest, Read, Route, Slot};
-use self::tree::TreeLink;
 use self::watch_output::WatchOutput;
+use self::znodes::ZnodeLink;
 use crate::authenticator::Caller;
 use crate::authorizer::Authorizer;
 use crate::budget::{BudgetShare, SMALL_BYTES, Work};
@@ -39,9 +39,9 @@ mod leases;
 mod reads;
 #[cfg(test)]
 mod tests;
-mod tree;
 mod watch_output;
 mod watches;
+mod znodes;
 
 /// Limit on the output that a client has not read yet. At this limit, the connection stops
 /// accepting operations and answering reads.
@@ -98,7 +98,7 @@ pub struct Dispatcher<S> {
     cursors: Cursors,
     watch_output: WatchOutput,
     /// The session and the watches of a ZooKeeper client.
-    tree: Option<Box<TreeLink>>,
+    znodes: Option<Box<ZnodeLink>>,
 }
 
 impl Service {
@@ -124,7 +124,7 @@ impl Service {
             is_unfinished: false,
             cursors: Cursors::default(),
             watch_output: WatchOutput::default(),
-            tree: None,
+            znodes: None,
         }
     }
 }
@@ -296,7 +296,7 @@ impl<S: ReplySink> Dispatcher<S> {
         // so that a large read delays no other call.
         let results = self.inflight.result_bytes + self.confirmed.result_bytes;
         let replies = self.inflight.fetch_bytes + results + self.out.held_bytes();
-        let watches = self.tree.as_ref().map_or(0, |tree| tree.watch_bytes);
+        let watches = self.znodes.as_ref().map_or(0, |link| link.watch_bytes);
         self.share.hold(requests + replies + watches + input_bytes);
         let reads = self.inflight.reads;
         self.share.count(

@@ -51,8 +51,8 @@ pub mod socket;
 mod source;
 #[cfg(test)]
 mod testing;
-pub mod tree;
 mod watch;
+pub mod znodes;
 
 /// The users, roles and permissions that [`auth`] manages.
 pub use access;

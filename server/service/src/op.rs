@@ -7,7 +7,7 @@ use protocol::{
 use crate::kv::KvOp;
 use crate::lease::LeaseOp;
 use crate::local_watch::LocalWatch;
-use crate::tree::TreeOp;
+use crate::znodes::ZnodeOp;
 
 /// The estimated memory of an operation in flight, excluding its keys and values.
 const OP_BYTES: u64 = 256;
@@ -55,9 +55,9 @@ pub enum Op {
     /// A key-value operation with a complete result. It gets one [`OpResult::Kv`](crate::OpResult::Kv) or
     /// an error.
     Kv(KvOp),
-    /// An operation of a ZooKeeper client. It gets one [`OpResult::Tree`](crate::OpResult::Tree) or an
+    /// An operation of a ZooKeeper client. It gets one [`OpResult::Znode`](crate::OpResult::Znode) or an
     /// error. Requires [`Dispatcher::set_tree_client`](crate::Dispatcher::set_tree_client).
-    Tree(TreeOp),
+    Znode(ZnodeOp),
 }
 
 /// The connection has reached a limit on operations in flight or on unread output. The operation
@@ -90,7 +90,7 @@ impl Op {
             Op::Lease(op) => op.kind(),
             Op::Progress | Op::LocalProgress => kind::WATCH_PROGRESS,
             Op::Kv(op) => op.kind(),
-            Op::Tree(op) => op.kind(),
+            Op::Znode(op) => op.kind(),
         }
     }
 
@@ -106,7 +106,9 @@ impl Op {
             Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
             Op::LocalWatch(watch) => watch.key_bytes(),
             Op::Kv(op) => op.payload_bytes(),
-            Op::Tree(TreeOp::Write { writes, .. }) => writes.iter().map(znode::Write::bytes).sum(),
+            Op::Znode(ZnodeOp::Write { writes, .. }) => {
+                writes.iter().map(znode::Write::bytes).sum()
+            }
             Op::Bulk(BulkRequest::ImportTree { command }) => command.len(),
             Op::Bulk(BulkRequest::Import(batch)) => {
                 batch.changes.iter().map(ImportChange::bytes).sum()

@@ -5,7 +5,7 @@ use protocol::{BulkResponse, Item, OperationResult, RangeItem, Response};
 use crate::kv::KvResult;
 use crate::lease::LeaseReply;
 use crate::local_watch::WatchOpened;
-use crate::tree::TreeReply;
+use crate::znodes::ZnodeReply;
 
 /// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
@@ -25,8 +25,8 @@ pub enum OpResult {
     WatchOpened(WatchOpened),
     /// The result of an [`Op::Kv`](crate::Op::Kv).
     Kv(KvResult),
-    /// The result of an [`Op::Tree`](crate::Op::Tree).
-    Tree(TreeReply),
+    /// The result of an [`Op::Znode`](crate::Op::Znode).
+    Znode(ZnodeReply),
 }
 
 impl OpResult {
@@ -39,8 +39,8 @@ impl OpResult {
                 OVERHEAD_BYTES + size_of_val(&leases[..])
             }
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
-            OpResult::Tree(TreeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
-            OpResult::Bulk(_) | OpResult::WatchOpened(_) | OpResult::Tree(_) => OVERHEAD_BYTES,
+            OpResult::Znode(ZnodeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
+            OpResult::Bulk(_) | OpResult::WatchOpened(_) | OpResult::Znode(_) => OVERHEAD_BYTES,
             OpResult::Kv(result) => result.estimated_bytes(),
         }
     }

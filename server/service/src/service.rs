@@ -23,8 +23,8 @@ use crate::budget::{Budget, Reservation};
 use crate::clients::{Clients, Closing, closed};
 use crate::inbox::Inbox;
 use crate::inline_slots::InlineSlots;
-use crate::tree::TreeStats;
 use crate::watch::MatchPass;
+use crate::znodes::ZnodeStats;
 
 /// The parts of a replica that client connections read from other threads.
 pub struct ReplicaView {
@@ -212,11 +212,11 @@ impl Service {
     }
 
     /// The size of the znode tree, and the number of ZooKeeper watches on this node.
-    pub fn tree_stats(&self) -> TreeStats {
-        let (watches, watched_paths, connections) = self.clients.tree_watches.counts();
+    pub fn znode_stats(&self) -> ZnodeStats {
+        let (watches, watched_paths, connections) = self.clients.znode_watches.counts();
         let state = self.replica.state.read();
         let znodes = state.count(znode::keys::ROOT, Some(znode::keys::NODES_END));
-        TreeStats { znodes, watches, watched_paths, watchers: connections }
+        ZnodeStats { znodes, watches, watched_paths, watchers: connections }
     }
 
     /// Counts the ZooKeeper sessions and their ephemeral znodes. Visits all of both.
@@ -271,7 +271,7 @@ impl Service {
     /// Matches new changes against the waiting watches once, at monotonic time `now`, without I/O.
     pub fn match_watches(&self, now: Micros) -> MatchPass {
         let mut pass = self.clients.watches.run_pass(now, &self.replica.state);
-        self.clients.tree_watches.run_pass(
+        self.clients.znode_watches.run_pass(
             now,
             &self.replica.state,
             self.availability(),
@@ -293,7 +293,7 @@ impl Service {
             }
             tokio::select! {
                 () = self.clients.watches.notified() => {}
-                () = self.clients.tree_watches.notified() => {}
+                () = self.clients.znode_watches.notified() => {}
                 () = sleep(wait) => {}
                 _ = closed(&mut closing) => return,
             }

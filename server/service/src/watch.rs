@@ -10,10 +10,10 @@ mod hub;
 mod page;
 mod ranges;
 mod registry;
-mod tree_hub;
+mod znode_hub;
 
 pub use hub::MatchPass;
 pub(crate) use hub::WatchHub;
 pub use page::EventPage;
 pub(crate) use registry::Parked;
-pub(crate) use tree_hub::{Subscription, TreeHub};
+pub(crate) use znode_hub::{Subscription, ZnodeHub};

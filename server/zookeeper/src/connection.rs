@@ -12,7 +12,7 @@ use protocol::{Error, ErrorCode};
 use service::authenticator::Caller;
 use service::budget::{Reservation, SMALL_BYTES, Work};
 use service::clients::Closing;
-use service::tree::{TreeOp, TreeReply};
+use service::znodes::{ZnodeOp, ZnodeReply};
 use service::{
     Api, ClientCertificate, ClientQueue, Dispatcher, Op, OpResult, OutputQueue, Service, Source,
 };
@@ -435,14 +435,14 @@ impl Connection {
     fn start_operations(&mut self, now_ms: u64) -> bool {
         let mut has_started = false;
         let mut submit = |dispatcher: &mut Dispatcher<OutputQueue>, id, op| {
-            dispatcher.submit_accepted(id, Op::Tree(op));
+            dispatcher.submit_accepted(id, Op::Znode(op));
             has_started = true;
         };
         if let Some(op) = self.next_handshake_op(now_ms) {
             submit(&mut self.dispatcher, HANDSHAKE_ID, op);
         }
         if self.heartbeat.take_due(now_ms) {
-            submit(&mut self.dispatcher, KEEP_ALIVE_ID, TreeOp::KeepAlive);
+            submit(&mut self.dispatcher, KEEP_ALIVE_ID, ZnodeOp::KeepAlive);
         }
         self.throttled_until_ms = None;
         if self.pipeline.has_waiting() {
@@ -470,7 +470,7 @@ impl Connection {
             has_results = true;
             #[expect(clippy::wildcard_enum_match_arm, reason = "the connection opens no streams")]
             let (id, result) = match output {
-                service::Output::Value { id, value: OpResult::Tree(reply), .. } => (id, Ok(reply)),
+                service::Output::Value { id, value: OpResult::Znode(reply), .. } => (id, Ok(reply)),
                 service::Output::Reply { id, result: Err(error), .. } => (id, Err(error)),
                 service::Output::Closed(error) => {
                     must_close = Some(error.message);
@@ -499,11 +499,11 @@ impl Connection {
     /// Handles the result of a keep-alive. An error is the reason to close the connection.
     fn finish_keep_alive(
         &mut self,
-        result: Result<TreeReply, Error>,
+        result: Result<ZnodeReply, Error>,
         now_ms: u64,
     ) -> Result<(), String> {
         match result {
-            Ok(TreeReply::Alive) => {
+            Ok(ZnodeReply::Alive) => {
                 self.heartbeat.succeed();
                 self.accept_while_resuming(now_ms);
             }
@@ -534,25 +534,25 @@ impl Connection {
     fn finish_call(
         &mut self,
         id: u64,
-        result: Result<TreeReply, Error>,
+        result: Result<ZnodeReply, Error>,
         now_ms: u64,
     ) -> Result<(), String> {
         match result {
-            Ok(TreeReply::Written { revision, results }) => {
+            Ok(ZnodeReply::Written { revision, results }) => {
                 self.pipeline.executed(id, revision, Outcome::Written(results));
             }
-            Ok(TreeReply::Closed { revision }) => {
+            Ok(ZnodeReply::Closed { revision }) => {
                 self.pipeline.executed(id, revision, Outcome::Fatal(Code::Ok));
             }
-            Ok(TreeReply::Found { revision, results, .. }) => {
+            Ok(ZnodeReply::Found { revision, results, .. }) => {
                 self.pipeline.found(revision, results);
             }
-            Ok(TreeReply::OutOfSequence) => self.pipeline.interrupt(id, None),
-            Ok(TreeReply::SessionExpired) => {
+            Ok(ZnodeReply::OutOfSequence) => self.pipeline.interrupt(id, None),
+            Ok(ZnodeReply::SessionExpired) => {
                 self.pipeline.interrupt(id, Some(Outcome::Fatal(Code::SessionExpired)));
             }
-            Ok(TreeReply::SessionMoved) => return Err("the session has moved".to_owned()),
-            Ok(reply @ (TreeReply::Connected { .. } | TreeReply::Alive)) => {
+            Ok(ZnodeReply::SessionMoved) => return Err("the session has moved".to_owned()),
+            Ok(reply @ (ZnodeReply::Connected { .. } | ZnodeReply::Alive)) => {
                 unreachable!("a request has no result {reply:?}")
             }
             Err(error) => match Reaction::to(&error) {
@@ -646,9 +646,9 @@ impl Drop for Connection {
         // A client that never logged in must not leave sessions behind. For any other client, the
         // timeout must count from its last request.
         if self.admission == (Admission::Pending { owns_session: true }) {
-            self.dispatcher.submit_accepted(HANDSHAKE_ID, Op::Tree(TreeOp::Close));
+            self.dispatcher.submit_accepted(HANDSHAKE_ID, Op::Znode(ZnodeOp::Close));
         } else if self.heartbeat.is_wanted() {
-            self.dispatcher.submit_accepted(KEEP_ALIVE_ID, Op::Tree(TreeOp::KeepAlive));
+            self.dispatcher.submit_accepted(KEEP_ALIVE_ID, Op::Znode(ZnodeOp::KeepAlive));
         }
         self.dispatcher.flush();
     }

@@ -48,7 +48,7 @@ pub fn zookeeper_requests(data: &[u8]) {
     }
     drop(client);
     assert_eq!(cluster.budget(1).held_bytes(), 0, "a closed connection releases its budget");
-    assert_eq!(cluster.service(1).tree_stats().watches, 0, "a closed connection has no watches");
+    assert_eq!(cluster.service(1).znode_stats().watches, 0, "a closed connection has no watches");
 }
 
 fn take_request(data: &mut &[u8]) -> Option<Request> {

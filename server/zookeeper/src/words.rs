@@ -151,7 +151,7 @@ impl Subject<'_> {
             ("num_alive_connections", counters.connections().to_string()),
             ("outstanding_requests", counters.outstanding().to_string()),
             ("znode_count", znodes(service).to_string()),
-            ("watch_count", service.tree_stats().watches.to_string()),
+            ("watch_count", service.znode_stats().watches.to_string()),
             ("ephemerals_count", ephemerals.to_string()),
             ("global_sessions", sessions.to_string()),
             ("approximate_data_size", service.data_bytes().to_string()),
@@ -238,7 +238,7 @@ fn version() -> String {
 
 /// Counts the znodes as ZooKeeper does, which counts its root twice.
 fn znodes(service: &Service) -> u64 {
-    service.tree_stats().znodes.max(znode::BUILT_IN_PATHS.len() as u64) + 1
+    service.znode_stats().znodes.max(znode::BUILT_IN_PATHS.len() as u64) + 1
 }
 
 fn environment() -> String {
@@ -247,7 +247,7 @@ fn environment() -> String {
 }
 
 fn watches(service: &Service) -> String {
-    let stats = service.tree_stats();
+    let stats = service.znode_stats();
     let (clients, paths, watches) = (stats.watchers, stats.watched_paths, stats.watches);
     format!("{clients} connections watching {paths} paths\nTotal watches:{watches}\n")
 }

@@ -71,7 +71,7 @@ impl Admin {
         let (report, checks) = self.readiness().await;
         let is_ready = checks.iter().all(|check| check.problem.is_none());
         let service = self.phase.read().service().ok();
-        let tree = service.map(|service| service.tree_stats());
+        let tree = service.map(|service| service.znode_stats());
         Snapshot::take(self.node.clone(), report, tree, is_ready)
     }
 

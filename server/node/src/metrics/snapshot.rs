@@ -7,7 +7,7 @@ use replica::Report;
 use rustix::fs::statvfs;
 use service::budget::Budget;
 use service::counters::ClientCounters;
-use service::tree::TreeStats;
+use service::znodes::ZnodeStats;
 use support::certificates::EarliestExpiry;
 use support::process::Process;
 
@@ -42,7 +42,7 @@ pub(crate) struct Snapshot {
     /// or if the replica does not respond.
     pub(crate) report: Option<Box<Report>>,
     /// The size of the znode tree. `None` while the node does not serve clients.
-    pub(crate) tree: Option<TreeStats>,
+    pub(crate) tree: Option<ZnodeStats>,
     /// Whether the node passes its readiness checks.
     pub(crate) is_ready: bool,
     pub(crate) process: Process,
@@ -55,7 +55,7 @@ impl Snapshot {
     pub(crate) fn take(
         node: Node,
         report: Option<Box<Report>>,
-        tree: Option<TreeStats>,
+        tree: Option<ZnodeStats>,
         is_ready: bool,
     ) -> Snapshot {
         let used_bytes = report.as_ref().map_or(0, |report| report.used_bytes);

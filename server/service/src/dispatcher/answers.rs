@@ -70,8 +70,8 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::Lease { pending, stage }) => {
                 self.continue_lease(pending.since(to.since), stage, answer);
             }
-            Some(Slot::Tree { pending, stage }) => {
-                self.continue_tree(pending.since(to.since), stage, answer);
+            Some(Slot::Znode { pending, stage }) => {
+                self.continue_znodes(pending.since(to.since), stage, answer);
             }
             Some(Slot::KvWrite { pending, op }) => {
                 self.complete_kv_write(pending.since(to.since), op, answer);

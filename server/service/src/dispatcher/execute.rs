@@ -49,7 +49,7 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Op::Bulk(request) => self.start_bulk(pending, if_not_leader, &request),
             Op::Lease(op) => self.start_lease(pending, op),
-            Op::Tree(op) => self.start_tree(pending, op),
+            Op::Znode(op) => self.start_znodes(pending, op),
             Op::Progress => {
                 if let Err(error) = self.admit(None) {
                     return self.fail(pending, error);

@@ -80,7 +80,7 @@ pub(super) enum Slot {
     /// A step of a lease operation.
     Lease { pending: PendingRequest, stage: Stage },
     /// A step of an operation on the znode tree.
-    Tree { pending: PendingRequest, stage: TreeStage },
+    Znode { pending: PendingRequest, stage: ZnodeStage },
     /// A lock acquisition that may block until the lock is free.
     Acquire(PendingRequest),
     /// A read whose values come from disk.
@@ -102,7 +102,7 @@ pub(super) enum Waiter {
 
 /// What an operation on the znode tree is waiting for.
 #[derive(Debug)]
-pub(super) enum TreeStage {
+pub(super) enum ZnodeStage {
     /// The outcome of a session command, or the result of a keep-alive.
     Session,
     /// The outcome of these writes.
@@ -333,7 +333,7 @@ impl Slot {
             | Slot::KvWrite { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Lease { pending, .. }
-            | Slot::Tree { pending, .. }
+            | Slot::Znode { pending, .. }
             | Slot::Fetch { waiter: Waiter::Request(pending), .. } => Some(*pending),
         }
     }
@@ -343,7 +343,7 @@ impl Slot {
         match self {
             Slot::Reads(reads) => reads.len(),
             Slot::Denial { .. }
-            | Slot::Tree { stage: TreeStage::Read(_), .. }
+            | Slot::Znode { stage: ZnodeStage::Read(_), .. }
             | Slot::Fetch { .. }
             | Slot::Progress(_)
             | Slot::LocalWatch { .. }
@@ -352,7 +352,7 @@ impl Slot {
             | Slot::One(_)
             | Slot::Transaction { .. }
             | Slot::Lease { .. }
-            | Slot::Tree { .. }
+            | Slot::Znode { .. }
             | Slot::KvWrite { .. }
             | Slot::Acquire(_) => 0,
         }

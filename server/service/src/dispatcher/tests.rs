@@ -404,9 +404,9 @@ fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
 fn zookeeper_session_may_use_the_space_that_is_reserved_for_deletes() {
     let mut connection = connection(1);
     let dispatcher = &mut connection.dispatcher;
-    dispatcher.set_tree_client(crate::tree::TreeClient::default());
-    let open = crate::tree::TreeOp::Open { password: 1, timeout_ms: 4_000 };
-    dispatcher.submit_accepted(1, Op::Tree(open));
+    dispatcher.set_tree_client(crate::znodes::ZnodeClient::default());
+    let open = crate::znodes::ZnodeOp::Open { password: 1, timeout_ms: 4_000 };
+    dispatcher.submit_accepted(1, Op::Znode(open));
     dispatcher.flush();
     let mut inputs = Vec::new();
     dispatcher.service.inbox.take(&mut inputs);

@@ -12,7 +12,7 @@ use super::kv::KvQuery;
 use super::page::MissingValues;
 use super::{Query, Step};
 use crate::op_result::OpResult;
-use crate::tree::TreeReply;
+use crate::znodes::ZnodeReply;
 
 /// A read that is waiting for values from disk.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Fetch {
                 explain(Some(*revision), error)
             }
             // The reads have set their watches, so they must not be repeated.
-            Partial::Result(OpResult::Tree(_)) => Error { certainty: Certainty::Done, ..error },
+            Partial::Result(OpResult::Znode(_)) => Error { certainty: Certainty::Done, ..error },
             Partial::Result(_) => error,
             Partial::Kv(query) => explain(query.applied_revision(), error),
         }
@@ -113,7 +113,7 @@ impl Partial {
             Partial::Result(OpResult::Response(reply)) => {
                 for_each_item(reply, &mut |item| visit(&mut item.value));
             }
-            Partial::Result(OpResult::Tree(TreeReply::Found { results, .. })) => {
+            Partial::Result(OpResult::Znode(ZnodeReply::Found { results, .. })) => {
                 results
                     .iter_mut()
                     .flatten()

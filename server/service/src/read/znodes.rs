@@ -9,13 +9,13 @@ use super::errors::results_unavailable;
 use super::page::Page;
 use super::{Step, View, check_quarantine};
 use crate::op_result::OpResult;
-use crate::tree::TreeReply;
+use crate::znodes::ZnodeReply;
 
 /// The size at which a batch takes no further read, which bounds how long the state is locked.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// A batch of reads of one client.
-pub(crate) struct TreeReads<'a> {
+pub(crate) struct ZnodeReads<'a> {
     pub(crate) reads: &'a [Read],
     /// The client's session and encoded identities.
     pub(crate) client: (u64, &'a [u8]),
@@ -31,7 +31,7 @@ struct CurrentTree<'a> {
     page: Page,
 }
 
-impl TreeReads<'_> {
+impl ZnodeReads<'_> {
     /// Evaluates the first reads in one step. Fails with `TooLarge` if the result of the first read
     /// exceeds the size limit.
     pub(crate) fn evaluate(self, view: View<'_>) -> Result<Step<OpResult>, Error> {
@@ -55,10 +55,10 @@ impl TreeReads<'_> {
             }
         }
         let (revision, bytes) = (view.state.revision(), reader.bytes());
-        let reply = TreeReply::Found { revision, results, bytes };
+        let reply = ZnodeReply::Found { revision, results, bytes };
         let mut page = reader.into_tree().page;
         page.reserve(bytes);
-        Ok(view.finish(page, OpResult::Tree(reply)))
+        Ok(view.finish(page, OpResult::Znode(reply)))
     }
 }
 

@@ -11,7 +11,7 @@ use state::{CommandRef, LeaseCommand, TreeOutcome, encode_import_changes, import
 use super::{CommandWriter, Plan, plan_write};
 use crate::authorizer::Authorizer;
 use crate::read::Query;
-use crate::tree::range_in_use;
+use crate::znodes::range_in_use;
 
 /// Decides how to execute `request`. For a write, checks limits and permissions, and encodes the
 /// command into `command`.

@@ -5,7 +5,7 @@ use protocol::{EventKind, KeyRange};
 use raft::Micros;
 use service::local_watch::LocalWatch;
 use service::simulated::Cluster;
-use service::tree::{TreeClient, TreeOp};
+use service::znodes::{ZnodeClient, ZnodeOp};
 use service::{Availability, Op, Output, Retry};
 
 use crate::client::{Client, put};
@@ -26,8 +26,8 @@ impl Waiting {
         let (range, kind) = (KeyRange::prefix("quiet"), EventKind::Any);
         watches.submit(Op::LocalWatch(LocalWatch { range, start: 0, kind, previous: false }));
         let mut session = Client::of(cluster, node);
-        session.dispatcher.set_tree_client(TreeClient::default());
-        session.submit(Op::Tree(TreeOp::Open { password: node.into(), timeout_ms }));
+        session.dispatcher.set_tree_client(ZnodeClient::default());
+        session.submit(Op::Znode(ZnodeOp::Open { password: node.into(), timeout_ms }));
         let opened = session.next(cluster);
         assert!(matches!(opened, Output::Value { .. }), "{opened:?}");
         Waiting { watches, session, failed_watches: 0 }

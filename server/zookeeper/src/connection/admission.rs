@@ -6,7 +6,7 @@
 use protocol::{Error, ErrorCode, Login};
 use service::Credentials;
 use service::authenticator::{Caller, Disclosure};
-use service::tree::TreeClient;
+use service::znodes::ZnodeClient;
 use znode::Scheme;
 use znode::codes::{Code, op};
 use znode::jute::Decoder;
@@ -123,7 +123,7 @@ impl Connection {
     pub(super) fn publish_identities(&mut self) {
         let identities = self.authentication.identities.clone();
         let may_be_anonymous = self.options.admits_anonymous;
-        self.dispatcher.set_tree_client(TreeClient { identities, may_be_anonymous });
+        self.dispatcher.set_tree_client(ZnodeClient { identities, may_be_anonymous });
     }
 
     fn lacks_sasl(&self) -> bool {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::Error;
-use service::tree::{TreeOp, TreeReply};
+use service::znodes::{ZnodeOp, ZnodeReply};
 use service::{Availability, Service};
 use znode::codes::op;
 
@@ -44,7 +44,7 @@ pub(super) struct Handshake {
     timeout_ms: u64,
     /// The password of the session: the client's, or a random one for a new session.
     password: u128,
-    in_flight: Option<TreeOp>,
+    in_flight: Option<ZnodeOp>,
     backoff: Backoff,
     /// While the client has its reply but has not logged in: when to check the session again.
     check_at_ms: Option<u64>,
@@ -74,16 +74,16 @@ impl Handshake {
     }
 
     fn is_resuming(&self) -> bool {
-        matches!(self.in_flight, Some(TreeOp::Resume { .. }))
+        matches!(self.in_flight, Some(ZnodeOp::Resume { .. }))
     }
 
-    fn next_op(&self, service: &Service, may_resume: bool) -> TreeOp {
+    fn next_op(&self, service: &Service, may_resume: bool) -> ZnodeOp {
         let Handshake { request, timeout_ms, password, .. } = *self;
-        let catch_up = TreeOp::Read { reads: Vec::new(), catches_up: true };
+        let catch_up = ZnodeOp::Read { reads: Vec::new(), catches_up: true };
         match request.session {
             _ if request.seen > service.view().revision || !self.is_known(service) => catch_up,
-            0 => TreeOp::Open { password, timeout_ms },
-            session if may_resume => TreeOp::Resume { session, password, timeout_ms },
+            0 => ZnodeOp::Open { password, timeout_ms },
+            session if may_resume => ZnodeOp::Resume { session, password, timeout_ms },
             _ => catch_up,
         }
     }
@@ -130,7 +130,7 @@ impl Connection {
     }
 
     /// Returns the handshake's next operation if one is due. The caller must submit it.
-    pub(super) fn next_handshake_op(&mut self, now_ms: u64) -> Option<TreeOp> {
+    pub(super) fn next_handshake_op(&mut self, now_ms: u64) -> Option<ZnodeOp> {
         let may_resume = self.handshake.is_some() && self.qualifies();
         if let Some(handshake) = self.handshake.as_mut().filter(|it| it.check_at_ms.is_some()) {
             if !handshake.is_known(self.dispatcher.service()) {
@@ -160,21 +160,21 @@ impl Connection {
     }
 
     /// Handles the result of the handshake's operation.
-    pub(super) fn continue_handshake(&mut self, result: Result<TreeReply, Error>, now_ms: u64) {
+    pub(super) fn continue_handshake(&mut self, result: Result<ZnodeReply, Error>, now_ms: u64) {
         let (retrying_ms, may_resume) = (self.retrying_ms(), self.qualifies());
         let Some(handshake) = &mut self.handshake else { return };
         handshake.in_flight = None;
         let ConnectRequest { seen, session: resumed, .. } = handshake.request;
         let rejection = match result {
-            Ok(TreeReply::Connected { session, timeout_ms }) => {
+            Ok(ZnodeReply::Connected { session, timeout_ms }) => {
                 self.accept(session, timeout_ms, now_ms);
                 self.handshake = None;
                 return;
             }
-            Ok(TreeReply::Found { revision, .. }) if seen > revision => {
+            Ok(ZnodeReply::Found { revision, .. }) if seen > revision => {
                 format!("it has seen zxid {seen:#x}, and the cluster is at {revision:#x}")
             }
-            Ok(TreeReply::Found { .. }) if handshake.is_known(self.dispatcher.service()) => {
+            Ok(ZnodeReply::Found { .. }) if handshake.is_known(self.dispatcher.service()) => {
                 if resumed != 0 && !may_resume {
                     handshake.check_at_ms = Some(now_ms + SESSION_CHECK_MS);
                     let timeout_ms = handshake.timeout_ms;

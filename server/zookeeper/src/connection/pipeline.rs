@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use service::tree::TreeOp;
+use service::znodes::ZnodeOp;
 use znode::codes::Code;
 use znode::{Error, Failure, Found, Read, Scheme, Written};
 
@@ -141,7 +141,7 @@ impl Pipeline {
 
     /// Returns the next operation that the order allows to start, with its ID. The caller must
     /// submit it. `is_stale` disables confirmations, for a read-only connection.
-    pub(super) fn start_next(&mut self, now_ms: u64, is_stale: bool) -> Option<(u64, TreeOp)> {
+    pub(super) fn start_next(&mut self, now_ms: u64, is_stale: bool) -> Option<(u64, ZnodeOp)> {
         if self.is_interrupted {
             self.retry_at_ms().filter(|retry_at_ms| *retry_at_ms <= now_ms)?;
             (self.is_interrupted, self.started) = (false, 0);
@@ -154,9 +154,9 @@ impl Pipeline {
         let op = match call.request.as_ref()? {
             Request::Write(request) if self.batch == 0 => {
                 let sequence = self.executed + self.in_flight as u64 + 1;
-                TreeOp::Write { sequence, writes: Arc::clone(&request.operations) }
+                ZnodeOp::Write { sequence, writes: Arc::clone(&request.operations) }
             }
-            Request::Close if self.started == 0 => TreeOp::Close,
+            Request::Close if self.started == 0 => ZnodeOp::Close,
             Request::Read(_) | Request::Sync(_) if self.started == 0 => {
                 return Some((id, self.start_reads(is_stale)));
             }
@@ -221,7 +221,7 @@ impl Pipeline {
 
     /// Starts the reads at the front as one batch. A batch that needs no confirmation takes only
     /// the reads that need none.
-    fn start_reads(&mut self, is_stale: bool) -> TreeOp {
+    fn start_reads(&mut self, is_stale: bool) -> ZnodeOp {
         let confirmed = self.confirmed_below.saturating_sub(self.first_id);
         let catches_up = confirmed == 0 && !is_stale;
         let confirmed = usize::try_from(confirmed).ok().filter(|count| *count > 0);
@@ -238,7 +238,7 @@ impl Pipeline {
         let count_max = confirmed.unwrap_or(usize::MAX).min(BATCH_READS_MAX);
         let reads: Vec<Read> = self.calls.iter_mut().take(count_max).map_while(start).collect();
         (self.started, self.batch, self.in_flight) = (reads.len(), reads.len(), 1);
-        TreeOp::Read { reads, catches_up }
+        ZnodeOp::Read { reads, catches_up }
     }
 
     fn succeed(&mut self, id: u64) {

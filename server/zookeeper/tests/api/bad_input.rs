@@ -220,7 +220,7 @@ fn flood_of_watches_closes_only_its_connection_within_the_budget() {
     });
     assert!((500..2_000).contains(&accepted.count()));
     drop(flooder);
-    assert_eq!(ensemble.service(1).tree_stats().watches, 1);
+    assert_eq!(ensemble.service(1).znode_stats().watches, 1);
     other.set("/", b"");
     assert_eq!(other.take_events(), ["changed /"]);
     drop(other);

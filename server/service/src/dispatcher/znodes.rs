@@ -1,4 +1,4 @@
-//! Executes the operations of a ZooKeeper client; [`crate::tree`] defines them.
+//! Executes the operations of a ZooKeeper client; [`crate::znodes`] defines them.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -9,17 +9,17 @@ use replica::{Answer, Input, Proposal, SpaceNeed};
 use state::{CommandRef, Origin, Outcome, State, TreeOutcome, encode_command_ref};
 use znode::{Command, Event, Overflow, Read, Ticket, Watches, Write, Writer};
 
-use super::inflight::{PendingRequest, Slot, TreeStage};
+use super::inflight::{PendingRequest, Slot, ZnodeStage};
 use super::{Dispatcher, no_memory};
 use crate::authorizer::restoring::check_restored;
 use crate::budget::SMALL_BYTES;
 use crate::clients::{Clients, Closing};
 use crate::op_result::OpResult;
-use crate::read::{Reply, Step, TreeReads, View, write_results};
+use crate::read::{Reply, Step, View, ZnodeReads, write_results};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
-use crate::tree::{TreeClient, TreeOp, TreeReply, range_in_use};
 use crate::watch::Subscription;
+use crate::znodes::{ZnodeClient, ZnodeOp, ZnodeReply, range_in_use};
 
 /// How much a command may exceed the size limit for values. A log entry has room for this much.
 const COMMAND_SLACK_BYTES: usize = 4 << 10;
@@ -30,9 +30,9 @@ const ENCODED_BYTES_KEPT: usize = 4 << 10;
 
 /// The state of a ZooKeeper client's connection.
 #[derive(Debug)]
-pub(super) struct TreeLink {
+pub(super) struct ZnodeLink {
     clients: Arc<Clients>,
-    client: TreeClient,
+    client: ZnodeClient,
     /// The connection's entry in the hub, once it has a session or has become read-only.
     subscription: Option<Arc<Subscription>>,
     /// The session that keep-alives renew, or 0. It is set from the start of a resume.
@@ -47,42 +47,42 @@ pub(super) struct TreeLink {
     encoded: Vec<u8>,
 }
 
-impl TreeLink {
+impl ZnodeLink {
     /// The session ID and its generation, or zeros without a session.
     fn session(&self) -> (u64, u64) {
         self.subscription.as_ref().and_then(|it| it.session).unwrap_or_default()
     }
 
     fn subscribe(&mut self, subscription: Arc<Subscription>) {
-        self.clients.tree_watches.subscribe(&subscription, self.client.identities.clone());
+        self.clients.znode_watches.subscribe(&subscription, self.client.identities.clone());
         self.subscription = Some(subscription);
     }
 
     /// Returns the reply to an operation if the session no longer belongs to this connection.
-    fn lost_session(&self, state: &State) -> Option<TreeReply> {
+    fn lost_session(&self, state: &State) -> Option<ZnodeReply> {
         let (session, generation) = self.subscription.as_ref()?.session?;
         match state.session(session) {
-            None => Some(TreeReply::SessionExpired),
-            Some(it) => (it.generation != generation).then_some(TreeReply::SessionMoved),
+            None => Some(ZnodeReply::SessionExpired),
+            Some(it) => (it.generation != generation).then_some(ZnodeReply::SessionMoved),
         }
     }
 }
 
-impl Drop for TreeLink {
+impl Drop for ZnodeLink {
     fn drop(&mut self) {
         if let Some(subscription) = &self.subscription {
-            self.clients.tree_watches.unsubscribe(subscription.id());
+            self.clients.znode_watches.unsubscribe(subscription.id());
         }
     }
 }
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Declares the connection as that of a ZooKeeper client, or updates who that client is.
-    pub fn set_tree_client(&mut self, client: TreeClient) {
-        let link = self.tree.get_or_insert_with(|| {
-            Box::new(TreeLink {
+    pub fn set_tree_client(&mut self, client: ZnodeClient) {
+        let link = self.znodes.get_or_insert_with(|| {
+            Box::new(ZnodeLink {
                 clients: Arc::clone(&self.service.clients),
-                client: TreeClient::default(),
+                client: ZnodeClient::default(),
                 subscription: None,
                 renewed: 0,
                 awaits_login: false,
@@ -111,7 +111,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Returns whether [`Dispatcher::begin_read_only`] has succeeded.
     pub fn is_read_only(&self) -> bool {
-        let subscription = self.tree.as_ref().and_then(|link| link.subscription.as_ref());
+        let subscription = self.znodes.as_ref().and_then(|link| link.subscription.as_ref());
         subscription.is_some_and(|subscription| subscription.session.is_none())
     }
 
@@ -125,19 +125,19 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Returns whether the connection must close once its pending operations are answered, because
     /// its session has ended or moved, or because this node's availability has changed.
     pub fn is_tree_ended(&self) -> bool {
-        let subscription = self.tree.as_ref().and_then(|link| link.subscription.as_ref());
+        let subscription = self.znodes.as_ref().and_then(|link| link.subscription.as_ref());
         subscription.is_some_and(|subscription| subscription.is_ended())
     }
 
     /// Appends the connection's watch events to `out`, up to at least the revision of every reply so
     /// far. After an error, the front end must close the connection without any further reply.
     pub fn take_tree_events(&mut self, out: &mut VecDeque<Event>) -> Result<(), Overflow> {
-        let link = self.tree.as_mut().filter(|link| link.has_watches);
+        let link = self.znodes.as_mut().filter(|link| link.has_watches);
         let Some((subscription, link)) = link.and_then(|it| Some((it.subscription.clone()?, it)))
         else {
             return Ok(());
         };
-        let (hub, before, taken) = (&link.clients.tree_watches, link.watch_bytes, out.len());
+        let (hub, before, taken) = (&link.clients.znode_watches, link.watch_bytes, out.len());
         link.watch_bytes = hub.take_events(&subscription, &self.service.replica.state, out)?;
         if out.len() > taken && self.service.replica.state.read().is_restoring() {
             out.truncate(taken);
@@ -159,28 +159,28 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.audit(self.authorizer.login_error().message);
     }
 
-    pub(super) fn start_tree(&mut self, pending: PendingRequest, op: TreeOp) {
+    pub(super) fn start_znodes(&mut self, pending: PendingRequest, op: ZnodeOp) {
         if self.closing != Closing::No {
             return self.fail(pending, shutting_down());
         }
         self.authorizer.refresh(&self.service);
-        if !matches!(op, TreeOp::Close)
+        if !matches!(op, ZnodeOp::Close)
             && let Err(error) = self.authorizer.check_restored()
         {
             return self.fail(pending, error);
         }
         // A client that may not use the tree cannot renew a session, so its ephemeral znodes expire.
         let needs_user = match op {
-            TreeOp::Write { .. } | TreeOp::Resume { .. } => true,
-            TreeOp::KeepAlive => self.link().renewed != 0 && !self.link().awaits_login,
-            TreeOp::Open { .. } | TreeOp::Close | TreeOp::Read { .. } => false,
+            ZnodeOp::Write { .. } | ZnodeOp::Resume { .. } => true,
+            ZnodeOp::KeepAlive => self.link().renewed != 0 && !self.link().awaits_login,
+            ZnodeOp::Open { .. } | ZnodeOp::Close | ZnodeOp::Read { .. } => false,
         };
-        if needs_user && let Err(error) = self.check_tree_user() {
+        if needs_user && let Err(error) = self.check_znode_user() {
             return self.fail(pending, error);
         }
         let (session, generation) = self.link().session();
         match op {
-            TreeOp::Open { password, timeout_ms } => {
+            ZnodeOp::Open { password, timeout_ms } => {
                 self.link().awaits_login = !self.is_admitted_to_tree();
                 let from = self.source().address.map(|peer| format!(" {peer}")).unwrap_or_default();
                 let label = format!("zookeeper{from}");
@@ -188,9 +188,9 @@ impl<S: ReplySink> Dispatcher<S> {
                     Command::Open { password, timeout_ms, label: label.as_bytes() };
                 open.encode(&mut self.link().encoded);
                 // Only a client with a session can delete the znodes that have filled the cluster.
-                self.propose_tree(pending, TreeStage::Session, SpaceNeed::Frees);
+                self.propose_znodes(pending, ZnodeStage::Session, SpaceNeed::Frees);
             }
-            TreeOp::Resume { session, password, timeout_ms } => {
+            ZnodeOp::Resume { session, password, timeout_ms } => {
                 let state = self.service.replica.state.read();
                 // A renewal is worth only the timeout that the session has had so far.
                 let may_renew = state.has_session_password(session, password)
@@ -200,22 +200,22 @@ impl<S: ReplySink> Dispatcher<S> {
                 let resume: Command<'_, &[Write]> =
                     Command::Resume { session, password, timeout_ms };
                 resume.encode(&mut self.link().encoded);
-                self.propose_tree(pending, TreeStage::Session, SpaceNeed::Frees);
+                self.propose_znodes(pending, ZnodeStage::Session, SpaceNeed::Frees);
             }
-            TreeOp::KeepAlive if self.link().renewed == 0 => {
-                self.reply_value(pending, OpResult::Tree(TreeReply::SessionExpired));
+            ZnodeOp::KeepAlive if self.link().renewed == 0 => {
+                self.reply_value(pending, OpResult::Znode(ZnodeReply::SessionExpired));
             }
-            TreeOp::KeepAlive => {
-                let reply_to = self.register(Slot::Tree { pending, stage: TreeStage::Session });
+            ZnodeOp::KeepAlive => {
+                let reply_to = self.register(Slot::Znode { pending, stage: ZnodeStage::Session });
                 let (if_not_leader, session) = (IfNotLeader::Relay, self.link().renewed);
                 self.inputs.push(Input::KeepAlive { reply_to, if_not_leader, session });
             }
-            TreeOp::Close => {
+            ZnodeOp::Close => {
                 // Unlike a native close, an expiry needs no user and names the generation.
                 let expire = CommandRef::SessionExpire { session, generation };
-                self.propose(pending, TreeStage::Session, (&expire, SpaceNeed::Frees));
+                self.propose(pending, ZnodeStage::Session, (&expire, SpaceNeed::Frees));
             }
-            TreeOp::Write { sequence, writes } => {
+            ZnodeOp::Write { sequence, writes } => {
                 let bytes_max = self.service.limits.value_bytes_max as usize;
                 if let Some(bytes) = writes.iter().map(Write::data_bytes).find(|it| *it > bytes_max)
                 {
@@ -224,7 +224,7 @@ impl<S: ReplySink> Dispatcher<S> {
                     );
                     return self.fail(pending, Error::not_done(ErrorCode::TooLarge, message));
                 }
-                let TreeLink { client, encoded, .. } = self.link();
+                let ZnodeLink { client, encoded, .. } = self.link();
                 let writer = Writer {
                     ticket: Ticket { session, generation, sequence },
                     identities: client.identities.as_bytes(),
@@ -233,67 +233,68 @@ impl<S: ReplySink> Dispatcher<S> {
                 Command::Write(writer, &*writes).encode(encoded);
                 let stores = writes.iter().any(Write::stores);
                 let room = if stores { SpaceNeed::Needs } else { SpaceNeed::Frees };
-                self.propose_tree(pending, TreeStage::Write(writes), room);
+                self.propose_znodes(pending, ZnodeStage::Write(writes), room);
             }
-            TreeOp::Read { reads, catches_up } if catches_up && !self.is_sole_voter() => {
-                let reply_to = self.register(Slot::Tree { pending, stage: TreeStage::Read(reads) });
+            ZnodeOp::Read { reads, catches_up } if catches_up && !self.is_sole_voter() => {
+                let reply_to =
+                    self.register(Slot::Znode { pending, stage: ZnodeStage::Read(reads) });
                 self.inputs.push(Input::Read(reply_to));
             }
-            TreeOp::Read { reads, .. } => self.read_tree(pending, &reads),
+            ZnodeOp::Read { reads, .. } => self.read_znodes(pending, &reads),
         }
     }
 
     /// Continues an operation with the replica's answer to its current stage.
-    pub(super) fn continue_tree(
+    pub(super) fn continue_znodes(
         &mut self,
         pending: PendingRequest,
-        stage: TreeStage,
+        stage: ZnodeStage,
         answer: Answer,
     ) {
         let reply = match (stage, answer) {
-            (TreeStage::Read(reads), Answer::ReadNow) => return self.read_tree(pending, &reads),
+            (ZnodeStage::Read(reads), Answer::ReadNow) => return self.read_znodes(pending, &reads),
             (
-                TreeStage::Write(writes),
+                ZnodeStage::Write(writes),
                 Answer::Outcome(Outcome::Tree(TreeOutcome::Done { revision })),
             ) => {
                 let results = write_results(&self.service.replica.state.read(), revision, &writes);
-                results.map(|results| TreeReply::Written { revision, results: Ok(results) })
+                results.map(|results| ZnodeReply::Written { revision, results: Ok(results) })
             }
             (_, Answer::Outcome(Outcome::Tree(outcome))) => reply_for(outcome),
             (_, Answer::Outcome(Outcome::SessionOpened { session, generation, ttl_ms })) => {
                 let subscription = Subscription::new(self.queue(), Some((session, generation)));
                 self.link().subscribe(subscription);
                 self.link().renewed = session;
-                Ok(TreeReply::Connected { session, timeout_ms: ttl_ms })
+                Ok(ZnodeReply::Connected { session, timeout_ms: ttl_ms })
             }
             (_, Answer::Outcome(Outcome::SessionClosed { existed: true, .. })) => {
-                Ok(TreeReply::Closed { revision: self.service.revision() })
+                Ok(ZnodeReply::Closed { revision: self.service.revision() })
             }
-            (_, Answer::Outcome(Outcome::SessionClosed { .. })) => Ok(TreeReply::SessionMoved),
+            (_, Answer::Outcome(Outcome::SessionClosed { .. })) => Ok(ZnodeReply::SessionMoved),
             (
                 _,
                 Answer::Outcome(Outcome::SessionUnknown)
                 | Answer::Error(Error { code: ErrorCode::SessionUnknown, .. }),
-            ) => Ok(TreeReply::SessionExpired),
-            (_, Answer::Alive { .. }) => Ok(TreeReply::Alive),
+            ) => Ok(ZnodeReply::SessionExpired),
+            (_, Answer::Alive { .. }) => Ok(ZnodeReply::Alive),
             (_, failure) => return self.complete(pending, failure),
         };
         match reply {
-            Ok(reply) => self.reply_value(pending, OpResult::Tree(reply)),
+            Ok(reply) => self.reply_value(pending, OpResult::Znode(reply)),
             Err(error) => self.fail(pending, error),
         }
     }
 
-    fn link(&mut self) -> &mut TreeLink {
-        self.tree.as_mut().expect("the front end has called `set_tree_client`")
+    fn link(&mut self) -> &mut ZnodeLink {
+        self.znodes.as_mut().expect("the front end has called `set_tree_client`")
     }
 
-    fn check_tree_user(&mut self) -> Result<(), Error> {
+    fn check_znode_user(&mut self) -> Result<(), Error> {
         if self.is_admitted_to_tree() { Ok(()) } else { self.authorizer.check_user() }
     }
 
     /// Proposes the command that the connection has just encoded.
-    fn propose_tree(&mut self, pending: PendingRequest, stage: TreeStage, room: SpaceNeed) {
+    fn propose_znodes(&mut self, pending: PendingRequest, stage: ZnodeStage, room: SpaceNeed) {
         let command = std::mem::take(&mut self.link().encoded);
         let bytes_max = self.service.limits.value_bytes_max as usize + COMMAND_SLACK_BYTES;
         if command.len() > bytes_max {
@@ -312,26 +313,26 @@ impl<S: ReplySink> Dispatcher<S> {
     fn propose(
         &mut self,
         pending: PendingRequest,
-        stage: TreeStage,
+        stage: ZnodeStage,
         (command, room): (&CommandRef<'_>, SpaceNeed),
     ) {
         encode_command_ref(Origin::NONE, command, &mut self.commands);
         // Only writes carry the user, so that a revoked login does not affect the session.
-        let (command, level) = if matches!(stage, TreeStage::Write(_)) {
+        let (command, level) = if matches!(stage, ZnodeStage::Write(_)) {
             self.take_command(command.level())
         } else {
             (self.commands.split().freeze(), state::TREE_LEVEL)
         };
-        let reply_to = self.register(Slot::Tree { pending, stage });
+        let reply_to = self.register(Slot::Znode { pending, stage });
         let if_not_leader = IfNotLeader::Relay;
         let proposal = Proposal { reply_to, if_not_leader, command, room, wait: None, level };
         self.inputs.push(Input::Propose(proposal));
     }
 
     /// Answers reads from the current state, or requests their data from disk.
-    fn read_tree(&mut self, pending: PendingRequest, reads: &[Read]) {
+    fn read_znodes(&mut self, pending: PendingRequest, reads: &[Read]) {
         if !reads.is_empty()
-            && let Err(error) = self.check_tree_user()
+            && let Err(error) = self.check_znode_user()
         {
             return self.fail(pending, error);
         }
@@ -345,13 +346,13 @@ impl<S: ReplySink> Dispatcher<S> {
         let evaluate = |state: &State, watches: Option<&mut Watches>| {
             check_restored(state)?;
             if let Some(reply) = link.lost_session(state) {
-                return Ok(Step::Done(OpResult::Tree(reply)));
+                return Ok(Step::Done(OpResult::Znode(reply)));
             }
             let client = (link.session().0, link.client.identities.as_bytes());
-            let reads = TreeReads { reads, client, watches: watches.zip(watcher), bytes_max };
+            let reads = ZnodeReads { reads, client, watches: watches.zip(watcher), bytes_max };
             reads.evaluate(View { state, reader: &service.replica.reader, now_ms })
         };
-        let (hub, state) = (&service.clients.tree_watches, &service.replica.state);
+        let (hub, state) = (&service.clients.znode_watches, &service.replica.state);
         let step = match watcher {
             Some(_) => hub.caught_up(state, |state, watches| evaluate(state, Some(watches))),
             None => evaluate(&state.read(), None),
@@ -367,13 +368,13 @@ impl<S: ReplySink> Dispatcher<S> {
 }
 
 /// Converts the outcome of a command that did not succeed.
-fn reply_for(outcome: TreeOutcome) -> Result<TreeReply, Error> {
+fn reply_for(outcome: TreeOutcome) -> Result<ZnodeReply, Error> {
     match outcome {
         TreeOutcome::Failed { revision, failure } => {
-            Ok(TreeReply::Written { revision, results: Err(failure) })
+            Ok(ZnodeReply::Written { revision, results: Err(failure) })
         }
-        TreeOutcome::SessionMoved => Ok(TreeReply::SessionMoved),
-        TreeOutcome::OutOfSequence => Ok(TreeReply::OutOfSequence),
+        TreeOutcome::SessionMoved => Ok(ZnodeReply::SessionMoved),
+        TreeOutcome::OutOfSequence => Ok(ZnodeReply::OutOfSequence),
         TreeOutcome::RangeInUse => Err(range_in_use()),
         TreeOutcome::ImportUnfinished => {
             let message = "an import or a restore has not finished; see `holdfast import status`";

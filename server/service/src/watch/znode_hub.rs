@@ -31,7 +31,7 @@ const SWEEP_US: u64 = 200_000;
 
 /// The ZooKeeper connections of a node, with their watches.
 #[derive(Debug, Default)]
-pub(crate) struct TreeHub {
+pub(crate) struct ZnodeHub {
     inner: Mutex<Inner>,
     /// The first revision that has not been fully matched; 0 while there is no watch. The replica's
     /// thread reads it without locking `inner`.
@@ -91,7 +91,7 @@ impl Subscription {
     }
 }
 
-impl TreeHub {
+impl ZnodeHub {
     /// Handles a notice from the replica. Runs on the replica's thread.
     pub(crate) fn notify(&self, notice: &Notice) {
         match notice {

@@ -12,16 +12,16 @@ use znode::{Error, Failure, Found, Identities, Read, Write, Written};
 
 /// Who a ZooKeeper client is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TreeClient {
+pub struct ZnodeClient {
     /// The identities that ACLs are matched against.
     pub identities: Identities,
     /// Whether the client may use the tree without being a user of the cluster.
     pub may_be_anonymous: bool,
 }
 
-/// An operation of a ZooKeeper client. Its result is a [`TreeReply`].
+/// An operation of a ZooKeeper client. Its result is a [`ZnodeReply`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TreeOp {
+pub enum ZnodeOp {
     /// Opens the connection's session.
     Open {
         /// A random number other than 0, with which the client can resume the session.
@@ -39,7 +39,7 @@ pub enum TreeOp {
         /// The new session timeout, in milliseconds.
         timeout_ms: u64,
     },
-    /// Restarts the timeout of the connection's session. During a [`TreeOp::Resume`], it does so if
+    /// Restarts the timeout of the connection's session. During a [`ZnodeOp::Resume`], it does so if
     /// this node knows the session, with that password and timeout.
     KeepAlive,
     /// Ends the connection's session, and deletes its ephemeral znodes in one revision.
@@ -60,9 +60,9 @@ pub enum TreeOp {
     },
 }
 
-/// The result of a [`TreeOp`].
+/// The result of a [`ZnodeOp`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TreeReply {
+pub enum ZnodeReply {
     /// The connection now has a session.
     Connected {
         /// The session ID.
@@ -103,7 +103,7 @@ pub enum TreeReply {
 
 /// The size of the znode tree, and the ZooKeeper watches on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct TreeStats {
+pub struct ZnodeStats {
     /// The number of znodes, including the built-in ones.
     pub znodes: u64,
     /// The number of watches.
@@ -114,15 +114,15 @@ pub struct TreeStats {
     pub watchers: usize,
 }
 
-impl TreeOp {
+impl ZnodeOp {
     /// The native frame type under which metrics and logs count the operation.
     pub(crate) fn kind(&self) -> u8 {
         match self {
-            TreeOp::Open { .. } | TreeOp::Resume { .. } => kind::SESSION_OPEN,
-            TreeOp::KeepAlive => kind::SESSION_KEEP_ALIVE,
-            TreeOp::Close => kind::SESSION_CLOSE,
-            TreeOp::Write { .. } => kind::TRANSACTION,
-            TreeOp::Read { .. } => kind::GET,
+            ZnodeOp::Open { .. } | ZnodeOp::Resume { .. } => kind::SESSION_OPEN,
+            ZnodeOp::KeepAlive => kind::SESSION_KEEP_ALIVE,
+            ZnodeOp::Close => kind::SESSION_CLOSE,
+            ZnodeOp::Write { .. } => kind::TRANSACTION,
+            ZnodeOp::Read { .. } => kind::GET,
         }
     }
 }
