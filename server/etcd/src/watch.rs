@@ -1,7 +1,7 @@
 //! The Watch service: many watches on one bidirectional gRPC stream.
 //!
 //! Each gRPC stream has its own service connection, and each watch is a
-//! [local watch](service::local_watch) on it. The stream does work only while the transport asks
+//! [local watch](WatchPolicy::Local) on it. The stream does work only while the transport asks
 //! for the next response. A slow client therefore stops the reading of its events, which stay in
 //! the history until the client catches up or they are compacted.
 //!
@@ -19,8 +19,7 @@ use etcd_api::watch_request::RequestUnion;
 use etcd_api::{WatchCreateRequest, WatchRequest, WatchResponse};
 use futures_util::{StreamExt, stream};
 use protocol::{Error, ErrorCode};
-use service::local_watch::WatchOpened;
-use service::{EventPage, Handle, Op, OpResult, Output};
+use service::{EventPage, Handle, Op, OpResult, Output, WatchOpened, WatchPolicy};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
@@ -191,7 +190,7 @@ impl WatchStream {
         } else if request.watch_id != 0 && self.ops.contains_key(&request.watch_id) {
             self.reject(DUPLICATE_ID);
         } else {
-            self.submit(Op::LocalWatch(watch));
+            self.submit(Op::Watch(watch, WatchPolicy::Local));
             self.pending = Some(Pending::Create(watcher));
         }
         Ok(())
@@ -315,7 +314,7 @@ impl WatchStream {
 
     fn request_progress(&mut self, pending: Pending) {
         if !self.watchers.is_empty() {
-            self.submit(Op::LocalProgress);
+            self.submit(Op::Progress(WatchPolicy::Local));
             self.pending = Some(pending);
         }
     }

@@ -29,6 +29,7 @@ pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
 use crate::read::{Events, PageEnd, Reply, Step, Usage, explain};
 pub use crate::requests::{Plan, plan, reply_for, sheddable_work};
 use crate::source::{Api, Source};
+use crate::watch::WatchPolicy;
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 
 /// Carries the bytes that followed a client's hello to [`Connection::begin`].
@@ -226,7 +227,7 @@ impl View<'_> {
     pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if let Query::Watch(watch) = query
             && let Ok(Step::Done(Events::CaughtUp(at))) =
-                self.read_events(watch, PageEnd::FULL, false)
+                self.read_events(watch, PageEnd::FULL, WatchPolicy::Native)
         {
             return QueryStep::Waits(Watch { after: Some(at), ..watch.clone() });
         }

@@ -6,7 +6,7 @@ use protocol::{
 
 use crate::kv::KvOp;
 use crate::lease::LeaseOp;
-use crate::local_watch::LocalWatch;
+use crate::watch::WatchPolicy;
 use crate::znodes::ZnodeOp;
 
 /// The estimated memory of an operation in flight, excluding its keys and values.
@@ -22,28 +22,21 @@ pub enum Op {
     ///
     /// [`Request::Watch`] is a long poll, whose reply is one page of events.
     Request(Request),
-    /// Opens a watch stream, whose ID is the ID of this operation.
-    ///
-    /// The first page of events is the one that [`Request::Watch`] would return. Further pages
-    /// follow until the stream is canceled or fails.
-    Watch(Watch),
+    /// Opens a watch stream, whose ID is the ID of this operation. Pages of events follow until the
+    /// stream is canceled or fails.
+    Watch(Watch, WatchPolicy),
     /// Ends a watch stream, if it is open.
     CancelWatch {
         /// The ID of the stream.
         stream: u64,
     },
-    /// Requests a watch progress report. The reply is a linearizable revision. All previously
-    /// opened watch streams of this connection have delivered their events up to that revision.
-    Progress,
+    /// Requests a watch progress report. The reply is a revision up to which all previously opened
+    /// watch streams of this connection have delivered their events.
+    Progress(WatchPolicy),
     /// A request of a backup or import tool, whose result is a [`OpResult::Bulk`](crate::OpResult::Bulk).
     Bulk(BulkRequest),
     /// A lease operation, whose result is a [`OpResult::Lease`](crate::OpResult::Lease).
     Lease(LeaseOp),
-    /// Opens an etcd-style watch stream, which [depends only on this node](crate::local_watch). Its
-    /// ID is the ID of this operation. The stream exists only if the operation succeeds.
-    LocalWatch(LocalWatch),
-    /// Like [`Op::Progress`], but reports this node's revision, and therefore needs no leader.
-    LocalProgress,
     /// Hides the history before a revision from watches and reads of the etcd API. The leader
     /// compacts the hidden history once no backup or consumer needs it. The reply is
     /// [`Response::Compacted`](protocol::Response::Compacted). Requires administrator permissions.
@@ -83,12 +76,12 @@ impl Op {
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Op::Request(request) => request.kind(),
-            Op::Watch(_) | Op::LocalWatch(_) => kind::WATCH_OPEN,
+            Op::Watch(..) => kind::WATCH_OPEN,
             Op::HideHistory { .. } => kind::COMPACT,
             Op::CancelWatch { .. } => kind::WATCH_CANCEL,
             Op::Bulk(request) => request.kind(),
             Op::Lease(op) => op.kind(),
-            Op::Progress | Op::LocalProgress => kind::WATCH_PROGRESS,
+            Op::Progress(_) => kind::WATCH_PROGRESS,
             Op::Kv(op) => op.kind(),
             Op::Znode(op) => op.kind(),
         }
@@ -104,7 +97,9 @@ impl Op {
                 key.len() + expected + value.as_ref().map_or(0, bytes::Bytes::len)
             }
             Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
-            Op::LocalWatch(watch) => watch.key_bytes(),
+            Op::Watch(Watch { range, .. }, _) => {
+                range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
+            }
             Op::Kv(op) => op.payload_bytes(),
             Op::Znode(ZnodeOp::Write { writes, .. }) => {
                 writes.iter().map(znode::Write::bytes).sum()
@@ -146,9 +141,9 @@ impl From<BulkRequest> for Op {
 impl From<StreamRequest> for Op {
     fn from(request: StreamRequest) -> Op {
         match request {
-            StreamRequest::Open(watch) => Op::Watch(watch),
+            StreamRequest::Open(watch) => Op::Watch(watch, WatchPolicy::Native),
             StreamRequest::Cancel { stream } => Op::CancelWatch { stream },
-            StreamRequest::Progress => Op::Progress,
+            StreamRequest::Progress => Op::Progress(WatchPolicy::Native),
             _ => unreachable!("the protocol crate of this release has no other stream request"),
         }
     }

@@ -4,7 +4,7 @@ use protocol::{BulkResponse, Item, OperationResult, RangeItem, Response};
 
 use crate::kv::KvResult;
 use crate::lease::LeaseReply;
-use crate::local_watch::WatchOpened;
+use crate::watch::WatchOpened;
 use crate::znodes::ZnodeReply;
 
 /// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
@@ -21,7 +21,7 @@ pub enum OpResult {
     Bulk(BulkResponse),
     /// The result of an [`Op::Lease`](crate::Op::Lease).
     Lease(LeaseReply),
-    /// The result of an [`Op::LocalWatch`](crate::Op::LocalWatch).
+    /// The acknowledgement of a [local](crate::WatchPolicy::Local) watch.
     WatchOpened(WatchOpened),
     /// The result of an [`Op::Kv`](crate::Op::Kv).
     Kv(KvResult),

@@ -23,6 +23,7 @@ use state::{ApplyBudget, ItemRef as StoredItem, RevisionError, State, ValueRef};
 use crate::lease::LeaseQuery;
 use crate::op_result::OpResult;
 use crate::sink::ReplySink;
+use crate::watch::WatchPolicy;
 
 mod count;
 mod errors;
@@ -227,9 +228,9 @@ impl View<'_> {
             Query::History { key, before, limit } => {
                 self.history(&key, before, limit).map(Reply::of)
             }
-            Query::Watch(watch) => {
-                self.read_events(&watch, PageEnd::FULL, false)?.map(|it| Reply::of(it.into_page()))
-            }
+            Query::Watch(watch) => self
+                .read_events(&watch, PageEnd::FULL, WatchPolicy::Native)?
+                .map(|it| Reply::of(it.into_page())),
             Query::Transaction(record) => self.transaction_results(&record)?.map(Reply::of),
             Query::ReadOnly(transaction) => self.read_only(transaction, &mut usage.budget)?,
             Query::Kv(query) => self.kv(query, usage)?,

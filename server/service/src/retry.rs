@@ -77,7 +77,7 @@ impl Service {
     /// are connected.
     pub fn check_history(&self, op: &Op) -> Result<(), Error> {
         let is_write = matches!(op, Op::Kv(op) if op.read_consistency().is_none());
-        if is_write || matches!(op, Op::LocalWatch(_)) { self.require_history() } else { Ok(()) }
+        if is_write || matches!(op, Op::Watch(..)) { self.require_history() } else { Ok(()) }
     }
 
     /// Fails with a transient error until this node has history; see [`Service::check_history`].

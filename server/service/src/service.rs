@@ -196,7 +196,7 @@ impl Service {
         self.budget.requests()
     }
 
-    /// The oldest revision at which an [etcd-style watch](crate::local_watch) can start.
+    /// The oldest revision at which a [local](crate::WatchPolicy::Local) watch can start.
     pub fn oldest_watch_start(&self) -> u64 {
         self.replica.state.read().oldest_visible_change()
     }

@@ -8,6 +8,7 @@
 
 mod hub;
 mod page;
+mod policy;
 mod ranges;
 mod registry;
 mod znode_hub;
@@ -15,5 +16,7 @@ mod znode_hub;
 pub use hub::MatchPass;
 pub(crate) use hub::WatchHub;
 pub use page::EventPage;
+pub(crate) use policy::without_reserved_keys;
+pub use policy::{WatchOpened, WatchPolicy};
 pub(crate) use registry::Parked;
 pub(crate) use znode_hub::{Subscription, ZnodeHub};

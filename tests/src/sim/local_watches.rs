@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use protocol::{ChangePosition, ErrorCode, Event, EventKind, KeyRange, Watch};
 use service::authenticator::Caller;
-use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service};
+use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service, WatchPolicy};
 
 use super::context::Context;
 use super::random::Random;
@@ -83,12 +82,12 @@ impl LocalWatchClient {
             (0, _) => Op::HideHistory { revision },
             (1..3, Some(&stream)) => Op::CancelWatch { stream },
             (3..10, _) if self.watches.len() < WATCHES_MAX => {
-                let start = *self.random.pick(&[0, revision]);
+                let after = self.random.pick(&[0, revision]).checked_sub(1).map(Into::into);
                 let kinds = [EventKind::Any, EventKind::Set, EventKind::Deleted];
                 let (range, kind) = (KeyRange::all(), *self.random.pick(&kinds));
-                Op::LocalWatch(LocalWatch { range, start, kind, previous: false })
+                Op::Watch(Watch { after, kind, ..Watch::new(range) }, WatchPolicy::Local)
             }
-            _ => Op::LocalProgress,
+            _ => Op::Progress(WatchPolicy::Local),
         }
     }
 
@@ -96,12 +95,12 @@ impl LocalWatchClient {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the workload causes no other output")]
         match output {
             Output::Value { id, value: OpResult::WatchOpened(opened), .. } => {
-                let Some(Op::LocalWatch(LocalWatch { start, kind, .. })) = self.pending.take()
-                else {
+                let Some(Op::Watch(Watch { after, kind, .. }, _)) = self.pending.take() else {
                     return Err(format!("{opened:?} was not requested"));
                 };
-                let position = start.checked_sub(1).unwrap_or(opened.revision).into();
-                let is_hidden = (1..self.hidden_below.max(opened.hidden_below)).contains(&start);
+                let position = after.unwrap_or(opened.revision.into());
+                let is_hidden = after
+                    .is_some_and(|it| it.revision + 1 < self.hidden_below.max(opened.hidden_below));
                 self.watches.insert(id, OpenWatch { kind, position, last_event: 0, is_hidden });
             }
             Output::Events { id, page } => {

@@ -16,14 +16,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll, Waker};
 
-use protocol::{Consistency, EventKind, KeyRange, Request, Scan, Watch};
+use protocol::{Consistency, KeyRange, Request, Scan, Watch};
 use replica::membership::Member;
 use service::ClientCertificate;
 use service::auth::{Claims, Identity};
 use service::authenticator::{Caller, Proof};
 use service::kv::{Keys, KvOp, Range, Transaction};
-use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service};
+use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service, WatchPolicy};
 use zookeeper::Options;
 use zookeeper::simulated::{self, Packet, Session, peer};
 
@@ -153,8 +152,8 @@ impl Outsiders {
             4 => Request::History { consistency, key, before: 0, limit: 0 }.into(),
             5 => Request::Count { consistency, revision: 0, range }.into(),
             6 => Request::Watch(watch).into(),
-            7 => Op::Watch(watch),
-            8 => Op::LocalWatch(LocalWatch { range, start, kind: EventKind::Any, previous: true }),
+            7 => Op::Watch(watch, WatchPolicy::Native),
+            8 => Op::Watch(Watch { previous: true, ..watch }, WatchPolicy::Local),
             9 => read.into(),
             _ => {
                 let (conditions, then, otherwise) = (Vec::new(), vec![read], Vec::new());

@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 
-use protocol::{ErrorCode, Event, EventKind, KeyRange};
-use service::local_watch::LocalWatch;
-use service::{Handle, Op, Output};
+use protocol::{ErrorCode, Event, EventKind, KeyRange, Watch};
+use service::{Handle, Op, Output, WatchPolicy};
 
 use crate::call::Call;
 use crate::status::Status;
@@ -24,8 +23,8 @@ impl Changes {
         kind: EventKind,
     ) -> Result<Changes, Status> {
         let mut handle = call.open().await?;
-        let watch = LocalWatch { range, start: revision.unsigned_abs() + 1, kind, previous: false };
-        handle.submit_accepted(1, Op::LocalWatch(watch));
+        let watch = Watch { kind, ..Watch::after(range, revision.unsigned_abs()) };
+        handle.submit_accepted(1, Op::Watch(watch, WatchPolicy::Local));
         Ok(Changes { handle, events: VecDeque::new() })
     }
 

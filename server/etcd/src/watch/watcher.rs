@@ -4,9 +4,8 @@
 use bytes::Bytes;
 use etcd_api::WatchCreateRequest;
 use etcd_api::watch_create_request::FilterType;
-use protocol::{EventKind, KeyRange};
-use service::EventPage;
-use service::local_watch::{LocalWatch, WatchOpened};
+use protocol::{EventKind, KeyRange, Watch};
+use service::{EventPage, WatchOpened};
 
 use super::events;
 
@@ -46,7 +45,7 @@ pub(super) struct Batch {
 
 impl Watcher {
     /// Translates a create request whose start revision is not negative.
-    pub(super) fn new(request: &WatchCreateRequest) -> (Watcher, LocalWatch) {
+    pub(super) fn new(request: &WatchCreateRequest) -> (Watcher, Watch) {
         let excludes = |filter: FilterType| request.filters.contains(&(filter as i32));
         let (no_put, no_delete) = (excludes(FilterType::Noput), excludes(FilterType::Nodelete));
         let kind = match (no_put, no_delete) {
@@ -70,7 +69,8 @@ impl Watcher {
             is_muted: no_put && no_delete,
             ..Watcher::default()
         };
-        (watcher, LocalWatch { range, start, kind, previous: request.prev_kv })
+        let after = start.checked_sub(1).map(Into::into);
+        (watcher, Watch { after, kind, previous: request.prev_kv, ..Watch::new(range) })
     }
 
     pub(super) fn open(&mut self, opened: WatchOpened) {

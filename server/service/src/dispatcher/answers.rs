@@ -99,7 +99,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 if let Answer::Error(error) = answer {
                     return self.fail(pending, error);
                 }
-                self.open_local_watch(pending, &watch);
+                self.open_local_watch(pending, *watch);
             }
             Some(Slot::Watches(keys)) => self.confirm_watches(&keys, &answer),
         }

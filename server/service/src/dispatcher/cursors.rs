@@ -21,7 +21,7 @@ use state::mutant::{self, Mutant};
 
 use super::inflight::{PendingRequest, Route};
 use crate::queue::WatchKey;
-use crate::watch::Parked;
+use crate::watch::{Parked, WatchPolicy};
 
 /// The position and delivery state of one watch, which is either a stream or a long poll.
 #[derive(Debug)]
@@ -42,16 +42,14 @@ pub(super) struct Cursor {
     /// Whether the watch may be sent an empty page to report progress. Such a page needs no
     /// read-index confirmation.
     pub(super) accepts_progress: bool,
-    /// Whether the client has received a page of events for this watch.
+    /// Whether the client has received an acknowledgement or a page of events for this watch.
     pub(super) is_answered: bool,
-    /// Whether this is an etcd-style watch, which depends only on this node; see
-    /// [`crate::local_watch`].
-    pub(super) is_local: bool,
+    pub(super) policy: WatchPolicy,
     is_parked: bool,
 }
 
 impl Cursor {
-    pub(super) fn new(pending: PendingRequest, watch: Watch) -> Cursor {
+    pub(super) fn new(pending: PendingRequest, watch: Watch, policy: WatchPolicy) -> Cursor {
         let accepts_progress = watch.wait && watch.after.is_some();
         Cursor {
             pending,
@@ -60,8 +58,8 @@ impl Cursor {
             until: u64::MAX,
             is_waiting: pending.route == Route::Stream,
             accepts_progress,
-            is_answered: false,
-            is_local: false,
+            is_answered: policy == WatchPolicy::Local,
+            policy,
             is_parked: false,
         }
     }
@@ -131,8 +129,8 @@ pub(super) struct Cursors {
     parked: usize,
     unconfirmed: Vec<WatchKey>,
     ready: VecDeque<WatchKey>,
-    /// The etcd-style (local) watches that have reached the oldest progress barrier, and must not
-    /// deliver events beyond it.
+    /// The local watches that have reached the oldest progress barrier, and must not deliver events
+    /// beyond it.
     paused: Vec<WatchKey>,
     /// Watches that have caught up and must now wait for changes. Once the state is unlocked, they
     /// are registered in one batch with the watch hub, the node's table of waiting watches.
@@ -222,12 +220,12 @@ impl Cursors {
         self.ready.pop_front()
     }
 
-    /// Returns the last revision that a watch may deliver now. An etcd-style (local) watch stops at
-    /// the oldest progress barrier, so that the progress reply is not older than an event that
-    /// precedes it.
+    /// Returns the last revision that a watch may deliver now. A local watch stops at the oldest
+    /// progress barrier, so that the progress reply is not older than an event that precedes it.
     pub(super) fn delivery_limit(&self, key: WatchKey) -> u64 {
         let applies = |barrier: &&Barrier| {
-            key < barrier.mark.next_key && self.by_key.get(&key).is_some_and(|it| it.is_local)
+            key < barrier.mark.next_key
+                && self.by_key.get(&key).is_some_and(|it| it.policy == WatchPolicy::Local)
         };
         self.barriers.iter().find(applies).map_or(u64::MAX, |barrier| barrier.mark.revision)
     }
@@ -252,9 +250,8 @@ impl Cursors {
         }
         cursor.is_parked = true;
         self.parked += 1;
-        let (range, kind) = (cursor.watch.range.clone(), cursor.watch.kind);
-        let is_local = cursor.is_local;
-        self.to_park.push(Parked { key, range, kind, is_local, delivered, matched });
+        let (range, kind, policy) = (cursor.watch.range.clone(), cursor.watch.kind, cursor.policy);
+        self.to_park.push(Parked { key, range, kind, policy, delivered, matched });
     }
 
     /// Returns the watches that have caught up. The caller must register them with the node's watch

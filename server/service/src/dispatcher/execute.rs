@@ -33,14 +33,7 @@ impl<S: ReplySink> Dispatcher<S> {
         match op {
             Op::Request(request) => self.start_request(pending, if_not_leader, request),
             Op::Kv(op) => self.start_kv(pending, if_not_leader, op),
-            Op::Watch(watch) => {
-                let pending = PendingRequest { route: Route::Stream, ..pending };
-                if self.remove_stream(id) {
-                    let message = format!("watch stream {id} was already open, and is now closed");
-                    return self.fail(pending, Error::not_done(ErrorCode::BadRequest, message));
-                }
-                self.start_request(pending, if_not_leader, Request::Watch(watch));
-            }
+            Op::Watch(watch, policy) => self.start_stream(pending, if_not_leader, watch, policy),
             Op::CancelWatch { stream } => {
                 self.remove_stream(stream);
                 self.out.watch_canceled(id, stream);
@@ -50,17 +43,8 @@ impl<S: ReplySink> Dispatcher<S> {
             Op::Bulk(request) => self.start_bulk(pending, if_not_leader, &request),
             Op::Lease(op) => self.start_lease(pending, op),
             Op::Znode(op) => self.start_znodes(pending, op),
-            Op::Progress => {
-                if let Err(error) = self.admit(None) {
-                    return self.fail(pending, error);
-                }
-                let reply_to = self.register(Slot::Progress(pending));
-                self.inputs.push(Input::Read(reply_to));
-            }
+            Op::Progress(policy) => self.start_progress(pending, policy),
             Op::HideHistory { revision } => self.hide_history(pending, if_not_leader, revision),
-            Op::LocalWatch(watch) => self.start_local_watch(pending, watch),
-            // The revision is public, like the one in every reply, so no permission is needed.
-            Op::LocalProgress => self.begin_barrier(self.service.revision(), pending),
         }
     }
 

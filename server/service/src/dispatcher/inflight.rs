@@ -4,14 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use engine::Reader;
-use protocol::{Error, Operation, Tally};
+use protocol::{Error, Operation, Tally, Watch};
 use raft::Micros;
 use state::State;
 
 use crate::clients::Closing;
 use crate::kv::KvOp;
 use crate::lease::Stage;
-use crate::local_watch::LocalWatch;
 use crate::queue::WatchKey;
 use crate::read::{Fetch, Query};
 
@@ -87,8 +86,8 @@ pub(super) enum Slot {
     Fetch { waiter: Waiter, fetch: Box<Fetch> },
     /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
-    /// An etcd-style watch that is opened once this node has caught up with the leader.
-    LocalWatch { pending: PendingRequest, watch: Box<LocalWatch> },
+    /// A local watch that is opened once this node has caught up with the leader.
+    LocalWatch { pending: PendingRequest, watch: Box<Watch> },
     /// A read-index confirmation that is shared by several watches.
     Watches(Vec<WatchKey>),
 }

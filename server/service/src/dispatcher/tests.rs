@@ -19,6 +19,7 @@ use crate::inline_slots::InlineSlots;
 use crate::native::{Connection, STALLS_MAX};
 use crate::service::{ReplicaView, ServiceOptions};
 use crate::testing::{self, empty_log, entry_of};
+use crate::watch::WatchPolicy;
 use protocol::{Consistency, Watch};
 use replica::Answer;
 use state::State;
@@ -387,9 +388,11 @@ fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
     let mut connection = service.open(Caller::Nobody, OutputQueue::default());
     begin_history(&connection);
     change(&connection, b"a", 30_000);
-    connection.submit(1, Op::Watch(Watch::after(protocol::KeyRange::all(), 2))).unwrap();
+    connection
+        .submit(1, Op::Watch(Watch::after(protocol::KeyRange::all(), 2), WatchPolicy::Native))
+        .unwrap();
     for id in 2..12 {
-        connection.submit(id, Op::Progress).unwrap();
+        connection.submit(id, Op::Progress(WatchPolicy::Native)).unwrap();
     }
     connection.process();
     confirm(&mut connection);

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::{Consistency, Error, ErrorCode, Response, Watch};
+use protocol::{Consistency, Error, ErrorCode, IfNotLeader, Request, Response, Watch};
 use replica::{Answer, Input};
 use state::{RevisionError, State};
 
@@ -17,7 +17,6 @@ use super::reads::fetched_values;
 use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
 use crate::clients::Closing;
-use crate::local_watch::{LocalWatch, WatchOpened};
 use crate::op_result::OpResult;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::read::{
@@ -26,7 +25,7 @@ use crate::read::{
 use crate::requests::hide_reserved_keys;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
-use crate::watch::EventPage;
+use crate::watch::{EventPage, WatchOpened, WatchPolicy, without_reserved_keys};
 
 /// A watch that lags by more than this many revisions keeps reading instead of waiting for new
 /// changes. Otherwise the node's shared watch matcher (the hub) would have to rescan old changes,
@@ -39,14 +38,47 @@ const PARKED_LAG_MAX: u64 = 1_024;
 const STREAM_BATCH_BYTES: usize = 64 << 10;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Starts a watch, as a stream or as a long poll.
+    /// Opens a watch stream.
+    pub(super) fn start_stream(
+        &mut self,
+        pending: PendingRequest,
+        if_not_leader: IfNotLeader,
+        watch: Watch,
+        policy: WatchPolicy,
+    ) {
+        if policy == WatchPolicy::Local {
+            return self.start_local_watch(pending, without_reserved_keys(&watch));
+        }
+        let pending = PendingRequest { route: Route::Stream, ..pending };
+        if self.remove_stream(pending.id) {
+            let message =
+                format!("watch stream {} was already open, and is now closed", pending.id);
+            return self.fail(pending, Error::not_done(ErrorCode::BadRequest, message));
+        }
+        self.start_request(pending, if_not_leader, Request::Watch(watch));
+    }
+
+    /// Starts a progress request.
+    pub(super) fn start_progress(&mut self, pending: PendingRequest, policy: WatchPolicy) {
+        if policy == WatchPolicy::Local {
+            // The revision is public, like the one in every reply, so no permission is needed.
+            return self.begin_barrier(self.service.revision(), pending);
+        }
+        if let Err(error) = self.admit(None) {
+            return self.fail(pending, error);
+        }
+        let reply_to = self.register(Slot::Progress(pending));
+        self.inputs.push(Input::Read(reply_to));
+    }
+
+    /// Starts a native watch, as a stream or as a long poll.
     pub(super) fn open_watch(
         &mut self,
         pending: PendingRequest,
         watch: Watch,
         consistency: Consistency,
     ) {
-        let cursor = Cursor::new(pending, watch);
+        let cursor = Cursor::new(pending, watch, WatchPolicy::Native);
         if cursor.is_waiting
             && let Err(error) = self.check_waiting(pending.bytes)
         {
@@ -67,15 +99,15 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Starts an etcd-style watch, which depends only on this node. A node that is still replaying
-    /// its log, or that would deny the watch, first catches up with the leader.
-    pub(super) fn start_local_watch(&mut self, pending: PendingRequest, watch: LocalWatch) {
+    /// Starts a local watch. A node that is still replaying its log, or that would deny the watch,
+    /// first catches up with the leader.
+    fn start_local_watch(&mut self, pending: PendingRequest, watch: Watch) {
         let state = self.service.replica.state.read();
         self.authorizer.refresh_from(&state);
         let is_ready = self.may_watch_unconfirmed(&state);
         drop(state);
-        if is_ready && self.authorizer.may_watch(&watch.first_read(0).range) {
-            return self.open_local_watch(pending, &watch);
+        if is_ready && self.authorizer.may_watch(&watch.range) {
+            return self.open_local_watch(pending, watch);
         }
         let reply_to = self.register(Slot::LocalWatch { pending, watch: Box::new(watch) });
         self.inputs.push(Input::Read(reply_to));
@@ -86,27 +118,25 @@ impl<S: ReplySink> Dispatcher<S> {
         state.retained().is_some() && self.service.is_known(state)
     }
 
-    /// Acknowledges an etcd-style (local) watch and opens its stream, or rejects the watch.
-    pub(super) fn open_local_watch(&mut self, pending: PendingRequest, watch: &LocalWatch) {
+    /// Acknowledges a local watch and opens its stream, or rejects the watch.
+    pub(super) fn open_local_watch(&mut self, pending: PendingRequest, mut watch: Watch) {
         let state = self.service.replica.state.read();
         self.authorizer.refresh_from(&state);
         let (revision, hidden_below) = (state.revision(), state.hidden_below().unwrap_or(0));
         let has_history = state.retained().is_some();
         drop(state);
-        let first_read = watch.first_read(revision);
-        if let Err(error) = self.admit_local_watch(pending, &first_read, has_history) {
+        if let Err(error) = self.admit_local_watch(pending, &watch, has_history) {
             return self.fail(pending, error);
         }
         self.reply_value(pending, OpResult::WatchOpened(WatchOpened { revision, hidden_below }));
         let pending = PendingRequest { route: Route::Stream, ..pending };
-        if (1..hidden_below).contains(&watch.start) {
-            let hidden = RevisionError::Compacted { revision: watch.start, oldest: hidden_below };
+        let start = watch.after.get_or_insert(revision.into()).revision.saturating_add(1);
+        if start < hidden_below {
+            let hidden = RevisionError::Compacted { revision: start, oldest: hidden_below };
             return self.fail(pending, revision_error(&hidden));
         }
-        let mut cursor = Cursor::new(pending, first_read);
-        (cursor.is_local, cursor.is_answered) = (true, true);
         self.inflight.add_untracked(pending.bytes, true);
-        let key = self.cursors.insert(cursor);
+        let key = self.cursors.insert(Cursor::new(pending, watch, WatchPolicy::Local));
         self.cursors.push_ready(key);
     }
 
@@ -127,8 +157,8 @@ impl<S: ReplySink> Dispatcher<S> {
             let message = format!("watch stream {} is already open", pending.id);
             return Err(Error::not_done(ErrorCode::BadRequest, message));
         }
-        // Limit etcd-style watches by memory instead of by count, because etcd clients put all
-        // their watches on one stream.
+        // Limit local watches by memory instead of by count, because etcd clients put all their
+        // watches on one stream.
         let bytes_max = u64::from(self.service.limits.inflight_bytes_max);
         if self.inflight.waiting_bytes + pending.bytes > bytes_max {
             let message = format!("the watches of one connection are limited to {bytes_max} bytes");
@@ -173,7 +203,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.cursors.push_ready(key);
             }
             // A quiet watch must not outlive its permission.
-            WakeReason::Idle if cursor.is_local => {
+            WakeReason::Idle if cursor.policy == WatchPolicy::Local => {
                 let service = Arc::clone(&self.service);
                 let is_allowed = self.authorize_watch(key, &service.replica.state.read()).is_some();
                 if is_allowed {
@@ -283,7 +313,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let Some(cursor) = self.cursors.get_mut(key) else { return };
         if let Response::Events { upto, events, more } = reply {
             let own = EventPage::new(events, upto, more);
-            let pages = self.service.clients.watches.pages(cursor.is_local);
+            let pages = self.service.clients.watches.pages(cursor.policy);
             let shared = pages.share(&cursor.next_read(), Arc::clone(&own));
             self.deliver(key, if shared.upto() <= limit.into() { &shared } else { &own });
         } else if let Response::Error(error) = reply {
@@ -298,14 +328,14 @@ impl<S: ReplySink> Dispatcher<S> {
         let state = service.replica.state.read();
         let limit = self.cursors.delivery_limit(key);
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
-        let (watch, is_local) = (cursor.next_read(), cursor.is_local);
+        let (watch, policy) = (cursor.next_read(), cursor.policy);
         let mut until = cursor.until.min(limit);
-        if is_local && watch.after >= Some(limit.into()) {
+        if policy == WatchPolicy::Local && watch.after >= Some(limit.into()) {
             return self.cursors.pause(key);
         }
         let bytes = if cursor.is_stream() && watch.wait { STREAM_BATCH_BYTES } else { usize::MAX };
         let bytes_max = if self.share.is_nearly_full() { SMALL_BYTES } else { usize::MAX };
-        if let Some(page) = service.clients.watches.pages(is_local).get(&watch)
+        if let Some(page) = service.clients.watches.pages(policy).get(&watch)
             && page.upto() <= limit.into()
             && page.bytes() <= bytes_max
             && !state.is_quarantined()
@@ -327,7 +357,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         let (reader, now_ms) = (&service.replica.reader, self.cluster_time_ms());
         let end = PageEnd { revision: until, bytes };
-        let step = View { state: &state, reader, now_ms }.read_events(&watch, end, is_local);
+        let step = View { state: &state, reader, now_ms }.read_events(&watch, end, policy);
         drop(state);
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {
@@ -338,7 +368,9 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Ok(Step::Done(Events::CaughtUp(position))) => {
                 cursor.matched = Some(position);
-                if is_local && cursor.watch.after.is_some_and(|after| after.changes > 0) {
+                if policy == WatchPolicy::Local
+                    && cursor.watch.after.is_some_and(|after| after.changes > 0)
+                {
                     // The last page ended within a revision, and the rest of that revision has no
                     // events. An empty page tells the front end that the revision is complete.
                     self.report_progress(key);

@@ -11,6 +11,7 @@ use state::{ChangeRef, ItemRef, RevisionError, State};
 
 use super::errors::revision_error;
 use super::{Page, Query, STEP_COST_MAX, Step, View, check_quarantine, to_item};
+use crate::watch::WatchPolicy;
 
 /// Where a page of events ends at the latest.
 #[derive(Clone, Copy, Debug)]
@@ -119,20 +120,20 @@ pub(crate) fn last_revision_within(state: &State, watch: &Watch, bytes_max: usiz
 }
 
 impl View<'_> {
-    /// Reads the next page of a watch, which ends at `end` at the latest. `is_local` selects the
-    /// event format of an [etcd-style watch](crate::local_watch).
+    /// Reads the next page of a watch, which ends at `end` at the latest. `policy` selects the
+    /// format of the events.
     pub(crate) fn read_events(
         &self,
         watch: &Watch,
         end: PageEnd,
-        is_local: bool,
+        policy: WatchPolicy,
     ) -> Result<Step<Events>, Error> {
         check_quarantine(self.state)?;
         let unreadable = |error| revision_error(&error);
         let newest = ChangePosition::from(self.state.revision().min(end.revision));
         let after = watch.after.unwrap_or(newest);
         let Collected { events, page, stopped_at } =
-            self.collect_events(watch, after, end, is_local).map_err(unreadable)?;
+            self.collect_events(watch, after, end, policy).map_err(unreadable)?;
         let (upto, more) = match stopped_at {
             Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
                 (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)
@@ -161,7 +162,7 @@ impl View<'_> {
         watch: &Watch,
         after: ChangePosition,
         end: PageEnd,
-        is_local: bool,
+        policy: WatchPolicy,
     ) -> Result<Collected, RevisionError> {
         let (mut events, mut page, mut at) = (Vec::new(), Page::new(0), after);
         // The event count, item count and position at the start of the revision being collected.
@@ -177,8 +178,11 @@ impl View<'_> {
                 }
             }
             let is_watched = is_watched(watch, &change);
-            let change =
-                if is_watched && is_local { self.since_last_revision(change) } else { change };
+            let change = if is_watched && policy == WatchPolicy::Local {
+                self.since_last_revision(change)
+            } else {
+                change
+            };
             let size = is_watched.then(|| event_bytes(self.state, watch, &change));
             if visited == STEP_COST_MAX || size.is_some_and(|size| !page.try_add(size)) {
                 // The page is full or the work limit is reached. If earlier revisions are complete,
@@ -192,7 +196,7 @@ impl View<'_> {
             }
             if let Some(size) = size {
                 bytes += size;
-                events.push(self.build_event(watch, &change, is_local, &mut page));
+                events.push(self.build_event(watch, &change, policy, &mut page));
             }
             at.changes += 1;
         }
@@ -216,13 +220,13 @@ impl View<'_> {
         &self,
         watch: &Watch,
         change: &ChangeRef<'_>,
-        is_local: bool,
+        policy: WatchPolicy,
         page: &mut Page,
     ) -> Event {
         let mut add_item = |stored: ItemRef<'_>| {
             let value = self.load(&change.key.bytes(), &stored, watch.keys_only, page);
             let mut item = to_item(&stored, value);
-            if is_local {
+            if policy == WatchPolicy::Local {
                 item.session = self.state.lease_id(stored.end).cast_unsigned();
             }
             item

@@ -23,6 +23,7 @@ use state::{Compaction, State};
 use tokio::sync::Notify;
 
 use super::page::PageCache;
+use super::policy::WatchPolicy;
 use super::registry::{Parked, Registry};
 use crate::queue::{ClientQueue, WatchKey};
 
@@ -74,8 +75,7 @@ pub(crate) struct WatchHub {
     /// wake the matching task after applying entries.
     is_paused: AtomicBool,
     notified: Notify,
-    pages: PageCache,
-    local_pages: PageCache,
+    pages: [PageCache; 2],
 }
 
 #[derive(Debug, Default)]
@@ -123,10 +123,9 @@ impl WatchHub {
         self.next_revision.load(Ordering::SeqCst).checked_sub(1)
     }
 
-    /// Returns the cache of event pages. [Watches of the etcd API](crate::local_watch) have a
-    /// separate cache, because their events differ from those of native watches.
-    pub(crate) fn pages(&self, is_local: bool) -> &PageCache {
-        if is_local { &self.local_pages } else { &self.pages }
+    /// Returns the cache of event pages. The format of events depends on the policy.
+    pub(crate) fn pages(&self, policy: WatchPolicy) -> &PageCache {
+        &self.pages[policy as usize]
     }
 
     /// Returns the `watches` statistic: the number of watches that wait for changes.
@@ -208,16 +207,15 @@ impl WatchHub {
         }
         inner.report_progress(now, state);
         if let Some((error, local_error)) = inner.unavailable.clone().filter(|_| !is_behind) {
-            inner.registry.wake_unavailable(&error, false);
+            inner.registry.wake_unavailable(&error, WatchPolicy::Native);
             if let Some(error) = local_error {
-                inner.registry.wake_unavailable(&error, true);
+                inner.registry.wake_unavailable(&error, WatchPolicy::Local);
             }
         }
         if now >= inner.sweep_at {
             inner.sweep_at = Micros(now.0 + SWEEP_US);
             inner.registry.sweep(now);
-            self.pages.clear();
-            self.local_pages.clear();
+            self.pages.iter().for_each(PageCache::clear);
         }
         let is_paused = now < inner.paused_until && inner.unavailable.is_none();
         self.is_paused.store(is_paused, Ordering::SeqCst);
@@ -305,7 +303,7 @@ impl Inner {
             let state = state.read();
             let middle = state.oldest_visible_revision().midpoint(state.revision());
             drop(state);
-            self.registry.wake_below(middle, true);
+            self.registry.wake_below(middle, WatchPolicy::Local);
         }
         for compaction in self.compactions.drain(..) {
             self.report_at = Some(match compaction {
@@ -317,7 +315,7 @@ impl Inner {
             let state = state.read();
             let middle = state.oldest_revision().midpoint(state.revision());
             drop(state);
-            self.registry.wake_below(middle, false);
+            self.registry.wake_below(middle, WatchPolicy::Native);
         }
     }
 }

@@ -11,6 +11,7 @@ use replica::ClientId;
 use state::ChangeSlice;
 use state::mutant::{self, Mutant};
 
+use super::policy::WatchPolicy;
 use super::ranges::Ranges;
 use crate::queue::{ClientQueue, WakeReason, Wakeup, WatchKey};
 
@@ -24,9 +25,7 @@ pub(crate) struct Parked {
     pub(crate) key: WatchKey,
     pub(crate) range: KeyRange,
     pub(crate) kind: EventKind,
-    /// Whether this is an etcd-style watch, which depends only on this node; see
-    /// [`crate::local_watch`].
-    pub(crate) is_local: bool,
+    pub(crate) policy: WatchPolicy,
     /// The position from which the client would resume.
     pub(crate) delivered: ChangePosition,
     /// The position up to which changes have been checked against this watch. The watch has no
@@ -39,7 +38,7 @@ struct Waiter {
     queue: Arc<ClientQueue>,
     key: WatchKey,
     kind: EventKind,
-    is_local: bool,
+    policy: WatchPolicy,
     delivered: ChangePosition,
     matched: ChangePosition,
     /// The number of watches that were added to the registry before this one.
@@ -100,7 +99,7 @@ impl Registry {
     /// Adds a watch that waits for changes. Its position may be older than the changes matched so
     /// far, or newer than this node's state.
     pub(super) fn park(&mut self, queue: &Arc<ClientQueue>, parked: Parked) {
-        let Parked { key, range, kind, is_local, delivered, matched } = parked;
+        let Parked { key, range, kind, policy, delivered, matched } = parked;
         assert!(delivered <= matched);
         if self.len() == 0 {
             self.coverage = Coverage { cursor: matched, ..Coverage::default() };
@@ -110,7 +109,7 @@ impl Registry {
         let (queue, sequence) = (Arc::clone(queue), self.next_sequence);
         self.next_sequence += 1;
         let waiter =
-            Waiter { queue, key, kind, is_local, delivered, matched, sequence, idle_at: None };
+            Waiter { queue, key, kind, policy, delivered, matched, sequence, idle_at: None };
         self.waiters.insert(&range, waiter);
     }
 
@@ -163,13 +162,12 @@ impl Registry {
     }
 
     /// Wakes watches so that they report progress. A watch is woken if its client would resume from
-    /// below `revision` and the watch has a newer position to report. `is_local` selects either the
-    /// etcd-style watches or all other watches.
-    pub(super) fn wake_below(&mut self, revision: u64, is_local: bool) {
+    /// below `revision` and the watch has a newer position to report. Only watches with `policy` are woken.
+    pub(super) fn wake_below(&mut self, revision: u64, policy: WatchPolicy) {
         let coverage = self.coverage;
         self.wake_where(
             |it| {
-                it.is_local == is_local
+                it.policy == policy
                     && it.delivered.revision < revision
                     && coverage.progress(it) > it.delivered
             },
@@ -177,11 +175,10 @@ impl Registry {
         );
     }
 
-    /// Wakes the watches of the etcd API if `is_local` is set, and otherwise the native ones. They
-    /// must end with `error`.
-    pub(super) fn wake_unavailable(&mut self, error: &Error, is_local: bool) {
+    /// Wakes the watches with `policy`, which must end with `error`.
+    pub(super) fn wake_unavailable(&mut self, error: &Error, policy: WatchPolicy) {
         let reason = || WakeReason::Unavailable(Box::new(error.clone()));
-        self.wake_where(|it| it.is_local == is_local, reason);
+        self.wake_where(|it| it.policy == policy, reason);
     }
 
     /// Wakes the watches that have been idle for [`IDLE_US`], and drops the watches of closed

@@ -1,12 +1,11 @@
 //! A node that falls behind sends its clients elsewhere, and a slow cluster keeps them.
 
 use engine::disk::simulated::SimFaults;
-use protocol::{EventKind, KeyRange};
+use protocol::{KeyRange, Watch};
 use raft::Micros;
-use service::local_watch::LocalWatch;
 use service::simulated::Cluster;
 use service::znodes::{ZnodeClient, ZnodeOp};
-use service::{Availability, Op, Output, Retry};
+use service::{Availability, Op, Output, Retry, WatchPolicy};
 
 use crate::client::{Client, put};
 
@@ -23,8 +22,7 @@ impl Waiting {
     fn on(cluster: &mut Cluster, node: u64, timeout_ms: u64) -> Waiting {
         let mut watches = Client::of(cluster, node);
         watches.watch("quiet", cluster.service(node).view().revision);
-        let (range, kind) = (KeyRange::prefix("quiet"), EventKind::Any);
-        watches.submit(Op::LocalWatch(LocalWatch { range, start: 0, kind, previous: false }));
+        watches.submit(Op::Watch(Watch::new(KeyRange::prefix("quiet")), WatchPolicy::Local));
         let mut session = Client::of(cluster, node);
         session.dispatcher.set_tree_client(ZnodeClient::default());
         session.submit(Op::Znode(ZnodeOp::Open { password: node.into(), timeout_ms }));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use protocol::{Consistency, Error, KeyRange, Operation, Origin, Request, Response, Watch};
 use service::authenticator::Caller;
 use service::simulated::Cluster;
-use service::{Dispatcher, EventPage, Op, Output, OutputQueue};
+use service::{Dispatcher, EventPage, Op, Output, OutputQueue, WatchPolicy};
 use state::Record;
 
 pub(crate) struct Client {
@@ -29,7 +29,10 @@ impl Client {
     /// Opens a watch stream on `prefix`, starting after `revision`, and returns its ID. Processes
     /// the connection once, so that a stream without events starts to wait for changes.
     pub(crate) fn watch(&mut self, prefix: &'static str, revision: u64) -> u64 {
-        let id = self.submit(Op::Watch(Watch::after(KeyRange::prefix(prefix), revision)));
+        let id = self.submit(Op::Watch(
+            Watch::after(KeyRange::prefix(prefix), revision),
+            WatchPolicy::Native,
+        ));
         self.dispatcher.process();
         id
     }

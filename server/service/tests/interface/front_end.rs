@@ -24,7 +24,7 @@ use service::protocol::{
     Consistency, Event, KeyRange, Lifetime, Operation, Origin, Request, Response, Watch,
 };
 use service::simulated::Cluster;
-use service::{Credentials, Handle, Op, Output, Service};
+use service::{Credentials, Handle, Op, Output, Service, WatchPolicy};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex, split};
 
 /// The state of one client.
@@ -100,7 +100,10 @@ impl Client {
             ["ping"] => Request::SessionKeepAlive { session: self.session? },
             ["quit"] => Request::SessionClose { session: self.session.take()? },
             ["watch", prefix] => {
-                return Some(Op::Watch(Watch::new(KeyRange::prefix(bytes(prefix)))));
+                return Some(Op::Watch(
+                    Watch::new(KeyRange::prefix(bytes(prefix))),
+                    WatchPolicy::Native,
+                ));
             }
             _ => return None,
         };

@@ -1,23 +1,18 @@
 //! Tests of etcd-style (local) watches, and of history that is hidden from etcd clients before it
 //! is compacted.
 
-use protocol::{ErrorCode, EventKind, KeyRange, Operation, Origin, Request};
-use service::local_watch::LocalWatch;
+use protocol::{ErrorCode, KeyRange, Operation, Origin, Request, Watch};
 use service::simulated::Cluster;
-use service::{Op, OpResult, Output};
+use service::{Op, OpResult, Output, WatchPolicy};
 
 use crate::client::{Client, catch_up, execute, put};
 
 /// Opens an etcd-style (local) watch whose events include the previous items, and consumes its
 /// acknowledgement.
 fn open(cluster: &mut Cluster, client: &mut Client, prefix: &'static str, start: u64) {
-    let range = KeyRange::prefix(prefix);
-    client.submit(Op::LocalWatch(LocalWatch {
-        range,
-        start,
-        kind: EventKind::Any,
-        previous: true,
-    }));
+    let after = start.checked_sub(1).map(Into::into);
+    let watch = Watch { after, previous: true, ..Watch::new(KeyRange::prefix(prefix)) };
+    client.submit(Op::Watch(watch, WatchPolicy::Local));
     let output = client.next(cluster);
     assert!(matches!(output, Output::Value { value: OpResult::WatchOpened(_), .. }), "{output:?}");
 }
@@ -45,7 +40,7 @@ fn local_watch_outlasts_quorum_loss_and_idleness_and_ends_when_the_node_stops() 
     let mut client = watcher(&mut cluster, node, "a", 0);
     cluster.disconnect(node);
     client.assert_silent(&mut cluster, 32_000);
-    client.submit(Op::LocalProgress);
+    client.submit(Op::Progress(WatchPolicy::Local));
     assert!(matches!(client.next(&mut cluster), Output::Progress { revision: 1, .. }));
 
     cluster.reconnect();
@@ -63,7 +58,7 @@ fn local_progress_is_not_older_than_an_event_before_it() {
     let revision = execute(&mut cluster, (0..60).map(|key| put(format!("old/{key}"), 50_000)));
     let mut client = watcher(&mut cluster, 1, "new/", 0);
     open(&mut cluster, &mut client, "old/", 1);
-    client.submit(Op::LocalProgress);
+    client.submit(Op::Progress(WatchPolicy::Local));
     let newest = execute(&mut cluster, [put("new/1", 1)]);
     let mut events = 0;
     let progress = loop {

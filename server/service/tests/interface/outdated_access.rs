@@ -1,12 +1,11 @@
 //! A node never decides access on an older state than it has already enforced.
 
-use protocol::{Consistency, Error, ErrorCode, EventKind, KeyRange, Request, Response, Watch};
+use protocol::{Consistency, Error, ErrorCode, KeyRange, Request, Response, Watch};
 use service::auth::{AuthError, Claims, Identity};
 use service::authenticator::Caller;
 use service::cluster::AdminError;
-use service::local_watch::LocalWatch;
 use service::simulated::Cluster;
-use service::{Credentials, Op, Output};
+use service::{Credentials, Op, Output, WatchPolicy};
 use state::Record;
 
 use crate::client::{Client, catch_up, execute, put, put_record};
@@ -41,12 +40,10 @@ fn with_checkpointed_secret() -> (Cluster, u64) {
 /// Asserts for `ms` milliseconds that a node fails every anonymous read, watch and keep-alive.
 fn assert_reveals_nothing(cluster: &mut Cluster, node: u64, ms: u64) {
     let range = KeyRange::key("secret");
-    let local =
-        LocalWatch { range: range.clone(), start: 1, kind: EventKind::Any, previous: false };
     let ops = [
         stale_get().into(),
-        Op::Watch(Watch::after(range, 1)),
-        Op::LocalWatch(local),
+        Op::Watch(Watch::after(range.clone(), 1), WatchPolicy::Native),
+        Op::Watch(Watch::after(range, 0), WatchPolicy::Local),
         Request::SessionKeepAlive { session: 1 }.into(),
     ];
     let mut client = Client::of(cluster, node);

@@ -7,7 +7,7 @@ use protocol::{
 };
 use service::clients::Closing;
 use service::simulated::Cluster;
-use service::{EventPage, Op, Output, ReplySink};
+use service::{EventPage, Op, Output, ReplySink, WatchPolicy};
 use state::mutant::Mutant;
 
 use crate::client::{Client, catch_up, execute, get, put};
@@ -55,7 +55,7 @@ fn quiet_stream(cluster: &mut Cluster, node: u64) -> (Client, u64) {
 #[test]
 fn stream_from_now_reports_its_position_and_then_delivers_every_change() {
     let (mut cluster, mut client, revision) = single();
-    client.submit(Op::Watch(Watch::new(KeyRange::prefix("b/"))));
+    client.submit(Op::Watch(Watch::new(KeyRange::prefix("b/")), WatchPolicy::Native));
     assert_progress(&client.page(&mut cluster), revision);
     for key in ["b/1", "b/2"] {
         execute(&mut cluster, [put("a", 1), put(key, 100), put("c", 1)]);
@@ -85,7 +85,10 @@ fn revision_larger_than_a_page_starts_a_page_and_spans_several() {
     let deleted = execute(&mut cluster, [delete_all("large/")]);
     let last = execute(&mut cluster, [put("small", 6)]);
 
-    client.submit(Op::Watch(Watch { previous: true, ..Watch::after(KeyRange::all(), before) }));
+    client.submit(Op::Watch(
+        Watch { previous: true, ..Watch::after(KeyRange::all(), before) },
+        WatchPolicy::Native,
+    ));
     let pages = [(); 4].map(|()| client.page(&mut cluster));
     let within = ChangePosition { revision: between, changes: 20 };
     let ends = [between.into(), within, deleted.into(), last.into()];
@@ -105,7 +108,7 @@ fn stream_catches_up_in_smaller_pages_than_a_long_poll() {
     assert_eq!(client.page(&mut cluster).events().len(), 10);
 
     // Another range, so that the stream does not share the long poll's page.
-    client.submit(Op::Watch(Watch::after(KeyRange::prefix("large/"), before)));
+    client.submit(Op::Watch(Watch::after(KeyRange::prefix("large/"), before), WatchPolicy::Native));
     let pages = [(); 5].map(|()| client.page(&mut cluster));
     assert!(pages.iter().all(|page| page.events().len() == 2));
     assert_eq!(pages.map(|page| page.more()), [true, true, true, true, false]);
@@ -159,7 +162,10 @@ fn position_inside_a_future_revision_gets_only_the_rest() {
     let (mut cluster, mut client, _) = single();
     let before = execute(&mut cluster, (0..5).map(|key| put(format!("a/{key}"), 1)));
     let after = Some(ChangePosition { revision: before, changes: 3 });
-    client.submit(Op::Watch(Watch { after, ..Watch::new(KeyRange::prefix("a/")) }));
+    client.submit(Op::Watch(
+        Watch { after, ..Watch::new(KeyRange::prefix("a/")) },
+        WatchPolicy::Native,
+    ));
     client.assert_silent(&mut cluster, 5);
     execute(&mut cluster, [delete_all("a/")]);
     assert_eq!(keys(&client.page(&mut cluster)), ["a/3", "a/4"]);
@@ -242,7 +248,10 @@ fn streams_are_limited_and_their_ids_are_unique() {
     let mut client = Client::of(&cluster, 1);
     let [first, ..] = [(); 3].map(|()| client.watch("a", 1));
     assert_eq!(client.failure(&mut cluster).code, ErrorCode::TooManyRequests);
-    client.dispatcher.submit(first, Op::Watch(Watch::new(KeyRange::all()))).unwrap();
+    client
+        .dispatcher
+        .submit(first, Op::Watch(Watch::new(KeyRange::all()), WatchPolicy::Native))
+        .unwrap();
     assert_eq!(client.failure(&mut cluster).code, ErrorCode::BadRequest);
     client.watch("a", 1);
     client.assert_silent(&mut cluster, 10);
@@ -255,7 +264,7 @@ fn progress_waits_for_events_that_the_hub_has_not_matched() {
     client.watch("quiet", revision);
     cluster.pause_hubs(true);
     let newest = execute(&mut cluster, [put("a", 100), put("other", 1)]);
-    client.submit(Op::Progress);
+    client.submit(Op::Progress(WatchPolicy::Native));
     assert_eq!(keys(&client.page(&mut cluster)), ["a"]);
     let output = client.next(&mut cluster);
     assert!(matches!(output, Output::Progress { revision, .. } if revision == newest));
@@ -270,7 +279,7 @@ fn progress_on_a_lagging_follower_is_linearizable() {
     let newest = execute(&mut cluster, [put("quiet", 1)]);
     cluster.reconnect();
     cluster.step();
-    client.submit(Op::Progress);
+    client.submit(Op::Progress(WatchPolicy::Native));
     assert_eq!(keys(&client.page(&mut cluster)), ["quiet"]);
     let output = client.next(&mut cluster);
     assert!(matches!(output, Output::Progress { revision, .. } if revision == newest));
@@ -281,7 +290,7 @@ fn unread_stream_holds_little_memory_blocks_no_request_and_misses_nothing() {
     let (mut cluster, mut client, revision) = single();
     client.watch("large/", revision);
     let newest = execute(&mut cluster, (0..80).map(|key| put(format!("large/{key}"), 100_000)));
-    client.submit(Op::Progress);
+    client.submit(Op::Progress(WatchPolicy::Native));
     for _ in 0..200 {
         cluster.step();
         client.dispatcher.receive();
@@ -415,7 +424,10 @@ fn stream_misses_nothing_when_its_node_installs_a_snapshot() {
     cluster.run_until(|it| it.service(follower).view().leader);
     (0..20).for_each(|_| cluster.step());
     assert!(cluster.service(follower).view().revision <= before);
-    client.submit(Op::Watch(Watch { keys_only: true, ..Watch::after(KeyRange::all(), before) }));
+    client.submit(Op::Watch(
+        Watch { keys_only: true, ..Watch::after(KeyRange::all(), before) },
+        WatchPolicy::Native,
+    ));
     let mut revisions = Vec::new();
     while revisions.last() != Some(&newest) {
         revisions.extend(client.page(&mut cluster).events().iter().map(|event| event.revision));

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use protocol::{Consistency, ErrorCode, KeyRange, Operation, Origin, Response, Watch};
 use service::authenticator::Caller;
 use service::kv::{Delete, Keys, KvOp, KvResult, Put, Range};
-use service::local_watch::LocalWatch;
-use service::{Op, OpResult, Output, OutputQueue};
+use service::{Op, OpResult, Output, OutputQueue, WatchPolicy};
 use state::{Grant, Record, ResourceKind, Verb, Verbs};
 use znode::keys;
 
@@ -115,14 +114,12 @@ fn etcd_operations_treat_the_tree_as_absent() {
 #[test]
 fn watches_of_all_keys_report_no_znode() {
     let (ensemble, mut client, _) = start();
-    let (range, kind) = (KeyRange::all(), protocol::EventKind::Any);
-    let native = Op::Watch(Watch::after(range.clone(), client.seen - 1));
-    let etcd = Op::LocalWatch(LocalWatch { range, start: client.seen, kind, previous: true });
+    let watch = Watch { previous: true, ..Watch::after(KeyRange::all(), client.seen - 1) };
     client.set("/a", b"new");
-    for watch in [native, etcd] {
+    for policy in [WatchPolicy::Native, WatchPolicy::Local] {
         let service = ensemble.service(1);
         let mut watcher = service.open(Caller::Administrator, OutputQueue::default());
-        watcher.submit(1, watch).unwrap();
+        watcher.submit(1, Op::Watch(watch.clone(), policy)).unwrap();
         let mut keys = Vec::new();
         for _ in 0..20 {
             ensemble.wait(1);

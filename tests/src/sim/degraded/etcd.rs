@@ -1,13 +1,12 @@
 //! An etcd client that writes, watches and renews a lease, with the service operations and the
 //! retries of the etcd front end.
 
-use protocol::{Error, EventKind, KeyRange};
+use protocol::{Error, KeyRange, Watch};
 use raft::Micros;
 use service::authenticator::Caller;
 use service::kv::{KvOp, KvResult, Put};
 use service::lease::{LeaseOp, LeaseResult};
-use service::local_watch::LocalWatch;
-use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Retry};
+use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Retry, WatchPolicy};
 
 use super::endpoint::Endpoint;
 use super::liveness::{Api, Liveness};
@@ -121,12 +120,9 @@ impl Application {
             }
             LEASE if self.has_lease => LeaseOp::KeepAlive { id: lease }.into(),
             LEASE => LeaseOp::Grant { id: lease, ttl_s: self.scenario.ttl_s() }.into(),
-            WATCH => Op::LocalWatch(LocalWatch {
-                range: KeyRange::key(KEY),
-                start: self.revision? + 1,
-                kind: EventKind::Any,
-                previous: false,
-            }),
+            WATCH => {
+                Op::Watch(Watch::after(KeyRange::key(KEY), self.revision?), WatchPolicy::Local)
+            }
             _ => unreachable!("there are three calls"),
         })
     }

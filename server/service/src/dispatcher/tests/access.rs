@@ -160,7 +160,7 @@ fn watch_is_denied_only_after_the_node_has_caught_up() {
 fn stream_that_was_opened_before_the_first_user_does_not_show_users() {
     let mut connection = connection_with(&[], Caller::Nobody);
     begin_history(&connection);
-    connection.submit(1, Op::Watch(Watch::after(KeyRange::all(), 2))).unwrap();
+    connection.submit(1, Op::Watch(Watch::after(KeyRange::all(), 2), WatchPolicy::Native)).unwrap();
     assert!(connection.poll().is_none());
     for key in [Record::Preparation.to_key(), Record::User("u").to_key(), b"k".to_vec()] {
         apply(&connection, &key);
@@ -186,7 +186,9 @@ fn stream_ends_with_the_credential_and_delivers_no_cached_page() {
     begin_history(&user);
     let revision = user.service.revision();
     for connection in [&mut user, &mut admin] {
-        connection.submit(1, Op::Watch(Watch::after(KeyRange::key("k"), revision))).unwrap();
+        connection
+            .submit(1, Op::Watch(Watch::after(KeyRange::key("k"), revision), WatchPolicy::Native))
+            .unwrap();
         assert!(connection.poll().is_none());
     }
     apply(&user, &Record::User("u").to_key());
