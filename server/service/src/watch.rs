@@ -9,14 +9,14 @@
 mod hub;
 mod page;
 mod policy;
+mod range_matcher;
 mod ranges;
-mod registry;
-mod znode_hub;
+mod znode_matcher;
 
 pub use hub::MatchPass;
 pub(crate) use hub::WatchHub;
 pub use page::EventPage;
 pub(crate) use policy::without_reserved_keys;
 pub use policy::{WatchOpened, WatchPolicy};
-pub(crate) use registry::Parked;
-pub(crate) use znode_hub::{Subscription, ZnodeHub};
+pub(crate) use range_matcher::Parked;
+pub(crate) use znode_matcher::{Subscription, ZnodeHub};

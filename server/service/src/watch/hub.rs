@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 
 use super::page::PageCache;
 use super::policy::WatchPolicy;
-use super::registry::{Parked, Registry};
+use super::range_matcher::{Parked, Registry};
 use crate::queue::{ClientQueue, WatchKey};
 
 /// Interval at which idle watches are detected and the cache of event pages is emptied.
