@@ -9,7 +9,7 @@ use etcd_api::health_check_response::ServingStatus;
 use etcd_api::{HealthCheckRequest, HealthCheckResponse};
 use futures_util::{StreamExt, stream};
 use service::cluster::{AlarmKind, Cluster};
-use service::{Availability, Service};
+use service::{Availability, AvailabilityReport, Service};
 
 use crate::alarm;
 use crate::call::Call;
@@ -135,7 +135,7 @@ pub(crate) async fn watch(
     }
     let changes = call.service().availability_changes();
     Ok(Box::pin(stream::unfold((changes, None), async |(mut changes, sent)| {
-        let status_of = |it: &Availability| response_for(*it).status;
+        let status_of = |it: &AvailabilityReport| response_for(it.availability).status;
         let status = status_of(&*changes.wait_for(|it| Some(status_of(it)) != sent).await.ok()?);
         Some((Ok(HealthCheckResponse { status }), (changes, Some(status))))
     })))

@@ -256,14 +256,18 @@ pub enum Notice {
         changes: ChangeSlice,
     },
     /// The node's availability has changed, or a leaderless node now counts as partitioned.
-    Availability {
-        /// The new state.
-        availability: Availability,
-        /// The error with which native watches must fail in this state, if they must.
-        error: Option<protocol::Error>,
-        /// The error with which watches of the etcd API must fail, if they must.
-        local_error: Option<protocol::Error>,
-    },
+    Availability(AvailabilityReport),
+}
+
+/// The node's availability, with the details that decide which clients must leave.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AvailabilityReport {
+    /// What the node can do for its clients.
+    pub availability: Availability,
+    /// Whether the node is leaderless, although the other voters may well have a leader.
+    pub is_partitioned: bool,
+    /// While the node is leaderless, the error that tells a client why.
+    pub no_leader: Option<protocol::Error>,
 }
 
 /// The replica's output side: messages to peers and replies to clients. No method blocks; flow

@@ -73,8 +73,8 @@ pub use cleanable::Cleanable;
 pub use compactor::HistoryLimits;
 pub use error::{Finding, ReplicaError, StateReloads};
 pub use input::{
-    AcquireWait, Answer, ClientId, Input, MembersRequest, MemorySample, Notice, Outbox, Proposal,
-    ReplyTo,
+    AcquireWait, Answer, AvailabilityReport, ClientId, Input, MembersRequest, MemorySample, Notice,
+    Outbox, Proposal, ReplyTo,
 };
 pub use latency::LatencyBreakdown;
 pub use members::MemberPolicy;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::Error;
-use replica::{Availability, ELECTION_FLUSHES};
+use replica::{Availability, AvailabilityReport, ELECTION_FLUSHES};
 use state::State;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -16,27 +16,29 @@ use crate::service::Service;
 impl Service {
     /// What this node can do for its clients.
     pub fn availability(&self) -> Availability {
-        self.clients.availability()
+        self.clients.availability.borrow().availability
     }
 
     /// Returns a receiver of the changes of [`Service::availability`].
-    pub fn availability_changes(&self) -> watch::Receiver<Availability> {
-        self.clients.availability_changes()
+    pub fn availability_changes(&self) -> watch::Receiver<AvailabilityReport> {
+        self.clients.availability.subscribe()
     }
 
     /// Waits until the node is [`Availability::Stopping`]. A shutdown ends watches only after that.
     pub fn stopping(&self) -> impl Future<Output = ()> + use<> {
         let mut changes = self.availability_changes();
-        async move { drop(changes.wait_for(|it| *it == Availability::Stopping).await) }
+        async move { drop(changes.wait_for(|it| it.availability == Availability::Stopping).await) }
     }
 
     /// Waits until this node is behind or partitioned, so that clients that wait for a lock or for
     /// leadership should continue at another node. Returns the error for them.
     pub fn fallen_behind(&self) -> impl Future<Output = Error> + use<> {
-        let mut changes = self.clients.local_error_changes();
+        let mut changes = self.availability_changes();
         async move {
-            let is_behind = |it: &Error| Availability::Behind.is_cause_of(it);
-            if changes.wait_for(|it| it.as_ref().is_some_and(is_behind)).await.is_err() {
+            let is_behind = |it: &AvailabilityReport| {
+                it.availability == Availability::Behind || it.is_partitioned
+            };
+            if changes.wait_for(is_behind).await.is_err() {
                 std::future::pending::<()>().await;
             }
             Availability::Behind.error()

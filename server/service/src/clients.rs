@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use protocol::LeaderHint;
-use replica::{Answer, Availability, ClientId, Notice, ReplyTo};
+use replica::{Answer, Availability, AvailabilityReport, ClientId, Notice, ReplyTo};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::counters::ClientCounters;
 use crate::queue::{ClientQueue, Messages};
-use crate::watch::{WatchHub, ZnodeHub};
+use crate::watch::WatchHub;
 
 /// Whether the replica has ended, and what that means for requests that it has not answered.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -34,16 +34,14 @@ pub enum Closing {
 pub struct Clients {
     queues: RwLock<BTreeMap<ClientId, Arc<ClientQueue>>>,
     last_id: AtomicU64,
-    leader: watch::Sender<Option<LeaderHint>>,
-    availability: watch::Sender<Availability>,
-    /// The error with which waiting calls of the etcd API must end, if they must.
-    local_error: watch::Sender<Option<protocol::Error>>,
+    pub(crate) leader: watch::Sender<Option<LeaderHint>>,
+    /// The node's only copy of its availability, which front ends, probes and the hub read or await.
+    pub(crate) availability: watch::Sender<AvailabilityReport>,
     term: AtomicU64,
     closing: watch::Sender<Closing>,
     /// Notified whenever a connection ends.
     unregistered: Notify,
     pub(crate) watches: WatchHub,
-    pub(crate) znode_watches: ZnodeHub,
     pub(crate) counters: Arc<ClientCounters>,
 }
 
@@ -86,26 +84,25 @@ impl Clients {
         self.leader.send_if_modified(|known| std::mem::replace(known, leader) != *known);
     }
 
-    /// Handles a notice from the replica: stores a new Raft term, and passes any other notice to
-    /// the node's matchers of watches. Also records the node's availability.
+    /// Publishes a notice from the replica. Runs on the replica's thread.
     pub fn notify(&self, notice: Notice) {
-        match &notice {
-            Notice::Term(term) => return self.term.store(*term, Ordering::Relaxed),
-            Notice::Availability { availability, local_error, .. } => {
-                self.availability.send_replace(*availability);
-                self.local_error.send_replace(local_error.clone());
+        match notice {
+            Notice::Applied => self.watches.applied(),
+            Notice::Term(term) => self.term.store(term, Ordering::Relaxed),
+            Notice::Compacting { compaction, changes } => {
+                self.watches.hand_over(compaction, changes);
             }
-            Notice::Applied | Notice::Compacting { .. } => {}
+            Notice::Availability(report) => {
+                self.availability.send_replace(report);
+                self.watches.wake();
+            }
         }
-        self.znode_watches.notify(&notice);
-        self.watches.notify(notice);
     }
 
     /// Returns the revision up to which changes have been matched against the waiting watches, or
     /// `None` if no watch is waiting.
     pub fn matched_revision(&self) -> Option<u64> {
-        let revisions = [self.watches.matched_revision(), self.znode_watches.matched_revision()];
-        revisions.into_iter().flatten().min()
+        self.watches.matched_revision()
     }
 
     /// Queues an answer for a connection without waking the connection. Returns whether this is the
@@ -120,8 +117,12 @@ impl Clients {
     }
 
     /// Tells all connections to end.
-    pub fn begin_close(&self, closing: Closing) {
-        self.availability.send_replace(Availability::Stopping);
+    pub(crate) fn begin_close(&self, closing: Closing) {
+        let availability = Availability::Stopping;
+        self.notify(Notice::Availability(AvailabilityReport {
+            availability,
+            ..Default::default()
+        }));
         self.closing.send_replace(closing);
     }
 
@@ -139,26 +140,6 @@ impl Clients {
                 "timed out waiting for client connections to close"
             );
         }
-    }
-
-    pub(crate) fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {
-        self.leader.subscribe()
-    }
-
-    pub(crate) fn has_leader(&self) -> bool {
-        self.leader.borrow().is_some()
-    }
-
-    pub(crate) fn availability(&self) -> Availability {
-        *self.availability.borrow()
-    }
-
-    pub(crate) fn availability_changes(&self) -> watch::Receiver<Availability> {
-        self.availability.subscribe()
-    }
-
-    pub(crate) fn local_error_changes(&self) -> watch::Receiver<Option<protocol::Error>> {
-        self.local_error.subscribe()
     }
 
     pub(crate) fn term(&self) -> u64 {

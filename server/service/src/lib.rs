@@ -58,7 +58,7 @@ pub use access;
 pub use load::{admission, budget, connection_slots, counters};
 /// The request and response types that operations carry.
 pub use protocol;
-pub use replica::Availability;
+pub use replica::{Availability, AvailabilityReport};
 
 pub use self::authenticator::{CertificateRule, ClientCertificate};
 pub use self::dispatcher::Dispatcher;

@@ -103,8 +103,8 @@ impl Service {
     /// end.
     pub async fn leader_lost(&self) {
         let mut changes = self.availability_changes();
-        while changes.wait_for(|it| *it == Availability::Leaderless).await.is_ok() {
-            let ended = changes.wait_for(|it| *it != Availability::Leaderless);
+        while changes.wait_for(|it| it.availability == Availability::Leaderless).await.is_ok() {
+            let ended = changes.wait_for(|it| it.availability != Availability::Leaderless);
             if tokio::time::timeout(LEADERLESS_MAX, ended).await.is_err() {
                 break;
             }

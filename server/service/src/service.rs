@@ -173,7 +173,7 @@ impl Service {
 
     /// Whether this node knows a leader. Cheaper than [`Service::view`].
     pub fn has_leader(&self) -> bool {
-        self.clients.has_leader()
+        self.clients.leader.borrow().is_some()
     }
 
     /// Opens an account in the client memory budget, for buffers that a front end keeps itself.
@@ -213,7 +213,7 @@ impl Service {
 
     /// The size of the znode tree, and the number of ZooKeeper watches on this node.
     pub fn znode_stats(&self) -> ZnodeStats {
-        let (watches, watched_paths, connections) = self.clients.znode_watches.counts();
+        let (watches, watched_paths, connections) = self.clients.watches.znodes.counts();
         let state = self.replica.state.read();
         let znodes = state.count(znode::keys::ROOT, Some(znode::keys::NODES_END));
         ZnodeStats { znodes, watches, watched_paths, watchers: connections }
@@ -234,8 +234,8 @@ impl Service {
 
     /// Returns a receiver that is notified when this node learns of another leader, or loses its
     /// leader.
-    pub fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {
-        self.clients.leader_changes()
+    pub(crate) fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {
+        self.clients.leader.subscribe()
     }
 
     /// Returns a receiver that is notified when the replica stops or fails; see [`closed`].
@@ -270,14 +270,9 @@ impl Service {
 
     /// Matches new changes against the waiting watches once, at monotonic time `now`, without I/O.
     pub fn match_watches(&self, now: Micros) -> MatchPass {
-        let mut pass = self.clients.watches.run_pass(now, &self.replica.state);
-        self.clients.znode_watches.run_pass(
-            now,
-            &self.replica.state,
-            self.availability(),
-            &mut pass,
-        );
-        pass
+        // Read the availability first, so that the pass sees every change that was applied before it.
+        let report = self.clients.availability.borrow().clone();
+        self.clients.watches.run_pass(now, &self.replica.state, &report)
     }
 
     /// Matches changes against the waiting watches until the replica stops or fails. Must not run
@@ -293,7 +288,6 @@ impl Service {
             }
             tokio::select! {
                 () = self.clients.watches.notified() => {}
-                () = self.clients.znode_watches.notified() => {}
                 () = sleep(wait) => {}
                 _ = closed(&mut closing) => return,
             }

@@ -1,11 +1,13 @@
-//! The watch machinery that all connections of a node share. The *hub* matches changes against
-//! waiting watches. A page cache lets identical watches share pages of events.
+//! The watch machinery that all connections of a node share. The *hub* runs two matchers, each on
+//! its own change feed: one for watches on key ranges, and one for ZooKeeper's watches on znodes.
 //!
-//! A watch is a position in the state's change list, owned by its connection. No events are queued
-//! for it, so a slow client overflows nothing and delays no other client. A watch that has
-//! delivered all its events is *parked* in the hub. The hub wakes it when a change may match. The
-//! connection then reads the events as soon as its output buffer has room.
+//! A watch on a key range is a position in the state's change list, owned by its connection. No
+//! events are queued for it, so a slow client overflows nothing and delays no other client. A watch
+//! that has delivered all its events is *parked* in the hub. The hub wakes it when a change may
+//! match. The connection then reads the events as soon as its output buffer has room. A page cache
+//! lets identical watches share pages of events.
 
+mod feed;
 mod hub;
 mod page;
 mod policy;
@@ -19,4 +21,4 @@ pub use page::EventPage;
 pub(crate) use policy::without_reserved_keys;
 pub use policy::{WatchOpened, WatchPolicy};
 pub(crate) use range_matcher::Parked;
-pub(crate) use znode_matcher::{Subscription, ZnodeHub};
+pub(crate) use znode_matcher::Subscription;

@@ -9,7 +9,7 @@ use support::availability::Availability;
 use super::Replica;
 use crate::answers::{leadership_lost, not_leader};
 use crate::availability::Conditions;
-use crate::input::{Answer, Notice, Outbox};
+use crate::input::{Answer, AvailabilityReport, Notice, Outbox};
 use crate::shutdown::Stop;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -40,18 +40,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             is_stopping: self.stop != Stop::No,
         };
         if let Some(availability) = self.availability.update(&self.raft, self.now, conditions) {
-            let (error, local_error) = match availability {
-                Availability::Starting | Availability::Serving => (None, None),
-                // As in etcd, a watch of its API stays open while no node has a leader.
-                Availability::Leaderless => (
-                    Some(not_leader(&self.raft, &self.peers)),
-                    self.availability.is_partitioned().then(|| Availability::Behind.error()),
-                ),
-                Availability::Restoring | Availability::Behind | Availability::Stopping => {
-                    (Some(availability.error()), Some(availability.error()))
-                }
-            };
-            self.out.notify(Notice::Availability { availability, error, local_error });
+            let is_leaderless = availability == Availability::Leaderless;
+            self.out.notify(Notice::Availability(AvailabilityReport {
+                availability,
+                is_partitioned: is_leaderless && self.availability.is_partitioned(),
+                no_leader: is_leaderless.then(|| not_leader(&self.raft, &self.peers)),
+            }));
         }
         if self.availability.current() == Availability::Leaderless {
             self.freshness.read_tail(&mut self.engine, applied, self.applier.replay_upto());

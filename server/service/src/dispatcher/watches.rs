@@ -491,7 +491,8 @@ impl<S: ReplySink> Dispatcher<S> {
     fn hand_to_hub(&mut self) {
         let watches = self.cursors.parking_mut();
         if !watches.is_empty() {
-            self.service.clients.watches.park(&self.registration.queue, watches);
+            let clients = &self.service.clients;
+            clients.watches.park(&self.registration.queue, watches, &clients.availability);
         }
     }
 

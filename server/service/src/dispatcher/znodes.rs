@@ -54,7 +54,7 @@ impl ZnodeLink {
     }
 
     fn subscribe(&mut self, subscription: Arc<Subscription>) {
-        self.clients.znode_watches.subscribe(&subscription, self.client.identities.clone());
+        self.clients.watches.znodes.subscribe(&subscription, self.client.identities.clone());
         self.subscription = Some(subscription);
     }
 
@@ -71,7 +71,7 @@ impl ZnodeLink {
 impl Drop for ZnodeLink {
     fn drop(&mut self) {
         if let Some(subscription) = &self.subscription {
-            self.clients.znode_watches.unsubscribe(subscription.id());
+            self.clients.watches.znodes.unsubscribe(subscription.id());
         }
     }
 }
@@ -137,7 +137,7 @@ impl<S: ReplySink> Dispatcher<S> {
         else {
             return Ok(());
         };
-        let (hub, before, taken) = (&link.clients.znode_watches, link.watch_bytes, out.len());
+        let (hub, before, taken) = (&link.clients.watches.znodes, link.watch_bytes, out.len());
         link.watch_bytes = hub.take_events(&subscription, &self.service.replica.state, out)?;
         if out.len() > taken && self.service.replica.state.read().is_restoring() {
             out.truncate(taken);
@@ -352,7 +352,7 @@ impl<S: ReplySink> Dispatcher<S> {
             let reads = ZnodeReads { reads, client, watches: watches.zip(watcher), bytes_max };
             reads.evaluate(View { state, reader: &service.replica.reader, now_ms })
         };
-        let (hub, state) = (&service.clients.znode_watches, &service.replica.state);
+        let (hub, state) = (&service.clients.watches.znodes, &service.replica.state);
         let step = match watcher {
             Some(_) => hub.caught_up(state, |state, watches| evaluate(state, Some(watches))),
             None => evaluate(&state.read(), None),

@@ -28,7 +28,7 @@ impl Handle {
     /// clients for each path. Requires administrator permissions.
     pub fn watched_paths(&mut self, limit: usize) -> Result<Vec<(Bytes, usize)>, Error> {
         self.dispatcher.check_admin()?;
-        Ok(self.dispatcher.service().clients.znode_watches.watched_paths(limit))
+        Ok(self.dispatcher.service().clients.watches.znodes.watched_paths(limit))
     }
 
     /// Whether the cluster requires its clients to authenticate.

@@ -1,7 +1,8 @@
 //! The rules in which the watches of the native API and of the etcd API differ.
 
 use bytes::Bytes;
-use protocol::{KeyRange, Watch};
+use protocol::{Error, KeyRange, Watch};
+use replica::{Availability, AvailabilityReport};
 use state::RESERVED_KEYS;
 
 /// Selects the rules of a watch stream or of a progress request.
@@ -33,6 +34,25 @@ pub struct WatchOpened {
     /// The revision below which the history was hidden from etcd clients by a `Compact` call when
     /// the watch was opened, or 0.
     pub hidden_below: u64,
+}
+
+impl WatchPolicy {
+    pub(super) const ALL: [WatchPolicy; 2] = [WatchPolicy::Native, WatchPolicy::Local];
+
+    /// Returns the error that ends the watches of this policy, if the node must not serve them.
+    pub(super) fn error_for(self, report: &AvailabilityReport) -> Option<Error> {
+        match (report.availability, self) {
+            (Availability::Starting | Availability::Serving, _) => None,
+            (Availability::Leaderless, WatchPolicy::Native) => report.no_leader.clone(),
+            // `no leader` would end the watch in etcd's Go client, which must resume it elsewhere.
+            (Availability::Leaderless, WatchPolicy::Local) => {
+                report.is_partitioned.then(|| Availability::Behind.error())
+            }
+            (Availability::Restoring | Availability::Behind | Availability::Stopping, _) => {
+                Some(report.availability.error())
+            }
+        }
+    }
 }
 
 /// Restricts a [local](WatchPolicy::Local) watch to the keys before the reserved ones.

@@ -1,16 +1,17 @@
-//! The table of a node's parked watches, which wait for changes. It also tracks how far changes
-//! have been matched against each watch.
+//! Matches changes against the key ranges of a node's parked watches, and wakes those watches.
 //!
 //! Invariant: a parked watch has no undelivered event up to its [progress](Coverage::progress).
 
 use std::sync::Arc;
 
-use protocol::{ChangePosition, Error, EventKind, KeyRange};
+use parking_lot::RwLock;
+use protocol::{ChangePosition, EventKind, KeyRange};
 use raft::Micros;
-use replica::ClientId;
-use state::ChangeSlice;
+use replica::{AvailabilityReport, ClientId};
 use state::mutant::{self, Mutant};
+use state::{ChangeSlice, Compaction, State};
 
+use super::feed::{Handover, Matcher, Matching};
 use super::policy::WatchPolicy;
 use super::ranges::Ranges;
 use crate::queue::{ClientQueue, WakeReason, Wakeup, WatchKey};
@@ -18,6 +19,12 @@ use crate::queue::{ClientQueue, WakeReason, Wakeup, WatchKey};
 /// How long a watch may stay idle before it must report progress. The timer starts at the next
 /// once-a-second scan of the waiting watches, so the report comes within 31 s.
 const IDLE_US: u64 = 29_000_000;
+/// How long native watches delay their progress reports after a client-requested compaction.
+///
+/// A second compaction may follow and remove the entire history. A watch survives that only while
+/// it is waiting. A progress report ends a long poll, so the poll would fail if the client were
+/// resending it at that moment. Local watches are never long polls, and report without delay.
+const REQUESTED_COMPACTION_US: u64 = 500_000;
 
 /// A watch that has delivered all its events and is waiting for new changes.
 #[derive(Debug)]
@@ -41,59 +48,63 @@ struct Waiter {
     policy: WatchPolicy,
     delivered: ChangePosition,
     matched: ChangePosition,
-    /// The number of watches that were added to the registry before this one.
+    /// The number of watches that were parked before this one.
     sequence: u64,
-    /// When the watch counts as idle and must report progress. The first [`Registry::sweep`] sets
-    /// this time, because connections have no clock.
+    /// When the watch counts as idle and must report progress. The first sweep sets this time,
+    /// because connections have no clock.
     idle_at: Option<Micros>,
 }
 
-/// Records how far changes have been matched against the waiting watches.
-#[derive(Clone, Copy, Debug, Default)]
-struct Coverage {
-    /// Changes up to this position have been matched against all waiting watches. The position
-    /// moves back when a watch with an older position is added.
-    cursor: ChangePosition,
-    /// The highest revision up to which changes have ever been matched. When a lagging watch moves
-    /// the matching position `cursor` back, the watches that were already waiting keep this
-    /// progress. Otherwise they could fail with `compacted`.
-    high_water: u64,
-    /// Identifies the watches that were already waiting when matching reached the revision
-    /// `high_water`: those with a `Waiter::sequence` below this value.
-    high_water_sequence: u64,
-}
-
-impl Coverage {
-    /// Returns the position up to which a waiting watch has no undelivered events.
-    fn progress(&self, waiter: &Waiter) -> ChangePosition {
-        let is_covered = waiter.sequence < self.high_water_sequence;
-        let high_water = if is_covered { self.high_water } else { 0 };
-        waiter.matched.max(high_water.max(self.cursor.revision).into())
-    }
-}
-
-/// The watches of a node that wait for changes, indexed by key range.
+/// The parked watches of a node, indexed by key range.
 #[derive(Debug, Default)]
-pub(super) struct Registry {
+pub(super) struct RangeMatcher {
     waiters: Ranges<Waiter>,
     coverage: Coverage,
     next_sequence: u64,
-    /// The connections that must be notified because watch wakeups were added to their queues.
-    woken: Vec<Arc<ClientQueue>>,
+    /// When the hub may match changes again.
+    pub(super) paused_until: Micros,
+    /// The compactions that the replica has announced since the last pass.
+    compactions: Vec<Compaction>,
+    /// When native watches must next report their progress because of a compaction.
+    report_at: Option<Micros>,
 }
 
-impl Registry {
-    pub(super) fn len(&self) -> usize {
+/// Records the furthest that changes have been matched. The feed's position moves back when a
+/// lagging watch is parked, but the watches that were already waiting keep this progress. Otherwise
+/// they could fail with `compacted`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Coverage {
+    revision: u64,
+    /// The watches with a lower [`Waiter::sequence`] were waiting when matching reached `revision`.
+    sequence: u64,
+}
+
+impl Coverage {
+    /// Returns the position up to which a parked watch has no undelivered events, while the feed is
+    /// at `position`.
+    fn progress(self, position: ChangePosition, waiter: &Waiter) -> ChangePosition {
+        let covered = if waiter.sequence < self.sequence { self.revision } else { 0 };
+        waiter.matched.max(covered.max(position.revision).into())
+    }
+}
+
+impl Matcher for RangeMatcher {
+    const SWEEP_US: u64 = 1_000_000;
+
+    fn watches(&self) -> usize {
         self.waiters.len()
     }
+}
 
-    /// The position from which changes must be matched next.
-    pub(super) fn cursor(&self) -> ChangePosition {
-        self.coverage.cursor
-    }
-
+impl RangeMatcher {
     pub(super) fn ranges(&self) -> Vec<(KeyRange, usize)> {
         self.waiters.ranges().map(|(range, count)| (range.clone(), count)).collect()
+    }
+}
+
+impl Matching<RangeMatcher> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.matcher.watches() == 0
     }
 
     /// Adds a watch that waits for changes. Its position may be older than the changes matched so
@@ -101,51 +112,102 @@ impl Registry {
     pub(super) fn park(&mut self, queue: &Arc<ClientQueue>, parked: Parked) {
         let Parked { key, range, kind, policy, delivered, matched } = parked;
         assert!(delivered <= matched);
-        if self.len() == 0 {
-            self.coverage = Coverage { cursor: matched, ..Coverage::default() };
+        if self.is_empty() {
+            (self.position, self.matcher.coverage) = (matched, Coverage::default());
         } else if !mutant::is(Mutant::WaiterArmedLate) {
-            self.coverage.cursor = self.coverage.cursor.min(matched);
+            self.position = self.position.min(matched);
         }
-        let (queue, sequence) = (Arc::clone(queue), self.next_sequence);
-        self.next_sequence += 1;
+        let (queue, sequence) = (Arc::clone(queue), self.matcher.next_sequence);
+        self.matcher.next_sequence += 1;
         let waiter =
             Waiter { queue, key, kind, policy, delivered, matched, sequence, idle_at: None };
-        self.waiters.insert(&range, waiter);
+        self.matcher.waiters.insert(&range, waiter);
     }
 
-    /// Removes a waiting watch, and returns the position up to which it has no undelivered events.
-    /// Returns `None` if the watch has already been woken.
+    /// Removes a waiting watch, and returns its progress.
     pub(super) fn unpark(
         &mut self,
         range: &KeyRange,
         (client, key): (ClientId, WatchKey),
     ) -> Option<ChangePosition> {
         let is_selected = |waiter: &Waiter| waiter.key == key && waiter.queue.client() == client;
-        self.waiters.remove(range, is_selected).map(|waiter| self.coverage.progress(&waiter))
+        let waiter = self.matcher.waiters.remove(range, is_selected)?;
+        Some(self.matcher.coverage.progress(self.position, &waiter))
+    }
+
+    /// Matches the changes that compactions have removed. The next pass then reports progress.
+    pub(super) fn match_handovers(&mut self, handovers: Vec<Handover>) {
+        for Handover { compaction, changes } in handovers {
+            self.match_all(&changes);
+            self.matcher.compactions.push(compaction);
+        }
     }
 
     /// Wakes the watches that match a change in `changes`, and records that matching has reached
     /// the end of `changes`.
     pub(super) fn match_all(&mut self, changes: &ChangeSlice) {
         self.wake_concerned(changes);
-        let coverage = &mut self.coverage;
-        coverage.cursor = coverage.cursor.max(changes.end());
+        self.position = self.position.max(changes.end());
         // Cap the matched revision at the state's revision. The matched position can be ahead of
         // the state if every waiting watch starts at a future revision.
-        let revision = coverage.cursor.revision.min(changes.revision());
-        if revision >= coverage.high_water {
-            coverage.high_water = revision;
-            coverage.high_water_sequence = self.next_sequence;
+        let revision = self.position.revision.min(changes.revision());
+        if revision >= self.matcher.coverage.revision {
+            self.matcher.coverage = Coverage { revision, sequence: self.matcher.next_sequence };
         }
     }
 
+    /// After a compaction, reports progress to the clients that would resume from the older half of
+    /// the history, because a later compaction could remove their position. Returns when the next
+    /// report is due.
+    pub(super) fn report_progress(&mut self, now: Micros, state: &RwLock<State>) -> Option<Micros> {
+        let middle = |oldest: fn(&State) -> u64| {
+            let state = state.read();
+            oldest(&state).midpoint(state.revision())
+        };
+        if !self.matcher.compactions.is_empty() {
+            self.wake_below(middle(State::oldest_visible_revision), WatchPolicy::Local);
+        }
+        let RangeMatcher { compactions, report_at, .. } = &mut self.matcher;
+        for compaction in compactions.drain(..) {
+            *report_at = Some(match compaction {
+                Compaction::Automatic => report_at.unwrap_or(now),
+                Compaction::Requested => Micros(now.0 + REQUESTED_COMPACTION_US),
+            });
+        }
+        if report_at.take_if(|at| *at <= now).is_some() {
+            self.wake_below(middle(State::oldest_revision), WatchPolicy::Native);
+        }
+        self.matcher.report_at
+    }
+
+    /// Wakes the watches that the node must not serve, so that they end.
+    pub(super) fn wake_unavailable(&mut self, report: &AvailabilityReport) {
+        for policy in WatchPolicy::ALL {
+            let Some(error) = policy.error_for(report) else { continue };
+            let reason = || WakeReason::Unavailable(Box::new(error.clone()));
+            self.wake_where(|it, _| it.policy == policy, reason);
+        }
+    }
+
+    /// Wakes the watches that have been idle for [`IDLE_US`]. Also removes the watches of closed
+    /// connections.
+    pub(super) fn sweep(&mut self, now: Micros) {
+        let is_due = |it: &mut Waiter, _| {
+            *it.idle_at.get_or_insert(Micros(now.0 + IDLE_US)) <= now || it.queue.is_closed()
+        };
+        self.wake_where(is_due, || WakeReason::Idle);
+        self.matcher.waiters.compact();
+    }
+
     fn wake_concerned(&mut self, changes: &ChangeSlice) {
-        let (coverage, until) = (self.coverage, changes.revision());
-        if changes.start() > coverage.cursor {
+        let until = changes.revision();
+        if changes.start() > self.position {
             // Compaction has removed changes that were never matched. Wake the watches that needed
             // those changes, so that their next read fails with `compacted`.
-            let has_gap = |it: &Waiter| coverage.progress(it) < changes.start();
-            self.wake_where(has_gap, || WakeReason::Changed { until });
+            self.wake_where(
+                |_, progress| progress < changes.start(),
+                || WakeReason::Changed { until },
+            );
         }
         let mut concerned = Vec::new();
         for change in changes.iter() {
@@ -153,7 +215,7 @@ impl Registry {
                 waiter.matched.revision < change.revision
                     && waiter.kind.includes(change.after.is_some())
             };
-            self.waiters.take_containing(&change.key.bytes(), is_concerned, &mut concerned);
+            self.matcher.waiters.take_containing(&change.key.bytes(), is_concerned, &mut concerned);
             for waiter in concerned.drain(..) {
                 let matched = waiter.matched.max((change.revision - 1).into());
                 self.wake(waiter, matched, WakeReason::Changed { until });
@@ -161,59 +223,30 @@ impl Registry {
         }
     }
 
-    /// Wakes watches so that they report progress. A watch is woken if its client would resume from
-    /// below `revision` and the watch has a newer position to report. Only watches with `policy` are woken.
-    pub(super) fn wake_below(&mut self, revision: u64, policy: WatchPolicy) {
-        let coverage = self.coverage;
-        self.wake_where(
-            |it| {
-                it.policy == policy
-                    && it.delivered.revision < revision
-                    && coverage.progress(it) > it.delivered
-            },
-            || WakeReason::Compaction,
-        );
-    }
-
-    /// Wakes the watches with `policy`, which must end with `error`.
-    pub(super) fn wake_unavailable(&mut self, error: &Error, policy: WatchPolicy) {
-        let reason = || WakeReason::Unavailable(Box::new(error.clone()));
-        self.wake_where(|it| it.policy == policy, reason);
-    }
-
-    /// Wakes the watches that have been idle for [`IDLE_US`], and drops the watches of closed
-    /// connections.
-    pub(super) fn sweep(&mut self, now: Micros) {
-        let mut removed = Vec::new();
-        let is_due = |waiter: &mut Waiter| {
-            *waiter.idle_at.get_or_insert(Micros(now.0 + IDLE_US)) <= now
-                || waiter.queue.is_closed()
+    /// Wakes the watches of `policy` whose clients would resume from below `revision`, if they have
+    /// a newer position to report.
+    fn wake_below(&mut self, revision: u64, policy: WatchPolicy) {
+        let is_due = |it: &mut Waiter, progress| {
+            it.policy == policy && it.delivered.revision < revision && progress > it.delivered
         };
-        self.waiters.take(is_due, &mut removed);
-        self.waiters.compact();
-        for waiter in removed.into_iter().filter(|waiter| !waiter.queue.is_closed()) {
-            let matched = self.coverage.progress(&waiter);
-            self.wake(waiter, matched, WakeReason::Idle);
-        }
+        self.wake_where(is_due, || WakeReason::Compaction);
     }
 
-    /// Returns the number of connections that have new watch wakeups and have not been notified
-    /// yet.
-    pub(super) fn woken(&self) -> usize {
-        self.woken.len()
-    }
-
-    /// Takes the connections whose tasks must be notified because their queues have received watch
-    /// wakeups.
-    pub(super) fn take_woken(&mut self) -> Vec<Arc<ClientQueue>> {
-        std::mem::take(&mut self.woken)
-    }
-
-    fn wake_where(&mut self, is_due: impl Fn(&Waiter) -> bool, reason: impl Fn() -> WakeReason) {
-        let mut due = Vec::new();
-        self.waiters.take(|waiter| is_due(waiter), &mut due);
-        for waiter in due {
-            let matched = self.coverage.progress(&waiter);
+    /// Wakes the watches for which `is_due`, which also gets their progress, returns true.
+    fn wake_where(
+        &mut self,
+        is_due: impl Fn(&mut Waiter, ChangePosition) -> bool,
+        reason: impl Fn() -> WakeReason,
+    ) {
+        let (coverage, position, mut due) = (self.matcher.coverage, self.position, Vec::new());
+        let progress = |waiter: &Waiter| coverage.progress(position, waiter);
+        let is_due = |waiter: &mut Waiter| {
+            let progress = progress(waiter);
+            is_due(waiter, progress)
+        };
+        self.matcher.waiters.take(is_due, &mut due);
+        for waiter in due.into_iter().filter(|waiter| !waiter.queue.is_closed()) {
+            let matched = progress(&waiter);
             self.wake(waiter, matched, reason());
         }
     }

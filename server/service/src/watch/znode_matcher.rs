@@ -4,41 +4,33 @@
 //! One position in the change list serves all watches. A connection advances it to the current
 //! revision before it sets a watch, and before it takes its events. A watch therefore sees exactly
 //! the changes after the read that set it, and no reply overtakes an event.
-//!
-//! Lock order: the hub, then the state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use protocol::ChangePosition;
 use raft::Micros;
-use replica::{Availability, LEADERLESS_AFTER_US, Notice};
+use replica::{Availability, LEADERLESS_AFTER_US};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ChangeSlice, ItemRef, Order, State};
-use tokio::sync::Notify;
 use znode::{Entry, Event, Identities, NodeChange, Overflow, Tree, Watches};
 
-use super::hub::MatchPass;
+use super::feed::{ChangeFeed, Handover, Matcher, Matching};
 use crate::queue::ClientQueue;
 
 /// The maximum number of changes that are matched under one lock of the state.
 const STEP_CHANGES_MAX: usize = 2_048;
-/// The interval between checks for sessions that have ended or moved.
-const SWEEP_US: u64 = 200_000;
 
 /// The ZooKeeper connections of a node, with their watches.
 #[derive(Debug, Default)]
-pub(crate) struct ZnodeHub {
-    inner: Mutex<Inner>,
-    /// The first revision that has not been fully matched; 0 while there is no watch. The replica's
-    /// thread reads it without locking `inner`.
-    next_revision: AtomicU64,
-    /// The unmatched changes that the replica has handed over before compactions (P47).
-    compacted: Mutex<Vec<ChangeSlice>>,
-    notified: Notify,
+pub(crate) struct ZnodeMatcher {
+    watches: Watches,
+    subscriptions: BTreeMap<u64, Arc<Subscription>>,
+    /// When a pass first saw the node in its current period without a leader.
+    leaderless_since: Option<Micros>,
 }
 
 /// The link between the hub and one connection.
@@ -48,19 +40,6 @@ pub(crate) struct Subscription {
     /// The session ID and its generation. A read-only connection to a leaderless node has neither.
     pub(crate) session: Option<(u64, u64)>,
     is_ended: AtomicBool,
-}
-
-#[derive(Debug, Default)]
-struct Inner {
-    watches: Watches,
-    subscriptions: BTreeMap<u64, Arc<Subscription>>,
-    /// The changes up to this position have been matched against all watches.
-    matched: ChangePosition,
-    sweep_at: Micros,
-    /// The node's availability, and when a pass first saw it.
-    availability: (Availability, Micros),
-    /// The connections that were woken since the last pass.
-    woken: BTreeMap<u64, Arc<ClientQueue>>,
 }
 
 /// The tree directly after one change.
@@ -91,55 +70,40 @@ impl Subscription {
     }
 }
 
-impl ZnodeHub {
-    /// Handles a notice from the replica. Runs on the replica's thread.
-    pub(crate) fn notify(&self, notice: &Notice) {
-        match notice {
-            Notice::Compacting { changes, .. } if self.matched_revision().is_some() => {
-                self.compacted.lock().push(changes.clone());
-            }
-            Notice::Applied if self.matched_revision().is_some() => {
-                self.notified.notify_one();
-            }
-            Notice::Availability { .. } => self.notified.notify_one(),
-            Notice::Applied | Notice::Term(_) | Notice::Compacting { .. } => {}
-        }
-    }
+impl Matcher for ZnodeMatcher {
+    const SWEEP_US: u64 = 200_000;
 
-    /// The revision up to which changes have been matched; `None` if there is no watch.
-    pub(crate) fn matched_revision(&self) -> Option<u64> {
-        self.next_revision.load(Ordering::SeqCst).checked_sub(1)
+    fn watches(&self) -> usize {
+        self.watches.count()
     }
+}
 
-    /// Waits until the replica has applied entries that may trigger a watch.
-    pub(crate) async fn notified(&self) {
-        self.notified.notified().await;
-    }
-
+impl ChangeFeed<ZnodeMatcher> {
     /// Returns the numbers of watches, of watched paths, and of connections with a watch.
     pub(crate) fn counts(&self) -> (usize, usize, usize) {
-        let watches = &self.inner.lock().watches;
-        (watches.count(), watches.paths(), watches.watchers().count())
+        self.as_matched(|watches| (watches.count(), watches.paths(), watches.watchers().count()))
     }
 
     /// Returns the first `limit` watched paths, each with the number of connections that watch it.
     pub(crate) fn watched_paths(&self, limit: usize) -> Vec<(Bytes, usize)> {
-        let watches = &self.inner.lock().watches;
-        watches.watched_paths().take(limit).map(|(path, count)| (path.clone(), count)).collect()
+        self.as_matched(|watches| {
+            watches.watched_paths().take(limit).map(|(path, count)| (path.clone(), count)).collect()
+        })
     }
 
     /// Registers a connection, or replaces its subscription and identities.
     pub(crate) fn subscribe(&self, subscription: &Arc<Subscription>, identities: Identities) {
-        let mut inner = self.inner.lock();
-        inner.watches.subscribe(subscription.id(), identities);
-        inner.subscriptions.insert(subscription.id(), Arc::clone(subscription));
+        self.update(|it| {
+            it.matcher.watches.subscribe(subscription.id(), identities);
+            it.matcher.subscriptions.insert(subscription.id(), Arc::clone(subscription));
+        });
     }
 
     pub(crate) fn unsubscribe(&self, id: u64) {
-        let mut inner = self.inner.lock();
-        inner.watches.unsubscribe(id);
-        inner.subscriptions.remove(&id);
-        self.publish(&inner);
+        self.update(|it| {
+            it.matcher.watches.unsubscribe(id);
+            it.matcher.subscriptions.remove(&id);
+        });
     }
 
     /// Matches all applied changes, and then calls `use_watches` while the state is still locked.
@@ -148,17 +112,18 @@ impl ZnodeHub {
         state: &RwLock<State>,
         use_watches: impl FnOnce(&State, &mut Watches) -> R,
     ) -> R {
-        let mut inner = self.inner.lock();
-        loop {
-            let state = state.read();
-            if self.match_step(&mut inner, &state) {
-                let result = use_watches(&state, &mut inner.watches);
-                // Publish the position before the state is unlocked, so that the replica announces
-                // every later entry.
-                self.publish(&inner);
-                return result;
+        self.update(|it| {
+            loop {
+                let (state, handovers) = self.read(state);
+                if it.match_step(&state, &handovers) {
+                    let result = use_watches(&state, &mut it.matcher.watches);
+                    // Publish the position before the state is unlocked, so that the replica
+                    // announces every later entry.
+                    self.publish(it);
+                    return result;
+                }
             }
-        }
+        })
     }
 
     /// Appends a connection's events up to the current revision to `out`. Returns the estimated
@@ -173,115 +138,106 @@ impl ZnodeHub {
         let mut take =
             |watches: &mut Watches| watches.take_events(id, out).map(|()| watches.bytes_of(id));
         if mutant::is(Mutant::ReplyOvertakesEvent) {
-            return take(&mut self.inner.lock().watches);
+            return self.as_matched(take);
         }
         self.caught_up(state, |_, watches| take(watches))
     }
 
-    /// Matches one step of changes and, when due, checks the sessions. Adds its results to `pass`.
-    pub(crate) fn run_pass(
+    /// Matches one step of changes and, when due, checks the sessions. Returns when the next pass is
+    /// due, if there is a connection.
+    pub(super) fn run_pass(
         &self,
         now: Micros,
         state: &RwLock<State>,
         availability: Availability,
-        pass: &mut MatchPass,
-    ) {
-        let mut inner = self.inner.lock();
-        if inner.availability.0 != availability {
-            (inner.availability, inner.sweep_at) = ((availability, now), now);
-        }
-        if inner.subscriptions.is_empty() {
-            self.compacted.lock().clear();
-            return inner.woken.clear();
-        }
-        let state = state.read();
-        let is_caught_up = self.match_step(&mut inner, &state);
-        if now >= inner.sweep_at {
-            inner.sweep_at = Micros(now.0 + SWEEP_US);
-            inner.sweep(&state, now);
-        }
-        pass.due = pass.due.min(if is_caught_up { inner.sweep_at } else { now });
-        pass.woken.extend(std::mem::take(&mut inner.woken).into_values());
+    ) -> Option<Micros> {
+        self.update(|it| {
+            let since = it.matcher.leaderless_since.take();
+            it.matcher.leaderless_since =
+                (availability == Availability::Leaderless).then_some(since.unwrap_or(now));
+            if it.matcher.subscriptions.is_empty() {
+                self.take_handovers();
+                return None;
+            }
+            let (state, handovers) = self.read(state);
+            let is_caught_up = it.match_step(&state, &handovers);
+            // Connections that must leave because of the availability do not wait for the timer.
+            if it.take_sweep(now) || availability != Availability::Serving || since.is_some() {
+                it.sweep(&state, availability, now);
+            }
+            Some(if is_caught_up { it.sweep_at() } else { now })
+        })
     }
 
-    /// Matches the next changes. Returns whether all changes of `state` are now matched.
-    fn match_step(&self, inner: &mut Inner, state: &State) -> bool {
-        let compacted = std::mem::take(&mut *self.compacted.lock());
-        for changes in compacted {
-            inner.match_compacted(&changes, state);
-        }
-        let is_caught_up = inner.match_step(state);
-        self.publish(inner);
-        is_caught_up
-    }
-
-    fn publish(&self, inner: &Inner) {
-        let next = if inner.watches.count() > 0 { inner.matched.revision + 1 } else { 0 };
-        self.next_revision.store(next, Ordering::SeqCst);
+    /// Calls `use_watches` without matching any change first.
+    fn as_matched<R>(&self, use_watches: impl FnOnce(&mut Watches) -> R) -> R {
+        self.update(|it| use_watches(&mut it.matcher.watches))
     }
 }
 
-impl Inner {
+impl Matching<ZnodeMatcher> {
     /// Matches the next changes. Returns whether all changes of `state` are now matched.
-    fn match_step(&mut self, state: &State) -> bool {
+    fn match_step(&mut self, state: &State, handovers: &[Handover]) -> bool {
+        for handover in handovers {
+            self.match_compacted(&handover.changes, state);
+        }
         let current = ChangePosition::from(state.revision());
-        if self.watches.count() == 0 || self.matched >= current {
-            self.matched = current;
+        if self.matcher.watches.count() == 0 || self.position >= current {
+            self.position = current;
             return true;
         }
-        let is_readable = !state.is_quarantined() && state.readable(self.matched.revision).is_ok();
-        let Some(changes) = state.changes_after(self.matched).ok().filter(|_| is_readable) else {
+        let is_readable = !state.is_quarantined() && state.readable(self.position.revision).is_ok();
+        let Some(changes) = state.changes_after(self.position).ok().filter(|_| is_readable) else {
             // A snapshot or a compaction has removed changes that were not matched. The clients
             // must reconnect and restore their watches.
-            for id in self.watches.watchers().collect::<Vec<_>>() {
-                self.watches.lose_events(id);
-                self.end(id);
+            for id in self.matcher.watches.watchers().collect::<Vec<_>>() {
+                self.matcher.watches.lose_events(id);
+                self.matcher.subscriptions[&id].end();
             }
-            self.matched = current;
+            self.position = current;
             return true;
         };
         for (count, change) in changes.enumerate() {
             if count == STEP_CHANGES_MAX {
                 return false;
             }
-            self.matched = position_after(self.matched, &change);
+            self.position = position_after(self.position, &change);
             if let Some(node) = change.to_node_change() {
-                self.trigger(change.revision, &node, &PastTree { state, at: self.matched });
+                self.trigger(change.revision, &node, &PastTree { state, at: self.position });
             }
         }
-        self.matched = current;
+        self.position = current;
         true
     }
 
     /// Matches changes that a compaction has removed from `state`. Their ACLs are looked up in the
     /// current tree, so matching stops at a watched change whose ACL no longer exists.
     fn match_compacted(&mut self, changes: &ChangeSlice, state: &State) {
-        let is_gap = changes.start() > self.matched;
-        if is_gap || state.is_quarantined() || state.readable(self.matched.revision).is_ok() {
+        let is_gap = changes.start() > self.position;
+        let is_needed =
+            self.matcher.watches() > 0 && state.readable(self.position.revision).is_err();
+        if is_gap || state.is_quarantined() || !is_needed {
             return;
         }
         let (mut position, tree) =
             (changes.start(), PastTree { state, at: state.revision().into() });
         for change in changes.iter() {
             position = position_after(position, &change);
-            if let Some(node) = change.to_node_change().filter(|_| position > self.matched) {
-                if !node.has_acl_in(&tree) && self.watches.is_watched(&node) {
+            if let Some(node) = change.to_node_change().filter(|_| position > self.position) {
+                if !node.has_acl_in(&tree) && self.matcher.watches.is_watched(&node) {
                     return;
                 }
                 self.trigger(change.revision, &node, &tree);
             }
-            self.matched = self.matched.max(position);
+            self.position = self.position.max(position);
         }
-        self.matched = self.matched.max(changes.end());
+        self.position = self.position.max(changes.end());
     }
 
     fn trigger(&mut self, revision: u64, change: &NodeChange, tree: &PastTree<'_>) {
-        let Inner { watches, subscriptions, woken, .. } = self;
+        let ZnodeMatcher { watches, subscriptions, .. } = &mut self.matcher;
         watches.trigger((revision, change), tree, |id| {
-            if let Some(subscription) = subscriptions.get(&id) {
-                subscription.queue.wake();
-                woken.insert(id, Arc::clone(&subscription.queue));
-            }
+            self.woken.extend(subscriptions.get(&id).map(|it| Arc::clone(&it.queue)));
         });
     }
 
@@ -290,8 +246,8 @@ impl Inner {
     ///
     /// A session's connection outlasts a third of the session's timeout without a leader. That leaves
     /// the client time to find another node, and spares it a disconnect during a slow election.
-    fn sweep(&mut self, state: &State, now: Micros) {
-        let (availability, since) = self.availability;
+    fn sweep(&self, state: &State, availability: Availability, now: Micros) {
+        let leaderless_us = self.matcher.leaderless_since.map_or(0, |since| now.0 - since.0);
         let is_over = |subscription: &Subscription| {
             let Some((session, generation)) = subscription.session else {
                 return availability != Availability::Leaderless;
@@ -300,23 +256,13 @@ impl Inner {
             session.is_none_or(|session| match availability {
                 Availability::Starting | Availability::Serving => false,
                 Availability::Leaderless => {
-                    now.0 - since.0 + LEADERLESS_AFTER_US >= session.ttl_ms * 1_000 / 3
+                    leaderless_us + LEADERLESS_AFTER_US >= session.ttl_ms * 1_000 / 3
                 }
                 Availability::Restoring | Availability::Behind | Availability::Stopping => true,
             })
         };
-        let over = self.subscriptions.values().filter(|it| is_over(it)).map(|it| it.id());
-        for id in over.collect::<Vec<_>>() {
-            self.end(id);
-        }
-    }
-
-    fn end(&mut self, id: u64) {
-        if let Some(subscription) = self.subscriptions.get(&id) {
-            subscription.is_ended.store(true, Ordering::Release);
-            subscription.queue.wake();
-            self.woken.insert(id, Arc::clone(&subscription.queue));
-        }
+        let subscriptions = self.matcher.subscriptions.values();
+        subscriptions.filter(|it| !it.is_ended() && is_over(it)).for_each(|it| it.end());
     }
 }
 
