@@ -10,6 +10,7 @@ use etcd_snapshot::{Export, ExportOptions, ExportSummary, ScanPage, Source};
 use futures_util::stream;
 use protocol::{BulkRequest, BulkResponse, LeaseStatus, Request, Response, Scan};
 use service::OpResult;
+use service::znodes::Znodes;
 
 use crate::call::Call;
 use crate::maintenance::CLUSTER_VERSION;
@@ -37,7 +38,7 @@ pub(crate) async fn snapshot(
         window_bytes: WINDOW_BYTES,
         with_users: true,
         storage_version: CLUSTER_VERSION,
-        znodes: call.service().znode_stats().znodes.saturating_sub(BUILT_IN_ZNODES),
+        znodes: Znodes::of(call.service()).stats().znodes.saturating_sub(BUILT_IN_ZNODES),
     };
     let export = Export::begin(Node(call), options).await?;
     let summary = export.summary();

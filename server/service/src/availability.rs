@@ -45,12 +45,6 @@ impl Service {
         }
     }
 
-    /// Whether this node is leaderless, and its state is at least as new as it was before the node's
-    /// last restart. A restarted node applies its log only once a leader has confirmed it.
-    pub fn may_serve_read_only(&self) -> bool {
-        self.availability() == Availability::Leaderless && self.is_known(&self.replica.state.read())
-    }
-
     /// Whether this node keeps the history that watches need. A new cluster starts to keep it just
     /// after its first election.
     pub fn has_history(&self) -> bool {

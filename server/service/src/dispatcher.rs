@@ -18,6 +18,7 @@ use self::cursors::Cursors;
 use self::inflight::{Confirmed, Inflight, PendingRequest, Read, Route, Slot};
 use self::watch_output::WatchOutput;
 use self::znodes::ZnodeLink;
+pub use self::znodes::connection::ZnodeConnection;
 use crate::authenticator::Caller;
 use crate::authorizer::Authorizer;
 use crate::budget::{BudgetShare, SMALL_BYTES, Work};

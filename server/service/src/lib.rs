@@ -13,6 +13,8 @@
 //!   no clock, and it writes to a [`ReplySink`], which can encode values without copying them
 //!   first. The [`native`] protocol and the simulator use it directly.
 //!
+//! ZooKeeper's front end uses a [`ZnodeConnection`], which wraps a dispatcher.
+//!
 //! `server/service/tests/interface/front_end.rs` is a complete small front end.
 
 mod audit;
@@ -61,7 +63,7 @@ pub use protocol;
 pub use replica::{Availability, AvailabilityReport};
 
 pub use self::authenticator::{CertificateRule, ClientCertificate};
-pub use self::dispatcher::Dispatcher;
+pub use self::dispatcher::{Dispatcher, ZnodeConnection};
 pub use self::handle::{Handle, SessionInfo};
 pub use self::login::Credentials;
 pub use self::op::{Busy, Op};

@@ -7,10 +7,9 @@ use protocol::{
 use crate::kv::KvOp;
 use crate::lease::LeaseOp;
 use crate::watch::WatchPolicy;
-use crate::znodes::ZnodeOp;
 
 /// The estimated memory of an operation in flight, excluding its keys and values.
-const OP_BYTES: u64 = 256;
+pub(crate) const OP_BYTES: u64 = 256;
 
 /// An operation that a front end submits under an ID of its choice.
 ///
@@ -48,9 +47,6 @@ pub enum Op {
     /// A key-value operation with a complete result. It gets one [`OpResult::Kv`](crate::OpResult::Kv) or
     /// an error.
     Kv(KvOp),
-    /// An operation of a ZooKeeper client. It gets one [`OpResult::Znode`](crate::OpResult::Znode) or an
-    /// error. Requires [`Dispatcher::set_tree_client`](crate::Dispatcher::set_tree_client).
-    Znode(ZnodeOp),
 }
 
 /// The connection has reached a limit on operations in flight or on unread output. The operation
@@ -83,7 +79,6 @@ impl Op {
             Op::Lease(op) => op.kind(),
             Op::Progress(_) => kind::WATCH_PROGRESS,
             Op::Kv(op) => op.kind(),
-            Op::Znode(op) => op.kind(),
         }
     }
 
@@ -101,9 +96,6 @@ impl Op {
                 range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
             }
             Op::Kv(op) => op.payload_bytes(),
-            Op::Znode(ZnodeOp::Write { writes, .. }) => {
-                writes.iter().map(znode::Write::bytes).sum()
-            }
             Op::Bulk(BulkRequest::ImportTree { command }) => command.len(),
             Op::Bulk(BulkRequest::Import(batch)) => {
                 batch.changes.iter().map(ImportChange::bytes).sum()

@@ -25,7 +25,7 @@ pub enum OpResult {
     WatchOpened(WatchOpened),
     /// The result of an [`Op::Kv`](crate::Op::Kv).
     Kv(KvResult),
-    /// The result of an [`Op::Znode`](crate::Op::Znode).
+    /// The result of a [`ZnodeOp`](crate::znodes::ZnodeOp).
     Znode(ZnodeReply),
 }
 

@@ -24,7 +24,6 @@ use crate::clients::{Clients, Closing, closed};
 use crate::inbox::Inbox;
 use crate::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
-use crate::znodes::ZnodeStats;
 
 /// The parts of a replica that client connections read from other threads.
 pub struct ReplicaView {
@@ -204,27 +203,6 @@ impl Service {
     /// Whether this node is the only voter.
     pub fn is_sole_voter(&self) -> bool {
         self.replica.is_sole_voter.load(Ordering::SeqCst)
-    }
-
-    /// Whether this node's state has a live ZooKeeper session with this ID and password.
-    pub fn has_tree_session(&self, session: u64, password: u128) -> bool {
-        self.replica.state.read().has_session_password(session, password)
-    }
-
-    /// The size of the znode tree, and the number of ZooKeeper watches on this node.
-    pub fn znode_stats(&self) -> ZnodeStats {
-        let (watches, watched_paths, connections) = self.clients.watches.znodes.counts();
-        let state = self.replica.state.read();
-        let znodes = state.count(znode::keys::ROOT, Some(znode::keys::NODES_END));
-        ZnodeStats { znodes, watches, watched_paths, watchers: connections }
-    }
-
-    /// Counts the ZooKeeper sessions and their ephemeral znodes. Visits all of both.
-    pub fn count_tree_sessions(&self) -> (usize, usize) {
-        let state = self.replica.state.read();
-        let sessions = state.sessions_after(0).filter(state::SessionView::is_zookeeper);
-        let ephemerals = sessions.map(|session| state.lease_keys(session.session).count());
-        ephemerals.fold((0, 0), |(sessions, sum), count| (sessions + 1, sum + count))
     }
 
     /// The size of the current keys and values of all APIs, in bytes.

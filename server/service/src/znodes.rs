@@ -2,13 +2,15 @@
 //!
 //! A connection has at most one session. Its operations run concurrently, so the front end orders
 //! them: it numbers the writes, and starts a read only after the earlier writes have their replies.
-//! Watch events are not outputs; the front end takes them with
-//! [`Dispatcher::take_tree_events`](crate::Dispatcher::take_tree_events).
+//! It submits them to a [`ZnodeConnection`](crate::ZnodeConnection).
 
 use std::sync::Arc;
 
 use protocol::kind;
+use replica::Availability;
 use znode::{Error, Failure, Found, Identities, Read, Write, Written};
+
+use crate::service::Service;
 
 /// Who a ZooKeeper client is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -59,6 +61,9 @@ pub enum ZnodeOp {
         catches_up: bool,
     },
 }
+
+/// The reply to a [`ZnodeOp`], or the error with which the service failed it.
+pub type ZnodeResult = Result<ZnodeReply, protocol::Error>;
 
 /// The result of a [`ZnodeOp`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -114,7 +119,54 @@ pub struct ZnodeStats {
     pub watchers: usize,
 }
 
+/// One node's view of the znodes and of ZooKeeper's sessions. It may be stale.
+#[derive(Clone, Copy)]
+pub struct Znodes<'a> {
+    service: &'a Service,
+}
+
+impl<'a> Znodes<'a> {
+    /// Creates the view of the node that runs `service`.
+    pub fn of(service: &'a Service) -> Znodes<'a> {
+        Znodes { service }
+    }
+
+    /// Whether this node is leaderless, and its state is at least as new as it was before the node's
+    /// last restart. A restarted node applies its log only once a leader has confirmed it.
+    pub fn may_serve_read_only(self) -> bool {
+        self.service.availability() == Availability::Leaderless
+            && self.service.is_known(&self.service.replica.state.read())
+    }
+
+    /// Whether there is a live session with this ID and password.
+    pub fn has_session(self, session: u64, password: u128) -> bool {
+        self.service.replica.state.read().has_session_password(session, password)
+    }
+
+    /// Counts the sessions and their ephemeral znodes. Visits all of both.
+    pub fn count_sessions(self) -> (usize, usize) {
+        let state = self.service.replica.state.read();
+        let sessions = state.sessions_after(0).filter(state::SessionView::is_zookeeper);
+        let ephemerals = sessions.map(|session| state.lease_keys(session.session).count());
+        ephemerals.fold((0, 0), |(sessions, sum), count| (sessions + 1, sum + count))
+    }
+
+    /// The number of znodes, and of the watches on this node.
+    pub fn stats(self) -> ZnodeStats {
+        let (watches, watched_paths, connections) = self.service.clients.watches.znodes.counts();
+        let state = self.service.replica.state.read();
+        let znodes = state.count(znode::keys::ROOT, Some(znode::keys::NODES_END));
+        ZnodeStats { znodes, watches, watched_paths, watchers: connections }
+    }
+}
+
 impl ZnodeOp {
+    /// The memory that the operation's paths and data hold while it is in flight.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        let ZnodeOp::Write { writes, .. } = self else { return 0 };
+        writes.iter().map(Write::bytes).sum()
+    }
+
     /// The native frame type under which metrics and logs count the operation.
     pub(crate) fn kind(&self) -> u8 {
         match self {

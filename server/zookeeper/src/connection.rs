@@ -8,14 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use protocol::{Error, ErrorCode};
+use protocol::ErrorCode;
 use service::authenticator::Caller;
-use service::budget::{Reservation, SMALL_BYTES, Work};
+use service::budget::{Reservation, SMALL_BYTES};
 use service::clients::Closing;
-use service::znodes::{ZnodeOp, ZnodeReply};
-use service::{
-    Api, ClientCertificate, ClientQueue, Dispatcher, Op, OpResult, OutputQueue, Service, Source,
-};
+use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
+use service::{Api, ClientCertificate, ClientQueue, Service, Source, ZnodeConnection};
 use tls::CertificateDer;
 use znode::codes::{Code, op};
 use znode::jute::Decoder;
@@ -86,7 +84,7 @@ pub struct Peer {
 /// The transport calls [`Connection::process`] after it has appended to the input or consumed
 /// output, when the [queue](Connection::queue) is ready, and at [`Connection::due_ms`].
 pub struct Connection {
-    dispatcher: Dispatcher<OutputQueue>,
+    znodes: ZnodeConnection,
     options: Arc<Options>,
     registration: Registration,
     memory: Reservation,
@@ -158,11 +156,10 @@ impl Connection {
         peer: &Peer,
         now_ms: u64,
     ) -> Connection {
-        let mut dispatcher = service.open(peer.caller.clone(), OutputQueue::default());
-        dispatcher.set_source(Source { api: Api::ZooKeeper, address: Some(peer.address) });
+        let source = Source { api: Api::ZooKeeper, address: Some(peer.address) };
         let mut random = &peer.random[..];
         let mut connection = Connection {
-            dispatcher,
+            znodes: ZnodeConnection::open(service, peer.caller.clone(), source),
             options,
             registration: Registration::new(counters, peer.address),
             memory: service.reservation(),
@@ -188,7 +185,7 @@ impl Connection {
 
     /// The queue that signals when the service has news for this connection.
     pub fn queue(&self) -> Arc<ClientQueue> {
-        self.dispatcher.queue()
+        self.znodes.queue()
     }
 
     /// The buffer to which the transport appends the client's bytes, and the buffer from which it
@@ -227,7 +224,7 @@ impl Connection {
 
     /// Handles a stop or failure of the replica.
     pub fn replica_ended(&mut self, closing: Closing) {
-        self.dispatcher.close(closing);
+        self.znodes.close(closing);
     }
 
     /// Handles new input and results, and starts the requests that may start.
@@ -251,7 +248,7 @@ impl Connection {
                 break;
             }
         }
-        if self.dispatcher.is_tree_ended() && !self.pipeline.has_in_flight() {
+        if self.znodes.is_ended() && !self.pipeline.has_in_flight() {
             self.close("the session has ended or moved, or the node cannot serve it");
         }
         self.previous = self.buffer_state();
@@ -317,7 +314,7 @@ impl Connection {
         let Some(length) = usize::try_from(stated).ok().filter(|length| *length <= bytes_max)
         else {
             let reason = format!("a packet has {stated} bytes, and the limit is {bytes_max}");
-            self.dispatcher.audit_rejection(&reason);
+            self.znodes.audit_rejection(&reason);
             // The earlier requests get their replies before the connection closes.
             self.phase = Phase::Draining;
             return None;
@@ -428,35 +425,35 @@ impl Connection {
     /// Returns whether the connection owns its session, and the client's unread output leaves room
     /// for another request to start.
     fn may_start(&self) -> bool {
-        self.handshake.is_none() && self.has_output_room() && !self.dispatcher.is_tree_ended()
+        self.handshake.is_none() && self.has_output_room() && !self.znodes.is_ended()
     }
 
     /// Submits every operation that may start. Returns whether there was one.
     fn start_operations(&mut self, now_ms: u64) -> bool {
         let mut has_started = false;
-        let mut submit = |dispatcher: &mut Dispatcher<OutputQueue>, id, op| {
-            dispatcher.submit_accepted(id, Op::Znode(op));
+        let mut submit = |znodes: &mut ZnodeConnection, id, op| {
+            znodes.submit(id, op);
             has_started = true;
         };
         if let Some(op) = self.next_handshake_op(now_ms) {
-            submit(&mut self.dispatcher, HANDSHAKE_ID, op);
+            submit(&mut self.znodes, HANDSHAKE_ID, op);
         }
         if self.heartbeat.take_due(now_ms) {
-            submit(&mut self.dispatcher, KEEP_ALIVE_ID, ZnodeOp::KeepAlive);
+            submit(&mut self.znodes, KEEP_ALIVE_ID, ZnodeOp::KeepAlive);
         }
         self.throttled_until_ms = None;
         if self.pipeline.has_waiting() {
-            self.dispatcher.expect_batch(self.pipeline.waiting_write_bytes());
+            self.znodes.expect_batch(self.pipeline.waiting_write_bytes());
         }
-        let is_stale = self.dispatcher.is_read_only();
+        let is_stale = self.znodes.is_read_only();
         while self.pipeline.has_waiting() && self.may_start() {
             // ZooKeeper's clients cannot retry, so an overloaded node delays them instead.
-            if self.pipeline.is_next_write() && self.dispatcher.is_overloaded(Work::Write) {
+            if self.pipeline.is_next_write() && self.znodes.is_overloaded() {
                 self.throttled_until_ms = Some(now_ms + RETRY_MS);
                 break;
             }
             let Some((id, op)) = self.pipeline.start_next(now_ms, is_stale) else { break };
-            submit(&mut self.dispatcher, id, op);
+            submit(&mut self.znodes, id, op);
         }
         has_started
     }
@@ -464,19 +461,15 @@ impl Connection {
     /// Handles the service's outputs. Returns whether there was one.
     fn receive_results(&mut self, now_ms: u64) -> bool {
         let (mut has_results, mut must_close) = (false, None);
-        self.dispatcher.receive();
-        self.dispatcher.process();
-        while let Some(output) = self.dispatcher.take_output() {
+        self.znodes.process();
+        while let Some(output) = self.znodes.take_result().transpose() {
             has_results = true;
-            #[expect(clippy::wildcard_enum_match_arm, reason = "the connection opens no streams")]
             let (id, result) = match output {
-                service::Output::Value { id, value: OpResult::Znode(reply), .. } => (id, Ok(reply)),
-                service::Output::Reply { id, result: Err(error), .. } => (id, Err(error)),
-                service::Output::Closed(error) => {
+                Ok(completed) => completed,
+                Err(error) => {
                     must_close = Some(error.message);
                     break;
                 }
-                other => unreachable!("an operation on the tree has no output {other:?}"),
             };
             let handled = match id {
                 HANDSHAKE_ID => {
@@ -488,7 +481,6 @@ impl Connection {
             };
             must_close = must_close.or(handled.err());
         }
-        self.dispatcher.account(0);
         if let Some(reason) = must_close {
             self.write_replies(now_ms);
             self.close(&reason);
@@ -497,11 +489,7 @@ impl Connection {
     }
 
     /// Handles the result of a keep-alive. An error is the reason to close the connection.
-    fn finish_keep_alive(
-        &mut self,
-        result: Result<ZnodeReply, Error>,
-        now_ms: u64,
-    ) -> Result<(), String> {
+    fn finish_keep_alive(&mut self, result: ZnodeResult, now_ms: u64) -> Result<(), String> {
         match result {
             Ok(ZnodeReply::Alive) => {
                 self.heartbeat.succeed();
@@ -531,12 +519,7 @@ impl Connection {
     }
 
     /// Handles the result of a request. An error is the reason to close the connection.
-    fn finish_call(
-        &mut self,
-        id: u64,
-        result: Result<ZnodeReply, Error>,
-        now_ms: u64,
-    ) -> Result<(), String> {
+    fn finish_call(&mut self, id: u64, result: ZnodeResult, now_ms: u64) -> Result<(), String> {
         match result {
             Ok(ZnodeReply::Written { revision, results }) => {
                 self.pipeline.executed(id, revision, Outcome::Written(results));
@@ -560,7 +543,7 @@ impl Connection {
                     self.pipeline.interrupt(id, None);
                 }
                 Reaction::Reject => {
-                    self.dispatcher.audit_rejection(&error.message);
+                    self.znodes.audit_rejection(&error.message);
                     let is_too_large = error.code == ErrorCode::TooLarge;
                     let code = if is_too_large { Code::BadArguments } else { Code::SystemError };
                     self.pipeline.interrupt(id, Some(Outcome::Code(code)));
@@ -577,19 +560,19 @@ impl Connection {
         if self.is_closed() {
             return false;
         }
-        let overflow = self.dispatcher.take_tree_events(&mut self.output.events).err();
+        let overflow = self.znodes.take_events(&mut self.output.events).err();
         if let Some(overflow) = overflow.or(self.has_event_backlog().then_some(Overflow::Events)) {
             let reason = match overflow {
                 Overflow::Compacted => "the changes for its watches are no longer in the history",
                 Overflow::Events => "it has too many unread watch events",
                 Overflow::Watches => "its watches exceed their share of --client-bytes-max",
             };
-            self.dispatcher.audit_rejection(reason);
+            self.znodes.audit_rejection(reason);
             self.close(reason);
             return false;
         }
-        if !self.output.events.is_empty() && !self.dispatcher.is_admitted_to_tree() {
-            self.dispatcher.audit_rejection("its watches have no valid login");
+        if !self.output.events.is_empty() && !self.znodes.is_admitted() {
+            self.znodes.audit_rejection("its watches have no valid login");
             self.close("the client's login is no longer valid");
             return false;
         }
@@ -610,7 +593,7 @@ impl Connection {
             self.output.put_reply(&call, now_ms);
             let State::Done { result, .. } = &call.state else { continue };
             if is_denied(result) {
-                self.dispatcher.audit_rejection("an ACL does not permit its request");
+                self.znodes.audit_rejection("an ACL does not permit its request");
             }
             if matches!(result, Outcome::Fatal(_)) {
                 self.heartbeat = Heartbeat::default();
@@ -646,11 +629,10 @@ impl Drop for Connection {
         // A client that never logged in must not leave sessions behind. For any other client, the
         // timeout must count from its last request.
         if self.admission == (Admission::Pending { owns_session: true }) {
-            self.dispatcher.submit_accepted(HANDSHAKE_ID, Op::Znode(ZnodeOp::Close));
+            self.znodes.submit(HANDSHAKE_ID, ZnodeOp::Close);
         } else if self.heartbeat.is_wanted() {
-            self.dispatcher.submit_accepted(KEEP_ALIVE_ID, Op::Znode(ZnodeOp::KeepAlive));
+            self.znodes.submit(KEEP_ALIVE_ID, ZnodeOp::KeepAlive);
         }
-        self.dispatcher.flush();
     }
 }
 

@@ -1,6 +1,7 @@
 //! The `zookeeper_requests` fuzz target. It sends arbitrary packets to a single-node cluster.
 
 use service::simulated::Cluster;
+use service::znodes::Znodes;
 
 use crate::options::Options;
 use crate::simulated::{Client, Packet, Request, Session, peer};
@@ -48,7 +49,11 @@ pub fn zookeeper_requests(data: &[u8]) {
     }
     drop(client);
     assert_eq!(cluster.budget(1).held_bytes(), 0, "a closed connection releases its budget");
-    assert_eq!(cluster.service(1).znode_stats().watches, 0, "a closed connection has no watches");
+    assert_eq!(
+        Znodes::of(cluster.service(1)).stats().watches,
+        0,
+        "a closed connection has no watches"
+    );
 }
 
 fn take_request(data: &mut &[u8]) -> Option<Request> {

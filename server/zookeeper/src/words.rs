@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use protocol::{MemberRole, MemberStatus, Members, PeerState};
 use service::counters::Process;
+use service::znodes::Znodes;
 use service::{Availability, Service};
 
 use crate::counters::{Client, Counters};
@@ -76,7 +77,7 @@ impl Subject<'_> {
     }
 
     fn is_read_only(&self, service: &Service) -> bool {
-        self.options.serves_read_only && service.may_serve_read_only()
+        self.options.serves_read_only && Znodes::of(service).may_serve_read_only()
     }
 
     /// Returns the node's role, and the leader's member list if it is available.
@@ -139,7 +140,7 @@ impl Subject<'_> {
     async fn monitor(&self, service: &Service) -> String {
         let (mode, members) = self.role(service).await;
         let (counters, (mean, max), process) = (self.counters, self.latency(), Process::sample());
-        let (sessions, ephemerals) = service.count_tree_sessions();
+        let (sessions, ephemerals) = Znodes::of(service).count_sessions();
         let mut rows = vec![
             ("version", version()),
             ("server_state", mode.name().to_owned()),
@@ -151,7 +152,7 @@ impl Subject<'_> {
             ("num_alive_connections", counters.connections().to_string()),
             ("outstanding_requests", counters.outstanding().to_string()),
             ("znode_count", znodes(service).to_string()),
-            ("watch_count", service.znode_stats().watches.to_string()),
+            ("watch_count", Znodes::of(service).stats().watches.to_string()),
             ("ephemerals_count", ephemerals.to_string()),
             ("global_sessions", sessions.to_string()),
             ("approximate_data_size", service.data_bytes().to_string()),
@@ -238,7 +239,7 @@ fn version() -> String {
 
 /// Counts the znodes as ZooKeeper does, which counts its root twice.
 fn znodes(service: &Service) -> u64 {
-    service.znode_stats().znodes.max(znode::BUILT_IN_PATHS.len() as u64) + 1
+    Znodes::of(service).stats().znodes.max(znode::BUILT_IN_PATHS.len() as u64) + 1
 }
 
 fn environment() -> String {
@@ -247,7 +248,7 @@ fn environment() -> String {
 }
 
 fn watches(service: &Service) -> String {
-    let stats = service.znode_stats();
+    let stats = Znodes::of(service).stats();
     let (clients, paths, watches) = (stats.watchers, stats.watched_paths, stats.watches);
     format!("{clients} connections watching {paths} paths\nTotal watches:{watches}\n")
 }

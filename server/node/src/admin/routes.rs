@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use replica::Report;
+use service::znodes::Znodes;
 use support::json::node_json;
 use tokio::time::timeout;
 
@@ -71,7 +72,7 @@ impl Admin {
         let (report, checks) = self.readiness().await;
         let is_ready = checks.iter().all(|check| check.problem.is_none());
         let service = self.phase.read().service().ok();
-        let tree = service.map(|service| service.znode_stats());
+        let tree = service.map(|service| Znodes::of(&service).stats());
         Snapshot::take(self.node.clone(), report, tree, is_ready)
     }
 

@@ -42,7 +42,6 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Op::Bulk(request) => self.start_bulk(pending, if_not_leader, &request),
             Op::Lease(op) => self.start_lease(pending, op),
-            Op::Znode(op) => self.start_znodes(pending, op),
             Op::Progress(policy) => self.start_progress(pending, policy),
             Op::HideHistory { revision } => self.hide_history(pending, if_not_leader, revision),
         }

@@ -405,14 +405,12 @@ fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
 /// delete those znodes.
 #[test]
 fn zookeeper_session_may_use_the_space_that_is_reserved_for_deletes() {
-    let mut connection = connection(1);
-    let dispatcher = &mut connection.dispatcher;
-    dispatcher.set_tree_client(crate::znodes::ZnodeClient::default());
-    let open = crate::znodes::ZnodeOp::Open { password: 1, timeout_ms: 4_000 };
-    dispatcher.submit_accepted(1, Op::Znode(open));
-    dispatcher.flush();
+    let service = node_after([(b"k".to_vec(), Vec::new())]);
+    let mut connection = ZnodeConnection::open(&service, Caller::Nobody, Source::default());
+    connection.submit(1, crate::znodes::ZnodeOp::Open { password: 1, timeout_ms: 4_000 });
+    connection.process();
     let mut inputs = Vec::new();
-    dispatcher.service.inbox.take(&mut inputs);
+    service.inbox.take(&mut inputs);
     let [Input::Propose(proposal)] = &inputs[..] else { panic!("{inputs:?}") };
     assert_eq!(proposal.room, replica::SpaceNeed::Frees);
 }

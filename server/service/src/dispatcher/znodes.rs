@@ -1,13 +1,11 @@
 //! Executes the operations of a ZooKeeper client; [`crate::znodes`] defines them.
 
-use std::collections::VecDeque;
-use std::fmt::Display;
 use std::sync::Arc;
 
 use protocol::{Error, ErrorCode, IfNotLeader};
 use replica::{Answer, Input, Proposal, SpaceNeed};
 use state::{CommandRef, Origin, Outcome, State, TreeOutcome, encode_command_ref};
-use znode::{Command, Event, Overflow, Read, Ticket, Watches, Write, Writer};
+use znode::{Command, Read, Ticket, Watches, Write, Writer};
 
 use super::inflight::{PendingRequest, Slot, ZnodeStage};
 use super::{Dispatcher, no_memory};
@@ -20,6 +18,8 @@ use crate::service::shutting_down;
 use crate::sink::ReplySink;
 use crate::watch::Subscription;
 use crate::znodes::{ZnodeClient, ZnodeOp, ZnodeReply, range_in_use};
+
+pub(super) mod connection;
 
 /// How much a command may exceed the size limit for values. A log entry has room for this much.
 const COMMAND_SLACK_BYTES: usize = 4 << 10;
@@ -48,6 +48,19 @@ pub(super) struct ZnodeLink {
 }
 
 impl ZnodeLink {
+    fn new(clients: Arc<Clients>) -> ZnodeLink {
+        ZnodeLink {
+            clients,
+            client: ZnodeClient::default(),
+            subscription: None,
+            renewed: 0,
+            awaits_login: false,
+            has_watches: false,
+            watch_bytes: 0,
+            encoded: Vec::new(),
+        }
+    }
+
     /// The session ID and its generation, or zeros without a session.
     fn session(&self) -> (u64, u64) {
         self.subscription.as_ref().and_then(|it| it.session).unwrap_or_default()
@@ -77,89 +90,7 @@ impl Drop for ZnodeLink {
 }
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Declares the connection as that of a ZooKeeper client, or updates who that client is.
-    pub fn set_tree_client(&mut self, client: ZnodeClient) {
-        let link = self.znodes.get_or_insert_with(|| {
-            Box::new(ZnodeLink {
-                clients: Arc::clone(&self.service.clients),
-                client: ZnodeClient::default(),
-                subscription: None,
-                renewed: 0,
-                awaits_login: false,
-                has_watches: false,
-                watch_bytes: 0,
-                encoded: Vec::new(),
-            })
-        });
-        link.client = client;
-        if let Some(subscription) = link.subscription.clone() {
-            link.subscribe(subscription);
-        }
-    }
-
-    /// Lets the connection set watches without a session, for as long as this node is
-    /// [leaderless](crate::Availability::Leaderless). Returns `false` if it is not, or if
-    /// its state may be older than it was before a restart.
-    pub fn begin_read_only(&mut self) -> bool {
-        let may_serve = self.service.may_serve_read_only();
-        if may_serve {
-            let subscription = Subscription::new(self.queue(), None);
-            self.link().subscribe(subscription);
-        }
-        may_serve
-    }
-
-    /// Returns whether [`Dispatcher::begin_read_only`] has succeeded.
-    pub fn is_read_only(&self) -> bool {
-        let subscription = self.znodes.as_ref().and_then(|link| link.subscription.as_ref());
-        subscription.is_some_and(|subscription| subscription.session.is_none())
-    }
-
-    /// Returns whether the client may use the tree. If not, it must log in as a user.
-    pub fn is_admitted_to_tree(&mut self) -> bool {
-        let is_admitted = self.is_logged_in() || self.link().client.may_be_anonymous;
-        self.link().awaits_login &= !is_admitted;
-        is_admitted
-    }
-
-    /// Returns whether the connection must close once its pending operations are answered, because
-    /// its session has ended or moved, or because this node's availability has changed.
-    pub fn is_tree_ended(&self) -> bool {
-        let subscription = self.znodes.as_ref().and_then(|link| link.subscription.as_ref());
-        subscription.is_some_and(|subscription| subscription.is_ended())
-    }
-
-    /// Appends the connection's watch events to `out`, up to at least the revision of every reply so
-    /// far. After an error, the front end must close the connection without any further reply.
-    pub fn take_tree_events(&mut self, out: &mut VecDeque<Event>) -> Result<(), Overflow> {
-        let link = self.znodes.as_mut().filter(|link| link.has_watches);
-        let Some((subscription, link)) = link.and_then(|it| Some((it.subscription.clone()?, it)))
-        else {
-            return Ok(());
-        };
-        let (hub, before, taken) = (&link.clients.watches.znodes, link.watch_bytes, out.len());
-        link.watch_bytes = hub.take_events(&subscription, &self.service.replica.state, out)?;
-        if out.len() > taken && self.service.replica.state.read().is_restoring() {
-            out.truncate(taken);
-            subscription.end();
-        }
-        link.has_watches = link.watch_bytes > 0;
-        let is_flood = link.watch_bytes as u64 > self.service.budget.bytes_max() / 4
-            || link.watch_bytes > before.max(SMALL_BYTES) && self.share.is_nearly_full();
-        if is_flood { Err(Overflow::Watches) } else { Ok(()) }
-    }
-
-    /// Writes an audit line that says that the client was refused `what`.
-    pub fn audit_rejection(&self, what: impl Display) {
-        self.authorizer.audit(what);
-    }
-
-    /// Writes an audit line that says why the client is not admitted to the tree.
-    pub fn audit_missing_login(&self) {
-        self.authorizer.audit(self.authorizer.login_error().message);
-    }
-
-    pub(super) fn start_znodes(&mut self, pending: PendingRequest, op: ZnodeOp) {
+    fn start_znodes(&mut self, pending: PendingRequest, op: ZnodeOp) {
         if self.closing != Closing::No {
             return self.fail(pending, shutting_down());
         }
@@ -181,7 +112,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let (session, generation) = self.link().session();
         match op {
             ZnodeOp::Open { password, timeout_ms } => {
-                self.link().awaits_login = !self.is_admitted_to_tree();
+                self.link().awaits_login = !self.is_admitted_to_znodes();
                 let from = self.source().address.map(|peer| format!(" {peer}")).unwrap_or_default();
                 let label = format!("zookeeper{from}");
                 let open: Command<'_, &[Write]> =
@@ -286,11 +217,17 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn link(&mut self) -> &mut ZnodeLink {
-        self.znodes.as_mut().expect("the front end has called `set_tree_client`")
+        self.znodes.as_mut().expect("only a `ZnodeConnection` has operations on znodes")
+    }
+
+    fn is_admitted_to_znodes(&mut self) -> bool {
+        let is_admitted = self.is_logged_in() || self.link().client.may_be_anonymous;
+        self.link().awaits_login &= !is_admitted;
+        is_admitted
     }
 
     fn check_znode_user(&mut self) -> Result<(), Error> {
-        if self.is_admitted_to_tree() { Ok(()) } else { self.authorizer.check_user() }
+        if self.is_admitted_to_znodes() { Ok(()) } else { self.authorizer.check_user() }
     }
 
     /// Proposes the command that the connection has just encoded.

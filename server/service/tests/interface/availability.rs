@@ -3,9 +3,10 @@
 use engine::disk::simulated::SimFaults;
 use protocol::{KeyRange, Watch};
 use raft::Micros;
+use service::authenticator::Caller;
 use service::simulated::Cluster;
-use service::znodes::{ZnodeClient, ZnodeOp};
-use service::{Availability, Op, Output, Retry, WatchPolicy};
+use service::znodes::{ZnodeOp, ZnodeReply};
+use service::{Availability, Op, Output, Retry, Source, WatchPolicy, ZnodeConnection};
 
 use crate::client::{Client, put};
 
@@ -14,7 +15,7 @@ const HANG_US: u64 = 20_000_000;
 /// A native watch, an etcd-style watch and a ZooKeeper session on one node.
 struct Waiting {
     watches: Client,
-    session: Client,
+    session: ZnodeConnection,
     failed_watches: usize,
 }
 
@@ -23,11 +24,14 @@ impl Waiting {
         let mut watches = Client::of(cluster, node);
         watches.watch("quiet", cluster.service(node).view().revision);
         watches.submit(Op::Watch(Watch::new(KeyRange::prefix("quiet")), WatchPolicy::Local));
-        let mut session = Client::of(cluster, node);
-        session.dispatcher.set_tree_client(ZnodeClient::default());
-        session.submit(Op::Znode(ZnodeOp::Open { password: node.into(), timeout_ms }));
-        let opened = session.next(cluster);
-        assert!(matches!(opened, Output::Value { .. }), "{opened:?}");
+        let mut session =
+            ZnodeConnection::open(cluster.service(node), Caller::Nobody, Source::default());
+        session.submit(1, ZnodeOp::Open { password: node.into(), timeout_ms });
+        let (_, opened) = cluster.run_until(|_| {
+            session.process();
+            session.take_result().unwrap()
+        });
+        assert!(matches!(opened, Ok(ZnodeReply::Connected { .. })), "{opened:?}");
         Waiting { watches, session, failed_watches: 0 }
     }
 
@@ -36,7 +40,7 @@ impl Waiting {
         while let Some(output) = self.watches.dispatcher.poll() {
             self.failed_watches += usize::from(matches!(output, Output::WatchFailed { .. }));
         }
-        self.failed_watches + usize::from(self.session.dispatcher.is_tree_ended())
+        self.failed_watches + usize::from(self.session.is_ended())
     }
 }
 
@@ -178,7 +182,7 @@ fn zookeeper_connection_outlasts_a_third_of_its_timeout_without_a_leader() {
         let waiting = Waiting::on(&mut cluster, node, timeout_ms);
         cluster.isolate(node);
         let start_ms = cluster.now_ms();
-        cluster.run_until(|_| waiting.session.dispatcher.is_tree_ended().then_some(()));
+        cluster.run_until(|_| waiting.session.is_ended().then_some(()));
         let ms = cluster.now_ms() - start_ms;
         assert!((timeout_ms / 3..timeout_ms / 3 + 1_000).contains(&ms), "{ms} ms");
     }

@@ -36,7 +36,7 @@ impl Connection {
     /// [`Connection::logged_in`].
     pub fn take_login(&mut self) -> Option<Credentials> {
         let Some(Awaited::Login { login, .. }) = &mut self.awaited_login else { return None };
-        let (login, source) = (Some(login.take()?), self.dispatcher.source());
+        let (login, source) = (Some(login.take()?), self.znodes.source());
         Some(Credentials { login, source, ..Credentials::default() })
     }
 
@@ -47,7 +47,7 @@ impl Connection {
         };
         let code = match result {
             Ok(caller) => {
-                self.dispatcher.set_caller(caller);
+                self.znodes.set_caller(caller);
                 Code::Ok
             }
             // Every digest is a valid identity for ACLs, whatever became of the login.
@@ -63,7 +63,7 @@ impl Connection {
 
     /// Returns whether the client has authenticated as the node and the cluster require.
     pub(super) fn qualifies(&mut self) -> bool {
-        !self.lacks_sasl() && self.dispatcher.is_admitted_to_tree()
+        !self.lacks_sasl() && self.znodes.is_admitted()
     }
 
     /// Admits a client that [qualifies](Connection::qualifies). Otherwise audits the operation.
@@ -71,9 +71,9 @@ impl Connection {
         if self.qualifies() {
             self.admission = Admission::Granted;
         } else if self.lacks_sasl() && !matches!(opcode, op::PING | op::CLOSE_SESSION) {
-            self.dispatcher.audit_rejection("authentication by SASL is required");
+            self.znodes.audit_rejection("authentication by SASL is required");
         } else if !matches!(opcode, op::PING | op::CLOSE_SESSION) {
-            self.dispatcher.audit_missing_login();
+            self.znodes.audit_missing_login();
         }
         self.is_admitted()
     }
@@ -82,11 +82,11 @@ impl Connection {
         if header.opcode == op::SASL {
             return self.handle_sasl(header, body, now_ms);
         }
-        let needs_user = !self.dispatcher.is_admitted_to_tree();
+        let needs_user = !self.znodes.is_admitted();
         match self.authentication.authenticate(body, needs_user, &self.options) {
             Ok(Verdict::Accepted) => self.answer_auth(header, Code::Ok),
             Ok(Verdict::Failed) => {
-                self.dispatcher.audit_rejection("authentication failed");
+                self.znodes.audit_rejection("authentication failed");
                 self.answer_auth(header, Code::AuthFailed);
             }
             Ok(Verdict::Check { login, is_required }) => {
@@ -105,7 +105,7 @@ impl Connection {
         else {
             return;
         };
-        let (service, source) = (self.dispatcher.service(), self.dispatcher.source());
+        let (service, source) = (self.znodes.service(), self.znodes.source());
         let claim = (user.as_str(), self.options.sasl_users.contains(&user));
         match service.disclose(source, claim, token.is_some(), (arrived_ms, now_ms)) {
             Disclosure::Now => {
@@ -123,7 +123,7 @@ impl Connection {
     pub(super) fn publish_identities(&mut self) {
         let identities = self.authentication.identities.clone();
         let may_be_anonymous = self.options.admits_anonymous;
-        self.dispatcher.set_tree_client(ZnodeClient { identities, may_be_anonymous });
+        self.znodes.set_client(ZnodeClient { identities, may_be_anonymous });
     }
 
     fn lacks_sasl(&self) -> bool {
@@ -141,7 +141,7 @@ impl Connection {
                 self.continue_sasl(now_ms);
             }
             Step::Failed => {
-                self.dispatcher.audit_rejection("a SASL request is malformed or unexpected");
+                self.znodes.audit_rejection("a SASL request is malformed or unexpected");
                 self.answer_sasl(header, None);
             }
         }

@@ -16,8 +16,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::Error;
-use service::znodes::{ZnodeOp, ZnodeReply};
+use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult, Znodes};
 use service::{Availability, Service};
 use znode::codes::op;
 
@@ -70,7 +69,8 @@ impl Handshake {
 
     /// Returns whether the session is new, or this node knows it and its password.
     fn is_known(&self, service: &Service) -> bool {
-        self.request.session == 0 || service.has_tree_session(self.request.session, self.password)
+        self.request.session == 0
+            || Znodes::of(service).has_session(self.request.session, self.password)
     }
 
     fn is_resuming(&self) -> bool {
@@ -111,7 +111,7 @@ impl Connection {
         // Opening a session takes a commit, for which the client waits up to its timeout.
         self.deadline_ms = self.deadline_ms.max(now_ms + self.timeout_ms);
         self.output.zxid = request.seen;
-        let service = Arc::clone(self.dispatcher.service());
+        let service = Arc::clone(self.znodes.service());
         let availability = service.availability();
         if matches!(availability, Availability::Serving | Availability::Starting) {
             (self.phase, self.handshake) = (Phase::Connecting, Some(handshake));
@@ -120,7 +120,7 @@ impl Connection {
         let may_read = self.options.serves_read_only
             && request.accepts_read_only == Some(true)
             && request.seen <= service.view().revision;
-        if !(may_read && handshake.is_known(&service) && self.dispatcher.begin_read_only()) {
+        if !(may_read && handshake.is_known(&service) && self.znodes.begin_read_only()) {
             return self.close(availability.description());
         }
         // A new client gets a placeholder that no session has, and that it never tries to resume.
@@ -133,7 +133,7 @@ impl Connection {
     pub(super) fn next_handshake_op(&mut self, now_ms: u64) -> Option<ZnodeOp> {
         let may_resume = self.handshake.is_some() && self.qualifies();
         if let Some(handshake) = self.handshake.as_mut().filter(|it| it.check_at_ms.is_some()) {
-            if !handshake.is_known(self.dispatcher.service()) {
+            if !handshake.is_known(self.znodes.service()) {
                 self.close("the session has expired before the client logged in");
                 return None;
             }
@@ -141,7 +141,7 @@ impl Connection {
         }
         let is_due = |it: &&mut Handshake| it.due_ms().is_some_and(|due_ms| due_ms <= now_ms);
         let handshake = self.handshake.as_mut().filter(is_due)?;
-        let service = self.dispatcher.service();
+        let service = self.znodes.service();
         match service.availability() {
             Availability::Serving | Availability::Leaderless => {
                 handshake.in_flight = Some(handshake.next_op(service, may_resume));
@@ -160,7 +160,7 @@ impl Connection {
     }
 
     /// Handles the result of the handshake's operation.
-    pub(super) fn continue_handshake(&mut self, result: Result<ZnodeReply, Error>, now_ms: u64) {
+    pub(super) fn continue_handshake(&mut self, result: ZnodeResult, now_ms: u64) {
         let (retrying_ms, may_resume) = (self.retrying_ms(), self.qualifies());
         let Some(handshake) = &mut self.handshake else { return };
         handshake.in_flight = None;
@@ -174,7 +174,7 @@ impl Connection {
             Ok(ZnodeReply::Found { revision, .. }) if seen > revision => {
                 format!("it has seen zxid {seen:#x}, and the cluster is at {revision:#x}")
             }
-            Ok(ZnodeReply::Found { .. }) if handshake.is_known(self.dispatcher.service()) => {
+            Ok(ZnodeReply::Found { .. }) if handshake.is_known(self.znodes.service()) => {
                 if resumed != 0 && !may_resume {
                     handshake.check_at_ms = Some(now_ms + SESSION_CHECK_MS);
                     let timeout_ms = handshake.timeout_ms;
@@ -194,7 +194,7 @@ impl Connection {
             Err(_) if handshake.backoff.fail(now_ms, retrying_ms) => return,
             Err(error) => return self.close(&error.message),
         };
-        self.dispatcher.audit_rejection(&rejection);
+        self.znodes.audit_rejection(&rejection);
         self.close(&rejection);
     }
 

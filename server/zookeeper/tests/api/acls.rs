@@ -208,7 +208,7 @@ fn required_sasl_closes_other_clients_and_ends_their_sessions() {
     drop(other);
     assert_eq!(sasl(&mut ann, "ann", "secret"), OK);
     ann.create("/a", PERSISTENT);
-    assert_eq!(ensemble.service(1).count_tree_sessions(), (1, 0));
+    assert_eq!(ensemble.sessions_and_ephemerals(), (1, 0));
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn invalid_packet_length_closes_after_the_earlier_replies_and_spares_the_session
         client.assert_closes();
         client = ensemble.resume(1, &client);
     }
-    assert_eq!(ensemble.service(1).count_tree_sessions(), (1, 6));
+    assert_eq!(ensemble.sessions_and_ephemerals(), (1, 6));
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn malformed_or_missing_handshake_opens_no_session() {
         client.assert_closes();
     }
     assert!(ensemble.dial(1, |_| {}).next().is_none());
-    assert_eq!(ensemble.service(1).count_tree_sessions(), (0, 0));
+    assert_eq!(ensemble.sessions_and_ephemerals(), (0, 0));
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn flood_of_watches_closes_only_its_connection_within_the_budget() {
     });
     assert!((500..2_000).contains(&accepted.count()));
     drop(flooder);
-    assert_eq!(ensemble.service(1).znode_stats().watches, 1);
+    assert_eq!(ensemble.watches(), 1);
     other.set("/", b"");
     assert_eq!(other.take_events(), ["changed /"]);
     drop(other);

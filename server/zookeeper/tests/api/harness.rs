@@ -8,6 +8,7 @@ use bytes::Bytes;
 use protocol::{Error, Origin, Response};
 use service::authenticator::Caller;
 use service::simulated::Cluster;
+use service::znodes::Znodes;
 use service::{Op, Output, OutputQueue, Service};
 use znode::Stat;
 use znode::jute::Decoder;
@@ -75,6 +76,16 @@ impl Ensemble {
 
     pub(crate) fn service(&self, node: u64) -> Arc<Service> {
         Arc::clone(self.cluster().service(node))
+    }
+
+    /// Counts the sessions and their ephemeral znodes on node 1.
+    pub(crate) fn sessions_and_ephemerals(&self) -> (usize, usize) {
+        Znodes::of(&self.service(1)).count_sessions()
+    }
+
+    /// Counts the watches on node 1.
+    pub(crate) fn watches(&self) -> usize {
+        Znodes::of(&self.service(1)).stats().watches
     }
 
     /// Returns the leader and the two followers of three nodes.

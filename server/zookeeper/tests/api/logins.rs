@@ -49,7 +49,7 @@ fn ping_of_a_client_that_is_no_longer_admitted_closes_the_connection() {
         holder.assert_closes();
         drop(holder);
         ensemble.wait(4_000);
-        assert_eq!(ensemble.service(1).count_tree_sessions(), (0, 0));
+        assert_eq!(ensemble.sessions_and_ephemerals(), (0, 0));
     }
 }
 
@@ -66,7 +66,7 @@ fn reconnecting_without_a_login_does_not_renew_a_session() {
         }
         ensemble.wait(500);
     }
-    assert_eq!(ensemble.service(1).count_tree_sessions(), (0, 0));
+    assert_eq!(ensemble.sessions_and_ephemerals(), (0, 0));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn client_that_logs_in_after_its_handshake_resumes_its_session() {
     }
     let mut waiting = ensemble.resume(1, &previous);
     waiting.assert_closes();
-    assert_eq!(ensemble.service(1).count_tree_sessions(), (0, 0), "it ended with its session");
+    assert_eq!(ensemble.sessions_and_ephemerals(), (0, 0), "it ended with its session");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn deleted_user_can_close_its_session() {
     ensemble.wait(1_000);
     delete_user(&ensemble, "ann");
     holder.ok(&Request::close());
-    assert_eq!(ensemble.service(1).count_tree_sessions(), (0, 0));
+    assert_eq!(ensemble.sessions_and_ephemerals(), (0, 0));
 }
 
 /// Regression test: a throttled `digest` closed the connection, although it is only an identity for

@@ -94,7 +94,7 @@ fn removed_watch_is_silent_and_leaves_the_other_kinds() {
         let steps = [check(3), check(kind), remove(kind), check(kind), remove(kind)];
         assert_eq!(steps.map(|it| client.code(&it)), [OK, OK, OK, NO_WATCHER, NO_WATCHER]);
     }
-    assert_eq!(ensemble.service(1).znode_stats().watches, 0);
+    assert_eq!(ensemble.watches(), 0);
     client.set("/", b"");
     client.create("/a", PERSISTENT);
     assert!(client.sync_events().is_empty());

@@ -1,0 +1,180 @@
+//! The interface of the front end that serves ZooKeeper's clients.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use protocol::Error;
+use znode::{Event, Overflow};
+
+use super::ZnodeLink;
+use crate::authenticator::Caller;
+use crate::budget::{SMALL_BYTES, Work};
+use crate::clients::Closing;
+use crate::dispatcher::Dispatcher;
+use crate::dispatcher::inflight::{PendingRequest, Route};
+use crate::op::OP_BYTES;
+use crate::op_result::OpResult;
+use crate::output::{Output, OutputQueue};
+use crate::queue::ClientQueue;
+use crate::service::Service;
+use crate::source::Source;
+use crate::watch::Subscription;
+use crate::znodes::{ZnodeClient, ZnodeOp, ZnodeResult, Znodes};
+
+/// The connection of one ZooKeeper client. It performs no I/O and reads no clock.
+///
+/// The front end [submits](Self::submit) operations and calls [`process`](Self::process), also when
+/// the [queue](Self::queue) is ready. It then takes all results, and after them the events.
+pub struct ZnodeConnection {
+    dispatcher: Dispatcher<OutputQueue>,
+}
+
+impl ZnodeConnection {
+    /// Opens a connection without a session.
+    pub fn open(service: &Arc<Service>, caller: Caller, source: Source) -> ZnodeConnection {
+        let mut dispatcher = service.open(caller, OutputQueue::default());
+        dispatcher.set_source(source);
+        dispatcher.znodes = Some(Box::new(ZnodeLink::new(Arc::clone(&service.clients))));
+        ZnodeConnection { dispatcher }
+    }
+
+    /// The service that the connection belongs to.
+    pub fn service(&self) -> &Arc<Service> {
+        self.dispatcher.service()
+    }
+
+    /// The client's API and address.
+    pub fn source(&self) -> Source {
+        self.dispatcher.source()
+    }
+
+    /// The queue that signals when there may be a result or an event.
+    pub fn queue(&self) -> Arc<ClientQueue> {
+        self.dispatcher.queue()
+    }
+
+    /// Replaces the user of the cluster that the client has logged in as.
+    pub fn set_caller(&mut self, caller: Caller) {
+        self.dispatcher.set_caller(caller);
+    }
+
+    /// Replaces the identities that ACLs are matched against.
+    pub fn set_client(&mut self, client: ZnodeClient) {
+        let link = self.dispatcher.link();
+        link.client = client;
+        if let Some(subscription) = link.subscription.clone() {
+            link.subscribe(subscription);
+        }
+    }
+
+    /// Returns whether the client may use the znodes. If not, it must log in as a user.
+    pub fn is_admitted(&mut self) -> bool {
+        self.dispatcher.is_admitted_to_znodes()
+    }
+
+    /// Lets the connection set watches without a session, for as long as this node is leaderless.
+    /// Returns `false` unless the node [may serve](Znodes::may_serve_read_only) such a connection.
+    pub fn begin_read_only(&mut self) -> bool {
+        let may_serve = Znodes::of(self.service()).may_serve_read_only();
+        if may_serve {
+            let subscription = Subscription::new(self.queue(), None);
+            self.dispatcher.link().subscribe(subscription);
+        }
+        may_serve
+    }
+
+    /// Returns whether [`ZnodeConnection::begin_read_only`] has succeeded.
+    pub fn is_read_only(&self) -> bool {
+        self.subscription().is_some_and(|it| it.session.is_none())
+    }
+
+    /// Returns whether the connection must close once its pending operations are answered, because
+    /// its session has ended or moved, or because this node's availability has changed.
+    pub fn is_ended(&self) -> bool {
+        self.subscription().is_some_and(|it| it.is_ended())
+    }
+
+    /// Returns whether another write would wait too long in the node's queue.
+    pub fn is_overloaded(&self) -> bool {
+        self.dispatcher.is_overloaded(Work::Write)
+    }
+
+    /// Announces that writes of about `bytes` follow, so that their commands can share allocations.
+    pub fn expect_batch(&mut self, bytes: usize) {
+        self.dispatcher.expect_batch(bytes);
+    }
+
+    /// Starts an operation. The front end limits the operations in flight.
+    pub fn submit(&mut self, id: u64, op: ZnodeOp) {
+        let bytes = OP_BYTES + op.payload_bytes() as u64;
+        self.dispatcher.start_znodes(PendingRequest::new(id, bytes, op.kind(), Route::Reply), op);
+    }
+
+    /// Handles the replica's answers, and sends it the submitted operations.
+    pub fn process(&mut self) {
+        self.dispatcher.receive();
+        self.dispatcher.process();
+    }
+
+    /// Returns the ID and the result of the next completed operation. Fails once the connection has
+    /// ended. When no result is left, reports the connection's memory to the node's budget.
+    pub fn take_result(&mut self) -> Result<Option<(u64, ZnodeResult)>, Error> {
+        match self.dispatcher.take_output() {
+            Some(Output::Value { id, value: OpResult::Znode(reply), .. }) => {
+                Ok(Some((id, Ok(reply))))
+            }
+            Some(Output::Reply { id, result: Err(error), .. }) => Ok(Some((id, Err(error)))),
+            Some(Output::Closed(error)) => Err(error),
+            Some(other) => unreachable!("an operation on znodes has no output {other:?}"),
+            None => {
+                self.dispatcher.account(0);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Appends the connection's watch events to `out`, up to at least the revision of every result
+    /// so far. After an error, the front end must close the connection without any further reply.
+    pub fn take_events(&mut self, out: &mut VecDeque<Event>) -> Result<(), Overflow> {
+        let Dispatcher { znodes, service, share, .. } = &mut self.dispatcher;
+        let Some(link) = znodes.as_deref_mut().filter(|it| it.has_watches) else { return Ok(()) };
+        let Some(subscription) = &link.subscription else { return Ok(()) };
+        let (state, before, taken) = (&service.replica.state, link.watch_bytes, out.len());
+        link.watch_bytes = service.clients.watches.znodes.take_events(subscription, state, out)?;
+        if out.len() > taken && state.read().is_restoring() {
+            out.truncate(taken);
+            subscription.end();
+        }
+        link.has_watches = link.watch_bytes > 0;
+        let is_flood = link.watch_bytes as u64 > service.budget.bytes_max() / 4
+            || link.watch_bytes > before.max(SMALL_BYTES) && share.is_nearly_full();
+        if is_flood { Err(Overflow::Watches) } else { Ok(()) }
+    }
+
+    /// Handles a stop or failure of the replica.
+    pub fn close(&mut self, closing: Closing) {
+        self.dispatcher.close(closing);
+    }
+
+    /// Writes an audit line that says that the client was refused `what`.
+    pub fn audit_rejection(&self, what: impl Display) {
+        self.dispatcher.authorizer.audit(what);
+    }
+
+    /// Writes an audit line that says why the client is not [admitted](Self::is_admitted).
+    pub fn audit_missing_login(&self) {
+        self.audit_rejection(self.dispatcher.authorizer.login_error().message);
+    }
+
+    fn subscription(&self) -> Option<&Arc<Subscription>> {
+        self.dispatcher.znodes.as_ref()?.subscription.as_ref()
+    }
+}
+
+/// Sends the last operations, such as a final keep-alive, whose results the front end does not need.
+impl Drop for ZnodeConnection {
+    fn drop(&mut self) {
+        self.dispatcher.flush();
+    }
+}
