@@ -7,7 +7,7 @@ use etcd_api::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
 use protocol::Error;
 use service::auth::{AuthError, Identity};
-use service::{Availability, Handle, Op, Retry, Service};
+use service::{Handle, Op, Retry, Service};
 
 use crate::connection::Connection;
 use crate::errors;
@@ -68,10 +68,9 @@ impl Call {
         self.requires_leader
     }
 
-    /// Fails if the client requires a leader and this node is [leaderless](Availability::Leaderless).
+    /// Fails if the client requires a leader and this node is leaderless.
     pub(crate) fn check_leader(&self) -> Result<(), Status> {
-        let lacks_leader =
-            self.requires_leader && self.service().availability() == Availability::Leaderless;
+        let lacks_leader = self.requires_leader && self.service().is_leaderless();
         if lacks_leader { Err(errors::NO_LEADER) } else { Ok(()) }
     }
 
@@ -88,23 +87,21 @@ impl Call {
 
     /// Executes an operation that has exactly one reply.
     pub(crate) async fn execute(&self, op: impl Into<Op>) -> Result<Reply, Status> {
-        Ok(self.execute_op(op.into()).await?)
+        Ok(self.try_execute(op.into()).await?)
     }
 
     /// Like [`Call::execute`], for handlers that translate some errors themselves.
-    pub(crate) async fn try_execute(&self, op: impl Into<Op>) -> Result<Reply, Error> {
-        self.execute_op(op.into()).await
+    pub(crate) async fn try_execute(&self, op: Op) -> Result<Reply, Error> {
+        let attempt =
+            || async { self.connection.execute(self.identity().await?, op.clone()).await };
+        Retry::of(&op, self.requires_leader).run(self.service(), attempt).await
     }
 
     /// Opens a separate handle with the call's identity, for watch streams. In a new cluster, first
     /// waits for the history to begin.
     pub(crate) async fn open(&self) -> Result<Handle, Status> {
-        let (service, mut retry) = (self.service(), Retry::new(false));
-        // If the history does not begin in time, the watch itself reports that.
-        while let Err(error) = service.require_history()
-            && retry.wait(service, error).await.is_ok()
-        {}
-        Ok(self.user().await?.connect(service))
+        self.service().wait_for_history().await;
+        Ok(self.user().await?.connect(self.service()))
     }
 
     /// Fails unless the client is a user, or authentication is disabled. Renews the call's token.
@@ -129,36 +126,18 @@ impl Call {
     where
         F: Future<Output = Result<T, AuthError>>,
     {
-        let mut retry = Retry::new(self.requires_leader);
-        loop {
-            let error = match attempt().await {
-                Err(AuthError::Service(error)) => error,
-                result => return Ok(result?),
-            };
-            retry.wait(self.service(), error).await?;
-        }
-    }
-
-    async fn execute_op(&self, op: Op) -> Result<Reply, Error> {
-        let mut retry = Retry::new(self.requires_leader);
-        loop {
-            let error = match self.connection.execute(self.user().await?, op.clone()).await {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
-            };
-            retry.wait(self.service(), error).await?;
-        }
+        let attempt = || async {
+            match attempt().await {
+                Err(AuthError::Service(error)) => Err(error),
+                result => Ok(result),
+            }
+        };
+        Ok(Retry::new(self.requires_leader).run(self.service(), attempt).await??)
     }
 
     /// Identifies the client of an operation.
     async fn user(&self) -> Result<Identity, Error> {
-        let mut retry = Retry::new(self.requires_leader);
-        loop {
-            let error = match self.identity().await {
-                Ok(identity) => return Ok(identity),
-                Err(error) => error.into(),
-            };
-            retry.wait(self.service(), error).await?;
-        }
+        let attempt = || async { Ok(self.identity().await?) };
+        Retry::new(self.requires_leader).run(self.service(), attempt).await
     }
 }

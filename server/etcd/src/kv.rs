@@ -73,7 +73,7 @@ fn check_size(call: &Call, request: &impl Message) -> Result<usize, Status> {
 }
 
 async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {
-    let reply = call.try_execute(op).await.map_err(status_of)?;
+    let reply = call.try_execute(op.into()).await.map_err(status_of)?;
     let OpResult::Kv(result) = reply.response else {
         unreachable!("a key-value operation has a key-value result")
     };

@@ -9,12 +9,11 @@ use etcd_api::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use futures_util::{StreamExt, stream};
-use protocol::Certainty;
 use service::OpResult;
 use service::lease::{LEASE_TTL_S_MAX, LeaseOp, LeaseReply, LeaseResult};
 use tokio::sync::mpsc;
 
-use crate::call::{Call, Reply};
+use crate::call::Call;
 use crate::memory::Usage;
 use crate::message::{Requests, Responses};
 use crate::status::Status;
@@ -46,7 +45,7 @@ pub(crate) async fn grant(
         return Err(errors::LEASE_TTL_TOO_LARGE);
     }
     alarm::check_space(&call, 0).await?;
-    let reply = lease_reply(call.execute(LeaseOp::Grant { id: request.id, ttl_s }).await?);
+    let reply = execute(&call, LeaseOp::Grant { id: request.id, ttl_s }).await?;
     let LeaseResult::Granted { id } = reply.result else { return Err(errors::LEASE_EXIST) };
     Ok(LeaseGrantResponse { header: call.header(reply.revision), id, ttl, error: String::new() })
 }
@@ -57,7 +56,7 @@ pub(crate) async fn revoke(
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Status> {
     alarm::check_intact(&call)?;
-    let reply = lease_reply(call.execute(LeaseOp::Revoke { id: request.id }).await?);
+    let reply = execute(&call, LeaseOp::Revoke { id: request.id }).await?;
     if reply.result != LeaseResult::Revoked {
         return Err(errors::LEASE_NOT_FOUND);
     }
@@ -99,7 +98,7 @@ pub(crate) async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let LeaseTimeToLiveRequest { id, keys } = request;
-    let reply = execute_idempotent(&call, LeaseOp::TimeToLive { id, keys }).await?;
+    let reply = execute(&call, LeaseOp::TimeToLive { id, keys }).await?;
     let header = call.header(reply.revision);
     let LeaseResult::TimeToLive { ttl_s, remaining_ms, keys } = reply.result else {
         return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
@@ -113,7 +112,7 @@ pub(crate) async fn leases(
     call: Call,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Status> {
-    let reply = lease_reply(call.execute(LeaseOp::List).await?);
+    let reply = execute(&call, LeaseOp::List).await?;
     let LeaseResult::List(mut leases) = reply.result else {
         unreachable!("a list operation returns a list")
     };
@@ -127,24 +126,14 @@ async fn renew(
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let id = request?.id;
-    let reply = execute_idempotent(&call, LeaseOp::KeepAlive { id }).await?;
+    let reply = execute(&call, LeaseOp::KeepAlive { id }).await?;
     let ttl_s = if let LeaseResult::Renewed { ttl_s } = reply.result { ttl_s } else { 0 };
     Ok(LeaseKeepAliveResponse { header: call.header(reply.revision), id, ttl: ttl_s.cast_signed() })
 }
 
-/// Executes an operation that is safe to repeat. Repeats the operation once if its outcome is
-/// unknown, so that the loss of a leader does not end a keep-alive stream.
-async fn execute_idempotent(call: &Call, op: LeaseOp) -> Result<LeaseReply, Status> {
-    let reply = match call.try_execute(op).await {
-        Err(error) if error.certainty == Certainty::Unknown => call.execute(op).await?,
-        result => result?,
-    };
-    Ok(lease_reply(reply))
-}
-
-fn lease_reply(reply: Reply) -> LeaseReply {
-    let OpResult::Lease(reply) = reply.response else {
+async fn execute(call: &Call, op: LeaseOp) -> Result<LeaseReply, Status> {
+    let OpResult::Lease(reply) = call.execute(op).await?.response else {
         unreachable!("a lease operation returns a lease reply")
     };
-    reply
+    Ok(reply)
 }

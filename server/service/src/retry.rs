@@ -10,6 +10,7 @@ use raft::Micros;
 use replica::Availability;
 use tokio::time::{Instant, sleep};
 
+use crate::lease::LeaseOp;
 use crate::op::Op;
 use crate::service::Service;
 
@@ -25,10 +26,10 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Retry {
     requires_leader: bool,
+    /// Whether the request may still be repeated after an attempt with an unknown outcome.
+    is_idempotent: bool,
     /// The time of the first failure.
     since: Option<Micros>,
-    /// The zero of the clock that [`Retry::wait`] uses.
-    epoch: Option<Instant>,
 }
 
 impl Retry {
@@ -36,20 +37,30 @@ impl Retry {
     /// election does not fail it: an election starts as soon as the leader's process exits, which is
     /// also when that node's clients reconnect.
     pub fn new(requires_leader: bool) -> Retry {
-        Retry { requires_leader, since: None, epoch: None }
+        Retry { requires_leader, is_idempotent: false, since: None }
+    }
+
+    /// Like [`Retry::new`], but repeats a renewal or a query of a lease once even if its outcome is
+    /// unknown, so that the loss of a leader does not end a keep-alive stream.
+    pub fn of(op: &Op, requires_leader: bool) -> Retry {
+        let is_idempotent =
+            matches!(op, Op::Lease(LeaseOp::KeepAlive { .. } | LeaseOp::TimeToLive { .. }));
+        Retry { is_idempotent, ..Retry::new(requires_leader) }
     }
 
     /// Handles an attempt that failed at `now`. Returns the delay before the next attempt, or the
     /// error for the client.
     pub fn after(&mut self, service: &Service, error: Error, now: Micros) -> Result<Micros, Error> {
+        if error.certainty == Certainty::Unknown && self.is_idempotent {
+            *self = Retry::new(self.requires_leader);
+            return Ok(Micros(0));
+        }
         let elapsed = Duration::from_micros(now.0 - self.since.get_or_insert(now).0);
         let has_time = elapsed < service.extend(REQUEST_TIMEOUT);
         if let Some(delay) = overload_delay(&error).filter(|_| has_time) {
             return Ok(delay);
         }
-        let lacks_leader =
-            self.requires_leader && service.availability() == Availability::Leaderless;
-        if !is_transient(&error) || lacks_leader {
+        if !is_transient(&error) || self.requires_leader && service.is_leaderless() {
             Err(error)
         } else if has_time {
             Ok(Micros(INTERVAL_US))
@@ -60,14 +71,23 @@ impl Retry {
         }
     }
 
-    /// Like [`Retry::after`], but reads the clock and sleeps until the next attempt is due.
-    pub async fn wait(&mut self, service: &Service, error: Error) -> Result<(), Error> {
-        let elapsed = self.epoch.get_or_insert_with(Instant::now).elapsed();
-        let now = Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
-        let delay = self.after(service, error, now)?;
-        // Box the timer, so that it does not enlarge the future of every call.
-        Box::pin(sleep(Duration::from_micros(delay.0))).await;
-        Ok(())
+    /// Runs `attempt` until it succeeds, or until [`Retry::after`] returns an error.
+    pub async fn run<T, F>(mut self, service: &Service, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut epoch = None;
+        loop {
+            let error = match attempt().await {
+                Ok(result) => return Ok(result),
+                Err(error) => error,
+            };
+            let elapsed = epoch.get_or_insert_with(Instant::now).elapsed();
+            let now = Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
+            let delay = self.after(service, error, now)?;
+            // Box the timer, so that it does not enlarge the future of every call.
+            Box::pin(sleep(Duration::from_micros(delay.0))).await;
+        }
     }
 }
 
@@ -80,8 +100,13 @@ impl Service {
         if is_write || matches!(op, Op::Watch(..)) { self.require_history() } else { Ok(()) }
     }
 
-    /// Fails with a transient error until this node has history; see [`Service::check_history`].
-    pub fn require_history(&self) -> Result<(), Error> {
+    /// Waits until this node has history, for as long as a request is retried. If the history does
+    /// not begin in time, the watch that needs it reports that.
+    pub async fn wait_for_history(&self) {
+        Retry::new(false).run(self, || async { self.require_history() }).await.ok();
+    }
+
+    fn require_history(&self) -> Result<(), Error> {
         if self.has_history() {
             return Ok(());
         }
@@ -97,6 +122,11 @@ impl Service {
         let message = "this node has no history yet: it is catching up, or a member is not \
             running or not upgraded";
         Err(Error::not_done(code, message))
+    }
+
+    /// Whether requests that require a leader must fail.
+    pub fn is_leaderless(&self) -> bool {
+        self.availability() == Availability::Leaderless
     }
 
     /// Waits until this node has been leaderless for so long that streams that require a leader must

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use protocol::kind;
-use replica::Availability;
 use znode::{Error, Failure, Found, Identities, Read, Write, Written};
 
 use crate::service::Service;
@@ -134,8 +133,7 @@ impl<'a> Znodes<'a> {
     /// Whether this node is leaderless, and its state is at least as new as it was before the node's
     /// last restart. A restarted node applies its log only once a leader has confirmed it.
     pub fn may_serve_read_only(self) -> bool {
-        self.service.availability() == Availability::Leaderless
-            && self.service.is_known(&self.service.replica.state.read())
+        self.service.is_leaderless() && self.service.is_known(&self.service.replica.state.read())
     }
 
     /// Whether there is a live session with this ID and password.
