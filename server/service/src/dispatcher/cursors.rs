@@ -248,7 +248,7 @@ impl Cursors {
             cursor.until = goal;
             return self.ready.push_back(key);
         }
-        cursor.is_parked = true;
+        assert!(!std::mem::replace(&mut cursor.is_parked, true), "a cursor is parked once");
         self.parked += 1;
         let (range, kind, policy) = (cursor.watch.range.clone(), cursor.watch.kind, cursor.policy);
         self.to_park.push(Parked { key, range, kind, policy, delivered, matched });

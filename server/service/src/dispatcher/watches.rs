@@ -441,6 +441,9 @@ impl<S: ReplySink> Dispatcher<S> {
     fn send_page(&mut self, key: WatchKey, page: &Arc<EventPage>) -> Option<&mut Cursor> {
         let cursor = self.cursors.get_mut(key).expect("the caller has checked the cursor");
         assert!(Some(page.upto()) >= cursor.position(), "a watch never moves back");
+        if let (Some(first), Some(position)) = (page.events().first(), cursor.position()) {
+            assert!(first.revision > position.revision, "no complete revision is delivered twice");
+        }
         let (pending, is_stream) = (cursor.pending, cursor.is_stream());
         (cursor.watch.after, cursor.matched) = (Some(page.upto()), None);
         (cursor.watch.wait, cursor.accepts_progress) = (true, true);

@@ -28,6 +28,7 @@ pub struct EventPage {
 
 impl EventPage {
     pub(crate) fn new(events: Vec<Event>, upto: ChangePosition, more: bool) -> Arc<EventPage> {
+        assert!(events.is_sorted_by_key(|event| event.revision), "events are in revision order");
         let bytes = events.iter().map(|event| EventRef::from(event).bytes()).sum();
         Arc::new(EventPage { events, upto, more, bytes, encodings: Mutex::default() })
     }

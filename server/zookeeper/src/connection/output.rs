@@ -23,6 +23,8 @@ pub(super) struct Output {
     /// The highest zxid that the client has been told.
     pub(super) zxid: u64,
     pub(super) tally: Tally,
+    /// The revision of the last event that was written.
+    event_revision: u64,
 }
 
 impl Output {
@@ -35,6 +37,8 @@ impl Output {
     /// Writes the events up to `revision`.
     pub(super) fn put_events(&mut self, revision: u64) {
         while let Some(event) = self.events.pop_front_if(|event| event.revision <= revision) {
+            assert!(event.revision >= self.event_revision, "events are in revision order");
+            self.event_revision = event.revision;
             put_event(event.revision, event.kind, &event.path, &mut self.bytes);
             self.tally.event();
         }

@@ -184,6 +184,7 @@ impl Pipeline {
     pub(super) fn found(&mut self, revision: u64, results: Vec<Result<Found, Error>>) {
         self.succeed(self.first_id);
         let (batch, count) = (std::mem::take(&mut self.batch), results.len());
+        assert!((1..=batch).contains(&count), "the first reads of a batch have results");
         let mut results = results.into_iter().map(Outcome::Found);
         for call in self.calls.iter_mut().take(batch) {
             call.state =
@@ -222,6 +223,7 @@ impl Pipeline {
     /// Starts the reads at the front as one batch. A batch that needs no confirmation takes only
     /// the reads that need none.
     fn start_reads(&mut self, is_stale: bool) -> ZnodeOp {
+        assert_eq!(self.in_flight, 0, "nothing is in flight beside a batch of reads");
         let confirmed = self.confirmed_below.saturating_sub(self.first_id);
         let catches_up = confirmed == 0 && !is_stale;
         let confirmed = usize::try_from(confirmed).ok().filter(|count| *count > 0);
