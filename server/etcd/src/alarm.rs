@@ -34,7 +34,7 @@ pub(crate) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     };
     let member =
         |Alarm { kind, node }| AlarmMember { member_id: node, alarm: type_of(kind).into() };
-    let header = call.header(call.service().view().revision);
+    let header = call.current_header();
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(member).collect() })
 }
 

@@ -41,7 +41,7 @@ pub(crate) async fn disable(
 pub(crate) async fn status(call: Call, _: AuthStatusRequest) -> Result<AuthStatusResponse, Status> {
     let status = call.retry_auth(|| auth::status(call.service())).await?;
     let (enabled, auth_revision) = (status.is_enabled, status.auth_revision);
-    Ok(AuthStatusResponse { header: header(&call), enabled, auth_revision })
+    Ok(AuthStatusResponse { header: call.current_header(), enabled, auth_revision })
 }
 
 /// Serves `Auth.Authenticate`. Ignores the call's token, because a client that logs in again still
@@ -53,7 +53,7 @@ pub(crate) async fn authenticate(
     let ttl = call.options().token_ttl;
     let log_in = || auth::log_in(call.service(), call.address(), &name, &password, ttl);
     let token = call.retry_auth(log_in).await?;
-    Ok(AuthenticateResponse { header: header(&call), token })
+    Ok(AuthenticateResponse { header: call.current_header(), token })
 }
 
 pub(crate) async fn user_add(
@@ -76,7 +76,7 @@ pub(crate) async fn user_get(
     request: AuthUserGetRequest,
 ) -> Result<AuthUserGetResponse, Status> {
     let roles = call.retry_auth(|| async { users(&call).await?.roles_of(&request.name).await });
-    Ok(AuthUserGetResponse { roles: roles.await?, header: header(&call) })
+    Ok(AuthUserGetResponse { roles: roles.await?, header: call.current_header() })
 }
 
 pub(crate) async fn user_list(
@@ -84,7 +84,7 @@ pub(crate) async fn user_list(
     _: AuthUserListRequest,
 ) -> Result<AuthUserListResponse, Status> {
     let users = call.retry_auth(|| async { users(&call).await?.list_users().await }).await?;
-    Ok(AuthUserListResponse { header: header(&call), users })
+    Ok(AuthUserListResponse { header: call.current_header(), users })
 }
 
 pub(crate) async fn user_delete(
@@ -136,7 +136,7 @@ pub(crate) async fn role_get(
 ) -> Result<AuthRoleGetResponse, Status> {
     let permissions = call.retry_auth(|| async { users(&call).await?.permissions_of(&role).await });
     let perm = permissions.await?.into_iter().map(encode_permission).collect();
-    Ok(AuthRoleGetResponse { header: header(&call), perm })
+    Ok(AuthRoleGetResponse { header: call.current_header(), perm })
 }
 
 pub(crate) async fn role_list(
@@ -144,7 +144,7 @@ pub(crate) async fn role_list(
     _: AuthRoleListRequest,
 ) -> Result<AuthRoleListResponse, Status> {
     let roles = call.retry_auth(|| async { users(&call).await?.list_roles().await }).await?;
-    Ok(AuthRoleListResponse { header: header(&call), roles })
+    Ok(AuthRoleListResponse { header: call.current_header(), roles })
 }
 
 pub(crate) async fn role_delete(
@@ -175,15 +175,11 @@ pub(crate) async fn role_revoke_permission(
 /// Applies a change, and returns the header of the response.
 async fn apply(call: &Call, change: Change) -> Result<Option<ResponseHeader>, Status> {
     call.retry_auth(|| async { users(call).await?.change(&change).await }).await?;
-    Ok(header(call))
+    Ok(call.current_header())
 }
 
 async fn users(call: &Call) -> Result<Users, AuthError> {
     Ok(Users::new(call.service(), call.identity().await?))
-}
-
-fn header(call: &Call) -> Option<ResponseHeader> {
-    call.header(call.service().view().revision)
 }
 
 async fn hash(call: &Call, password: &str) -> Result<NewPassword, Status> {

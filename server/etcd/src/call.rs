@@ -85,6 +85,11 @@ impl Call {
         })
     }
 
+    /// The header of a response at this node's current revision.
+    pub(crate) fn current_header(&self) -> Option<ResponseHeader> {
+        self.header(self.service().revision())
+    }
+
     /// Executes an operation that has exactly one reply.
     pub(crate) async fn execute(&self, op: impl Into<Op>) -> Result<Reply, Status> {
         Ok(self.try_execute(op.into()).await?)

@@ -13,6 +13,7 @@ use protocol::{Certainty, Error, ErrorCode};
 use service::OpResult;
 use service::kv::{KvOp, KvResult};
 
+pub(crate) use self::request::keys;
 use crate::call::Call;
 use crate::status::{Code, Status};
 use crate::{alarm, errors};

@@ -62,7 +62,7 @@ pub(crate) async fn hash_kv(call: Call, request: HashKvRequest) -> Result<HashKv
     let revision = u64::try_from(request.revision).unwrap_or(0);
     let keys = administrator(&call).await?.hash_keys(revision).await?;
     Ok(HashKvResponse {
-        header: call.header(call.service().view().revision),
+        header: call.current_header(),
         hash: fold(keys.hash),
         compact_revision: keys.hidden_below.map_or(-1, signed),
         hash_revision: signed(keys.revision),

@@ -252,7 +252,7 @@ impl WatchStream {
     }
 
     fn reject(&mut self, reason: &str) {
-        let response = self.response(NO_WATCH_ID, self.call.service().view().revision);
+        let response = self.response(NO_WATCH_ID, self.call.service().revision());
         let cancel_reason = reason.to_owned();
         self.send(&WatchResponse { created: true, canceled: true, cancel_reason, ..response });
     }
@@ -262,7 +262,7 @@ impl WatchStream {
         self.update_watcher(op, Watcher::end);
         self.watchers.remove(&op);
         self.submit(Op::CancelWatch { stream: op });
-        let response = self.response(watch_id, self.call.service().view().revision);
+        let response = self.response(watch_id, self.call.service().revision());
         self.send(&WatchResponse { canceled: true, ..response });
     }
 

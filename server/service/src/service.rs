@@ -165,6 +165,11 @@ impl Service {
         }
     }
 
+    /// The newest revision that this node has applied. Cheaper than [`Service::view`].
+    pub fn revision(&self) -> u64 {
+        self.replica.state.read().revision()
+    }
+
     /// This node's Raft term. Cheaper than [`Service::view`].
     pub fn term(&self) -> u64 {
         self.clients.term()
@@ -275,11 +280,6 @@ impl Service {
     /// Waits for this node to apply everything that the leader has committed.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         if let Answer::Error(error) = self.call(Input::Read).await { Err(error) } else { Ok(()) }
-    }
-
-    /// The newest revision that this node has applied.
-    pub(crate) fn revision(&self) -> u64 {
-        self.replica.state.read().revision()
     }
 
     /// Sends an internal request of this node to the replica, without an authorization check, and

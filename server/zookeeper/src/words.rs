@@ -131,7 +131,7 @@ impl Subject<'_> {
             counters.sent(),
             counters.connections(),
             counters.outstanding(),
-            service.view().revision,
+            service.revision(),
             mode.name(),
             znodes(service),
         )

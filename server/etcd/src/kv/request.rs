@@ -10,7 +10,7 @@ use service::kv::{Condition, Content, Delete, Keys, KvOp, Operand, Put, Range, T
 use super::sort::Sort;
 
 /// Decodes etcd's form of a range: an empty end selects one key, and a zero byte means no end.
-fn keys(key: &Bytes, range_end: &Bytes) -> Keys {
+pub(crate) fn keys(key: &Bytes, range_end: &Bytes) -> Keys {
     match **range_end {
         [] => Keys::One(key.clone()),
         [0] => Keys::Range(KeyRange::from(key.clone())),

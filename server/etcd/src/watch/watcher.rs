@@ -4,10 +4,11 @@
 use bytes::Bytes;
 use etcd_api::WatchCreateRequest;
 use etcd_api::watch_create_request::FilterType;
-use protocol::{EventKind, KeyRange, Watch};
+use protocol::{EventKind, Watch};
 use service::{EventPage, WatchOpened};
 
 use super::events;
+use crate::kv;
 
 /// The options and the delivery state of one watch.
 #[derive(Debug, Default)]
@@ -56,11 +57,7 @@ impl Watcher {
         let start = request.start_revision.unsigned_abs();
         let key =
             if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key.clone() };
-        let range = match &request.range_end[..] {
-            [] => KeyRange::key(key),
-            [0] => KeyRange { start: key, end: None },
-            _ => KeyRange { start: key, end: Some(request.range_end.clone()) },
-        };
+        let range = kv::keys(&key, &request.range_end).to_range();
         let watcher = Watcher {
             id: request.watch_id,
             wants_progress: request.progress_notify,

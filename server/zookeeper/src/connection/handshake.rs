@@ -81,7 +81,7 @@ impl Handshake {
         let Handshake { request, timeout_ms, password, .. } = *self;
         let catch_up = ZnodeOp::Read { reads: Vec::new(), catches_up: true };
         match request.session {
-            _ if request.seen > service.view().revision || !self.is_known(service) => catch_up,
+            _ if request.seen > service.revision() || !self.is_known(service) => catch_up,
             0 => ZnodeOp::Open { password, timeout_ms },
             session if may_resume => ZnodeOp::Resume { session, password, timeout_ms },
             _ => catch_up,
@@ -119,7 +119,7 @@ impl Connection {
         }
         let may_read = self.options.serves_read_only
             && request.accepts_read_only == Some(true)
-            && request.seen <= service.view().revision;
+            && request.seen <= service.revision();
         if !(may_read && handshake.is_known(&service) && self.znodes.begin_read_only()) {
             return self.close(availability.description());
         }
