@@ -3,8 +3,6 @@
 //! A member's ID is its holdfast node ID. `MemberAdd` reserves an ID and lists the node as
 //! unstarted; the node counts toward no quorum until it has joined and caught up.
 
-use std::time::Duration;
-
 use etcd_api::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -12,7 +10,6 @@ use etcd_api::{
 };
 use service::auth::AuthError;
 use service::cluster::{self, AdminError, Administrator, Attributes, Cluster};
-use tokio::time::sleep;
 
 use crate::call::Call;
 use crate::errors;
@@ -20,10 +17,6 @@ use crate::status::Status;
 
 /// The revision in the header of a Cluster response. etcd leaves it unset.
 const NO_REVISION: u64 = 0;
-
-/// How often, and at what interval, `MemberList` checks whether this node has announced itself.
-const ANNOUNCEMENT_CHECKS_MAX: u32 = 50;
-const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) async fn member_list(
     call: Call,
@@ -33,7 +26,8 @@ pub(crate) async fn member_list(
         Cluster::of(call.service()).catch_up().await?;
     }
     call.require_user().await?;
-    let members = members_once_announced(&call).await?;
+    let members = Cluster::of(call.service()).members_once_announced().await?;
+    let members = members.into_iter().map(member_of).collect();
     Ok(MemberListResponse { members, header: call.header(NO_REVISION) })
 }
 
@@ -82,20 +76,6 @@ pub(crate) async fn administrator(call: &Call) -> Result<Administrator, Status> 
         handle.administrator().map_err(AuthError::Service)
     })
     .await
-}
-
-/// Lists the members, after a new node has had about 1 s to announce its name and URLs. Clients
-/// treat a member without a name as unstarted, and remove it from their endpoints.
-async fn members_once_announced(call: &Call) -> Result<Vec<Member>, Status> {
-    let node = call.service().view().node;
-    for _ in 0..ANNOUNCEMENT_CHECKS_MAX {
-        let members = members(call).await?;
-        if !members.iter().any(|member| member.id == node && member.name.is_empty()) {
-            return Ok(members);
-        }
-        sleep(ANNOUNCEMENT_INTERVAL).await;
-    }
-    members(call).await
 }
 
 async fn members(call: &Call) -> Result<Vec<Member>, Status> {

@@ -9,15 +9,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
-use protocol::{Error, ErrorCode, frame};
-use service::Availability;
-use service::Service;
+use protocol::frame;
 use service::incoming::{Incoming, Listener};
-use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
+use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, started, wrong_port};
+use service::socket::finish;
 use tls::{Arrival, Stream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::socket::Socket;
 use crate::connection::Connection;
@@ -36,9 +35,6 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an HTTP/2 connection waits for a starting or stopping node before it is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a rejected client gets to read the reason for the rejection.
-const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The etcd port of a node. It outlives restarts of the replica.
 pub struct Server {
@@ -101,11 +97,14 @@ impl Server {
         let mut input = BytesMut::with_capacity(PREFACE.len());
         let protocol = timeout(FIRST_BYTES_TIMEOUT, detect(&mut stream, &mut input)).await??;
         if protocol == Protocol::Other {
-            return reject(stream, &wrong_port()).await;
+            return finish(&mut stream, &wrong_port("etcd", "--etcd-listen")).await;
         }
         if lacks_tls {
-            return reject(stream, b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires TLS\n")
-                .await;
+            return finish(
+                &mut stream,
+                b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires TLS\n",
+            )
+            .await;
         }
         let certificate = stream.certificate().cloned();
         let class =
@@ -126,21 +125,11 @@ impl Server {
             let (service, _open) = (self.phase.read().service(), self.connections.subscribe());
             return Box::pin(http1::serve(socket, service.map(connect))).await;
         }
-        let service = timeout(STARTUP_TIMEOUT, self.started()).await?;
+        // Delay the HTTP/2 handshake, so that a gRPC client sends its calls to other nodes instead of
+        // having them fail on this node.
+        let service = timeout(STARTUP_TIMEOUT, started(&self.phase)).await?;
         let _open = self.connections.subscribe();
         Box::pin(http2::serve(socket, connect(service))).await
-    }
-
-    /// Waits until the node serves clients. The HTTP/2 handshake is delayed meanwhile, so a gRPC
-    /// client sends its calls to other nodes instead of having them fail on this node.
-    async fn started(&self) -> Arc<Service> {
-        loop {
-            let service = self.phase.read().service();
-            match service {
-                Ok(service) if service.availability() != Availability::Stopping => return service,
-                Ok(_) | Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
-            }
-        }
     }
 }
 
@@ -161,25 +150,4 @@ async fn detect(stream: &mut Stream, input: &mut BytesMut) -> io::Result<Protoco
             return Ok(if is_http { Protocol::Http1 } else { Protocol::Other });
         }
     }
-}
-
-/// The error frame that tells a client of the native protocol that it has the wrong port.
-fn wrong_port() -> BytesMut {
-    let message = "this port serves the etcd API (--etcd-listen); connect to the node's native \
-        client port (--listen)";
-    let mut output = BytesMut::new();
-    Error::not_done(ErrorCode::BadFrame, message).encode_into(0, &mut output);
-    output
-}
-
-/// Sends `reason` and closes the connection.
-async fn reject(mut stream: Stream, reason: &[u8]) -> io::Result<()> {
-    let rejection = async {
-        stream.write_all(reason).await?;
-        stream.shutdown().await?;
-        // Read and discard the remaining input. Closing a socket with unread input resets the
-        // connection, and the client could then lose `reason`.
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
-    };
-    timeout(LINGER_TIMEOUT, rejection).await.unwrap_or(Ok(()))
 }

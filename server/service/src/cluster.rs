@@ -37,6 +37,8 @@ pub use self::upkeep::Upkeep;
 
 /// The pause before a retry, and between two checks of whether a change has taken effect.
 const POLL: Duration = Duration::from_millis(10);
+/// How long a member list waits for a new node to announce its name and URLs.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member, or a node for which an ID is reserved.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -182,6 +184,20 @@ impl<'a> Cluster<'a> {
         }
         members.sort_unstable_by_key(|member| member.id);
         Ok(members)
+    }
+
+    /// Like [`Cluster::members`], but first lets a new node announce itself. etcd's clients treat a
+    /// member without a name as unstarted, and remove it from their endpoints.
+    pub async fn members_once_announced(self) -> Result<Vec<Member>, Error> {
+        let deadline = Instant::now() + ANNOUNCEMENT_TIMEOUT;
+        let is_unnamed = |it: &Member| it.id == self.service.node && it.attributes.name.is_empty();
+        loop {
+            let members = self.members().await?;
+            if !members.iter().any(is_unnamed) || Instant::now() >= deadline {
+                return Ok(members);
+            }
+            sleep(POLL).await;
+        }
     }
 
     /// Reports this node's progress and alarms.

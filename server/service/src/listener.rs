@@ -3,11 +3,14 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use bytes::BytesMut;
 use parking_lot::{Mutex, RwLock};
 use protocol::{Error, ErrorCode};
 use replica::bootstrap::MembershipGate;
-use replica::{Check, ClientId};
+use replica::{Availability, Check, ClientId};
+use tokio::time::sleep;
 
 use crate::counters::{ClientCounters, Rejection};
 use crate::incoming::{Incoming, Listener};
@@ -16,6 +19,9 @@ use crate::service::Service;
 
 use crate::connection_slots::ConnectionSlots;
 pub use crate::connection_slots::{ConnectionSlot, EvictionClass};
+
+/// The interval at which [`started`] checks the phase.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The startup phase of a node, which determines whether it serves clients.
 pub enum Phase {
@@ -48,6 +54,27 @@ impl Phase {
         }
         checks
     }
+}
+
+/// Waits until the node has a service that is not stopping. A restarted replica has a new service.
+pub async fn started(phase: &RwLock<Phase>) -> Arc<Service> {
+    loop {
+        let service = phase.read().service();
+        match service {
+            Ok(service) if service.availability() != Availability::Stopping => return service,
+            Ok(_) | Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// The error frame for a native client on the port of another API, which `flag` configures.
+pub fn wrong_port(api: &str, flag: &str) -> BytesMut {
+    let message = format!(
+        "this port serves the {api} API ({flag}); connect to the node's native client port (--listen)"
+    );
+    let mut output = BytesMut::new();
+    Error::not_done(ErrorCode::BadFrame, message).encode_into(0, &mut output);
+    output
 }
 
 fn bootstrap_reason(gate: &MembershipGate) -> String {

@@ -1,10 +1,13 @@
-//! Socket options for long-lived client and peer connections.
+//! Socket options for long-lived client and peer connections, and the orderly close of a client's.
 
 use std::io;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
+use tls::Stream;
+use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 /// Idle time before TCP keep-alive probes start. With the probes, a dead host is detected after 90
 /// s.
@@ -31,6 +34,28 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 pub fn limit_unsent_bytes(stream: &TcpStream) {
     // Some sandboxes do not support the option, and the connection works without it.
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
+}
+
+/// How long the node waits for a client after it has decided to close the connection.
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a client may take to read each [`LAST_PART_BYTES`] of its last output.
+const LAST_PART_TIMEOUT: Duration = Duration::from_secs(5);
+const LAST_PART_BYTES: usize = 64 << 10;
+
+/// Writes the last bytes of a connection, and closes it.
+pub async fn finish(stream: &mut Stream, output: &[u8]) -> io::Result<()> {
+    for part in output.chunks(LAST_PART_BYTES) {
+        timeout(LAST_PART_TIMEOUT, stream.write_all(part)).await??;
+    }
+    timeout(LAST_PART_TIMEOUT, stream.shutdown()).await??;
+    linger(stream).await
+}
+
+/// Waits for the client to close its side. Closing a socket with unread input resets the
+/// connection, which can discard output that the client has not read yet.
+pub(crate) async fn linger(read: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    let discarded = timeout(LINGER_TIMEOUT, tokio::io::copy(read, &mut tokio::io::sink())).await;
+    discarded.unwrap_or(Ok(0)).map(drop)
 }
 
 #[cfg(test)]

@@ -9,11 +9,12 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
-use protocol::{Error, ErrorCode, frame};
+use protocol::frame;
 use service::Service;
 use service::clients::closed;
 use service::incoming::{Incoming, Listener};
-use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
+use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, wrong_port};
+use service::socket::{finish, limit_unsent_bytes};
 use tls::{Arrival, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -25,10 +26,6 @@ use crate::words::Subject;
 
 /// The time limit for the first bytes after the TLS handshake.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client gets to read each [`READ_BYTES_MAX`] of the last replies, and then to close its
-/// side.
-const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(5);
-const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The bounds of the room for one read. It follows the size of the previous read, so that an idle
 /// connection holds little memory.
 const READ_BYTES_MIN: usize = 1 << 10;
@@ -72,7 +69,7 @@ impl Server {
         mut slot: ConnectionSlot,
     ) -> io::Result<()> {
         // Without this limit, a slow reader's progress would show only in steps of megabytes.
-        service::socket::limit_unsent_bytes(incoming.socket());
+        limit_unsent_bytes(incoming.socket());
         let (address, local) = (incoming.remote_address(), incoming.socket().local_addr()?);
         let Arrival::Taken(mut stream) = incoming.handshake().await? else {
             return Err(io::Error::other("the ZooKeeper port requires TLS"));
@@ -110,11 +107,7 @@ impl Server {
         address: SocketAddr,
     ) -> Option<Vec<u8>> {
         if first.starts_with(&frame::MAGIC) {
-            let message = "this port serves the ZooKeeper API (--zookeeper-listen); connect to the \
-                node's native client port (--listen)";
-            let mut output = BytesMut::new();
-            Error::not_done(ErrorCode::BadFrame, message).encode_into(0, &mut output);
-            return Some(output.into());
+            return Some(wrong_port("ZooKeeper", "--zookeeper-listen").into());
         }
         let (options, counters) = (&*self.options, &*self.counters);
         let subject = Subject { service, options, counters, address, uptime_ms: self.now_ms() };
@@ -198,16 +191,4 @@ async fn write_some(
     write.flush().await?;
     *is_unflushed = false;
     Ok(())
-}
-
-/// Writes the last bytes and closes the connection.
-async fn finish(stream: &mut Stream, output: &[u8]) -> io::Result<()> {
-    for part in output.chunks(READ_BYTES_MAX) {
-        timeout(LAST_REPLIES_TIMEOUT, stream.write_all(part)).await??;
-    }
-    timeout(LAST_REPLIES_TIMEOUT, stream.shutdown()).await??;
-    // Read and discard the remaining input. Closing a socket with unread input resets the
-    // connection, and the client could then lose the last bytes.
-    let drained = timeout(LINGER_TIMEOUT, tokio::io::copy(stream, &mut tokio::io::sink())).await;
-    drained.unwrap_or(Ok(0)).map(drop)
 }

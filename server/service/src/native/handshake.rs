@@ -13,11 +13,10 @@ use tokio::time::timeout;
 
 use crate::incoming::Incoming;
 use crate::service::Service;
+use crate::socket::LINGER_TIMEOUT;
 
 /// The time limit for each step of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the node waits for a client after it has decided to close the connection.
-pub(super) const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The first frame of a connection, or the reason why its first bytes are not a valid frame.
 pub(super) type FirstFrame = Result<Frame, FrameError>;

@@ -17,11 +17,12 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::connection::{Connection, Transfer};
-use super::handshake::{LINGER_TIMEOUT, shut_down};
+use super::handshake::shut_down;
 use super::renewals;
 use crate::clients::{Closing, closed};
 use crate::inline_slots::{INLINE_TERM, Move, Placement};
 use crate::service::shutting_down;
+use crate::socket::linger;
 
 /// Interval between checks for a stalled client. The checks run only while the node is waiting for
 /// the client.
@@ -202,16 +203,4 @@ async fn write_some(
 
 async fn write_without_waiting(write: &mut (impl AsyncWrite + Unpin), output: &[u8]) {
     poll_fn(|cx| Poll::Ready(Pin::new(&mut *write).poll_write(cx, output).is_ready())).await;
-}
-
-/// Waits for the client to close its side. Closing a socket with unread input resets the
-/// connection, which can discard replies that the client has not read yet.
-async fn linger(read: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    // The buffer is on the heap, because an array would enlarge the future of every connection.
-    let mut discarded = vec![0; 4096];
-    let until_closed = async {
-        while read.read(&mut discarded).await? > 0 {}
-        Ok(())
-    };
-    timeout(LINGER_TIMEOUT, until_closed).await.unwrap_or(Ok(()))
 }
