@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 
 use super::changes::Changes;
 use crate::call::Call;
-use crate::status::{Code, Status};
+use crate::status::Status;
 use crate::{errors, kv, lease};
 
 /// The TTL, in seconds, of the lease that is granted for a lock or campaign request that names no
@@ -200,21 +200,15 @@ impl Queue {
                 () = caller.closed() => Err(errors::CANCELED),
             }
         };
-        // An unavailable node may be unable to delete the key, and the other contenders must not
-        // wait for that. The client's next call, at another node, takes the key over.
-        if let Err(status) = &confirmed
-            && status.code() == Code::Unavailable
-        {
-            caller.send(Err(status.clone())).ok();
-            self.abandon(&ticket, mod_revision).await;
-            return false;
-        }
-        if confirmed.is_err() {
+        let (has_won, has_failed) = (matches!(confirmed, Ok(Some(_))), confirmed.is_err());
+        let owner = |confirmed| Owner { ticket: ticket.clone(), joined: header, confirmed };
+        let is_delivered = caller.send(confirmed.map(|it| it.map(owner))).is_ok();
+        // Delete the key only after the reply, because an unavailable node may be unable to. The
+        // client's next call, at another node, takes the key over.
+        if has_failed {
             self.abandon(&ticket, mod_revision).await;
         }
-        let owner = |confirmed| Owner { ticket, joined: header, confirmed };
-        let has_won = matches!(confirmed, Ok(Some(_)));
-        caller.send(confirmed.map(|it| it.map(owner))).is_ok() && has_won
+        has_won && is_delivered
     }
 
     /// Waits until all keys older than the caller's key, which `ticket` identifies, are deleted.
