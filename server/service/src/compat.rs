@@ -26,7 +26,7 @@ use crate::incoming::{Incoming, Listener};
 use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
 pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
-use crate::read::{Events, PageEnd, Reply, Step, Usage, explain};
+use crate::read::{Events, Reply, Step, Usage, explain};
 pub use crate::requests::{Plan, plan, reply_for, sheddable_work};
 use crate::source::{Api, Source};
 use crate::watch::WatchPolicy;
@@ -227,7 +227,7 @@ impl View<'_> {
     pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if let Query::Watch(watch) = query
             && let Ok(Step::Done(Events::CaughtUp(at))) =
-                self.read_events(watch, PageEnd::FULL, WatchPolicy::Native)
+                self.read_events(watch, u64::MAX, WatchPolicy::Native)
         {
             return QueryStep::Waits(Watch { after: Some(at), ..watch.clone() });
         }
