@@ -122,8 +122,6 @@ pub(super) struct Cursors {
     /// Maps the client-chosen ID of each watch stream to its internal key.
     streams: BTreeMap<u64, WatchKey>,
     next_key: WatchKey,
-    /// The [`WatchKey`] of the most recently opened watch stream.
-    newest_stream: WatchKey,
     /// The number of watches that are waiting for new changes. This includes those in `to_park`,
     /// which are not yet registered with the node's watch hub.
     parked: usize,
@@ -183,7 +181,6 @@ impl Cursors {
         if cursor.is_stream() {
             let earlier = self.streams.insert(cursor.pending.id, key);
             assert!(earlier.is_none(), "a stream's ID is free before it is opened");
-            self.newest_stream = key;
         }
         self.by_key.insert(key, cursor);
         key
@@ -301,17 +298,5 @@ impl Cursors {
         self.reached = mark;
         self.ready.extend(self.paused.drain(..));
         Some((mark.revision, barrier.request))
-    }
-
-    /// Whether all streams are known to have delivered their events up to `revision`.
-    pub(super) fn have_reached(&self, revision: u64) -> bool {
-        self.streams.is_empty() || self.reached.revision_for(self.newest_stream) >= revision
-    }
-
-    /// Returns true if the connection is already waiting for its watch streams to reach `revision`.
-    /// When that wait ends, [`Cursors::have_reached`] will be true for `revision`.
-    pub(super) fn will_reach(&self, revision: u64) -> bool {
-        let last = self.barriers.back();
-        last.is_some_and(|barrier| barrier.mark.revision_for(self.newest_stream) >= revision)
     }
 }

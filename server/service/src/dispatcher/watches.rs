@@ -253,15 +253,11 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Makes all open watch streams deliver their events up to `revision`, and then answers the
     /// progress `request`. This node must already have applied `revision`.
     pub(super) fn begin_barrier(&mut self, revision: u64, request: PendingRequest) {
-        let is_matched = self.cursors.have_reached(revision) || self.cursors.will_reach(revision);
         self.inflight.add_untracked(request.bytes, false);
         self.cursors.add_barrier(revision, request);
-        // Wake the waiting streams that have events up to `revision`, unless an earlier target
-        // already covers that revision. The target is recorded first, so that a woken stream keeps
-        // reading up to it instead of going back to waiting.
-        if !is_matched {
-            self.match_parked(revision);
-        }
+        // The barrier is recorded first, so that a woken stream keeps reading up to it instead of
+        // going back to waiting.
+        self.match_parked(revision);
         self.finish_barriers();
     }
 
