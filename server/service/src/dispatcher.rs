@@ -132,12 +132,12 @@ impl Service {
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Sets the client's API and address, which the log shows for refused and slow requests.
-    pub fn set_source(&mut self, source: Source) {
+    pub(crate) fn set_source(&mut self, source: Source) {
         self.authorizer.set_source(source);
     }
 
     /// The client's API and address.
-    pub fn source(&self) -> Source {
+    pub(crate) fn source(&self) -> Source {
         self.authorizer.source()
     }
 
@@ -169,7 +169,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Returns the reply sink, from which the protocol front end takes the connection's output.
-    pub fn sink_mut(&mut self) -> &mut S {
+    pub(crate) fn sink_mut(&mut self) -> &mut S {
         &mut self.out
     }
 
@@ -195,7 +195,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Whether the node's memory budget has room for a request of this size. A front end checks
     /// this before it buffers a large request.
-    pub fn has_memory_for(&self, bytes: usize) -> bool {
+    pub(crate) fn has_memory_for(&self, bytes: usize) -> bool {
         self.share.has_room(bytes)
     }
 
@@ -226,7 +226,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Announces that about `bytes` of requests will be submitted before the next flush, so that
     /// their commands can share allocations.
-    pub fn expect_batch(&mut self, bytes: usize) {
+    pub(crate) fn expect_batch(&mut self, bytes: usize) {
         if bytes >= BATCH_BYTES_MIN {
             // Reserve up to twice the size of the requests, because an encoded command is somewhat
             // longer than the request that it came from.
@@ -248,7 +248,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Sends the submitted operations to the replica, as one batch.
     #[inline]
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         if std::mem::take(&mut self.is_batch) {
             // Free the batch's command buffer, so that an idle connection does not keep it.
             self.commands = BytesMut::new();
@@ -283,7 +283,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Returns true if [`Dispatcher::process`] can answer a read or serve a watch right now.
     #[inline]
-    pub fn has_ready_work(&self) -> bool {
+    pub(crate) fn has_ready_work(&self) -> bool {
         self.may_answer_read() || self.may_serve_watch()
     }
 
@@ -316,7 +316,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Whether the client's credential has become invalid and all its requests are answered. The
     /// front end then closes the connection, because the client must log in again.
-    pub fn is_logged_out(&self) -> bool {
+    pub(crate) fn is_logged_out(&self) -> bool {
         self.is_logged_out && self.requests() == 0
     }
 
@@ -334,7 +334,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Returns true if the connection was [closed](Dispatcher::close) and will produce no more
     /// output.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.closing != Closing::No && self.confirmed.is_empty()
     }
 
@@ -426,7 +426,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Returns true if the node's queue is full, so that another request would wait too long.
     /// `work` selects the read queue or the write queue.
-    pub fn is_overloaded(&self, work: Work) -> bool {
+    pub(crate) fn is_overloaded(&self, work: Work) -> bool {
         let waiting = match work {
             Work::Read => self.inflight.reads + self.unconfirmed.len(),
             Work::Write => self.inflight.requests - self.inflight.reads,

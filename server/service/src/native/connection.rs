@@ -141,7 +141,7 @@ impl Connection {
         }
     }
 
-    /// The number of unanswered requests; see [`Dispatcher::requests`].
+    /// The number of unanswered requests, without the watches that wait for changes.
     pub fn requests(&self) -> usize {
         self.dispatcher.requests()
     }
