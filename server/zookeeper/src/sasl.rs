@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64ct::{Base64, Encoding};
+use data_encoding::HEXLOWER;
 use md5::{Digest, Md5};
 
 /// The realm and the service that ZooKeeper's clients expect.
@@ -194,10 +195,17 @@ impl Directives {
         let secret = hash(&[user, self.get("realm").unwrap_or_default(), password]);
         let mut session_key = vec![&secret[..], nonce, client_nonce];
         session_key.extend(self.get("authzid"));
-        let session_key = hex(&hash(&session_key));
-        let request = hex(&hash(&[method.as_bytes(), self.get("digest-uri")?]));
+        let session_key = HEXLOWER.encode(&hash(&session_key));
+        let request = HEXLOWER.encode(&hash(&[method.as_bytes(), self.get("digest-uri")?]));
         let (session_key, request) = (session_key.as_bytes(), request.as_bytes());
-        Some(hex(&hash(&[session_key, nonce, self.get("nc")?, client_nonce, b"auth", request])))
+        Some(HEXLOWER.encode(&hash(&[
+            session_key,
+            nonce,
+            self.get("nc")?,
+            client_nonce,
+            b"auth",
+            request,
+        ])))
     }
 }
 
@@ -226,11 +234,6 @@ fn latin1_or_utf8(text: &str) -> Vec<u8> {
 /// Hashes the parts, separated by colons.
 fn hash(parts: &[&[u8]]) -> [u8; 16] {
     Md5::digest(parts.join(&b':')).into()
-}
-
-#[expect(clippy::big_endian_bytes, reason = "the digits follow the order of the bytes")]
-fn hex(hash: &[u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(*hash))
 }
 
 #[cfg(test)]

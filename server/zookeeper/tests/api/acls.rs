@@ -1,5 +1,6 @@
 //! ACLs, the schemes that prove an identity, and admission to a cluster that has users.
 
+use data_encoding::HEXLOWER;
 use md5::{Digest, Md5};
 use protocol::{Error, ErrorCode, Login, Origin};
 use service::authenticator::{Caller, Proof};
@@ -38,9 +39,7 @@ pub(crate) fn sasl_with(
 ) -> i32 {
     let challenge = text(&mut client.ok(&Request::new(102).string("")));
     let nonce = challenge.split("nonce=\"").nth(1).unwrap().split('"').next().unwrap();
-    let hex = |bytes: &[u8]| {
-        Md5::digest(bytes).iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat()
-    };
+    let hex = |bytes: &[u8]| HEXLOWER.encode(&Md5::digest(bytes));
     let secret = Md5::digest(format!("{user}:{realm}:{password}"));
     let key = hex(&[&secret[..], format!(":{nonce}:abc").as_bytes()].concat());
     let proof = |method: &str| {

@@ -11,6 +11,7 @@ use service::simulated::Cluster;
 use service::znodes::Znodes;
 use service::{Op, Output, OutputQueue, Service};
 use znode::Stat;
+pub(crate) use znode::client::flags::{EPHEMERAL, PERSISTENT, SEQUENTIAL};
 use znode::jute::Decoder;
 pub(crate) use zookeeper::simulated::{Packet, Reply, Request, Session};
 use zookeeper::{Options, Peer, simulated};
@@ -33,11 +34,6 @@ pub(crate) const NOT_READ_ONLY: i32 = -119;
 pub(crate) const NO_WATCHER: i32 = -121;
 pub(crate) const RECONFIG_DISABLED: i32 = -123;
 pub(crate) const AUTHENTICATION_REQUIRED: i32 = -124;
-
-// The flags of a create.
-pub(crate) const PERSISTENT: i32 = 0;
-pub(crate) const EPHEMERAL: i32 = 1;
-pub(crate) const SEQUENTIAL: i32 = 2;
 
 /// The request for a new session that outlives every test.
 pub(crate) const NEW: Session =
@@ -274,8 +270,7 @@ pub(crate) fn texts(body: &mut Decoder) -> Vec<String> {
 
 /// Reads the type and the error code that precede a result in the reply to a `multi`.
 pub(crate) fn result_header(body: &mut Decoder) -> Option<(i32, i32)> {
-    let (kind, is_done, code) = (body.i32().unwrap(), body.bool().unwrap(), body.i32().unwrap());
-    (!is_done).then_some((kind, code))
+    znode::client::result_header(body).unwrap()
 }
 
 fn describe(packet: &Packet) -> String {
