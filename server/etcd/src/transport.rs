@@ -125,8 +125,8 @@ impl Server {
             let (service, _open) = (self.phase.read().service(), self.connections.subscribe());
             return Box::pin(http1::serve(socket, service.map(connect))).await;
         }
-        // Delay the HTTP/2 handshake, so that a gRPC client sends its calls to other nodes instead of
-        // having them fail on this node.
+        // Delay the HTTP/2 handshake, so that a gRPC client sends its calls to other nodes instead
+        // of having them fail on this node.
         let service = timeout(STARTUP_TIMEOUT, started(&self.phase)).await?;
         let _open = self.connections.subscribe();
         Box::pin(http2::serve(socket, connect(service))).await

@@ -35,7 +35,7 @@ pub struct Clients {
     queues: RwLock<BTreeMap<ClientId, Arc<ClientQueue>>>,
     last_id: AtomicU64,
     pub(crate) leader: watch::Sender<Option<LeaderHint>>,
-    /// The node's only copy of its availability, which front ends, probes and the hub read or await.
+    /// The only copy of the availability, which front ends, probes and the hub read or await.
     pub(crate) availability: watch::Sender<AvailabilityReport>,
     term: AtomicU64,
     closing: watch::Sender<Closing>,

@@ -253,7 +253,7 @@ impl Service {
 
     /// Matches new changes against the waiting watches once, at monotonic time `now`, without I/O.
     pub fn match_watches(&self, now: Micros) -> MatchPass {
-        // Read the availability first, so that the pass sees every change that was applied before it.
+        // Read the availability first, so that the pass sees every change that preceded it.
         let report = self.clients.availability.borrow().clone();
         self.clients.watches.run_pass(now, &self.replica.state, &report)
     }

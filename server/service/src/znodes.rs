@@ -40,8 +40,8 @@ pub enum ZnodeOp {
         /// The new session timeout, in milliseconds.
         timeout_ms: u64,
     },
-    /// Restarts the timeout of the connection's session. During a [`ZnodeOp::Resume`], it does so if
-    /// this node knows the session, with that password and timeout.
+    /// Restarts the timeout of the connection's session. During a [`ZnodeOp::Resume`], it does so
+    /// if this node knows the session, with that password and timeout.
     KeepAlive,
     /// Ends the connection's session, and deletes its ephemeral znodes in one revision.
     Close,
@@ -130,8 +130,8 @@ impl<'a> Znodes<'a> {
         Znodes { service }
     }
 
-    /// Whether this node is leaderless, and its state is at least as new as it was before the node's
-    /// last restart. A restarted node applies its log only once a leader has confirmed it.
+    /// Whether this node is leaderless, and its state is at least as new as it was before the
+    /// node's last restart. A restarted node applies its log only once a leader has confirmed it.
     pub fn may_serve_read_only(self) -> bool {
         self.service.is_leaderless() && self.service.is_known(&self.service.replica.state.read())
     }

@@ -8,13 +8,13 @@ use state::RESERVED_KEYS;
 /// Selects the rules of a watch stream or of a progress request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WatchPolicy {
-    /// The rules of the native API. Progress is linearizable, and a stream ends when its node has no
-    /// leader. The first page is the one that a long poll would return.
+    /// The rules of the native API. Progress is linearizable, and a stream ends when its node has
+    /// no leader. The first page is the one that a long poll would return.
     Native,
     /// The rules of the etcd API, under which a watch depends only on this node:
     ///
-    /// - It is acknowledged with [`OpResult::WatchOpened`](crate::OpResult::WatchOpened) before any event,
-    ///   or rejected with an ordinary reply.
+    /// - It is acknowledged with [`OpResult::WatchOpened`](crate::OpResult::WatchOpened) before
+    ///   any event, or rejected with an ordinary reply.
     /// - It starts from this node's state, and stays open while the cluster has no leader.
     /// - It cannot start in [hidden](crate::Op::HideHistory) history, and never sees reserved keys.
     /// - The `session` field of its items holds the bits of the lease ID, or 0 without a lease.

@@ -143,8 +143,8 @@ impl ChangeFeed<ZnodeMatcher> {
         self.caught_up(state, |_, watches| take(watches))
     }
 
-    /// Matches one step of changes and, when due, checks the sessions. Returns when the next pass is
-    /// due, if there is a connection.
+    /// Matches one step of changes and, when due, checks the sessions. Returns when the next pass
+    /// is due, if there is a connection.
     pub(super) fn run_pass(
         &self,
         now: Micros,

@@ -172,7 +172,7 @@ impl ZnodeConnection {
     }
 }
 
-/// Sends the last operations, such as a final keep-alive, whose results the front end does not need.
+/// Sends the last operations, such as a final keep-alive, whose results are not needed.
 impl Drop for ZnodeConnection {
     fn drop(&mut self) {
         self.dispatcher.flush();
