@@ -35,9 +35,13 @@ const FENCE_VARIABLE: &str = "HOLDFAST_FENCE";
 /// The environment variable that passes the session id to the child command.
 pub(crate) const SESSION_VARIABLE: &str = "HOLDFAST_SESSION";
 
-/// The environment variables that identify the child command's descendants. Their values are unique
-/// to one run of the command.
-const MARKER_VARIABLES: [&str; 2] = [FENCE_VARIABLE, SESSION_VARIABLE];
+/// The PID of the supervisor. Fencing tokens and session ids are unique only within one cluster, so
+/// they alone cannot tell two commands apart.
+const SUPERVISOR_VARIABLE: &str = "HOLDFAST_KEEPER_PID";
+
+/// The environment variables that identify the child command's descendants. Together, their values
+/// are unique to one run of the command.
+const MARKER_VARIABLES: [&str; 3] = [FENCE_VARIABLE, SESSION_VARIABLE, SUPERVISOR_VARIABLE];
 
 /// The reason shown to the user when a closed stdout ends the command. This applies only if no
 /// child command was given.
@@ -234,7 +238,8 @@ async fn hold_and_run(
     if args.command.is_empty() {
         return hold_for_reader(resource, number, args.output.format, supervisor, signals).await;
     }
-    let mut job = match Job::start(&args.command, &resource.variables(number)) {
+    let variables = command_variables(resource, number, supervisor.pid());
+    let mut job = match Job::start(&args.command, &variables) {
         Ok(job) => job,
         Err(failure) => {
             supervisor.end().await;
@@ -254,6 +259,13 @@ async fn hold_and_run(
         exec::end_interrupted()?;
     }
     Ok(problem.unwrap_or(exit))
+}
+
+/// All environment variables that are added for the child command.
+fn command_variables(resource: &impl Resource, number: u64, supervisor_pid: u32) -> Variables {
+    let mut variables = resource.variables(number);
+    variables.push((SUPERVISOR_VARIABLE, supervisor_pid.to_string().into()));
+    variables
 }
 
 /// Prints the fencing token or session id. Then holds the lock, leadership or session until a

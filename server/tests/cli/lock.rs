@@ -297,6 +297,18 @@ fn killing_lock_kills_all_descendants_and_releases_the_lock() {
     node.run(&["lock", "job", "--wait", "60s", "--", "true"]).expect(0, &[]);
 }
 
+/// Regression test: descendants were recognized only by the lock's name and token, so the command
+/// of another cluster's holder was killed too.
+#[test]
+fn killing_lock_spares_the_holder_of_an_equal_lock_in_another_cluster() {
+    let (node, other) = (Node::start(), Node::start());
+    let holder = hold(&node, &[], &LONG_RUNNING);
+    let mut bystander = hold(&other, &[], &["sh", "-c", "echo runs; read line; echo survived"]);
+    holder.stop(Signal::KILL);
+    bystander.write(b"\n");
+    assert_eq!(bystander.finish().expect(0, &[]).text(), "survived\n");
+}
+
 /// Regression test: the supervisor process of `holdfast lock` failed to stop the command in a
 /// container. This happened when the Unix session leader was outside the container, as after
 /// `docker exec`.

@@ -23,7 +23,10 @@ use tokio::time::{sleep, timeout};
 use super::descendants::Descendants;
 use super::keep_alive::KeepAlive;
 use super::supervisor_handle::PROCESS_NAME;
-use super::{HoldArgs, Loss, Resource, TERMINATION_SIGNALS, WaitArgs, lost, truncate_label};
+use super::{
+    HoldArgs, Loss, Resource, TERMINATION_SIGNALS, WaitArgs, command_variables, lost,
+    truncate_label,
+};
 use crate::connect::{Target, block_on};
 use crate::exec;
 use crate::locks::blocked_without_holder;
@@ -188,7 +191,8 @@ async fn hold<H: Resource>(
             close(held.session).await;
             return Ok(Exit::Done);
         };
-        descendants = Some(Descendants::new(group, &resource.variables(held.number)));
+        let variables = command_variables(resource, held.number, std::process::id());
+        descendants = Some(Descendants::new(group, &variables));
     }
     let ended = async {
         let is_killed = parent_pipe.next().await.is_none();

@@ -76,6 +76,10 @@ impl SupervisorHandle {
         Ok(supervisor)
     }
 
+    pub(super) fn pid(&self) -> u32 {
+        self.process.id().expect("only `end` reaps the supervisor")
+    }
+
     /// Waits until the supervisor process has acquired the lock, leadership or session. Returns the
     /// fencing token or session id, or `None` if the supervisor reported an error and exited.
     pub(super) async fn number(&mut self) -> Option<u64> {
