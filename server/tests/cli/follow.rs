@@ -215,7 +215,7 @@ fn agent_listens_on_several_addresses() {
 /// Regression: the agent waited for its lock, which a full cluster cannot store.
 #[test]
 fn agent_archives_a_cluster_whose_disk_is_full() {
-    let sizes = ["--space-max", "16MiB", "--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
+    let sizes = ["--space-max", "8MiB", "--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
     let (node, archive) = (Node::start_with(&sizes), Archive::new());
     let value = vec![b'x'; 128 << 10];
     let fill =

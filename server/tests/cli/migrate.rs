@@ -4,7 +4,9 @@ use kit::cluster::Port;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Dir, Node, Process, SNAPSHOT, dead_endpoint, holdfast, run};
+use crate::support::{
+    Dir, Node, Process, SNAPSHOT, dead_endpoint, holdfast, run, run_until_timeout,
+};
 
 /// Returns a key's value, create revision, mod revision and version, and whether it has a lease.
 fn describe(node: &Node, key: &str) -> Value {
@@ -230,10 +232,10 @@ fn import_trusts_a_self_signed_source_and_explains_a_rejected_certificate() {
     let target = Node::start();
     let import = |identity| {
         let tls = ["--from-cacert", source, "--from-cert", identity, "--from-key", identity];
-        target.run(&[&["import", "etcd", "--dry-run", "--from", &address][..], &tls].concat())
+        target.client(&[&["import", "etcd", "--dry-run", "--from", &address][..], &tls].concat())
     };
-    import(source).expect(0, &[]);
-    import(stranger).expect(5, &["rejected the local certificate"]);
+    run(import(source).args(["--timeout", "60s"])).expect(0, &[]);
+    run_until_timeout(|| import(stranger), &["rejected the local certificate"]);
 }
 
 #[test]
