@@ -128,7 +128,7 @@ pub(crate) enum Reply {
     Written,
     /// The result, which the caller must send.
     Result(OpResult),
-    /// This node cannot decide the transaction by itself, so the caller must propose it.
+    /// This node cannot decide the transaction locally, so the caller must propose it.
     NeedsLog(Box<ReadOnlyTxn>),
 }
 
