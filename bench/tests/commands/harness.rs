@@ -189,7 +189,7 @@ fn transactions_and_watches_run_through_both_apis() {
 #[test]
 fn wrapped_node_is_restarted_after_each_way_to_stop() {
     let workdir = Workdir::new();
-    workdir.script("wrapper", r#"echo >>starts; exec "$@" --checkpoint-interval-bytes=1MiB"#);
+    workdir.script("wrapper", r#"echo >>starts; exec "$@" --checkpoint-interval-bytes=8MiB"#);
     let report = workdir.report("restart --rounds 1 --value-bytes 4096 --wrapper ./wrapper");
     assert_eq!(report["rows"].as_array().unwrap().len(), 3);
     assert_eq!(fs::read_to_string(workdir.path("starts")).unwrap().lines().count(), 1 + 3);
