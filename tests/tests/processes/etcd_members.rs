@@ -38,7 +38,8 @@ fn reserved_learner_is_admitted_when_it_starts_and_can_then_be_promoted() {
 
         cluster.start_joining(2);
         let promoted = members_after(etcd, "promote", json!({ "ID": 2 })).await;
-        assert_eq!(promoted[1], json!({ "ID": "2", "peerURLs": urls }));
+        let fields = ["ID", "peerURLs", "isLearner"].map(|name| promoted[1][name].clone());
+        assert_eq!(fields, [json!("2"), json!(urls), Value::Null]);
         assert_eq!(cluster.client().members().await.unwrap().members.len(), 2);
     });
 }

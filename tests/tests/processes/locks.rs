@@ -98,8 +98,12 @@ fn thousand_waiters_acquire_a_lock_in_fifo_order() {
         let first = client.lock("job", Wait::Try, WAIT_TIMEOUT, "first").await.unwrap().unwrap();
         let (granted, mut waiters) = (Mutex::new(Vec::new()), JoinSet::new());
         let granted = Arc::new(granted);
-        for number in 0..WAITERS {
-            let session = client.session(WAIT_TIMEOUT, "waiter").await.unwrap();
+        let mut sessions = JoinSet::new();
+        for _ in 0..WAITERS {
+            let client = client.clone();
+            sessions.spawn(async move { client.session(WAIT_TIMEOUT, "waiter").await.unwrap() });
+        }
+        for (number, session) in sessions.join_all().await.into_iter().enumerate() {
             let granted = Arc::clone(&granted);
             waiters.spawn(async move {
                 let guard = session.lock("job", Wait::Forever).await.unwrap().unwrap();
