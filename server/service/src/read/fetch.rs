@@ -70,7 +70,7 @@ impl Fetch {
             }
             number += 1;
         });
-        assert!(values.next().is_none(), "the result contains every recorded item");
+        // Values may remain: a batch of znode reads drops its last read if that is too large.
         Ok(match self.partial {
             Partial::Result(result) => Step::Done(result),
             Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),

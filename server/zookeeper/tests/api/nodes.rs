@@ -258,6 +258,29 @@ fn failed_multi_is_rolled_back_and_names_its_first_failure() {
     assert!(client.sync_events().is_empty());
 }
 
+/// Regression test: a batch of reads dropped a multi-read that was too large, but still fetched its
+/// first value from disk, and the unused value aborted the node.
+#[test]
+fn multi_read_that_exceeds_its_batch_is_answered_in_the_next_batch() {
+    let mut client = Ensemble::start(1).open(1);
+    let large = vec![2; 300 << 10];
+    let znodes = [("/disk", &[1; 100][..]), ("/large", &large[..])];
+    let reads = znodes.map(|(path, data)| {
+        client.ok(&Request::create(path, data, PERSISTENT));
+        Request::get_data(path, false)
+    });
+    // The connection runs only after both requests have arrived, so they form one batch.
+    client.raw.send(&Request::get_data("/zookeeper", false));
+    client.send(&Request::multi(&reads).with_opcode(22));
+    assert_eq!(client.reply().unwrap().code, OK);
+    let mut body = client.reply().unwrap().body;
+    for (_, data) in znodes {
+        assert_eq!(result_header(&mut body), Some((4, OK)));
+        assert_eq!(body.string().unwrap(), data);
+        body.stat().unwrap();
+    }
+}
+
 #[test]
 fn each_read_of_a_multi_read_has_its_own_result() {
     let mut client = Ensemble::start(1).open(1);
