@@ -32,9 +32,10 @@ pub enum Op {
     /// Requests a watch progress report. The reply is a revision up to which all previously opened
     /// watch streams of this connection have delivered their events.
     Progress(WatchPolicy),
-    /// A request of a backup or import tool, whose result is a [`OpResult::Bulk`](crate::OpResult::Bulk).
+    /// A request of a backup or import tool, whose result is an
+    /// [`OpResult::Bulk`](crate::OpResult::Bulk).
     Bulk(BulkRequest),
-    /// A lease operation, whose result is a [`OpResult::Lease`](crate::OpResult::Lease).
+    /// A lease operation, whose result is an [`OpResult::Lease`](crate::OpResult::Lease).
     Lease(LeaseOp),
     /// Hides the history before a revision from watches and reads of the etcd API. The leader
     /// compacts the hidden history once no backup or consumer needs it. The reply is
@@ -44,8 +45,8 @@ pub enum Op {
         /// earlier `HideHistory` operation.
         revision: u64,
     },
-    /// A key-value operation with a complete result. It gets one [`OpResult::Kv`](crate::OpResult::Kv) or
-    /// an error.
+    /// A key-value operation with a complete result. It gets one
+    /// [`OpResult::Kv`](crate::OpResult::Kv) or an error.
     Kv(KvOp),
 }
 

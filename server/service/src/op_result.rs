@@ -15,7 +15,8 @@ pub(crate) const OVERHEAD_BYTES: usize = 128;
 #[non_exhaustive]
 pub enum OpResult {
     /// The result of an [`Op::Request`](crate::Op::Request). The service delivers it as an
-    /// [`Output::Reply`](crate::Output::Reply), never as an [`Output::Value`](crate::Output::Value).
+    /// [`Output::Reply`](crate::Output::Reply), never as an
+    /// [`Output::Value`](crate::Output::Value).
     Response(Response),
     /// The result of an [`Op::Bulk`](crate::Op::Bulk).
     Bulk(BulkResponse),

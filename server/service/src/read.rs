@@ -1,4 +1,5 @@
-//! The read evaluator of all APIs: it evaluates queries against the state, and builds their results.
+//! The read evaluator of all APIs: it evaluates queries against the state, and builds their
+//! results.
 //!
 //! A query runs in [steps](Step), each under one state lock and without I/O. The connection
 //! (`dispatcher/reads.rs`) checks permissions and memory, runs the steps, and fetches the values

@@ -402,8 +402,8 @@ pub fn reply_for(outcome: Outcome) -> Response {
             Certainty::NotDone,
             &format!("permission denied: the user may not {forbidden}"),
         ),
-        // A transaction's reply is normally built by a query. Its outcome arrives here only if another
-        // kind of request reused the transaction's sequence number.
+        // A transaction's reply is normally built by a query. Its outcome arrives here only if
+        // another kind of request reused the transaction's sequence number.
         Outcome::SequenceReused | Outcome::Transaction { .. } => error_reply(
             ErrorCode::SequenceReused,
             Certainty::NotDone,

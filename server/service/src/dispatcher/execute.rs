@@ -197,7 +197,8 @@ impl<S: ReplySink> Dispatcher<S> {
                 let pending = pending.holding(&transaction.operations);
                 transaction.if_not_leader = if_not_leader;
                 // Only the log orders a transaction after the connection's unanswered writes.
-                if self.inflight.has_writes() {
+                // It is never shed, so it must not overfill the node's read queue either.
+                if self.inflight.has_non_reads() || self.is_overloaded(Work::Read) {
                     return self.propose_read_only(pending, &transaction);
                 }
                 self.queue_read(Read { pending, query: Query::ReadOnly(transaction) });

@@ -264,8 +264,9 @@ impl Inflight {
         Some(slot)
     }
 
-    /// Returns whether a request that may change the state is unanswered.
-    pub(super) fn has_writes(&self) -> bool {
+    /// Returns whether a request other than a read or a watch is unanswered. Besides writes, that
+    /// includes keep-alives and status requests.
+    pub(super) fn has_non_reads(&self) -> bool {
         self.requests > self.reads + self.logged_reads || self.waiting > self.waiting_watches
     }
 

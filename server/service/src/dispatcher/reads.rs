@@ -183,9 +183,9 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Returns the error for a result that has grown to `bytes` while memory is short. A result that
-    /// has itself taken half of the budget gets no retry delay, because a retry would exhaust the
-    /// budget again.
+    /// Returns the error for a result that has grown to `bytes` while memory is short. A result
+    /// that has itself taken half of the budget gets no retry delay, because a retry would exhaust
+    /// the budget again.
     #[cold]
     fn no_memory_for(&self, bytes: usize) -> Error {
         let bytes_max = self.service.budget.bytes_max();
@@ -253,8 +253,8 @@ fn result_bytes(step: &Step<Reply>) -> usize {
     }
 }
 
-/// Returns the size limit of a result while memory is short. A write that was `applied` has a higher
-/// limit, because it has already taken effect.
+/// Returns the size limit of a result while memory is short. A write that was `applied` has a
+/// higher limit, because it has already taken effect.
 fn result_bytes_max(applied: Option<u64>) -> usize {
     if applied.is_some() { UNWRITTEN_BYTES_MAX } else { SMALL_BYTES }
 }

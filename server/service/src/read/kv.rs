@@ -6,7 +6,8 @@
 //! derives everything else.
 //!
 //! Invariants:
-//! - All steps read relative to one revision, so changes between the steps do not affect the result.
+//! - All steps read relative to one revision, so changes between the steps do not affect the
+//!   result.
 //! - A step adds at most one page of items, and does a bounded amount of work.
 
 use bytes::Bytes;
