@@ -9,7 +9,7 @@ use crate::layers::metadata;
 mod image;
 
 const PUBLISHED: [&str; 23] = [
-    "holdfast-access",
+    "holdfast-etcd-auth",
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",

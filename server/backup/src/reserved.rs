@@ -1,7 +1,7 @@
 //! Writes the reserved keys, which store users, roles and tokens.
 
-use access::Catalog;
 use client::{Client, Error, KeyRange, Lifetime, Operation, RangeItem, Scan, Session};
+use etcd_auth::Catalog;
 use protocol::{KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
 use state::{RESERVED_KEYS, Record as ReservedRecord};
 

@@ -8,9 +8,9 @@
 
 use std::mem;
 
-use access::{AuthStore, Catalog, Password};
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
+use etcd_auth::{AuthStore, Catalog, Password};
 use prost::Message;
 use protocol::{Filter, KeyRange, LeaseStatus, RangeItem, Scan};
 use state::{Grant, RESERVED_KEYS, Record, ResourceKind, Verb};

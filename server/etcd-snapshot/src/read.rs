@@ -3,10 +3,10 @@
 
 use std::io::{Read, Seek, SeekFrom};
 
-use access::AuthStore;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use etcd_api::KeyValue;
+use etcd_auth::AuthStore;
 use prost::Message;
 
 use crate::bolt::reader::{Cursor, Database};

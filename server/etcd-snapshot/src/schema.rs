@@ -1,9 +1,9 @@
 //! How etcd stores keys, leases, users and roles in the buckets of its database.
 #![expect(clippy::big_endian_bytes, reason = "etcd's integers are big-endian, so that they sort")]
 
-use access::{KeyAccess, KeyPermission, Password, Role, User};
 use bytes::Bytes;
 use etcd_api::permission::Type;
+use etcd_auth::{KeyAccess, KeyPermission, Password, Role, User};
 use prost::Message;
 
 /// The oldest storage version that an exported file can declare. etcd 3.6 and 3.7 have the same

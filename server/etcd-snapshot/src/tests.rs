@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 use std::io::Cursor;
 
-use access::{AuthStore, KeyAccess, Password};
 use bytes::Bytes;
 use etcd_api::KeyValue;
+use etcd_auth::{AuthStore, KeyAccess, Password};
 use protocol::{Expiry, Item, LeaseStatus, RangeItem, Scan};
 
 use crate::{

@@ -18,8 +18,8 @@ use etcd_api::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, Permission,
     ResponseHeader,
 };
-use service::access::{Change, KeyAccess, KeyPermission, NewPassword};
 use service::auth::{self, AuthError, Users};
+use service::etcd_auth::{Change, KeyAccess, KeyPermission, NewPassword};
 
 use crate::call::Call;
 use crate::errors;

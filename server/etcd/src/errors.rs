@@ -6,9 +6,9 @@
 
 use protocol::{Certainty, Error, ErrorCode};
 use service::Availability;
-use service::access::AccessError;
 use service::auth::AuthError;
 use service::authenticator::authentication_required;
+use service::etcd_auth::AccessError;
 
 use crate::status::{Code, Status};
 

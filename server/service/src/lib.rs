@@ -56,7 +56,7 @@ mod watch;
 pub mod znodes;
 
 /// The users, roles and permissions that [`auth`] manages.
-pub use access;
+pub use etcd_auth;
 pub use load::{admission, budget, connection_slots, counters};
 /// The request and response types that operations carry.
 pub use protocol;

@@ -28,13 +28,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/objects", &["server/support"]),
     ("server/znode", &["protocol", "server/mutant"]),
     ("server/state", &["engine", "protocol", "server/mutant", "server/znode"]),
-    ("server/access", &["protocol", "server/support", "server/state"]),
-    ("server/etcd-snapshot", &["protocol", "server/etcd-api", "server/state", "server/access"]),
+    ("server/etcd-auth", &["protocol", "server/support", "server/state"]),
+    ("server/etcd-snapshot", &["protocol", "server/etcd-api", "server/state", "server/etcd-auth"]),
     ("server/replica", &["engine", "raft", "protocol", "server/support", "server/state"]),
     ("server/load", &["engine", "raft", "protocol", "server/support", "server/replica"]),
     ("server/service", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
-        "server/access", "server/load", "server/znode",
+        "server/etcd-auth", "server/load", "server/znode",
     ]),
     ("server/etcd", &["protocol", "tls", "server/etcd-api", "server/etcd-snapshot", "server/service"]),
     ("server/zookeeper", &["protocol", "tls", "server/znode", "server/service"]),
@@ -48,12 +48,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "server/znode",
     ]),
     ("server/backup", &[
-        "server/objects", "protocol", "client", "server/support", "server/state", "server/access", "server/ctl",
+        "server/objects", "protocol", "client", "server/support", "server/state", "server/etcd-auth", "server/ctl",
         "server/znode",
     ]),
     ("server/migrate", &[
         "protocol", "tls", "client", "server/etcd-api", "server/support", "server/state",
-        "server/access", "server/etcd-snapshot", "server/ctl", "server/backup", "server/znode",
+        "server/etcd-auth", "server/etcd-snapshot", "server/ctl", "server/backup", "server/znode",
     ]),
 
     ("server", &[

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use access::AuthStore;
 use bytes::Bytes;
+use etcd_auth::AuthStore;
 use prost::Message;
 
 use crate::bolt::writer::{BucketSize, Writer};

@@ -6,10 +6,10 @@
 use std::fs::File;
 use std::path::Path;
 
-use access::AuthStore;
 use backup::{Importer, LeaseRecord, Progress};
 use ctl::outcome::Failure;
 use ctl::output::notice;
+use etcd_auth::AuthStore;
 use etcd_snapshot::{Change, Lease, Snapshot, SnapshotError};
 use state::LEASE_TTL_S_MAX;
 

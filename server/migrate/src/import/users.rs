@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use access::AuthStore;
 use backup::KeyRecord;
 use ctl::access::ReservedKeys;
 use ctl::outcome::Failure;
+use etcd_auth::AuthStore;
 use state::Record;
 
 /// The bytes that an operation counts toward the size limit of a transaction, in addition to its

@@ -1,6 +1,6 @@
 //! The errors of authentication and user management.
 
-use access::AccessError;
+use etcd_auth::AccessError;
 use protocol::{Error, ErrorCode};
 use support::password::BCRYPT_PASSWORD_BYTES_MAX;
 

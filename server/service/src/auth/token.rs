@@ -15,10 +15,10 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use access::Namespace;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 use bytes::BytesMut;
+use etcd_auth::Namespace;
 use protocol::{Error, ErrorCode, IfNotLeader, Login};
 use replica::{Answer, Input, Proposal, ReplyTo, SpaceNeed, TOKEN_LABEL_PREFIX};
 use state::{

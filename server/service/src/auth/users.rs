@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use access::{Catalog, Change, KeyPermission, Namespace, NewPassword};
 use bytes::Bytes;
+use etcd_auth::{Catalog, Change, KeyPermission, Namespace, NewPassword};
 use protocol::{Error, ErrorCode, Operation, Origin, Request, Response};
 use state::{ItemRef, LEASE_LEVEL, RESERVED_KEYS, Record, State, ValueRef};
 use support::password::PasswordHash;

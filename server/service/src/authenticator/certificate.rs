@@ -10,7 +10,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use access::Namespace;
+use etcd_auth::Namespace;
 use replica::membership::{InitialMembership, Member};
 use state::{ADMINISTRATOR_NAME, AccessControl};
 use support::certificates::{Certificate, USER_SCHEME, common_name, subject};
