@@ -17,7 +17,6 @@ const PUBLISHED: [&str; 23] = [
     "holdfast-etcd",
     "holdfast-etcd-api",
     "holdfast-etcd-snapshot",
-    "holdfast-load",
     "holdfast-migrate",
     "holdfast-mutant",
     "holdfast-node",

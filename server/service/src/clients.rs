@@ -12,7 +12,7 @@ use replica::{Answer, Availability, AvailabilityReport, ClientId, Notice, ReplyT
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::counters::ClientCounters;
+use crate::limits::counters::ClientCounters;
 use crate::queue::{ClientQueue, Messages};
 use crate::watch::WatchHub;
 

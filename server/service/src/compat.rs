@@ -19,10 +19,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::authenticator::{Authenticator, Caller, CertificateRule};
 pub use crate::authorizer::Authorizer;
-use crate::budget::Budget;
 use crate::clients::{ClientRegistration, Clients};
-use crate::counters::ClientCounters;
 use crate::incoming::{Incoming, Listener};
+use crate::limits::budget::Budget;
+use crate::limits::counters::ClientCounters;
 use crate::listener::{Acceptor, ConnectionSlot, Phase};
 use crate::native::{self, Connection};
 pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
@@ -257,5 +257,23 @@ impl Fetch {
 
     pub fn refuse(self, error: Error) -> Response {
         self.fail(error)
+    }
+}
+
+#[doc(hidden)]
+impl Budget {
+    pub fn held(&self) -> u64 {
+        self.held_bytes()
+    }
+}
+
+#[doc(hidden)]
+impl ConnectionSlot {
+    pub fn heard(&mut self) {
+        self.handshake_received();
+    }
+
+    pub fn settle(&mut self, class: EvictionClass) -> Result<(), Error> {
+        self.admit(class)
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Its memory is bounded. Requests in flight are limited by the node's
 //! [`Limits`](protocol::Limits), and unread output by `UNWRITTEN_BYTES_MAX` plus one reply. The
-//! [`Budget`](crate::budget::Budget) bounds the sum over all connections.
+//! [`Budget`](crate::limits::budget::Budget) bounds the sum over all connections.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,9 +21,9 @@ use self::znodes::ZnodeLink;
 pub use self::znodes::connection::ZnodeConnection;
 use crate::authenticator::Caller;
 use crate::authorizer::Authorizer;
-use crate::budget::{BudgetShare, SMALL_BYTES, Work};
 use crate::clients::{ClientRegistration, Closing};
-use crate::inline_slots::Load;
+use crate::limits::budget::{BudgetShare, SMALL_BYTES, Work};
+use crate::limits::inline_slots::Load;
 use crate::op::{Busy, Envelope, Op};
 use crate::op_result::OpResult;
 use crate::output::{Output, OutputQueue};

@@ -9,10 +9,10 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
 use crate::authenticator::Caller;
-use crate::budget::ConnectionGuard;
 use crate::clients::{Closing, closed};
 use crate::cluster::Administrator;
 use crate::dispatcher::Dispatcher;
+use crate::limits::budget::ConnectionGuard;
 use crate::login::Credentials;
 use crate::op::{Busy, Op};
 use crate::output::{Output, OutputQueue};

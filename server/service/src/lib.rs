@@ -30,9 +30,9 @@ mod dispatcher;
 mod handle;
 pub mod inbox;
 pub mod incoming;
-pub mod inline_slots;
 pub mod kv;
 pub mod lease;
+mod limits;
 pub mod listener;
 mod login;
 pub mod native;
@@ -57,7 +57,6 @@ pub mod znodes;
 
 /// The users, roles and permissions that [`auth`] manages.
 pub use etcd_auth;
-pub use load::{admission, budget, connection_slots, counters};
 /// The request and response types that operations carry.
 pub use protocol;
 pub use replica::{Availability, AvailabilityReport};
@@ -65,6 +64,7 @@ pub use replica::{Availability, AvailabilityReport};
 pub use self::authenticator::{CertificateRule, ClientCertificate};
 pub use self::dispatcher::{Dispatcher, ZnodeConnection};
 pub use self::handle::{Handle, SessionInfo};
+pub use self::limits::{admission, budget, connection_slots, counters, inline_slots};
 pub use self::login::Credentials;
 pub use self::op::{Busy, Op};
 pub use self::op_result::OpResult;

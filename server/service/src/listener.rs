@@ -12,13 +12,13 @@ use replica::bootstrap::MembershipGate;
 use replica::{Availability, Check, ClientId};
 use tokio::time::sleep;
 
-use crate::counters::{ClientCounters, Rejection};
 use crate::incoming::{Incoming, Listener};
+use crate::limits::counters::{ClientCounters, Rejection};
 use crate::native;
 use crate::service::Service;
 
-use crate::connection_slots::ConnectionSlots;
-pub use crate::connection_slots::{ConnectionSlot, EvictionClass};
+use crate::limits::connection_slots::ConnectionSlots;
+pub use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
 
 /// The interval at which [`started`] checks the phase.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -15,7 +15,7 @@ use self::handshake::{first_frame, greet};
 use self::intake::FIRST_READ_BYTES;
 use self::task::Task;
 use crate::authenticator::{Caller, ClientCertificate};
-use crate::connection_slots::{ConnectionSlot, EvictionClass};
+use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
 use crate::login::Credentials;
 use crate::service::Service;
 use crate::source::{Api, Source};

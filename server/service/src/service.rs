@@ -19,10 +19,10 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::authenticator::Authenticator;
-use crate::budget::{Budget, Reservation};
 use crate::clients::{Clients, Closing, closed};
 use crate::inbox::Inbox;
-use crate::inline_slots::InlineSlots;
+use crate::limits::budget::{Budget, Reservation};
+use crate::limits::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
 
 /// The parts of a replica that client connections read from other threads.

@@ -17,9 +17,9 @@ use replica::simulated::{self, PeerQueue, Settings, charter, member};
 use replica::{Answer, Input, Notice, Outbox, ReplyTo};
 use tokio::runtime::Handle;
 
-use crate::budget::Budget;
 use crate::clients::{Clients, Closing};
-use crate::inline_slots::InlineSlots;
+use crate::limits::budget::Budget;
+use crate::limits::inline_slots::InlineSlots;
 use crate::outbox::ClientOutbox;
 use crate::service::{ReplicaView, Service, ServiceOptions};
 

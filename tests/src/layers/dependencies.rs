@@ -31,10 +31,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/etcd-auth", &["protocol", "server/support", "server/state"]),
     ("server/etcd-snapshot", &["protocol", "server/etcd-api", "server/state", "server/etcd-auth"]),
     ("server/replica", &["engine", "raft", "protocol", "server/support", "server/state"]),
-    ("server/load", &["engine", "raft", "protocol", "server/support", "server/replica"]),
     ("server/service", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
-        "server/etcd-auth", "server/load", "server/znode",
+        "server/etcd-auth", "server/znode",
     ]),
     ("server/etcd", &["protocol", "tls", "server/etcd-api", "server/etcd-snapshot", "server/service"]),
     ("server/zookeeper", &["protocol", "tls", "server/znode", "server/service"]),

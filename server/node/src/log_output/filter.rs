@@ -1,16 +1,18 @@
 //! Parses `HOLDFAST_LOG`.
 //!
 //! A log target is a module path. Up to release 0.1.2 the server was one crate, so all of its
-//! targets started with `server`. Directives for those targets are translated to the current ones.
+//! targets started with `server`. Directives for former targets are translated to the current ones.
 
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
 
 const VARIABLE: &str = "HOLDFAST_LOG";
 
-/// Maps each log target of release 0.1.2 and earlier to its current targets. A submodule of a
-/// former target is mapped like its parent.
+/// Maps each log target of earlier releases to its current targets. A submodule of a former target
+/// is mapped like its parent.
 const FORMER_TARGETS: &[(&str, &[&str])] = &[
+    ("load", &["service::limits"]),
+    ("load::admission", &["service::limits::admission"]),
     ("server", &["server", "backup", "ctl", "node", "replica", "service", "state", "support"]),
     ("server::admin", &["node::admin"]),
     ("server::certificates", &["support::certificates"]),
@@ -81,7 +83,8 @@ mod tests {
             ("info,server::replica::mend=debug", "replica::value_repair", "service"),
             ("info,server::peer=debug", "node::peer", "node::admin"),
             ("info,server::node=debug", "node::lifecycle::startup", "node::peer"),
-            ("info,server::connection=debug", "service::admission", "replica"),
+            ("info,server::connection=debug", "service::native", "replica"),
+            ("info,load=debug", "service::limits::admission", "service::native"),
         ] {
             assert_eq!(level(directives, selected), Some(Level::DEBUG), "{directives}");
             assert_eq!(level(directives, other), Some(Level::INFO), "{directives}");

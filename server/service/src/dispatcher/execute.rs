@@ -11,9 +11,9 @@ use state::{HISTORY_LEVEL, Origin, encode_command_ref, set_principal};
 
 use super::inflight::{PendingRequest, Read, Route, Slot};
 use super::{Dispatcher, RETRY_AFTER_MS};
-use crate::budget::Work;
 use crate::clients::Closing;
 use crate::kv::KvOp;
+use crate::limits::budget::Work;
 use crate::op::{Envelope, Op};
 use crate::read::{KvQuery, Query, ReadOnlyTxn};
 use crate::requests::{

@@ -7,9 +7,9 @@ use state::{LeaseCommand, LeaseOutcome, Outcome, Verb};
 
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot};
-use crate::budget::Work;
 use crate::clients::Closing;
 use crate::lease::{LeaseOp, Stage, Step};
+use crate::limits::budget::Work;
 use crate::op_result::OpResult;
 use crate::read::Query;
 use crate::requests::{Plan, plan_lease_command};

@@ -13,7 +13,7 @@ use state::State;
 
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
-use crate::budget::SMALL_BYTES;
+use crate::limits::budget::SMALL_BYTES;
 use crate::op_result::OpResult;
 use crate::read::{Fetch, Query, Reply, Step, Usage, View, answer_exceeds, explain};
 use crate::service::Service;

@@ -14,8 +14,8 @@ use state::{HISTORY_LEVEL, LoadedValues, encode_raise};
 
 use super::reads::LOCKED_BYTES;
 use super::*;
-use crate::budget::Budget;
-use crate::inline_slots::InlineSlots;
+use crate::limits::budget::Budget;
+use crate::limits::inline_slots::InlineSlots;
 use crate::native::{Connection, STALLS_MAX};
 use crate::service::{ReplicaView, ServiceOptions};
 use crate::testing::{self, empty_log, entry_of};

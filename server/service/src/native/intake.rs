@@ -157,7 +157,7 @@ mod tests {
     use protocol::{Origin, Request};
 
     use super::*;
-    use crate::budget::{Budget, BudgetShare};
+    use crate::limits::budget::{Budget, BudgetShare};
 
     fn put(id: u64, value_bytes: usize) -> BytesMut {
         let (key, value) = (Bytes::from_static(b"k"), vec![7; value_bytes].into());

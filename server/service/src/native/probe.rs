@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::handshake::{FirstFrame, greet, read_small_frame};
 use crate::authorizer::Authorizer;
-use crate::connection_slots::{ConnectionSlot, EvictionClass};
+use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
 use crate::requests::{Plan, plan};
 use crate::service::Service;
 

@@ -20,7 +20,7 @@ use super::connection::{Connection, Transfer};
 use super::handshake::shut_down;
 use super::renewals;
 use crate::clients::{Closing, closed};
-use crate::inline_slots::{INLINE_TERM, Move, Placement};
+use crate::limits::inline_slots::{INLINE_TERM, Move, Placement};
 use crate::service::shutting_down;
 use crate::socket::linger;
 

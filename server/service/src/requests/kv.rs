@@ -12,8 +12,8 @@ use state::{
 };
 
 use crate::authorizer::Authorizer;
-use crate::budget::Work;
 use crate::kv::{Condition, Delete, Keys, KvOp, Operand, Put, Range, Transaction};
+use crate::limits::budget::Work;
 
 /// The maximum number of less-than and greater-than comparisons of single values in one
 /// transaction. Every member loads these values before it applies the transaction.

@@ -9,10 +9,10 @@ use znode::{Event, Overflow};
 
 use super::ZnodeLink;
 use crate::authenticator::Caller;
-use crate::budget::{SMALL_BYTES, Work};
 use crate::clients::Closing;
 use crate::dispatcher::Dispatcher;
 use crate::dispatcher::inflight::{PendingRequest, Route};
+use crate::limits::budget::{SMALL_BYTES, Work};
 use crate::op::OP_BYTES;
 use crate::op_result::OpResult;
 use crate::output::{Output, OutputQueue};

@@ -2,10 +2,11 @@
 //!
 //! Connections charge their memory and their pending requests to the [`budget`], and record their
 //! requests in the [`counters`]. From both, [`admission`] control derives how many requests may
-//! wait for the replica. The [`connection_slots`] limit the number of connections.
+//! wait for the replica. The [`connection_slots`] limit the number of connections, and the
+//! [`inline_slots`] the number of those that run on the replica thread.
 
 pub mod admission;
 pub mod budget;
-mod compat;
 pub mod connection_slots;
 pub mod counters;
+pub mod inline_slots;

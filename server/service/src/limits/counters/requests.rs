@@ -11,7 +11,7 @@ use protocol::{ErrorCode, kind};
 use raft::Micros;
 
 use super::latencies::AtomicLatencies;
-use crate::budget::Work;
+use crate::limits::budget::Work;
 
 /// Number of counter shards; usually more than the number of I/O threads.
 const SHARDS: usize = 8;

@@ -13,8 +13,8 @@ use raft::Micros;
 use support::clock::Clock;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::budget::{Budget, Work};
-use crate::counters::ClientCounters;
+use crate::limits::budget::{Budget, Work};
+use crate::limits::counters::ClientCounters;
 
 /// Target for the longest queueing delay of an admitted request.
 const QUEUE_DELAY_US_MAX: u64 = 500_000;

@@ -13,7 +13,7 @@ use replica::ClientId;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use crate::counters::{ClientCounters, Rejection};
+use crate::limits::counters::{ClientCounters, Rejection};
 
 /// Maximum number of extra connections beyond the connection limit. They are accepted so that they
 /// can authenticate or receive an error. Beyond this number, the oldest extra connection is
