@@ -10,7 +10,7 @@ use etcd_snapshot::{Export, ExportOptions, ExportSummary, ScanPage, Source};
 use futures_util::stream;
 use protocol::{BulkRequest, BulkResponse, LeaseStatus, Request, Response, Scan};
 use service::OpResult;
-use service::znodes::Znodes;
+use service::Znodes;
 
 use crate::call::Call;
 use crate::maintenance::CLUSTER_VERSION;

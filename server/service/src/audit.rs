@@ -12,7 +12,7 @@ use state::NAME_BYTES_MAX;
 use support::clock::Clock;
 use tracing::field::display;
 
-use crate::source::Source;
+use crate::api::source::Source;
 
 /// The user in the audit line about a token that belongs to no user.
 pub(crate) const UNKNOWN_USER: &str = "unknown";

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 pub use self::caller::{Caller, Proof};
 pub use self::certificate::{CertificateRule, ClientCertificate};
 use self::throttle::{Attempt, RETRY_AFTER_MS, Throttle, WAIT_MS_MAX};
+use crate::api::source::{Api, Source};
 use crate::audit;
-use crate::source::{Api, Source};
 
 mod caller;
 mod certificate;

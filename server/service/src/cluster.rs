@@ -22,9 +22,9 @@ use state::{
 use tokio::time::{Instant, sleep};
 
 use self::records::Record;
-use crate::requests::reply_for;
-use crate::retry::{REQUEST_TIMEOUT, is_transient};
+use crate::service::retry::{REQUEST_TIMEOUT, is_transient};
 use crate::service::{Service, shutting_down};
+use crate::write::reply_for;
 
 mod administrator;
 mod quorum;

@@ -17,19 +17,20 @@ use support::certificates::Certificate;
 use tls::{Port, Stream};
 use tokio::net::{TcpListener, TcpStream};
 
+pub use crate::access::authorizer::Authorizer;
+use crate::api::source::{Api, Source};
+use crate::api::watch_policy::WatchPolicy;
 use crate::authenticator::{Authenticator, Caller, CertificateRule};
-pub use crate::authorizer::Authorizer;
 use crate::clients::{ClientRegistration, Clients};
 use crate::incoming::{Incoming, Listener};
 use crate::limits::budget::Budget;
+use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
 use crate::limits::counters::ClientCounters;
-use crate::listener::{Acceptor, ConnectionSlot, Phase};
+use crate::listener::{Acceptor, Phase};
 use crate::native::{self, Connection};
 pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
 use crate::read::{Events, Reply, Step, Usage, explain};
-pub use crate::requests::{Plan, plan, reply_for, sheddable_work};
-use crate::source::{Api, Source};
-use crate::watch::WatchPolicy;
+pub use crate::write::{Plan, plan, reply_for, sheddable_work};
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 
 /// Carries the bytes that followed a client's hello to [`Connection::begin`].

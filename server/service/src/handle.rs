@@ -8,16 +8,16 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
+use crate::access::login::Credentials;
+use crate::api::op::{Busy, Op};
+use crate::api::output::{Output, OutputQueue};
+use crate::api::source::Source;
 use crate::authenticator::Caller;
 use crate::clients::{Closing, closed};
 use crate::cluster::Administrator;
 use crate::dispatcher::Dispatcher;
 use crate::limits::budget::ConnectionGuard;
-use crate::login::Credentials;
-use crate::op::{Busy, Op};
-use crate::output::{Output, OutputQueue};
 use crate::service::Service;
-use crate::source::Source;
 
 mod inspect;
 

@@ -12,7 +12,7 @@ use tls::{Arrival, Port};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::source::Api;
+use crate::api::source::Api;
 use crate::{audit, socket};
 
 /// The name of the listener for the native protocol.

@@ -17,11 +17,11 @@
 //!
 //! `server/service/tests/interface/front_end.rs` is a complete small front end.
 
+mod access;
+mod api;
 mod audit;
 pub mod auth;
 pub mod authenticator;
-mod authorizer;
-mod availability;
 pub mod clients;
 pub mod cluster;
 #[doc(hidden)]
@@ -30,30 +30,20 @@ mod dispatcher;
 mod handle;
 pub mod inbox;
 pub mod incoming;
-pub mod kv;
-pub mod lease;
 mod limits;
 pub mod listener;
-mod login;
 pub mod native;
-mod op;
-mod op_result;
 pub mod outbox;
-mod output;
 mod queue;
 mod read;
-mod requests;
-mod retry;
 mod service;
 #[cfg(feature = "simulated")]
 pub mod simulated;
-mod sink;
 pub mod socket;
-mod source;
 #[cfg(test)]
 mod testing;
 mod watch;
-pub mod znodes;
+mod write;
 
 /// The users, roles and permissions that [`auth`] manages.
 pub use etcd_auth;
@@ -61,17 +51,21 @@ pub use etcd_auth;
 pub use protocol;
 pub use replica::{Availability, AvailabilityReport};
 
+pub use self::access::login::Credentials;
+pub use self::api::event_page::EventPage;
+pub use self::api::op::{Busy, Op};
+pub use self::api::op_result::OpResult;
+pub use self::api::output::{Output, OutputQueue};
+pub use self::api::sink::ReplySink;
+pub use self::api::source::{Api, Source};
+pub use self::api::watch_policy::{WatchOpened, WatchPolicy};
+pub use self::api::{kv, lease, znodes};
 pub use self::authenticator::{CertificateRule, ClientCertificate};
 pub use self::dispatcher::{Dispatcher, ZnodeConnection};
 pub use self::handle::{Handle, SessionInfo};
 pub use self::limits::{admission, budget, connection_slots, counters, inline_slots};
-pub use self::login::Credentials;
-pub use self::op::{Busy, Op};
-pub use self::op_result::OpResult;
-pub use self::output::{Output, OutputQueue};
 pub use self::queue::ClientQueue;
-pub use self::retry::Retry;
+pub use self::service::retry::Retry;
+pub use self::service::znodes::{ZnodeStats, Znodes};
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
-pub use self::sink::ReplySink;
-pub use self::source::{Api, Source};
-pub use self::watch::{EventPage, MatchPass, WatchOpened, WatchPolicy};
+pub use self::watch::MatchPass;

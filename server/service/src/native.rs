@@ -14,11 +14,11 @@ use tls::Stream;
 use self::handshake::{first_frame, greet};
 use self::intake::FIRST_READ_BYTES;
 use self::task::Task;
+use crate::access::login::Credentials;
+use crate::api::source::{Api, Source};
 use crate::authenticator::{Caller, ClientCertificate};
 use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
-use crate::login::Credentials;
 use crate::service::Service;
-use crate::source::{Api, Source};
 
 mod connection;
 mod frames;

@@ -21,10 +21,10 @@ use protocol::{
 use state::mutant::{self, Mutant};
 use state::{ApplyBudget, ItemRef as StoredItem, RevisionError, State, ValueRef};
 
-use crate::lease::LeaseQuery;
-use crate::op_result::OpResult;
-use crate::sink::ReplySink;
-use crate::watch::WatchPolicy;
+use crate::api::lease::LeaseQuery;
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
+use crate::api::watch_policy::WatchPolicy;
 
 mod count;
 mod errors;
@@ -416,7 +416,7 @@ mod tests {
     use protocol::{Operation, OperationResult};
 
     use super::*;
-    use crate::output::OutputQueue;
+    use crate::api::output::OutputQueue;
     use crate::testing::{apply, empty_log, entry_of};
 
     /// Runs `query` on numbered keys whose values have the given lengths, and returns the resulting

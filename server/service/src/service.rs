@@ -25,6 +25,10 @@ use crate::limits::budget::{Budget, Reservation};
 use crate::limits::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
 
+mod availability;
+pub(crate) mod retry;
+pub(crate) mod znodes;
+
 /// The parts of a replica that client connections read from other threads.
 pub struct ReplicaView {
     /// The replicated state.

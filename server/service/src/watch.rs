@@ -9,16 +9,12 @@
 
 mod feed;
 mod hub;
-mod page;
-mod policy;
+mod page_cache;
 mod range_matcher;
 mod ranges;
 mod znode_matcher;
 
 pub use hub::MatchPass;
 pub(crate) use hub::WatchHub;
-pub use page::EventPage;
-pub(crate) use policy::without_reserved_keys;
-pub use policy::{WatchOpened, WatchPolicy};
 pub(crate) use range_matcher::Parked;
 pub(crate) use znode_matcher::Subscription;

@@ -1,7 +1,7 @@
 //! The `zookeeper_requests` fuzz target. It sends arbitrary packets to a single-node cluster.
 
+use service::Znodes;
 use service::simulated::Cluster;
-use service::znodes::Znodes;
 
 use crate::options::Options;
 use crate::simulated::{Client, Packet, Request, Session, peer};

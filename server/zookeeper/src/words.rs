@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use protocol::{MemberRole, MemberStatus, Members, PeerState};
+use service::Znodes;
 use service::counters::Process;
-use service::znodes::Znodes;
 use service::{Availability, Service};
 
 use crate::counters::{Client, Counters};

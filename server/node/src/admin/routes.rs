@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use replica::Report;
-use service::znodes::Znodes;
+use service::Znodes;
 use support::json::node_json;
 use tokio::time::timeout;
 

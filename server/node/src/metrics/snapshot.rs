@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use replica::Report;
 use rustix::fs::statvfs;
+use service::ZnodeStats;
 use service::budget::Budget;
 use service::counters::ClientCounters;
-use service::znodes::ZnodeStats;
 use support::certificates::EarliestExpiry;
 use support::process::Process;
 

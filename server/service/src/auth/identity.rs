@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 use super::error::AuthError;
 use super::token::Token;
+use crate::api::source::{Api, Source};
 use crate::audit::{self, UNKNOWN_USER};
 use crate::authenticator::{Caller, ClientCertificate};
 use crate::handle::Handle;
 use crate::service::Service;
-use crate::source::{Api, Source};
 
 /// The credentials that a client presented with a call.
 #[derive(Clone, Copy, Debug, Default)]

@@ -30,10 +30,10 @@ use support::random::random;
 use tokio::time::Instant;
 
 use super::error::AuthError;
+use crate::api::source::{Api, Source};
 use crate::audit;
 use crate::authenticator::{Caller, Proof};
 use crate::service::Service;
-use crate::source::{Api, Source};
 
 /// How many times per TTL a token in use is renewed. The interval between renewals never exceeds
 /// `RENEWAL_INTERVAL_MAX`.

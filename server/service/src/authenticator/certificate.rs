@@ -17,7 +17,7 @@ use support::certificates::{Certificate, USER_SCHEME, common_name, subject};
 use tls::CertificateDer;
 
 use super::caller::{Caller, Proof, users_among};
-use crate::source::Api;
+use crate::api::source::Api;
 
 /// The bits of an incarnation that record the [`CertificateRule`], and their value for
 /// [`CertificateRule::Unified`]. Releases before 0.1.4 chose all bits at random.

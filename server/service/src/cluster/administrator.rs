@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 use super::quorum::{self, Risk};
 use super::records::{Attributes, Record, peer_address};
 use super::{Alarm, Author, Cluster, Member, POLL, retry, timed_out};
+use crate::access::authorizer::restoring::check_restored;
 use crate::authenticator::authentication_required;
-use crate::authorizer::restoring::check_restored;
 use crate::read::revision_error;
-use crate::retry::REQUEST_TIMEOUT;
+use crate::service::retry::REQUEST_TIMEOUT;
 use crate::service::{Service, shutting_down};
 
 /// How long a promotion waits for the learner to catch up before the promotion is rejected.

@@ -9,15 +9,15 @@ use state::{Outcome, TreeOutcome};
 
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
+use crate::access::authorizer::restoring::overtaken_by_restore;
+use crate::api::kv::{KvOp, KvResult};
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
 use crate::authenticator::permissions_changed;
-use crate::authorizer::restoring::overtaken_by_restore;
-use crate::kv::{KvOp, KvResult};
 use crate::limits::counters::Requests;
-use crate::op_result::OpResult;
 use crate::read::{KvQuery, Query, TxnRecord};
-use crate::requests::reply_for;
 use crate::service::shutting_down;
-use crate::sink::ReplySink;
+use crate::write::reply_for;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Drains the connection's queue and handles its messages: answers from the replica, and

@@ -20,8 +20,9 @@ use protocol::{ChangePosition, Watch};
 use state::mutant::{self, Mutant};
 
 use super::inflight::{PendingRequest, Route};
+use crate::api::watch_policy::WatchPolicy;
 use crate::queue::WatchKey;
-use crate::watch::{Parked, WatchPolicy};
+use crate::watch::Parked;
 
 /// The position and delivery state of one watch, which is either a stream or a long poll.
 #[derive(Debug)]

@@ -11,16 +11,16 @@ use state::{HISTORY_LEVEL, Origin, encode_command_ref, set_principal};
 
 use super::inflight::{PendingRequest, Read, Route, Slot};
 use super::{Dispatcher, RETRY_AFTER_MS};
+use crate::api::kv::KvOp;
+use crate::api::op::{Envelope, Op};
+use crate::api::sink::ReplySink;
 use crate::clients::Closing;
-use crate::kv::KvOp;
 use crate::limits::budget::Work;
-use crate::op::{Envelope, Op};
 use crate::read::{KvQuery, Query, ReadOnlyTxn};
-use crate::requests::{
+use crate::service::shutting_down;
+use crate::write::{
     KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
 };
-use crate::service::shutting_down;
-use crate::sink::ReplySink;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Starts an operation with the ID, size and forwarding policy in `envelope`.

@@ -8,9 +8,9 @@ use protocol::{Error, Operation, Tally, Watch};
 use raft::Micros;
 use state::State;
 
+use crate::api::kv::KvOp;
+use crate::api::lease::Stage;
 use crate::clients::Closing;
-use crate::kv::KvOp;
-use crate::lease::Stage;
 use crate::queue::WatchKey;
 use crate::read::{Fetch, Query};
 

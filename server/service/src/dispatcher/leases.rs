@@ -1,4 +1,4 @@
-//! Executes the steps of lease operations; [`crate::lease`] defines them.
+//! Executes the steps of lease operations; [`crate::api::lease`] defines them.
 
 use protocol::{Error, IfNotLeader};
 use replica::{Answer, Input};
@@ -7,14 +7,14 @@ use state::{LeaseCommand, LeaseOutcome, Outcome, Verb};
 
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot};
+use crate::api::lease::{LeaseOp, Stage, Step};
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
 use crate::clients::Closing;
-use crate::lease::{LeaseOp, Stage, Step};
 use crate::limits::budget::Work;
-use crate::op_result::OpResult;
 use crate::read::Query;
-use crate::requests::{Plan, plan_lease_command};
 use crate::service::shutting_down;
-use crate::sink::ReplySink;
+use crate::write::{Plan, plan_lease_command};
 
 impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_lease(&mut self, pending: PendingRequest, op: LeaseOp) {

@@ -13,11 +13,11 @@ use state::State;
 
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
 use crate::limits::budget::SMALL_BYTES;
-use crate::op_result::OpResult;
 use crate::read::{Fetch, Query, Reply, Step, Usage, View, answer_exceeds, explain};
 use crate::service::Service;
-use crate::sink::ReplySink;
 
 /// The state lock is released after about this many bytes of replies, so that the replica never
 /// waits long to apply entries.

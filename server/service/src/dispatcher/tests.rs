@@ -14,12 +14,12 @@ use state::{HISTORY_LEVEL, LoadedValues, encode_raise};
 
 use super::reads::LOCKED_BYTES;
 use super::*;
+use crate::api::watch_policy::WatchPolicy;
 use crate::limits::budget::Budget;
 use crate::limits::inline_slots::InlineSlots;
 use crate::native::{Connection, STALLS_MAX};
 use crate::service::{ReplicaView, ServiceOptions};
 use crate::testing::{self, empty_log, entry_of};
-use crate::watch::WatchPolicy;
 use protocol::{Consistency, Watch};
 use replica::Answer;
 use state::State;
@@ -407,7 +407,7 @@ fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
 fn zookeeper_session_may_use_the_space_that_is_reserved_for_deletes() {
     let service = node_after([(b"k".to_vec(), Vec::new())]);
     let mut connection = ZnodeConnection::open(&service, Caller::Nobody, Source::default());
-    connection.submit(1, crate::znodes::ZnodeOp::Open { password: 1, timeout_ms: 4_000 });
+    connection.submit(1, crate::api::znodes::ZnodeOp::Open { password: 1, timeout_ms: 4_000 });
     connection.process();
     let mut inputs = Vec::new();
     service.inbox.take(&mut inputs);

@@ -15,15 +15,16 @@ use super::cursors::Cursor;
 use super::inflight::{PendingRequest, Route, Slot, Waiter};
 use super::reads::fetched_values;
 use super::{Dispatcher, no_memory};
+use crate::api::event_page::EventPage;
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
+use crate::api::watch_policy::{WatchOpened, WatchPolicy, without_reserved_keys};
 use crate::clients::Closing;
 use crate::limits::budget::SMALL_BYTES;
-use crate::op_result::OpResult;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::read::{Events, Fetch, Query, Step, View, last_revision_within, revision_error};
-use crate::requests::hide_reserved_keys;
 use crate::service::shutting_down;
-use crate::sink::ReplySink;
-use crate::watch::{EventPage, WatchOpened, WatchPolicy, without_reserved_keys};
+use crate::write::hide_reserved_keys;
 
 /// A watch that lags by more than this many revisions keeps reading instead of waiting for new
 /// changes. Otherwise the node's shared watch matcher (the hub) would have to rescan old changes,

@@ -1,4 +1,4 @@
-//! Executes the operations of a ZooKeeper client; [`crate::znodes`] defines them.
+//! Executes the operations of a ZooKeeper client; [`crate::api::znodes`] defines them.
 
 use std::sync::Arc;
 
@@ -9,15 +9,15 @@ use znode::{Command, Read, Ticket, Watches, Write, Writer};
 
 use super::inflight::{PendingRequest, Slot, ZnodeStage};
 use super::{Dispatcher, no_memory};
-use crate::authorizer::restoring::check_restored;
+use crate::access::authorizer::restoring::check_restored;
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
+use crate::api::znodes::{ZnodeClient, ZnodeOp, ZnodeReply, range_in_use};
 use crate::clients::{Clients, Closing};
 use crate::limits::budget::SMALL_BYTES;
-use crate::op_result::OpResult;
 use crate::read::{Reply, Step, View, ZnodeReads, write_results};
 use crate::service::shutting_down;
-use crate::sink::ReplySink;
 use crate::watch::Subscription;
-use crate::znodes::{ZnodeClient, ZnodeOp, ZnodeReply, range_in_use};
 
 pub(super) mod connection;
 

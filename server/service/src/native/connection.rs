@@ -11,14 +11,14 @@ use replica::{ClientId, Input, ReplyTo};
 
 use super::frames::Frames;
 use super::intake::{Intake, Received};
+use crate::api::op::Envelope;
+use crate::api::sink::ReplySink;
 use crate::authenticator::Caller;
 use crate::dispatcher::Dispatcher;
 use crate::limits::budget::SMALL_BYTES;
 use crate::limits::inline_slots::Load;
-use crate::op::Envelope;
 use crate::queue::ClientQueue;
 use crate::service::Service;
-use crate::sink::ReplySink;
 
 /// A client that stalls while sending a request or reading replies is disconnected after this many
 /// consecutive checks without progress.

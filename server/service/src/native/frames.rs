@@ -8,9 +8,9 @@ use protocol::{
 };
 
 use super::renewals::Renewals;
-use crate::op_result::OpResult;
-use crate::sink::ReplySink;
-use crate::watch::EventPage;
+use crate::api::event_page::EventPage;
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
 
 /// The largest output buffer that a connection keeps for reuse once the buffer is empty. A larger
 /// buffer is freed.

@@ -18,10 +18,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
 use super::handshake::{FirstFrame, greet, read_small_frame};
-use crate::authorizer::Authorizer;
+use crate::access::authorizer::Authorizer;
 use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
-use crate::requests::{Plan, plan};
 use crate::service::Service;
+use crate::write::{Plan, plan};
 
 /// The connection of a readiness probe is closed after this time.
 const LIFETIME: Duration = Duration::from_secs(30);

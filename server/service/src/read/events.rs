@@ -11,7 +11,7 @@ use state::{ChangeRef, ItemRef, RevisionError, State};
 
 use super::errors::revision_error;
 use super::{Page, Query, STEP_COST_MAX, Step, View, check_quarantine, to_item};
-use crate::watch::WatchPolicy;
+use crate::api::watch_policy::WatchPolicy;
 
 /// What a read of a watch's events finds.
 #[derive(Debug)]

@@ -11,8 +11,8 @@ use super::errors::explain;
 use super::kv::KvQuery;
 use super::page::MissingValues;
 use super::{Query, Step};
-use crate::op_result::OpResult;
-use crate::znodes::ZnodeReply;
+use crate::api::op_result::OpResult;
+use crate::api::znodes::ZnodeReply;
 
 /// A read that is waiting for values from disk.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Builds the result of a [key-value operation](crate::kv), in steps.
+//! Builds the result of a [key-value operation](crate::api::kv), in steps.
 //!
 //! The query walks the operation in execution order, and reads the MVCC history at the position
 //! that each nested operation saw. An operation without writes is evaluated here entirely. For a
@@ -20,7 +20,7 @@ use super::View;
 use super::errors::revision_error;
 use super::page::Page;
 use super::walker::{Evaluation, ResultBuilder, Walker};
-use crate::kv::{Condition, Content, Delete, Keys, KvOp, KvResult, Put, Range, Transaction};
+use crate::api::kv::{Condition, Content, Delete, Keys, KvOp, KvResult, Put, Range, Transaction};
 
 mod decision;
 mod range;

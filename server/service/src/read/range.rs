@@ -6,7 +6,7 @@ use state::{CompactKey, ItemRef as StoredItem, Order, RevisionError, ScannedKey,
 
 use super::page::Page;
 use super::{Query, Reply, STEP_COST_MAX, Step, View, item_ref, to_item};
-use crate::sink::ReplySink;
+use crate::api::sink::ReplySink;
 
 /// Why a walk over a range stopped.
 #[derive(PartialEq, Eq)]

@@ -8,8 +8,8 @@ use znode::{Entry, Read, ReadTree, Reader, Tree, Watches, Write, Written};
 use super::errors::results_unavailable;
 use super::page::Page;
 use super::{Step, View, check_quarantine};
-use crate::op_result::OpResult;
-use crate::znodes::ZnodeReply;
+use crate::api::op_result::OpResult;
+use crate::api::znodes::ZnodeReply;
 
 /// The size at which a batch takes no further read, which bounds how long the state is locked.
 const BATCH_BYTES: usize = 256 << 10;

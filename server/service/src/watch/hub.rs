@@ -19,10 +19,10 @@ use state::{ChangeSlice, Compaction, State};
 use tokio::sync::{Notify, watch};
 
 use super::feed::{ChangeFeed, Handover, Matching};
-use super::page::PageCache;
-use super::policy::WatchPolicy;
+use super::page_cache::PageCache;
 use super::range_matcher::{Parked, RangeMatcher};
 use super::znode_matcher::ZnodeMatcher;
+use crate::api::watch_policy::WatchPolicy;
 use crate::queue::{ClientQueue, WatchKey};
 
 /// Delay between passes that match changes against watches, per connection woken by the previous

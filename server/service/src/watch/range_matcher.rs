@@ -12,8 +12,8 @@ use state::mutant::{self, Mutant};
 use state::{ChangeSlice, Compaction, State};
 
 use super::feed::{Handover, Matcher, Matching};
-use super::policy::WatchPolicy;
 use super::ranges::Ranges;
+use crate::api::watch_policy::WatchPolicy;
 use crate::queue::{ClientQueue, WakeReason, Wakeup, WatchKey};
 
 /// How long a watch may stay idle before it must report progress. The timer starts at the next

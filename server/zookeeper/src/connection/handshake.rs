@@ -16,7 +16,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult, Znodes};
+use service::Znodes;
+use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
 use service::{Availability, Service};
 use znode::codes::op;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{Error, Origin, Response};
+use service::Znodes;
 use service::authenticator::Caller;
 use service::simulated::Cluster;
-use service::znodes::Znodes;
 use service::{Op, Output, OutputQueue, Service};
 use znode::Stat;
 pub(crate) use znode::client::flags::{EPHEMERAL, PERSISTENT, SEQUENTIAL};

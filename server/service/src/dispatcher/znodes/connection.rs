@@ -8,19 +8,20 @@ use protocol::Error;
 use znode::{Event, Overflow};
 
 use super::ZnodeLink;
+use crate::api::op::OP_BYTES;
+use crate::api::op_result::OpResult;
+use crate::api::output::{Output, OutputQueue};
+use crate::api::source::Source;
+use crate::api::znodes::{ZnodeClient, ZnodeOp, ZnodeResult};
 use crate::authenticator::Caller;
 use crate::clients::Closing;
 use crate::dispatcher::Dispatcher;
 use crate::dispatcher::inflight::{PendingRequest, Route};
 use crate::limits::budget::{SMALL_BYTES, Work};
-use crate::op::OP_BYTES;
-use crate::op_result::OpResult;
-use crate::output::{Output, OutputQueue};
 use crate::queue::ClientQueue;
 use crate::service::Service;
-use crate::source::Source;
+use crate::service::znodes::Znodes;
 use crate::watch::Subscription;
-use crate::znodes::{ZnodeClient, ZnodeOp, ZnodeResult, Znodes};
 
 /// The connection of one ZooKeeper client. It performs no I/O and reads no clock.
 ///

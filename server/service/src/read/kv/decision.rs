@@ -5,7 +5,7 @@ use bytes::Bytes;
 use protocol::{KeyRange, RangeReply, Scan};
 use state::{Comparison, RevisionError, Verdict};
 
-use crate::kv::{Condition, Operand};
+use crate::api::kv::{Condition, Operand};
 use crate::read::page::Page;
 use crate::read::range::{RangeEnd, walk_range};
 use crate::read::{STEP_COST_MAX, View};

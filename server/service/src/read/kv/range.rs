@@ -4,7 +4,7 @@ use bytes::Bytes;
 use protocol::{ChangePosition, Filter, KeyRange, Scan};
 use state::{ItemRef as StoredItem, Order, RevisionError};
 
-use crate::kv::{Content, Item, Keys, Range};
+use crate::api::kv::{Content, Item, Keys, Range};
 use crate::read::page::Page;
 use crate::read::range::RangeEnd;
 use crate::read::{Count, STEP_COST_MAX, View};

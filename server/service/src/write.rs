@@ -14,8 +14,9 @@ use state::{
 };
 use support::text::counted;
 
+use crate::access::authorizer::Authorizer;
+use crate::limits::budget::Work;
 use crate::read::{Count, Query, ReadOnlyTxn, abort_error};
-use crate::{authorizer::Authorizer, budget::Work};
 
 mod bulk;
 mod kv;

@@ -10,8 +10,8 @@ use raft::Micros;
 use replica::Availability;
 use tokio::time::{Instant, sleep};
 
-use crate::lease::LeaseOp;
-use crate::op::Op;
+use crate::api::lease::LeaseOp;
+use crate::api::op::Op;
 use crate::service::Service;
 
 /// How long a request is retried, before the [extension](Service::extend) for slow disks and links.

@@ -14,15 +14,15 @@ use state::{
     Target, UserPermissions, Verb,
 };
 
+use crate::api::kv::{Keys, KvOp};
+use crate::api::lease::LeaseQuery;
+use crate::api::source::Source;
 use crate::audit;
 use crate::authenticator::{
     Caller, Proof, authentication_required, permissions_changed, users_not_loaded,
 };
-use crate::kv::{Keys, KvOp};
-use crate::lease::LeaseQuery;
 use crate::read::Query;
 use crate::service::Service;
-use crate::source::Source;
 
 pub(crate) mod restoring;
 

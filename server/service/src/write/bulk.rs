@@ -9,9 +9,9 @@ use replica::SpaceNeed;
 use state::{CommandRef, LeaseCommand, TreeOutcome, encode_import_changes, import_problem};
 
 use super::{CommandWriter, Plan, plan_write};
-use crate::authorizer::Authorizer;
+use crate::access::authorizer::Authorizer;
+use crate::api::znodes::range_in_use;
 use crate::read::Query;
-use crate::znodes::range_in_use;
 
 /// Decides how to execute `request`. For a write, checks limits and permissions, and encodes the
 /// command into `command`.

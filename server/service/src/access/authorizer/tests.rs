@@ -6,8 +6,8 @@ use protocol::{Scan, Watch};
 use state::{Grant, Record, ResourceKind, Verbs};
 
 use super::*;
+use crate::api::kv;
 use crate::authenticator::Proof;
-use crate::kv;
 use crate::read::{Count, KvQuery, ReadOnlyTxn, TxnRecord};
 
 /// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the

@@ -37,10 +37,10 @@ pub struct WatchOpened {
 }
 
 impl WatchPolicy {
-    pub(super) const ALL: [WatchPolicy; 2] = [WatchPolicy::Native, WatchPolicy::Local];
+    pub(crate) const ALL: [WatchPolicy; 2] = [WatchPolicy::Native, WatchPolicy::Local];
 
     /// Returns the error that ends the watches of this policy, if the node must not serve them.
-    pub(super) fn error_for(self, report: &AvailabilityReport) -> Option<Error> {
+    pub(crate) fn error_for(self, report: &AvailabilityReport) -> Option<Error> {
         match (report.availability, self) {
             (Availability::Starting | Availability::Serving, _) => None,
             (Availability::Leaderless, WatchPolicy::Native) => report.no_leader.clone(),

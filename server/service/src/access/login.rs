@@ -7,13 +7,13 @@ use protocol::{Error, ErrorCode, Login};
 use state::State;
 use tokio::time::sleep;
 
+use crate::api::source::Source;
 use crate::audit::{self, UNKNOWN_USER};
 use crate::authenticator::{
     Caller, CertificateRule, ClientCertificate, Disclosure, REJECTION_DELAY, permissions_changed,
     users_not_loaded,
 };
 use crate::service::Service;
-use crate::source::Source;
 
 /// How long the node tries to catch up with the leader before it rejects a login, before
 /// the [extension](Service::extend) for slow disks and links.

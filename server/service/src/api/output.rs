@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use protocol::{Error, Response};
 
-use crate::op_result::{OVERHEAD_BYTES, OpResult, reply_bytes};
-use crate::sink::ReplySink;
-use crate::watch::EventPage;
+use crate::api::event_page::EventPage;
+use crate::api::op_result::{OVERHEAD_BYTES, OpResult, reply_bytes};
+use crate::api::sink::ReplySink;
 
 /// One element of a connection's ordered output.
 #[derive(Clone, Debug)]

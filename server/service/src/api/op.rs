@@ -4,9 +4,9 @@ use protocol::{
     BulkRequest, Expect, IfNotLeader, ImportChange, Request, StreamRequest, Tally, Watch, kind,
 };
 
-use crate::kv::KvOp;
-use crate::lease::LeaseOp;
-use crate::watch::WatchPolicy;
+use crate::api::kv::KvOp;
+use crate::api::lease::LeaseOp;
+use crate::api::watch_policy::WatchPolicy;
 
 /// The estimated memory of an operation in flight, excluding its keys and values.
 pub(crate) const OP_BYTES: u64 = 256;

@@ -2,10 +2,10 @@
 
 use protocol::{BulkResponse, Item, OperationResult, RangeItem, Response};
 
-use crate::kv::KvResult;
-use crate::lease::LeaseReply;
-use crate::watch::WatchOpened;
-use crate::znodes::ZnodeReply;
+use crate::api::kv::KvResult;
+use crate::api::lease::LeaseReply;
+use crate::api::watch_policy::WatchOpened;
+use crate::api::znodes::ZnodeReply;
 
 /// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
@@ -26,7 +26,7 @@ pub enum OpResult {
     WatchOpened(WatchOpened),
     /// The result of an [`Op::Kv`](crate::Op::Kv).
     Kv(KvResult),
-    /// The result of a [`ZnodeOp`](crate::znodes::ZnodeOp).
+    /// The result of a [`ZnodeOp`](crate::api::znodes::ZnodeOp).
     Znode(ZnodeReply),
 }
 

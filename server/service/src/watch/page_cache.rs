@@ -1,4 +1,4 @@
-//! Pages of watch events, and a cache that lets identical watches share a page.
+//! A cache that lets identical watches share a page of events.
 //!
 //! The events between two positions never change. So when many clients watch the same keys, one
 //! connection reads and encodes the page, and the others only copy the encoding.
@@ -6,70 +6,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use protocol::{ChangePosition, Event, EventRef, Watch};
+use protocol::Watch;
+
+use crate::api::event_page::EventPage;
 
 const CACHED_PAGES_MAX: usize = 256;
 /// Limit on the memory of the cached event pages. Their wire encodings are not counted; each
 /// protocol in use adds about the size of the pages again.
 const CACHED_BYTES_MAX: usize = 16 << 20;
-
-/// The events of a watch between two positions, in order.
-#[derive(Debug)]
-pub struct EventPage {
-    events: Vec<Event>,
-    upto: ChangePosition,
-    more: bool,
-    bytes: usize,
-    /// The cached wire encodings of this page, by protocol name.
-    encodings: Mutex<Vec<(&'static str, Bytes)>>,
-}
-
-impl EventPage {
-    pub(crate) fn new(events: Vec<Event>, upto: ChangePosition, more: bool) -> Arc<EventPage> {
-        assert!(events.is_sorted_by_key(|event| event.revision), "events are in revision order");
-        let bytes = events.iter().map(|event| EventRef::from(event).bytes()).sum();
-        Arc::new(EventPage { events, upto, more, bytes, encodings: Mutex::default() })
-    }
-
-    /// Returns the events. The events of one revision are never split across pages unless they
-    /// exceed the page size limit.
-    pub fn events(&self) -> &[Event] {
-        &self.events
-    }
-
-    /// The position from which the watch continues, on any node.
-    pub fn upto(&self) -> ChangePosition {
-        self.upto
-    }
-
-    /// Whether the page was cut short by its size limit.
-    pub fn more(&self) -> bool {
-        self.more
-    }
-
-    /// The size of the events in the native encoding.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Returns the page's encoding in `protocol`. `encode` runs only for the first caller, so its
-    /// result must not depend on the connection or the watch ID.
-    pub fn encoded(&self, protocol: &'static str, encode: impl FnOnce(&Self) -> Bytes) -> Bytes {
-        let mut encodings = self.encodings.lock();
-        if let Some((_, bytes)) = encodings.iter().find(|(name, _)| *name == protocol) {
-            return bytes.clone();
-        }
-        let bytes = encode(self);
-        encodings.push((protocol, bytes.clone()));
-        bytes
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.bytes + size_of_val(&self.events[..])
-    }
-}
 
 /// A cache of recently read event pages, keyed by the watch's parameters and start position.
 #[derive(Debug, Default)]
@@ -130,7 +75,7 @@ fn is_shareable(watch: &Watch) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use protocol::KeyRange;
+    use protocol::{Event, KeyRange};
 
     use super::*;
 
@@ -165,13 +110,5 @@ mod tests {
             cache.share(&watch(revision), page(1 << 20));
         }
         assert!(cache.get(&watch(4)).is_none() && cache.get(&watch(5)).is_some());
-    }
-
-    #[test]
-    fn page_is_encoded_once_per_protocol() {
-        let page = page(1);
-        assert_eq!(page.encoded("one", |_| "1".into()), "1");
-        assert_eq!(page.encoded("one", |_| unreachable!()), "1");
-        assert_eq!(page.encoded("two", |_| "2".into()), "2");
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol::{Error, Item, ItemRef, RangeItem, Response};
 
-use crate::op_result::OpResult;
-use crate::watch::EventPage;
+use crate::api::event_page::EventPage;
+use crate::api::op_result::OpResult;
 
 /// Encodes the output of one connection, and buffers it until the client has read it.
 ///

@@ -1,4 +1,4 @@
-//! Validates a [key-value operation](crate::kv), and translates it into a query or a command.
+//! Validates a [key-value operation](crate::api::kv), and translates it into a query or a command.
 //!
 //! A write uses the simplest command that expresses it, so that a plain put costs no more than a
 //! native one.
@@ -11,8 +11,8 @@ use state::{
     Origin, RESERVED_KEYS, TRANSACTION_DEPTH_MAX, encode_command_ref,
 };
 
-use crate::authorizer::Authorizer;
-use crate::kv::{Condition, Delete, Keys, KvOp, Operand, Put, Range, Transaction};
+use crate::access::authorizer::Authorizer;
+use crate::api::kv::{Condition, Delete, Keys, KvOp, Operand, Put, Range, Transaction};
 use crate::limits::budget::Work;
 
 /// The maximum number of less-than and greater-than comparisons of single values in one

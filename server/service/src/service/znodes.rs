@@ -1,0 +1,56 @@
+//! What ZooKeeper's front end may ask about one node's znodes, sessions and watches.
+
+use super::Service;
+
+/// The size of the znode tree, and the ZooKeeper watches on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ZnodeStats {
+    /// The number of znodes, including the built-in ones.
+    pub znodes: u64,
+    /// The number of watches.
+    pub watches: usize,
+    /// The number of watched paths.
+    pub watched_paths: usize,
+    /// The number of connections that have a watch.
+    pub watchers: usize,
+}
+
+/// One node's view of the znodes and of ZooKeeper's sessions. It may be stale.
+#[derive(Clone, Copy)]
+pub struct Znodes<'a> {
+    service: &'a Service,
+}
+
+impl<'a> Znodes<'a> {
+    /// Creates the view of the node that runs `service`.
+    pub fn of(service: &'a Service) -> Znodes<'a> {
+        Znodes { service }
+    }
+
+    /// Whether this node is leaderless, and its state is at least as new as it was before the
+    /// node's last restart. A restarted node applies its log only once a leader has confirmed it.
+    pub fn may_serve_read_only(self) -> bool {
+        self.service.is_leaderless() && self.service.is_known(&self.service.replica.state.read())
+    }
+
+    /// Whether there is a live session with this ID and password.
+    pub fn has_session(self, session: u64, password: u128) -> bool {
+        self.service.replica.state.read().has_session_password(session, password)
+    }
+
+    /// Counts the sessions and their ephemeral znodes. Visits all of both.
+    pub fn count_sessions(self) -> (usize, usize) {
+        let state = self.service.replica.state.read();
+        let sessions = state.sessions_after(0).filter(state::SessionView::is_zookeeper);
+        let ephemerals = sessions.map(|session| state.lease_keys(session.session).count());
+        ephemerals.fold((0, 0), |(sessions, sum), count| (sessions + 1, sum + count))
+    }
+
+    /// The number of znodes, and of the watches on this node.
+    pub fn stats(self) -> ZnodeStats {
+        let (watches, watched_paths, connections) = self.service.clients.watches.znodes.counts();
+        let state = self.service.replica.state.read();
+        let znodes = state.count(znode::keys::ROOT, Some(znode::keys::NODES_END));
+        ZnodeStats { znodes, watches, watched_paths, watchers: connections }
+    }
+}
