@@ -263,12 +263,12 @@ fn failed_multi_is_rolled_back_and_names_its_first_failure() {
 #[test]
 fn multi_read_that_exceeds_its_batch_is_answered_in_the_next_batch() {
     let mut client = Ensemble::start(1).open(1);
-    let large = vec![2; 300 << 10];
-    let znodes = [("/disk", &[1; 100][..]), ("/large", &large[..])];
-    let reads = znodes.map(|(path, data)| {
-        client.ok(&Request::create(path, data, PERSISTENT));
-        Request::get_data(path, false)
-    });
+    let large = vec![2; 50_000];
+    client.ok(&Request::create("/disk", &[1; 100], PERSISTENT));
+    client.ok(&Request::create("/large", &large, PERSISTENT));
+    let mut znodes = vec![("/disk", &[1; 100][..])];
+    znodes.extend([("/large", &large[..]); 6]);
+    let reads: Vec<_> = znodes.iter().map(|(path, _)| Request::get_data(path, false)).collect();
     // The connection runs only after both requests have arrived, so they form one batch.
     client.raw.send(&Request::get_data("/zookeeper", false));
     client.send(&Request::multi(&reads).with_opcode(22));
