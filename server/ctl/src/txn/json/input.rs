@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use serde_json::{Map, Value};
 
 use super::super::expected;
@@ -87,17 +88,11 @@ impl<'a> JsonValue<'a> {
         match encoding {
             Encoding::Text => Ok(Bytes::copy_from_slice(text.as_bytes())),
             Encoding::Hex => {
-                of_hex(text).ok_or_else(|| self.expected("two hex digits for each byte"))
+                let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes());
+                bytes.map(Bytes::from).map_err(|_| self.expected("two hex digits for each byte"))
             }
         }
     }
-}
-
-fn of_hex(text: &str) -> Option<Bytes> {
-    let digit = |digit: &u8| char::from(*digit).to_digit(16);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let byte = |[high, low]: &[u8; 2]| u8::try_from(digit(high)? << 4 | digit(low)?).ok();
-    if rest.is_empty() { pairs.iter().map(byte).collect() } else { None }
 }
 
 impl<'a> Fields<'a> {
