@@ -62,8 +62,8 @@ fn delete_that_spans_many_pages_is_one_revision() {
     let agent = archive.follow(&node, &[]);
     agent.wait_for(node.put("city", "Berlin"));
     let deleted = node.with_client(ClientOptions::default(), async |client| {
-        for batch in 0..4 {
-            let puts = (0..9_000).map(|key| Operation::put(format!("many/{batch}/{key}"), ""));
+        for batch in 0..40 {
+            let puts = (0..900).map(|key| Operation::put(format!("many/{batch}/{key}"), ""));
             client.transaction(puts).await.unwrap();
         }
         client.delete_range(client::KeyRange::prefix("many/")).await.unwrap().revision

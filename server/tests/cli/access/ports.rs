@@ -41,7 +41,8 @@ impl Site {
     }
 
     fn native(&self, certificate: &str, arguments: &[&str]) -> Run {
-        run(self.node.client(arguments).args(self.certificates.of_client(certificate)))
+        let identity = self.certificates.of_client(certificate);
+        run(self.node.client(arguments).args(identity).args(["--timeout", "60s"]))
     }
 
     /// Sends bytes over TLS, and reads until the node closes the connection.
