@@ -29,7 +29,7 @@ use crate::limits::counters::ClientCounters;
 use crate::listener::{Acceptor, Phase};
 use crate::native::{self, Connection};
 pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
-use crate::read::{Events, Reply, Step, Usage, explain};
+use crate::read::{Events, PageEnd, Reply, Step, Usage, explain};
 pub use crate::write::{Plan, plan, reply_for, sheddable_work};
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 
@@ -228,7 +228,7 @@ impl View<'_> {
     pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if let Query::Watch(watch) = query
             && let Ok(Step::Done(Events::CaughtUp(at))) =
-                self.read_events(watch, u64::MAX, WatchPolicy::Native)
+                self.read_events(watch, PageEnd::FULL, WatchPolicy::Native)
         {
             return QueryStep::Waits(Watch { after: Some(at), ..watch.clone() });
         }

@@ -41,7 +41,7 @@ mod znodes;
 
 pub use count::Count;
 pub(crate) use errors::{abort_error, explain, revision_error};
-pub(crate) use events::{Events, last_revision_within};
+pub(crate) use events::{Events, PageEnd, last_revision_within};
 pub use fetch::Fetch;
 use fetch::Partial;
 pub(crate) use kv::KvQuery;
@@ -230,7 +230,7 @@ impl View<'_> {
                 self.history(&key, before, limit).map(Reply::of)
             }
             Query::Watch(watch) => self
-                .read_events(&watch, u64::MAX, WatchPolicy::Native)?
+                .read_events(&watch, PageEnd::FULL, WatchPolicy::Native)?
                 .map(|it| Reply::of(it.into_page())),
             Query::Transaction(record) => self.transaction_results(&record)?.map(Reply::of),
             Query::ReadOnly(transaction) => self.read_only(transaction, &mut usage.budget)?,

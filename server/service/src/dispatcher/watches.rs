@@ -22,7 +22,9 @@ use crate::api::watch_policy::{WatchOpened, WatchPolicy, without_reserved_keys};
 use crate::clients::Closing;
 use crate::limits::budget::SMALL_BYTES;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
-use crate::read::{Events, Fetch, Query, Step, View, last_revision_within, revision_error};
+use crate::read::{
+    Events, Fetch, PageEnd, Query, Step, View, last_revision_within, revision_error,
+};
 use crate::service::shutting_down;
 use crate::write::hide_reserved_keys;
 
@@ -30,6 +32,11 @@ use crate::write::hide_reserved_keys;
 /// changes. Otherwise the node's shared watch matcher (the hub) would have to rescan old changes,
 /// which would delay all other watches.
 const PARKED_LAG_MAX: u64 = 1_024;
+
+/// The size at which a stream's page takes no further revision, and at which a connection writes
+/// its events to the socket before it reads more. It bounds the buffer of a client that keeps up to
+/// 128 KiB instead of 2 MiB, and the delay that one stream causes for the connection's others.
+const STREAM_BATCH_BYTES: usize = 64 << 10;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Opens a watch stream.
@@ -239,12 +246,14 @@ impl<S: ReplySink> Dispatcher<S> {
         // Set aside the flag of an interrupted long read, so that such a read does not hold up this
         // connection's watches.
         let was_unfinished = std::mem::take(&mut self.is_unfinished);
+        let batch_end = self.out.unwritten_bytes() + STREAM_BATCH_BYTES;
         while !self.is_unfinished
             && self.may_serve_watch()
             && let Some(key) = self.cursors.pop_ready()
         {
             self.read_watch(key);
             self.account(self.input_bytes);
+            self.is_unfinished |= self.out.unwritten_bytes() >= batch_end && self.may_serve_watch();
         }
         self.is_unfinished |= was_unfinished;
         self.hand_to_hub();
@@ -321,6 +330,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if policy == WatchPolicy::Local && watch.after >= Some(limit.into()) {
             return self.cursors.pause(key);
         }
+        let bytes = if cursor.is_stream() && watch.wait { STREAM_BATCH_BYTES } else { usize::MAX };
         let bytes_max = if self.share.is_nearly_full() { SMALL_BYTES } else { usize::MAX };
         if let Some(page) = service.clients.watches.pages(policy).get(&watch)
             && page.upto() <= limit.into()
@@ -343,7 +353,8 @@ impl<S: ReplySink> Dispatcher<S> {
             }
         }
         let (reader, now_ms) = (&service.replica.reader, self.cluster_time_ms());
-        let step = View { state: &state, reader, now_ms }.read_events(&watch, until, policy);
+        let end = PageEnd { revision: until, bytes };
+        let step = View { state: &state, reader, now_ms }.read_events(&watch, end, policy);
         drop(state);
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {

@@ -13,6 +13,20 @@ use super::errors::revision_error;
 use super::{Page, Query, STEP_COST_MAX, Step, View, check_quarantine, to_item};
 use crate::api::watch_policy::WatchPolicy;
 
+/// Where a page of events ends at the latest.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageEnd {
+    /// The last revision that the page may include.
+    pub(crate) revision: u64,
+    /// The page takes no further revision once its events have this size.
+    pub(crate) bytes: usize,
+}
+
+impl PageEnd {
+    /// Ends a page only at the protocol's size limit.
+    pub(crate) const FULL: PageEnd = PageEnd { revision: u64::MAX, bytes: usize::MAX };
+}
+
 /// What a read of a watch's events finds.
 #[derive(Debug)]
 pub(crate) enum Events {
@@ -106,20 +120,20 @@ pub(crate) fn last_revision_within(state: &State, watch: &Watch, bytes_max: usiz
 }
 
 impl View<'_> {
-    /// Reads the next page of a watch, which ends with revision `until` at the latest. `policy`
-    /// selects the format of the events.
+    /// Reads the next page of a watch, which ends at `end` at the latest. `policy` selects the
+    /// format of the events.
     pub(crate) fn read_events(
         &self,
         watch: &Watch,
-        until: u64,
+        end: PageEnd,
         policy: WatchPolicy,
     ) -> Result<Step<Events>, Error> {
         check_quarantine(self.state)?;
         let unreadable = |error| revision_error(&error);
-        let newest = ChangePosition::from(self.state.revision().min(until));
+        let newest = ChangePosition::from(self.state.revision().min(end.revision));
         let after = watch.after.unwrap_or(newest);
         let Collected { events, page, stopped_at } =
-            self.collect_events(watch, after, until, policy).map_err(unreadable)?;
+            self.collect_events(watch, after, end, policy).map_err(unreadable)?;
         let (upto, more) = match stopped_at {
             Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
                 (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)
@@ -140,24 +154,28 @@ impl View<'_> {
         Ok(self.finish(page, Response::Events { upto, events, more }).map(Events::Page))
     }
 
-    /// Collects the watch's events after the position `after`, up to revision `until`. Stops at a
-    /// revision boundary, unless a single revision exceeds the page size or the limit on work under
-    /// one state lock.
+    /// Collects the watch's events after the position `after`, up to `end`. Stops at a revision
+    /// boundary, unless a single revision exceeds the page size or the limit on work under one
+    /// state lock.
     fn collect_events(
         &self,
         watch: &Watch,
         after: ChangePosition,
-        until: u64,
+        end: PageEnd,
         policy: WatchPolicy,
     ) -> Result<Collected, RevisionError> {
         let (mut events, mut page, mut at) = (Vec::new(), Page::new(0), after);
         // The event count, item count and position at the start of the revision being collected.
         let (mut complete_events, mut complete_items, mut revision_start) = (0, 0, after);
-        for (visited, change) in (0..).zip(changes_after(self.state, after, until)?) {
+        let mut bytes = 0;
+        for (visited, change) in (0..).zip(changes_after(self.state, after, end.revision)?) {
             if change.revision > at.revision + 1 {
                 at = ChangePosition::from(change.revision - 1);
                 (complete_events, complete_items, revision_start) =
                     (events.len(), page.items(), at);
+                if bytes >= end.bytes {
+                    return Ok(Collected { events, page, stopped_at: Some(at) });
+                }
             }
             let is_watched = is_watched(watch, &change);
             let change = if is_watched && policy == WatchPolicy::Local {
@@ -176,7 +194,8 @@ impl View<'_> {
                 }
                 return Ok(Collected { events, page, stopped_at: Some(at) });
             }
-            if is_watched {
+            if let Some(size) = size {
+                bytes += size;
                 events.push(self.build_event(watch, &change, policy, &mut page));
             }
             at.changes += 1;

@@ -89,14 +89,29 @@ fn revision_larger_than_a_page_starts_a_page_and_spans_several() {
         Watch { previous: true, ..Watch::after(KeyRange::all(), before) },
         WatchPolicy::Native,
     ));
-    let pages = [(); 3].map(|()| client.page(&mut cluster));
+    let pages = [(); 4].map(|()| client.page(&mut cluster));
     let within = ChangePosition { revision: between, changes: 20 };
-    let ends = [between.into(), within, last.into()];
+    let ends = [between.into(), within, deleted.into(), last.into()];
     assert_eq!(pages.each_ref().map(|page| page.upto()), ends);
     let events: Vec<&Event> = pages.iter().flat_map(|page| page.events()).collect();
     assert_eq!(events.len(), 32);
     assert!(events[1..31].iter().all(|event| event.revision == deleted && event.item.is_none()));
     assert!(events[1..31].is_sorted_by(|a, b| a.key < b.key));
+}
+
+#[test]
+fn stream_catches_up_in_smaller_pages_than_a_long_poll() {
+    let (mut cluster, mut client, before) = single();
+    execute(&mut cluster, (0..10).map(|key| put(format!("large/{key}"), 40_000)));
+
+    client.submit(Request::Watch(Watch::after(KeyRange::all(), before)));
+    assert_eq!(client.page(&mut cluster).events().len(), 10);
+
+    // Another range, so that the stream does not share the long poll's page.
+    client.submit(Op::Watch(Watch::after(KeyRange::prefix("large/"), before), WatchPolicy::Native));
+    let pages = [(); 5].map(|()| client.page(&mut cluster));
+    assert!(pages.iter().all(|page| page.events().len() == 2));
+    assert_eq!(pages.map(|page| page.more()), [true, true, true, true, false]);
 }
 
 /// Regression test: a watch that had skipped many unrelated changes hit its work limit inside a
