@@ -46,7 +46,8 @@ pub(super) struct Matching<M> {
     pub(super) position: ChangePosition,
     /// The connections to wake once the feed is unlocked.
     pub(super) woken: Vec<Arc<ClientQueue>>,
-    sweep_at: Micros,
+    /// When the next sweep is due.
+    pub(super) sweep_at: Micros,
 }
 
 /// The unmatched changes that the replica has copied before it applied a compaction.
@@ -89,15 +90,23 @@ impl<M: Matcher> ChangeFeed<M> {
 
     /// Locks the feed for `update`. Then publishes the position, and wakes connections.
     pub(super) fn update<R>(&self, update: impl FnOnce(&mut Matching<M>) -> R) -> R {
+        self.update_and_list_woken(update).0
+    }
+
+    /// Like [`ChangeFeed::update`], but also returns the connections that it has woken.
+    pub(super) fn update_and_list_woken<R>(
+        &self,
+        update: impl FnOnce(&mut Matching<M>) -> R,
+    ) -> (R, Vec<Arc<ClientQueue>>) {
         let mut matching = self.matching.lock();
         let result = update(&mut matching);
         self.publish(&matching);
         let woken = std::mem::take(&mut matching.woken);
         drop(matching);
-        for queue in woken {
+        for queue in &woken {
             queue.wake();
         }
-        result
+        (result, woken)
     }
 
     /// Tells the replica which changes it must announce and hand over.
@@ -110,11 +119,6 @@ impl<M: Matcher> ChangeFeed<M> {
 }
 
 impl<M: Matcher> Matching<M> {
-    /// When the next sweep is due.
-    pub(super) fn sweep_at(&self) -> Micros {
-        self.sweep_at
-    }
-
     /// Returns whether a sweep is due. If so, the caller must run it.
     pub(super) fn take_sweep(&mut self, now: Micros) -> bool {
         let is_due = now >= self.sweep_at;

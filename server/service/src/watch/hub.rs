@@ -155,20 +155,22 @@ impl WatchHub {
         state: &RwLock<State>,
         report: &AvailabilityReport,
     ) -> MatchPass {
-        let pass = self.ranges.update(|it| self.run_range_pass(it, now, state, report));
+        let (due, woken) =
+            self.ranges.update_and_list_woken(|it| self.run_range_pass(it, now, state, report));
         let znodes_due = self.znodes.run_pass(now, state, report.availability);
-        MatchPass { due: znodes_due.map_or(pass.due, |due| due.min(pass.due)), ..pass }
+        MatchPass { due: znodes_due.map_or(due, |it| it.min(due)), woken }
     }
 
     /// Matches new changes against the parked watches. When due, also requests progress reports,
-    /// fails the watches of an unavailable node, and clears the caches of event pages.
+    /// fails the watches of an unavailable node, and clears the caches of event pages. Returns when
+    /// the next pass is due.
     fn run_range_pass(
         &self,
         ranges: &mut Matching<RangeMatcher>,
         now: Micros,
         state: &RwLock<State>,
         report: &AvailabilityReport,
-    ) -> MatchPass {
+    ) -> Micros {
         // Clear the pause flag before reading the state, so that no applied entry is missed. Either
         // this pass sees the entry, or the replica wakes the hub again.
         self.is_paused.store(false, Ordering::SeqCst);
@@ -194,8 +196,7 @@ impl WatchHub {
         let paused_until = Some(ranges.matcher.paused_until).filter(|it| may_pause && now < *it);
         self.is_paused.store(paused_until.is_some(), Ordering::SeqCst);
         let timers = [paused_until.or(is_behind.then_some(now)), report_at];
-        let due = timers.into_iter().flatten().fold(ranges.sweep_at(), Micros::min);
-        MatchPass { due, woken: ranges.woken.clone() }
+        timers.into_iter().flatten().fold(ranges.sweep_at, Micros::min)
     }
 
     /// Matches the handed-over changes, and up to `changes_max` changes of the state.

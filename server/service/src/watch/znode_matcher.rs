@@ -29,8 +29,8 @@ const STEP_CHANGES_MAX: usize = 2_048;
 pub(crate) struct ZnodeMatcher {
     watches: Watches,
     subscriptions: BTreeMap<u64, Arc<Subscription>>,
-    /// When a pass first saw the node in its current period without a leader.
-    leaderless_since: Option<Micros>,
+    /// The availability that the sessions were last checked against, and since when.
+    checked: (Availability, Micros),
 }
 
 /// The link between the hub and one connection.
@@ -152,20 +152,20 @@ impl ChangeFeed<ZnodeMatcher> {
         availability: Availability,
     ) -> Option<Micros> {
         self.update(|it| {
-            let since = it.matcher.leaderless_since.take();
-            it.matcher.leaderless_since =
-                (availability == Availability::Leaderless).then_some(since.unwrap_or(now));
+            if it.matcher.checked.0 != availability {
+                it.matcher.checked = (availability, now);
+                it.sweep_at = now;
+            }
             if it.matcher.subscriptions.is_empty() {
                 self.take_handovers();
                 return None;
             }
             let (state, handovers) = self.read(state);
             let is_caught_up = it.match_step(&state, &handovers);
-            // Connections that must leave because of the availability do not wait for the timer.
-            if it.take_sweep(now) || availability != Availability::Serving || since.is_some() {
-                it.sweep(&state, availability, now);
+            if it.take_sweep(now) {
+                it.sweep(&state, now);
             }
-            Some(if is_caught_up { it.sweep_at() } else { now })
+            Some(if is_caught_up { it.sweep_at } else { now })
         })
     }
 
@@ -246,8 +246,8 @@ impl Matching<ZnodeMatcher> {
     ///
     /// A session's connection outlasts a third of the session's timeout without a leader. That leaves
     /// the client time to find another node, and spares it a disconnect during a slow election.
-    fn sweep(&self, state: &State, availability: Availability, now: Micros) {
-        let leaderless_us = self.matcher.leaderless_since.map_or(0, |since| now.0 - since.0);
+    fn sweep(&self, state: &State, now: Micros) {
+        let (availability, since) = self.matcher.checked;
         let is_over = |subscription: &Subscription| {
             let Some((session, generation)) = subscription.session else {
                 return availability != Availability::Leaderless;
@@ -256,7 +256,7 @@ impl Matching<ZnodeMatcher> {
             session.is_none_or(|session| match availability {
                 Availability::Starting | Availability::Serving => false,
                 Availability::Leaderless => {
-                    leaderless_us + LEADERLESS_AFTER_US >= session.ttl_ms * 1_000 / 3
+                    now.0 - since.0 + LEADERLESS_AFTER_US >= session.ttl_ms * 1_000 / 3
                 }
                 Availability::Restoring | Availability::Behind | Availability::Stopping => true,
             })
