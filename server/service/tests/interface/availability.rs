@@ -26,7 +26,8 @@ impl Waiting {
         watches.submit(Op::Watch(Watch::new(KeyRange::prefix("quiet")), WatchPolicy::Local));
         let mut session =
             ZnodeConnection::open(cluster.service(node), Caller::Nobody, Source::default());
-        session.submit(1, ZnodeOp::Open { password: node.into(), timeout_ms });
+        let password = u128::from(cluster.now_ms() * 4 + node);
+        session.submit(1, ZnodeOp::Open { password, timeout_ms });
         let (_, opened) = cluster.run_until(|_| {
             session.process();
             session.take_result().unwrap()
