@@ -259,5 +259,5 @@ pub mod survivor {
 }
 
 pub mod wire {
-    pub use service::ReplySink as Wire;
+    pub use service::compat::Wire;
 }

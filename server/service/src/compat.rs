@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use engine::{Pin, ValueRequest};
 use parking_lot::RwLock;
-use protocol::{Error, ErrorCode, LeaderHint, Login, Request, Response, Watch};
+use protocol::{Error, ErrorCode, ItemRef, LeaderHint, Login, Request, Response, Watch};
 use replica::{Answer, ClientId, ReplyTo};
 use state::State;
 use support::certificates::Certificate;
@@ -46,21 +46,48 @@ impl Frames {
     }
 }
 
-impl ReplySink for Frames {
+/// A [`ReplySink`] for the requests of release 0.1.2, which has no streams and no other API.
+pub trait Wire {
+    fn reply(&mut self, request_id: u64, reply: &Response);
+    fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>);
+    fn keys(&mut self, request_id: u64, revision: u64, list: impl FnOnce(Add<'_>) -> Option<bool>);
+    fn unwritten_bytes(&self) -> usize;
+    fn held_bytes(&mut self) -> usize;
+}
+
+type Add<'a> = &'a mut dyn FnMut(&[u8], ItemRef<'_>);
+
+impl<W: Wire> ReplySink for W {
+    fn reply(&mut self, request_id: u64, reply: &Response) {
+        Wire::reply(self, request_id, reply);
+    }
+
+    fn value(&mut self, _request_id: u64, _value: OpResult) {}
+
+    fn watch_canceled(&mut self, _request_id: u64, _watch_id: u64) {}
+
+    fn progress(&mut self, _request_id: u64, _revision: u64) {}
+
+    fn unwritten_bytes(&self) -> usize {
+        Wire::unwritten_bytes(self)
+    }
+
+    fn held_bytes(&mut self) -> usize {
+        Wire::held_bytes(self)
+    }
+}
+
+impl Wire for Frames {
     fn reply(&mut self, request_id: u64, reply: &Response) {
         self.sink.reply(request_id, reply);
     }
 
-    fn value(&mut self, request_id: u64, value: OpResult) {
-        self.sink.value(request_id, value);
+    fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>) {
+        self.sink.got(request_id, revision, item);
     }
 
-    fn watch_canceled(&mut self, request_id: u64, watch_id: u64) {
-        self.sink.watch_canceled(request_id, watch_id);
-    }
-
-    fn progress(&mut self, request_id: u64, revision: u64) {
-        self.sink.progress(request_id, revision);
+    fn keys(&mut self, request_id: u64, revision: u64, list: impl FnOnce(Add<'_>) -> Option<bool>) {
+        self.sink.keys(request_id, revision, list);
     }
 
     fn unwritten_bytes(&self) -> usize {

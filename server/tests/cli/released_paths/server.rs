@@ -340,6 +340,27 @@ fn wire() {
     use server::wire::Wire;
 }
 
+/// An implementation that was written for release 0.1.2.
+struct OwnWire;
+
+impl server::wire::Wire for OwnWire {
+    fn reply(&mut self, _: u64, _: &protocol::Response) {}
+    fn got(&mut self, _: u64, _: u64, _: Option<protocol::ItemRef<'_>>) {}
+    fn keys(
+        &mut self,
+        _: u64,
+        _: u64,
+        _: impl FnOnce(&mut dyn FnMut(&[u8], protocol::ItemRef<'_>)) -> Option<bool>,
+    ) {
+    }
+    fn unwritten_bytes(&self) -> usize {
+        0
+    }
+    fn held_bytes(&mut self) -> usize {
+        0
+    }
+}
+
 fn wire_trait<T: server::wire::Wire>() {
     associated! { T: reply got unwritten_bytes held_bytes }
     let _ = T::keys(any(), any(), any(), |_| any());
