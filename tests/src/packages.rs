@@ -8,14 +8,14 @@ use crate::layers::metadata;
 
 mod image;
 
-const PUBLISHED: [&str; 23] = [
-    "holdfast-etcd-auth",
+const PUBLISHED: [&str; 22] = [
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",
     "holdfast-engine",
     "holdfast-etcd",
     "holdfast-etcd-api",
+    "holdfast-etcd-auth",
     "holdfast-etcd-snapshot",
     "holdfast-migrate",
     "holdfast-mutant",
