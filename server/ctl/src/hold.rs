@@ -35,13 +35,18 @@ const FENCE_VARIABLE: &str = "HOLDFAST_FENCE";
 /// The environment variable that passes the session id to the child command.
 pub(crate) const SESSION_VARIABLE: &str = "HOLDFAST_SESSION";
 
-/// The PID of the supervisor. Fencing tokens and session ids are unique only within one cluster, so
-/// they alone cannot tell two commands apart.
-const SUPERVISOR_VARIABLE: &str = "HOLDFAST_KEEPER_PID";
+/// The PID of a lock's supervisor. Fencing tokens and session ids are unique only within one
+/// cluster, so they alone cannot tell two commands apart.
+const LOCK_KEEPER_VARIABLE: &str = "HOLDFAST_LOCK_KEEPER_PID";
+
+/// The PID of a session's supervisor. It has its own name, so that a lock inside a session does not
+/// overwrite it.
+pub(crate) const SESSION_KEEPER_VARIABLE: &str = "HOLDFAST_SESSION_KEEPER_PID";
 
 /// The environment variables that identify the child command's descendants. Together, their values
 /// are unique to one run of the command.
-const MARKER_VARIABLES: [&str; 3] = [FENCE_VARIABLE, SESSION_VARIABLE, SUPERVISOR_VARIABLE];
+const MARKER_VARIABLES: [&str; 4] =
+    [FENCE_VARIABLE, LOCK_KEEPER_VARIABLE, SESSION_VARIABLE, SESSION_KEEPER_VARIABLE];
 
 /// The reason shown to the user when a closed stdout ends the command. This applies only if no
 /// child command was given.
@@ -105,13 +110,14 @@ pub(crate) trait Resource {
     }
 
     /// Returns the environment variables for the child command. `number` is the fencing token or
-    /// session id. By default, the variables hold the fencing token, the first lock name, and all
-    /// lock names (one per line).
-    fn variables(&self, number: u64) -> Variables {
+    /// session id. By default, the variables hold the fencing token, the supervisor's PID, the
+    /// first lock name, and all lock names (one per line).
+    fn variables(&self, number: u64, supervisor_pid: u32) -> Variables {
         let names = self.locks().into_iter().map(|name| OsString::from_vec(name.into()));
         let names: Vec<OsString> = names.collect();
         vec![
             (FENCE_VARIABLE, number.to_string().into()),
+            (LOCK_KEEPER_VARIABLE, supervisor_pid.to_string().into()),
             ("HOLDFAST_LOCK", names[0].clone()),
             ("HOLDFAST_LOCKS", names.join(OsStr::new("\n"))),
         ]
@@ -238,7 +244,7 @@ async fn hold_and_run(
     if args.command.is_empty() {
         return hold_for_reader(resource, number, args.output.format, supervisor, signals).await;
     }
-    let variables = command_variables(resource, number, supervisor.pid());
+    let variables = resource.variables(number, supervisor.pid());
     let mut job = match Job::start(&args.command, &variables) {
         Ok(job) => job,
         Err(failure) => {
@@ -259,13 +265,6 @@ async fn hold_and_run(
         exec::end_interrupted()?;
     }
     Ok(problem.unwrap_or(exit))
-}
-
-/// All environment variables that are added for the child command.
-fn command_variables(resource: &impl Resource, number: u64, supervisor_pid: u32) -> Variables {
-    let mut variables = resource.variables(number);
-    variables.push((SUPERVISOR_VARIABLE, supervisor_pid.to_string().into()));
-    variables
 }
 
 /// Prints the fencing token or session id. Then holds the lock, leadership or session until a

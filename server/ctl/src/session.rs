@@ -4,7 +4,9 @@ use bytes::Bytes;
 use client::Session;
 use protocol::{LABEL_BYTES_MAX, Wait};
 
-use crate::hold::{self, HoldArgs, Resource, SESSION_VARIABLE, Variables, WaitArgs};
+use crate::hold::{
+    self, HoldArgs, Resource, SESSION_KEEPER_VARIABLE, SESSION_VARIABLE, Variables, WaitArgs,
+};
 use crate::outcome::{Exit, Failure};
 
 const LONG_ABOUT: &str = "\
@@ -77,7 +79,10 @@ impl Resource for Args {
         "session"
     }
 
-    fn variables(&self, session: u64) -> Variables {
-        vec![(SESSION_VARIABLE, session.to_string().into())]
+    fn variables(&self, session: u64, supervisor_pid: u32) -> Variables {
+        vec![
+            (SESSION_VARIABLE, session.to_string().into()),
+            (SESSION_KEEPER_VARIABLE, supervisor_pid.to_string().into()),
+        ]
     }
 }

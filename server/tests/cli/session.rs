@@ -14,6 +14,17 @@ fn ephemeral_keys_are_deleted_when_the_command_exits() {
     node.run(&["get", "up"]).expect(3, &[]);
 }
 
+/// The session's supervisor finds its command's descendants by these variables.
+#[test]
+fn lock_inside_a_session_keeps_the_variables_of_the_session() {
+    let show = "echo $HOLDFAST_SESSION $HOLDFAST_SESSION_KEEPER_PID";
+    let script = format!("{show}; $H lock job -- sh -c '{show}'");
+    let ended = Node::start().run(&["session", "--", "sh", "-c", &script]);
+    let text = ended.expect(0, &[]).text().to_owned();
+    let words: Vec<&str> = text.split_whitespace().collect();
+    assert_eq!((words.len(), &words[..2]), (4, &words[2..]), "{text}");
+}
+
 #[test]
 fn session_without_a_command_lives_until_a_signal() {
     let node = Node::start();

@@ -23,10 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::descendants::Descendants;
 use super::keep_alive::KeepAlive;
 use super::supervisor_handle::PROCESS_NAME;
-use super::{
-    HoldArgs, Loss, Resource, TERMINATION_SIGNALS, WaitArgs, command_variables, lost,
-    truncate_label,
-};
+use super::{HoldArgs, Loss, Resource, TERMINATION_SIGNALS, WaitArgs, lost, truncate_label};
 use crate::connect::{Target, block_on};
 use crate::exec;
 use crate::locks::blocked_without_holder;
@@ -191,7 +188,7 @@ async fn hold<H: Resource>(
             close(held.session).await;
             return Ok(Exit::Done);
         };
-        let variables = command_variables(resource, held.number, std::process::id());
+        let variables = resource.variables(held.number, std::process::id());
         descendants = Some(Descendants::new(group, &variables));
     }
     let ended = async {

@@ -10,7 +10,7 @@ const PREFIX: &str = "HOLDFAST_";
 
 /// Known `HOLDFAST_*` variables that are not node settings, without the prefix. The `holdfast`
 /// command reads them, or sets them for its child processes.
-const NON_SETTINGS: [&str; 24] = [
+const NON_SETTINGS: [&str; 25] = [
     "CONFIG",
     "LOG",
     "ENDPOINTS",
@@ -26,7 +26,8 @@ const NON_SETTINGS: [&str; 24] = [
     "LOCKS",
     "FENCE",
     "SESSION",
-    "KEEPER_PID",
+    "LOCK_KEEPER_PID",
+    "SESSION_KEEPER_PID",
     "REVISION",
     "BACKUP_KEY_FILE",
     "STORE_ENDPOINT",
