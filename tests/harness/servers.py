@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 import threading
+import signal
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
@@ -95,6 +96,9 @@ class Servers(ABC):
             del self.processes[node]
 
     def kill(self, *nodes: int) -> None:
+        """Kills nodes at the same moment, and then waits for their exits."""
+        for node in nodes:
+            self.processes[node].send_signal(signal.SIGKILL)
         for node in nodes:
             self.processes.pop(node).kill()
 

@@ -32,6 +32,8 @@ impl Pods {
 
     fn start(&mut self, id: u64) {
         let mut serve = self.cluster.serve(id, &[]);
+        // The manifests set the variable even if the operator has given no ID.
+        serve.env("HOLDFAST_CLUSTER_ID", "");
         if let Some(certificates) = &self.certificates {
             serve.args(certificates.of_host(&format!("127.0.0.{id}")));
         }
@@ -124,7 +126,8 @@ fn cluster_that_lost_all_volumes_does_not_come_back_empty_under_its_id() {
     let cluster_id = status[0]["cluster_id"].as_str().unwrap().to_owned();
     let cluster = &mut pods.cluster;
     cluster.kill_all();
-    let mut serve = cluster.serve(1, &["--cluster-id", &"a".repeat(32)]);
+    let mut serve = cluster.serve(1, &[]);
+    serve.env("HOLDFAST_CLUSTER_ID", "a".repeat(32));
     run(&mut serve).expect(2, &[&format!("belongs to cluster {cluster_id}")]);
 
     for id in 1..=3 {

@@ -3,10 +3,11 @@
 use proptest::prelude::*;
 use protocol::{
     Certainty, Condition, ErrorCode, Item, KeyRange, Operation, OperationResult, Origin, Property,
-    RangeItem, Relation, Request, Response, Scan, TRANSACTION_RANGE_VALUES_MAX, Wait,
+    RangeItem, Relation, Request, Response, Scan, TRANSACTION_RANGE_VALUES_MAX, Wait, Watch,
 };
 use service::kv::{self, Content, KvOp, KvResult, Operand};
 use service::simulated::Cluster;
+use service::{Op, Output, WatchPolicy};
 
 use crate::client::{Client, execute, put, transaction};
 use crate::kv::call;
@@ -76,6 +77,21 @@ fn native_result(result: KvResult) -> OperationResult {
     }
 }
 
+/// Returns the revision, key and item of every event so far, as a watch with `policy` delivers them.
+fn events(cluster: &mut Cluster, policy: WatchPolicy) -> Vec<(u64, Vec<u8>, Option<Item>)> {
+    let last = execute(cluster, [put("last", 1)]);
+    let mut client = Client::of(cluster, 1);
+    client.submit(Op::Watch(Watch::after(KeyRange::all(), 0), policy));
+    let mut events: Vec<(u64, _, _)> = Vec::new();
+    while events.last().is_none_or(|(revision, ..)| *revision < last) {
+        if let Output::Events { page, .. } = client.next(cluster) {
+            let page = page.events().iter();
+            events.extend(page.map(|it| (it.revision, it.key.to_vec(), it.item.clone())));
+        }
+    }
+    events
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]
 
@@ -111,6 +127,7 @@ proptest! {
             };
             prop_assert_eq!(replies, expected);
         }
+        prop_assert_eq!(events(native, WatchPolicy::Native), events(etcd, WatchPolicy::Local));
     }
 }
 
