@@ -272,7 +272,8 @@ mod tests {
                 next += 1;
             }
         }
-        assert!(missing > 0 && count - missing > QUEUE_BYTES_MAX / 1000, "{missing} of {count}");
+        // If the writer thread has not run yet, only one full queue survives.
+        assert!(missing > 0 && count - missing >= QUEUE_BYTES_MAX / 1000, "{missing} of {count}");
         output.write_all(b"later\n").unwrap();
         assert_eq!(lines.next().unwrap(), "later");
     }
