@@ -317,6 +317,70 @@ mod tests {
         assert_eq!(step.without_outgoing(), promoted);
     }
 
+    /// Returns every subset of the nodes 1 to 5. The complement of a subset is at the mirrored index.
+    fn subsets() -> Vec<Vec<NodeId>> {
+        let subset = |bits: u64| (1..=5).filter(move |id| bits >> (id - 1) & 1 == 1).map(NodeId);
+        (0..32).map(|bits| subset(bits).collect()).collect()
+    }
+
+    /// Returns every valid voter set of the nodes 1 to 5, with every valid pair of quorum sizes.
+    fn small_memberships() -> Vec<Membership> {
+        let mut all = Vec::new();
+        for ids in subsets() {
+            for election in 1..=5 {
+                all.extend((1..=5).map(|commit| Membership {
+                    voters: Voters { ids: ids.clone(), quorums: Quorums { election, commit } },
+                    ..Membership::default()
+                }));
+            }
+        }
+        all.retain(|membership| membership.check().is_ok());
+        all
+    }
+
+    /// Returns whether each of `subsets` elects a leader, and whether it commits an entry.
+    fn decisions(membership: &Membership, subsets: &[Vec<NodeId>]) -> Vec<(bool, bool)> {
+        let commits =
+            |nodes: &[NodeId]| membership.reached_by_commit_quorum(|id| nodes.contains(&id));
+        subsets.iter().map(|nodes| (membership.elects(nodes), commits(nodes))).collect()
+    }
+
+    #[test]
+    fn quorums_of_every_size_count_only_voters() {
+        let subsets = subsets();
+        for membership in small_memberships() {
+            let Voters { ids, quorums } = &membership.voters;
+            for (nodes, decision) in subsets.iter().zip(decisions(&membership, &subsets)) {
+                let count = nodes.iter().filter(|id| ids.contains(id)).count();
+                let expected =
+                    (count >= usize::from(quorums.election), count >= usize::from(quorums.commit));
+                assert_eq!(decision, expected, "{nodes:?} in {membership:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn quorums_of_every_size_intersect_across_every_change() {
+        let (subsets, all) = (subsets(), small_memberships());
+        assert_eq!(all.len(), 122);
+        let tables: Vec<_> = all.iter().map(|it| decisions(it, &subsets)).collect();
+        for (from, old) in all.iter().zip(&tables) {
+            for (to, new) in all.iter().zip(&tables) {
+                let step = from.towards(to.clone());
+                assert_eq!(step.without_outgoing(), *to);
+                let joint = decisions(&step, &subsets);
+                for (one, other) in [(old, &joint), (&joint, old), (new, &joint), (&joint, new)] {
+                    // While some nodes elect a leader, the rest can neither elect nor commit.
+                    let mut splits = one.iter().zip(other.iter().rev());
+                    let is_safe = splits.all(|(some, rest)| !some.0 || *rest == (false, false));
+                    assert!(is_safe, "{from:?} to {to:?}");
+                }
+                let both = old.iter().zip(new).map(|(old, new)| (old.0 && new.0, old.1 && new.1));
+                assert!(both.eq(joint), "{from:?} to {to:?}");
+            }
+        }
+    }
+
     #[test]
     fn invalid_memberships_are_rejected() {
         let refused = |membership: Membership| {
