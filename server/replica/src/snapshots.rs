@@ -216,6 +216,29 @@ mod tests {
     }
 
     #[test]
+    fn stale_events_of_other_transfers_do_not_affect_a_download() {
+        let (mut node, mut snapshots) = follower();
+        install(&mut snapshots, &mut node, 1);
+        snapshots.handle_gone(&mut node.cx(), (NodeId(2), SendId(6)));
+        assert!(!snapshots.is_receiving());
+        install(&mut snapshots, &mut node, 2);
+        let chunk = |offset| (offset, 100, Bytes::from_static(&[1]));
+        for sender in [(NodeId(2), SendId(5)), (NodeId(3), SendId(6))] {
+            snapshots.handle_chunk(&mut node.cx(), sender, chunk(0));
+            snapshots.handle_gone(&mut node.cx(), sender);
+        }
+        // The aborted download had the same sender, and was at another offset.
+        snapshots.handle_chunk(&mut node.cx(), (NodeId(2), SendId(6)), chunk(50));
+        snapshots.stop_installing(&mut node.engine, InstallId(1));
+        let earlier = LogId { term: Term(1), index: LogIndex(8) };
+        assert!(snapshots.take_installed(&mut node.engine, earlier).is_none());
+        assert!(snapshots.is_receiving());
+        assert_eq!(snapshots.receiver.as_ref().map(Receiver::offset), Some(0));
+        snapshots.handle_chunk(&mut node.cx(), (NodeId(2), SendId(6)), chunk(0));
+        assert_eq!(snapshots.receiver.as_ref().map(Receiver::offset), Some(1));
+    }
+
+    #[test]
     fn pull_for_an_unknown_transfer_is_answered_with_gone() {
         let (mut node, mut snapshots) = follower();
         snapshots.handle_pull(

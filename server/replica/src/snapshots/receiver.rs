@@ -337,3 +337,53 @@ impl Receiver {
         (self.meta, state)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raft::{LogIndex, Term};
+    use state::Origin;
+    use state::fuzzing::harness::{Node, put, snapshot};
+
+    use super::*;
+    use crate::testing::Fixture;
+
+    /// Receives a whole snapshot that has three batches of values. No batch is durable yet.
+    fn download(node: &mut Fixture) -> Receiver {
+        let mut sender = Node::new();
+        for key in ["a", "b", "c"] {
+            sender.outcome(Origin::NONE, put(key, &key.repeat(1_000)));
+        }
+        let last = LogId { term: Term(1), index: LogIndex(sender.state.applied_index()) };
+        let meta = SnapshotMeta { last, membership: node.raft.membership().clone() };
+        let mut body = Vec::new();
+        encode_head(&meta, &mut body);
+        body.extend(snapshot(&sender));
+        let mut receiver = Receiver::new(meta, 1_500);
+        receiver.attempt = Some(Attempt { id: InstallId(1), from: NodeId(2), send: SendId(1) });
+        assert_eq!(receiver.resume(&mut node.engine), Progress::Pull(0));
+        let chunk = (0, body.len() as u64, body.into());
+        assert_eq!(receiver.chunk(&mut node.engine, chunk), Progress::Wait);
+        assert_eq!(receiver.batches.len(), 3);
+        receiver
+    }
+
+    #[test]
+    fn stale_batch_completions_do_not_place_values() {
+        // The writes of the aborted download complete after this many writes of the next download.
+        for completed in 0..=3 {
+            let mut node = Fixture::follower();
+            let aborted = download(&mut node);
+            aborted.abort(&mut node.engine);
+            let mut receiver = download(&mut node);
+            let mut completions: Vec<(u64, u32)> =
+                receiver.batches.iter().copied().zip(1..).collect();
+            for &id in &aborted.batches {
+                completions.insert(completed, (id, 9));
+            }
+            for (id, slot) in completions {
+                receiver.placed(id, Location::new(slot, 4096));
+            }
+            assert_eq!(receiver.restore().unwrap().view_slots().to_vec(), [1, 2, 3], "{completed}");
+        }
+    }
+}
