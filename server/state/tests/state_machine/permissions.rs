@@ -311,6 +311,89 @@ fn command_requires_each_of_its_permissions() {
     }
 }
 
+/// Returns every kind of command on the keys in `start..end`, each with the verb that it needs.
+fn range_commands(start: &str, end: Option<&str>) -> Vec<(Command, Verb)> {
+    let (range, relation) =
+        (KeyRange { start: bytes(start), end: end.map(bytes) }, Relation::Equal);
+    let mut operations = vec![(Operation::Delete(range.clone()), WRITE)];
+    for condition in [
+        Condition::every_value(range.clone(), relation, "1"),
+        Condition::every(range.clone(), protocol::Property::Version, relation, 1),
+    ] {
+        operations.push((Operation::Require(condition.clone()), READ));
+        let conditions = vec![condition];
+        operations.push((Operation::If { conditions, then: vec![], otherwise: vec![] }, READ));
+    }
+    let mut commands = vec![(Command::DeleteRange { start: range.start, end: range.end }, WRITE)];
+    for (operation, verb) in operations {
+        commands.extend(placed(operation).into_iter().map(|it| (transaction(&[it]), verb)));
+    }
+    let (start, end) = (start.as_bytes(), end.map(str::as_bytes));
+    let read = state::Operation::CheckRead { start, end, revision: 0, number: 0 };
+    let delete = state::Operation::DeleteUnlimited { start, end };
+    let condition = state::Operation::LeaseCondition { start, end, relation, lease: 0 };
+    let mut writer = state::OperationWriter::default();
+    writer.write_if(|it| it.write(&condition), |_| {}, |_| {});
+    commands.extend([
+        (kv_operations::transaction(&[read]), READ),
+        (kv_operations::transaction(&[delete]), WRITE),
+        (Command::Transaction { operations: writer.finish() }, READ),
+    ]);
+    commands
+}
+
+/// Returns whether a user may run `command` with only `verb` on these key ranges.
+fn is_allowed_with(verb: Verb, ranges: &[(&str, Option<&str>)], command: &Command) -> bool {
+    let (mut node, user) = node(&[]);
+    for (start, end) in ranges {
+        let (start, end) = (start.as_bytes(), end.map(str::as_bytes));
+        let grant = Grant { verbs: Verbs::of([verb]), over: KEYS, start, end };
+        set(&mut node, Record::Grant { role: "r", grant });
+    }
+    node.raise(state::LEASE_LEVEL);
+    let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, command);
+    !is_forbidden(apply(&mut node, &command).unwrap())
+}
+
+#[test]
+fn whole_range_of_an_operation_needs_permission() {
+    let grants = [("b", Some("d")), ("e", Some("g")), ("x", None)];
+    for (start, end, is_covered) in [
+        ("b", Some("d"), true),
+        ("c", Some("c\0"), true),
+        ("x", Some("z"), true),
+        ("b", Some("d\0"), false),
+        ("a", Some("c"), false),
+        ("c", Some("f"), false),
+        ("b", None, false),
+        ("w", None, false),
+        ("", None, false),
+    ] {
+        for (command, needed) in range_commands(start, end) {
+            for verb in [READ, WRITE] {
+                let expected = is_covered && verb == needed;
+                assert_eq!(
+                    is_allowed_with(verb, &grants, &command),
+                    expected,
+                    "{verb:?} {command:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn whole_range_of_a_sequential_put_needs_permission() {
+    let command = transaction(&[Operation::put_sequential(Lifetime::Endless, "q", "1")]);
+    for (start, end, expected) in [("q0", "q:", true), ("q1", "q:", false), ("q", "q9", false)] {
+        assert_eq!(
+            is_allowed_with(WRITE, &[(start, Some(end))], &command),
+            expected,
+            "{start}..{end}"
+        );
+    }
+}
+
 #[cfg(feature = "mutants")]
 #[test]
 fn ignored_permissions_mutant_is_caught() {

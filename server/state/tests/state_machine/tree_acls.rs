@@ -114,6 +114,58 @@ fn permission_does_not_pass_to_the_next_acl_with_the_same_id() {
     assert_eq!(CountingTree::new().write(one, &writes), Err(Error::NoAuth));
 }
 
+/// Returns every client operation with the permission that it needs on `parent`. The operations
+/// keep `acl` as the parent's ACL, and delete its child `child`.
+fn operations(parent: &str, child: &str, acl: &Bytes) -> [(Write, Permissions); 5] {
+    let (path, child) = (bytes(parent), format!("{parent}/{child}"));
+    [
+        (check(parent), Permissions::READ),
+        (Write::SetData { path: path.clone(), data: None, version: -1 }, Permissions::WRITE),
+        (create(&format!("{child}-new"), "ann"), Permissions::CREATE),
+        (delete(&child), Permissions::DELETE),
+        (Write::SetAcl { path, acl: acl.clone(), version: -1 }, Permissions::ADMIN),
+    ]
+}
+
+#[test]
+fn operation_needs_its_own_permission_alone_and_after_any_other() {
+    for granted in 0..=Permissions::ALL.0 {
+        let entries = [("ann", Permissions(granted)), ("bob", Permissions::ALL)]
+            .map(|(id, permissions)| AclEntry { permissions, scheme: Scheme::Sasl, id: id.into() });
+        let acl = encode_acl(&entries).unwrap();
+        // The user has only `granted` on `/a`, and every permission on the other znodes.
+        let mut setup =
+            ["/a", "/a/1", "/a/2", "/b", "/b/1"].map(|path| create(path, "ann")).to_vec();
+        setup.push(Write::SetAcl { path: bytes("/a"), acl: acl.clone(), version: -1 });
+        let is_granted = |needed: Permissions| granted & needed.0 != 0;
+        let mut prefixes = vec![(vec![], true)];
+        prefixes
+            .extend(operations("/a", "1", &acl).map(|(it, needed)| (vec![it], is_granted(needed))));
+        prefixes.extend(operations("/b", "1", &acl_of("ann")).map(|(it, _)| (vec![it], true)));
+        for (prefix, is_prefix_allowed) in prefixes {
+            for (last, needed) in operations("/a", "2", &acl) {
+                let (mut tree, writes) =
+                    (CountingTree::new(), [prefix.clone(), vec![last]].concat());
+                tree.write("ann", &setup).unwrap();
+                let expected =
+                    (is_prefix_allowed && is_granted(needed)).then_some(()).ok_or(Error::NoAuth);
+                assert_eq!(tree.write("ann", &writes), expected, "{granted:05b} {writes:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn permission_that_a_multi_revokes_is_missing_for_its_later_operations() {
+    for (last, _) in operations("/a", "2", &acl_of("ann")) {
+        let mut writes = ["/a", "/a/1", "/a/2"].map(|path| create(path, "ann")).to_vec();
+        writes.extend(operations("/a", "1", &acl_of("bob")).map(|(write, _)| write));
+        CountingTree::new().write("ann", &writes).unwrap();
+        writes.push(last);
+        assert_eq!(CountingTree::new().write("ann", &writes), Err(Error::NoAuth), "{writes:?}");
+    }
+}
+
 /// Regression test: every operation of a `multi` searched the ACL again, so one request with a
 /// large ACL could stall all nodes.
 #[test]
