@@ -302,6 +302,29 @@ fn overloaded_node_rejects_only_sheddable_requests() {
     assert_eq!(connection.dispatcher.inflight.requests, 2);
 }
 
+#[test]
+fn read_only_transaction_goes_through_the_log_while_the_read_queue_is_full() {
+    for is_full in [false, true] {
+        let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
+        let mut connection = connection_within(10, &budget);
+        begin_history(&connection.dispatcher);
+        if is_full {
+            budget.set_waiting_max(Work::Read, 0);
+        }
+        let (origin, operations) = (protocol::Origin::NONE, vec![protocol::Operation::get("k")]);
+        submit(&mut connection, [Request::Transaction { origin, operations }]);
+        let mut inputs = Vec::new();
+        connection.dispatcher.service.inbox.take(&mut inputs);
+        assert!(
+            matches!(
+                (is_full, &inputs[..]),
+                (false, [Input::Read(_)]) | (true, [Input::Propose(_)])
+            ),
+            "{is_full}: {inputs:?}"
+        );
+    }
+}
+
 /// Regression test: waiting lock acquires filled the connection's limit on requests in flight, so
 /// the node never read the release that they waited for.
 #[test]
