@@ -2,20 +2,27 @@
 //!
 //! The simulator replaces these backends, and no read can tell whether a write was synced. The
 //! tests of each backend therefore observe its requests to the kernel, make each one fail, and
-//! compare the result with [`CASES`].
+//! compare the result with [`CASES`] and [`OUTCOMES`].
 
-use std::fmt;
+#![expect(unsafe_code, reason = "seccomp notifications have no safe interface")]
+
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::Arc;
+use std::{fmt, io};
 
+use libc::{EAGAIN, EDQUOT, EINTR, EINVAL, EIO, ENOSPC, EOPNOTSUPP, EROFS};
 use tempfile::TempDir;
 
 use super::data_dir::{DataDir, PageCache};
 use super::file_system::DurableBy::{self, Flag};
-use super::{FileId, Op, OpenMode, WriteBuf, WriteSync};
+use super::{Done, FileId, Op, OpenMode, WriteBuf, WriteSync};
 use crate::buffer::AlignedBuf;
 use crate::format::BLOCK_BYTES;
+
+pub(super) mod intercept;
+pub(super) mod startup;
 
 /// A request to the kernel, with the flags and the target that durability depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,6 +88,88 @@ pub(super) const CASES: &[Case] = &[
     case(Flag, read, &[Call::Read]),
 ];
 
+/// What an operation does after one of its requests returns an unusual result.
+#[derive(Clone, Copy, Debug)]
+enum Outcome {
+    /// The operation fails, and makes no further request.
+    Fails,
+    /// The operation makes the request again, then makes its remaining requests, and succeeds.
+    Repeats,
+    /// The operation makes its remaining requests, and succeeds.
+    Continues,
+}
+
+const WRITES: &[Call] = &[Call::Write, Call::WriteDsync];
+const SYNCS: &[Call] = &[Call::Fdatasync, Call::Fsync];
+const TRANSFERS: &[Call] = &[Call::Write, Call::WriteDsync, Call::Read, Call::Truncate];
+const ERRORS: &[i32] = &[-EIO, -ENOSPC, -EDQUOT, -EROFS, -EINVAL];
+
+/// The outcome of each result, a byte count or a negative errno, of a request on an open file.
+const OUTCOMES: &[(&[Call], &[i32], Outcome)] = &[
+    (WRITES, &[0, 512, 4_096, 8_192, 12_287], Outcome::Fails),
+    (TRANSFERS, ERRORS, Outcome::Fails),
+    (TRANSFERS, &[-EOPNOTSUPP], Outcome::Fails),
+    (TRANSFERS, &[-EINTR, -EAGAIN], Outcome::Repeats),
+    (SYNCS, ERRORS, Outcome::Fails),
+    // A second sync could succeed after the first one dropped dirty pages.
+    (SYNCS, &[-EINTR, -EAGAIN, -EOPNOTSUPP], Outcome::Fails),
+    (&[Call::Fallocate], ERRORS, Outcome::Fails),
+    (&[Call::Fallocate], &[-EINTR, -EAGAIN], Outcome::Repeats),
+    (&[Call::Fallocate], &[-EOPNOTSUPP], Outcome::Continues),
+    (&[Call::Read], &[4_096], Outcome::Repeats),
+    (&[Call::Read], &[0, 512, 4_608], Outcome::Continues),
+];
+
+impl Case {
+    /// Checks every row of [`OUTCOMES`] at every step. `execute` runs the operation with the first
+    /// result of one request replaced, and returns the requests and the operation's result.
+    pub(super) fn check_outcomes(
+        &self,
+        execute: impl Fn((Call, i32)) -> (Vec<Call>, io::Result<Done>),
+    ) {
+        let is_listed = |call: &Call| OUTCOMES.iter().any(|(calls, ..)| calls.contains(call));
+        let steps: Vec<Call> = self.calls.iter().copied().filter(is_listed).collect();
+        for (step, &call) in steps.iter().enumerate() {
+            let rows = OUTCOMES.iter().filter(|(calls, ..)| calls.contains(&call));
+            for (injected, outcome) in rows.flat_map(|row| row.1.iter().map(move |it| (*it, row.2)))
+            {
+                let context = format!("{call:?} of {self:?} returns {injected}");
+                let (mut calls, result) = execute((call, injected));
+                calls.retain(is_listed);
+                match outcome {
+                    Outcome::Fails => {
+                        assert_eq!(calls, steps[..=step], "{context}");
+                        let error = result.expect_err(&context);
+                        if injected < 0 {
+                            assert_eq!(error.raw_os_error(), Some(-injected), "{context}");
+                        } else {
+                            assert_eq!(error.kind(), io::ErrorKind::WriteZero, "{context}");
+                        }
+                    }
+                    Outcome::Repeats => {
+                        assert_eq!(calls, [&steps[..=step], &steps[step..]].concat(), "{context}");
+                        if let Done::Read { buf, read } = result.expect(&context) {
+                            assert_eq!(buf.as_slice()[BLOCK_BYTES..read], [2; BLOCK_BYTES]);
+                        }
+                    }
+                    Outcome::Continues => {
+                        assert!(calls.starts_with(&steps), "{context}: {calls:?}");
+                        if let Done::Read { read, .. } = result.expect(&context) {
+                            assert_eq!(i32::try_from(read), Ok(injected), "{context}");
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Checks that `fd`, the target of an `fsync`, is the directory that the operation names.
+    pub(super) fn check_synced_directory(&self, root: &Path, fd: u64) {
+        let Op::SyncDir { path } = (self.op)(FileId(0)) else { panic!("{self:?} calls fsync") };
+        assert_eq!(intercept::path_of(fd), root.join(path).canonicalize().unwrap());
+    }
+}
+
 impl fmt::Debug for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let op = (self.op)(FileId(0));
@@ -93,12 +182,12 @@ impl fmt::Debug for Case {
 }
 
 fn write(file: FileId, sync: WriteSync) -> Op {
-    let buf = WriteBuf::Owned(Arc::new(AlignedBuf::zeroed(BLOCK_BYTES)));
+    let buf = WriteBuf::Owned(Arc::new(AlignedBuf::zeroed(3 * BLOCK_BYTES)));
     Op::Write { file, offset: 0, buf, sync }
 }
 
 fn read(file: FileId) -> Op {
-    Op::Read { file, offset: 0, buf: AlignedBuf::zeroed(BLOCK_BYTES) }
+    Op::Read { file, offset: 0, buf: AlignedBuf::zeroed(2 * BLOCK_BYTES) }
 }
 
 fn open(path: &str, mode: OpenMode) -> Op {
@@ -122,7 +211,7 @@ impl Directory {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::create_dir(dir.path().join("dir")).unwrap();
-        fs::write(&path, [1; 2 * BLOCK_BYTES]).unwrap();
+        fs::write(&path, [[1; BLOCK_BYTES], [2; BLOCK_BYTES]].concat()).unwrap();
         Directory { dir, file: File::options().read(true).write(true).open(path).unwrap().into() }
     }
 }

@@ -10,6 +10,8 @@ use seccompiler::{
 };
 
 use super::*;
+use crate::disk::contract::intercept::intercept;
+use crate::disk::contract::startup::{EXT4, on_file_system, opens_with};
 use crate::disk::contract::{CASES, Call, Case, Directory};
 
 const CALLS: [Call; 14] = [
@@ -64,14 +66,43 @@ fn pattern(call: Call, file: i32, root: i32) -> (i64, Vec<SeccompCondition>) {
     }
 }
 
+/// Opens a disk in `dir`, and adds `file` to its open files.
+fn disk_with(case: &Case, dir: &Path, file: OwnedFd) -> (SyscallDisk, FileId) {
+    let options = SyscallOptions { page_cache: PageCache::Use, ..SyscallOptions::default() };
+    let disk = SyscallDisk::open(dir, options).unwrap();
+    let id = FileId(u32::MAX);
+    let file = OpenFile { fd: file, durable_by: case.durable_by };
+    disk.shared.files.lock().open.insert(id, Arc::new(file));
+    (disk, id)
+}
+
+/// Executes the operation of `case`, and returns its calls on open files and its result.
+/// `injected` replaces the first call of one kind.
+fn execute_with(case: &Case, mut injected: Option<(Call, i32)>) -> (Vec<Call>, io::Result<Done>) {
+    use Call::{Fallocate, Fdatasync, Fsync, Read, Truncate, Write, WriteDsync};
+    let Directory { dir, file } = Directory::new();
+    let (disk, id) = disk_with(case, dir.path(), file);
+    let observed = [Write, WriteDsync, Read, Fdatasync, Fsync, Fallocate, Truncate];
+    let numbers = observed.map(|call| pattern(call, 0, 0).0);
+    let mut calls = Vec::new();
+    let run = || disk.shared.execute((case.op)(id));
+    let result = intercept(&numbers, run, |number, args| {
+        let call = observed[numbers.iter().position(|it| *it == number).unwrap()];
+        if call == Fsync {
+            case.check_synced_directory(dir.path(), args[0]);
+        }
+        calls.push(call);
+        injected.take_if(|(at, _)| *at == call).map(|(_, result)| result)
+    });
+    (calls, result)
+}
+
 /// Executes the operation of `case` on a thread where each call in `failures` returns its errno.
 fn execute(case: &Case, failures: &[(Call, u32)]) -> io::Result<Done> {
     let Directory { dir, file } = Directory::new();
-    let options = SyscallOptions { page_cache: PageCache::Use, ..SyscallOptions::default() };
-    let disk = SyscallDisk::open(dir.path(), options).unwrap();
-    let (shared, id, fd) = (&disk.shared, FileId(u32::MAX), file.as_raw_fd());
-    let file = OpenFile { fd: file, durable_by: case.durable_by };
-    shared.files.lock().open.insert(id, Arc::new(file));
+    let fd = file.as_raw_fd();
+    let (disk, id) = disk_with(case, dir.path(), file);
+    let shared = &disk.shared;
     let filtered = || {
         for &(call, errno) in failures {
             let (number, conditions) = pattern(call, fd, shared.dir.root.as_raw_fd());
@@ -120,11 +151,28 @@ fn failure_of_any_call_fails_its_operation() {
 }
 
 #[test]
-fn short_write_fails_its_operation() {
-    for case in CASES.iter().filter(|case| matches!(case.calls[0], Call::Write | Call::WriteDsync))
-    {
-        // With the errno 0, the call returns 0.
-        let reported = execute(case, &[(case.calls[0], 0)]).err().map(|error| error.kind());
-        assert_eq!(reported, Some(io::ErrorKind::WriteZero), "{case:?}");
+fn partial_and_failed_results_have_the_outcomes_of_the_contract() {
+    for case in CASES {
+        case.check_outcomes(|injected| execute_with(case, Some(injected)));
+    }
+}
+
+#[test]
+fn file_that_rejects_direct_io_is_buffered_and_synced() {
+    for (path, mode) in [("file", OpenMode::Existing), ("new", OpenMode::CreateNew)] {
+        let dir = Directory::new().dir;
+        let run = || {
+            let disk = SyscallDisk::open(dir.path(), SyscallOptions::default()).unwrap();
+            assert!(disk.is_direct());
+            disk.shared.open_file(path, mode).unwrap();
+            disk.shared.file(FileId(0)).unwrap().durable_by
+        };
+        let mut has_dropped_cache = false;
+        let durable_by = on_file_system(EXT4, run, |number, args| {
+            has_dropped_cache |= number == libc::SYS_fadvise64;
+            let is_probe = opens_with(libc::O_TMPFILE, number, args);
+            (opens_with(libc::O_DIRECT, number, args) && !is_probe).then_some(-libc::EINVAL)
+        });
+        assert_eq!((durable_by, has_dropped_cache), (DurableBy::Sync, true), "{mode:?}");
     }
 }

@@ -453,6 +453,7 @@ mod tests {
     use std::fs::File;
 
     use super::*;
+    use crate::disk::contract::startup::{EXT4, on_file_system};
     use crate::disk::data_dir::PageCache;
 
     /// Passes the `result` of one io_uring request to a write operation. Returns `None` if another
@@ -485,6 +486,28 @@ mod tests {
         assert_eq!(written(&mut is_written, true, Ok(0)), Some(true));
         assert_eq!(written(&mut is_written, true, Err(Errno::IO)), Some(false));
         assert_eq!(written(&mut false, false, Ok(4_096)), Some(true));
+    }
+
+    #[test]
+    fn file_that_rejects_direct_io_is_reopened_once_as_buffered() {
+        let path = tempfile::tempdir().unwrap();
+        let run = || DataDir::open(path.path(), PageCache::Avoid).unwrap();
+        let dir = on_file_system(EXT4, run, |_, _| None);
+        let context = RingContext { dir: &dir, can_truncate: true };
+        let advance = |step: &mut OpenStep, result: Result<u32, Errno>| {
+            let opened = result.ok().map(|_| OwnedFd::from(File::open(path.path()).unwrap()));
+            advance_open(OpenMode::Existing, step, result, opened, &context)
+        };
+        assert!(matches!(advance(&mut OpenStep::First, Ok(0)), Next::Opened { direct: true, .. }));
+        assert!(matches!(advance(&mut OpenStep::First, Err(Errno::IO)), Next::Completed(Err(_))));
+        for errno in [Errno::INVAL, Errno::OPNOTSUPP] {
+            let mut step = OpenStep::First;
+            assert!(matches!(advance(&mut step, Err(errno)), Next::Submit));
+            assert!(matches!(advance(&mut step, Ok(0)), Next::Submit));
+            assert!(matches!(advance(&mut step, Ok(0)), Next::Opened { direct: false, .. }));
+            let next = advance(&mut OpenStep::Buffered, Err(errno));
+            assert!(matches!(next, Next::Completed(Err(_))));
+        }
     }
 
     /// Data that a dead process left in the page cache may never have reached the device (pitfall

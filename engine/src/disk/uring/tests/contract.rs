@@ -21,12 +21,15 @@ struct RawEntry {
     _rest: [u64; 4],
 }
 
-/// Names the request in `entry`. `file` is the open file's entry flags and descriptor or index.
-fn call_of(entry: Entry, file: (Flags, i32), root: i32) -> Call {
-    const DATASYNC: i32 = FsyncFlags::DATASYNC.bits().cast_signed();
+fn decode(entry: Entry) -> RawEntry {
     // SAFETY: `Entry` is a `repr(C)` wrapper of `io_uring_sqe`, which the `io_uring` crate zeroes
     // before it sets any field. `RawEntry` has the same size, and consists of integers.
-    let entry = unsafe { std::mem::transmute::<Entry, RawEntry>(entry) };
+    unsafe { std::mem::transmute::<Entry, RawEntry>(entry) }
+}
+
+/// Names the request in `entry`. `file` is the open file's entry flags and descriptor or index.
+fn call_of(entry: &RawEntry, file: (Flags, i32), root: i32) -> Call {
+    const DATASYNC: i32 = FsyncFlags::DATASYNC.bits().cast_signed();
     let is_on_file = (entry.flags, entry.fd) == (file.0.bits(), file.1);
     let is_in_root = (entry.flags, entry.fd) == (0, root);
     let is_on_own_fd = entry.flags == 0 && !is_on_file && !is_in_root;
@@ -77,8 +80,11 @@ fn execute(
     let mut calls = Vec::new();
     while disk.ready.is_empty() {
         // The entry is queued and not yet submitted, so the operation may build it again.
-        let entry = disk.table.in_flight(0).entry(&disk.dir);
-        let call = call_of(entry, file, disk.dir.root.as_raw_fd());
+        let entry = decode(disk.table.in_flight(0).entry(&disk.dir));
+        let call = call_of(&entry, file, disk.dir.root.as_raw_fd());
+        if call == Call::Fsync {
+            case.check_synced_directory(dir.path(), entry.fd.try_into().unwrap());
+        }
         calls.push(call);
         while disk.ring.completion().is_empty() {
             disk.enter(WaitMode::UntilCompletion);
@@ -123,11 +129,8 @@ fn failure_of_any_entry_fails_its_operation_without_a_retry() {
 }
 
 #[test]
-fn short_write_fails_its_operation() {
-    let is_write = |case: &&Case| matches!(case.calls[0], Call::Write | Call::WriteDsync);
-    for case in cases().into_iter().filter(is_write) {
-        let (_, result) = execute(case, true, Some((case.calls[0], 512)));
-        let reported = result.err().map(|error| error.kind());
-        assert_eq!(reported, Some(io::ErrorKind::WriteZero), "{case:?}");
+fn partial_and_failed_results_have_the_outcomes_of_the_contract() {
+    for case in cases() {
+        case.check_outcomes(|injected| execute(case, true, Some(injected)));
     }
 }
