@@ -317,7 +317,7 @@ mod tests {
         assert_eq!(step.without_outgoing(), promoted);
     }
 
-    /// Returns every subset of the nodes 1 to 5. The complement of a subset is at the mirrored index.
+    /// Returns every subset of the nodes 1 to 5. Reversing the list gives their complements.
     fn subsets() -> Vec<Vec<NodeId>> {
         let subset = |bits: u64| (1..=5).filter(move |id| bits >> (id - 1) & 1 == 1).map(NodeId);
         (0..32).map(|bits| subset(bits).collect()).collect()
