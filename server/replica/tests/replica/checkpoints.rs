@@ -1,7 +1,9 @@
-//! Checkpoint timing and speed, under load and at shutdown.
+//! Checkpoint contents, timing and speed, under load and at shutdown.
 
 use bytes::Bytes;
-use replica::{Answer, Input};
+use protocol::MemberChange;
+use raft::RoleKind;
+use replica::{Answer, Input, MembersRequest};
 use state::{Command, Origin, Outcome};
 use tokio::sync::oneshot;
 
@@ -73,6 +75,33 @@ fn shutdown_checkpoint_leaves_nothing_to_replay() {
     assert_eq!(newest_checkpoint(&mut cluster, follower), Some(applied.0));
     cluster.restart(follower);
     assert_eq!(cluster.node(follower).state().read().keys(), 200);
+}
+
+/// A partitioned leader appends a membership change and takes a checkpoint. The next leader
+/// truncates the change, so the node must fall back to the membership in its checkpoint.
+#[test]
+fn checkpoint_omits_an_uncommitted_membership() {
+    for removes_leader in [false, true] {
+        let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
+        fill(&mut cluster, leader, 200);
+        let committed = cluster.node(leader).raft().membership().clone();
+        cluster.isolate(leader);
+        let node = if removes_leader { leader } else { leader % 3 + 1 };
+        cluster.ask(leader, MembersRequest::Change(MemberChange::Remove { node }));
+        time_until(&mut cluster, |it| it.node(leader).raft().role() != RoleKind::Leader);
+        cluster.leader();
+        assert_eq!(newest_checkpoint(&mut cluster, leader), None);
+        stop(&mut cluster, leader);
+        let applied = cluster.node(leader).raft().applied_index();
+        assert_eq!(newest_checkpoint(&mut cluster, leader), Some(applied.0));
+
+        cluster.restart(leader);
+        let raft = cluster.node(leader).raft();
+        assert_ne!(raft.membership(), &committed, "the log holds the removal of node {node}");
+        assert_eq!(raft.membership_at(applied), Some(&committed), "removal of node {node}");
+        cluster.assert_converges();
+        assert_eq!(cluster.node(leader).raft().membership(), &committed, "removal of node {node}");
+    }
 }
 
 /// A node with a short log takes no checkpoint at shutdown. Two checkpoints in quick succession

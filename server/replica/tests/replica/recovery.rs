@@ -17,6 +17,16 @@ fn remove(cluster: &mut Cluster, leader: u64, node: u64) -> Answer {
     cluster.answer(leader, request)
 }
 
+/// Queues a heartbeat that shows the follower that it has lost an acknowledged entry.
+fn report_lost_entry(cluster: &mut Cluster, leader: u64, follower: u64) {
+    let raft = cluster.node(leader).raft();
+    let (term, commit, round) = (raft.term(), raft.commit_index(), Round(0));
+    let match_index = LogIndex(raft.last_index().0 + 1);
+    let beat = Message::Heartbeat { term, commit, match_index, round, sent_at: Micros(0) };
+    let (from, link, message) = (NodeId(leader), Link(1), PeerMessage::Raft(beat));
+    cluster.push(follower, Input::Peer { from, link, message });
+}
+
 /// Regression: a recovering node counted as reachable, so a removal could leave the cluster unable
 /// to elect a leader.
 #[test]
@@ -97,14 +107,41 @@ fn node_exits_if_it_cannot_record_the_start_of_recovery() {
     let follower = leader % 3 + 1;
     let used = cluster.disk(follower).used_bytes();
     cluster.disk(follower).set_capacity(Some(used));
-    let raft = cluster.node(leader).raft();
-    let (term, commit, round) = (raft.term(), raft.commit_index(), Round(0));
-    let match_index = LogIndex(raft.last_index().0 + 1);
-    let beat = Message::Heartbeat { term, commit, match_index, round, sent_at: Micros(0) };
-    let (from, link, message) = (NodeId(leader), Link(1), PeerMessage::Raft(beat));
-    cluster.push(follower, Input::Peer { from, link, message });
+    report_lost_entry(&mut cluster, leader, follower);
     let stopped = cluster.error_within(1);
     assert!(matches!(stopped, Some(ReplicaError::Engine(EngineError::NoSpace))), "{stopped:?}");
+}
+
+/// The leader is partitioned, so the other two nodes elect a leader only if the restarted node
+/// votes. A rebuilt node has the same membership record as a node that was added later.
+#[test]
+fn recovering_node_does_not_vote_after_restarts() {
+    type Prepare = fn(&mut Cluster, u64, u64);
+    let cases: [(&str, Prepare, bool); 3] = [
+        ("intact member", |_, _, _| (), false),
+        ("initial member that lost an entry", report_lost_entry, true),
+        ("rebuilt member", |cluster, _, follower| cluster.rebuild(follower), true),
+    ];
+    for (case, prepare, is_recovering) in cases {
+        let (mut cluster, leader) = Cluster::led();
+        let follower = leader % 3 + 1;
+        cluster.isolate(leader);
+        prepare(&mut cluster, leader, follower);
+        cluster.step();
+        let recovery = cluster.node(follower).raft().recovery_id();
+        assert_eq!(recovery.is_some(), is_recovering, "{case}");
+        for _ in 0..2 {
+            cluster.restart(follower);
+            let elects = (0..3_000).any(|_| {
+                cluster.step();
+                cluster.ready_leader().is_some()
+            });
+            assert_eq!(elects, !is_recovering, "{case}");
+            assert_eq!(cluster.node(follower).raft().recovery_id(), recovery, "{case}");
+        }
+        cluster.reconnect(leader);
+        cluster.run_until(|it| it.node(follower).raft().recovery_id().is_none().then_some(()));
+    }
 }
 
 fn counts(message: &PeerMessage) -> bool {
