@@ -1,9 +1,13 @@
-//! Leases: chosen IDs, the lease ID of old versions, retention after the end, and snapshots.
+//! Leases: chosen IDs, the lease ID of old versions, retention after the end, snapshots, and
+//! permissions.
 
+use bytes::BytesMut;
+use protocol::KeyRange;
 use state::fuzzing::harness::*;
 use state::{
-    CREDENTIAL_LEVEL, Command, EntryError, LEASE_LEVEL, LeaseCommand, LeaseOutcome, Origin,
-    Outcome, RestoreError,
+    ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, Denial, EntryBuilder, EntryError, Grant,
+    LEASE_LEVEL, LeaseCommand, LeaseOutcome, Origin, Outcome, Record, ResourceKind, RestoreError,
+    Verb, Verbs, encode_command, set_principal,
 };
 
 use crate::kv_operations::{grant, set, transaction};
@@ -90,5 +94,62 @@ fn snapshot_with_an_impossible_lease_is_rejected() {
             matches!(error, Some(RestoreError::Item { kind: "lease", .. })),
             "{word}: {error:?}"
         );
+    }
+}
+
+fn execute_as(node: &mut Node, user: u64, command: &Command) -> Outcome {
+    let (mut encoded, mut entry) = (BytesMut::new(), EntryBuilder::new());
+    encode_command(Origin::NONE, command, &mut encoded);
+    set_principal(user, Credential::CERTIFICATE, &mut encoded);
+    entry.begin(1_000);
+    entry.push(&encoded);
+    let (index, mut applied) = (node.state.applied_index() + 1, Vec::new());
+    node.apply_payload(index, &entry.finish(), &mut applied).unwrap();
+    applied[0].outcome
+}
+
+/// Returns a node and a user who may write only the keys `writable`. Lease 2 has the keys "a", "b"
+/// and "c"; leases 1 and 3 have no keys.
+fn with_leased_keys(writable: &[&str]) -> (Node, u64) {
+    let store = |record: Record<'_>| Command::Put { key: record.to_key().into(), value: bytes("") };
+    let mut setup = vec![store(Record::User("u")), store(Record::Member { user: "u", role: "r" })];
+    for key in writable {
+        let (range, verbs) = (KeyRange::key(bytes(key)), Verbs::of([Verb::Write]));
+        let (start, end) = (key.as_bytes(), range.end.as_deref());
+        let grant = Grant { verbs, over: ResourceKind::Keys, start, end };
+        setup.push(store(Record::Grant { role: "r", grant }));
+    }
+    setup.extend([1, 2, 3].map(grant));
+    setup.extend(["a", "b", "c"].map(|key| attach(key, 2)));
+    let mut node = node_at(LEASE_LEVEL);
+    for command in &setup {
+        execute_as(&mut node, ADMINISTRATOR, command);
+    }
+    let user = node.state.access_control().user_id("u").unwrap();
+    (node, user)
+}
+
+#[test]
+fn lease_operations_need_write_permission_on_every_key_of_the_lease() {
+    for forbidden in [None, Some("a"), Some("b"), Some("c")] {
+        let mut writable = vec!["a", "b", "c", "x", "y", "z"];
+        writable.retain(|key| Some(*key) != forbidden);
+        let (mut node, user) = with_leased_keys(&writable);
+        let session = node.state.lease_session(2).unwrap();
+        let to_each_lease =
+            [("x", 1), ("y", 2), ("z", 3)].map(|(key, id)| set(key, Some("1"), Some(id)));
+        for command in [
+            Command::Lease(LeaseCommand::Renew { session }),
+            attach("y", 2),
+            transaction(&to_each_lease),
+            revoke(2),
+        ] {
+            let outcome = execute_as(&mut node, user, &command);
+            let denial = if let Outcome::Forbidden(denial) = outcome { Some(denial) } else { None };
+            let expected = forbidden.map(|_| Denial::Keys(Verb::Write));
+            assert_eq!(denial, expected, "{command:?} without permission on {forbidden:?}");
+        }
+        let keys_left = if forbidden.is_some() { 3 } else { 0 };
+        assert_eq!(node.state.lease_keys(session).count(), keys_left, "{forbidden:?}");
     }
 }
