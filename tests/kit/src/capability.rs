@@ -35,6 +35,8 @@ pub enum Capability {
     UserNamespaces,
     /// A cgroup controller that can throttle block I/O.
     IoThrottling,
+    /// Seccomp notifications of Linux 5.9 or later, with which a test answers its own system calls.
+    SeccompNotifications,
     /// An `strace` that may inject faults into system calls.
     Strace,
     /// An executable on the `PATH`, or at an absolute path.
@@ -80,6 +82,7 @@ impl Capability {
             }
             Capability::UserNamespaces => run(unshare().args(USER_NAMESPACES).arg("true")),
             Capability::IoThrottling => io_throttling(),
+            Capability::SeccompNotifications => seccomp_notifications(),
             Capability::Strace => {
                 run(Command::new("strace").args(["-qq", "-e", "inject=fsync:error=EIO", "true"]))
             }
@@ -103,6 +106,14 @@ fn io_throttling() -> Result<(), String> {
     let controllers = fs::read_to_string(path).unwrap_or_default();
     let has_io = controllers.split_whitespace().any(|name| name == "io");
     if has_io { Ok(()) } else { Err(format!("{path} does not list `io`")) }
+}
+
+fn seccomp_notifications() -> Result<(), String> {
+    let read = |path| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
+    let has_action = read("/proc/sys/kernel/seccomp/actions_avail")?.contains("user_notif");
+    // This field appeared in Linux 5.9.
+    let is_recent = read("/proc/self/status")?.contains("Seccomp_filters:");
+    if has_action && is_recent { Ok(()) } else { Err("the kernel lacks them".to_owned()) }
 }
 
 fn program(name: &str) -> Result<(), String> {

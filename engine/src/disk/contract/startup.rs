@@ -48,6 +48,9 @@ pub(in crate::disk) fn opens_with(flags: i32, number: i64, args: [u64; 6]) -> bo
 #[test]
 fn file_system_type_decides_direct_io_sync_method_and_warnings() {
     use DurableBy::{Flag, Sync};
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
     // Name, magic number, direct I/O, sync method, copy-on-write, in memory.
     let table = [
         ("ext4", EXT4, true, Flag, false, false),
@@ -80,6 +83,9 @@ fn file_system_type_decides_direct_io_sync_method_and_warnings() {
 
 #[test]
 fn probe_selects_buffered_io_only_if_direct_io_is_rejected() {
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
     let table = [
         (libc::EINVAL, Ok(false)),
         (libc::EOPNOTSUPP, Ok(false)),
@@ -114,6 +120,9 @@ fn file_is_not_preallocated_with_holes_or_without_dsync() {
 /// A directory that already exists needs the syncs too: its creator may have crashed before them.
 #[test]
 fn lock_syncs_the_parent_of_every_component_after_creating_it() {
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
     for (existing, wanted) in [("", "a"), ("", "a/b/c"), ("a", "a/b/c"), ("a/b/c", "a/b/c")] {
         let temporary = tempfile::tempdir().unwrap();
         let root = temporary.path().canonicalize().unwrap();
@@ -136,6 +145,9 @@ fn lock_syncs_the_parent_of_every_component_after_creating_it() {
 
 #[test]
 fn failed_sync_of_any_parent_fails_the_lock() {
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
     for parent in ["", "a", "a/b"] {
         let temporary = tempfile::tempdir().unwrap();
         let root = temporary.path().canonicalize().unwrap();

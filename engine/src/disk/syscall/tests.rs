@@ -152,6 +152,9 @@ fn failure_of_any_call_fails_its_operation() {
 
 #[test]
 fn partial_and_failed_results_have_the_outcomes_of_the_contract() {
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
     for case in CASES {
         case.check_outcomes(|injected| execute_with(case, Some(injected)));
     }
@@ -159,6 +162,9 @@ fn partial_and_failed_results_have_the_outcomes_of_the_contract() {
 
 #[test]
 fn file_that_rejects_direct_io_is_buffered_and_synced() {
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
     for (path, mode) in [("file", OpenMode::Existing), ("new", OpenMode::CreateNew)] {
         let dir = Directory::new().dir;
         let run = || {

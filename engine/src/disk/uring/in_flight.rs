@@ -490,6 +490,9 @@ mod tests {
 
     #[test]
     fn file_that_rejects_direct_io_is_reopened_once_as_buffered() {
+        if !kit::require(kit::Capability::SeccompNotifications) {
+            return;
+        }
         let path = tempfile::tempdir().unwrap();
         let run = || DataDir::open(path.path(), PageCache::Avoid).unwrap();
         let dir = on_file_system(EXT4, run, |_, _| None);
