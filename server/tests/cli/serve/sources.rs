@@ -43,7 +43,10 @@ fn calls(openings: &[&str]) -> Vec<Call> {
     let mut calls = Vec::new();
     while let Some(file) = paths.pop() {
         let stem = file.file_stem().unwrap();
-        if ["tests", "fuzzing", "mutant", "explore", "simulated"].iter().any(|name| stem == *name) {
+        if ["tests", "contract", "fuzzing", "mutant", "explore", "simulated"]
+            .iter()
+            .any(|name| stem == *name)
+        {
             continue;
         }
         if let Ok(entries) = fs::read_dir(root.join(&file)) {
