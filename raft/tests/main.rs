@@ -1,5 +1,6 @@
 //! Tests of the Raft core through its public interface, on the harness in `raft::simulated`.
 
+mod barriers;
 mod degraded;
 mod explore;
 mod failover;
