@@ -231,6 +231,53 @@ fn checkpoint_without_space_fails_cleanly_and_can_be_retried() {
     world.checkpoint(at, LOCAL, 200_000).unwrap();
 }
 
+/// A failed sync may drop the dirty pages, so it halts the engine even if the cause is a full disk.
+#[test]
+fn error_at_any_step_never_makes_checkpoint_durable() {
+    // Each step: the operation, how many of its kind precede it, and whether the engine halts on a
+    // full disk and on another error. Otherwise only the checkpoint fails.
+    let steps = [
+        (OpKind::Open, 0, [false, true]),
+        (OpKind::Allocate, 0, [false, true]),
+        (OpKind::Write, 0, [false, true]),
+        (OpKind::Write, 1, [false, true]),
+        (OpKind::Write, 2, [false, true]),
+        (OpKind::Allocate, 1, [false, true]),
+        (OpKind::Sync, 0, [true, true]),
+        (OpKind::Read, 0, [false, false]),
+        (OpKind::Read, 1, [false, false]),
+        (OpKind::Read, 2, [false, false]),
+        (OpKind::Rename, 0, [true, true]),
+        (OpKind::SyncDir, 0, [true, true]),
+    ];
+    for origin in [LOCAL, CheckpointOrigin::Installed, CheckpointOrigin::Part] {
+        for (kind, skip, [on_full, on_other]) in steps {
+            for (error, halts) in [(ErrorKind::StorageFull, on_full), (ErrorKind::Other, on_other)]
+            {
+                let what = format!("{origin:?}: {error:?} at {kind:?} {skip}");
+                let mut world = World::opened(40);
+                world.append_entries(1, 3, 100);
+                world.settle();
+                world.turn_until("quiet", |world| {
+                    world.engine().status().slots_ready > 0 && world.disk.in_flight() == 0
+                });
+                world.disk.fail_after(kind, skip, error);
+                begin_small(&mut world, Position { index: 3, term: 1 }, origin);
+                world.engine().checkpoint_finish(origin);
+                let has_halted = (0..100).any(|_| world.turn().is_err());
+                assert_eq!(has_halted, halts, "{what}");
+                let is_durable = |event: &Event| matches!(event, Event::CheckpointDurable { .. });
+                let is_failed = |event: &Event| matches!(event, Event::CheckpointFailed { .. });
+                assert!(!world.events.iter().any(is_durable), "{what}");
+                assert_eq!(world.events.iter().any(is_failed), !halts, "{what}");
+                assert!(world.engine().checkpoints().is_empty(), "{what}");
+                world.disk.crash_drop_all();
+                assert_eq!(world.open_and_check(&what).last.index, 3);
+            }
+        }
+    }
+}
+
 /// Returns how many checkpoints have succeeded or been aborted, and whether the last of them
 /// succeeded.
 fn ends(world: &World) -> (usize, bool) {

@@ -360,6 +360,47 @@ fn installed_checkpoint_retains_its_value_slots() {
     assert_eq!(world.read_values(vec![wanted]).remove(0).unwrap(), pair().slice(16..));
 }
 
+/// A resumed download relies on the values of every stored part, although no checkpoint references
+/// their slots.
+#[test]
+fn partial_snapshot_retains_its_value_slots_until_dropped() {
+    for restarts in 0..3 {
+        let mut world = World::opened(77);
+        two_checkpoints(&mut world);
+        let mut wanted = Vec::new();
+        // Store two parts, each with two slots of its own.
+        for _ in 0..2 {
+            for _ in 0..2 {
+                let value = place_values(&mut world, &pair());
+                world.slots.push(value.location.slot());
+                wanted.push(value);
+                fill_segment_of_values(&mut world);
+            }
+            world.slots.sort_unstable();
+            let at = Position { index: 1_000, term: 2 };
+            world.checkpoint(at, CheckpointOrigin::Part, 100).unwrap();
+            world.slots.clear();
+        }
+        for _ in 0..restarts {
+            world.disk.crash_drop_all();
+            world.open_and_check("during the download");
+        }
+        world.engine().drop_snapshot_values();
+        two_checkpoints(&mut world);
+        // Overwrite every free slot.
+        for _ in 0..world.engine().status().slots {
+            fill_segment_of_values(&mut world);
+        }
+        for result in world.read_values(wanted) {
+            assert_eq!(result.unwrap(), pair().slice(KEY_BYTES..), "{restarts} restarts");
+        }
+        world.engine().drop_snapshot_values();
+        world.turn_until("only the parts' slots", |world| world.engine().status().slots_held == 4);
+        world.engine().drop_parts();
+        world.turn_until("free slots", |world| world.engine().status().slots_held == 0);
+    }
+}
+
 #[test]
 fn snapshot_values_are_retained_for_two_more_checkpoints() {
     let mut world = World::opened(68);
