@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import shutil
+import signal
 import tempfile
 import threading
-import signal
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
