@@ -10,6 +10,7 @@ use std::process::Command;
 use bytes::BytesMut;
 use data_encoding::HEXLOWER;
 use kit::cluster::{Cluster, Layout};
+use kit::{Capability, require};
 use tests::cluster::{Observe, WAIT_TIMEOUT};
 
 use super::{STABLE, nodes, one_node, run};
@@ -20,13 +21,14 @@ fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
 }
 
-/// Starts nodes from the data directories in `archive`.
-fn unpacked(archive: &Path, layout: Layout) -> Cluster {
+/// Starts nodes from the data directories in `archive`. Returns `None` if the test must be skipped.
+fn unpacked(archive: &Path, layout: Layout) -> Option<Cluster> {
+    ["tar", "xz"].map(Capability::Program).into_iter().all(require).then_some(())?;
     let mut cluster = Cluster::new(layout);
     let mut tar = Command::new("tar");
     kit::tool::run(tar.arg("-xJf").arg(archive).arg("-C").arg(cluster.dir())).expect("`xz` works");
     cluster.start_all();
-    cluster
+    Some(cluster)
 }
 
 /// Runs the example programs of the release at commit 6152b35 against data written by that release.
@@ -34,8 +36,8 @@ fn unpacked(archive: &Path, layout: Layout) -> Cluster {
 fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     run(async {
         let flags = ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
-        let cluster =
-            unpacked(&golden("6152b35/plain.tar.xz"), nodes(3).flags(flags).flags(STABLE));
+        let layout = nodes(3).flags(flags).flags(STABLE);
+        let Some(cluster) = unpacked(&golden("6152b35/plain.tar.xz"), layout) else { return };
         cluster.leader().await;
         let programs = [
             (env!("CARGO_BIN_EXE_kv-of-6152b35"), "swapped: true"),

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use base64ct::{Base64, Encoding};
 use kit::cluster::Port;
+use kit::{Capability, require};
 use serde_json::{Value, json};
 
 use super::start;
@@ -14,11 +15,14 @@ use crate::znodes::session::{SEQUENTIAL, Seen, Session};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/2b420b19/apis");
 
-/// Unpacks the golden files, and returns them with their expected contents.
-fn unpack() -> (Dir, Value) {
+/// Unpacks the golden files, and returns them with their expected contents. Returns `None` if the
+/// test must be skipped.
+fn unpack() -> Option<(Dir, Value)> {
+    ["tar", "xz"].map(Capability::Program).into_iter().all(require).then_some(())?;
     let (dir, mut tar) = (Dir::new(), Command::new("tar"));
     run(tar.args(["-xJf", &format!("{GOLDEN}/data.tar.xz"), "-C"]).arg(dir.root())).expect(0, &[]);
-    (dir, serde_json::from_slice(&fs::read(format!("{GOLDEN}/contents.json")).unwrap()).unwrap())
+    let contents = fs::read(format!("{GOLDEN}/contents.json")).unwrap();
+    Some((dir, serde_json::from_slice(&contents).unwrap()))
 }
 
 fn digest(value: &[u8]) -> String {
@@ -78,7 +82,7 @@ fn check_next_sequence(session: &mut Session, contents: &Value) {
 
 #[test]
 fn data_directories_of_2b420b19_keep_etcd_keys_leases_and_znodes() {
-    let (dir, contents) = unpack();
+    let Some((dir, contents)) = unpack() else { return };
     let flags = contents["flags"].as_array().unwrap().iter().map(|flag| flag.as_str().unwrap());
     let mut cluster = Cluster::new(layout(3).listen(Port::Zookeeper).flags(flags));
     for id in 1..=3 {
@@ -93,7 +97,7 @@ fn data_directories_of_2b420b19_keep_etcd_keys_leases_and_znodes() {
 
 #[test]
 fn backup_and_encrypted_archive_of_2b420b19_restore_etcd_keys_leases_and_znodes() {
-    let (dir, contents) = unpack();
+    let Some((dir, contents)) = unpack() else { return };
     let (backup, archive) = (dir.path("backup.hfb"), dir.path("archive"));
     let key = dir.write("key", contents["archive_test_key"].as_str().unwrap());
     run(&mut holdfast(&["backup", "verify", "--deep", &archive, "--key-file", &key]))

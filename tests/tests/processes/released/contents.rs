@@ -76,7 +76,7 @@ fn check_data_directories(commit: &str) {
     run(async {
         let contents = Contents::read(commit);
         let layout = nodes(3).flags(&contents.flags).flags(STABLE);
-        let cluster = unpacked(&golden(commit).join("data.tar.xz"), layout);
+        let Some(cluster) = unpacked(&golden(commit).join("data.tar.xz"), layout) else { return };
         let root = contents.log_in(&cluster, "root");
 
         assert_eq!(locks(&root).await, contents.locks);
