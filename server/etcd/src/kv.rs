@@ -1,12 +1,14 @@
 //! The KV service: Range, `RangeStream`, Put, `DeleteRange` and Txn.
 //!
-//! Each call is validated as etcd validates it, translated to one [`KvOp`], and answered from that
-//! operation's result. The service evaluates the operation; this module adds only what is specific
-//! to etcd, such as its encoding of ranges and its sort options.
+//! [`prepare`] validates a request as etcd validates it, and translates it to one [`KvOp`].
+//! [`respond`] encodes that operation's result. The service evaluates the operation; this module
+//! adds only what is specific to etcd, such as its encoding of ranges and its sort options.
 
+use bytes::{Bytes, BytesMut};
+use etcd_api::PutResponse;
 use etcd_api::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse,
+    ResponseHeader, TxnRequest, TxnResponse,
 };
 use prost::Message;
 use protocol::{Certainty, Error, ErrorCode};
@@ -14,9 +16,11 @@ use service::OpResult;
 use service::kv::{KvOp, KvResult};
 
 pub(crate) use self::request::keys;
+pub(crate) use self::response::{Reply, Shape};
 use crate::call::Call;
+use crate::options::Options;
 use crate::status::{Code, Status};
-use crate::{alarm, errors};
+use crate::{alarm, errors, message};
 
 mod duplicates;
 mod request;
@@ -27,61 +31,107 @@ mod validate;
 
 pub(crate) use stream::range_stream;
 
+/// A unary method of the KV service that is one [`KvOp`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Method {
+    Range,
+    Put,
+    DeleteRange,
+    Txn,
+}
+
+/// A valid request.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    /// The operation, whose keys and values are slices of the request.
+    pub(crate) op: KvOp,
+    pub(crate) shape: Shape,
+    pub(crate) alarm_check: AlarmCheck,
+}
+
+/// The check of the alarms that must pass before an operation is submitted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AlarmCheck {
+    None,
+    /// [`alarm::check_intact`].
+    Intact,
+    /// [`alarm::check_space`], with the size of the request in bytes.
+    Space(usize),
+}
+
+/// Decodes and validates a request that [`message::admit`] has accepted.
+pub(crate) fn prepare(
+    method: Method,
+    request: Bytes,
+    options: &Options,
+) -> Result<Prepared, Status> {
+    let (op, shape, alarm_check) = match method {
+        Method::Range => {
+            let request = message::decode(request)?;
+            validate::range(&request)?;
+            (KvOp::Range(request::range(&request)), Shape::of_range(&request), AlarmCheck::None)
+        }
+        Method::Put => {
+            let request = message::decode(request)?;
+            validate::put(&request)?;
+            let bytes = check_size(&request, options)?;
+            (KvOp::Put(request::put(request)), Shape::Plain, AlarmCheck::Space(bytes))
+        }
+        Method::DeleteRange => {
+            let request = message::decode(request)?;
+            validate::delete_range(&request)?;
+            check_size(&request, options)?;
+            (KvOp::Delete(request::delete(&request)), Shape::Plain, AlarmCheck::Intact)
+        }
+        Method::Txn => return prepare_txn(&message::decode(request)?, options),
+    };
+    Ok(Prepared { op, shape, alarm_check })
+}
+
+/// Builds the response to a prepared request from the result of its operation. The result's
+/// revision replaces that of `header`.
+#[expect(clippy::needless_pass_by_value, reason = "a shape serves one response")]
+pub(crate) fn respond(shape: Shape, result: KvResult, header: &ResponseHeader) -> Reply {
+    Reply::new(&shape, result, header)
+}
+
+/// Executes an encoded request, and returns the encoded response.
+pub(crate) async fn unary(call: &Call, method: Method, request: Bytes) -> Result<Bytes, Status> {
+    let Prepared { op, shape, alarm_check } = prepare(method, request, call.options())?;
+    match alarm_check {
+        AlarmCheck::None => {}
+        AlarmCheck::Intact => alarm::check_intact(call)?,
+        AlarmCheck::Space(bytes) => alarm::check_space(call, bytes).await?,
+    }
+    let result = execute(call, op).await?;
+    let mut reply = respond(shape, result, &call.header(0).unwrap_or_default());
+    let _charge = call.memory().charge(crate::memory::Usage::Reply, reply.held_bytes());
+    let mut response = BytesMut::with_capacity(reply.encoded_len());
+    reply.write(&mut response, reply.remaining())?;
+    Ok(response.freeze())
+}
+
 pub(crate) async fn range(call: Call, request: RangeRequest) -> Result<RangeResponse, Status> {
-    validate::range(&request)?;
-    let result = execute(&call, KvOp::Range(request::range(&request))).await?;
-    Ok(response::range(&request, result, &|revision| call.header(revision)))
+    typed(&call, Method::Range, request).await
 }
 
 pub(crate) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
-    validate::put(&request)?;
-    alarm::check_space(&call, check_size(&call, &request)?).await?;
-    let result = execute(&call, KvOp::Put(request::put(request))).await?;
-    Ok(response::put(result, &|revision| call.header(revision)))
+    typed(&call, Method::Put, request).await
 }
 
 pub(crate) async fn delete_range(
     call: Call,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
-    validate::delete_range(&request)?;
-    check_size(&call, &request)?;
-    alarm::check_intact(&call)?;
-    let result = execute(&call, KvOp::Delete(request::delete(&request))).await?;
-    Ok(response::delete(result, &|revision| call.header(revision)))
+    typed(&call, Method::DeleteRange, request).await
 }
 
 pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, Status> {
-    validate::txn(&request, call.options().txn_ops_max)?;
-    let op = KvOp::Transaction(request::transaction(&request));
-    if op.stores() {
-        alarm::check_space(&call, check_size(&call, &request)?).await?;
-    } else if !request::has_only_ranges(&request) {
-        check_size(&call, &request)?;
-        alarm::check_intact(&call)?;
-    }
-    let result = execute(&call, op).await?;
-    Ok(response::txn(&request, result, &|revision| call.header(revision)))
+    typed(&call, Method::Txn, request).await
 }
 
-/// Checks the encoded size of a write request against the limit, and returns the size in bytes.
-fn check_size(call: &Call, request: &impl Message) -> Result<usize, Status> {
-    let bytes = request.encoded_len();
-    if bytes > call.options().request_bytes_max {
-        return Err(errors::REQUEST_TOO_LARGE);
-    }
-    Ok(bytes)
-}
-
-async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {
-    let reply = call.try_execute(op.into()).await.map_err(status_of)?;
-    let OpResult::Kv(result) = reply.response else {
-        unreachable!("a key-value operation has a key-value result")
-    };
-    Ok(result)
-}
-
-fn status_of(error: Error) -> Status {
+/// Translates the error of a prepared operation.
+pub(crate) fn status_of(error: Error) -> Status {
     match (error.code, error.certainty) {
         // Use the code `Unknown` for a write that took effect, because each of etcd's errors would
         // tell the client that the write failed.
@@ -92,4 +142,44 @@ fn status_of(error: Error) -> Status {
         (ErrorCode::TooLarge, _) => Status::new(Code::InvalidArgument, error.message),
         _ => error.into(),
     }
+}
+
+fn prepare_txn(request: &TxnRequest, options: &Options) -> Result<Prepared, Status> {
+    validate::txn(request, options.txn_ops_max)?;
+    let op = KvOp::Transaction(request::transaction(request));
+    let alarm_check = if op.stores() {
+        AlarmCheck::Space(check_size(request, options)?)
+    } else if request::has_only_ranges(request) {
+        AlarmCheck::None
+    } else {
+        check_size(request, options)?;
+        AlarmCheck::Intact
+    };
+    Ok(Prepared { op, shape: Shape::of_txn(request), alarm_check })
+}
+
+/// Checks the encoded size of a write request against the limit, and returns the size in bytes.
+fn check_size(request: &impl Message, options: &Options) -> Result<usize, Status> {
+    let bytes = request.encoded_len();
+    if bytes > options.request_bytes_max {
+        return Err(errors::REQUEST_TOO_LARGE);
+    }
+    Ok(bytes)
+}
+
+/// Like [`unary`], for the services that are built on the KV service.
+async fn typed<R: Message + Default>(
+    call: &Call,
+    method: Method,
+    request: impl Message,
+) -> Result<R, Status> {
+    message::decode(unary(call, method, request.encode_to_vec().into()).await?)
+}
+
+async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {
+    let reply = call.try_execute(op.into()).await.map_err(status_of)?;
+    let OpResult::Kv(result) = reply.response else {
+        unreachable!("a key-value operation has a key-value result")
+    };
+    Ok(result)
 }

@@ -11,8 +11,8 @@ use protocol::Order;
 use service::kv::Item;
 
 /// How the items of a Range are ordered and limited.
-#[derive(Clone, Copy)]
-pub(super) struct Sort {
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sort {
     target: SortTarget,
     order: SortOrder,
     /// The maximum number of items in the response; 0 for no limit.

@@ -87,7 +87,7 @@ impl Pager {
             unreachable!("a result has the kind of its operation")
         };
         let (revision, count) = *self.summary.get_or_insert((revision, count));
-        let kvs = response::key_values(&self.request, items);
+        let kvs = response::key_values(&response::Shape::of_range(&self.request), items);
         let mut page = RangeResponse { kvs, ..RangeResponse::default() };
         let read = page.kvs.len() as u64;
         let last = page.kvs.last().filter(|_| more && read != self.next.limit);
