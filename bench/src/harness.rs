@@ -39,6 +39,7 @@ pub mod tail;
 /// Timeout for checking whether one server is the leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const COMPACTION_TIMEOUT: Duration = Duration::from_mins(10);
+const RANGE_LIMIT_DEFAULT: u32 = 100;
 const REQUEST_TIMEOUT_NS: u64 = 15_000_000_000;
 
 /// The options shared by all commands that start servers: data directory, TLS, server flags, run
@@ -64,6 +65,10 @@ pub struct Harness {
     /// Number of keys or locks; all keys are written before the first run
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub keys: u64,
+
+    /// Keys per range read
+    #[arg(long, value_name = "N", default_value_t = RANGE_LIMIT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub range_limit: u32,
 
     /// Seconds to measure each run
     #[arg(long, value_name = "S", default_value_t = 3.0)]
@@ -104,6 +109,7 @@ impl Harness {
             tls: false,
             value_bytes: 256,
             keys: 1,
+            range_limit: RANGE_LIMIT_DEFAULT,
             seconds: 1.0,
             warmup: 0.0,
             age: 0.0,
@@ -164,7 +170,7 @@ impl Harness {
             measured_ns: seconds_to_ns("--seconds", self.seconds, true)?,
             warmup_ns: seconds_to_ns("--warmup", self.warmup, false)?,
             rate: None,
-            range_limit: 100,
+            range_limit: self.range_limit,
             timeout_ns: REQUEST_TIMEOUT_NS,
             seed: 0,
             threads: self.threads,
@@ -289,6 +295,17 @@ impl Servers {
         let report = run::run(plan);
         self.sandbox.require_alive()?;
         report.inspect(|report| self.inserted += report.inserted)
+    }
+
+    /// Like [`Servers::run`], with the phases of [`run::run_counted`].
+    pub fn run_counted<T>(
+        &mut self,
+        plan: Plan,
+        start_counting: impl FnOnce() -> T,
+    ) -> Result<(Report, T), Error> {
+        let result = run::run_counted(plan, start_counting);
+        self.sandbox.require_alive()?;
+        result.inspect(|(report, _)| self.inserted += report.inserted)
     }
 
     /// Compacts the whole history of etcd, and waits until the leader has finished. Does nothing

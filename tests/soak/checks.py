@@ -29,7 +29,9 @@ PACKAGES = {
     "mkfs.ext4": "e2fsprogs",
     "mkfs.xfs": "xfsprogs",
     "mvn": "maven",
+    "nm": "binutils",
     "openssl": "openssl",
+    "perf": "linux-perf",
     "redis-server": "redis-server",
     "strace": "strace",
     "valgrind": "valgrind",
@@ -83,7 +85,7 @@ def project_checks() -> Iterator[Check]:
         yield Check(f"deploy-{part}", f"{NEEDS_ROOT}; scripts/check-deploy {part}", seconds, ["micromamba"])
     yield Check("documentation", DOCUMENTATION, 120)
     yield Check("sanitizer", "scripts/asan", 180)
-    yield Check("costs", "scripts/costs", 420, ["valgrind"])
+    yield Check("costs", "scripts/costs", 480, ["nm", "perf", "valgrind"])
     # Cargo unpacks a version once per target directory, so a reused one would verify against the packages of an earlier run.
     fresh = 'directory=$(mktemp -d -p "$PROGRAMS" packages.XXXXXX); trap \'rm -rf "$directory"\' EXIT'
     yield Check("packages", f"{fresh}; cargo package -p 'holdfast-*' --allow-dirty --target-dir \"$directory\"", 240)

@@ -5,12 +5,12 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
 pub use self::report::{Comparison, Row};
 pub use self::work::Work;
 use crate::error::Error;
-use crate::harness::holdfast::Holdfast;
+use crate::harness::holdfast::Api;
 use crate::harness::machine::disk_write_rate;
 use crate::harness::rivals::{Programs, Rival};
 use crate::harness::{Harness, Servers, parse_node_count, parse_output_file, parse_program};
@@ -58,6 +58,11 @@ pub struct CompareOptions {
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', default_value = "native")]
     api: Vec<Api>,
 
+    /// Also measure the native API of this server binary, such as an earlier release; reported as
+    /// baseline
+    #[arg(long, value_name = "PATH", value_parser = parse_program)]
+    baseline: Option<PathBuf>,
+
     /// With --tls, also run each build without TLS
     #[arg(long, requires = "tls")]
     plain_too: bool,
@@ -90,17 +95,6 @@ pub struct CompareOptions {
     /// Options shared by all commands that start servers.
     #[command(flatten)]
     pub harness: Harness,
-}
-
-/// One of holdfast's client APIs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Api {
-    /// The native protocol
-    Native,
-    /// etcd's gRPC API, always without TLS; reported as holdfast-etcd
-    Etcd,
-    /// ZooKeeper's client protocol, always without TLS; reported as holdfast-zookeeper
-    Zookeeper,
 }
 
 /// A system that takes part in the comparison.
@@ -174,6 +168,10 @@ impl Participants {
                 all.start_builds(options, api, &plain)?;
             }
         }
+        if let Some(program) = &options.baseline {
+            let start = || Api::Native.start(&options.harness, Some(program), options.nodes);
+            all.add("baseline".to_owned(), start)?;
+        }
         if let Some(program) = &options.yardstick {
             all.notes.push(yardstick::describe(program, &options.harness));
             all.systems.push(("yardstick".to_owned(), Participant::Yardstick(program.clone())));
@@ -191,18 +189,16 @@ impl Participants {
         harness: &Harness,
     ) -> Result<(), Error> {
         let (builds, nodes) = (&options.holdfast, options.nodes);
-        let (system, target) = match api {
-            Api::Native => ("holdfast", Target::Holdfast),
-            Api::Etcd => ("holdfast-etcd", Target::Etcd),
-            Api::Zookeeper => ("holdfast-zookeeper", Target::Zookeeper),
+        let system = match api {
+            Api::Native => "holdfast",
+            Api::Etcd => "holdfast-etcd",
+            Api::Zookeeper => "holdfast-zookeeper",
         };
         for index in 0..builds.len().max(1) {
             let number = if builds.len() > 1 { format!(" {}", index + 1) } else { String::new() };
             let name = format!("{system}{number}{}", if harness.tls { " TLS" } else { "" });
             let program = builds.get(index).map(PathBuf::as_path);
-            self.add(name, || {
-                Ok(Holdfast::start_with_apis(harness, program, nodes, &[], &[target])?.servers)
-            })?;
+            self.add(name, || api.start(harness, program, nodes))?;
         }
         Ok(())
     }

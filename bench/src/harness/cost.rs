@@ -1,25 +1,26 @@
 //! The `cost` command: measures each thread's cost per operation, and derives the throughput limit
 //! of a node on a dedicated machine.
 //!
-//! Tracing uses CPU time, so each workload runs three times. The first run is untraced and reads
-//! the `/proc` counters. Two short traced runs then count system calls and socket bytes.
+//! Tracing uses CPU time, so each workload runs several times. The first run is untraced and reads
+//! the `/proc` counters. Short traced runs then count system calls, socket bytes and allocations.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use self::perf::Perf;
 pub use self::report::{Case, Costs, ThreadCost};
 use self::threads::{Thread, Tid};
 use crate::error::{Error, usage};
-use crate::harness::holdfast::Holdfast;
+use crate::harness::holdfast::Api;
 use crate::harness::{Harness, Servers, parse_node_count, parse_program};
 use crate::load::plan::Plan;
 use crate::load::workload::Workload;
-use crate::report::rounds::Sample;
 use crate::report::stats::to_f64;
 
+mod allocator;
 mod perf;
 mod report;
 mod threads;
@@ -28,6 +29,7 @@ mod threads;
 const TRACED_NS_MAX: u64 = 1_000_000_000;
 /// The name of the load generator's process in the cost report.
 const LOAD: &str = "load";
+const LEADER: &str = "leader";
 
 /// Options of `cost`.
 #[derive(Debug, Clone, Args)]
@@ -49,13 +51,37 @@ pub struct CostOptions {
     #[arg(long, value_name = "PATH", value_parser = parse_program)]
     holdfast: Option<PathBuf>,
 
-    /// Do not run `perf`; omits system calls and socket bytes
-    #[arg(long)]
+    /// API through which to load holdfast
+    #[arg(long, value_name = "NAME", default_value = "native")]
+    api: Api,
+
+    /// What to count with `perf`, in one more run each
+    #[arg(
+        long,
+        value_name = "NAME,…",
+        value_delimiter = ',',
+        default_value = "system-calls,socket-bytes,allocations"
+    )]
+    count: Vec<Count>,
+
+    /// Do not run `perf`; omits everything that --count offers
+    #[arg(long, conflicts_with = "count")]
     no_perf: bool,
 
     /// Options shared by all commands that start servers.
     #[command(flatten)]
     pub harness: Harness,
+}
+
+/// A cost that only `perf` can count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Count {
+    /// System calls of every process
+    SystemCalls,
+    /// Bytes that every process sends and receives
+    SocketBytes,
+    /// Heap allocations of the leader
+    Allocations,
 }
 
 /// Measures the per-operation costs of every workload on every cluster size.
@@ -70,17 +96,19 @@ pub fn run(options: &CostOptions) -> Result<Costs, Error> {
     }
     let mut costs = Costs { cases: Vec::new(), notes: vec![harness.method()] };
     for &nodes in &options.nodes {
-        let mut servers =
-            Holdfast::start(harness, options.holdfast.as_deref(), nodes, &[])?.servers;
+        let mut servers = options.api.start(harness, options.holdfast.as_deref(), nodes)?;
         costs.note(servers.setup.clone());
         for &work in &options.work {
             eprintln!("{work} on a cluster of {nodes}");
             harness.wait_until_idle();
-            let mut probe = Probe::warmed_up(&mut servers, work)?;
+            let mut probe = Probe::new(&mut servers, work)?;
             let ops_per_s = probe.read_counters()?;
-            if !options.no_perf {
-                probe.count_system_calls(&mut costs)?;
-                probe.count_socket_bytes(&mut costs)?;
+            for count in options.count.iter().filter(|_| !options.no_perf) {
+                match count {
+                    Count::SystemCalls => probe.count_system_calls(&mut costs)?,
+                    Count::SocketBytes => probe.count_socket_bytes(&mut costs)?,
+                    Count::Allocations => probe.count_allocations(&mut costs)?,
+                }
             }
             costs.cases.push(Case::new(
                 work,
@@ -103,12 +131,10 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    fn warmed_up(servers: &mut Servers, work: Workload) -> Result<Probe<'_>, Error> {
-        let plan = servers.plan(work);
-        Sample::of(servers.run(Plan { measured_ns: 0, ..plan }))?;
+    fn new(servers: &mut Servers, work: Workload) -> Result<Probe<'_>, Error> {
         let leader = servers.leader()?;
         let role = |node| {
-            if node == leader { "leader".to_owned() } else { format!("follower {}", node + 1) }
+            if node == leader { LEADER.to_owned() } else { format!("follower {}", node + 1) }
         };
         let nodes = servers.sandbox.pids().map(|(node, pid)| (pid, role(node)));
         let roles = nodes.chain([(std::process::id(), LOAD.to_owned())]).collect();
@@ -118,9 +144,10 @@ impl Probe<'_> {
     /// Runs the workload untraced and records each thread's `/proc` counters per operation. Returns
     /// operations/s.
     fn read_counters(&mut self) -> Result<f64, Error> {
-        let plan = Plan { warmup_ns: 0, ..self.servers.plan(self.work) };
-        let before = threads::read(self.roles.keys())?;
-        let report = self.servers.run(plan)?;
+        let plan = self.servers.plan(self.work);
+        let (report, before) =
+            self.servers.run_counted(plan, || threads::read(self.roles.keys()))?;
+        let before = before?;
         for (tid, after) in threads::read(self.roles.keys())? {
             let each = |count: fn(&Thread) -> Option<u64>| {
                 let grown = count(&after)?.checked_sub(before.get(&tid).map_or(Some(0), count)?)?;
@@ -140,44 +167,64 @@ impl Probe<'_> {
     }
 
     fn count_system_calls(&mut self, costs: &mut Costs) -> Result<(), Error> {
-        let perf = Perf::count_system_calls(self.servers.sandbox.dir(), self.roles.keys());
-        let ops = self.run_briefly()?;
-        match perf.and_then(Perf::system_calls) {
-            Ok(calls) => self.record_per_op(&calls, ops, |cost| &mut cost.system_calls),
+        let (ops, perf) = self.trace(|dir, roles| Perf::count_system_calls(dir, roles.keys()))?;
+        match perf.and_then(Perf::counts) {
+            Ok(calls) => self.record_per_op(&calls, ops, |cost| Some(&mut cost.system_calls)),
             Err(why) => costs.note(format!("Cannot count system calls: perf: {why}")),
         }
         Ok(())
     }
 
     fn count_socket_bytes(&mut self, costs: &mut Costs) -> Result<(), Error> {
-        let perf = Perf::record_sockets(self.servers.sandbox.dir(), self.roles.keys());
-        let ops = self.run_briefly()?;
+        let (ops, perf) = self.trace(|dir, roles| Perf::record_sockets(dir, roles.keys()))?;
         match perf.and_then(Perf::socket_bytes) {
             Ok(bytes) => {
-                self.record_per_op(&bytes.sent, ops, |cost| &mut cost.sent_bytes);
-                self.record_per_op(&bytes.received, ops, |cost| &mut cost.received_bytes);
+                self.record_per_op(&bytes.sent, ops, |cost| Some(&mut cost.sent_bytes));
+                self.record_per_op(&bytes.received, ops, |cost| Some(&mut cost.received_bytes));
             }
             Err(why) => costs.note(format!("Cannot count socket bytes: perf: {why}")),
         }
         Ok(())
     }
 
-    /// Runs the workload briefly, while `perf` traces it: for at most `TRACED_NS_MAX` nanoseconds.
-    /// Returns the number of completed operations.
-    fn run_briefly(&mut self) -> Result<u64, Error> {
-        let plan = self.servers.plan(self.work);
-        let measured_ns = plan.measured_ns.min(TRACED_NS_MAX);
-        Ok(self.servers.run(Plan { warmup_ns: 0, measured_ns, ..plan })?.ops_in_all)
+    fn count_allocations(&mut self, costs: &mut Costs) -> Result<(), Error> {
+        let (ops, perf) = self.trace(|dir, roles| {
+            let leader = roles.iter().find(|(_, role)| *role == LEADER);
+            let pid = *leader.expect("one node is the leader").0;
+            Perf::count_calls(dir, pid, &allocator::entry_points(pid)?)
+        })?;
+        match perf.and_then(Perf::counts) {
+            Ok(calls) => self.record_per_op(&calls, ops, |cost| {
+                (cost.process == LEADER).then_some(&mut cost.allocations)
+            }),
+            Err(why) => costs.note(format!("Cannot count allocations: {why}")),
+        }
+        Ok(())
     }
 
+    /// Runs the workload for at most `TRACED_NS_MAX` nanoseconds, under the `perf` that `start`
+    /// starts after the warm-up. Also returns the number of traced operations.
+    fn trace(
+        &mut self,
+        start: impl FnOnce(&Path, &BTreeMap<u32, String>) -> io::Result<Perf>,
+    ) -> Result<(u64, io::Result<Perf>), Error> {
+        let (plan, dir) = (self.servers.plan(self.work), self.servers.sandbox.dir().to_owned());
+        let plan = Plan { measured_ns: plan.measured_ns.min(TRACED_NS_MAX), ..plan };
+        let (report, perf) = self.servers.run_counted(plan, || start(&dir, &self.roles))?;
+        Ok((report.ops_in_all, perf))
+    }
+
+    /// Stores each thread's count per operation in `field`, which is `None` for an untraced thread.
     fn record_per_op(
         &mut self,
         counts: &perf::Counts,
         ops: u64,
-        field: fn(&mut ThreadCost) -> &mut Option<f64>,
+        field: fn(&mut ThreadCost) -> Option<&mut Option<f64>>,
     ) {
         for (tid, cost) in &mut self.threads {
-            *field(cost) = Some(to_f64(counts.get(tid).copied().unwrap_or(0)) / to_f64(ops));
+            if let Some(field) = field(cost) {
+                *field = Some(to_f64(counts.get(tid).copied().unwrap_or(0)) / to_f64(ops));
+            }
         }
     }
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use client::{Client, Tls};
 use kit::cluster::{Layout, Port};
 use kit::sandbox::Sandbox;
@@ -14,6 +15,35 @@ use super::{Harness, Servers};
 use crate::error::{Error, usage};
 use crate::report::stats::round_to_u64;
 use crate::targets::{Target, library};
+
+/// One of holdfast's client APIs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Api {
+    /// The native protocol
+    Native,
+    /// etcd's gRPC API, always without TLS; `compare` reports it as holdfast-etcd
+    Etcd,
+    /// ZooKeeper's client protocol, always without TLS; `compare` reports it as holdfast-zookeeper
+    Zookeeper,
+}
+
+impl Api {
+    /// Starts a cluster that gets its load through this API.
+    pub(super) fn start(
+        self,
+        harness: &Harness,
+        program: Option<&Path>,
+        nodes: usize,
+    ) -> Result<Servers, Error> {
+        let target = match self {
+            Api::Native => Target::Holdfast,
+            Api::Etcd => Target::Etcd,
+            Api::Zookeeper => Target::Zookeeper,
+        };
+        let harness = Harness { tls: harness.tls && self == Api::Native, ..harness.clone() };
+        Ok(Holdfast::start_with_apis(&harness, program, nodes, &[], &[target])?.servers)
+    }
+}
 
 /// A running holdfast cluster that has elected a leader and holds the benchmark's keys.
 #[derive(Debug)]

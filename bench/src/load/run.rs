@@ -47,6 +47,22 @@ pub fn run(plan: Plan) -> Result<Report, Error> {
     runtime(plan.threads)?.block_on(Run::new(plan)?.execute())
 }
 
+/// Like [`run`], but lets the warm-up's requests finish, and then calls `start_counting`. A counter
+/// that starts there sees only the operations in [`Report::ops_in_all`]: no preparation, no new
+/// connection, and no buffer's first growth. Requires: the plan uses the raw driver.
+pub fn run_counted<T>(
+    plan: Plan,
+    start_counting: impl FnOnce() -> T,
+) -> Result<(Report, T), Error> {
+    runtime(plan.threads)?.block_on(async {
+        let run = Run::new(plan)?;
+        let (states, _) = run.apply(run.set_up().await?, run.plan.warmup_ns, 0).await?;
+        let counter = start_counting();
+        let (_, totals) = run.apply(Connections::Raw(states), 0, run.plan.measured_ns).await?;
+        Ok((run.report(totals)?, counter))
+    })
+}
+
 /// Writes every key of `plan` once, so that later runs can skip this step.
 pub fn write_keys(plan: Plan) -> Result<(), Error> {
     runtime(plan.threads)?.block_on(Run::new(plan)?.write_keys())
@@ -115,16 +131,36 @@ impl Run {
     }
 
     async fn execute(&self) -> Result<Report, Error> {
+        let Plan { warmup_ns, measured_ns, .. } = *self.plan;
+        let (states, totals) = self.apply(self.set_up().await?, warmup_ns, measured_ns).await?;
+        self.read_back(states).await?;
+        if let Some(history) = &self.history {
+            history.finish()?;
+        }
+        self.report(totals)
+    }
+
+    /// Prepares the keys, and connects.
+    async fn set_up(&self) -> Result<Connections, Error> {
         self.prepare().await?;
         if self.plan.op == OpKind::Txn {
             // Without the current revisions, the first update of every key would be a conflict.
             self.fill("reading", |_| Action::GetRevision(Arc::clone(&self.revisions))).await?;
         }
-        let connections = self.connect().await?;
+        self.connect().await
+    }
+
+    /// Applies the load for a warm-up and a measurement, and waits for the last replies.
+    async fn apply(
+        &self,
+        connections: Connections,
+        warmup_ns: u64,
+        measured_ns: u64,
+    ) -> Result<(Vec<WorkerState>, RunTotals), Error> {
         let (ops_before, cpu_before) = (self.shared.ops.load(Ordering::Relaxed), cpu_time());
         let begin = self.shared.clock.now_ns();
-        let from = begin + self.plan.warmup_ns;
-        let until = from + self.plan.measured_ns;
+        let from = begin + warmup_ns;
+        let until = from + measured_ns;
         let window = Window { from, until, deadline: until + self.plan.timeout_ns };
         let monitor = tokio::spawn(progress::monitor(Arc::clone(&self.shared), window));
         let states = tokio::select! {
@@ -140,10 +176,10 @@ impl Run {
             cpu: cpu_time().saturating_sub(cpu_before),
             gap_ns: monitor.await.expect("the progress task does not panic"),
         };
-        self.read_back(states).await?;
-        if let Some(history) = &self.history {
-            history.finish()?;
-        }
+        Ok((states, totals))
+    }
+
+    fn report(&self, totals: RunTotals) -> Result<Report, Error> {
         let counters = self.counters.lock();
         if counters.ops() == 0 {
             return Err(Error::NothingDone { errors: counters.errors.clone() });

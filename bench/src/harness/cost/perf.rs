@@ -1,5 +1,5 @@
 //! Counts system calls and socket bytes with `perf` and kernel tracepoints, which also cover
-//! `io_uring` sockets.
+//! `io_uring` sockets. Counts function calls with hardware breakpoints.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,12 +33,23 @@ pub(super) struct Perf {
 }
 
 impl Perf {
-    /// Starts counting system calls. [`Perf::system_calls`] returns the result.
+    /// Starts counting system calls. [`Perf::counts`] returns the result.
     pub(super) fn count_system_calls<'a>(
         dir: &Path,
         pids: impl Iterator<Item = &'a u32>,
     ) -> io::Result<Perf> {
         Perf::start(&["stat", "--per-thread", "-x", ";", "-e", SYSTEM_CALL], dir, pids)
+    }
+
+    /// Starts counting the calls of the functions at `addresses` in one process. [`Perf::counts`]
+    /// returns their sum. A CPU has four breakpoints.
+    pub(super) fn count_calls(dir: &Path, pid: u32, addresses: &[u64]) -> io::Result<Perf> {
+        let events: Vec<String> = addresses.iter().map(|at| format!("mem:{at:#x}:x")).collect();
+        Perf::start(
+            &["stat", "--per-thread", "-x", ";", "-e", &events.join(",")],
+            dir,
+            [pid].iter(),
+        )
     }
 
     /// Starts recording socket traffic. [`Perf::socket_bytes`] returns the result.
@@ -51,7 +62,7 @@ impl Perf {
         Perf::start(&words, dir, pids)
     }
 
-    pub(super) fn system_calls(self) -> io::Result<Counts> {
+    pub(super) fn counts(self) -> io::Result<Counts> {
         parse_counts(&fs::read_to_string(self.stop()?)?)
     }
 
@@ -90,7 +101,7 @@ impl Perf {
 
 /// Returns a command's stdout. If the command failed, returns an error with the first two lines of
 /// its stderr.
-fn stdout_of(output: &Output) -> io::Result<String> {
+pub(super) fn stdout_of(output: &Output) -> io::Result<String> {
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);
         let lines: Vec<&str> = message.lines().take(2).map(str::trim).collect();
@@ -99,13 +110,16 @@ fn stdout_of(output: &Output) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Parses `perf stat` lines of the form `NAME-TID;COUNT;…`.
+/// Parses `perf stat` lines of the form `NAME-TID;COUNT;…`, and sums each thread's events.
 fn parse_counts(text: &str) -> io::Result<Counts> {
-    let count = |line: &str| {
+    let count = |line: &str| -> Option<(Tid, u64)> {
         let mut fields = line.split(';');
         Some((fields.next()?.rsplit('-').next()?.parse().ok()?, fields.next()?.parse().ok()?))
     };
-    let counts: Counts = text.lines().filter_map(count).collect();
+    let mut counts = Counts::new();
+    for (tid, count) in text.lines().filter_map(count) {
+        *counts.entry(tid).or_default() += count;
+    }
     if counts.is_empty() {
         return Err(io::Error::other("no events were counted"));
     }
@@ -136,8 +150,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thread_id_follows_the_last_dash() {
-        let text = "# started\n\niou-wrk-7-12;40;;x\nidle-13;<not counted>;;x\n";
+    fn events_are_summed_by_the_thread_id_after_the_last_dash() {
+        let text = "# started\n\niou-wrk-7-12;38;;x\niou-wrk-7-12;2;;y\nidle-13;<not counted>;;x\n";
         assert_eq!(parse_counts(text).unwrap(), Counts::from([(12, 40)]));
         assert!(parse_counts("# started\n").is_err());
     }

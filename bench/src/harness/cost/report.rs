@@ -55,6 +55,8 @@ pub struct ThreadCost {
     pub processor_us: Option<f64>,
     /// System calls per operation.
     pub system_calls: Option<f64>,
+    /// Heap allocations and reallocations per operation. Only the leader's are counted.
+    pub allocations: Option<f64>,
     /// Voluntary and involuntary context switches per operation.
     pub switches: Option<f64>,
     /// Bytes written to the block device per operation.
@@ -114,8 +116,15 @@ impl Case {
     }
 
     fn table(&self) -> Table {
-        let figures =
-            ["processor", "system calls", "switches", "B to device", "B sent", "B received"];
+        let figures = [
+            "processor",
+            "system calls",
+            "allocations",
+            "switches",
+            "B to device",
+            "B sent",
+            "B received",
+        ];
         let mut table = Table::new(&["process", "thread"], &figures);
         for process in self.threads.chunk_by(|a, b| a.process == b.process) {
             let weight_min = SHARE_MIN * process.iter().map(ThreadCost::weight).sum::<f64>();
@@ -137,13 +146,14 @@ impl ThreadCost {
 }
 
 /// Formats a table row with the summed costs of `threads`, which belong to one process.
-fn row(name: &str, threads: &[ThreadCost]) -> [String; 8] {
+fn row(name: &str, threads: &[ThreadCost]) -> [String; 9] {
     let sum = |figure: fn(&ThreadCost) -> Option<f64>| threads.iter().map(figure).sum();
     [
         threads[0].process.clone(),
         name.to_owned(),
         cell(sum(|cost| cost.processor_us), time),
         cell(sum(|cost| cost.system_calls), short),
+        cell(sum(|cost| cost.allocations), short),
         cell(sum(|cost| cost.switches), short),
         cell(sum(|cost| cost.device_bytes), short),
         cell(sum(|cost| cost.sent_bytes), short),

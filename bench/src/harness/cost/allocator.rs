@@ -1,0 +1,51 @@
+//! Finds the allocator's entry points in a running server, so that breakpoints can count the
+//! allocations of an unmodified binary.
+
+use std::process::Command;
+use std::{fs, io};
+
+use super::perf::stdout_of;
+
+/// The functions through which Rust's `alloc`, `alloc_zeroed` and `realloc` enter mimalloc.
+const FUNCTIONS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+
+/// Returns the addresses of the allocator's entry points in process `pid`.
+pub(super) fn entry_points(pid: u32) -> io::Result<Vec<u64>> {
+    let exe = format!("/proc/{pid}/exe");
+    let output = Command::new("nm").args(["--defined-only", &exe]).output();
+    let symbols = stdout_of(&output.map_err(|error| io::Error::other(format!("nm: {error}")))?)?;
+    let (maps, path) = (fs::read_to_string(format!("/proc/{pid}/maps"))?, fs::read_link(exe)?);
+    addresses(&symbols, &maps, &path.to_string_lossy())
+}
+
+/// Adds the load address of the position-independent executable `path` to its symbols' values.
+fn addresses(symbols: &str, maps: &str, path: &str) -> io::Result<Vec<u64>> {
+    let first_number = |text: &str, suffix: &str| {
+        let line = text.lines().find(|line| line.rsplit_once(suffix).is_some_and(ends_line));
+        let number = line.and_then(|line| line.split([' ', '-']).next());
+        let number = number.and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        number.ok_or_else(|| io::Error::other(format!("cannot find {suffix} in the server")))
+    };
+    let base = first_number(maps, path)?;
+    FUNCTIONS.iter().map(|name| Ok(base + first_number(symbols, name)?)).collect()
+}
+
+/// Whether the text between `before` and `after` is the whole last field of a line.
+fn ends_line((before, after): (&str, &str)) -> bool {
+    before.ends_with(' ') && after.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_points_are_relative_to_the_first_mapping() {
+        let maps = "100-200 rw-p 0 0:0 0\n5000-6000 r--p 0 8:1 7  /a\n6000-7000 r-xp 0 8:1 7  /a\n";
+        let symbols = "01 t _mi_malloc_aligned\n02 t mi_malloc_aligned.cold\n\
+                       10 T mi_malloc_aligned\n30 T mi_realloc_aligned\n20 T mi_zalloc_aligned\n";
+        assert_eq!(addresses(symbols, maps, "/a").unwrap(), [0x5010, 0x5020, 0x5030]);
+        let stripped = addresses("", maps, "/a").unwrap_err();
+        assert_eq!(stripped.to_string(), "cannot find mi_malloc_aligned in the server");
+    }
+}
