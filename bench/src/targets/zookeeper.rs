@@ -1,8 +1,8 @@
 //! Client for ZooKeeper's native protocol.
 //!
-//! A key is a znode under `/bench`. A put sets the znode, and creates it if it does not exist. The
-//! connected server answers a get from memory without consulting a quorum, so reads are not
-//! linearizable.
+//! A key is a znode under `/bench`. A put is a `setData` or a `create`. If one fails, the put and
+//! all later puts use the other, because a failed write costs a log entry too. The connected server
+//! answers a get from memory without consulting a quorum, so reads are not linearizable.
 //!
 //! A znode's version serves as its mod revision. A conditional update is a `multi` of a version
 //! check and a `setData`. A `multi` has no else branch, so a conflict costs a separate read.
@@ -34,6 +34,8 @@ struct Zookeeper {
     last_xid: i32,
     /// A reused buffer for the path of the current request.
     path: Vec<u8>,
+    /// Whether the next put expects its znode to be missing.
+    is_creating: bool,
 }
 
 /// A request that awaits its reply. A variant keeps the request if the next step needs it.
@@ -117,6 +119,10 @@ impl Codec for Zookeeper {
     type Message = Decoder;
 
     fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Pending {
+        if self.is_creating {
+            let create = create(self.path_of(key), value, PERSISTENT);
+            return self.start(Pending::Create, create, out);
+        }
         let set = Request::set_data(self.path_of(key), value, ANY_VERSION);
         self.start(Pending::Set, set, out)
     }
@@ -168,10 +174,12 @@ impl Codec for Zookeeper {
         Ok(match (pending, code) {
             (Pending::Set(_) | Pending::Create(_), OK) => Step::Done(Response::Put { revision: 0 }),
             (Pending::Set(set), NO_NODE) => {
+                self.is_creating = true;
                 let create = rewrite(set, |path, data| create(path, data, PERSISTENT))?;
                 Step::Again(self.start(Pending::Create, create, out))
             }
             (Pending::Create(create), NODE_EXISTS) => {
+                self.is_creating = false;
                 let set = rewrite(create, |path, data| Request::set_data(path, data, ANY_VERSION))?;
                 Step::Again(self.start(Pending::Set, set, out))
             }
@@ -273,6 +281,17 @@ mod tests {
             step = zookeeper.interpret(pending, response(code, b""), &mut out).unwrap();
         }
         assert_eq!(step, Step::Done(Response::Put { revision: 0 }));
+    }
+
+    /// A fill sent a failing `setData` before every `create`.
+    #[test]
+    fn puts_start_with_a_create_until_a_znode_exists() {
+        let (mut zookeeper, mut out) = (Zookeeper::default(), BytesMut::new());
+        for (is_create, code) in [(false, NO_NODE), (true, OK), (true, NODE_EXISTS), (false, OK)] {
+            let pending = zookeeper.put(b"k", b"v", &mut out);
+            assert_eq!(matches!(pending, Pending::Create(_)), is_create);
+            zookeeper.interpret(pending, response(code, b""), &mut out).unwrap();
+        }
     }
 
     #[test]
