@@ -18,26 +18,17 @@ use crate::report::rounds::Sample;
 
 pub(super) const NODES: usize = 3;
 
-/// Server flags that turn off checkpoints and garbage collection. Revision history is limited to 1
-/// s, as in the runs with checkpoints. Otherwise a growing history would cause page faults in only
-/// one of the compared configurations.
-const QUIET_FLAGS: [&str; 4] = [
-    "--slot-bytes=16MiB",
-    "--checkpoint-interval-bytes=64GiB",
-    "--clean-below-percent=0",
-    "--history=1s",
-];
+/// Server flags that turn off checkpoints and garbage collection. The revision history keeps its
+/// default, because it makes up most of a checkpoint and of a snapshot.
+const QUIET_FLAGS: [&str; 3] =
+    ["--slot-bytes=16MiB", "--checkpoint-interval-bytes=64GiB", "--clean-below-percent=0"];
 /// Server flags for the run that measures compaction. The node keeps its whole revision history,
 /// takes no checkpoints and collects no garbage.
 const KEEP_HISTORY_FLAGS: [&str; 4] =
     [QUIET_FLAGS[0], QUIET_FLAGS[1], QUIET_FLAGS[2], "--history=keep"];
 /// Flags for a node that takes checkpoints and collects garbage as often as possible.
-const BUSY_FLAGS: [&str; 4] = [
-    "--slot-bytes=16MiB",
-    "--checkpoint-interval-bytes=32MiB",
-    "--clean-below-percent=70",
-    "--history=1s",
-];
+const BUSY_FLAGS: [&str; 3] =
+    ["--slot-bytes=16MiB", "--checkpoint-interval-bytes=32MiB", "--clean-below-percent=70"];
 
 /// Number of checkpoints that a node must take before its old log entries are gone. A follower that
 /// is down while its peers take this many checkpoints needs a snapshot.
