@@ -1,10 +1,12 @@
 //! The async API of one connection.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use protocol::{Error, KeyRange, Request, Response};
-use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
@@ -17,6 +19,7 @@ use crate::clients::{Closing, closed};
 use crate::cluster::Administrator;
 use crate::dispatcher::Dispatcher;
 use crate::limits::budget::ConnectionGuard;
+use crate::queue::ClientQueue;
 use crate::service::Service;
 
 mod inspect;
@@ -28,7 +31,9 @@ mod inspect;
 /// false. It stops calling `next` while the client is not reading its output.
 pub struct Handle {
     dispatcher: Dispatcher<OutputQueue>,
-    closing: watch::Receiver<Closing>,
+    queue: Arc<ClientQueue>,
+    /// Completes when the replica ends; `None` afterwards.
+    closed: Option<Pin<Box<dyn Future<Output = Closing> + Send + Sync>>>,
     _charge: ConnectionGuard,
 }
 
@@ -59,7 +64,9 @@ impl Handle {
     pub(crate) fn new(service: &Arc<Service>, caller: Caller, source: Source) -> Handle {
         let mut dispatcher = service.open(caller, OutputQueue::default());
         dispatcher.set_source(source);
-        Handle { dispatcher, closing: service.closing(), _charge: service.budget.connection() }
+        let (queue, mut closing) = (dispatcher.queue(), service.closing());
+        let closed = Box::pin(async move { closed(&mut closing).await });
+        Handle { dispatcher, queue, closed: Some(closed), _charge: service.budget.connection() }
     }
 
     /// Whether [`Handle::submit`] would accept an operation.
@@ -78,6 +85,12 @@ impl Handle {
         self.dispatcher.submit_accepted(id, op);
     }
 
+    /// Announces that about `bytes` of writes will be submitted together, so that their commands
+    /// can share allocations.
+    pub fn expect_batch(&mut self, bytes: usize) {
+        self.dispatcher.expect_batch(bytes);
+    }
+
     /// Charges the `bytes` that the front end buffers for this connection to the node's memory
     /// budget, replacing the previous charge.
     pub fn set_buffered_bytes(&mut self, bytes: usize) {
@@ -90,17 +103,25 @@ impl Handle {
         // starve other tasks.
         consume_budget().await;
         loop {
-            if let Some(output) = self.dispatcher.poll() {
-                return output;
+            match poll_fn(|cx| self.poll_next(cx)).await {
+                Some(output) => return output,
+                None => yield_now().await,
             }
-            if self.dispatcher.is_unfinished() {
-                yield_now().await;
-                continue;
+        }
+    }
+
+    /// The polling form of [`Handle::next`]. Returns `None` after one step of a long read; the
+    /// caller must then yield to other tasks, and poll again.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Output>> {
+        loop {
+            let output = self.dispatcher.poll();
+            if output.is_some() || self.dispatcher.is_unfinished() {
+                return Poll::Ready(output);
             }
-            let queue = self.dispatcher.queue();
-            tokio::select! {
-                () = queue.ready() => {}
-                closing = closed(&mut self.closing) => self.dispatcher.close(closing),
+            if self.queue.poll_ready(cx).is_pending() {
+                let Some(closed) = &mut self.closed else { return Poll::Pending };
+                self.dispatcher.close(ready!(closed.as_mut().poll(cx)));
+                self.closed = None;
             }
         }
     }

@@ -1,12 +1,13 @@
 //! The queue that carries the replica's answers, and wakeups for waiting watches, to one
 //! connection.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 use protocol::{ChangePosition, Error};
 use replica::{Answer, ClientId, ReplyTo};
-use tokio::sync::Notify;
 
 /// Identifies a watch within its connection. Keys increase and are never reused, so a wakeup for a
 /// canceled watch cannot reach another one.
@@ -52,8 +53,15 @@ pub(crate) struct Messages {
 pub struct ClientQueue {
     client: ClientId,
     messages: Mutex<Messages>,
-    ready: Notify,
+    ready: Mutex<Signal>,
     is_closed: AtomicBool,
+}
+
+/// Wakes the one task that serves a connection.
+#[derive(Debug, Default)]
+struct Signal {
+    is_set: bool,
+    waker: Option<Waker>,
 }
 
 impl ClientQueue {
@@ -65,7 +73,17 @@ impl ClientQueue {
     /// Waits until there may be messages for [`Dispatcher::receive`](crate::Dispatcher::receive).
     /// This method is cancel safe.
     pub async fn ready(&self) {
-        self.ready.notified().await;
+        poll_fn(|cx| self.poll_ready(cx)).await;
+    }
+
+    /// The polling form of [`ClientQueue::ready`]. Only the task that polled last is woken.
+    pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut signal = self.ready.lock();
+        if std::mem::take(&mut signal.is_set) {
+            return Poll::Ready(());
+        }
+        signal.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        Poll::Pending
     }
 
     /// The connection that this queue belongs to.
@@ -90,7 +108,11 @@ impl ClientQueue {
     }
 
     pub(crate) fn wake(&self) {
-        self.ready.notify_one();
+        let Signal { waker, .. } =
+            std::mem::replace(&mut *self.ready.lock(), Signal { is_set: true, waker: None });
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     /// Moves all messages into `into`, which must be empty.
