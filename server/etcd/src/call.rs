@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use etcd_api::ResponseHeader;
-use http::{HeaderMap, HeaderValue};
 use protocol::Error;
 use service::auth::{AuthError, Identity};
 use service::{Handle, Op, Retry, Service};
@@ -14,35 +15,58 @@ use crate::errors;
 use crate::memory::Memory;
 pub(crate) use crate::multiplexer::Reply;
 use crate::options::Options;
-use crate::status::Status;
+use crate::status::{Code, Status};
+
+/// The metadata of a call that affects how it is served.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Metadata<'a> {
+    /// The value of `token`, or else of `authorization`.
+    pub(crate) token: Option<&'a [u8]>,
+    /// The time after which the client no longer waits for the call.
+    pub(crate) timeout: Option<Duration>,
+    /// Whether the call must fail while this node has no leader.
+    pub(crate) requires_leader: bool,
+}
 
 /// The connection, credentials and metadata of one call. A clone stays usable after the call and
 /// its connection have ended.
 #[derive(Clone)]
 pub(crate) struct Call {
     connection: Arc<Connection>,
-    /// The value of the `token` or `authorization` header.
-    token: Option<HeaderValue>,
+    /// The login token, without a `Bearer` prefix.
+    token: Option<Bytes>,
     requires_leader: bool,
 }
 
-impl Call {
-    /// Creates a call from its gRPC metadata or HTTP headers.
-    pub(crate) fn new(connection: Arc<Connection>, headers: &HeaderMap) -> Result<Call, Status> {
-        let mut call = Call { connection, token: None, requires_leader: false };
-        // A call has few headers, so one pass is cheaper than a hash lookup for each name.
-        for (name, value) in headers {
-            match name.as_str() {
-                "token" => call.token = Some(value.clone()),
-                "authorization" if call.token.is_none() => call.token = Some(value.clone()),
-                "hasleader" | "grpc-metadata-hasleader" => call.requires_leader = value == "true",
-                "client-api-version" if str::from_utf8(value.as_bytes()).is_err() => {
+impl<'a> Metadata<'a> {
+    /// Collects the metadata from fields with lower-case names.
+    pub(crate) fn parse(
+        fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    ) -> Result<Metadata<'a>, Status> {
+        let (mut metadata, mut authorization) = (Metadata::default(), None);
+        for (name, value) in fields {
+            match name {
+                b"token" => metadata.token = metadata.token.or(Some(value)),
+                b"authorization" => authorization = authorization.or(Some(value)),
+                b"grpc-timeout" => metadata.timeout = Some(parse_timeout(value)?),
+                b"hasleader" | b"grpc-metadata-hasleader" => {
+                    metadata.requires_leader = value == b"true";
+                }
+                b"client-api-version" if str::from_utf8(value).is_err() => {
                     return Err(errors::INVALID_CLIENT_API_VERSION);
                 }
                 _ => {}
             }
         }
-        Ok(call)
+        Ok(Metadata { token: metadata.token.or(authorization), ..metadata })
+    }
+}
+
+impl Call {
+    /// Creates a call. The transport enforces the timeout in `metadata`.
+    pub(crate) fn new(connection: Arc<Connection>, metadata: &Metadata<'_>) -> Call {
+        let token = metadata.token.and_then(|header| connection.identities.token(header));
+        Call { connection, token, requires_leader: metadata.requires_leader }
     }
 
     pub(crate) fn service(&self) -> &Arc<Service> {
@@ -122,7 +146,7 @@ impl Call {
 
     /// Identifies the client from its token or certificate, without retrying.
     pub(crate) async fn identity(&self) -> Result<Identity, AuthError> {
-        let token = self.token.as_ref().map(HeaderValue::as_bytes);
+        let token = self.token.as_deref();
         self.connection.identities.identify(self.service(), token).await
     }
 
@@ -145,4 +169,26 @@ impl Call {
         let attempt = || async { Ok(self.identity().await?) };
         Retry::new(self.requires_leader).run(self.service(), attempt).await
     }
+}
+
+/// Parses a `grpc-timeout`: one to eight digits and a unit.
+fn parse_timeout(text: &[u8]) -> Result<Duration, Status> {
+    let malformed = || {
+        let text = format!("malformed grpc-timeout: \"{}\"", text.escape_ascii());
+        Status::new(Code::Internal, text)
+    };
+    let (unit, digits) = text.split_last().ok_or_else(malformed)?;
+    if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
+        return Err(malformed());
+    }
+    let count = digits.iter().fold(0, |count, digit| count * 10 + u64::from(digit - b'0'));
+    Ok(match unit {
+        b'H' => Duration::from_hours(count),
+        b'M' => Duration::from_mins(count),
+        b'S' => Duration::from_secs(count),
+        b'm' => Duration::from_millis(count),
+        b'u' => Duration::from_micros(count),
+        b'n' => Duration::from_nanos(count),
+        _ => return Err(malformed()),
+    })
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http::{HeaderMap, Request};
+use http::Request;
 use service::simulated::Cluster;
 use tokio::task::{JoinSet, yield_now};
 
-use crate::call::Call;
+use crate::call::{Call, Metadata};
 use crate::connection::Connection;
 use crate::http::Body;
 use crate::message::{Frame, Requests};
@@ -73,7 +73,7 @@ fn take_prefixed(data: &mut &[u8]) -> Option<Bytes> {
 }
 
 async fn grpc(connection: Arc<Connection>, route: &'static Route, request: Bytes) {
-    let call = Call::new(connection, &HeaderMap::new()).expect("the call has no metadata");
+    let call = Call::new(connection, &Metadata::default());
     if let Err(status) = invoke(call, route, request).await {
         let is_malformed = status.message().starts_with("grpc: error unmarshalling");
         assert!(status.code() != Code::Internal || is_malformed, "{}: {status}", route.path);

@@ -13,7 +13,7 @@ use http::{Method, Request, StatusCode};
 use tokio::time::{Instant, timeout_at};
 
 use self::split::{NotAnObject, Splitter};
-use crate::call::Call;
+use crate::call::{Call, Metadata};
 use crate::connection::Connection;
 use crate::counters::{Completion, OpenCall};
 use crate::errors;
@@ -62,7 +62,8 @@ pub(crate) async fn handle(
     request: Request<Requests<Bytes>>,
 ) -> Result<Json, Failure> {
     let route = route_of(&request).map_err(|status| failure(&status))?;
-    let call = Call::new(connection, request.headers()).map_err(|status| failure(&status))?;
+    let fields = request.headers().iter().map(|(name, value)| (name.as_ref(), value.as_bytes()));
+    let call = Call::new(connection, &Metadata::parse(fields).map_err(|status| failure(&status))?);
     let mut open = route.counters.start();
     let reader = Reader::new(route, call.clone(), request.into_body());
     let frames = match &route.handler {

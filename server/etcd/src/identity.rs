@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use service::auth::{AuthError, Claims, Identity};
 use service::{ClientCertificate, Service};
@@ -23,7 +24,7 @@ pub(crate) struct Identities {
     pub(crate) address: Option<SocketAddr>,
     certificate: Option<ClientCertificate>,
     /// The identity for each token, oldest first.
-    verified: Mutex<VecDeque<(Option<Vec<u8>>, Identity)>>,
+    verified: Mutex<VecDeque<(Option<Bytes>, Identity)>>,
 }
 
 impl Identities {
@@ -36,16 +37,25 @@ impl Identities {
         Identities { address, certificate, verified: Mutex::default() }
     }
 
-    /// Identifies the user of a call. `header` is the call's `token` or `authorization` header.
+    /// Returns the token in a call's `token` or `authorization` header. A cached token is shared
+    /// instead of copied.
+    pub(crate) fn token(&self, header: &[u8]) -> Option<Bytes> {
+        let token = header.strip_prefix(b"Bearer ").unwrap_or(header);
+        let verified = self.verified.lock();
+        let cached =
+            verified.iter().rev().filter_map(|(it, _)| it.as_ref()).find(|it| *it == token);
+        // Treat an empty token as absent, because a client library without a token may still send
+        // the header.
+        (!token.is_empty())
+            .then(|| cached.cloned().unwrap_or_else(|| Bytes::copy_from_slice(token)))
+    }
+
+    /// Identifies the user of a call.
     pub(crate) async fn identify(
         &self,
         service: &Service,
-        header: Option<&[u8]>,
+        token: Option<&[u8]>,
     ) -> Result<Identity, AuthError> {
-        let token = header.map(|header| header.strip_prefix(b"Bearer ").unwrap_or(header));
-        // Treat an empty token as absent, because a client library without a token may still send
-        // the header.
-        let token = token.filter(|token| !token.is_empty());
         if let Some(identity) = self.find(service, token) {
             return Ok(identity);
         }
@@ -71,6 +81,6 @@ impl Identities {
         if verified.len() == TOKENS_MAX {
             verified.pop_front();
         }
-        verified.push_back((token.map(<[u8]>::to_vec), identity));
+        verified.push_back((token.map(Bytes::copy_from_slice), identity));
     }
 }

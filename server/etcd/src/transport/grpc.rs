@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::reader::Reader;
 use super::writer::{Chunk, send_all};
-use crate::call::Call;
+use crate::call::{Call, Metadata};
 use crate::connection::Connection;
 use crate::counters::Completion;
 use crate::memory::Usage;
@@ -134,7 +134,8 @@ async fn handle(
     route: &'static Route,
     request: Request<RecvStream>,
 ) -> Result<Outcome, Status> {
-    let call = Call::new(Arc::clone(connection), request.headers())?;
+    let fields = request.headers().iter().map(|(name, value)| (name.as_ref(), value.as_bytes()));
+    let call = Call::new(Arc::clone(connection), &Metadata::parse(fields)?);
     call.check_leader()?;
     let mut reader = Reader::new(request.into_body());
     match &route.handler {
