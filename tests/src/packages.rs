@@ -8,7 +8,7 @@ use crate::layers::metadata;
 
 mod image;
 
-const PUBLISHED: [&str; 22] = [
+const PUBLISHED: [&str; 23] = [
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",
@@ -17,6 +17,7 @@ const PUBLISHED: [&str; 22] = [
     "holdfast-etcd-api",
     "holdfast-etcd-auth",
     "holdfast-etcd-snapshot",
+    "holdfast-http2",
     "holdfast-migrate",
     "holdfast-mutant",
     "holdfast-node",

@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("compat/client", &["client"]),
 
     ("server/etcd-api", &[]),
+    ("server/http2", &[]),
     ("server/support", &["engine", "raft", "protocol", "tls"]),
     ("server/mutant", &[]),
     ("server/objects", &["server/support"]),
@@ -35,7 +36,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
         "server/etcd-auth", "server/znode",
     ]),
-    ("server/etcd", &["protocol", "tls", "server/etcd-api", "server/etcd-snapshot", "server/service"]),
+    ("server/etcd", &[
+        "protocol", "tls", "server/etcd-api", "server/etcd-snapshot", "server/http2",
+        "server/service",
+    ]),
     ("server/zookeeper", &["protocol", "tls", "server/znode", "server/service"]),
     ("server/node", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
@@ -67,7 +71,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // The load generator knows only the client protocols, and starts the server as a program.
     ("bench", &[
         "protocol", "tls", "client", "server/etcd-api", "server/znode", "tests/checker", "tests/kit",
-        "bench/report",
+        "bench/report", "server/http2",
     ]),
 ];
 
