@@ -1,4 +1,4 @@
-//! A client for the requests of backup and import tools.
+//! A client for the requests of backup, import and administration tools.
 
 use std::fmt;
 use std::time::Duration;
@@ -105,9 +105,9 @@ impl BulkClient {
             Some(connection) => connection,
             None => self.connect().await?,
         };
-        if requests.iter().any(|request| request.since() > connection.welcome().version) {
-            let message = "the node runs a release that cannot import znodes";
-            return Err(protocol::Error::not_done(ErrorCode::UnsupportedVersion, message).into());
+        let version = connection.welcome().version;
+        if let Some(request) = requests.iter().find(|request| request.since() > version) {
+            return Err(too_old_for(request));
         }
         let responses = connection.call_bulk(requests).await?;
         self.connection = Some(connection);
@@ -154,6 +154,19 @@ impl fmt::Debug for BulkClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BulkClient").field("endpoints", &self.endpoints).finish_non_exhaustive()
     }
+}
+
+/// Returns the error for a node whose protocol version lacks `request`.
+fn too_old_for(request: &BulkRequest) -> Error {
+    let (code, message) = if matches!(request, BulkRequest::SetPriority { .. }) {
+        // The node also holds back the cluster's feature level, which an upgraded node would report.
+        let message =
+            "a member runs a release without leader priorities; upgrade all members first";
+        (ErrorCode::UpgradePending, message)
+    } else {
+        (ErrorCode::UnsupportedVersion, "the node runs a release that cannot import znodes")
+    };
+    protocol::Error::not_done(code, message).into()
 }
 
 /// Returns whether a later attempt, possibly on another node, may succeed.

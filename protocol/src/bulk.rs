@@ -1,5 +1,6 @@
 //! The messages that backups and imports need, since protocol version 5: storing keys with given
-//! revisions, and access to the leases of the etcd API. Version 6 adds storing znodes.
+//! revisions, and access to the leases of the etcd API. Version 6 adds storing znodes, and version
+//! 7 adds leader priorities.
 //!
 //! These messages are separate enums, because adding a variant to [`Request`](crate::Request) or
 //! [`Response`](crate::Response) would break programs that match on them.
@@ -17,7 +18,7 @@ pub const IMPORT_CHANGES_MAX: usize = 10_000;
 /// The maximum number of leases in a [`BulkResponse::Leases`].
 pub const LEASE_PAGE_MAX: u32 = 10_000;
 
-/// A request of a backup or import tool.
+/// A request of a backup, import or administration tool.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum BulkRequest {
@@ -49,6 +50,13 @@ pub enum BulkRequest {
     ImportTree {
         /// An import command in the encoding of `docs/internals/znode-format.md`.
         command: Bytes,
+    },
+    /// Sets a member's leader priority. Answered with [`BulkResponse::Done`].
+    SetPriority {
+        /// The member's node ID.
+        node: u64,
+        /// Leadership moves to the healthy voter with the highest priority. The default is 0.
+        priority: u32,
     },
 }
 
@@ -150,7 +158,14 @@ impl BulkRequest {
 
     /// Returns the protocol version that introduced this request.
     pub fn since(&self) -> u16 {
-        if matches!(self, BulkRequest::ImportTree { .. }) { 6 } else { BulkRequest::SINCE }
+        match self {
+            BulkRequest::Import(_)
+            | BulkRequest::GrantLease { .. }
+            | BulkRequest::RevokeLease { .. }
+            | BulkRequest::Leases { .. } => BulkRequest::SINCE,
+            BulkRequest::ImportTree { .. } => 6,
+            BulkRequest::SetPriority { .. } => 7,
+        }
     }
 
     /// Returns whether frames of type `kind` are decoded by [`BulkRequest::decode`].
@@ -162,6 +177,7 @@ impl BulkRequest {
                 | kind::LEASE_REVOKE
                 | kind::LEASES
                 | kind::IMPORT_TREE
+                | kind::SET_PRIORITY
         )
     }
 
@@ -173,6 +189,7 @@ impl BulkRequest {
             BulkRequest::RevokeLease { .. } => kind::LEASE_REVOKE,
             BulkRequest::Leases { .. } => kind::LEASES,
             BulkRequest::ImportTree { .. } => kind::IMPORT_TREE,
+            BulkRequest::SetPriority { .. } => kind::SET_PRIORITY,
         }
     }
 
@@ -191,6 +208,10 @@ impl BulkRequest {
                 out.put_u32_le(*limit);
             }
             BulkRequest::ImportTree { command } => put_bytes(out, command),
+            BulkRequest::SetPriority { node, priority } => {
+                out.put_u64_le(*node);
+                out.put_u32_le(*priority);
+            }
         });
     }
 
@@ -206,6 +227,10 @@ impl BulkRequest {
             },
             kind::LEASE_REVOKE => BulkRequest::RevokeLease { id: read_lease_id(&mut reader)? },
             kind::IMPORT_TREE => BulkRequest::ImportTree { command: reader.bytes("command")? },
+            kind::SET_PRIORITY => BulkRequest::SetPriority {
+                node: reader.u64("node")?,
+                priority: reader.u32("priority")?,
+            },
             kind::LEASES => BulkRequest::Leases {
                 first_session: reader.u64("first_session")?,
                 limit: reader.u32("limit")?,

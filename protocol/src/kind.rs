@@ -79,6 +79,8 @@ pub const LEASE_REVOKE: u8 = 0x52;
 pub const LEASES: u8 = 0x53;
 /// Applies one batch of an import to the znode tree.
 pub const IMPORT_TREE: u8 = 0x54;
+/// Sets a member's leader priority.
+pub const SET_PRIORITY: u8 = 0x55;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -140,7 +142,7 @@ pub const LOCK_RELEASED: u8 = 0xc2;
 pub const LOCK_STATE: u8 = 0xc3;
 /// Answers [`LOCKS`] with one page of locks.
 pub const LOCK_LIST: u8 = 0xc4;
-/// Answers [`IMPORT`], [`IMPORT_TREE`], [`LEASE_GRANT`] and [`LEASE_REVOKE`].
+/// Answers [`IMPORT`], [`IMPORT_TREE`], [`LEASE_GRANT`], [`LEASE_REVOKE`] and [`SET_PRIORITY`].
 pub const BULK_DONE: u8 = 0xd0;
 /// Answers [`LEASES`] with one page of leases.
 pub const LEASE_LIST: u8 = 0xd3;

@@ -223,6 +223,8 @@ pub struct PeerStatus {
     /// Whether the peer is recovering from possible data loss and so counts towards no quorum;
     /// `false` unless this node is the leader.
     pub is_in_doubt: bool,
+    /// The bytes of entries for which the peer has space; 0 unless this node is the leader.
+    pub credit_bytes: u32,
 }
 
 impl PeerStatus {
@@ -238,6 +240,7 @@ impl PeerStatus {
             inflight_bytes: 0,
             active: is_up,
             is_in_doubt: false,
+            credit_bytes: 0,
         }
     }
 }

@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 72] = [
+pub(crate) const KINDS: [(u8, &str); 73] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -93,6 +93,7 @@ pub(crate) const KINDS: [(u8, &str); 72] = [
     (kind::LEASE_REVOKE, "LeaseRevoke"),
     (kind::LEASES, "Leases"),
     (kind::IMPORT_TREE, "ImportTree"),
+    (kind::SET_PRIORITY, "SetPriority"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),

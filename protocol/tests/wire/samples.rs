@@ -101,6 +101,7 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let version_3 = Hello { version_max: 3, ..newest.clone() };
     let version_4 = Hello { version_max: 4, ..newest.clone() };
     let version_5 = Hello { version_max: 5, ..newest.clone() };
+    let version_6 = Hello { version_max: 6, ..newest.clone() };
     let any = Hello { version_max: 1, ..newest.clone() };
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
     let limits = Limits {
@@ -120,7 +121,8 @@ fn handshake() -> Vec<(&'static str, Message)> {
         ("hello_version_3", Message::Hello(version_3)),
         ("hello_version_4", Message::Hello(version_4)),
         ("hello_version_5", Message::Hello(version_5)),
-        ("hello_version_6", Message::Hello(newest)),
+        ("hello_version_6", Message::Hello(version_6)),
+        ("hello_version_7", Message::Hello(newest)),
         ("welcome", Message::Welcome(welcome)),
         ("welcome_version_2", second),
         ("welcome_version_3", third),
@@ -155,6 +157,7 @@ fn bulk() -> Vec<(&'static str, Message)> {
         ("lease_grant", Message::BulkRequest(grant)),
         ("lease_revoke", Message::BulkRequest(BulkRequest::RevokeLease { id: -2 })),
         ("leases", Message::BulkRequest(BulkRequest::Leases { first_session: 5, limit: 2 })),
+        ("set_priority", Message::BulkRequest(BulkRequest::SetPriority { node: 3, priority: 10 })),
         ("bulk_done", Message::BulkResponse(BulkResponse::Done)),
         ("lease_list", Message::BulkResponse(BulkResponse::Leases { leases, more: true })),
     ]

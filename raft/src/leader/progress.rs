@@ -229,6 +229,7 @@ impl Progress {
             inflight_bytes,
             active: core.link_to(self.id).is_some() && core.is_recent(self.heard),
             is_in_doubt: self.is_recovering(),
+            credit_bytes: self.report.credit_bytes,
         }
     }
 

@@ -152,6 +152,12 @@ mutants! {
     TicketNotChecked,
     /// A reply to a ZooKeeper client shows a change whose watch event is not yet matched (P49).
     ReplyOvertakesEvent,
+    /// The leader moves leadership to a preferred voter however often that has failed.
+    PriorityWithoutBackoff,
+    /// A node counts as current while it hears a leader, without a read index (P30).
+    HeartbeatBoundsStaleness,
+    /// A node counts as current once it has a read index, before that index is applied (P30).
+    FreshBeforeApplied,
 }
 
 #[cfg(feature = "mutants")]

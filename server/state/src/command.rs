@@ -290,7 +290,8 @@ pub enum Command<B = Bytes> {
         /// The sequence number of the queued acquire.
         sequence: u64,
     },
-    /// Changes a record of the cluster [metadata](crate::Metadata). Requires [`LEASE_LEVEL`].
+    /// Changes a record of the cluster [metadata](crate::Metadata). Requires the
+    /// [level](crate::MetadataKind::level) of the record's kind.
     SetMetadata {
         /// The record to change.
         key: MetadataKey,
@@ -479,10 +480,10 @@ impl<'a> CommandRef<'a> {
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
             | CommandRef::LockRevoke { .. } => HISTORY_LEVEL,
-            CommandRef::HideHistory { .. }
-            | CommandRef::Import { .. }
-            | CommandRef::Lease(_)
-            | CommandRef::SetMetadata { .. } => LEASE_LEVEL,
+            CommandRef::HideHistory { .. } | CommandRef::Import { .. } | CommandRef::Lease(_) => {
+                LEASE_LEVEL
+            }
+            CommandRef::SetMetadata { key, .. } => key.kind.level(),
             CommandRef::ExpireBatch { .. } => EXPIRY_BATCH_LEVEL,
             CommandRef::Tree { .. } => TREE_LEVEL,
         }

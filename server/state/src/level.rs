@@ -24,5 +24,9 @@ pub const EXPIRY_BATCH_LEVEL: u16 = 4;
 /// The feature level that the ZooKeeper API requires. It allows [`Tree`](crate::Command::Tree).
 pub const TREE_LEVEL: u16 = 5;
 
+/// The feature level that allows metadata records of the kind
+/// [`Priority`](crate::MetadataKind::Priority).
+pub const PRIORITY_LEVEL: u16 = 6;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = TREE_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = PRIORITY_LEVEL;

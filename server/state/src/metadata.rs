@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::hash::{Domain, ItemHash};
+use crate::level::{LEASE_LEVEL, PRIORITY_LEVEL};
 
 /// The maximum number of metadata records.
 pub const METADATA_RECORDS_MAX: usize = 1_000;
@@ -27,18 +28,26 @@ pub enum MetadataKind {
     NoSpaceAlarm = 5,
     /// An alarm that a node's data is corrupt.
     CorruptAlarm = 6,
+    /// The leader priority that an operator has set for a node ID. Requires [`PRIORITY_LEVEL`].
+    Priority = 7,
 }
 
 impl MetadataKind {
     /// All kinds, in ascending order.
-    pub const ALL: [MetadataKind; 6] = [
+    pub const ALL: [MetadataKind; 7] = [
         MetadataKind::Attributes,
         MetadataKind::PeerUrls,
         MetadataKind::Reservation,
         MetadataKind::Retired,
         MetadataKind::NoSpaceAlarm,
         MetadataKind::CorruptAlarm,
+        MetadataKind::Priority,
     ];
+
+    /// Returns the lowest feature level that allows records of this kind.
+    pub fn level(self) -> u16 {
+        if self == MetadataKind::Priority { PRIORITY_LEVEL } else { LEASE_LEVEL }
+    }
 
     pub(crate) fn from_u8(number: u8) -> Option<MetadataKind> {
         MetadataKind::ALL.into_iter().find(|kind| *kind as u8 == number)
@@ -106,6 +115,20 @@ impl Metadata {
         let records = self.0.range(MetadataKey { kind, node: 0 }..);
         let records = records.take_while(move |(key, _)| key.kind == kind);
         records.map(|(key, value)| (key.node, &**value))
+    }
+
+    /// Iterates over the leader priorities as (node, priority), ordered by node. Any other node has
+    /// priority 0.
+    pub fn priorities(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.of_kind(MetadataKind::Priority).filter_map(|(node, value)| {
+            let tag = u128::from_le_bytes(*value.first_chunk()?);
+            Some((node, u32::try_from(tag).ok()?))
+        })
+    }
+
+    /// Encodes the value of a [`MetadataKind::Priority`] record.
+    pub fn encode_priority(priority: u32) -> [u8; 16] {
+        u128::from(priority).to_le_bytes()
     }
 
     /// Returns whether any alarm is active.

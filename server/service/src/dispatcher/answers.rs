@@ -120,6 +120,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Answer::Outcome(
                 Outcome::Imported { is_applied: true }
                 | Outcome::Lease(_)
+                | Outcome::MetadataSet { .. }
                 | Outcome::Tree(TreeOutcome::Done { .. }),
             ) if BulkRequest::has_kind(pending.kind) => {
                 return self.reply_value(pending, OpResult::Bulk(BulkResponse::Done));

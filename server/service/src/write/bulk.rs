@@ -1,4 +1,4 @@
-//! Translates the requests of backup and import tools into commands or queries.
+//! Translates the requests of backup, import and administration tools into commands or queries.
 
 use bytes::BytesMut;
 use protocol::{
@@ -6,7 +6,10 @@ use protocol::{
     ImportChange, Limits, Origin,
 };
 use replica::SpaceNeed;
-use state::{CommandRef, LeaseCommand, TreeOutcome, encode_import_changes, import_problem};
+use state::{
+    CommandRef, LeaseCommand, Metadata, MetadataChange, MetadataKey, MetadataKind, TreeOutcome,
+    encode_import_changes, import_problem,
+};
 
 use super::{CommandWriter, Plan, plan_write};
 use crate::access::authorizer::Authorizer;
@@ -41,6 +44,17 @@ pub(crate) fn plan_bulk(
         }
         BulkRequest::RevokeLease { id } => {
             write(SpaceNeed::Frees, &CommandRef::Lease(LeaseCommand::Revoke { id }))
+        }
+        BulkRequest::SetPriority { node, priority } => {
+            let key = MetadataKey { kind: MetadataKind::Priority, node };
+            let value = Metadata::encode_priority(priority);
+            let change = if priority == 0 {
+                MetadataChange::Delete
+            } else {
+                MetadataChange::Put(&value[..])
+            };
+            // The record is small, and a full disk is a reason to move leadership.
+            write(SpaceNeed::Frees, &CommandRef::SetMetadata { key, change, by_node: false })
         }
         BulkRequest::Leases { first_session, limit } => {
             Ok(Plan::Read(Query::LeasePage { first_session, limit }, Consistency::Linearizable))

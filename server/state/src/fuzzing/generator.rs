@@ -456,7 +456,9 @@ impl Clients {
 }
 
 fn metadata_command(random: &mut Random) -> Command {
-    let kind = MetadataKind::ALL[random.below_usize(MetadataKind::ALL.len())];
+    let kinds = MetadataKind::ALL.into_iter().filter(|kind| kind.level() == LEASE_LEVEL);
+    let kinds: Vec<MetadataKind> = kinds.collect();
+    let kind = kinds[random.below_usize(kinds.len())];
     let value = Bytes::from("v".repeat(random.below_usize(4)));
     let change = match random.below(3) {
         0 => MetadataChange::Put(value),

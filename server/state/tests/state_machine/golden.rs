@@ -10,7 +10,8 @@ use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Rel
 use state::fuzzing::harness::*;
 use state::{
     Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, LockTerms,
-    MetadataChange, MetadataKey, MetadataKind, Origin, Wait, encode_lock_names,
+    Metadata, MetadataChange, MetadataKey, MetadataKind, Origin, PRIORITY_LEVEL, Wait,
+    encode_lock_names,
 };
 
 use crate::imports::import_commands;
@@ -262,6 +263,23 @@ fn metadata_keeps_its_bytes_in_an_entry_and_in_a_snapshot() {
     let mut node = node_at(LEASE_LEVEL);
     node.apply(&metadata_commands());
     check("snapshot_metadata.bin", &snapshot(&node));
+}
+
+#[test]
+fn priority_needs_its_level_and_keeps_its_bytes_in_an_entry_and_in_a_snapshot() {
+    let key = MetadataKey { kind: MetadataKind::Priority, node: 3 };
+    let change = MetadataChange::Put(Bytes::copy_from_slice(&Metadata::encode_priority(258)));
+    let commands = [(Origin::NONE, Command::SetMetadata { key, change, by_node: false })];
+    let payload = entry(1_700_000_000_005, &commands);
+    check("entry_priority.bin", &payload);
+    let mut older = node_at(PRIORITY_LEVEL - 1);
+    let index = older.state.applied_index() + 1;
+    assert!(older.apply_payload(index, &payload, &mut Vec::new()).is_err());
+
+    let mut node = node_at(PRIORITY_LEVEL);
+    node.apply(&commands);
+    assert_eq!(node.state.metadata().priorities().collect::<Vec<_>>(), [(3, 258)]);
+    check("snapshot_priority.bin", &snapshot(&node));
 }
 
 #[test]

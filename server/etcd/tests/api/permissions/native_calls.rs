@@ -142,7 +142,7 @@ fn streams() -> [(Need, StreamRequest); 4] {
     ]
 }
 
-fn bulk() -> [BulkRequest; 5] {
+fn bulk() -> [BulkRequest; 6] {
     let (step, changes, mut command) = (ImportStep::Continue, Vec::new(), Vec::new());
     let writes: &[znode::Write] = &[znode::Write::Remove { path: "/absent".into() }];
     znode::Command::Import(writes).encode(&mut command);
@@ -151,6 +151,7 @@ fn bulk() -> [BulkRequest; 5] {
         BulkRequest::ImportTree { command: command.into() },
         BulkRequest::GrantLease { id: 77, ttl_s: 60, remaining_ms: 1_000 },
         BulkRequest::RevokeLease { id: 77 },
+        BulkRequest::SetPriority { node: 1, priority: 0 },
         BulkRequest::Leases { first_session: 0, limit: 1 },
     ]
 }

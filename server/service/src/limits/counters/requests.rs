@@ -50,7 +50,7 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 39] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 40] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -81,6 +81,7 @@ const KINDS: [(u8, &str, Option<LatencyClass>); 39] = [
     (kind::LEASE_GRANT, "lease_grant", None),
     (kind::LEASE_REVOKE, "lease_revoke", None),
     (kind::LEASES, "leases", None),
+    (kind::SET_PRIORITY, "set_priority", None),
     (kind::SESSION_OPEN, "session_open", None),
     (kind::SESSION_KEEP_ALIVE, "session_keep_alive", None),
     (kind::SESSION_CLOSE, "session_close", None),
