@@ -74,6 +74,21 @@ impl AnyDisk {
             AnyDisk::Syscall(disk) => disk.signal(completed),
         }
     }
+
+    /// Like [`AnyDisk::signal`], but the disk chooses the descriptor. That of io_uring does not wake
+    /// the caller for completions that it has already polled.
+    ///
+    /// Requires: the disk stays on this thread, and the signal is dropped no later than the disk.
+    pub fn completion_signal(&mut self) -> io::Result<Signal> {
+        match self {
+            AnyDisk::Uring(disk) => disk.completion_signal(),
+            AnyDisk::Syscall(disk) => {
+                let completed = Signal::new()?;
+                disk.signal(completed.clone())?;
+                Ok(completed)
+            }
+        }
+    }
 }
 
 /// Opens the data directory, which must exist. If [`Backend::Auto`] fell back to system calls, also

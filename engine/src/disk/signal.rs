@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use rustix::event::{EventfdFlags, eventfd};
 
-/// An eventfd that is never read. Waiters must be edge-triggered, and each raise is one edge.
+/// A descriptor that is never read: an eventfd, or an io_uring instance. Waiters must be
+/// edge-triggered, and each raise is one edge.
 #[derive(Clone, Debug)]
 pub struct Signal(Arc<OwnedFd>);
 
@@ -14,6 +15,11 @@ impl Signal {
     /// Creates a signal that has not been raised.
     pub fn new() -> io::Result<Signal> {
         Ok(Signal(Arc::new(eventfd(0, EventfdFlags::CLOEXEC)?)))
+    }
+
+    /// Wraps the descriptor of an io_uring instance, which only the kernel raises.
+    pub(super) fn of_ring(ring: OwnedFd) -> Signal {
+        Signal(Arc::new(ring))
     }
 
     pub(super) fn raise(&self) {

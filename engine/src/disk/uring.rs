@@ -23,7 +23,7 @@
 #![expect(unsafe_code, reason = "the kernel uses submitted pointers until the operation completes")]
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
@@ -108,9 +108,17 @@ pub struct UringDisk {
     ready: Vec<Completion>,
     reaped: Vec<RawCompletion>,
     waker: Arc<Waker>,
-    completed: Option<Signal>,
+    notification: Notification,
     is_wake_armed: bool,
     broken: Option<(io::ErrorKind, String)>,
+}
+
+/// How a caller that does not use [`Disk::wait`] learns of completions.
+enum Notification {
+    None,
+    Eventfd(Signal),
+    /// The caller polls the ring's own descriptor, so the ring cannot be replaced.
+    Ring,
 }
 
 /// A raw completion queue entry.
@@ -160,7 +168,7 @@ impl UringDisk {
             ready: Vec::new(),
             reaped: Vec::new(),
             waker: Arc::new(Waker { wake_flag: WakeFlag::default(), signal: Signal::new()? }),
-            completed: None,
+            notification: Notification::None,
             is_wake_armed: false,
             broken: None,
         })
@@ -169,9 +177,17 @@ impl UringDisk {
     /// Registers a signal that is raised when completions are ready; see
     /// [`AnyDisk::signal`](super::open::AnyDisk::signal).
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
-        assert!(self.table.is_empty(), "replacing the ring would lose in-flight operations");
-        self.completed = Some(completed);
+        self.notification = Notification::Eventfd(completed);
         self.renew()
+    }
+
+    /// See [`AnyDisk::completion_signal`](super::open::AnyDisk::completion_signal).
+    pub(super) fn completion_signal(&mut self) -> io::Result<Signal> {
+        self.notification = Notification::Ring;
+        self.renew()?;
+        // SAFETY: `self.ring` keeps its descriptor open during this borrow.
+        let ring = unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) };
+        Ok(Signal::of_ring(ring.try_clone_to_owned()?))
     }
 
     /// Binds the ring to the calling thread. If the disk has moved from another thread and is idle,
@@ -183,10 +199,10 @@ impl UringDisk {
         }
         let attached = if self.owner.is_none() {
             self.enable()
-        } else if self.table.is_empty() {
+        } else if self.may_move() {
             self.renew()
         } else {
-            Err(io::Error::other("the disk moved to another thread with operations in flight"))
+            Err(io::Error::other("the disk moved to another thread while its ring was in use"))
         };
         self.owner = Some(here);
         if let Err(error) = attached {
@@ -206,10 +222,16 @@ impl UringDisk {
     }
 
     fn renew(&mut self) -> io::Result<()> {
-        let new_ring = match &self.completed {
-            Some(completed) => setup::create_signalling_ring(SUBMISSION_ENTRIES, completed)?,
-            None => setup::create_ring(SUBMISSION_ENTRIES)?,
+        assert!(self.table.is_empty(), "replacing the ring would lose in-flight operations");
+        let new_ring = match self.notification {
+            Notification::None => setup::create_ring(SUBMISSION_ENTRIES)?,
+            Notification::Eventfd(_) | Notification::Ring => {
+                setup::create_signalling_ring(SUBMISSION_ENTRIES)?
+            }
         };
+        if let Notification::Eventfd(completed) = &self.notification {
+            new_ring.ring.submitter().register_eventfd(completed.as_raw_fd())?;
+        }
         self.ring = new_ring.ring;
         self.setup_flags = new_ring.setup_flags;
         self.is_wake_armed = false;
@@ -472,7 +494,7 @@ impl Disk for UringDisk {
     }
 
     fn may_move(&self) -> bool {
-        self.table.is_empty()
+        self.table.is_empty() && !matches!(self.notification, Notification::Ring)
     }
 
     fn waker(&self) -> Arc<dyn Wake> {

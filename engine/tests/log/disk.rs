@@ -513,15 +513,18 @@ fn signal_is_raised_for_every_completion() {
     use engine::disk::signal::Signal;
     use rustix::event::{Timespec, epoll};
 
-    for backend in [Backend::Auto, Backend::Syscall] {
+    let cases = [(Backend::Auto, false), (Backend::Auto, true), (Backend::Syscall, false)];
+    for (backend, is_own_signal) in cases {
         let dir = tempfile::tempdir().unwrap();
         let (mut disk, _) = open_disk(dir.path(), backend).unwrap();
-        let (signal, edges) =
-            (Signal::new().unwrap(), epoll::create(epoll::CreateFlags::CLOEXEC).unwrap());
+        let signal = if is_own_signal { Signal::new() } else { disk.completion_signal() }.unwrap();
+        if is_own_signal {
+            disk.signal(signal.clone()).unwrap();
+        }
+        let edges = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
         let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
         let mut events = [epoll::Event { flags, data: epoll::EventData::new_u64(0) }];
         epoll::add(&edges, &signal, events[0].data, flags).unwrap();
-        disk.signal(signal).unwrap();
         let mut fixture = Fixture { disk: Box::new(disk), dir, tags: 0 };
         let file = fixture.create("a");
         // Submit 1 to 49 syncs at a time. The higher counts exceed the backend's queue depth, so

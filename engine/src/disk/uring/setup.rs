@@ -2,12 +2,9 @@
 //! failure.
 
 use std::io;
-use std::os::fd::AsRawFd;
 
 use io_uring::{Builder, IoUring, Probe, opcode};
 use rustix::io::Errno;
-
-use crate::disk::signal::Signal;
 
 /// Sets of io_uring setup flags, best first. A kernel that lacks a flag returns EINVAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,16 +37,14 @@ pub(super) fn create_ring(entries: u32) -> io::Result<NewRing> {
     create_ring_with(&mut |_, builder| builder.build(entries))
 }
 
-/// Like [`create_ring`], but the kernel raises the `completed` signal whenever an operation
-/// completes. This ring does not defer completion work, because the kernel does not always raise
-/// the signal for deferred completions (observed on Linux 7.3).
-pub(super) fn create_signalling_ring(entries: u32, completed: &Signal) -> io::Result<NewRing> {
-    let new_ring = create_ring_with(&mut |setup_flags, builder| match setup_flags {
+/// Like [`create_ring`], for a caller that waits for a [`Signal`](crate::disk::signal::Signal).
+/// This ring does not defer completion work, because the kernel does not always signal deferred
+/// completions (observed on Linux 7.3).
+pub(super) fn create_signalling_ring(entries: u32) -> io::Result<NewRing> {
+    create_ring_with(&mut |setup_flags, builder| match setup_flags {
         SetupFlags::Deferred => Err(Errno::INVAL.into()),
         SetupFlags::Cooperative | SetupFlags::Plain => builder.build(entries),
-    })?;
-    new_ring.ring.submitter().register_eventfd(completed.as_raw_fd())?;
-    Ok(new_ring)
+    })
 }
 
 pub(super) fn create_ring_with(setup: Setup<'_>) -> io::Result<NewRing> {
