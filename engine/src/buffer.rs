@@ -1,7 +1,8 @@
 //! Block-aligned buffers for direct I/O.
 //!
 //! A [`Frame`] is immutable once submitted, and is shared by reference between the disk and all
-//! readers. Its memory returns to the [`FramePool`] when the last reference is dropped.
+//! readers. Its memory belongs to the segment cache, or else returns to the [`FramePool`] when the
+//! last reference is dropped.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -63,18 +64,35 @@ impl fmt::Debug for AlignedBuf {
 }
 
 /// The encoded, immutable bytes of one log write (a frame), padded to whole 4 KiB blocks.
-pub struct Frame {
-    buf: Option<AlignedBuf>,
-    bytes: usize,
-    home: Weak<Mutex<Vec<AlignedBuf>>>,
+pub struct Frame(Memory);
+
+enum Memory {
+    Pooled { buf: Option<AlignedBuf>, bytes: usize, home: Weak<Mutex<Vec<AlignedBuf>>> },
+    Cached(Bytes),
 }
 
 impl Frame {
+    /// Wraps a frame that was encoded in the segment cache.
+    pub(crate) fn cached(bytes: Bytes) -> Arc<Frame> {
+        assert!(bytes.as_ptr().addr().is_multiple_of(BLOCK_BYTES));
+        assert!(bytes.len().is_multiple_of(BLOCK_BYTES));
+        Arc::new(Frame(Memory::Cached(bytes)))
+    }
+
+    /// Returns the memory of the frame's own buffer, or `None` for a frame in the segment cache.
+    pub(crate) fn own_bytes(&self) -> Option<usize> {
+        match &self.0 {
+            Memory::Pooled { buf, .. } => buf.as_ref().map(|buf| buf.storage.len()),
+            Memory::Cached(_) => None,
+        }
+    }
+
     /// Returns the frame's bytes, including padding.
     pub fn as_slice(&self) -> &[u8] {
-        match &self.buf {
-            Some(buf) => &buf.as_slice()[..self.bytes],
-            None => &[],
+        match &self.0 {
+            Memory::Pooled { buf: Some(buf), bytes, .. } => &buf.as_slice()[..*bytes],
+            Memory::Pooled { buf: None, .. } => &[],
+            Memory::Cached(bytes) => bytes,
         }
     }
 
@@ -88,13 +106,15 @@ impl Frame {
 
 impl fmt::Debug for Frame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Frame").field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("Frame").field("bytes", &self.as_slice().len()).finish_non_exhaustive()
     }
 }
 
 impl Drop for Frame {
     fn drop(&mut self) {
-        if let (Some(buf), Some(home)) = (self.buf.take(), self.home.upgrade()) {
+        if let Memory::Pooled { buf, home, .. } = &mut self.0
+            && let (Some(buf), Some(home)) = (buf.take(), home.upgrade())
+        {
             let mut free = home.lock();
             if free.len() < FramePool::FREE_COUNT_MAX {
                 free.push(buf);
@@ -135,6 +155,6 @@ impl FramePool {
     pub fn freeze(&self, buf: AlignedBuf, bytes: usize) -> Arc<Frame> {
         assert!(bytes.is_multiple_of(BLOCK_BYTES));
         assert!(bytes <= buf.len());
-        Arc::new(Frame { buf: Some(buf), bytes, home: Arc::downgrade(&self.free) })
+        Arc::new(Frame(Memory::Pooled { buf: Some(buf), bytes, home: Arc::downgrade(&self.free) }))
     }
 }

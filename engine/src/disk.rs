@@ -26,6 +26,7 @@ pub mod offline;
 pub mod open;
 pub(crate) mod owner;
 mod path;
+pub(crate) mod region;
 mod schedule;
 pub mod signal;
 pub mod syscall;

@@ -124,7 +124,7 @@ impl<D: Disk> Engine<D> {
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
-        let warming = Warming::new(reader.segments(), log.options(), log.open_segment());
+        let warming = Warming::new(reader.shared_segments(), log.options(), log.open_segment());
         let seq = retained.newest().map_or(0, |newest| newest.durable_seq);
         let before = log.bytes_after(seq);
         let scrub = Scrub::new(log.options().scrub_bytes_per_second);
@@ -252,7 +252,7 @@ impl<D: Disk> Engine<D> {
 
     /// Submits queued operations to the device, like [`Engine::wait`], but does not block. The
     /// caller then waits for [`Engine::next_due_us`] or the disk's
-    /// [signal](crate::disk::open::AnyDisk::signal).
+    /// [signal](crate::disk::open::AnyDisk::completion_signal).
     pub fn poll(&mut self) {
         if self.halted.is_none() {
             self.disk.poll(&mut self.completions);
@@ -540,7 +540,8 @@ impl<D: Disk> Engine<D> {
         loop {
             let mut acknowledged = Acknowledged::default();
             let ready_slot = self.slots.ready_for(self.log.purpose());
-            let built = self.log.next_frame(now_us, ready_slot, &mut acknowledged);
+            let built =
+                self.log.next_frame(now_us, ready_slot, &mut acknowledged, &mut self.warming);
             self.report(acknowledged, events);
             let Some(built) = built else { return has_sent };
             self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
@@ -553,10 +554,8 @@ impl<D: Disk> Engine<D> {
         let BuiltFrame { slot, offset, frame, opens, .. } = built;
         if let Some(salt) = opens {
             self.slots.take(slot, salt);
-            self.warming.begin_segment(slot);
         }
         self.slots.record_write(frame.as_slice().len());
-        self.warming.record_write(slot, offset, frame.as_slice());
         let (file, buf) = (self.slots.file(slot), WriteBuf::Frame(frame));
         let op = Op::Write { file, offset, buf, sync: WriteSync::Durable };
         self.disk.submit(class, owner.tag(), op);

@@ -37,7 +37,8 @@ use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::recent::{RecentFrames, SharedFrames};
 use crate::segment::slots::Purpose;
 use crate::segment::writer::{
-    BuiltFrame, CarriedState, FrameContent, SegmentWriter, body_bytes, payload_locations,
+    BuiltFrame, CarriedState, FrameCache, FrameContent, SegmentWriter, body_bytes,
+    payload_locations,
 };
 use crate::types::{Append, Entry, HardState, Location, Position};
 
@@ -532,16 +533,17 @@ impl Log {
         now_us: u64,
         ready_slot: Option<u32>,
         acknowledged: &mut Acknowledged,
+        cache: &mut dyn FrameCache,
     ) -> Option<BuiltFrame> {
         self.skip_empty_writes(acknowledged);
         if self.should_start(now_us) {
             let needed = self.first_frame_bytes();
             let rolls = !self.has_room(needed + BLOCK_BYTES);
-            return self.start(now_us, rolls, ready_slot, FrameKind::Data);
+            return self.start(now_us, rolls, ready_slot, FrameKind::Data, cache);
         }
         if self.note_is_due(now_us) {
             let rolls = !self.has_room(BLOCK_BYTES);
-            return self.start(now_us, rolls, ready_slot, FrameKind::Note);
+            return self.start(now_us, rolls, ready_slot, FrameKind::Note, cache);
         }
         None
     }
@@ -633,6 +635,7 @@ impl Log {
         rolls: bool,
         ready_slot: Option<u32>,
         kind: FrameKind,
+        cache: &mut dyn FrameCache,
     ) -> Option<BuiltFrame> {
         if rolls {
             if !self.in_flight.is_empty() && !mutant::is(Mutant::RollInFlight) {
@@ -641,7 +644,7 @@ impl Log {
             self.roll(ready_slot?);
         }
         let write = self.stage();
-        Some(self.build(kind, write, now_us))
+        Some(self.build(kind, write, now_us, cache))
     }
 
     /// Forces the next frame to open a new segment. Only for tests that need several segments.
@@ -748,7 +751,13 @@ impl Log {
         }
     }
 
-    fn build(&mut self, kind: FrameKind, write: Option<u64>, now_us: u64) -> BuiltFrame {
+    fn build(
+        &mut self,
+        kind: FrameKind,
+        write: Option<u64>,
+        now_us: u64,
+        cache: &mut dyn FrameCache,
+    ) -> BuiltFrame {
         let body_bytes = body_bytes(&self.staged);
         let extent = self.writer.next_extent(body_bytes);
         self.update_index(extent);
@@ -760,7 +769,7 @@ impl Log {
             first_index: self.index.open_first_index(),
             last: self.index.last(),
         };
-        let built = self.writer.write(content, &self.staged);
+        let built = self.writer.write(content, &self.staged, cache);
         self.index.end_frame(extent);
         self.watermark_seq = content.durable_seq;
         if kind == FrameKind::Data {

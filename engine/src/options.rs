@@ -42,7 +42,8 @@ pub struct Options {
     /// After the log has been idle for this long, it writes an empty NOTE frame that records the
     /// earlier writes as durable. On a slow disk, it waits two flushes longer.
     pub note_after_us: u64,
-    /// Size of the in-memory cache of recent log writes, in bytes.
+    /// The bytes of recent log writes that stay in memory: in the segment cache while it holds their
+    /// segment, and otherwise in a cache of their own.
     pub tail_bytes_max: usize,
     /// Limit on the total size of the value cache and the segment cache; 0 disables both.
     pub cache_bytes_max: usize,

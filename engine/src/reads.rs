@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - A slot with a read in flight is not reused.
-//! - A frame read from disk is checked against the index entry from when the read was submitted:
-//!   salt, address, sequence number and all checksums.
+//! - A frame from the disk or the segment cache is checked against the index entry from when it was
+//!   requested: salt, address, sequence number and all checksums.
 //! - A corrupt payload fails only its own entry.
 
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Record, RecordKind, decode_records, trusted_records,
 };
 use crate::segment::slots::SlotTable;
-use crate::types::{Entry, ValueRequest};
+use crate::types::{Entry, Location, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
 /// The maximum size of one disk read of log entries. Log writes (frames) that are adjacent on disk
@@ -259,7 +259,7 @@ impl Reads {
     }
 
     fn resume(&mut self, mut read: EntryRead, context: &mut Context<'_>) {
-        match read.progress(context.log) {
+        match read.progress(context.log, context.reader) {
             Progress::Wait => self.pending.push(read),
             Progress::Done(result) => {
                 context.events.push(Event::Entries { id: read.id, result });
@@ -316,7 +316,7 @@ impl EntryRead {
         self.entries.is_empty() || (self.next() <= last && self.bytes < self.bytes_max)
     }
 
-    fn progress(&mut self, log: &Log) -> Progress {
+    fn progress(&mut self, log: &Log, reader: &Reader) -> Progress {
         while self.wants_more(log) {
             let next = self.next();
             if next <= log.index().start().index {
@@ -335,6 +335,9 @@ impl EntryRead {
             let frame = log.index().frame_of(next);
             let cached = log.recent().find(frame.extent.seq).cloned();
             let Some(cached) = cached.filter(|_| frame.stored != Stored::Damaged) else {
+                if self.take_from_segment_cache(&frame, reader, log.tag()) {
+                    continue;
+                }
                 return match frame.stored {
                     Stored::Entries => Progress::Span(span_of(frame, log, self.last)),
                     Stored::Repairs => Progress::Span(vec![frame]),
@@ -351,6 +354,19 @@ impl EntryRead {
                 .expect("an in-memory frame is valid");
         }
         Progress::Done(Ok(std::mem::take(&mut self.entries)))
+    }
+
+    /// Collects the entries of `frame` from the segment cache, and returns whether there were any.
+    /// Only a read from disk reports corruption, so a corrupt copy counts as absent.
+    fn take_from_segment_cache(&mut self, frame: &FrameRef, reader: &Reader, tag: LogTag) -> bool {
+        let (extent, before) = (&frame.extent, self.next());
+        let location = Location::new(extent.slot, extent.offset());
+        if let Some(copy) = reader.copy_from_segment(location, extent.bytes as usize)
+            && let Ok(records) = verified_records(extent, &copy, tag)
+        {
+            self.take_records(frame, &records, &copy, 0).ok();
+        }
+        self.next() > before
     }
 
     /// Ends the read early. Returns the entries collected so far, or `error` if there are none.

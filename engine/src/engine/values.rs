@@ -151,7 +151,9 @@ impl<D: Disk> Engine<D> {
             ValuesOwner::Snapshot | ValuesOwner::Repair => Purpose::Entries,
         };
         let ready_slot = self.slots.ready_for(purpose);
-        let Some(built) = self.values.next_frame(owner, ready_slot, self.capture_seq) else {
+        let Some(built) =
+            self.values.next_frame(owner, ready_slot, self.capture_seq, &mut self.warming)
+        else {
             return false;
         };
         self.submit_frame(Class::Cleaning, Owner::Values, built);

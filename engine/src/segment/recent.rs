@@ -2,6 +2,9 @@
 //! I/O. The event loop looks up a frame by sequence number. Readers on other threads look it up by
 //! disk location.
 //!
+//! A frame that was encoded in the segment cache stays here only until it is durable. It would
+//! otherwise keep the memory of its whole segment after that segment is evicted.
+//!
 //! Invariant: a frame is evicted only once it is durable, so a read never goes to a disk location
 //! that has not been written.
 
@@ -16,6 +19,9 @@ use crate::mutant::{self, Mutant};
 use crate::segment::frame::FrameHeader;
 use crate::types::Location;
 
+/// The largest capacity of an empty index of one log file that is kept for reuse.
+const KEPT_CAPACITY_MAX: usize = 8;
+
 /// A log write (frame) in the in-memory cache.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentFrame {
@@ -24,7 +30,7 @@ pub(crate) struct RecentFrame {
     /// The frame's offset in its buffer. The offset is nonzero if a segment header precedes the
     /// frame.
     pub(crate) start: usize,
-    /// The memory that the frame's buffer occupies, in bytes.
+    /// The memory that the frame's buffer occupies, in bytes; 0 for a frame in the segment cache.
     pub(crate) held_bytes: usize,
 }
 
@@ -47,6 +53,8 @@ pub(crate) struct RecentFrames {
     slots: Vec<SlotFrames>,
     held_bytes: usize,
     bytes_max: usize,
+    /// The sequence number of the newest frame in the segment cache.
+    shared_seq: u64,
 }
 
 /// The cached frames of the current segment in one log file.
@@ -61,7 +69,8 @@ struct SlotFrames {
 
 impl RecentFrames {
     pub(crate) fn new(bytes_max: usize) -> RecentFrames {
-        RecentFrames { frames: VecDeque::new(), slots: Vec::new(), held_bytes: 0, bytes_max }
+        let (frames, slots) = Default::default();
+        RecentFrames { frames, slots, held_bytes: 0, bytes_max, shared_seq: 0 }
     }
 
     pub(crate) fn held_bytes(&self) -> usize {
@@ -83,6 +92,9 @@ impl RecentFrames {
             .frames
             .push_back(Cached { frame: Arc::clone(&frame.frame), start: frame.start });
         self.held_bytes += frame.held_bytes;
+        if frame.held_bytes == 0 {
+            self.shared_seq = frame.header.seq;
+        }
         self.frames.push_back(frame);
     }
 
@@ -92,11 +104,13 @@ impl RecentFrames {
         *self.slot_frames_mut(slot) = SlotFrames { salt, ..SlotFrames::default() };
     }
 
-    /// Evicts durable frames, oldest first, until the cache is within its size limit.
+    /// Evicts durable frames, oldest first, until the cache is within its size limit and shares no
+    /// frame with the segment cache.
     pub(crate) fn trim(&mut self, durable_seq: u64) {
-        while self.held_bytes > self.bytes_max
+        while let Some(seq) = self.frames.front().map(|frame| frame.header.seq)
+            && seq <= durable_seq
+            && (self.held_bytes > self.bytes_max || seq <= self.shared_seq)
             && !mutant::is(Mutant::TailKept)
-            && self.frames.front().is_some_and(|frame| frame.header.seq <= durable_seq)
         {
             let dropped = self.frames.pop_front().expect("the queue is not empty");
             self.held_bytes -= dropped.held_bytes;
@@ -156,7 +170,7 @@ impl SlotFrames {
             self.blocks.pop_front();
             self.frames.pop_front();
         }
-        if self.frames.is_empty() {
+        if self.frames.is_empty() && self.frames.capacity() > KEPT_CAPACITY_MAX {
             // Release the deques' memory: there can be thousands of log files, each idle for a long
             // time.
             *self = SlotFrames { salt: self.salt, ..SlotFrames::default() };
@@ -251,6 +265,18 @@ mod tests {
         assert_eq!(tail.at(Location::new(1, BLOCK), 1).map(|cached| cached.start), None);
         tail.trim(1);
         assert_eq!((at(&tail, BLOCK), at(&tail, 2 * BLOCK)), (None, Some(2)));
+    }
+
+    #[test]
+    fn frame_of_the_segment_cache_stays_exactly_until_it_is_durable() {
+        let mut tail = RecentFrames::new(100);
+        tail.push(frame(1, 1, 1));
+        tail.push(RecentFrame { held_bytes: 0, ..frame(2, 2, 1) });
+        tail.push(frame(3, 3, 1));
+        tail.trim(1);
+        assert_eq!(at(&tail, 2 * BLOCK), Some(2));
+        tail.trim(3);
+        assert_eq!([2, 3].map(|block| at(&tail, block * BLOCK)), [None, Some(3)]);
     }
 
     #[test]

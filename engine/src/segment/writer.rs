@@ -11,8 +11,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::buffer::{Frame, FramePool};
-use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use crate::format::{FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
 };
@@ -36,6 +38,35 @@ pub(crate) struct SegmentWriter {
     last_seq: u64,
     prev: Predecessor,
     open: Option<OpenSegment>,
+}
+
+/// A cache of whole segments. A frame of a cached segment is encoded in the cache's memory, and
+/// needs no buffer of its own.
+pub(crate) trait FrameCache {
+    /// Records that log file `slot` holds a new segment.
+    fn begin_segment(&mut self, slot: u32);
+
+    /// Lets `encode` write the `bytes` at `offset` of log file `slot`, and returns them. Returns
+    /// `None`, without calling `encode`, if the segment is not cached.
+    fn append(
+        &mut self,
+        slot: u32,
+        offset_and_bytes: (u64, usize),
+        encode: &mut dyn FnMut(&mut [u8]),
+    ) -> Option<Bytes>;
+}
+
+/// Caches nothing.
+#[cfg(test)]
+pub(crate) struct NoCache;
+
+#[cfg(test)]
+impl FrameCache for NoCache {
+    fn begin_segment(&mut self, _: u32) {}
+
+    fn append(&mut self, _: u32, _: (u64, usize), _: &mut dyn FnMut(&mut [u8])) -> Option<Bytes> {
+        None
+    }
 }
 
 /// The segment being written.
@@ -195,7 +226,12 @@ impl SegmentWriter {
     /// Builds the next frame.
     ///
     /// Requires: a segment is open and has enough free space for the frame.
-    pub(crate) fn write(&mut self, content: FrameContent, records: &[Staged]) -> BuiltFrame {
+    pub(crate) fn write(
+        &mut self,
+        content: FrameContent,
+        records: &[Staged],
+        cache: &mut dyn FrameCache,
+    ) -> BuiltFrame {
         debug_assert!(self.kind.allows(content.kind), "the frame kind must match the segment");
         let extent = self.next_extent(body_bytes(records));
         let mut header = self.frame_header(extent, content);
@@ -203,16 +239,25 @@ impl SegmentWriter {
         let opened = open.header.take();
         let start = if opened.is_some() { SEGMENT_HEADER_BYTES } else { 0 };
         let (bytes, offset) = (extent.bytes as usize, extent.offset() - start as u64);
-        let mut buf = self.pool.take(start + bytes);
-        let (head, rest) = buf.as_mut_slice().split_at_mut(start);
-        if let Some(segment) = opened {
-            segment.encode_into(head);
+        if opened.is_some() {
+            cache.begin_segment(extent.slot);
         }
-        let crc = encode(self.tag, &mut header, records, &mut rest[..bytes]);
-        // For the cache's memory accounting: an `AlignedBuf` allocates one block more than its
-        // length.
-        let held_bytes = buf.len() + BLOCK_BYTES;
-        let frame = self.pool.freeze(buf, start + bytes);
+        let mut crc = 0;
+        let mut fill = |buf: &mut [u8]| {
+            let (head, rest) = buf.split_at_mut(start);
+            if let Some(segment) = opened {
+                segment.encode_into(head);
+            }
+            crc = encode(self.tag, &mut header, records, &mut rest[..bytes]);
+        };
+        let cached = cache.append(extent.slot, (offset, start + bytes), &mut fill);
+        let frame = if let Some(cached) = cached {
+            Frame::cached(cached)
+        } else {
+            let mut buf = self.pool.take(start + bytes);
+            fill(buf.as_mut_slice());
+            self.pool.freeze(buf, start + bytes)
+        };
         self.prev = header.as_predecessor(crc);
         self.last_seq = extent.seq;
         let segment = &mut open.segment;
@@ -221,7 +266,7 @@ impl SegmentWriter {
         (segment.last_seq, segment.last_crc) = (extent.seq, crc);
         segment.has_records |= !records.is_empty();
         if content.kind == FrameKind::Data && !records.is_empty() {
-            let frame = Arc::clone(&frame);
+            let (held_bytes, frame) = (frame.own_bytes().unwrap_or(0), Arc::clone(&frame));
             self.tail.write().push(RecentFrame { header, frame, start, held_bytes });
         }
         let opens = opened.map(|segment| segment.salt);

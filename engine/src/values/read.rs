@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLockReadGuard;
 
 use crate::buffer::AlignedBuf;
 use crate::codec::crc;
@@ -24,7 +25,7 @@ use crate::segment::slots::SlotTable;
 use crate::tree::preload;
 use crate::types::{Location, ValueRequest};
 use crate::values::cache::{CacheGuard, ValueCache};
-use crate::values::segment_cache::SegmentCache;
+use crate::values::segment_cache::{Segments, SharedSegments};
 
 /// Nearby values are coalesced into one read of up to this size.
 const SPAN_BYTES_MAX: u64 = 256 << 10;
@@ -38,16 +39,33 @@ const PREFETCH_BYTES_MAX: usize = 512;
 /// that keep log files from being reused.
 #[derive(Clone, Debug)]
 pub struct Reader {
+    shared: Arc<Shared>,
+    /// The table of the segment cache at the time of [`Reader::for_batch`].
+    snapshot: Option<Segments>,
+}
+
+#[derive(Debug)]
+struct Shared {
     tail: SharedFrames,
-    cache: Arc<ValueCache>,
-    segments: Arc<SegmentCache>,
+    cache: ValueCache,
+    segments: SharedSegments,
     pins: Arc<Pins>,
 }
 
 impl Reader {
     pub(crate) fn new(tail: SharedFrames, cache_bytes_max: usize, pins: Arc<Pins>) -> Reader {
-        let cache = Arc::new(ValueCache::new(cache_bytes_max));
-        Reader { tail, cache, segments: Arc::default(), pins }
+        let (cache, segments) = (ValueCache::new(cache_bytes_max), Arc::default());
+        Reader { shared: Arc::new(Shared { tail, cache, segments, pins }), snapshot: None }
+    }
+
+    /// Returns a reader that takes no lock for values in the segment cache.
+    ///
+    /// Drop it after a batch of reads: it keeps evicted segments in memory, and misses the segments
+    /// that are cached later.
+    #[must_use]
+    pub fn for_batch(&self) -> Reader {
+        let snapshot = Some(self.shared.segments.read().clone());
+        Reader { shared: Arc::clone(&self.shared), snapshot }
     }
 
     /// Returns a pin that prevents the reuse of every log file that is currently in use.
@@ -55,7 +73,7 @@ impl Reader {
     /// Requires: take the pin before looking up a value's location, or while the key index is still
     /// locked. Hold it until [`crate::Engine::read_values`] has been called.
     pub fn pin(&self) -> Pin {
-        self.pins.pin()
+        self.shared.pins.pin()
     }
 
     /// Returns the value if it is in a recent log write (without copying) or in a cache. A
@@ -68,9 +86,10 @@ impl Reader {
             Found::Nothing => None,
         };
         // Try the segment cache last, because a recent log write needs no copy.
-        let in_segment = || self.segments.read().get(location, length).map(Bytes::copy_from_slice);
         let verified = |bytes: Bytes| wanted.verify(&bytes).ok();
-        found.and_then(verified).or_else(|| in_segment().and_then(verified))
+        found
+            .and_then(verified)
+            .or_else(|| self.copy_from_segment(location, length).and_then(verified))
     }
 
     /// Like [`Reader::recent`], but lends the value to `take` without copying it.
@@ -87,7 +106,7 @@ impl Reader {
         let is_valid = |bytes: &&[u8]| {
             bytes.len() == length && bytes.starts_with(key) && crc(&bytes[key.len()..]) == checksum
         };
-        if let Some(bytes) = self.segments.read().get(location, length).filter(is_valid) {
+        if let Some(bytes) = self.segments().get(location, length).filter(is_valid) {
             return Some(take(&bytes[key.len()..]));
         }
         let found = self.lookup(location, length);
@@ -110,48 +129,83 @@ impl Reader {
     /// Prefetches the in-memory bytes at each (location, length) into the CPU cache. The cache
     /// misses overlap, so a batch takes little longer than one value.
     pub fn prefetch(&self, wanted: &[(Location, usize)]) {
-        let (segments, tail) = (self.segments.read(), self.tail.read());
+        let (segments, mut tail) = (self.segments(), None);
         let mut others = Vec::new();
         for &(location, bytes) in wanted {
-            match segments.get(location, bytes).or_else(|| tail.bytes_at(location, bytes)) {
+            let found = match segments.get(location, bytes) {
+                None => {
+                    tail.get_or_insert_with(|| self.shared.tail.read()).bytes_at(location, bytes)
+                }
+                found => found,
+            };
+            match found {
                 Some(bytes) => touch_start(bytes),
                 None => others.push(location),
             }
         }
         drop((segments, tail));
-        self.cache.peek_all(&others, |found| found.iter().copied().for_each(touch_start));
+        self.shared.cache.peek_all(&others, |found| found.iter().copied().for_each(touch_start));
+    }
+
+    /// Copies the `bytes` at `location` from the segment cache, without verifying them.
+    pub(crate) fn copy_from_segment(&self, location: Location, bytes: usize) -> Option<Bytes> {
+        self.segments().get(location, bytes).map(Bytes::copy_from_slice)
+    }
+
+    #[inline]
+    fn segments(&self) -> SegmentsRef<'_> {
+        match &self.snapshot {
+            Some(snapshot) => SegmentsRef::Snapshot(snapshot),
+            None => SegmentsRef::Locked(self.shared.segments.read()),
+        }
     }
 
     /// Caches a value that was just read from disk. The cache entry is tagged with the salt of its
     /// log file, which identifies the file's current use. The tag is correct because a file is not
     /// reused during a read.
     fn cache_value(&self, wanted: &ValueRequest, value: &[u8]) {
-        let life = self.tail.read().segment_salt(wanted.location.slot());
-        self.cache.put(wanted, value, life);
+        let life = self.shared.tail.read().segment_salt(wanted.location.slot());
+        self.shared.cache.put(wanted, value, life);
     }
 
     fn lookup(&self, location: Location, bytes: usize) -> Found<'_> {
-        let tail = self.tail.read();
+        let tail = self.shared.tail.read();
         if let Some(cached) = tail.at(location, bytes) {
             return Found::InFrame(cached);
         }
         let life = tail.segment_salt(location.slot());
         drop(tail);
-        self.cache.get(location, life).map_or(Found::Nothing, Found::InCache)
+        self.shared.cache.get(location, life).map_or(Found::Nothing, Found::InCache)
     }
 
     /// Bytes in the value cache, including per-entry overhead.
     pub(crate) fn cached_bytes(&self) -> u64 {
-        self.cache.held_bytes()
+        self.shared.cache.held_bytes()
     }
 
     /// See [`ValueCache::resize`].
     pub(crate) fn resize_value_cache(&self, bytes_max: u64, live_bytes: u64) {
-        self.cache.resize(bytes_max, live_bytes);
+        self.shared.cache.resize(bytes_max, live_bytes);
     }
 
-    pub(crate) fn segments(&self) -> Arc<SegmentCache> {
-        Arc::clone(&self.segments)
+    pub(crate) fn shared_segments(&self) -> SharedSegments {
+        Arc::clone(&self.shared.segments)
+    }
+}
+
+/// The table of the segment cache that a reader uses.
+enum SegmentsRef<'a> {
+    Snapshot(&'a Segments),
+    Locked(RwLockReadGuard<'a, Segments>),
+}
+
+impl SegmentsRef<'_> {
+    #[inline]
+    fn get(&self, location: Location, bytes: usize) -> Option<&[u8]> {
+        match self {
+            SegmentsRef::Snapshot(segments) => segments.get(location, bytes),
+            SegmentsRef::Locked(segments) => segments.get(location, bytes),
+        }
     }
 }
 

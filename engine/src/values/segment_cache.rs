@@ -1,33 +1,42 @@
 //! In-memory copies of whole segments, addressed like their log files. A lookup needs no hashing
 //! and no search, and a cached value has no overhead of its own.
 //!
-//! Each copy is an anonymous mapping of one slot's size. The mapping takes memory only as it is
-//! filled, and returns the memory to the operating system when it is evicted. Writes extend a copy
-//! at its end, and [`Warming`](super::warming::Warming) loads it backward from the disk.
+//! Each copy is a [region](crate::disk::region) of one slot's size, which returns its memory to the
+//! operating system once it is evicted and no longer read. Frames are encoded at the end of a copy,
+//! and the disk writes them from there. [`Warming`](super::warming::Warming) loads a copy backward
+//! from the disk. Only adding or removing a whole copy takes the lock that readers use.
 //!
-//! Invariant: a copy holds only bytes of the current segment in its log file. The bytes are not
-//! verified, so a reader verifies every value.
+//! Invariant: a copy holds only bytes of one segment. The bytes are not verified, and a snapshot of
+//! the table may outlive the segment, so a reader verifies every value.
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use memmap2::{Advice, MmapMut};
-use parking_lot::{RwLock, RwLockReadGuard};
+use bytes::Bytes;
+use parking_lot::RwLock;
 
+use crate::disk::region::{Region, RegionWriter};
 use crate::types::Location;
 
-/// The cached segments. The engine changes them, and any thread reads them.
-#[derive(Debug, Default)]
-pub(crate) struct SegmentCache(RwLock<Segments>);
+/// The engine's side of the cache.
+#[derive(Debug)]
+pub(super) struct SegmentCache {
+    /// The copies, indexed by log file number.
+    copies: Vec<Option<SegmentCopy>>,
+    published: SharedSegments,
+}
 
-/// The copies, indexed by log file number.
-#[derive(Debug, Default)]
-pub(crate) struct Segments(Vec<Option<SegmentCopy>>);
+/// The readers' side of the cache.
+pub(crate) type SharedSegments = Arc<RwLock<Segments>>;
+
+/// The table of copies, indexed by log file number. A clone is a snapshot of the table, whose
+/// copies continue to grow.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Segments(Arc<Vec<Option<Arc<Region>>>>);
 
 #[derive(Debug)]
 struct SegmentCopy {
-    memory: MmapMut,
-    /// The file offsets that have been copied.
-    filled: Range<usize>,
+    memory: RegionWriter,
     /// The bytes of `memory` that an earlier copy has made resident.
     reused_bytes: usize,
 }
@@ -35,58 +44,72 @@ struct SegmentCopy {
 /// The memory of an evicted copy. Reusing it avoids the page faults of a new mapping.
 #[derive(Debug)]
 pub(super) struct SpareMemory {
-    memory: MmapMut,
+    memory: RegionWriter,
     pub(super) resident_bytes: usize,
 }
 
 impl SegmentCache {
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Segments> {
-        self.0.read()
+    pub(super) fn new(published: SharedSegments) -> SegmentCache {
+        SegmentCache { copies: Vec::new(), published }
     }
 
     /// Adds an empty copy of log file `slot`, positioned at `offset`. If the process cannot map
     /// more memory, the file stays uncached.
     pub(super) fn insert(
-        &self,
+        &mut self,
         slot: u32,
         slot_bytes: u64,
         offset: u64,
         spare: Option<SpareMemory>,
     ) {
-        let copy = spare.or_else(|| map(index(slot_bytes))).map(|spare| SegmentCopy {
-            memory: spare.memory,
-            filled: index(offset)..index(offset),
-            reused_bytes: spare.resident_bytes,
-        });
-        self.replace(slot, copy);
+        let offset = index(offset);
+        let reused = spare.and_then(|it| Some((it.memory.restart(offset)?, it.resident_bytes)));
+        let memory = reused.or_else(|| Some((RegionWriter::new(index(slot_bytes), offset)?, 0)));
+        self.replace(
+            slot,
+            memory.map(|(memory, reused_bytes)| SegmentCopy { memory, reused_bytes }),
+        );
     }
 
-    pub(super) fn remove(&self, slot: u32) -> Option<SpareMemory> {
+    pub(super) fn remove(&mut self, slot: u32) -> Option<SpareMemory> {
         let copy = self.replace(slot, None)?;
         Some(SpareMemory { resident_bytes: copy.resident_bytes(), memory: copy.memory })
     }
 
-    /// Copies `bytes` from `offset` of log file `slot`, if they adjoin the cached part of the file.
-    pub(super) fn extend(&self, slot: u32, offset: u64, bytes: &[u8]) {
-        let mut segments = self.0.write();
-        let Some(Some(SegmentCopy { memory, filled, .. })) = segments.0.get_mut(slot as usize)
-        else {
-            return;
-        };
-        let (start, end) = (index(offset), index(offset) + bytes.len());
-        if start == filled.end || end == filled.start {
-            memory[start..end].copy_from_slice(bytes);
-            *filled = start.min(filled.start)..end.max(filled.end);
-        }
+    /// Lets `fill` write the `bytes` at `offset` of log file `slot`, if they adjoin the cached part
+    /// of the file; see [`RegionWriter::extend`].
+    pub(super) fn extend(
+        &mut self,
+        slot: u32,
+        (offset, bytes): (u64, usize),
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Option<Bytes> {
+        self.copies.get_mut(slot as usize)?.as_mut()?.memory.extend(index(offset), bytes, fill)
+    }
+
+    /// Returns the cached offsets of log file `slot`, or `None` if the file has no copy.
+    pub(super) fn filled(&self, slot: u32) -> Option<Range<u64>> {
+        let filled = self.copies.get(slot as usize)?.as_ref()?.filled();
+        Some(filled.start as u64..filled.end as u64)
+    }
+
+    pub(super) fn filled_bytes(&self) -> u64 {
+        self.copies.iter().flatten().map(|copy| copy.filled().len() as u64).sum()
+    }
+
+    pub(super) fn resident_bytes(&self) -> u64 {
+        self.copies.iter().flatten().map(|copy| copy.resident_bytes() as u64).sum()
     }
 
     /// Returns the previous copy, so that it is unmapped without blocking readers.
-    fn replace(&self, slot: u32, copy: Option<SegmentCopy>) -> Option<SegmentCopy> {
-        let (mut segments, slot) = (self.0.write(), slot as usize);
-        if slot >= segments.0.len() {
-            segments.0.resize_with(slot + 1, || None);
-        }
-        std::mem::replace(&mut segments.0[slot], copy)
+    fn replace(&mut self, slot: u32, copy: Option<SegmentCopy>) -> Option<SegmentCopy> {
+        let slot = slot as usize;
+        self.copies.resize_with(self.copies.len().max(slot + 1), || None);
+        let mut published = self.published.write();
+        let regions = Arc::make_mut(&mut published.0);
+        regions.resize(self.copies.len(), None);
+        regions[slot] = copy.as_ref().map(|copy| Arc::clone(copy.memory.region()));
+        std::mem::replace(&mut self.copies[slot], copy)
     }
 }
 
@@ -94,37 +117,19 @@ impl Segments {
     /// Returns the `bytes` at `location`, if all of them are cached.
     #[inline]
     pub(crate) fn get(&self, location: Location, bytes: usize) -> Option<&[u8]> {
-        let SegmentCopy { memory, filled, .. } = self.0.get(location.slot() as usize)?.as_ref()?;
-        let start = usize::try_from(location.offset()).ok()?;
-        (filled.start <= start && start + bytes <= filled.end).then(|| &memory[start..][..bytes])
-    }
-
-    /// Returns the cached offsets of log file `slot`, or `None` if the file has no copy.
-    pub(super) fn filled(&self, slot: u32) -> Option<Range<u64>> {
-        let filled = &self.0.get(slot as usize)?.as_ref()?.filled;
-        Some(filled.start as u64..filled.end as u64)
-    }
-
-    pub(super) fn filled_bytes(&self) -> u64 {
-        self.0.iter().flatten().map(|copy| copy.filled.len() as u64).sum()
-    }
-
-    pub(super) fn resident_bytes(&self) -> u64 {
-        self.0.iter().flatten().map(|copy| copy.resident_bytes() as u64).sum()
+        let region = self.0.get(location.slot() as usize)?.as_ref()?;
+        region.get(usize::try_from(location.offset()).ok()?, bytes)
     }
 }
 
 impl SegmentCopy {
-    fn resident_bytes(&self) -> usize {
-        self.filled.len().max(self.reused_bytes)
+    fn filled(&self) -> Range<usize> {
+        self.memory.region().filled()
     }
-}
 
-fn map(bytes: usize) -> Option<SpareMemory> {
-    let memory = MmapMut::map_anon(bytes).ok()?;
-    // Huge pages avoid most page faults and TLB misses, but the kernel may not have them.
-    memory.advise(Advice::HugePage).ok();
-    Some(SpareMemory { memory, resident_bytes: 0 })
+    fn resident_bytes(&self) -> usize {
+        self.filled().len().max(self.reused_bytes)
+    }
 }
 
 fn index(offset: u64) -> usize {
@@ -135,30 +140,35 @@ fn index(offset: u64) -> usize {
 mod tests {
     use super::*;
 
-    fn first_byte(cache: &SegmentCache, offset: u64, bytes: usize) -> Option<u8> {
-        cache.read().get(Location::new(3, offset), bytes).map(|bytes| bytes[0])
+    /// Starts a new segment in log file 3, with 32 times `byte`.
+    fn rewrite(cache: &mut SegmentCache, byte: u8) {
+        let spare = cache.remove(3);
+        cache.insert(3, 1 << 20, 0, spare);
+        cache.extend(3, (0, 32), |bytes| bytes.fill(byte));
     }
 
-    #[test]
-    fn copy_grows_at_both_ends_without_gaps() {
-        let cache = SegmentCache::default();
-        cache.insert(3, 1 << 20, 64, None);
-        cache.extend(3, 64, &[1; 32]);
-        cache.extend(3, 128, &[2; 32]);
-        cache.extend(3, 0, &[3; 32]);
-        cache.extend(3, 32, &[4; 32]);
-        assert_eq!((cache.read().filled(3), cache.read().filled_bytes()), (Some(32..96), 64));
-        let found = [(16, 32), (32, 64), (64, 32), (64, 33)];
-        let found = found.map(|(offset, bytes)| first_byte(&cache, offset, bytes));
-        assert_eq!(found, [None, Some(4), Some(1), None]);
+    fn byte_at(segments: &Segments, offset: u64) -> Option<u8> {
+        segments.get(Location::new(3, offset), 1).map(|bytes| bytes[0])
     }
 
     #[test]
     fn reused_memory_hides_the_previous_segment() {
-        let cache = SegmentCache::default();
-        cache.insert(3, 1 << 20, 0, None);
-        cache.extend(3, 0, &[1; 32]);
-        cache.insert(3, 1 << 20, 0, cache.remove(3));
-        assert_eq!((first_byte(&cache, 0, 16), cache.read().resident_bytes()), (None, 32));
+        let mut cache = SegmentCache::new(Arc::default());
+        rewrite(&mut cache, 1);
+        cache.extend(3, (32, 32), |bytes| bytes.fill(1));
+        rewrite(&mut cache, 2);
+        assert_eq!([0, 32].map(|at| byte_at(&cache.published.read(), at)), [Some(2), None]);
+        assert_eq!((cache.filled_bytes(), cache.resident_bytes()), (32, 64));
+    }
+
+    #[test]
+    fn snapshot_sees_later_writes_and_keeps_its_segment() {
+        let mut cache = SegmentCache::new(Arc::default());
+        rewrite(&mut cache, 1);
+        let snapshot = cache.published.read().clone();
+        cache.extend(3, (32, 32), |bytes| bytes.fill(2));
+        rewrite(&mut cache, 3);
+        assert_eq!([0, 32].map(|at| byte_at(&snapshot, at)), [Some(1), Some(2)]);
+        assert_eq!(byte_at(&cache.published.read(), 0), Some(3));
     }
 }

@@ -5,14 +5,18 @@
 //! exceeds the cache causes no churn. Reads do not influence the choice: the value cache keeps
 //! frequently read values of the other segments.
 //!
+//! The segments with the last [`Options::tail_bytes_max`] of writes stay even without live values,
+//! because watches and lagging peers read them.
+//!
 //! Invariants:
 //! - A load reads only bytes that are durable and that do not change while their segment exists.
 //! - A log file is not reused while a load of it is in flight.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::Arc;
+
+use bytes::Bytes;
 
 use crate::buffer::AlignedBuf;
 use crate::disk::owner::Owner;
@@ -20,7 +24,8 @@ use crate::disk::{Class, Disk, Done, Op};
 use crate::options::Options;
 use crate::segment::header::Segment;
 use crate::segment::slots::SlotTable;
-use crate::values::segment_cache::{SegmentCache, SpareMemory};
+use crate::segment::writer::FrameCache;
+use crate::values::segment_cache::{SegmentCache, SharedSegments, SpareMemory};
 
 /// The size of one background read.
 const READ_BYTES: u64 = 1 << 20;
@@ -40,9 +45,15 @@ const SPARE_PLANS_MAX: u32 = 20;
 /// The policy and the loader of the segment cache.
 #[derive(Debug)]
 pub(crate) struct Warming {
-    cache: Arc<SegmentCache>,
+    cache: SegmentCache,
     is_enabled: bool,
     slot_bytes: u64,
+    tail_bytes: u64,
+    /// The bytes that have been written to cached segments.
+    written_bytes: u64,
+    /// The log files that hold the last `tail_bytes` of writes, each with the value of
+    /// `written_bytes` after its newest write.
+    tail: BTreeMap<u32, u64>,
     /// The limit of the most recent plan.
     bytes_max: u64,
     /// The log files whose copies are incomplete, in the order of loading.
@@ -64,17 +75,21 @@ struct Candidate {
     live_bytes: u64,
     is_cached: bool,
     is_open: bool,
+    is_in_tail: bool,
 }
 
 impl Warming {
     /// `resumed` is the segment in which the log continues after startup.
     pub(crate) fn new(
-        cache: Arc<SegmentCache>,
+        segments: SharedSegments,
         options: &Options,
         resumed: Option<Segment>,
     ) -> Warming {
         let mut warming = Warming {
-            cache,
+            cache: SegmentCache::new(segments),
+            tail_bytes: options.tail_bytes_max as u64,
+            written_bytes: 0,
+            tail: BTreeMap::new(),
             is_enabled: options.caches_segments,
             slot_bytes: options.slot_bytes,
             bytes_max: options.cache_bytes_max as u64,
@@ -91,20 +106,7 @@ impl Warming {
 
     pub(crate) fn cached_bytes(&self) -> u64 {
         let spare = self.spare.as_ref().map_or(0, |(spare, _)| spare.resident_bytes as u64);
-        self.cache.read().resident_bytes() + spare
-    }
-
-    /// Records that log file `slot` holds a new segment.
-    pub(crate) fn begin_segment(&mut self, slot: u32) {
-        self.evict(slot);
-        if self.admits_open_segments() {
-            self.admit(slot, 0);
-        }
-    }
-
-    /// Copies a write, if its segment is cached.
-    pub(crate) fn record_write(&self, slot: u32, offset: u64, bytes: &[u8]) {
-        self.cache.extend(slot, offset, bytes);
+        self.cache.resident_bytes() + spare
     }
 
     pub(crate) fn evict(&mut self, slot: u32) {
@@ -112,6 +114,7 @@ impl Warming {
             self.spare = Some((spare, 0));
         }
         self.queue.retain(|queued| *queued != slot);
+        self.tail.remove(&slot);
     }
 
     /// Evicts segments and queues loads, for a cache of at most `bytes_max`. `live_bytes` returns
@@ -125,13 +128,18 @@ impl Warming {
         if !self.is_enabled {
             return;
         }
-        let unused_bytes = self.cached_bytes() - self.cache.read().filled_bytes();
+        let unused_bytes = self.cached_bytes() - self.cache.filled_bytes();
         let usable_bytes = bytes_max.saturating_sub(unused_bytes);
-        self.bytes_max = usable_bytes.min(self.slot_bytes + LIVE_BYTES_FACTOR * live_total);
+        self.tail.retain(|_, written_bytes| self.written_bytes - *written_bytes < self.tail_bytes);
+        let tail_bytes = self.tail.keys().filter_map(|slot| Some(self.cache.filled(*slot)?.end));
+        let wanted_bytes = (self.slot_bytes + LIVE_BYTES_FACTOR * live_total).max(tail_bytes.sum());
+        self.bytes_max = usable_bytes.min(wanted_bytes);
         let numbers = (0..).take(slots.count());
         let mut candidates: Vec<Candidate> =
             numbers.filter_map(|slot| self.candidate(slots, slot, live_bytes(slot))).collect();
-        candidates.sort_by_key(|it| Reverse((it.is_cached, it.is_open, it.density(), it.slot)));
+        candidates.sort_by_key(|it| {
+            Reverse((it.is_cached, it.is_open, it.is_in_tail, it.density(), it.slot))
+        });
         let (cached, loadable) = candidates.split_at(candidates.partition_point(|it| it.is_cached));
         if !self.evict_excess(slots, cached) {
             self.admit_fitting(cached, loadable);
@@ -146,7 +154,7 @@ impl Warming {
         while self.reading.is_none()
             && let Some(&slot) = self.queue.front()
         {
-            let end = self.cache.read().filled(slot).map_or(0, |filled| filled.start);
+            let end = self.cache.filled(slot).map_or(0, |filled| filled.start);
             if end == 0 || !(slots.is_open(slot) || slots.is_immutable(slot)) {
                 self.queue.pop_front();
                 continue;
@@ -169,7 +177,8 @@ impl Warming {
         slots.end_read(slot);
         match result {
             Ok(Done::Read { buf, read }) if read == buf.len() => {
-                self.cache.extend(slot, offset, buf.as_slice());
+                self.cache
+                    .extend(slot, (offset, read), |copy| copy.copy_from_slice(buf.as_slice()));
                 self.buf = Some(buf);
             }
             Ok(_) | Err(_) => self.queue.retain(|queued| *queued != slot),
@@ -180,8 +189,8 @@ impl Warming {
     /// any. `cached` is in the order of preference.
     fn evict_excess(&mut self, slots: &SlotTable, cached: &[Candidate]) -> bool {
         let (mut total, mut excess) = (0, Vec::new());
-        for &Candidate { slot, bytes, live_bytes, is_open, .. } in cached {
-            let is_useful = is_open || (live_bytes > 0 && slots.is_immutable(slot));
+        for &Candidate { slot, bytes, live_bytes, is_open, is_in_tail, .. } in cached {
+            let is_useful = is_open || ((live_bytes > 0 || is_in_tail) && slots.is_immutable(slot));
             if is_useful && total + bytes <= self.bytes_max {
                 total += bytes;
             } else {
@@ -220,7 +229,7 @@ impl Warming {
     /// Describes log file `slot`, if it is cached or worth loading. An open segment cannot be
     /// loaded, because some of its writes may be in flight.
     fn candidate(&self, slots: &SlotTable, slot: u32, live_bytes: u64) -> Option<Candidate> {
-        let filled = self.cache.read().filled(slot);
+        let filled = self.cache.filled(slot);
         let (is_cached, is_open) = (filled.is_some(), slots.is_open(slot));
         let sealed_end = slots.sealed_in(slot).map_or(self.slot_bytes, |segment| segment.end);
         let bytes = filled.map_or(sealed_end, |filled| filled.end);
@@ -231,7 +240,29 @@ impl Warming {
             live_bytes,
             is_cached,
             is_open,
+            is_in_tail: self.tail.contains_key(&slot),
         })
+    }
+}
+
+impl FrameCache for Warming {
+    fn begin_segment(&mut self, slot: u32) {
+        self.evict(slot);
+        if self.admits_open_segments() {
+            self.admit(slot, 0);
+        }
+    }
+
+    fn append(
+        &mut self,
+        slot: u32,
+        offset_and_bytes: (u64, usize),
+        encode: &mut dyn FnMut(&mut [u8]),
+    ) -> Option<Bytes> {
+        let frame = self.cache.extend(slot, offset_and_bytes, encode)?;
+        self.written_bytes += frame.len() as u64;
+        self.tail.insert(slot, self.written_bytes);
+        Some(frame)
     }
 }
 

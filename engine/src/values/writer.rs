@@ -42,7 +42,8 @@ use crate::segment::header::Segment;
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::recent::SharedFrames;
 use crate::segment::writer::{
-    BuiltFrame, CarriedState, FrameContent, SegmentWriter, body_bytes, payload_locations,
+    BuiltFrame, CarriedState, FrameCache, FrameContent, SegmentWriter, body_bytes,
+    payload_locations,
 };
 use crate::types::{HardState, Location, Position, ValuesOwner};
 
@@ -220,6 +221,7 @@ impl ValueLog {
         owner: ValuesOwner,
         ready_slot: Option<u32>,
         capture_seq: u64,
+        cache: &mut dyn FrameCache,
     ) -> Option<BuiltFrame> {
         if !self.has_waiting(owner) || !self.in_flight.is_empty() {
             return None;
@@ -228,7 +230,7 @@ impl ValueLog {
             self.roll(owner, ready_slot?, capture_seq);
         }
         let staged = self.stage(owner);
-        Some(self.build(owner, &staged))
+        Some(self.build(owner, &staged, cache))
     }
 
     /// Finishes the current segment of `owner` and opens a new one in log file `slot`.
@@ -268,7 +270,12 @@ impl ValueLog {
         staged
     }
 
-    fn build(&mut self, owner: ValuesOwner, staged: &[Staged]) -> BuiltFrame {
+    fn build(
+        &mut self,
+        owner: ValuesOwner,
+        staged: &[Staged],
+        cache: &mut dyn FrameCache,
+    ) -> BuiltFrame {
         let place = self.lane(owner).writer.next_extent(body_bytes(staged));
         self.place(&place, staged);
         let writer = &mut self.lane(owner).writer;
@@ -278,7 +285,7 @@ impl ValueLog {
         let (hard_state, last) = (HardState::default(), Position::default());
         let (replaces, first_index) = (false, 0);
         let content = FrameContent { kind, durable_seq, replaces, hard_state, first_index, last };
-        let built = writer.write(content, staged);
+        let built = writer.write(content, staged, cache);
         self.frame_bytes += built.frame.as_slice().len() as u64;
         built
     }
@@ -411,6 +418,7 @@ mod tests {
 
     use super::*;
     use crate::segment::recent::RecentFrames;
+    use crate::segment::writer::NoCache;
 
     /// Regression: a snapshot's values were dropped while their segment's first write was in
     /// flight. The scrubber read the unwritten segment and reported it as corrupt.
@@ -419,7 +427,7 @@ mod tests {
         let tail = Arc::new(RwLock::new(RecentFrames::new(0)));
         let mut values = ValueLog::new(1, &Options::default(), (0, 1), &tail);
         let id = values.append(ValuesOwner::Snapshot, Bytes::from_static(&[7; 64]));
-        assert!(values.next_frame(ValuesOwner::Snapshot, Some(3), 0).is_some());
+        assert!(values.next_frame(ValuesOwner::Snapshot, Some(3), 0, &mut NoCache).is_some());
         values.drop_values(ValuesOwner::Snapshot, id, 0);
         assert!(values.take_sealed().is_empty());
         assert!(!values.release_segments(None), "a write is in flight");

@@ -16,8 +16,12 @@ type Values = Vec<(ValueRequest, Bytes)>;
 
 /// Writes values into five log files. No other cache retains them.
 fn written() -> (World, Values) {
+    written_with_tail(0)
+}
+
+fn written_with_tail(tail_bytes_max: usize) -> (World, Values) {
     let options = Options {
-        tail_bytes_max: 0,
+        tail_bytes_max,
         cache_bytes_max: 1 << 30,
         caches_segments: true,
         ..small_options()
@@ -56,6 +60,49 @@ fn written_values_stay_in_memory() {
     let (mut world, values) = written();
     resize(&mut world, PLENTY, &values);
     assert_eq!(cached_count(&mut world, &values), values.len());
+}
+
+#[test]
+fn tail_is_read_from_the_segment_cache_and_needs_no_second_copy() {
+    let (mut world, _) = written_with_tail(64 << 20);
+    assert_eq!(world.engine().status().tail_bytes, 0);
+    let content = world.oracle.certain();
+    world.disk.fail_next(OpKind::Read, ErrorKind::Other);
+    let entries = world.read(1, content.last().index, usize::MAX).unwrap();
+    assert!(entries.iter().eq(content.entries.values()));
+}
+
+#[test]
+fn tail_stays_without_live_values_unless_memory_is_short() {
+    let (mut world, values) = written_with_tail(1_500_000);
+    let (old, tail) = (&values[..100], &values[values.len() - 140..]);
+    resize(&mut world, PLENTY, &[]);
+    assert_eq!((cached_count(&mut world, old), cached_count(&mut world, tail)), (0, tail.len()));
+    resize(&mut world, 0, &[]);
+    assert_eq!(cached_count(&mut world, tail), 0);
+}
+
+#[test]
+fn write_in_flight_outlives_the_eviction_of_its_segment() {
+    let (mut world, _) = written();
+    world.append_entries(1, 1, 10_000);
+    world.engine().turn(0, &mut Vec::new()).unwrap();
+    let slot = world.engine().location(451).unwrap().slot();
+    world.engine().evict_segment(slot);
+    world.engine().resize_caches(0, &|_| 0);
+    assert_eq!(world.engine().in_flight(), 1);
+    assert_eq!(world.read(451, 451, usize::MAX).unwrap()[0].payload.len(), 10_000);
+    world.settle();
+    assert_eq!(world.open_and_check("restart").last.index, 451);
+}
+
+#[test]
+fn batch_reader_keeps_evicted_values() {
+    let (mut world, values) = written();
+    let reader = world.engine().reader().for_batch();
+    resize(&mut world, 0, &values);
+    assert_eq!(cached_count(&mut world, &values), 0);
+    assert!(values.iter().all(|(wanted, _)| reader.has(wanted)));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::format::BLOCK_BYTES;
 use crate::log::index::FrameRef;
 use crate::log::{Acknowledged, Log};
 use crate::options::{OnDamage, Options};
-use crate::segment::writer::BuiltFrame;
+use crate::segment::writer::{BuiltFrame, NoCache};
 use crate::types::{Append, Entry};
 
 mod misreads;
@@ -155,7 +155,7 @@ impl Model {
             let ready = self.used.iter().position(|used| !used);
             let ready = ready.map(|slot| u32::try_from(slot).unwrap());
             let mut acknowledged = Acknowledged::default();
-            let built = self.log.next_frame(self.now_us, ready, &mut acknowledged);
+            let built = self.log.next_frame(self.now_us, ready, &mut acknowledged, &mut NoCache);
             let Some(built) = built else { return frames };
             if built.opens.is_some() {
                 self.used[built.slot as usize] = true;
