@@ -32,6 +32,9 @@ pub struct Config {
     /// The size of the entry cache, which serves slow peers and the state machine. Entries that are
     /// not durable yet, and a leader's uncommitted entries, are kept beyond this limit.
     pub cache_bytes_max: u64,
+    /// The size beyond which the entry cache drops applied entries that no peer is known to need.
+    /// The rest serves slightly lagging peers after an election.
+    pub retained_bytes_max: u64,
     /// The limit on a leader's uncommitted entries in bytes, including bookkeeping overhead. The
     /// leader rejects proposals that would exceed the limit.
     pub uncommitted_bytes_max: u64,
@@ -75,6 +78,7 @@ impl Config {
             window_count_max: 256,
             append_bytes_max: 1 << 20,
             cache_bytes_max: 64 << 20,
+            retained_bytes_max: 4 << 20,
             uncommitted_bytes_max: 64 << 20,
             entry_bytes_max: 12 << 20,
             committed_bytes_per_ready: 4 << 20,

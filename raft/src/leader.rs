@@ -157,6 +157,11 @@ impl Leader {
         offers.min()
     }
 
+    /// Returns the last entry that all peers have acknowledged, or `None` without peers.
+    pub(crate) fn replicated_index(&self) -> Option<LogIndex> {
+        self.progress.iter().map(|progress| progress.match_index).min()
+    }
+
     fn send_heartbeats(&mut self, core: &mut Core) {
         self.heartbeat_at = core.ticks() + u64::from(core.config.heartbeat_ticks);
         let announced = self.announced_index(core);

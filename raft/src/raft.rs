@@ -85,13 +85,17 @@ impl Raft {
     pub fn ready(&mut self, out: &mut Ready) -> More {
         let core = &mut self.core;
         core.stop_outdated_install();
-        let mut next = None;
+        let (mut next, mut replicated) = (None, None);
         match &mut self.role {
-            Role::Leader(leader) => leader.ready(core),
+            Role::Leader(leader) => {
+                leader.ready(core);
+                replicated = leader.replicated_index();
+            }
             Role::Follower(follower) => follower.ready(core),
             Role::Candidate(candidate) => next = candidate.maybe_request_votes(core),
             Role::PreCandidate(_) => {}
         }
+        core.release_entries(replicated.unwrap_or(core.commit_index()));
         self.change_role(next);
         let more = self.core.fill(out, self.role(), self.leader());
         self.assert_invariants();

@@ -1071,6 +1071,21 @@ fn e6_cache_without_a_limit_keeps_everything() {
     assert!(world.raft(1).cached_bytes() > 10 * 400);
 }
 
+#[test]
+fn e6_applied_entries_leave_the_cache_once_all_peers_have_them() {
+    let mut world = with_leader_and(|config| config.retained_bytes_max = 1_000);
+    (1..=2).for_each(|id| world.cut(id, 3));
+    (0..10).for_each(|_| assert!(propose_bytes(&mut world, 400).is_ok()));
+    world.settle();
+    (1..=2).for_each(|id| world.ready(id));
+    assert!(world.raft(1).cached_bytes() > 10 * 400, "node 3 still needs the entries");
+    assert!(world.raft(2).cached_bytes() <= 1_000);
+    world.connect_all();
+    world.settle();
+    assert_eq!(world.raft(3).applied_index(), LogIndex(11));
+    assert!(world.raft(1).cached_bytes() <= 1_000);
+}
+
 /// Regression: entries read back from disk slightly exceeded the per-`Ready` limit, so they were
 /// handed out in two parts. The next disk read did not start in the meantime.
 #[test]

@@ -102,6 +102,12 @@ impl Core {
         }
     }
 
+    /// Drops applied entries up to `replicated` from the cache, except for a short tail. Their
+    /// memory is then reused while it is still in the CPU cache.
+    pub(crate) fn release_entries(&mut self, replicated: LogIndex) {
+        self.log.evict(replicated.min(self.applied_index), self.config.retained_bytes_max);
+    }
+
     /// Shrinks the cache to its limit. A leader keeps uncommitted entries beyond the limit, because
     /// it still counts and sends them.
     pub(super) fn evict(&mut self, role: RoleKind) {

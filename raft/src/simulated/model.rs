@@ -634,7 +634,7 @@ fn draw_config(random: &mut Random) -> Config {
         ..Config::new(NodeId(1))
     };
     let lease = random.chance(30).then(|| config.lease_max());
-    Config { lease, ..config }
+    Config { lease, retained_bytes_max: config.cache_bytes_max / 500, ..config }
 }
 
 /// Draws a random membership: `voters` voters among the first `nodes` nodes, and some of the others
