@@ -7,8 +7,10 @@ use raft::{Lane, Link, LogIndex, NodeId};
 use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
 use replica::{Answer, ClientId, Notice, Outbox, ReplyTo};
+use tokio::runtime::Handle;
 
 use crate::clients::Clients;
+use crate::limits::inline_slots::INLINE_SLOTS;
 use crate::queue::ClientQueue;
 
 /// Queues the replica's answers, and wakes each connection once per flush.
@@ -19,12 +21,22 @@ pub struct ClientOutbox {
     clients: Arc<Clients>,
     /// The queues that have received answers since the last flush.
     touched: Vec<Arc<ClientQueue>>,
+    /// The runtime of the connections' tasks.
+    runtime: Option<Handle>,
 }
 
 impl ClientOutbox {
     /// Creates an outbox that delivers to the connections in `clients`.
     pub fn new(clients: Arc<Clients>) -> ClientOutbox {
-        ClientOutbox { clients, touched: Vec::new() }
+        ClientOutbox { clients, touched: Vec::new(), runtime: None }
+    }
+
+    /// Makes a flush wake many connections through one task on `runtime`, which must run them. The
+    /// replica's thread then pays for one wake-up per turn, and the first connection cannot preempt
+    /// it before it has woken the others.
+    #[must_use]
+    pub fn waking_on(self, runtime: Handle) -> ClientOutbox {
+        ClientOutbox { runtime: Some(runtime), ..self }
     }
 
     /// Returns the queue of a connection. Consecutive answers usually go to the same connection, so
@@ -75,8 +87,46 @@ impl Outbox for ClientOutbox {
     }
 
     fn flush(&mut self) {
-        for queue in self.touched.drain(..) {
-            queue.wake();
+        let wake = |queue: Arc<ClientQueue>| queue.wake();
+        match &self.runtime {
+            // Fewer connections may run on the replica's own thread.
+            Some(runtime) if self.touched.len() > INLINE_SLOTS.into() => {
+                let queues = self.touched.split_off(0);
+                runtime.spawn(async move { queues.into_iter().for_each(wake) });
+            }
+            _ => self.touched.drain(..).for_each(wake),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+    use crate::clients::ClientRegistration;
+
+    #[tokio::test]
+    async fn few_connections_are_woken_directly_and_many_by_one_task() {
+        let (clients, runtime) = (Arc::new(Clients::default()), Handle::current());
+        let mut outbox = ClientOutbox::new(Arc::clone(&clients)).waking_on(runtime.clone());
+        let mut answer = |count| {
+            let connections: Vec<_> = (0..count).map(|_| clients.register()).collect();
+            for connection in &connections {
+                outbox.answer(ReplyTo::new(connection.client, 0), Answer::ReadNow);
+            }
+            outbox.flush();
+            connections
+        };
+        let is_woken = |connection: &ClientRegistration| {
+            connection.queue.poll_ready(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        assert!(answer(INLINE_SLOTS).iter().all(is_woken));
+        let many = answer(64);
+        assert!(!many.iter().any(is_woken));
+        assert_eq!(runtime.metrics().num_alive_tasks(), 1);
+        for connection in many {
+            assert!(matches!(connection.answer().await, Answer::ReadNow));
         }
     }
 }
