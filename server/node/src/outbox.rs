@@ -10,6 +10,7 @@ use replica::peer_message::PeerMessage;
 use replica::{Answer, Notice, Outbox, ReplyTo};
 use service::clients::Clients;
 use service::outbox::ClientOutbox;
+use tokio::runtime::Handle;
 
 use crate::config::NodeConfig;
 use crate::peer::{Links, PeerQueue};
@@ -18,6 +19,7 @@ use crate::peer::{Links, PeerQueue};
 /// connections.
 pub struct NetworkOutbox {
     clients: ClientOutbox,
+    connections: Arc<Clients>,
     links: Arc<Links>,
     /// A cache of the per-peer message queues in `links`, so that sending needs no lock to find a
     /// queue.
@@ -30,9 +32,15 @@ pub struct NetworkOutbox {
 impl NetworkOutbox {
     /// Creates an outbox that delivers to `clients` and `links`.
     pub fn new(clients: Arc<Clients>, links: Arc<Links>) -> NetworkOutbox {
-        let clients = ClientOutbox::new(clients);
+        let (connections, clients) = (Arc::clone(&clients), ClientOutbox::new(clients));
         let (peers, touched_peers, limits) = Default::default();
-        NetworkOutbox { clients, links, peers, touched_peers, limits }
+        NetworkOutbox { clients, connections, links, peers, touched_peers, limits }
+    }
+
+    /// See [`ClientOutbox::waking_on`].
+    #[must_use]
+    pub fn waking_on(self, runtime: Handle) -> NetworkOutbox {
+        NetworkOutbox { clients: self.clients.waking_on(runtime), ..self }
     }
 
     /// Adds the settings against which an import checks its data to the node's figures. A limit
@@ -104,6 +112,7 @@ impl Outbox for NetworkOutbox {
 
     fn flush(&mut self) {
         for queue in self.touched_peers.drain(..) {
+            queue.set_has_clients(self.connections.count() > 0);
             queue.wake();
         }
         self.clients.flush();

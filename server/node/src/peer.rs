@@ -3,6 +3,7 @@
 //! [`replica::link`] makes all protocol decisions, and this module executes them. It runs one task
 //! per inbound connection and one per dialled peer.
 
+mod commit_notices;
 mod outages;
 mod queue;
 mod resolver;

@@ -4,17 +4,24 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raft::{Lane, Link, Message, NodeId};
+use raft::{Lane, Link, Message, Micros, NodeId};
 use replica::peer_message::{Parts, PeerMessage, Probe, encode, encode_probe};
 use tokio::sync::Notify;
+
+use super::commit_notices::CommitNotices;
 
 #[derive(Debug, Default)]
 struct Lanes {
     link: Option<Link>,
     /// The answer to the peer's newest ping.
     pong: Option<Probe>,
+    /// Whether this node has no clients.
+    is_unobserved: bool,
+    /// The value of `is_unobserved` that the peer knows.
+    announced_unobserved: bool,
     urgent: VecDeque<PeerMessage>,
     bulk: VecDeque<PeerMessage>,
+    notices: CommitNotices,
 }
 
 /// The outgoing messages for one peer. Heartbeats and election messages overtake entries.
@@ -58,17 +65,40 @@ impl PeerQueue {
         self.lanes.lock().pop(link)
     }
 
-    /// Like [`PeerQueue::pop`], but encodes the message, and takes an answer to a ping first.
+    /// Like [`PeerQueue::pop`], but encodes the message, and takes probes first.
     pub(super) fn pop_frame(&self, link: Link) -> Result<Option<Parts>, Replaced> {
         let mut lanes = self.lanes.lock();
         if lanes.link == Some(link)
-            && let Some(pong) = lanes.pong.take()
+            && let Some(probe) = lanes.pop_probe()
         {
-            return Ok(Some(encode_probe(pong)));
+            return Ok(Some(encode_probe(probe)));
         }
         let message = lanes.pop(link)?;
         drop(lanes);
         Ok(message.as_ref().map(encode))
+    }
+
+    /// Returns the time until which the queue need not be drained, if it holds only a
+    /// [commit notice](super::commit_notices) that may wait.
+    pub(super) fn wait_until(&self, link: Link, now: Micros) -> Option<Micros> {
+        let mut lanes = self.lanes.lock();
+        let has_probe = lanes.pong.is_some() || lanes.is_unobserved != lanes.announced_unobserved;
+        let is_alone = lanes.bulk.len() == 1 && lanes.urgent.is_empty() && !has_probe;
+        if lanes.link == Some(link) && is_alone { lanes.notices.wait_until(now) } else { None }
+    }
+
+    /// Records the peer's [`Probe::HasClients`], and wakes the task that drains the queue.
+    pub(super) fn set_peer_has_clients(&self, link: Link, has_clients: bool) {
+        let mut lanes = self.lanes.lock();
+        if lanes.link == Some(link) {
+            lanes.notices.set_peer_has_clients(has_clients);
+            self.wake();
+        }
+    }
+
+    /// Records whether this node has clients. The next write announces a change.
+    pub(crate) fn set_has_clients(&self, has_clients: bool) {
+        self.lanes.lock().is_unobserved = !has_clients;
     }
 
     /// Queues the answer to a ping, and wakes the task that drains the queue.
@@ -98,12 +128,22 @@ impl PeerQueue {
                 lanes.urgent.push_back(message);
             }
             Lane::Urgent => lanes.urgent.push_back(message),
-            Lane::Bulk => lanes.bulk.push_back(message),
+            Lane::Bulk => {
+                lanes.notices.record(&message);
+                lanes.bulk.push_back(message);
+            }
         }
     }
 }
 
 impl Lanes {
+    fn pop_probe(&mut self) -> Option<Probe> {
+        self.pong.take().or_else(|| {
+            let announced = std::mem::replace(&mut self.announced_unobserved, self.is_unobserved);
+            (announced != self.is_unobserved).then_some(Probe::HasClients(!self.is_unobserved))
+        })
+    }
+
     fn pop(&mut self, link: Link) -> Result<Option<PeerMessage>, Replaced> {
         if self.link != Some(link) {
             return Err(Replaced);

@@ -5,13 +5,14 @@ use std::pin::pin;
 use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
-use raft::{Lane, SendId};
+use raft::{Kind, Lane, SendId};
 use replica::bootstrap::LocalNode;
 use replica::membership::{InitialMembership, Member, MemberInfo};
 use replica::peer_message::{PeerMessage, encode, keep_alive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::commit_notices::tests::append;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -78,6 +79,40 @@ async fn moved_peer_is_linked_at_its_configured_address_and_receives_messages() 
     one.disconnect(peer, link);
     for links in [one, two] {
         assert!(matches!(inputs(&links).await[0], Input::PeerLost { .. }));
+    }
+}
+
+#[tokio::test]
+async fn commit_notice_waits_only_while_the_follower_has_no_clients() {
+    let (listener, address) = listen().await;
+    let (leader, follower) = (links(1, &address), links(2, &address));
+    tokio::spawn(Arc::clone(&leader).serve(vec![listen().await.0]));
+    tokio::spawn(Arc::clone(&follower).serve(vec![listener]));
+    let [Input::PeerUp { link, .. }] = inputs(&leader).await[..] else { panic!("no link") };
+    let [Input::PeerUp { link: back, .. }] = inputs(&follower).await[..] else { panic!("no link") };
+    let (queue, replies) = (leader.queues.to(NodeId(2)), follower.queues.to(NodeId(1)));
+    // A fixed time keeps all notices in one burst, however slowly the test runs.
+    let (now, mut index) = (leader.epoch.now(), 0);
+    for has_clients in [false, true, false] {
+        replies.set_has_clients(has_clients);
+        replies.push(back, Lane::Bulk, PeerMessage::SnapshotGone { send: SendId(1) });
+        replies.wake();
+        inputs(&leader).await;
+        let mut waits = false;
+        for _ in 0..2 {
+            index += 1;
+            for message in
+                [append(index - 1, index - 1, Some(Kind::Normal)), append(index, index, None)]
+            {
+                queue.push(link, Lane::Bulk, message.clone());
+                waits = queue.wait_until(link, now).is_some();
+                queue.wake();
+                assert!(
+                    matches!(&inputs(&follower).await[..], [Input::Peer { message: got, .. }] if *got == message)
+                );
+            }
+        }
+        assert_eq!(waits, !has_clients);
     }
 }
 

@@ -94,11 +94,14 @@ pub(super) async fn receive(
 ) -> Result<Infallible, LinkError> {
     let mut inputs = Vec::new();
     loop {
-        let Probed { reply, round_trip_us, release } =
+        let Probed { reply, round_trip_us, release, has_clients } =
             connection.receive(epoch.now(), &mut inputs)?;
         inbox.push_all(&mut inputs);
         if let Some(pong) = reply {
             queue.answer_ping(link, pong);
+        }
+        if let Some(has_clients) = has_clients {
+            queue.set_peer_has_clients(link, has_clients);
         }
         if let Some(us) = round_trip_us {
             traffic.record_round_trip(us);
@@ -123,6 +126,12 @@ pub(super) async fn send(
     let mut parts: Parts = encode_probe(Probe::Release(Release::current()));
     let mut pings = PingTimer::default();
     loop {
+        if parts.is_empty()
+            && let Some(until) = queue.wait_until(link, epoch.now())
+        {
+            timeout_at(epoch.instant(until), queue.ready()).await.ok();
+            continue;
+        }
         let mut bytes = 0;
         while bytes < WRITE_BYTES_TARGET && parts.len() < WRITE_PARTS_MAX {
             let next = queue.pop_frame(link).map_err(|Replaced| LinkError::Replaced)?;

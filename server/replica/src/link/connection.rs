@@ -80,7 +80,7 @@ impl Connection {
     /// If a large message is still incomplete, periodically adds an [`Input::PeerPart`] instead.
     /// That input tells the replica that the peer is alive.
     ///
-    /// Returns the results of the probes among the messages, which only monitoring needs.
+    /// Returns the results of the probes among the messages, which the replica does not need.
     pub fn receive(&mut self, now: Micros, inputs: &mut Vec<Input>) -> Result<Probed, LinkError> {
         let linked = self.linked.as_mut().expect("the link is established");
         let (from, link, count) = (linked.peer, linked.link, inputs.len());

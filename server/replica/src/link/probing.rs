@@ -25,6 +25,8 @@ pub struct Probed {
     pub round_trip_us: Option<u64>,
     /// The peer's version.
     pub release: Option<Release>,
+    /// Whether the peer has client connections.
+    pub has_clients: Option<bool>,
 }
 
 impl PingTimer {
@@ -44,6 +46,7 @@ impl Probed {
             Probe::Ping(sent) => self.reply = Some(Probe::Pong(sent)),
             Probe::Pong(sent) => self.round_trip_us = Some(stamp(now).wrapping_sub(sent).into()),
             Probe::Release(release) => self.release = Some(release),
+            Probe::HasClients(has_clients) => self.has_clients = Some(has_clients),
         }
     }
 }

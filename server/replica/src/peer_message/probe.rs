@@ -1,4 +1,4 @@
-//! Probes, which monitor a link and never reach the replica.
+//! Probes, which describe a link or its ends and never reach the replica.
 //!
 //! A probe occupies the last six bytes of a keep-alive's header: its kind (u8), a zero byte, and
 //! its value (u32, little-endian). Releases before 0.1.4 ignore those bytes, so a probe needs no
@@ -9,6 +9,7 @@ use std::fmt;
 const PING: u8 = 1;
 const PONG: u8 = 2;
 const RELEASE: u8 = 3;
+const HAS_CLIENTS: u8 = 4;
 
 /// A message between the two ends of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +20,9 @@ pub enum Probe {
     Pong(u32),
     /// Announces the sender's version, once per link.
     Release(Release),
+    /// Announces whether the sender has client connections, which a new link assumes. A leader may
+    /// briefly delay the commit index for a node that has none.
+    HasClients(bool),
 }
 
 /// The version of a node's binary.
@@ -38,6 +42,7 @@ impl Probe {
                 let [low, high] = patch.to_le_bytes();
                 (RELEASE, [low, high, minor, major])
             }
+            Probe::HasClients(has_clients) => (HAS_CLIENTS, u32::from(has_clients).to_le_bytes()),
         };
         [kind, 0, value[0], value[1], value[2], value[3]]
     }
@@ -51,6 +56,7 @@ impl Probe {
                 let patch = u16::from_le_bytes([low, high]);
                 Some(Probe::Release(Release { major, minor, patch }))
             }
+            HAS_CLIENTS => Some(Probe::HasClients(value != [0; 4])),
             _ => None,
         }
     }

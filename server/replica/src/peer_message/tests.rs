@@ -204,6 +204,8 @@ fn probes_have_golden_bytes_and_unknown_probes_are_skipped() {
         (Probe::Ping(0x0102_0304), [1, 0, 4, 3, 2, 1]),
         (Probe::Pong(7), [2, 0, 7, 0, 0, 0]),
         (Probe::Release(release), [3, 0, 4, 3, 2, 1]),
+        (Probe::HasClients(false), [4, 0, 0, 0, 0, 0]),
+        (Probe::HasClients(true), [4, 0, 1, 0, 0, 0]),
     ] {
         let mut wire = BytesMut::from(&encode_probe(probe).concat()[..]);
         assert_eq!((&wire[..4], &wire[8..10], &wire[10..]), (&[0; 4][..], &[3, 5][..], &tail[..]));
