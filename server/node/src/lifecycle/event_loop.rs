@@ -4,9 +4,11 @@
 //! therefore received, appended and acknowledged without waking another thread, and a single wait
 //! covers sockets, the disk and timers.
 
-use std::io::ErrorKind::WouldBlock;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind::WouldBlock};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use engine::Engine;
@@ -20,6 +22,8 @@ use service::inbox::{Inbox, Kinds};
 use support::clock::Clock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -32,17 +36,37 @@ use crate::outbox::NetworkOutbox;
 const SLOW_ITERATION_US: u64 = 100_000;
 /// Minimum interval between two warnings about slow iterations.
 const WARNING_INTERVAL_US: u64 = 10_000_000;
+/// A busy loop polls its sockets between iterations, once it has run for this long.
+const POLL_INTERVAL_US: u64 = 50;
+/// After an input, the timer is set at most this far ahead. The deadlines that later inputs create,
+/// such as that of the log's NOTE frame, are usually no nearer, and then need no reset.
+const ACTIVE_US: u64 = 5_000;
+
+/// Creates the runtime of the replica's thread, and a notification for the end of each of its waits.
+///
+/// An io_uring completion interrupts the wait instead of reporting an event. Without the
+/// notification, the event loop would need a second wait to learn of the completion.
+pub(super) fn runtime() -> io::Result<(Runtime, Arc<Notify>)> {
+    let unparked = Arc::new(Notify::new());
+    let notify = Arc::clone(&unparked);
+    let mut builder = Builder::new_current_thread();
+    let runtime = builder.enable_all().on_thread_unpark(move || notify.notify_waiters()).build()?;
+    Ok((runtime, unparked))
+}
 
 /// Runs the event loop until the replica stops, and returns the result and the log. `completed`
-/// signals disk completions.
+/// signals disk completions, and `unparked` comes from [`runtime`].
 pub(super) async fn drive(
     mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
     (inbox, counters, budget): (Arc<Inbox>, Arc<ClientCounters>, Arc<Budget>),
-    completed: Signal,
+    (completed, unparked): (Signal, Arc<Notify>),
     spin: Spin,
     clock: Clock,
 ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
-    let result = run_loop(&mut replica, (&inbox, &counters, &budget), completed, spin, clock).await;
+    let result = match Waiter::new(completed, unparked, spin, clock) {
+        Ok(waiter) => run_loop(&mut replica, (&inbox, &counters, &budget), waiter, clock).await,
+        Err(error) => Err(error.into()),
+    };
     // Yield, so that the peer links can send their last messages before the replica is dropped.
     // Dropping a large state is slow.
     yield_now().await;
@@ -52,28 +76,23 @@ pub(super) async fn drive(
 async fn run_loop(
     replica: &mut Replica<AnyDisk, NetworkOutbox>,
     (inbox, counters, budget): (&Inbox, &ClientCounters, &Budget),
-    completed: Signal,
-    mut spin: Spin,
+    mut waiter: Waiter,
     clock: Clock,
 ) -> Result<(), NodeError> {
-    #[expect(
-        deprecated,
-        reason = "the replacement is unsafe; `Signal` owns its descriptor, so this call is sound"
-    )]
-    let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
-    let (mut alarm, mut batching) = (Alarm::new(), Batching::default());
-    let (mut inputs, mut next_warning) = (Vec::new(), Micros(0));
+    let (mut batching, mut inputs, mut next_warning) = (Batching::default(), Vec::new(), Micros(0));
     loop {
-        // Clear the readiness of the disk's completion signal, because this iteration handles all
-        // completions so far.
-        completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
         let (began, taken) = (clock.now(), Kinds::of(&inputs));
         counters.requests.begin_turn(began);
         if !inputs.is_empty() {
-            spin.record_input(began);
+            waiter.record_input(began);
         }
-        replica.turn(began, clock.wall_ms(), &mut inputs)?;
+        replica.process(began, clock.wall_ms(), &mut inputs)?;
+        if taken.commands {
+            // Send a new entry before writing it, because a follower's copy takes longer.
+            run_woken_tasks().await;
+        }
+        replica.submit(clock.now())?;
         let ended = clock.now();
         warn_if_slow(began, ended, &mut next_warning);
         if replica.is_stopped() {
@@ -91,19 +110,93 @@ async fn run_loop(
             // with the commit of the previous entry.
             continue;
         }
-        let due = if inbox.is_empty() { replica.rest(ended) } else { None };
-        let Some(due) = due else {
-            // Let the link tasks send this iteration's messages and receive new ones.
-            yield_now().await;
-            continue;
-        };
-        tokio::select! {
-            biased;
-            ready = completed.readable() => ready?.retain_ready(),
-            () = inbox.filled() => {}
-            () = alarm.wait_until(batching.limit_sleep(due), ended) => {}
-            never = spin.run(clock), if spin.is_active(ended) => match never {},
+        let due = |now| replica.rest(now).map(|due| batching.limit_sleep(due));
+        waiter.wait(inbox, due, ended).await?;
+    }
+}
+
+/// Lets the tasks that are already woken run first. Unlike [`yield_now`], this does not make the
+/// runtime poll its sockets.
+async fn run_woken_tasks() {
+    let mut has_waited = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
         }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+/// Spends the time between two iterations, with as few system calls as possible.
+struct Waiter {
+    completed: AsyncFd<Signal>,
+    unparked: Arc<Notify>,
+    alarm: Alarm,
+    spin: Spin,
+    clock: Clock,
+    active_until: Micros,
+    /// When the loop last gave the runtime a chance to poll its sockets.
+    polled_at: Micros,
+}
+
+impl Waiter {
+    fn new(
+        completed: Signal,
+        unparked: Arc<Notify>,
+        spin: Spin,
+        clock: Clock,
+    ) -> io::Result<Waiter> {
+        #[expect(
+            deprecated,
+            reason = "the replacement is unsafe; `Signal` owns its descriptor, so this call is sound"
+        )]
+        let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
+        let (alarm, active_until, polled_at) = (Alarm::new(), Micros(0), Micros(0));
+        Ok(Waiter { completed, unparked, alarm, spin, clock, active_until, polled_at })
+    }
+
+    fn record_input(&mut self, now: Micros) {
+        self.spin.record_input(now);
+        self.active_until = Micros(now.0 + ACTIVE_US);
+    }
+
+    /// Lets the other tasks run, and returns once the next iteration has work. `due` polls the disk,
+    /// and returns the time of the next iteration, or `None` if that is now.
+    async fn wait(
+        &mut self,
+        inbox: &Inbox,
+        mut due: impl FnMut(Micros) -> Option<Micros>,
+        mut now: Micros,
+    ) -> io::Result<()> {
+        let mut has_slept = false;
+        while inbox.is_empty() {
+            // Clear the readiness first, because `due` collects all completions so far.
+            self.completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
+            let Some(due) = due(now).filter(|due| *due > now) else { break };
+            let due = if now < self.active_until { due.min(self.active_until) } else { due };
+            tokio::select! {
+                biased;
+                () = self.unparked.notified() => {}
+                ready = self.completed.readable() => ready?.retain_ready(),
+                () = inbox.filled() => {}
+                () = self.alarm.wait_until(due, now) => {}
+                never = self.spin.run(self.clock), if self.spin.is_active(now) => match never {},
+            }
+            now = self.clock.now();
+            (has_slept, self.polled_at) = (true, now);
+        }
+        if has_slept {
+            return Ok(());
+        }
+        if now.0 - self.polled_at.0 < POLL_INTERVAL_US {
+            run_woken_tasks().await;
+        } else {
+            yield_now().await;
+            self.polled_at = self.clock.now();
+        }
+        Ok(())
     }
 }
 

@@ -14,11 +14,12 @@ use service::clients::{Clients, Closing};
 use service::inbox::Inbox;
 use service::listener::Phase;
 use support::clock::Clock;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 
 use super::error::NodeError;
+use super::event_loop;
 use super::startup::{ClientSide, Directory, Startup};
 use crate::config::NodeConfig;
 use crate::peer::PeerEvent;
@@ -65,6 +66,7 @@ impl ReplicaRun {
         let clients = Arc::new(Clients::with_counters(Arc::clone(&client_side.counters)));
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (inbox, stop_requested) = (Arc::default(), Arc::default());
+        let (runtime, unparked) = event_loop::runtime()?;
         let replica = Startup {
             stop_requested: Arc::clone(&stop_requested),
             config: config.clone(),
@@ -79,8 +81,8 @@ impl ReplicaRun {
             entry_bytes_max: 0,
             reloads,
             clock,
+            unparked,
         };
-        let runtime = Builder::new_current_thread().enable_all().build()?;
         let ((ends, ended), (running, released)) = (oneshot::channel(), oneshot::channel());
         let handle = spawn("holdfast-replica", move || {
             let mut directory = Directory::default();

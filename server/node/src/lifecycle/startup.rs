@@ -26,7 +26,7 @@ use service::{CertificateRule, ReplicaView, Service, ServiceOptions};
 use support::clock::Clock;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::bootstrap::{become_member, check_peers, new_gate};
 use super::error::NodeError;
@@ -85,6 +85,8 @@ pub(super) struct Startup {
     pub(super) reloads: StateReloads,
     /// The process's clock, which keeps running when the replica restarts.
     pub(super) clock: Clock,
+    /// See [`event_loop::runtime`].
+    pub(super) unparked: Arc<Notify>,
 }
 
 impl Startup {
@@ -115,8 +117,7 @@ impl Startup {
         if let Some(reason) = fallback {
             tracing::warn!(reason, "io_uring is not available; using system calls");
         }
-        let completed = Signal::new()?;
-        disk.signal(completed.clone())?;
+        let completed = disk.completion_signal()?;
         let identity = identity(self.config.id)?;
         let options = engine_options(&self.config)?;
         self.entry_bytes_max = entry_bytes_max(&self.config, &options)?;
@@ -170,6 +171,7 @@ impl Startup {
         let ClientSide { runtime, budget, counters, .. } = self.client_side;
         let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links).with_limits(&self.config);
         let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
+        let outbox = outbox.waking_on(runtime.clone());
         let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
         replica.resume(self.reloads);
         replica.limit_memory(self.config.memory);
@@ -216,7 +218,7 @@ impl Startup {
         let event_loop = tokio::spawn(event_loop::drive(
             Box::new(replica),
             (self.inbox, counters, budget),
-            completed,
+            (completed, self.unparked),
             spin,
             self.clock,
         ));

@@ -24,6 +24,18 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         wall_ms: u64,
         inputs: &mut Vec<Input>,
     ) -> Result<(), ReplicaError> {
+        self.process(now, wall_ms, inputs)?;
+        self.submit(now)
+    }
+
+    /// Runs the first half of [`Replica::turn`], which ends by flushing the outbox. The caller may
+    /// then send the output, and must call [`Replica::submit`] next.
+    pub fn process(
+        &mut self,
+        now: Micros,
+        wall_ms: u64,
+        inputs: &mut Vec<Input>,
+    ) -> Result<(), ReplicaError> {
         self.begin_turn(now, wall_ms);
         self.handle_engine_events()?;
         for input in inputs.drain(..) {
@@ -48,6 +60,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.maintain_storage();
         self.finish_drain();
         self.out.flush();
+        Ok(())
+    }
+
+    /// Runs the second half of [`Replica::turn`], which submits I/O to the disk.
+    pub fn submit(&mut self, now: Micros) -> Result<(), ReplicaError> {
         self.engine.turn(now.0, &mut self.events)?;
         // Replay the log only after `Engine::turn` has submitted its I/O. The disk then reads the
         // next entries while the current ones are being applied.
