@@ -10,10 +10,11 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::header::ORIGIN;
 use http::{Method, Request, StatusCode};
+use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, timeout_at};
 
 use self::split::{NotAnObject, Splitter};
-use crate::call::{Call, Metadata};
+use crate::call::Call;
 use crate::connection::Connection;
 use crate::counters::{Completion, OpenCall};
 use crate::errors;
@@ -25,16 +26,20 @@ use crate::status::{Code, Status};
 
 mod decode;
 mod encode;
+mod headers;
+mod scalar;
 mod split;
 
-/// The prefixes of the gateway's paths. The route table uses the first prefix.
-const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
+/// The first segments of the gateway's paths. The route table uses `v3`.
+const PREFIXES: [&str; 2] = ["v3", "v3beta"];
 /// A JSON request may be this many times larger than the largest gRPC message, to allow for base64
 /// and field names.
 const JSON_EXPANSION: usize = 2;
 
 const NOT_FOUND: Status = Status::constant(Code::NotFound, "Not Found");
 const METHOD_NOT_ALLOWED: Status = Status::constant(Code::Unimplemented, "Method Not Allowed");
+const DEADLINE_EXCEEDED: Status =
+    Status::constant(Code::DeadlineExceeded, "context deadline exceeded");
 const FROM_BROWSER: Status = Status::constant(
     Code::PermissionDenied,
     "the JSON gateway does not serve web pages; send the request without an Origin header",
@@ -53,7 +58,8 @@ pub(crate) type Failure = (StatusCode, String);
 
 /// Returns the part of `path` after the gateway's prefix, or `None` if `path` has no such prefix.
 pub(crate) fn strip_prefix(path: &str) -> Option<&str> {
-    PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
+    let (first, rest) = path.strip_prefix('/')?.split_once('/')?;
+    PREFIXES.iter().any(|prefix| percent_decode_str(first).eq(prefix.bytes())).then_some(rest)
 }
 
 /// Serves a request whose path has the gateway's prefix.
@@ -62,34 +68,37 @@ pub(crate) async fn handle(
     request: Request<Requests<Bytes>>,
 ) -> Result<Json, Failure> {
     let route = route_of(&request).map_err(|status| failure(&status))?;
-    let fields = request.headers().iter().map(|(name, value)| (name.as_ref(), value.as_bytes()));
-    let call = Call::new(connection, &Metadata::parse(fields).map_err(|status| failure(&status))?);
+    let started_at = Instant::now();
+    let deadline = headers::deadline(request.headers(), started_at);
+    let deadline = deadline.map_err(|status| failure(&status))?;
+    let metadata = headers::metadata(request.headers()).map_err(|status| failure(&status))?;
+    let call = Call::new(connection, &metadata);
     let mut open = route.counters.start();
     let reader = Reader::new(route, call.clone(), request.into_body());
     let frames = match &route.handler {
         Handler::Unary(handler) => {
             let response = async {
                 let (request, _charge) = reader.only_message().await?;
-                to_json(route, &handler(call, request).await?, ("", ""))
+                to_json(route, &within(deadline, handler(call, request)).await?, ("", ""))
             };
-            let completion = Completion { counters: &route.counters, started_at: Instant::now() };
+            let completion = Completion { counters: &route.counters, started_at };
             let response = response.await;
             Completion::record_all(&[completion]);
             open.finish(response.as_ref().err());
             return response.map(Json::One).map_err(|status| failure(&status));
         }
         Handler::ServerStream(handler) => match reader.only_message().await {
-            Ok((request, _charge)) => handler(call.clone(), request).await,
+            Ok((request, _charge)) => within(deadline, handler(call.clone(), request)).await,
             Err(status) => Err(status),
         },
         Handler::Bidirectional(handler) => match call.check_leader() {
-            Ok(()) => handler(call.clone(), reader.into_stream()).await,
+            Ok(()) => within(deadline, handler(call.clone(), reader.into_stream())).await,
             Err(status) => Err(status),
         },
     };
     let frames = frames.unwrap_or_else(|status| Box::pin(stream::iter([Err(status)])));
     // Wait for the first message before responding, because that message decides the HTTP status.
-    let mut lines = lines(route, &call, frames, open);
+    let mut lines = lines(route, &call, frames, open, deadline);
     let first = lines.next().await.transpose();
     let first = first.map_err(|status| (http_status(status.code()), error_line(&status)))?;
     let rest = lines.map(|line| Ok(line.unwrap_or_else(|status| error_line(&status).into())));
@@ -103,6 +112,7 @@ pub(crate) fn failure(status: &Status) -> Failure {
 
 fn route_of<B>(request: &Request<B>) -> Result<&'static Route, Status> {
     let path = strip_prefix(request.uri().path()).ok_or(NOT_FOUND)?;
+    let path = &*percent_decode_str(path).decode_utf8_lossy();
     // etcd also serves three of the lease methods under `kv/`.
     let is_alias = matches!(path, "kv/lease/revoke" | "kv/lease/timetolive" | "kv/lease/leases");
     let path = path.strip_prefix("kv/").filter(|_| is_alias).unwrap_or(path);
@@ -115,6 +125,19 @@ fn route_of<B>(request: &Request<B>) -> Result<&'static Route, Status> {
     // rebinding. Browsers let any web page post to any address, including loopback, but always name
     // the page's origin in this header.
     if request.headers().contains_key(ORIGIN) { Err(FROM_BROWSER) } else { Ok(route) }
+}
+
+/// Runs a step of a call, and drops it at the deadline. After the deadline, the step does not
+/// start.
+async fn within<T>(
+    deadline: Option<Instant>,
+    step: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    match deadline {
+        None => step.await,
+        Some(deadline) if deadline <= Instant::now() => Err(DEADLINE_EXCEEDED),
+        Some(deadline) => timeout_at(deadline, step).await.unwrap_or(Err(DEADLINE_EXCEEDED)),
+    }
 }
 
 /// Reads the JSON objects of a request body, and transcodes them to protobuf.
@@ -155,9 +178,7 @@ impl Reader {
         let message = decode::to_protobuf(self.route.request, &json);
         self.charge = None;
         let message = message.map_err(|error| invalid(error.to_string()))?;
-        if message.len() > self.call.options().message_bytes_max() {
-            return Err(errors::REQUEST_TOO_LARGE);
-        }
+        check_size(message.len(), self.call.options().message_bytes_max())?;
         let charge = self.route.admit(&self.call, &message)?;
         Ok(Some((message.into(), charge)))
     }
@@ -172,9 +193,7 @@ impl Reader {
                 return Ok(object);
             }
             let buffered = self.splitter.len();
-            if buffered > JSON_EXPANSION * self.call.options().message_bytes_max() {
-                return Err(errors::REQUEST_TOO_LARGE);
-            }
+            check_size(buffered, JSON_EXPANSION * self.call.options().message_bytes_max())?;
             // A stream may be idle between two objects for any time, and then holds no memory.
             if buffered == 0 {
                 self.charge = None;
@@ -203,14 +222,18 @@ fn lines(
     call: &Call,
     frames: Responses<Frame>,
     open: OpenCall,
+    deadline: Option<Instant>,
 ) -> Responses<Bytes> {
     let lines = stream::unfold(Some((frames, interruption(call), open)), move |state| async move {
         let (mut frames, mut interruption, mut open) = state?;
-        let frame = tokio::select! {
-            biased;
-            frame = frames.next() => frame.transpose(),
-            status = &mut interruption => Err(status),
+        let next = async {
+            tokio::select! {
+                biased;
+                frame = frames.next() => frame.transpose(),
+                status = &mut interruption => Err(status),
+            }
         };
+        let frame = within(deadline, next).await;
         let line = |frame| to_json(route, &frame, ("{\"result\":", "}\n"));
         match frame.and_then(|frame| frame.map(line).transpose()) {
             Ok(Some(line)) => Some((Ok(line), Some((frames, interruption, open)))),
@@ -231,6 +254,15 @@ fn to_json(route: &Route, frame: &Frame, (before, after): (&str, &str)) -> Resul
         .ok_or_else(|| Status::new(Code::Internal, "the response does not match its schema"))?;
     json.extend_from_slice(after.as_bytes());
     Ok(json.into())
+}
+
+/// Fails like a gRPC call whose message is too large, because etcd's gateway makes such a call.
+fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
+    Err(Status::new(Code::ResourceExhausted, text))
 }
 
 fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Status {

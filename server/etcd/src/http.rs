@@ -1,21 +1,23 @@
 //! Answers the HTTP requests that are not gRPC calls, over HTTP/1.1 and HTTP/2: the JSON gateway,
 //! `/version`, `/health`, `/livez`, `/readyz` and `/metrics`.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE};
+use http::header::{ALLOW, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use percent_encoding::percent_decode_str;
 use service::Service;
 
 use crate::connection::Connection;
-use crate::gateway::{self, Json};
+use crate::errors;
+use crate::gateway::{self, Failure, Json};
 use crate::health::{self, Check};
 use crate::maintenance::{API_VERSION, CLUSTER_VERSION};
 use crate::message::{Requests, Responses};
 use crate::status::{Code, Status};
 
-const METRICS_PATH: &str = "/metrics";
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -57,9 +59,9 @@ impl ProbeResponse {
 
 impl Page {
     fn of(path: &str) -> Option<Page> {
-        let path = path.strip_prefix('/')?;
-        let (first, rest) = path.split_once('/').map_or((path, None), |(a, b)| (a, Some(b)));
-        let checks = match (first, rest) {
+        let mut segments = path.strip_prefix('/')?.splitn(2, '/').map(decode);
+        let (first, rest) = (segments.next()?, segments.next());
+        let checks = match (&*first, &rest) {
             ("version", None) => return Some(Page::Version),
             ("health", None) => return Some(Page::Health),
             ("livez", _) => Check::LIVE,
@@ -81,34 +83,38 @@ pub(crate) async fn handle(
     if request.method() == Method::OPTIONS {
         return response(StatusCode::OK, TEXT, Body::Full(Bytes::new()));
     }
+    if let Some(path) = normalize(request.uri().path()) {
+        return redirect(&path, request.uri().query());
+    }
     if gateway::strip_prefix(request.uri().path()).is_some() {
         return match gateway::handle(connection, request).await {
             Ok(Json::One(json)) => response(StatusCode::OK, JSON, Body::Full(json)),
             Ok(Json::Lines(lines)) => response(StatusCode::OK, JSON, Body::Stream(lines)),
-            Err((status, json)) => response(status, JSON, Body::Full(json.into())),
+            Err(failure) => failed_call(failure).map(|json| Body::Full(json.into())),
         };
     }
     let (head, _) = request.into_parts();
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
-    let metrics = connection.metrics.as_ref().filter(|_| path == METRICS_PATH);
+    let metrics = connection.metrics.as_ref().filter(|_| is_metrics(path));
     let response = match (Page::of(path), metrics) {
         (None, None) => not_found(),
+        (None, Some(metrics)) => response(StatusCode::OK, PROMETHEUS, metrics().await),
         _ if !matches!(head.method, Method::GET | Method::HEAD) => method_not_allowed(),
         (Some(page), _) => serve(&connection.service, page, query).await.into_response(),
-        (None, Some(metrics)) => response(StatusCode::OK, PROMETHEUS, metrics().await),
     };
     response.map(|text| Body::Full(text.into()))
 }
 
 /// Answers a request for `path` while the node is not serving yet because of `reason`.
 pub(crate) fn handle_while_starting(path: &str, reason: &str) -> Response<String> {
+    let normalized = normalize(path);
+    let path = normalized.as_deref().unwrap_or(path);
     if gateway::strip_prefix(path).is_some() {
-        let (status, json) = gateway::failure(&Status::new(Code::Unavailable, reason.to_owned()));
-        return response(status, JSON, json);
+        return failed_call(gateway::failure(&Status::new(Code::Unavailable, reason.to_owned())));
     }
     match Page::of(path) {
         Some(page) => serve_while_starting(page, path, reason).into_response(),
-        None if path == METRICS_PATH => unavailable(format!("{reason}\n")).into_response(),
+        None if is_metrics(path) => unavailable(format!("{reason}\n")).into_response(),
         None => not_found(),
     }
 }
@@ -132,17 +138,21 @@ fn serve_while_starting(page: Page, path: &str, reason: &str) -> ProbeResponse {
     match page {
         Page::Version => version(),
         Page::Health => health_page(Err(reason.to_owned())),
-        Page::Checks(_) | Page::Check(_) if path.starts_with("/livez") => ok("ok\n".to_owned()),
+        Page::Checks(_) | Page::Check(_) if decode(path).starts_with("/livez") => {
+            ok("ok\n".to_owned())
+        }
         Page::Checks(_) | Page::Check(_) => unavailable(format!("{reason}\n")),
     }
 }
 
 async fn serve(service: &Arc<Service>, page: Page, query: &str) -> ProbeResponse {
-    let excluded: Vec<&str> = parameter(query, "exclude").collect();
+    let excluded: Vec<_> = parameter(query, "exclude").collect();
+    let excluded: Vec<&str> = excluded.iter().map(AsRef::as_ref).collect();
     let checks = match page {
         Page::Version => return version(),
         Page::Health => {
-            let is_serializable = parameter(query, "serializable").next() == Some("true");
+            let is_serializable =
+                parameter(query, "serializable").next().as_deref() == Some("true");
             return health_page(health::check_health(service, &excluded, is_serializable).await);
         }
         Page::Checks(all) => {
@@ -158,9 +168,57 @@ async fn serve(service: &Arc<Service>, page: Page, query: &str) -> ProbeResponse
 }
 
 /// Iterates over the values of a query parameter.
-fn parameter<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn parameter<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
     let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.filter_map(move |(key, value)| (key == name).then_some(value))
+    pairs.filter(move |(key, _)| decode(key) == name).map(|(_, value)| decode(value))
+}
+
+/// Decodes the percent-encoding of a part of a URL.
+fn decode(text: &str) -> Cow<'_, str> {
+    percent_decode_str(text).decode_utf8_lossy()
+}
+
+fn is_metrics(path: &str) -> bool {
+    path.strip_prefix('/').is_some_and(|name| decode(name) == "metrics")
+}
+
+/// Resolves the segments `.` and `..`, and removes repeated slashes. Returns `None` if `path` has
+/// none of them.
+fn normalize(path: &str) -> Option<String> {
+    let mut segments = Vec::new();
+    for segment in path.strip_prefix('/')?.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            _ => segments.push(segment),
+        }
+    }
+    if path.ends_with('/') {
+        segments.push("");
+    }
+    Some(format!("/{}", segments.join("/"))).filter(|normalized| normalized != path)
+}
+
+/// Redirects to `path` with the same method and body, as etcd does. A client whose endpoint ends
+/// with a slash relies on this.
+fn redirect(path: &str, query: Option<&str>) -> Response<Body> {
+    // A browser reads `/\host` as the address of another host.
+    let path = path.replace('\\', "%5C");
+    let location = query.map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
+    let mut response = response(StatusCode::TEMPORARY_REDIRECT, TEXT, Body::Full(Bytes::new()));
+    let location = location.try_into().expect("a URI has no control characters");
+    response.headers_mut().insert(LOCATION, location);
+    response
+}
+
+fn failed_call((status, json): Failure) -> Response<String> {
+    let mut response = response(status, JSON, json);
+    // HTTP requires a challenge with this status. etcd sends the text of the error.
+    if status == StatusCode::UNAUTHORIZED {
+        let challenge = errors::INVALID_AUTH_TOKEN.message().try_into();
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge.expect("the text is ASCII"));
+    }
+    response
 }
 
 fn version() -> ProbeResponse {

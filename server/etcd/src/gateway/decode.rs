@@ -5,10 +5,13 @@
 
 use std::fmt;
 
-use base64ct::{Base64Unpadded, Base64UrlUnpadded, Encoding};
 use etcd_api::schema::{Field, Kind, Label, Schema};
 use prost::encoding::{WireType, encode_key, encode_varint};
+use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::scalar::{decode_base64, parse_integer};
 
 /// Returns the protobuf encoding of the JSON object `json`, which has the type `schema`.
 pub(super) fn to_protobuf(schema: &'static Schema, json: &[u8]) -> serde_json::Result<Vec<u8>> {
@@ -89,9 +92,9 @@ impl Value<'_> {
         self.out.extend_from_slice(bytes);
     }
 
-    fn put_integer<E: Error>(self, number: Option<i128>) -> Result<(), E> {
+    fn put_integer<E: Error>(self, text: &str) -> Result<(), E> {
         let kind = self.kind()?;
-        let word = number.and_then(|number| match kind {
+        let word = parse_integer(text).and_then(|number| match kind {
             Kind::Int64 => i64::try_from(number).ok().map(i64::cast_unsigned),
             Kind::Enum(_) => i32::try_from(number).ok().map(|n| i64::from(n).cast_unsigned()),
             Kind::Uint64 => u64::try_from(number).ok(),
@@ -108,7 +111,20 @@ impl<'de> DeserializeSeed<'de> for Value<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
-        parser.deserialize_any(self)
+        let takes_number =
+            matches!(self.field.kind, Kind::Int64 | Kind::Uint64 | Kind::Uint32 | Kind::Enum(_));
+        if self.is_list || !takes_number {
+            return parser.deserialize_any(self);
+        }
+        // Take the text of the value, because the parser would round a number to an `f64`.
+        match <&RawValue>::deserialize(parser)?.get() {
+            "null" => self.visit_unit(),
+            quoted if quoted.starts_with('"') => {
+                let text: String = serde_json::from_str(quoted).map_err(|_| self.invalid())?;
+                self.visit_str(&text)
+            }
+            number => self.put_integer(number),
+        }
     }
 }
 
@@ -131,18 +147,6 @@ impl<'de> Visitor<'de> for Value<'_> {
         Ok(())
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<(), E> {
-        self.put_integer(Some(number.into()))
-    }
-
-    fn visit_u64<E: Error>(self, number: u64) -> Result<(), E> {
-        self.put_integer(Some(number.into()))
-    }
-
-    fn visit_f64<E: Error>(self, number: f64) -> Result<(), E> {
-        self.put_integer(exact_integer(number))
-    }
-
     fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
         match self.kind()? {
             Kind::String => self.put_bytes(text.as_bytes()),
@@ -157,8 +161,7 @@ impl<'de> Visitor<'de> for Value<'_> {
                 }
             }
             Kind::Int64 | Kind::Uint64 | Kind::Uint32 | Kind::Bool | Kind::Message(_) => {
-                let float = || text.parse().ok().and_then(exact_integer);
-                return self.put_integer(text.parse().ok().or_else(float));
+                return self.put_integer(text);
             }
         }
         Ok(())
@@ -178,21 +181,6 @@ impl<'de> Visitor<'de> for Value<'_> {
         self.put_bytes(&Message(schema()).visit_map(map)?);
         Ok(())
     }
-}
-
-/// Converts a number such as `5.0` or `1e3`. Returns `None` for a fraction, and for a number so
-/// large that parsing may have rounded it.
-#[expect(clippy::cast_possible_truncation, reason = "the number is a small integer")]
-fn exact_integer(number: f64) -> Option<i128> {
-    const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
-    (number.fract() == 0.0 && number.abs() <= EXACT_MAX).then_some(number as i128)
-}
-
-/// Decodes standard or URL-safe base64, with or without padding and line breaks.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let text = text.replace(['\r', '\n'], "");
-    let text = text.trim_end_matches('=');
-    Base64Unpadded::decode_vec(text).or_else(|_| Base64UrlUnpadded::decode_vec(text)).ok()
 }
 
 #[cfg(test)]
@@ -227,6 +215,14 @@ mod tests {
         assert_eq!((watch.filters, watch.watch_id), (vec![0, 1], -1));
     }
 
+    /// Regression test: an integer above 2^53 with a point or an exponent was rejected.
+    #[test]
+    fn large_integer_keeps_every_digit() {
+        let range: RangeRequest =
+            parse(r#"{"limit": 9007199254740993.0 ,"revision":"1e18"}"#).unwrap();
+        assert_eq!((range.limit, range.revision), (9_007_199_254_740_993, 10_i64.pow(18)));
+    }
+
     #[test]
     fn value_of_the_wrong_type_or_range_is_rejected() {
         for json in [
@@ -235,6 +231,9 @@ mod tests {
             r#"{"key":"!"}"#,
             r#"{"key":["YQ=="]}"#,
             r#"{"limit":1.5}"#,
+            r#"{"limit":1e-400}"#,
+            r#"{"limit":[1]}"#,
+            r#"{"limit":true}"#,
             r#"{"limit":"9223372036854775808"}"#,
             r#"{"serializable":"true"}"#,
             r#"{"range_end":"","rangeEnd":""}"#,

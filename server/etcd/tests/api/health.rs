@@ -73,6 +73,20 @@ async fn alarm_fails_the_checks_that_do_not_exclude_it() {
     }
 }
 
+/// Regression test: percent-encoded paths were not found, and such parameters were ignored.
+#[tokio::test]
+async fn path_and_query_are_percent_decoded() {
+    let cluster = Cluster::start(1).await;
+    for (path, expected) in [
+        ("/%68ealth", (200, HEALTHY)),
+        ("/readyz/non%5Flearner?%76erbose", (200, "[+]non_learner ok\nok\n")),
+        ("/livez?verbose&exclude=serializable%5Fread", (200, "ok\n")),
+        ("/readyz%2Fnon_learner", (404, "404 page not found\n")),
+    ] {
+        assert_page(&cluster, 1, path, expected).await;
+    }
+}
+
 /// Regression test: a load balancer that checks with `OPTIONS` or `HEAD` marked every node down.
 #[tokio::test]
 async fn options_and_head_are_answered_without_a_body() {
