@@ -6,7 +6,9 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use etcd_api::health_check_response::ServingStatus;
-use etcd_api::{HealthCheckRequest, HealthCheckResponse};
+use etcd_api::{
+    HealthCheckRequest, HealthCheckResponse, HealthListEntry, HealthListRequest, HealthListResponse,
+};
 use futures_util::{StreamExt, stream};
 use service::cluster::{AlarmKind, Cluster};
 use service::{Availability, AvailabilityReport, Service};
@@ -122,6 +124,12 @@ pub(crate) async fn check(
         return Err(Status::new(Code::NotFound, "unknown service"));
     }
     Ok(response_for(call.service().availability()))
+}
+
+/// `grpc.health.v1.Health/List`. The only entry is that of the empty service name.
+pub(crate) async fn list(call: Call, _: HealthListRequest) -> Result<HealthListResponse, Status> {
+    let value = Some(response_for(call.service().availability()));
+    Ok(HealthListResponse { statuses: vec![HealthListEntry { key: String::new(), value }] })
 }
 
 /// `grpc.health.v1.Health/Watch`. The stream stays open until the replica stops.

@@ -77,6 +77,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
 
     // Health
     Route::unary("/grpc.health.v1.Health/Check", "", health::check),
+    Route::unary("/grpc.health.v1.Health/List", "", health::list),
     Route::server_stream("/grpc.health.v1.Health/Watch", "", health::watch),
 ]);
 

@@ -36,3 +36,33 @@ pub mod health_check_response {
 schema!(HealthCheckResponse, "HealthCheckResponse", [
     (1, "status", Single, Kind::Enum(crate::health_check_response::ServingStatus::NAMES)),
 ]);
+
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct HealthListRequest {
+}
+
+schema!(HealthListRequest, "HealthListRequest", [
+]);
+
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct HealthListResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub statuses: Vec<crate::HealthListEntry>,
+}
+
+schema!(HealthListResponse, "HealthListResponse", [
+    (1, "statuses", Repeated, Kind::Message(crate::HealthListEntry::schema)),
+]);
+
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct HealthListEntry {
+    #[prost(string, tag = "1")]
+    pub key: String,
+    #[prost(message, optional, tag = "2")]
+    pub value: Option<crate::HealthCheckResponse>,
+}
+
+schema!(HealthListEntry, "HealthListEntry", [
+    (1, "key", Single, Kind::String),
+    (2, "value", Single, Kind::Message(crate::HealthCheckResponse::schema)),
+]);

@@ -5,7 +5,9 @@ use std::time::Duration;
 use etcd::Code;
 use etcd_api::alarm_request::AlarmAction;
 use etcd_api::health_check_response::ServingStatus;
-use etcd_api::{AlarmType, HealthCheckRequest, HealthCheckResponse};
+use etcd_api::{
+    AlarmType, HealthCheckRequest, HealthCheckResponse, HealthListEntry, HealthListResponse,
+};
 
 use crate::harness::Cluster;
 
@@ -38,6 +40,9 @@ async fn healthy_node_passes_every_check() {
     };
     assert_eq!(check("").await.unwrap().status(), ServingStatus::Serving);
     assert_eq!(check("other").await.unwrap_err().code(), Code::NotFound);
+    let list: HealthListResponse = client.call("/grpc.health.v1.Health/List", ()).await.unwrap();
+    let entry = HealthListEntry { key: String::new(), value: check("").await.ok() };
+    assert_eq!(list.statuses, [entry]);
 }
 
 #[tokio::test]

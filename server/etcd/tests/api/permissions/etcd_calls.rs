@@ -74,6 +74,7 @@ pub(super) fn rows() -> Vec<Row<Probe>> {
     let urls = || vec!["http://node-1:7410".to_owned()];
     let mut rows = vec![
         row(Need::Anyone, "Health/Check", ()),
+        row(Need::Anyone, "Health/List", ()),
         row(Need::Anyone, "Health/Watch", ()),
         row(Need::Anyone, "AuthStatus", ()),
         row(Need::Anyone, "Authenticate", login),
