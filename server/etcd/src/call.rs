@@ -49,9 +49,7 @@ impl<'a> Metadata<'a> {
                 b"token" => metadata.token = metadata.token.or(Some(value)),
                 b"authorization" => authorization = authorization.or(Some(value)),
                 b"grpc-timeout" => metadata.timeout = Some(parse_timeout(value)?),
-                b"hasleader" | b"grpc-metadata-hasleader" => {
-                    metadata.requires_leader = value == b"true";
-                }
+                b"hasleader" => metadata.requires_leader = value == b"true",
                 b"client-api-version" if str::from_utf8(value).is_err() => {
                     return Err(errors::INVALID_CLIENT_API_VERSION);
                 }

@@ -77,6 +77,10 @@ errors! {
     CANCELED: Canceled, "request canceled";
 }
 
+/// The call's timeout has expired. The text is that of Go's `context` package.
+pub(crate) const DEADLINE_EXCEEDED: Status =
+    Status::constant(Code::DeadlineExceeded, "context deadline exceeded");
+
 /// Translates an error of the service. If the operation's outcome is unknown, the resulting status
 /// never tells the client that the request had no effect.
 impl From<Error> for Status {

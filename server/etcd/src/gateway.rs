@@ -38,8 +38,6 @@ const JSON_EXPANSION: usize = 2;
 
 const NOT_FOUND: Status = Status::constant(Code::NotFound, "Not Found");
 const METHOD_NOT_ALLOWED: Status = Status::constant(Code::Unimplemented, "Method Not Allowed");
-const DEADLINE_EXCEEDED: Status =
-    Status::constant(Code::DeadlineExceeded, "context deadline exceeded");
 const FROM_BROWSER: Status = Status::constant(
     Code::PermissionDenied,
     "the JSON gateway does not serve web pages; send the request without an Origin header",
@@ -135,8 +133,10 @@ async fn within<T>(
 ) -> Result<T, Status> {
     match deadline {
         None => step.await,
-        Some(deadline) if deadline <= Instant::now() => Err(DEADLINE_EXCEEDED),
-        Some(deadline) => timeout_at(deadline, step).await.unwrap_or(Err(DEADLINE_EXCEEDED)),
+        Some(deadline) if deadline <= Instant::now() => Err(errors::DEADLINE_EXCEEDED),
+        Some(deadline) => {
+            timeout_at(deadline, step).await.unwrap_or(Err(errors::DEADLINE_EXCEEDED))
+        }
     }
 }
 

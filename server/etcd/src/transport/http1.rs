@@ -28,7 +28,9 @@ use crate::message::Requests;
 use crate::status::Status;
 
 /// The size of each of the connection's two buffers, which also limits the headers of a request.
-const BUFFER_BYTES_MAX: usize = 32 << 10;
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// The most header fields of a request.
+const HEADERS_MAX: usize = 1_024;
 /// How long a connection may be idle between requests, or take to send a request's headers.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 
@@ -47,6 +49,7 @@ pub(super) async fn serve(
     let mut builder = Builder::new();
     builder
         .max_buf_size(BUFFER_BYTES_MAX)
+        .max_headers(HEADERS_MAX)
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT);
     let connection = match connection {

@@ -171,6 +171,16 @@ async fn write_is_applied_only_with_a_valid_timeout() {
     }
 }
 
+/// Regression test: a request with large tracing headers, or with many, got the status 431.
+#[tokio::test]
+async fn request_may_have_large_or_many_headers() {
+    let cluster = Cluster::start(1).await;
+    let large = format!("Trace: {}", "x".repeat(60_000));
+    for headers in [&[large.as_str()][..], &["Trace: x"; 1_000]] {
+        assert_eq!(post_with(&cluster, "/v3/kv/put", headers, PUT).await.0, 200);
+    }
+}
+
 /// Regression test: a request above gRPC's message limit had another error than in etcd.
 #[tokio::test]
 async fn large_request_gets_the_error_of_the_highest_limit_that_it_exceeds() {
