@@ -70,7 +70,12 @@ class ApiServer:
             *("--service-account-issuer=https://kubernetes.default.svc", "--service-cluster-ip-range=10.78.0.0/24"),
             *self.flags,
         )
-        wait_until("kube-apiserver is ready", lambda: self.send("GET", "/readyz")[0] == 200)
+
+        def is_ready() -> bool:
+            self.require_running()
+            return self.send("GET", "/readyz")[0] == 200
+
+        wait_until("kube-apiserver is ready", is_ready)
 
     def start_controllers(self, *flags: str) -> None:
         self.spawn("kube-controller-manager", f"--kubeconfig={KUBECONFIG}", "--secure-port=0", *flags)

@@ -14,6 +14,9 @@ BIN = TARGET / "interop" / "bin"
 LOGS = TARGET / "interop" / "logs"
 # The Go modules, the requirements files and java_tools.py pin the other versions.
 KUBERNETES = "kubernetes-server=1.34.3"
+# This release has etcd's client 3.5.0.
+OLD_KUBERNETES = "kubernetes-server=1.23.6"
+COREDNS = "coredns=1.8.4"
 POSTGRESQL = "postgresql=18.6"
 PROTOBUF = "libprotobuf=7.35.1"
 RUST_CLIENT = "etcd-client-0.21.1"
@@ -21,10 +24,10 @@ RUST_CLIENT = "etcd-client-0.21.1"
 PYTHON_ENVIRONMENTS = {"etcd": ("etcd/requirements.txt", ["aetcd", "etcd3gw"]), "kazoo": ("zookeeper/requirements.txt", ["kazoo"])}
 
 
-def go_build(module: str, package: str, name: str) -> Path:
-    """Builds a program of the module in the directory `module`, or of one of its dependencies."""
-    output("go", "mod", "download", cwd=HERE / module, downloads=True)
-    output("go", "build", "-buildvcs=false", "-o", BIN / name, package, cwd=HERE / module)
+def go_build(module: str, package: str, name: str, versions: str = "go.mod") -> Path:
+    """Builds a program of the module in the directory `module`, or of one of its dependencies, with the module file `versions`."""
+    output("go", "mod", "download", f"-modfile={versions}", cwd=HERE / module, downloads=True)
+    output("go", "build", "-buildvcs=false", f"-modfile={versions}", "-o", BIN / name, package, cwd=HERE / module)
     return BIN / name
 
 

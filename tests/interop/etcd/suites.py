@@ -38,6 +38,11 @@ def differential(options: Options) -> list[Job]:
     return [Job("differential", [program, "-reference", programs.BIN / "etcd", "-candidate", SERVER, "-keep-going", *sizes], None)]
 
 
+def transport(options: Options) -> list[Job]:
+    program = programs.go_build("etcd", "./transport", "transport")
+    return [Job("transport", [program, "-reference", programs.BIN / "etcd", "-candidate", SERVER, f"-seed={options.seed}"], 1800)]
+
+
 def robustness(options: Options) -> list[Job]:
     program = programs.go_build("etcd", "./robustness", "robustness")
     sizes = [f"-seed={options.seed}", f"-runs={options.runs}", f"-workers={options.jobs}"]
@@ -90,8 +95,30 @@ def rust_client(_: Options) -> list[Job]:
     ]
 
 
+def go_client(_: Options) -> list[Job]:
+    def job(name: str, versions: str) -> Job:
+        return Job(name, [programs.go_build("etcd", "./goclient", f"go-client-{name}", versions), "-program", SERVER], 600)
+
+    return [job("3.5.0", "goclient/3.5.0.mod"), job("current", "go.mod")]
+
+
+def grpcio(_: Options) -> list[Job]:
+    python = programs.python_environment() / "bin" / "python"
+    return [Job(test, script("etcd.grpcio_client", test, python=python), 600) for test in ("gzip", "endpoint-list", "large-metadata")]
+
+
+def coredns(_: Options) -> list[Job]:
+    python = programs.python_environment() / "bin" / "python"
+    return [Job("coredns", script("coredns.records", tools.conda(programs.COREDNS), python=python), 600)]
+
+
 def patroni(_: Options) -> list[Job]:
     return [Job("patroni", script("patroni.failover", programs.python_environment(), tools.conda(programs.POSTGRESQL)), 900)]
+
+
+def kube_apiserver(_: Options) -> list[Job]:
+    packages = {package.partition("=")[2]: package for package in (programs.OLD_KUBERNETES, programs.KUBERNETES)}
+    return [Job(version, script("kubernetes.objects", tools.conda(package), version), 900) for version, package in packages.items()]
 
 
 def kubernetes(options: Options) -> list[Job]:
@@ -105,6 +132,7 @@ def kubernetes_import(_: Options) -> list[Job]:
 
 SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "differential": differential,
+    "transport": transport,
     "etcd-common": etcd_common,
     "etcd-e2e": etcd_e2e,
     "kubernetes-storage": kubernetes_storage,
@@ -112,7 +140,11 @@ SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "aetcd": aetcd,
     "etcd3gw": etcd3gw,
     "rust-client": rust_client,
+    "go-client": go_client,
+    "grpcio": grpcio,
+    "coredns": coredns,
     "patroni": patroni,
+    "kube-apiserver": kube_apiserver,
     "kubernetes": kubernetes,
     "kubernetes-import": kubernetes_import,
     "robustness": robustness,
