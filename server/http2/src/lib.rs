@@ -11,6 +11,8 @@ mod connection;
 mod error;
 mod event;
 pub mod frame;
+#[cfg(feature = "simulated")]
+pub mod fuzzing;
 mod headers;
 pub mod hpack;
 mod limits;
