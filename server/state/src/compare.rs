@@ -96,7 +96,7 @@ pub(crate) enum Ranges {
 pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<ValueRequest> {
     let mut requests = Vec::new();
     for command in EntryReader::comparing(payload) {
-        add_values_to_load(keys, || command.conditions(), ranges, &mut requests);
+        add_values_to_load(keys, || command.value_conditions(), ranges, &mut requests);
     }
     requests
 }

@@ -219,14 +219,12 @@ impl<'a> Operations<'a> {
 
     /// Returns the minimum feature level at which the operations may be written to the log.
     pub(crate) fn level(self) -> u16 {
-        let (mut rest, mut branches) = (self.bytes, 0);
-        while let Some(Header { bytes, kind, .. }) = Header::read(&mut Cursor::new(rest)) {
+        let mut branches = 0;
+        for (Header { kind, .. }, _) in self.headers() {
             branches += u32::from(kind == IF);
             if kind >= LEASE_CONDITION || branches > protocol::TRANSACTION_BRANCHES_MAX {
                 return LEASE_LEVEL;
             }
-            let own_bytes = if kind == IF { OPERATION_HEADER_BYTES } else { bytes as usize };
-            rest = rest.get(own_bytes..).unwrap_or_default();
         }
         HISTORY_LEVEL
     }
@@ -301,20 +299,60 @@ impl<'a> Operations<'a> {
     /// Iterates over all operations in encoding order, including nested ones. Stops at malformed
     /// bytes.
     pub fn walk(self) -> impl Iterator<Item = LocatedOperation<'a>> + use<'a> {
-        let mut rest = self;
-        std::iter::from_fn(move || {
-            let (first, mut after) = rest.split_first()?;
-            if matches!(first.operation, Operation::If { .. }) {
-                (_, after) = rest.split_at(OPERATION_HEADER_BYTES as u64)?;
-            }
-            rest = after;
-            Some(first)
-        })
+        self.select(|_| true)
+    }
+
+    /// Iterates over the `if` and [`Operation::DeleteUnlimited`] operations, in encoding order.
+    pub(crate) fn branches_and_unlimited_deletes(
+        self,
+    ) -> impl Iterator<Item = Operation<'a>> + use<'a> {
+        self.select(|it| matches!(it.kind, IF | DELETE_UNLIMITED)).map(|placed| placed.operation)
+    }
+
+    /// Counts the `if` operations, including nested ones.
+    pub(crate) fn count_branches(self) -> u32 {
+        self.headers().map(|(header, _)| u32::from(header.kind == IF)).sum()
+    }
+
+    /// Returns the key of the first operation that is not an `if`, or the start of its range.
+    pub(crate) fn first_key(self) -> Option<&'a [u8]> {
+        let (header, rest) = self.headers().find(|(header, _)| header.kind != IF)?;
+        rest.bytes.get(OPERATION_HEADER_BYTES..)?.get(..header.key_bytes.into())
     }
 
     /// Iterates over the conditions of all `if` and `require` operations, in encoding order.
     pub(crate) fn conditions(self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
-        self.walk().filter_map(|placed| {
+        self.select_conditions(|_| true)
+    }
+
+    /// Like [`Operations::conditions`], but yields only the conditions that compare values.
+    pub(crate) fn value_conditions(self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
+        self.select_conditions(|target| matches!(target, TARGET_VALUE | TARGET_VALUES))
+    }
+
+    /// Iterates over the ranges of the [`Operation::DeleteUnlimited`] operations in all branches.
+    pub(crate) fn unlimited_deletes(
+        self,
+    ) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
+        self.select(|header| header.kind == DELETE_UNLIMITED).filter_map(|placed| {
+            let Operation::DeleteUnlimited { start, end } = placed.operation else { return None };
+            Some((start, end))
+        })
+    }
+
+    /// Returns whether any condition compares the values of a range.
+    pub(crate) fn compares_ranges(self) -> bool {
+        self.select_conditions(|target| target == TARGET_VALUES).next().is_some()
+    }
+
+    fn select_conditions<F: Fn(u8) -> bool>(
+        self,
+        is_target: F,
+    ) -> impl Iterator<Item = ConditionRef<'a>> + use<'a, F> {
+        let is_wanted = move |header: &Header| {
+            matches!(header.kind, CONDITION | REQUIRE) && is_target(header.variant & TARGET_MASK)
+        };
+        self.select(is_wanted).filter_map(|placed| {
             let (Operation::Condition(condition) | Operation::Require { condition, .. }) =
                 placed.operation
             else {
@@ -324,19 +362,27 @@ impl<'a> Operations<'a> {
         })
     }
 
-    /// Iterates over the ranges of the [`Operation::DeleteUnlimited`] operations in all branches.
-    pub(crate) fn unlimited_deletes(
+    /// Decodes only the operations whose header `is_wanted` accepts, and skips the others. A
+    /// replica searches each transaction several times for operations that most of them lack.
+    fn select<F: Fn(&Header) -> bool>(
         self,
-    ) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
-        self.walk().filter_map(|placed| {
-            let Operation::DeleteUnlimited { start, end } = placed.operation else { return None };
-            Some((start, end))
-        })
+        is_wanted: F,
+    ) -> impl Iterator<Item = LocatedOperation<'a>> + use<'a, F> {
+        let wanted = self.headers().filter(move |(header, _)| is_wanted(header));
+        wanted.map_while(|(_, rest)| Some(rest.split_first()?.0))
     }
 
-    /// Returns whether any condition compares the values of a range.
-    pub(crate) fn compares_ranges(self) -> bool {
-        self.conditions().any(|condition| matches!(condition, Condition::Values { .. }))
+    /// Iterates over the headers of all operations in encoding order, each with the bytes from that
+    /// header on. Stops at a wrong length.
+    fn headers(self) -> impl Iterator<Item = (Header, Operations<'a>)> + use<'a> {
+        let mut rest = self;
+        std::iter::from_fn(move || {
+            let header = Header::read(&mut Cursor::new(rest.bytes))?;
+            let own_bytes =
+                if header.kind == IF { OPERATION_HEADER_BYTES as u64 } else { header.bytes.into() };
+            let (_, after) = rest.split_at(own_bytes)?;
+            Some((header, std::mem::replace(&mut rest, after)))
+        })
     }
 }
 
@@ -539,7 +585,10 @@ impl Header {
         }
     }
 
+    #[inline]
     fn read(reader: &mut Cursor<'_>) -> Option<Header> {
+        // One check of the length covers all fields.
+        let mut reader = Cursor::new(reader.take(OPERATION_HEADER_BYTES)?);
         let header = Header {
             bytes: reader.u32()?,
             kind: reader.u8()?,

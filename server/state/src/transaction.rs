@@ -38,6 +38,9 @@ pub(crate) struct Transaction<'s> {
     pub(crate) locks: &'s Locks,
     pub(crate) sessions: &'s Sessions,
     pub(crate) source: &'s EntrySource<'s>,
+    /// The probable index position of the [first key](Operations::first_key). Most transactions
+    /// compare and write only that key.
+    pub(crate) hint: Hint,
 }
 
 /// The branches that a transaction takes, and how far the transaction has been executed.
@@ -86,7 +89,7 @@ impl<'s> Transaction<'s> {
         budget: &mut ApplyBudget,
     ) -> Result<TransactionPlan, Failed> {
         let mut plan = TransactionPlan::default();
-        let loaded = count_in_ranges(&store.keys, self.operations.conditions());
+        let loaded = count_in_ranges(&store.keys, self.operations.value_conditions());
         let decided =
             loaded.ok_or(AbortReason::TooManyValues).and_then(|_| self.decide(store, &mut plan));
         budget.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64 + plan.visited.0);
@@ -198,10 +201,10 @@ impl<'s> Transaction<'s> {
 
     /// Records in `plan` the branch of every `if` and the size of the deletes without a key limit.
     fn decide(self, store: &Store, plan: &mut TransactionPlan) -> Result<(), AbortReason> {
-        for placed in self.operations.walk() {
-            if let Operation::If { conditions, .. } = placed.operation {
+        for operation in self.operations.branches_and_unlimited_deletes() {
+            if let Operation::If { conditions, .. } = operation {
                 plan.branches.push(self.all_hold(conditions, store, &mut plan.visited)?);
-            } else if let Operation::DeleteUnlimited { start, end } = placed.operation {
+            } else if let Operation::DeleteUnlimited { start, end } = operation {
                 plan.unlimited_keys += store.keys.count(start, end);
             }
         }
@@ -256,7 +259,7 @@ impl<'s> Transaction<'s> {
         match *condition {
             Condition::Value { key, relation, value } => {
                 let comparison = Comparison { relation, operand: Operand::Value(value) };
-                Ok(passes(comparison, keys.item(key), || key, self.source, |_| 0))
+                Ok(passes(comparison, keys.item_hinted(key, self.hint), || key, self.source, |_| 0))
             }
             Condition::Values { start, end, relation, value } => {
                 let comparison = Comparison { relation, operand: Operand::Value(value) };
@@ -282,7 +285,7 @@ impl<'s> Transaction<'s> {
         let (source, lease_id) = (self.source, |end| self.sessions.leases.id_of(end));
         // One lookup serves the usual condition on a single key; a range takes four.
         if end.and_then(<[u8]>::split_last) == Some((&0, start)) {
-            let item = keys.item(start);
+            let item = keys.item_hinted(start, self.hint);
             visited.add(item.is_some().into())?;
             return Ok(passes(comparison, item, || start, source, lease_id));
         }
@@ -346,10 +349,10 @@ impl Branches {
                 *next += 1;
                 if is_taken {
                     let progress = self.for_each_taken(then, next, visit)?;
-                    *next += count_branches(otherwise);
+                    *next += otherwise.count_branches();
                     progress
                 } else {
-                    *next += count_branches(then);
+                    *next += then.count_branches();
                     self.for_each_taken(otherwise, next, visit)?
                 }
             } else {
@@ -372,13 +375,6 @@ impl VisitedKeys {
         self.0 += keys;
         Ok(())
     }
-}
-
-/// Counts the `if` operations, including nested ones.
-fn count_branches(operations: Operations<'_>) -> u32 {
-    let is_branch =
-        |placed: &LocatedOperation<'_>| matches!(placed.operation, Operation::If { .. });
-    operations.walk().filter(is_branch).map(|_| 1).sum()
 }
 
 /// Tests an item, whose value comes from `source` if it is needed and not inline.
@@ -496,7 +492,8 @@ impl Execution<'_, '_> {
         }
         match value {
             Some(value) => {
-                self.edit.put(key, Hint::NONE, NewValue { end, ..self.new_value(placed, value) });
+                let value = NewValue { end, ..self.new_value(placed, value) };
+                self.edit.put(key, self.transaction.hint, value);
             }
             None => self.edit.put_same_value(key, end),
         }
@@ -538,8 +535,8 @@ impl Execution<'_, '_> {
         {
             return Err(Failed { number, why: AbortReason::SessionUnknown });
         }
-        let value = self.new_value(placed, value);
-        self.edit.put(key, Hint::NONE, NewValue { end: Some(life.end(self.edit.ms())), ..value });
+        let (value, end) = (self.new_value(placed, value), Some(life.end(self.edit.ms())));
+        self.edit.put(key, self.transaction.hint, NewValue { end, ..value });
         Ok(())
     }
 
@@ -554,6 +551,6 @@ impl Execution<'_, '_> {
         let text = number.to_string();
         let (value, checksum) = (text.as_bytes(), engine::crc(text.as_bytes()));
         let value = self.transaction.source.new_value(placed.key_offset, value, checksum);
-        self.edit.put(key, Hint::NONE, NewValue { end: None, ..value });
+        self.edit.put(key, self.transaction.hint, NewValue { end: None, ..value });
     }
 }

@@ -109,5 +109,5 @@ fn operations_of(encoded_command: &[u8]) -> Option<Operations<'_>> {
 /// value, regardless of its length.
 fn ordered_compares(operations: Operations<'_>) -> usize {
     let is_ordered = |condition: &ConditionRef<'_>| matches!(condition, Condition::Value { relation, .. } if relation.is_order());
-    operations.conditions().filter(is_ordered).count()
+    operations.value_conditions().filter(is_ordered).count()
 }

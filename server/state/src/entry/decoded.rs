@@ -88,8 +88,14 @@ impl<'a> DecodedCommand<'a> {
         Operations::new(operations, self.key_offset)
     }
 
-    /// Iterates over the conditions of a transaction, or the value condition of a compare-and-set.
-    pub(crate) fn conditions(&self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
+    /// Returns the key that a write or a transaction looks up first.
+    #[inline]
+    pub(crate) fn first_key(&self) -> Option<&'a [u8]> {
+        self.command.change().map(|(key, _)| key).or_else(|| self.operations().first_key())
+    }
+
+    /// Iterates over the conditions of a transaction or a compare-and-set that compare values.
+    pub(crate) fn value_conditions(&self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
         let own =
             if let CommandRef::CompareAndSet { key, expect: ExpectRef::Value(value), .. } =
                 self.command
@@ -98,7 +104,7 @@ impl<'a> DecodedCommand<'a> {
             } else {
                 None
             };
-        own.into_iter().chain(self.operations().conditions())
+        own.into_iter().chain(self.operations().value_conditions())
     }
 
     /// Returns a nonzero fingerprint that distinguishes this request from others of its session. It

@@ -273,7 +273,7 @@ impl State {
         budget: &mut ApplyBudget,
         out: &mut Vec<Applied>,
     ) -> Option<u32> {
-        let keys = commands.iter().filter_map(|decoded| Some(decoded.command.change()?.0));
+        let keys = commands.iter().filter_map(DecodedCommand::first_key);
         let mut keys = self.prefetch(commands.len(), keys).into_iter();
         let mut sessions = self.prefetch_sessions(commands).into_iter();
         let has_znodes = commands.first().is_some_and(|it| it.command.to_tree().is_some());
@@ -283,7 +283,7 @@ impl State {
         for (position, decoded) in (first..).zip(commands) {
             let Origin { session, sequence, .. } = decoded.origin;
             let hints = Hints {
-                key: decoded.command.change().and_then(|_| keys.next()).unwrap_or(Hint::NONE),
+                key: decoded.first_key().and_then(|_| keys.next()).unwrap_or(Hint::NONE),
                 session: if session == 0 { None } else { sessions.next() }.unwrap_or(Hint::NONE),
                 znode: znodes.next().unwrap_or(&ZnodeHints::NONE),
             };

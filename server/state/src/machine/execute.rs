@@ -198,7 +198,7 @@ impl State {
                 Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
             }
             CommandRef::Transaction { .. } => {
-                self.transact(decoded.operations(), meta, source, budget)?
+                self.transact((decoded.operations(), hint), meta, source, budget)?
             }
             CommandRef::LockAcquire { name: first, others, terms, wait } => {
                 let (names, claim) = (LockNames { first, others }, Claim { session, sequence });
@@ -306,13 +306,13 @@ impl State {
     /// Executes a transaction. Returns `None` if the budget ran out within a large delete.
     fn transact(
         &mut self,
-        operations: Operations<'_>,
+        (operations, hint): (Operations<'_>, Hint),
         meta: RevisionMeta,
         source: &EntrySource<'_>,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
         let (locks, sessions, revision) = (&self.locks, &self.sessions, self.store.revision);
-        let transaction = Transaction { operations, locks, sessions, source };
+        let transaction = Transaction { operations, locks, sessions, source, hint };
         let paused = self.paused_transaction.take().zip(self.incremental_delete.take());
         let (mut plan, mut copy) = match paused {
             Some(paused) => paused,
@@ -323,7 +323,7 @@ impl State {
                 }
                 Ok(_) if self.unpurged() > 0 => {
                     self.purge_while(budget, |_| true)?;
-                    return self.transact(operations, meta, source, budget);
+                    return self.transact((operations, hint), meta, source, budget);
                 }
                 Ok(plan) => {
                     let deferred = transaction.sole_delete().filter(|it| self.store.can_defer(*it));

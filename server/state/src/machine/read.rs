@@ -221,15 +221,17 @@ impl State {
             return None;
         }
         let (mut requests, mut loaded) = (Vec::new(), LoadedValues::new());
-        add_values_to_load(keys, || operations.conditions(), Ranges::With, &mut requests);
+        add_values_to_load(keys, || operations.value_conditions(), Ranges::With, &mut requests);
         // Copying 1 KiB of a value takes about as long as visiting a key.
         budget.spend(requests.iter().map(|it| 1 + u64::from(it.value_bytes >> 10)).sum());
         for request in &requests {
             loaded.insert(request.location, load(request)?);
         }
         let source = &EntrySource { payload: &[], place: Location::new(0, 0), loaded: &loaded };
-        let (locks, sessions) = (&self.locks, &self.sessions);
-        Some(Transaction { operations, locks, sessions, source }.evaluate(&self.store, budget))
+        let (locks, sessions, hint) = (&self.locks, &self.sessions, Hint::NONE);
+        Some(
+            Transaction { operations, locks, sessions, source, hint }.evaluate(&self.store, budget),
+        )
     }
 
     /// Returns the extent of the MVCC history, or `None` if the cluster's feature level is too low
