@@ -4,6 +4,8 @@
 //! [`respond`] encodes that operation's result. The service evaluates the operation; this module
 //! adds only what is specific to etcd, such as its encoding of ranges and its sort options.
 
+use std::cell::Cell;
+
 use bytes::{Bytes, BytesMut};
 use etcd_api::PutResponse;
 use etcd_api::{
@@ -16,8 +18,10 @@ use service::OpResult;
 use service::kv::{KvOp, KvResult};
 
 pub(crate) use self::request::keys;
-pub(crate) use self::response::{Reply, Shape};
+pub(crate) use self::response::Reply;
+pub(crate) use self::shape::Shape;
 use crate::call::Call;
+use crate::memory::Usage;
 use crate::options::Options;
 use crate::status::{Code, Status};
 use crate::{alarm, errors, message};
@@ -25,11 +29,21 @@ use crate::{alarm, errors, message};
 mod duplicates;
 mod request;
 mod response;
+mod shape;
 mod sort;
 mod stream;
 mod validate;
+pub(crate) mod wire;
 
 pub(crate) use stream::range_stream;
+
+/// The capacity that each list of [`DECODED_TXN`] keeps between requests.
+const KEPT_OPS_MAX: usize = 16;
+
+thread_local! {
+    /// An empty message, into which transactions are decoded so that its lists are allocated once.
+    static DECODED_TXN: Cell<TxnRequest> = Cell::default();
+}
 
 /// A unary method of the KV service that is one [`KvOp`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +73,10 @@ pub(crate) enum AlarmCheck {
     Space(usize),
 }
 
-/// Decodes and validates a request that [`message::admit`] has accepted.
+/// Decodes and validates a request.
+///
+/// Requires: [`message::admit`] has accepted the request if it is a transaction of more than 16 KiB.
+/// Decoding a smaller one takes at most about 2 MiB, and only during this call.
 pub(crate) fn prepare(
     method: Method,
     request: Bytes,
@@ -83,7 +100,17 @@ pub(crate) fn prepare(
             check_size(&request, options)?;
             (KvOp::Delete(request::delete(&request)), Shape::Plain, AlarmCheck::Intact)
         }
-        Method::Txn => return prepare_txn(&message::decode(request)?, options),
+        Method::Txn => {
+            let mut decoded = DECODED_TXN.take();
+            let prepared =
+                message::merge(&mut decoded, request).and_then(|()| prepare_txn(&decoded, options));
+            decoded.clear();
+            decoded.compare.shrink_to(KEPT_OPS_MAX);
+            decoded.success.shrink_to(KEPT_OPS_MAX);
+            decoded.failure.shrink_to(KEPT_OPS_MAX);
+            DECODED_TXN.set(decoded);
+            return prepared;
+        }
     };
     Ok(Prepared { op, shape, alarm_check })
 }
@@ -95,8 +122,8 @@ pub(crate) fn respond(shape: Shape, result: KvResult, header: &ResponseHeader) -
     Reply::new(&shape, result, header)
 }
 
-/// Executes an encoded request, and returns the encoded response.
-pub(crate) async fn unary(call: &Call, method: Method, request: Bytes) -> Result<Bytes, Status> {
+/// Executes an encoded request.
+pub(crate) async fn unary(call: &Call, method: Method, request: Bytes) -> Result<Reply, Status> {
     let Prepared { op, shape, alarm_check } = prepare(method, request, call.options())?;
     match alarm_check {
         AlarmCheck::None => {}
@@ -104,11 +131,7 @@ pub(crate) async fn unary(call: &Call, method: Method, request: Bytes) -> Result
         AlarmCheck::Space(bytes) => alarm::check_space(call, bytes).await?,
     }
     let result = execute(call, op).await?;
-    let mut reply = respond(shape, result, &call.header(0).unwrap_or_default());
-    let _charge = call.memory().charge(crate::memory::Usage::Reply, reply.held_bytes());
-    let mut response = BytesMut::with_capacity(reply.encoded_len());
-    reply.write(&mut response, reply.remaining())?;
-    Ok(response.freeze())
+    Ok(respond(shape, result, &call.header(0).unwrap_or_default()))
 }
 
 pub(crate) async fn range(call: Call, request: RangeRequest) -> Result<RangeResponse, Status> {
@@ -173,7 +196,11 @@ async fn typed<R: Message + Default>(
     method: Method,
     request: impl Message,
 ) -> Result<R, Status> {
-    message::decode(unary(call, method, request.encode_to_vec().into()).await?)
+    let mut reply = unary(call, method, request.encode_to_vec().into()).await?;
+    let _charge = call.memory().charge(Usage::Reply, reply.held_bytes());
+    let mut response = BytesMut::with_capacity(reply.encoded_len());
+    reply.write(&mut response, reply.remaining())?;
+    message::decode(response.freeze())
 }
 
 async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {

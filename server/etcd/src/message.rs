@@ -138,6 +138,11 @@ pub(crate) fn decode<T: Message + Default>(message: Bytes) -> Result<T, Status> 
     T::decode(message).map_err(|error| malformed(&error))
 }
 
+/// Like [`decode`], but reuses the memory of the empty message `into`.
+pub(crate) fn merge(into: &mut impl Message, message: Bytes) -> Result<(), Status> {
+    into.merge(message).map_err(|error| malformed(&error))
+}
+
 /// Counts the elements of all repeated fields in an encoded message and its nested messages.
 fn count_elements(
     schema: &'static Schema,

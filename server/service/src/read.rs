@@ -3,7 +3,8 @@
 //!
 //! A query runs in [steps](Step), each under one state lock and without I/O. The connection
 //! (`dispatcher/reads.rs`) checks permissions and memory, runs the steps, and fetches the values
-//! that are not in memory.
+//! that are not in memory. A step of a large key-value read only lists keys, and the connection
+//! [copies](copy_listing) their values after it has released the lock.
 //!
 //! Invariants:
 //! - A step does a bounded amount of work, so that it never blocks the apply loop for long.
@@ -12,15 +13,16 @@
 //! - The error for a write that has been applied has the certainty `Done`.
 
 use bytes::Bytes;
-use engine::Reader;
 use engine::tree::Hint;
+use engine::{Pin, Reader};
 use protocol::{
-    ConsumerOffset, Error, ErrorCode, HistoryReply, Item, ItemRef, KeyChange, KeyRange, RangeReply,
-    Response, Scan, Watch,
+    ConsumerOffset, Error, ErrorCode, Filter, HistoryReply, Item, ItemRef, KeyChange, KeyRange,
+    RangeReply, Response, Scan, Watch,
 };
 use state::mutant::{self, Mutant};
 use state::{ApplyBudget, ItemRef as StoredItem, RevisionError, State, ValueRef};
 
+use crate::api::kv::{Content, Keys, KvOp, KvResult, List, Range};
 use crate::api::lease::LeaseQuery;
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
@@ -33,6 +35,7 @@ mod fetch;
 mod kv;
 mod lease_page;
 mod locks;
+mod packed;
 mod page;
 mod range;
 mod transaction;
@@ -87,6 +90,14 @@ pub enum Query {
     ReadOnly(Box<ReadOnlyTxn>),
     /// Builds the result of a key-value operation, which may grow over several steps.
     Kv(Box<KvQuery>),
+    /// Builds the key-value result for the current version of one key. It becomes a [`Query::Kv`]
+    /// only if the value is not in memory.
+    KvGet {
+        /// The key to read.
+        key: Bytes,
+        /// The key's probable position in the index.
+        hint: Hint,
+    },
     /// Lists the stored offsets of the change feed consumers.
     Readers,
     /// Reads leases.
@@ -172,12 +183,30 @@ impl Query {
         Query::Get { key, revision, hint: Hint::NONE }
     }
 
+    /// Creates the query for a key-value operation without writes.
+    pub(crate) fn kv(op: KvOp) -> Query {
+        match op {
+            KvOp::Range(Range {
+                keys: Keys::One(key),
+                revision: 0,
+                content: Content::Values,
+                filter,
+                ..
+            }) if filter == Filter::default() => Query::KvGet { key, hint: Hint::NONE },
+            KvOp::Range(_) | KvOp::Put(_) | KvOp::Delete(_) | KvOp::Transaction(_) => {
+                Query::Kv(Box::new(KvQuery::new(op)))
+            }
+        }
+    }
+
     /// Returns the key if the query reads the current version of one key.
     pub(crate) fn current_key(&self) -> Option<&[u8]> {
         if let Query::Kv(query) = self {
             return query.current_key();
         }
-        let Query::Get { key, revision: 0, .. } = self else { return None };
+        let (Query::Get { key, revision: 0, .. } | Query::KvGet { key, .. }) = self else {
+            return None;
+        };
         Some(key)
     }
 
@@ -235,6 +264,7 @@ impl View<'_> {
             Query::Transaction(record) => self.transaction_results(&record)?.map(Reply::of),
             Query::ReadOnly(transaction) => self.read_only(transaction, &mut usage.budget)?,
             Query::Kv(query) => self.kv(query, usage)?,
+            Query::KvGet { key, hint } => self.kv_get(key, hint, usage)?,
             Query::Lease(query) => {
                 Step::Done(Reply::of(OpResult::Lease(query.answer(self.state, self.now_ms))))
             }
@@ -320,6 +350,19 @@ impl View<'_> {
         })
     }
 
+    fn kv_get(&self, key: Bytes, hint: Hint, usage: &mut Usage) -> Result<Step<Reply>, Error> {
+        let (revision, mut items) = (self.state.revision(), List::new());
+        if let Some(item) = self.state.get_hinted(&key, hint, revision) {
+            let Some(value) = self.value(&key, &item, Bytes::copy_from_slice) else {
+                let op = KvOp::Range(Range::new(Keys::One(key)));
+                return self.kv(Box::new(KvQuery::new(op)), usage);
+            };
+            items.push(self.kv_item(key, &item, value));
+        }
+        let result = KvResult::Range { revision, count: items.len() as u64, items, more: false };
+        Ok(Step::Done(Reply::of(OpResult::Kv(result))))
+    }
+
     fn history(&self, key: &[u8], before: u64, limit: u32) -> Step<Response> {
         let (mut page, mut changes, mut more) = (Page::new(limit), Vec::new(), false);
         for (revision, item) in self.state.versions(key, before) {
@@ -340,6 +383,17 @@ impl View<'_> {
             |(name, revision)| ConsumerOffset { name: Bytes::copy_from_slice(name), revision };
         let readers = self.state.consumers().map(offset).collect();
         Response::Readers { revision: self.state.revision(), readers }
+    }
+}
+
+/// Copies the values of the keys that the last step of `query` has [listed](KvQuery::has_listing).
+/// The state need not be locked, but `pin` must have been taken under the lock of that step.
+pub(crate) fn copy_listing(mut query: Box<KvQuery>, reader: &Reader, pin: Pin) -> Step<OpResult> {
+    let mut page = Page::new(0);
+    query.copy_listing(reader, &mut page);
+    match page.into_missing_with(|| pin) {
+        None => Step::Unfinished(Query::Kv(query)),
+        Some(missing) => Step::NeedsValues(Fetch::new(Partial::Kv(query), missing)),
     }
 }
 
@@ -391,6 +445,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         // transaction must always get its reply. A key-value query is checked after each step.
         Query::Count(_)
         | Query::Kv(_)
+        | Query::KvGet { .. }
         | Query::LeasePage { .. }
         | Query::ReadOnly(_)
         | Query::Readers

@@ -12,8 +12,8 @@ use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
-pub use replica::simulated::STEP_US;
-use replica::simulated::{self, PeerQueue, Settings, charter, member};
+use replica::simulated::{self, PeerQueue, charter, member};
+pub use replica::simulated::{STEP_US, Settings};
 use replica::{Answer, Input, Notice, Outbox, ReplyTo};
 use tokio::runtime::Handle;
 
@@ -52,21 +52,30 @@ impl Cluster {
 
     /// Like [`Cluster::with_limits`], but with a client memory budget of `budget_bytes` per node.
     pub fn with_budget(count: u64, limits: Limits, budget_bytes: u64) -> Cluster {
-        let mut cluster = Cluster::new(count, limits, budget_bytes);
-        cluster.run_until(|cluster| {
-            (1..=count).all(|id| cluster.service(id).has_history()).then_some(())
-        });
-        cluster
+        Cluster::new(count, limits, budget_bytes, Settings::default()).with_history()
+    }
+
+    /// Like [`Cluster::start`], but with other settings of the replicas, such as caches.
+    pub fn with_settings(count: u64, settings: Settings) -> Cluster {
+        Cluster::new(count, Limits::default(), Budget::BYTES_MAX_DEFAULT, settings).with_history()
     }
 
     /// Starts `count` nodes that have not run yet.
     pub fn before_election(count: u64, limits: Limits) -> Cluster {
-        Cluster::new(count, limits, Budget::BYTES_MAX_DEFAULT)
+        Cluster::new(count, limits, Budget::BYTES_MAX_DEFAULT, Settings::default())
     }
 
-    fn new(count: u64, limits: Limits, budget_bytes: u64) -> Cluster {
+    /// Runs the cluster until all nodes have enabled MVCC history.
+    fn with_history(mut self) -> Cluster {
+        self.run_until(|it| {
+            it.services.values().all(|service| service.has_history()).then_some(())
+        });
+        self
+    }
+
+    fn new(count: u64, limits: Limits, budget_bytes: u64, settings: Settings) -> Cluster {
         let mut cluster = Cluster {
-            nodes: simulated::Cluster::new(1..=count, Settings::default()),
+            nodes: simulated::Cluster::new(1..=count, settings),
             services: BTreeMap::new(),
             is_hub_paused: false,
             inputs: Vec::new(),

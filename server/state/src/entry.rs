@@ -18,7 +18,9 @@ mod reader;
 pub use builder::{EntryBuilder, encode_raise};
 pub use decoded::{DecodedCommand, NewItem, open_command};
 pub use error::EntryError;
-pub use layout::{encode_command, encode_command_ref, set_principal, strip_credential};
+pub use layout::{
+    encode_command, encode_command_ref, encode_transaction, set_principal, strip_credential,
+};
 pub use reader::{Compaction, EntryReader, time_of};
 
 /// The only entry format version that this release writes and reads.

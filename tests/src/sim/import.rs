@@ -104,7 +104,7 @@ impl ImportChecker {
                 let sequence = last.map_or(0, |item| item.version);
                 let is_current = sequence >= acknowledged;
                 let is_past = items.iter().all(|item| item.mod_revision <= *revision);
-                if !(is_current && is_past && *items == keys_after(sequence)) {
+                if !(is_current && is_past && items[..] == keys_after(sequence)) {
                     return Err(format!("{submitted:?} returned {result:?}"));
                 }
             }
@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn read_must_show_whole_batches_and_every_acknowledged_one() {
-        let is_accepted = |acknowledged, items| {
+        let is_accepted = |acknowledged, items: Vec<Item>| {
+            let items = items.into();
             let result =
                 OpResult::Kv(KvResult::Range { revision: 99, items, more: false, count: 0 });
             ImportChecker::default().record(Submitted::Read { acknowledged }, &result).is_ok()

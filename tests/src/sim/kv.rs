@@ -11,10 +11,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use protocol::{Consistency, KeyRange, Relation};
-use service::kv::{
-    Condition, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Transaction,
-};
+use protocol::{KeyRange, Relation};
+use service::kv::{Condition, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range};
 
 use super::service_client::ServiceClient;
 
@@ -171,6 +169,5 @@ fn read_all() -> Range {
 }
 
 fn transaction(conditions: Vec<Condition>, then: Vec<KvOp>) -> KvOp {
-    let consistency = Consistency::Linearizable;
-    KvOp::Transaction(Transaction { conditions, then, otherwise: Vec::new(), consistency })
+    KvOp::transaction(conditions, then, Vec::new())
 }

@@ -21,7 +21,7 @@ use replica::membership::Member;
 use service::ClientCertificate;
 use service::auth::{Claims, Identity};
 use service::authenticator::{Caller, Proof};
-use service::kv::{Keys, KvOp, Range, Transaction};
+use service::kv::{Keys, KvOp, List, Range, Transaction};
 use service::{Dispatcher, Op, OpResult, Output, OutputQueue, Service, WatchPolicy};
 use zookeeper::Options;
 use zookeeper::simulated::{self, Packet, Session, peer};
@@ -156,8 +156,9 @@ impl Outsiders {
             8 => Op::Watch(Watch { previous: true, ..watch }, WatchPolicy::Local),
             9 => read.into(),
             _ => {
-                let (conditions, then, otherwise) = (Vec::new(), vec![read], Vec::new());
-                KvOp::Transaction(Transaction { conditions, then, otherwise, consistency }).into()
+                let (conditions, then, otherwise) = (List::new(), [read].into(), List::new());
+                let transaction = Transaction { conditions, then, otherwise, consistency };
+                KvOp::Transaction(Box::new(transaction)).into()
             }
         }
     }

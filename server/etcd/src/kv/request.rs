@@ -48,17 +48,17 @@ pub(super) fn delete(request: &DeleteRangeRequest) -> Delete {
     Delete { keys: keys(&request.key, &request.range_end), returns_previous: request.prev_kv }
 }
 
-pub(super) fn transaction(request: &TxnRequest) -> Transaction {
+pub(super) fn transaction(request: &TxnRequest) -> Box<Transaction> {
     let is_serializable = |op: &RequestOp| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable);
     let mut ops = request.success.iter().chain(&request.failure).peekable();
-    Transaction {
+    Box::new(Transaction {
         conditions: request.compare.iter().map(condition).collect(),
         then: request.success.iter().map(operation).collect(),
         otherwise: request.failure.iter().map(operation).collect(),
         // The transaction is serializable only if it has operations and all of them are
         // serializable. A transaction with only comparisons stays linearizable.
         consistency: consistency(ops.peek().is_some() && ops.all(is_serializable)),
-    }
+    })
 }
 
 /// Returns whether every operation in both branches is a Range.

@@ -1,167 +1,245 @@
-//! Translates the results of key-value operations into responses.
+//! Encodes the results of key-value operations as responses, in steps of any size.
+//!
+//! A response is a skeleton of headers, tags and lengths, with gaps for values and for lists of
+//! key-value pairs. The gaps are filled only while the response is written. The skeleton is built
+//! from its end, so that the length of each nested message is known before the message's tag.
 //!
 //! As in etcd, the header of an operation inside a transaction holds only the revision, and the
 //! header of a nested transaction is empty.
 
-use bytes::{Bytes, BytesMut};
-use etcd_api::request_op::Request;
-use etcd_api::response_op::Response;
-use etcd_api::{
-    DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
-};
-use prost::Message;
-use service::kv::{Item, KvResult};
+use std::{mem, vec};
 
-use super::sort::Sort;
+use bytes::{Buf, Bytes, BytesMut};
+use etcd_api::ResponseHeader;
+use service::kv::{Item, KvResult, List};
+use smallvec::SmallVec;
+
+use super::shape::Shape;
+use super::wire::{Fields, Pair};
 use crate::status::Status;
 
-/// What a response needs from its request, in addition to the result.
-#[derive(Debug)]
-pub(crate) enum Shape {
-    /// The response shows the result unchanged.
-    Plain,
-    Range {
-        sort: Sort,
-        keys_only: bool,
-    },
-    /// The shapes of the operations in the success branch and in the failure branch.
-    Txn(Box<[Vec<Shape>; 2]>),
-}
+#[cfg(test)]
+mod tests;
 
 /// A response that is encoded incrementally, without the gRPC prefix.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Reply {
-    encoded: Vec<u8>,
-    written: usize,
+    /// The inline capacity covers a transaction that returns one key of the usual length.
+    skeleton: SmallVec<[u8; 192]>,
+    /// The length of the start of `skeleton` that has been written.
+    skeleton_written: usize,
+    /// The gaps that have not been written completely, last first.
+    gaps: SmallVec<[Gap; 1]>,
+    encoded_len: usize,
+    remaining: usize,
+    held_bytes: usize,
 }
 
-impl Shape {
-    pub(super) fn of_range(request: &RangeRequest) -> Shape {
-        let (sort, keys_only) = (Sort::of(request), request.keys_only);
-        if sort.is_by_key() && !keys_only { Shape::Plain } else { Shape::Range { sort, keys_only } }
-    }
+#[derive(Debug)]
+struct Gap {
+    /// The number of bytes of the skeleton after the gap.
+    followed_by: usize,
+    filling: Filling,
+}
 
-    pub(super) fn of_txn(request: &TxnRequest) -> Shape {
-        let branch = |ops: &[RequestOp]| {
-            let is_plain = |op| matches!(Shape::of_op(op), Shape::Plain);
-            let has_nested =
-                ops.iter().any(|op| matches!(op.request, Some(Request::RequestTxn(_))));
-            if !has_nested && ops.iter().all(is_plain) {
-                return Vec::new();
-            }
-            ops.iter().map(Shape::of_op).collect()
-        };
-        let branches = [branch(&request.success), branch(&request.failure)];
-        if branches.iter().all(Vec::is_empty) { Shape::Plain } else { Shape::Txn(branches.into()) }
-    }
+/// The part of a gap's content that has not been written.
+#[derive(Debug)]
+enum Filling {
+    Value(Bytes),
+    Pairs {
+        field: u8,
+        items: vec::IntoIter<Item>,
+        /// The number of bytes of the first item's encoding that have been written.
+        written: usize,
+    },
+}
 
-    fn of_op(op: &RequestOp) -> Shape {
-        match &op.request {
-            Some(Request::RequestRange(request)) => Shape::of_range(request),
-            Some(Request::RequestTxn(request)) => Shape::of_txn(request),
-            Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => Shape::Plain,
-        }
-    }
-
-    /// Returns the shape of an operation in the branch that a transaction took.
-    fn nested(&self, succeeded: bool, index: usize) -> &Shape {
-        let Shape::Txn(branches) = self else { return &Shape::Plain };
-        branches[usize::from(!succeeded)].get(index).unwrap_or(&Shape::Plain)
-    }
+/// The output of one step.
+struct Window<'a> {
+    out: &'a mut BytesMut,
+    /// The number of bytes that the step must still write.
+    room: usize,
 }
 
 impl Reply {
     pub(super) fn new(shape: &Shape, result: KvResult, header: &ResponseHeader) -> Reply {
-        let encoded = match response(shape, result, Some(header)) {
-            Response::ResponseRange(response) => response.encode_to_vec(),
-            Response::ResponsePut(response) => response.encode_to_vec(),
-            Response::ResponseDeleteRange(response) => response.encode_to_vec(),
-            Response::ResponseTxn(response) => response.encode_to_vec(),
-        };
-        Reply { encoded, written: 0 }
+        let mut reply = Reply { held_bytes: result.estimated_bytes(), ..Reply::default() };
+        reply.prepend_response(shape, result, Some(header));
+        reply.skeleton.reverse();
+        reply.remaining = reply.encoded_len;
+        reply
     }
 
     /// The size of the whole message.
     pub(crate) fn encoded_len(&self) -> usize {
-        self.encoded.len()
+        self.encoded_len
     }
 
     /// The number of bytes that have not been written yet.
     pub(crate) fn remaining(&self) -> usize {
-        self.encoded.len() - self.written
+        self.remaining
     }
 
-    /// The memory that the reply keeps allocated.
+    /// An upper bound on the memory that the reply keeps allocated. It does not shrink, because
+    /// items share their buffers.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.encoded.len()
+        self.held_bytes + self.skeleton.len()
     }
 
     /// Appends exactly the next `bytes_max` bytes of the message to `out`, or all remaining bytes
-    /// if there are fewer. After an error, `out` is unchanged and the message cannot be completed.
-    #[expect(clippy::unnecessary_wraps, reason = "the interface allows for unreadable values")]
+    /// if there are fewer.
+    #[expect(clippy::unnecessary_wraps, reason = "the transport allows for a failure")]
     pub(crate) fn write(&mut self, out: &mut BytesMut, bytes_max: usize) -> Result<(), Status> {
-        let bytes = self.remaining().min(bytes_max);
-        out.extend_from_slice(&self.encoded[self.written..][..bytes]);
-        self.written += bytes;
+        let mut window = Window { room: self.remaining.min(bytes_max), out };
+        window.out.reserve(window.room);
+        self.remaining -= window.room;
+        loop {
+            let Some(gap) = self.gaps.last_mut() else {
+                self.skeleton_written += window.put(&self.skeleton[self.skeleton_written..]);
+                break;
+            };
+            let before = self.skeleton_written..self.skeleton.len() - gap.followed_by;
+            self.skeleton_written += window.put(&self.skeleton[before]);
+            if window.room == 0 || !gap.filling.write(&mut window) {
+                break;
+            }
+            self.gaps.pop();
+        }
+        assert_eq!(window.room, 0, "the message has its announced length");
         Ok(())
     }
-}
 
-/// Converts the items of a Range, and removes what the request does not ask for.
-pub(super) fn key_values(shape: &Shape, items: Vec<Item>) -> Vec<KeyValue> {
-    let Shape::Range { sort, keys_only: true } = shape else {
-        return items.into_iter().map(key_value).collect();
-    };
-    // Omit the lease for `keys_only` unless the request sorts by value. etcd answers such requests
-    // from its index, which does not store leases.
-    let lease = |item: &Item| if sort.needs_values() { item.lease } else { 0 };
-    let convert = |item: Item| key_value(Item { value: Bytes::new(), lease: lease(&item), ..item });
-    items.into_iter().map(convert).collect()
-}
-
-fn response(shape: &Shape, result: KvResult, outermost: Option<&ResponseHeader>) -> Response {
-    let header = |revision: u64| {
-        let header = outermost.cloned().unwrap_or_default();
-        Some(ResponseHeader { revision: revision.cast_signed(), ..header })
-    };
-    match result {
-        KvResult::Range { revision, mut items, mut more, count } => {
-            if let Shape::Range { sort, .. } = shape {
-                more |= sort.apply(&mut items);
+    /// Prepends the fields of a response. `outermost` is `None` inside a transaction.
+    fn prepend_response(
+        &mut self,
+        shape: &Shape,
+        result: KvResult,
+        outermost: Option<&ResponseHeader>,
+    ) {
+        let revision = match result {
+            KvResult::Range { revision, mut items, more, count } => {
+                let more = shape.apply(&mut items) || more;
+                self.prepend(Fields::new().number(3, more.into()).number(4, count));
+                self.prepend_pairs(2, items);
+                revision
             }
-            let (kvs, count) = (key_values(shape, items), count.cast_signed());
-            Response::ResponseRange(RangeResponse { header: header(revision), kvs, more, count })
+            KvResult::Put { revision, previous } => {
+                self.prepend_pairs(2, previous.into_iter().collect());
+                revision
+            }
+            KvResult::Delete { revision, deleted, previous } => {
+                self.prepend_pairs(3, previous);
+                self.prepend(Fields::new().number(2, deleted));
+                revision
+            }
+            KvResult::Transaction { revision, succeeded, results } => {
+                for (index, result) in results.into_iter().enumerate().rev() {
+                    self.prepend_response_op(shape.nested(succeeded, index), result);
+                }
+                self.prepend(Fields::new().number(2, succeeded.into()));
+                if outermost.is_some() { revision } else { 0 }
+            }
+        };
+        let (cluster_id, member_id, raft_term) =
+            outermost.map_or((0, 0, 0), |it| (it.cluster_id, it.member_id, it.raft_term));
+        let mut header = Fields::new();
+        header.number(1, cluster_id).number(2, member_id).number(3, revision).number(4, raft_term);
+        self.prepend(&header);
+        self.prepend(Fields::new().message(1, header.len()));
+    }
+
+    /// Prepends one element of `TxnResponse::responses`.
+    fn prepend_response_op(&mut self, shape: &Shape, result: KvResult) {
+        let end = self.encoded_len;
+        let variant = match result {
+            KvResult::Range { .. } => 1,
+            KvResult::Put { .. } => 2,
+            KvResult::Delete { .. } => 3,
+            KvResult::Transaction { .. } => 4,
+        };
+        self.prepend_response(shape, result, None);
+        self.prepend(Fields::new().message(variant, self.encoded_len - end));
+        self.prepend(Fields::new().message(3, self.encoded_len - end));
+    }
+
+    fn prepend_pairs(&mut self, field: u8, items: List<Item>) {
+        if items.len() <= 1 {
+            return items.into_iter().for_each(|item| self.prepend_pair(field, item));
         }
-        KvResult::Put { revision, previous } => Response::ResponsePut(PutResponse {
-            header: header(revision),
-            prev_kv: previous.map(key_value),
-        }),
-        KvResult::Delete { revision, deleted, previous } => {
-            Response::ResponseDeleteRange(DeleteRangeResponse {
-                header: header(revision),
-                deleted: deleted.cast_signed(),
-                prev_kvs: previous.into_iter().map(key_value).collect(),
-            })
-        }
-        KvResult::Transaction { revision, succeeded, results } => {
-            let nested = |(index, result)| ResponseOp {
-                response: Some(response(shape.nested(succeeded, index), result, None)),
-            };
-            let responses = results.into_iter().enumerate().map(nested).collect();
-            let header = header(if outermost.is_some() { revision } else { 0 });
-            Response::ResponseTxn(TxnResponse { header, succeeded, responses })
+        let bytes: usize = items.iter().map(|item| Pair::from(item).field_bytes()).sum();
+        let filling = Filling::Pairs { field, items: items.into_vec().into_iter(), written: 0 };
+        self.gaps.push(Gap { followed_by: self.skeleton.len(), filling });
+        self.encoded_len += bytes;
+    }
+
+    /// Prepends a single pair. Its key is copied, because it may be a slice of the request, which
+    /// would keep the whole receive buffer alive.
+    fn prepend_pair(&mut self, field: u8, mut item: Item) {
+        let value = mem::take(&mut item.value);
+        let followed_by = Pair { value: &value, ..Pair::from(&item) }.encode(field, |pieces| {
+            let [head, key, middle, _, tail] = pieces;
+            self.prepend(tail);
+            let followed_by = self.skeleton.len();
+            for piece in [middle, key, head] {
+                self.prepend(piece);
+            }
+            followed_by
+        });
+        self.encoded_len += value.len();
+        self.gaps.push(Gap { followed_by, filling: Filling::Value(value) });
+    }
+
+    /// Adds bytes to the skeleton, which is in reverse order until it is complete.
+    #[inline]
+    fn prepend(&mut self, bytes: &[u8]) {
+        self.skeleton.extend(bytes.iter().rev().copied());
+        self.encoded_len += bytes.len();
+    }
+}
+
+impl Filling {
+    /// Writes as much as fits, and returns whether the gap is complete.
+    fn write(&mut self, window: &mut Window<'_>) -> bool {
+        match self {
+            Filling::Value(value) => {
+                value.advance(window.put(value));
+                value.is_empty()
+            }
+            Filling::Pairs { field, items, written } => {
+                while let Some(item) = items.as_slice().first() {
+                    if !Pair::from(item).encode(*field, |pieces| window.resume(pieces, written)) {
+                        return false;
+                    }
+                    items.next();
+                    *written = 0;
+                }
+                true
+            }
         }
     }
 }
 
-fn key_value(item: Item) -> KeyValue {
-    KeyValue {
-        key: item.key,
-        create_revision: item.create_revision.cast_signed(),
-        mod_revision: item.mod_revision.cast_signed(),
-        version: item.version.cast_signed(),
-        value: item.value,
-        lease: item.lease,
+impl Window<'_> {
+    /// Appends as many of `bytes` as fit, and returns their number.
+    #[inline]
+    fn put(&mut self, bytes: &[u8]) -> usize {
+        let taken = bytes.len().min(self.room);
+        self.out.extend_from_slice(&bytes[..taken]);
+        self.room -= taken;
+        taken
+    }
+
+    /// Appends the concatenation of `pieces` from the offset `written` on, and advances that
+    /// offset. Returns whether it has reached the end.
+    #[inline]
+    fn resume(&mut self, pieces: [&[u8]; 5], written: &mut usize) -> bool {
+        let mut skip = *written;
+        pieces.into_iter().all(|piece| {
+            let (skipped, rest) = piece.split_at(skip.min(piece.len()));
+            skip -= skipped.len();
+            let taken = self.put(rest);
+            *written += taken;
+            taken == rest.len()
+        })
     }
 }

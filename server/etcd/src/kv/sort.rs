@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use etcd_api::RangeRequest;
 use etcd_api::range_request::{SortOrder, SortTarget};
 use protocol::Order;
-use service::kv::Item;
+use service::kv::{Item, List};
 
 /// How the items of a Range are ordered and limited.
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +80,7 @@ impl Sort {
 
     /// Sorts the items that the service has read, and applies the limit. Returns whether the limit
     /// removed any items.
-    pub(super) fn apply(self, items: &mut Vec<Item>) -> bool {
+    pub(super) fn apply(self, items: &mut List<Item>) -> bool {
         let ascending: fn(&Item, &Item) -> Ordering = match self.target {
             SortTarget::Key => return false,
             SortTarget::Version => |a, b| a.version.cmp(&b.version),

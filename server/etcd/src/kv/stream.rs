@@ -6,14 +6,15 @@
 
 use std::mem;
 
-use etcd_api::{RangeRequest, RangeResponse, RangeStreamResponse};
+use etcd_api::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use futures_util::stream;
 use prost::Message;
 use protocol::{Consistency, RANGE_PAGE_BYTES_MAX};
-use service::kv::{Keys, KvOp, KvResult, Range};
+use service::kv::{Item, Keys, KvOp, KvResult, Range};
 
+use super::shape::Shape;
 use super::sort::Sort;
-use super::{execute, request, response, validate};
+use super::{execute, request, validate};
 use crate::call::Call;
 use crate::message::Responses;
 use crate::status::{Code, Status};
@@ -21,7 +22,7 @@ use crate::status::{Code, Status};
 /// The state of a stream between two pages.
 struct Pager {
     call: Call,
-    request: RangeRequest,
+    shape: Shape,
     /// The range read that fetches the next page.
     next: Range,
     /// The store's revision and the number of keys, from the first page.
@@ -52,7 +53,7 @@ pub(crate) async fn range_stream(
     }
     let limit = request.limit.try_into().unwrap_or(0);
     let next = Range { limit, is_paged: true, ..request::range(&request) };
-    let pager = Pager { call, request, next, summary: None };
+    let pager = Pager { call, shape: Shape::of_range(&request), next, summary: None };
     Ok(Box::pin(stream::try_unfold(Some(pager), |pager| async move {
         match pager {
             Some(pager) => pager.read_page().await.map(Some),
@@ -79,15 +80,27 @@ fn split(mut response: RangeResponse) -> Vec<RangeStreamResponse> {
     pages.into_iter().map(|page| RangeStreamResponse { range_response: Some(page) }).collect()
 }
 
+fn key_value(item: Item) -> KeyValue {
+    KeyValue {
+        key: item.key,
+        create_revision: item.create_revision.cast_signed(),
+        mod_revision: item.mod_revision.cast_signed(),
+        version: item.version.cast_signed(),
+        value: item.value,
+        lease: item.lease,
+    }
+}
+
 impl Pager {
     /// Reads the next page. Returns the page's message, and also the pager if another page follows.
     async fn read_page(mut self) -> Result<(RangeStreamResponse, Option<Pager>), Status> {
         let result = execute(&self.call, KvOp::Range(self.next.clone())).await?;
-        let KvResult::Range { revision, items, more, count } = result else {
+        let KvResult::Range { revision, mut items, more, count } = result else {
             unreachable!("a result has the kind of its operation")
         };
         let (revision, count) = *self.summary.get_or_insert((revision, count));
-        let kvs = response::key_values(&response::Shape::of_range(&self.request), items);
+        self.shape.apply(&mut items);
+        let kvs = items.into_iter().map(key_value).collect();
         let mut page = RangeResponse { kvs, ..RangeResponse::default() };
         let read = page.kvs.len() as u64;
         let last = page.kvs.last().filter(|_| more && read != self.next.limit);

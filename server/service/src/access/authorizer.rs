@@ -318,7 +318,7 @@ impl Authorizer {
         };
         match query {
             _ if self.is_open() => Ok(()),
-            Query::Get { key, .. } | Query::History { key, .. } => {
+            Query::Get { key, .. } | Query::KvGet { key, .. } | Query::History { key, .. } => {
                 self.check(&Permission::key(Verb::Read, key))
             }
             Query::Scan(scan) => keys(Verb::Read, &scan.range),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protocol::{ChangePosition, Event, EventRef};
+use smallvec::SmallVec;
 
 /// The events of a watch between two positions, in order.
 #[derive(Debug)]
@@ -14,7 +15,7 @@ pub struct EventPage {
     more: bool,
     bytes: usize,
     /// The cached wire encodings of this page, by protocol name.
-    encodings: Mutex<Vec<(&'static str, Bytes)>>,
+    encodings: Mutex<SmallVec<[(&'static str, Bytes); 1]>>,
 }
 
 impl EventPage {

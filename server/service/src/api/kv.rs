@@ -14,8 +14,12 @@
 
 use bytes::Bytes;
 use protocol::{Consistency, Filter, KeyRange, Order, Relation, kind};
+use smallvec::SmallVec;
 use state::Comparison;
 pub use state::Operand;
+
+/// A list that needs no allocation for a single element, which is its most frequent length.
+pub type List<T> = SmallVec<[T; 1]>;
 
 /// A key-value operation, on its own or inside a [`Transaction`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,7 +31,7 @@ pub enum KvOp {
     /// Deletes keys.
     Delete(Delete),
     /// Runs one of two lists of operations atomically.
-    Transaction(Transaction),
+    Transaction(Box<Transaction>),
 }
 
 /// The keys that an operation applies to.
@@ -102,11 +106,11 @@ pub struct Delete {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction {
     /// The conditions, all of which must hold to select `then`.
-    pub conditions: Vec<Condition>,
+    pub conditions: List<Condition>,
     /// The operations to run if all conditions hold.
-    pub then: Vec<KvOp>,
+    pub then: List<KvOp>,
     /// The operations to run if a condition fails.
-    pub otherwise: Vec<KvOp>,
+    pub otherwise: List<KvOp>,
     /// The consistency level. It applies only to an outermost transaction without writes.
     pub consistency: Consistency,
 }
@@ -123,7 +127,7 @@ pub struct Condition {
     pub operand: Operand,
 }
 
-/// One version of a key.
+/// One version of a key. The keys and values of a result share buffers of up to about 1 MiB.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Item {
     /// The key.
@@ -150,7 +154,7 @@ pub enum KvResult {
         /// The store's revision.
         revision: u64,
         /// The items that passed the filter, up to the limit.
-        items: Vec<Item>,
+        items: List<Item>,
         /// Whether further keys pass the filter.
         more: bool,
         /// The number of selected keys, regardless of filter and limit.
@@ -170,7 +174,7 @@ pub enum KvResult {
         /// The number of deleted keys.
         deleted: u64,
         /// The deleted items, if they were requested.
-        previous: Vec<Item>,
+        previous: List<Item>,
     },
     /// The result of a [`Transaction`].
     Transaction {
@@ -184,6 +188,16 @@ pub enum KvResult {
 }
 
 impl KvOp {
+    /// Creates a linearizable transaction.
+    pub fn transaction(conditions: Vec<Condition>, then: Vec<KvOp>, otherwise: Vec<KvOp>) -> KvOp {
+        KvOp::Transaction(Box::new(Transaction {
+            conditions: conditions.into(),
+            then: then.into(),
+            otherwise: otherwise.into(),
+            consistency: Consistency::Linearizable,
+        }))
+    }
+
     /// Returns whether `predicate` is true for this operation or a nested one, in any branch.
     pub(crate) fn any(&self, predicate: fn(&KvOp) -> bool) -> bool {
         predicate(self) || self.nested().any(|op| op.any(predicate))
@@ -193,7 +207,7 @@ impl KvOp {
     /// operation.
     pub(crate) fn nested(&self) -> impl Iterator<Item = &KvOp> {
         let branches: [&[KvOp]; 2] = match self {
-            KvOp::Transaction(Transaction { then, otherwise, .. }) => [then, otherwise],
+            KvOp::Transaction(transaction) => [&transaction.then, &transaction.otherwise],
             KvOp::Range(_) | KvOp::Put(_) | KvOp::Delete(_) => [&[], &[]],
         };
         branches.into_iter().flatten()
@@ -263,7 +277,8 @@ impl Keys {
         }
     }
 
-    fn bytes(&self) -> usize {
+    /// The total size of the key or of the bounds.
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Keys::One(key) => key.len(),
             Keys::Range(KeyRange { start, end }) => {
@@ -301,15 +316,19 @@ impl Condition {
         Comparison { relation: self.relation, operand }
     }
 
+    /// The size of the compared value, or 0 if the condition compares a number.
+    pub(crate) fn value_bytes(&self) -> usize {
+        if let Operand::Value(value) = &self.operand { value.len() } else { 0 }
+    }
+
     fn estimated_bytes(&self) -> usize {
-        let operand = if let Operand::Value(value) = &self.operand { value.len() } else { 0 };
-        size_of::<Condition>() + self.keys.bytes() + operand
+        size_of::<Condition>() + self.keys.bytes() + self.value_bytes()
     }
 }
 
 impl KvResult {
     /// Estimates the memory that the result holds.
-    pub(crate) fn estimated_bytes(&self) -> usize {
+    pub fn estimated_bytes(&self) -> usize {
         let item_bytes = |item: &Item| size_of::<Item>() + item.key.len() + item.value.len();
         let payload: usize = match self {
             KvResult::Range { items, .. } | KvResult::Delete { previous: items, .. } => {

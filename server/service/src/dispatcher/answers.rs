@@ -10,7 +10,7 @@ use state::{Outcome, TreeOutcome};
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use crate::access::authorizer::restoring::overtaken_by_restore;
-use crate::api::kv::{KvOp, KvResult};
+use crate::api::kv::{KvResult, List};
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::authenticator::permissions_changed;
@@ -73,8 +73,8 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::Znode { pending, stage }) => {
                 self.continue_znodes(pending.since(to.since), stage, answer);
             }
-            Some(Slot::KvWrite { pending, op }) => {
-                self.complete_kv_write(pending.since(to.since), op, answer);
+            Some(Slot::KvWrite { pending, query }) => {
+                self.complete_kv_write(pending.since(to.since), query, answer);
             }
             Some(Slot::Denial { pending, error, generation }) => {
                 self.complete_denial(pending, *error, generation, answer);
@@ -149,24 +149,26 @@ impl<S: ReplySink> Dispatcher<S> {
         self.confirmed.push(Read { pending, query: Query::Transaction(record) });
     }
 
-    /// Handles the replica's answer to a key-value write. If `op` is given, queues a read that
-    /// builds the result from the MVCC history.
+    /// Handles the replica's answer to a key-value write. If the outcome does not determine the
+    /// result, queues `query`, which builds the result from the MVCC history.
     fn complete_kv_write(
         &mut self,
         pending: PendingRequest,
-        op: Option<Box<KvOp>>,
+        query: Option<Box<KvQuery>>,
         answer: Answer,
     ) {
         let Answer::Outcome(outcome) = answer else { return self.complete(pending, answer) };
-        let result = match (op.and_then(|op| KvQuery::of_write(*op, outcome)), outcome) {
-            (Some(query), _) => {
-                return self.confirmed.push(Read { pending, query: Query::Kv(Box::new(query)) });
-            }
+        let query = query.and_then(|mut query| query.set_outcome(outcome).then_some(query));
+        let result = match (query, outcome) {
+            (Some(mut query), _) => match query.result_from_outcome() {
+                Some(result) => result,
+                None => return self.confirmed.push(Read { pending, query: Query::Kv(query) }),
+            },
             (None, Outcome::Put { revision } | Outcome::Transaction { revision, .. }) => {
                 KvResult::Put { revision, previous: None }
             }
             (None, Outcome::Deleted { revision, deleted }) => {
-                KvResult::Delete { revision, deleted, previous: Vec::new() }
+                KvResult::Delete { revision, deleted, previous: List::new() }
             }
             (None, _) => return self.complete(pending, answer),
         };

@@ -16,7 +16,7 @@ use crate::api::op::{Envelope, Op};
 use crate::api::sink::ReplySink;
 use crate::clients::Closing;
 use crate::limits::budget::Work;
-use crate::read::{KvQuery, Query, ReadOnlyTxn};
+use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
 use crate::write::{
     KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
@@ -78,12 +78,15 @@ impl<S: ReplySink> Dispatcher<S> {
         match admitted
             .and_then(|()| plan_kv(op, &self.service.limits, &self.authorizer, &mut self.commands))
         {
-            Ok(KvPlan::Read(op, consistency)) => {
-                let query = Query::Kv(Box::new(KvQuery::read(op)));
+            Ok(KvPlan::Read(query, consistency)) => {
                 self.execute(pending, if_not_leader, Plan::Read(query, consistency));
             }
-            Ok(KvPlan::Write { room, level, op }) => {
-                self.propose_encoded(Slot::KvWrite { pending, op }, if_not_leader, (room, level));
+            Ok(KvPlan::Write { room, level, query }) => {
+                self.propose_encoded(
+                    Slot::KvWrite { pending, query },
+                    if_not_leader,
+                    (room, level),
+                );
             }
             Err(error) => self.reject(pending, error),
         }

@@ -8,11 +8,10 @@ use protocol::{Error, Operation, Tally, Watch};
 use raft::Micros;
 use state::State;
 
-use crate::api::kv::KvOp;
 use crate::api::lease::Stage;
 use crate::clients::Closing;
 use crate::queue::WatchKey;
-use crate::read::{Fetch, Query};
+use crate::read::{Fetch, KvQuery, Query};
 
 /// Which [`ReplySink`](crate::ReplySink) method receives the result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,8 +65,8 @@ pub(super) enum Slot {
     Reads(Vec<Read>),
     /// A transaction, with the operations from which its reply is built.
     Transaction { pending: PendingRequest, operations: Arc<[Operation]>, is_read_only: bool },
-    /// A key-value write. `op` is set if the result must be built from the MVCC history.
-    KvWrite { pending: PendingRequest, op: Option<Box<KvOp>> },
+    /// A key-value write. `query` is set unless the outcome is the result.
+    KvWrite { pending: PendingRequest, query: Option<Box<KvQuery>> },
     /// A request that this node denied with possibly stale permissions. The node first catches up
     /// with the leader. The denial is final only if the permissions are then unchanged.
     Denial {
@@ -148,7 +147,7 @@ impl Confirmed {
         let gets = queries.filter_map(|query| Some((query.current_key()?.len(), query)));
         let mut values = Vec::with_capacity(found.len());
         for (found, (key_bytes, query)) in found.into_iter().zip(gets) {
-            if let Query::Get { hint, .. } = query {
+            if let Query::Get { hint, .. } | Query::KvGet { hint, .. } = query {
                 *hint = found;
             }
             values.extend(state.prefetch_value(found).map(|(at, bytes)| (at, key_bytes + bytes)));

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::ReadError;
+use engine::{Pin, ReadError, Reader};
 use protocol::{Certainty, Error, ErrorCode, Response};
 use raft::Micros;
 use replica::{Answer, Input};
@@ -13,17 +13,28 @@ use state::State;
 
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
+use crate::api::kv::KvResult;
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::limits::budget::SMALL_BYTES;
-use crate::read::{Fetch, Query, Reply, Step, Usage, View, answer_exceeds, explain};
-use crate::service::Service;
+use crate::read::{
+    Fetch, KvQuery, Query, Reply, Step, Usage, View, answer_exceeds, copy_listing, explain,
+};
 
 /// The state lock is released after about this many bytes of replies, so that the replica never
 /// waits long to apply entries.
 pub(super) const LOCKED_BYTES: usize = 64 << 10;
 /// The number of gets whose keys are searched in the index together.
 const PREFETCHED_GETS: usize = 64;
+
+/// Work that follows a step and grows with the size of the result, so that it must not run under
+/// the state lock.
+enum Unlocked {
+    /// Copy the values of the listed keys. The pin keeps their log files from being reused.
+    Copy(PendingRequest, Box<KvQuery>, Pin),
+    /// Pass a large result to the sink, which may sort or measure it.
+    Reply(PendingRequest, KvResult),
+}
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Requests the pending read-index confirmations. All linearizable reads since the last call
@@ -99,10 +110,14 @@ impl<S: ReplySink> Dispatcher<S> {
         let end = self.unwritten_bytes_max().min(self.unwritten_bytes() + LOCKED_BYTES);
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
-        self.confirmed.prefetch(&state, &service.replica.reader, PREFETCHED_GETS);
+        let reader = service.replica.reader.for_batch();
+        self.confirmed.prefetch(&state, &reader, PREFETCHED_GETS);
         let mut usage = Usage::default();
         while let Some(read) = self.confirmed.pop() {
-            self.answer_from(&service, &state, read, &mut usage);
+            if let Some(work) = self.answer_from(&reader, &state, read, &mut usage) {
+                drop(state);
+                return self.run_unlocked(*work);
+            }
             self.is_unfinished |= usage.budget.is_spent();
             if self.is_unfinished || self.unwritten_bytes() >= end {
                 break;
@@ -122,7 +137,12 @@ impl<S: ReplySink> Dispatcher<S> {
         if service.is_known(&state)
             || self.authorizer.may_decide_early(&service, &state) && exists()
         {
-            return self.answer_from(&service, &state, read, &mut Usage::default());
+            let reader = &service.replica.reader;
+            if let Some(work) = self.answer_from(reader, &state, read, &mut Usage::default()) {
+                drop(state);
+                self.run_unlocked(*work);
+            }
+            return;
         }
         let message = "this node does not know the commit index yet: it has not caught up with a \
             leader since it started";
@@ -130,9 +150,16 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Runs one step of a read, if the client has the permission and the node has the memory.
-    fn answer_from(&mut self, service: &Service, state: &State, read: Read, usage: &mut Usage) {
+    /// Returns the work that the caller must run once it has released the state lock.
+    fn answer_from(
+        &mut self,
+        reader: &Reader,
+        state: &State,
+        read: Read,
+        usage: &mut Usage,
+    ) -> Option<Box<Unlocked>> {
         let Read { pending, query } = read;
-        let applied = query.applied_revision();
+        let (applied, is_large) = (query.applied_revision(), query.result_bytes() > LOCKED_BYTES);
         self.authorizer.refresh_from(state);
         if let Err(error) = self
             .authorizer
@@ -143,13 +170,15 @@ impl<S: ReplySink> Dispatcher<S> {
             // The error must say that a write has been applied, although the client may no longer
             // read the results.
             let certainty = if applied.is_some() { Certainty::Done } else { error.certainty };
-            return self.fail(pending, Error { certainty, ..error });
+            self.fail(pending, Error { certainty, ..error });
+            return None;
         }
         let is_short = self.share.is_nearly_full();
         if is_short && answer_exceeds(state, &query, SMALL_BYTES) {
-            return self.fail(pending, no_memory());
+            self.fail(pending, no_memory());
+            return None;
         }
-        let view = View { state, reader: &service.replica.reader, now_ms: self.cluster_time_ms() };
+        let view = View { state, reader, now_ms: self.cluster_time_ms() };
         let step = view.step((pending.id, query), &mut self.out, usage);
         if let Some(revision) = usage.pin.take() {
             self.inputs.push(Input::Scan { revision });
@@ -160,8 +189,46 @@ impl<S: ReplySink> Dispatcher<S> {
             Ok(step) if is_short && result_bytes(&step) > result_bytes_max(applied) => {
                 self.fail(pending, explain(applied, self.no_memory_for(result_bytes(&step))));
             }
+            Ok(Step::Unfinished(Query::Kv(query))) if query.has_listing() => {
+                return Some(Box::new(Unlocked::Copy(pending, query, reader.pin())));
+            }
+            Ok(Step::Done(Reply::Result(OpResult::Kv(result)))) if is_large => {
+                return Some(Box::new(Unlocked::Reply(pending, result)));
+            }
             Ok(step) => self.finish_step(pending, step),
             Err(error) => self.fail(pending, explain(applied, error)),
+        }
+        None
+    }
+
+    fn run_unlocked(&mut self, work: Unlocked) {
+        // Other tasks run before the next step.
+        self.is_unfinished = true;
+        match work {
+            Unlocked::Copy(pending, query, pin) => {
+                let reader = self.service.replica.reader.for_batch();
+                match copy_listing(query, &reader, pin) {
+                    Step::Unfinished(query) => self.requeue(Read { pending, query }),
+                    step @ (Step::Done(_) | Step::NeedsValues(_)) => {
+                        self.finish_step(pending, step.map(Reply::Result));
+                    }
+                }
+            }
+            Unlocked::Reply(pending, result) => self.reply_value(pending, OpResult::Kv(result)),
+        }
+    }
+
+    /// Queues the next step of a read that has got the values of its last step.
+    fn requeue(&mut self, read: Read) {
+        if matches!(&read.query, Query::Kv(query) if query.is_range_complete()) {
+            // Queue a complete range ahead of the reads that have not started. Otherwise all of
+            // those reads would load their values before the first result reaches the output,
+            // whose size limit pauses further reads.
+            self.confirmed.push_front(read);
+        } else {
+            // A long range lets the waiting reads run between its steps, because its next fetch may
+            // fill the output limit again.
+            self.confirmed.push(read);
         }
     }
 
@@ -215,15 +282,7 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         let values = fetched_values(answer).map_err(|error| fetch.explain(error));
         match values.and_then(|values| fetch.complete(values)) {
-            // Queue a complete range ahead of the reads that have not started. Otherwise all of
-            // those reads would fetch their values before the first result reaches the output,
-            // whose size limit pauses further reads.
-            Ok(Step::Unfinished(Query::Kv(query))) if query.is_range_complete() => {
-                self.confirmed.push_front(Read { pending, query: Query::Kv(query) });
-            }
-            // A long range lets the waiting reads run between its steps, because its next fetch may
-            // fill the output limit again.
-            Ok(Step::Unfinished(query)) => self.confirmed.push(Read { pending, query }),
+            Ok(Step::Unfinished(query)) => self.requeue(Read { pending, query }),
             Ok(step) => {
                 self.log_slow_fetch(pending, since);
                 self.finish_step(pending, step.map(Reply::Result));

@@ -352,7 +352,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 }
             }
         }
-        let (reader, now_ms) = (&service.replica.reader, self.cluster_time_ms());
+        let (reader, now_ms) = (&service.replica.reader.for_batch(), self.cluster_time_ms());
         let end = PageEnd { revision: until, bytes };
         let step = View { state: &state, reader, now_ms }.read_events(&watch, end, policy);
         drop(state);

@@ -5,11 +5,14 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use protocol::{ChangePosition, Error, Event, EventsReply, Response, Watch};
+use smallvec::SmallVec;
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ItemRef, RevisionError, State};
 
 use super::errors::revision_error;
+use super::packed::Packed;
 use super::{Page, Query, STEP_COST_MAX, Step, View, check_quarantine, to_item};
 use crate::api::watch_policy::WatchPolicy;
 
@@ -54,6 +57,9 @@ struct Collected {
     /// covered all requested revisions.
     stopped_at: Option<ChangePosition>,
 }
+
+/// The changes that a page reports.
+type Selected<'a> = SmallVec<[ChangeRef<'a>; 8]>;
 
 /// Iterates over the changes after a position, up to revision `until` or the newest one.
 fn changes_after(
@@ -164,17 +170,36 @@ impl View<'_> {
         end: PageEnd,
         policy: WatchPolicy,
     ) -> Result<Collected, RevisionError> {
-        let (mut events, mut page, mut at) = (Vec::new(), Page::new(0), after);
-        // The event count, item count and position at the start of the revision being collected.
-        let (mut complete_events, mut complete_items, mut revision_start) = (0, 0, after);
-        let mut bytes = 0;
+        let mut events_max = 0;
+        loop {
+            let (mut changes, mut page) = (Selected::new(), Page::new(events_max));
+            let stopped_at =
+                self.select_changes((watch, policy), (after, end), &mut page, &mut changes)?;
+            match self.build_events(watch, &changes, policy, &mut page) {
+                Ok(events) => return Ok(Collected { events, page, stopped_at }),
+                Err(fitting) => events_max = fitting,
+            }
+        }
+    }
+
+    /// Adds the watched changes to `changes` while they fit in `page`. Returns
+    /// [`Collected::stopped_at`].
+    fn select_changes<'c>(
+        &'c self,
+        (watch, policy): (&Watch, WatchPolicy),
+        (after, end): (ChangePosition, PageEnd),
+        page: &mut Page,
+        changes: &mut Selected<'c>,
+    ) -> Result<Option<ChangePosition>, RevisionError> {
+        let (mut at, mut bytes) = (after, 0);
+        // The number of changes and the position at the start of the revision being collected.
+        let (mut complete, mut revision_start) = (0, after);
         for (visited, change) in (0..).zip(changes_after(self.state, after, end.revision)?) {
             if change.revision > at.revision + 1 {
                 at = ChangePosition::from(change.revision - 1);
-                (complete_events, complete_items, revision_start) =
-                    (events.len(), page.items(), at);
+                (complete, revision_start) = (changes.len(), at);
                 if bytes >= end.bytes {
-                    return Ok(Collected { events, page, stopped_at: Some(at) });
+                    return Ok(Some(at));
                 }
             }
             let is_watched = is_watched(watch, &change);
@@ -188,19 +213,19 @@ impl View<'_> {
                 // The page is full or the work limit is reached. If earlier revisions are complete,
                 // drop the partly collected revision, so that the next page can deliver it whole.
                 if revision_start > after {
-                    events.truncate(complete_events);
-                    page.truncate(complete_items);
+                    changes.truncate(complete);
                     at = revision_start;
                 }
-                return Ok(Collected { events, page, stopped_at: Some(at) });
+                return Ok(Some(at));
             }
             if let Some(size) = size {
                 bytes += size;
-                events.push(self.build_event(watch, &change, policy, &mut page));
+                changes
+                    .push(ChangeRef { before: change.before.filter(|_| watch.previous), ..change });
             }
             at.changes += 1;
         }
-        Ok(Collected { events, page, stopped_at: None })
+        Ok(None)
     }
 
     /// Returns `change` with its previous item set to the key's item at the preceding revision. The
@@ -216,28 +241,63 @@ impl View<'_> {
         }
     }
 
-    fn build_event(
+    /// Builds the events of `changes`, whose keys and values share one buffer. If they need more
+    /// values from disk than a page may, fails with the number of events that fit.
+    fn build_events(
         &self,
         watch: &Watch,
-        change: &ChangeRef<'_>,
+        changes: &[ChangeRef<'_>],
         policy: WatchPolicy,
         page: &mut Page,
-    ) -> Event {
-        let mut add_item = |stored: ItemRef<'_>| {
-            let value = self.load(&change.key.bytes(), &stored, watch.keys_only, page);
-            let mut item = to_item(&stored, value);
-            if policy == WatchPolicy::Local {
-                item.session = self.state.lease_id(stored.end).cast_unsigned();
-            }
-            item
+    ) -> Result<Vec<Event>, u32> {
+        let mut slices = self.copy_changes(changes, watch.keys_only, page)?.finish();
+        let build = |change: &ChangeRef<'_>| {
+            let key = slices.take();
+            let [item, previous] = [change.after, change.before].map(|stored| {
+                let stored = stored?;
+                let value = if watch.keys_only { Bytes::new() } else { slices.take() };
+                let mut item = to_item(&stored, value);
+                if policy == WatchPolicy::Local {
+                    item.session = self.state.lease_id(stored.end).cast_unsigned();
+                }
+                Some(item)
+            });
+            let revision = change.revision;
+            let time_ms = self.state.revision_meta(revision).ms;
+            let user = user_of(self.state, revision).into();
+            Event { revision, time_ms, user, key, item, previous }
         };
-        Event {
-            revision: change.revision,
-            time_ms: self.state.revision_meta(change.revision).ms,
-            user: user_of(self.state, change.revision).into(),
-            key: change.key.to_vec().into(),
-            item: change.after.map(&mut add_item),
-            previous: change.before.filter(|_| watch.previous).map(&mut add_item),
+        Ok(changes.iter().map(build).collect())
+    }
+
+    /// Copies the key, the new value and the previous value of each change, and records the items
+    /// in `page`. Fails as [`View::build_events`] does.
+    fn copy_changes(
+        &self,
+        changes: &[ChangeRef<'_>],
+        keys_only: bool,
+        page: &mut Page,
+    ) -> Result<Packed, u32> {
+        let bytes = changes.iter().map(|change| {
+            let items = change.after.iter().chain(&change.before).filter(|_| !keys_only);
+            change.key.len() + items.map(|item| item.value_bytes as usize).sum::<usize>()
+        });
+        let mut packed = Packed::with_capacity(3 * changes.len(), bytes.sum());
+        for (number, change) in (0..).zip(changes) {
+            if !page.may_read_more() {
+                return Err(number);
+            }
+            let key = change.key.bytes();
+            packed.push(&key);
+            for item in change.after.iter().chain(&change.before) {
+                let is_missing =
+                    !keys_only && self.value(&key, item, |value| packed.push(value)).is_none();
+                if is_missing {
+                    packed.push(&[]);
+                }
+                page.record_item(if is_missing { item.value_request(&key) } else { None });
+            }
         }
+        Ok(packed)
     }
 }

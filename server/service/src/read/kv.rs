@@ -3,7 +3,8 @@
 //! The query walks the operation in execution order, and reads the MVCC history at the position
 //! that each nested operation saw. An operation without writes is evaluated here entirely. For a
 //! write, the state machine has recorded only the revision and the first 64 branches; the query
-//! derives everything else.
+//! derives everything else. The result of a write whose taken branches hold only plain puts
+//! follows from that record, without the state.
 //!
 //! Invariants:
 //! - All steps read relative to one revision, so changes between the steps do not affect the
@@ -11,6 +12,7 @@
 //! - A step adds at most one page of items, and does a bounded amount of work.
 
 use bytes::Bytes;
+use engine::Reader;
 use protocol::{ChangePosition, Error, ErrorCode};
 use state::{Outcome, RevisionError};
 
@@ -20,9 +22,10 @@ use super::View;
 use super::errors::revision_error;
 use super::page::Page;
 use super::walker::{Evaluation, ResultBuilder, Walker};
-use crate::api::kv::{Condition, Content, Delete, Keys, KvOp, KvResult, Put, Range, Transaction};
+use crate::api::kv::{Condition, Content, Delete, Keys, KvOp, KvResult, Put, Range};
 
 mod decision;
+mod listing;
 mod range;
 
 /// A key-value operation whose result is being built.
@@ -61,31 +64,40 @@ struct Applied {
 
 /// Evaluates nested operations during one step.
 struct KvResultBuilder<'a> {
-    view: &'a View<'a>,
+    /// `None` if the state is not locked. An operation that needs the state then pauses.
+    view: Option<&'a View<'a>>,
     page: &'a mut Page,
     pin: &'a mut Option<u64>,
     progress: &'a mut Progress,
 }
 
 impl KvQuery {
-    /// Creates the query for an operation without writes.
-    pub(crate) fn read(op: KvOp) -> KvQuery {
+    /// Creates a query. If `op` writes, the query must get the [outcome](KvQuery::set_outcome)
+    /// before its first step.
+    pub(crate) fn new(op: KvOp) -> KvQuery {
         KvQuery { op, walker: Walker::new(), progress: Progress::default() }
     }
 
-    /// Creates the query for a write, or returns `None` if `outcome` is a failure.
-    pub(crate) fn of_write(op: KvOp, outcome: Outcome) -> Option<KvQuery> {
+    /// Records the outcome of the write. Returns false if the write has failed.
+    pub(crate) fn set_outcome(&mut self, outcome: Outcome) -> bool {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the other outcomes are failures")]
         let (revision, changed, branches) = match outcome {
             Outcome::Put { revision } => (revision, true, 0),
             Outcome::Deleted { revision, deleted } => (revision, deleted > 0, 0),
             Outcome::Transaction { revision, changed, branches } => (revision, changed, branches),
-            _ => return None,
+            _ => return false,
         };
-        let mut query = KvQuery::read(op);
-        query.progress.position = ChangePosition::from(revision - u64::from(changed));
-        query.progress.applied = Some(Applied { revision, branches });
-        Some(query)
+        self.progress.position = ChangePosition::from(revision - u64::from(changed));
+        self.progress.applied = Some(Applied { revision, branches });
+        true
+    }
+
+    /// Builds the result of a write as far as its outcome determines it. Returns `None` if the rest
+    /// needs steps, which also report any error.
+    pub(crate) fn result_from_outcome(&mut self) -> Option<KvResult> {
+        assert!(self.progress.applied.is_some(), "the write has an outcome");
+        let (page, pin, progress) = (&mut Page::new(0), &mut None, &mut self.progress);
+        self.walker.walk(&self.op, &mut KvResultBuilder { view: None, page, pin, progress }).ok()?
     }
 
     /// Returns the operation if it still needs a permission check, which is the case for a read
@@ -131,7 +143,18 @@ impl KvQuery {
             progress.position = view.state.revision().into();
             progress.oldest = view.state.oldest_visible_revision();
         }
-        self.walker.walk(&self.op, &mut KvResultBuilder { view, page, pin, progress })
+        self.walker.walk(&self.op, &mut KvResultBuilder { view: Some(view), page, pin, progress })
+    }
+
+    /// Returns whether the last step has listed keys whose values must be copied before the next.
+    pub(crate) fn has_listing(&self) -> bool {
+        self.progress.read.as_ref().is_some_and(RangeRead::has_listing)
+    }
+
+    /// Copies the values of the listed keys, and records the missing ones in the empty `page`.
+    pub(super) fn copy_listing(&mut self, reader: &Reader, page: &mut Page) {
+        let read = self.progress.read.as_mut().expect("a listing belongs to a range read");
+        read.copy_listing(reader, page);
     }
 
     /// Visits the values that the last step recorded in its page. A step ends with the first nested
@@ -150,8 +173,8 @@ impl ResultBuilder for KvResultBuilder<'_> {
     type Result = KvResult;
 
     fn branches(op: &KvOp) -> Option<[&[KvOp]; 2]> {
-        let KvOp::Transaction(Transaction { then, otherwise, .. }) = op else { return None };
-        Some([then, otherwise])
+        let KvOp::Transaction(transaction) = op else { return None };
+        Some([&transaction.then, &transaction.otherwise])
     }
 
     fn evaluate(&mut self, op: &KvOp, branch: u32) -> Result<Evaluation<KvResult>, Error> {
@@ -161,8 +184,8 @@ impl ResultBuilder for KvResultBuilder<'_> {
             KvOp::Range(range) => self.range(range)?,
             KvOp::Put(put) => self.put(put)?,
             KvOp::Delete(delete) => self.delete(delete)?,
-            KvOp::Transaction(Transaction { conditions, .. }) => {
-                let held = self.decide(conditions, branch)?;
+            KvOp::Transaction(transaction) => {
+                let held = self.decide(&transaction.conditions, branch)?;
                 return Ok(held.map_or(Evaluation::Paused, Evaluation::Branch));
             }
         };
@@ -213,9 +236,10 @@ impl KvResultBuilder<'_> {
         if let Some(bits) = self.progress.applied.and_then(|it| it.branches.checked_shr(branch)) {
             return Ok(Some(bits & 1 == 1));
         }
+        let Some(view) = self.view else { return Ok(None) };
         let revision = self.progress.position.revision;
         let mut decision = self.progress.decision.take().map_or_else(Decision::default, |it| *it);
-        let held = decision.advance((conditions, revision), self.view, self.page);
+        let held = decision.advance((conditions, revision), view, self.page);
         let held = held.map_err(interrupted)?;
         if held.is_none() {
             (self.progress.decision, *self.pin) = (Some(Box::new(decision)), Some(revision));
@@ -225,8 +249,9 @@ impl KvResultBuilder<'_> {
 
     /// Starts or continues a read of `range` at the position `at`, and returns the finished read.
     fn read(&mut self, range: &Range, at: ChangePosition) -> Result<Option<RangeRead>, Error> {
+        let Some(view) = self.view else { return Ok(None) };
         let mut read = self.progress.read.take().unwrap_or_default();
-        read.advance((range, at), self.view, self.page).map_err(interrupted)?;
+        read.advance((range, at), view, self.page).map_err(interrupted)?;
         // The client is likely to request the remaining keys at the same revision.
         let expects_next_page = read.more && (range.is_paged || range.revision != 0);
         if !read.is_done() || expects_next_page {

@@ -6,7 +6,7 @@ use protocol::RangeReply;
 /// Extra bytes that reading one value may load, because the disk reads whole blocks.
 const READ_OVERHEAD_BYTES: usize = 8 << 10;
 /// A page of query results is full once it needs this many values from disk.
-const READS_MAX: usize = 1_024;
+pub(super) const READS_MAX: usize = 1_024;
 
 /// The space used by a reply under construction.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Page {
     /// always fits.
     pub(super) fn try_add(&mut self, bytes: usize) -> bool {
         let has_room = self.entries_left > 0
-            && self.missing.len() < READS_MAX
+            && self.may_read_more()
             && RangeReply::has_room(self.entries, self.bytes, bytes);
         if has_room {
             self.entries_left -= 1;
@@ -68,6 +68,11 @@ impl Page {
             self.bytes += bytes;
         }
         has_room
+    }
+
+    /// Returns whether the page may need another value from disk.
+    pub(super) fn may_read_more(&self) -> bool {
+        self.missing.len() < READS_MAX
     }
 
     /// Returns whether the page has no entries.
@@ -80,11 +85,6 @@ impl Page {
     pub(super) fn record_item(&mut self, missing: Option<ValueRequest>) {
         self.missing.extend(missing.map(|request| Missing { item: self.items, request }));
         self.items += 1;
-    }
-
-    /// Returns the number of key versions (`Item`s) recorded for the reply so far.
-    pub(super) fn items(&self) -> usize {
-        self.items
     }
 
     /// Discards all but the first `items` recorded key versions (`Item`s), together with their
@@ -104,6 +104,11 @@ impl Page {
     /// Requires: the state is still locked. Otherwise the values' log files could be reused before
     /// this method pins them.
     pub(super) fn into_missing(self, reader: &Reader) -> Option<MissingValues> {
+        self.into_missing_with(|| reader.pin())
+    }
+
+    /// Like [`Page::into_missing`], with a pin that was taken while the state was locked.
+    pub(super) fn into_missing_with(self, pin: impl FnOnce() -> Pin) -> Option<MissingValues> {
         if self.missing.is_empty() {
             return None;
         }
@@ -111,7 +116,7 @@ impl Page {
             self.missing.into_iter().map(|missing| (missing.item, missing.request)).unzip();
         // `self.bytes` covers all keys and values; add the overhead of the disk reads.
         let bytes = self.bytes + requests.len() * READ_OVERHEAD_BYTES;
-        let requests = Some((requests, reader.pin()));
+        let requests = Some((requests, pin()));
         Some(MissingValues { item_indexes, bytes, requests })
     }
 }

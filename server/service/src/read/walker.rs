@@ -5,6 +5,7 @@
 //! operations and results of one API.
 
 use protocol::Error;
+use smallvec::SmallVec;
 
 /// Evaluates the single operations of one API.
 pub(super) trait ResultBuilder {
@@ -39,7 +40,7 @@ pub(super) enum Evaluation<R> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Walker<R> {
     /// The branch operations that have started and not finished, outermost first.
-    frames: Vec<Frame<R>>,
+    frames: SmallVec<[Frame<R>; 1]>,
     /// The number of the next branch operation.
     next_branch: u32,
 }
@@ -53,7 +54,7 @@ struct Frame<R> {
 
 impl<R> Walker<R> {
     pub(super) fn new() -> Walker<R> {
-        Walker { frames: Vec::new(), next_branch: 0 }
+        Walker { frames: SmallVec::new(), next_branch: 0 }
     }
 
     /// Returns the result of an outermost operation, or `None` if the builder has paused. The

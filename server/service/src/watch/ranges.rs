@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use protocol::KeyRange;
+use smallvec::SmallVec;
 
 /// Capacity of the unsorted buffer, which every lookup scans linearly.
 const BUFFERED_MAX: usize = 64;
@@ -76,7 +77,7 @@ impl<T> Ranges<T> {
         mut is_taken: impl FnMut(&T) -> bool,
         taken: &mut Vec<T>,
     ) {
-        let (before, mut found) = (taken.len(), Vec::new());
+        let (before, mut found) = (taken.len(), SmallVec::new());
         self.find((0, self.sorted.len()), key, &mut found);
         for at in found {
             taken.extend(self.sorted[at].values.extract_if(.., |value| is_taken(value)));
@@ -143,7 +144,7 @@ impl<T> Ranges<T> {
         self.index_subtree(0, self.sorted.len());
     }
 
-    fn find(&self, (from, to): (usize, usize), key: &[u8], found: &mut Vec<usize>) {
+    fn find(&self, (from, to): (usize, usize), key: &[u8], found: &mut SmallVec<[usize; 8]>) {
         if from == to {
             return;
         }

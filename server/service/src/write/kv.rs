@@ -6,14 +6,17 @@
 use bytes::{Bytes, BytesMut};
 use protocol::{Consistency, Error, ErrorCode, KeyRange, Lifetime, Limits};
 use replica::SpaceNeed;
+use smallvec::SmallVec;
 use state::{
-    CommandRef, ConditionRef, KEY_BYTES_MAX, OPERATION_HEADER_BYTES, Operation, OperationWriter,
-    Origin, RESERVED_KEYS, TRANSACTION_DEPTH_MAX, encode_command_ref,
+    COMMAND_ALIGN_BYTES, CommandRef, ConditionRef, KEY_BYTES_MAX, OPERATION_HEADER_BYTES,
+    Operation, OperationWriter, Origin, RESERVED_KEYS, TRANSACTION_DEPTH_MAX, encode_command_ref,
+    encode_transaction,
 };
 
 use crate::access::authorizer::Authorizer;
 use crate::api::kv::{Condition, Delete, Keys, KvOp, Operand, Put, Range, Transaction};
 use crate::limits::budget::Work;
+use crate::read::{KvQuery, Query};
 
 /// The maximum number of less-than and greater-than comparisons of single values in one
 /// transaction. Every member loads these values before it applies the transaction.
@@ -23,15 +26,15 @@ const ORDERED_COMPARISONS_MAX: usize = 128;
 #[derive(Debug)]
 pub(crate) enum KvPlan {
     /// Evaluate the operation on this node, once the state satisfies the consistency level.
-    Read(KvOp, Consistency),
+    Read(Query, Consistency),
     /// Propose the encoded command.
     Write {
         room: SpaceNeed,
         /// The minimum feature level of the command.
         level: u16,
-        /// The operation, kept for building the result. `None` if the command's outcome alone
-        /// determines the result.
-        op: Option<Box<KvOp>>,
+        /// The query that builds the result. `None` for a put or a delete whose outcome is its
+        /// result.
+        query: Option<Box<KvQuery>>,
     },
 }
 
@@ -53,34 +56,51 @@ pub(crate) fn plan_kv(
 ) -> Result<KvPlan, Error> {
     Validator { limits, ordered: 0 }.validate(&mut op, 0)?;
     if let Some(consistency) = op.read_consistency() {
-        return Ok(KvPlan::Read(op, consistency));
+        return Ok(KvPlan::Read(Query::kv(op), consistency));
     }
     let encoder = Encoder { authorizes_reads: !authorizer.is_open() };
-    let operations;
-    let command = if let Some(command) = encoder.simple_command(&op) {
-        command
+    let simple_command = encoder.simple_command(&op);
+    let level = if let Some(command) = &simple_command {
+        check_command(command, authorizer)?;
+        encode_command_ref(Origin::NONE, command, out);
+        command.level()
     } else {
-        operations = encoder.encode(&op);
-        // Limit the transaction to the size of the largest value plus the longest key, for which a
-        // log entry always has room.
-        let bytes_max = limits.value_bytes_max as usize + KEY_BYTES_MAX;
-        check_length("transaction", operations.len(), bytes_max)?;
-        CommandRef::Transaction { operations: &operations }
+        let start = out.len();
+        let operations =
+            encode_transaction(out, encoder.bytes_max(&op), |writer| encoder.write(&op, writer));
+        check_transaction(operations, limits, authorizer).inspect_err(|_| {
+            // Copy what precedes the rejected command, so that its memory is freed.
+            *out = BytesMut::from(&out[..start]);
+        })?
     };
-    authorizer.check_command(&command)?;
-    let checked = command.check(Origin::NONE);
-    checked.map_err(|error| Error::not_done(ErrorCode::TooLarge, error.to_string()))?;
-    encode_command_ref(Origin::NONE, &command, out);
     let room = if op.stores() { SpaceNeed::Needs } else { SpaceNeed::Frees };
     let needs_query = match &op {
         KvOp::Put(put) => put.returns_previous,
-        KvOp::Delete(delete) => {
-            delete.returns_previous || matches!(command, CommandRef::Transaction { .. })
-        }
+        KvOp::Delete(delete) => delete.returns_previous || simple_command.is_none(),
         KvOp::Range(_) | KvOp::Transaction(_) => true,
     };
-    let level = command.level();
-    Ok(KvPlan::Write { room, level, op: needs_query.then(|| Box::new(op)) })
+    Ok(KvPlan::Write { room, level, query: needs_query.then(|| Box::new(KvQuery::new(op))) })
+}
+
+/// Checks the client's permissions for `command`, and the state machine's limits.
+fn check_command(command: &CommandRef<'_>, authorizer: &Authorizer) -> Result<(), Error> {
+    authorizer.check_command(command)?;
+    let checked = command.check(Origin::NONE);
+    checked.map_err(|error| Error::not_done(ErrorCode::TooLarge, error.to_string()))
+}
+
+/// Like [`check_command`], for the operations of a transaction. Returns their feature level.
+fn check_transaction(
+    operations: &[u8],
+    limits: &Limits,
+    authorizer: &Authorizer,
+) -> Result<u16, Error> {
+    // Limit the transaction to the size of the largest value plus the longest key, for which a log
+    // entry always has room.
+    let bytes_max = limits.value_bytes_max as usize + KEY_BYTES_MAX;
+    check_length("transaction", operations.len(), bytes_max)?;
+    let command = CommandRef::Transaction { operations };
+    check_command(&command, authorizer).map(|()| command.level())
 }
 
 /// Checks an operation against the limits, and confines it to the application's keys.
@@ -100,7 +120,8 @@ impl Validator<'_> {
                 let message = format!("transactions are nested more than {depth} deep");
                 return Err(Error::not_done(ErrorCode::TooLarge, message));
             }
-            KvOp::Transaction(Transaction { conditions, then, otherwise, .. }) => {
+            KvOp::Transaction(transaction) => {
+                let Transaction { conditions, then, otherwise, .. } = &mut **transaction;
                 conditions
                     .iter_mut()
                     .try_for_each(|condition| self.validate_condition(condition))?;
@@ -214,11 +235,27 @@ impl Encoder {
         }
     }
 
-    fn encode(self, op: &KvOp) -> Bytes {
-        let mut writer =
-            OperationWriter::with_capacity(op.payload_bytes() + 2 * OPERATION_HEADER_BYTES);
-        self.write(op, &mut writer);
-        writer.finish()
+    /// Returns an upper bound on the number of bytes that [`Encoder::write`] appends.
+    fn bytes_max(self, op: &KvOp) -> usize {
+        const OVERHEAD_BYTES: usize = OPERATION_HEADER_BYTES + COMMAND_ALIGN_BYTES;
+        // A single key is encoded as the range from that key to its successor.
+        let range = |keys: &Keys| {
+            OVERHEAD_BYTES + keys.bytes() * if matches!(keys, Keys::One(_)) { 2 } else { 1 }
+        };
+        let read = |is_checked: bool, bytes| if is_checked { bytes } else { 0 };
+        match op {
+            KvOp::Range(it) => read(self.authorizes_reads || it.revision != 0, range(&it.keys)),
+            KvOp::Put(it) => {
+                let previous = read(it.returns_previous, OVERHEAD_BYTES + 2 * it.key.len());
+                previous + OVERHEAD_BYTES + op.payload_bytes()
+            }
+            KvOp::Delete(it) => read(it.returns_previous, range(&it.keys)) + range(&it.keys),
+            KvOp::Transaction(it) => {
+                let conditions = it.conditions.iter().map(|it| range(&it.keys) + it.value_bytes());
+                let nested = op.nested().map(|op| self.bytes_max(op));
+                OPERATION_HEADER_BYTES + conditions.chain(nested).sum::<usize>()
+            }
+        }
     }
 
     fn write(self, op: &KvOp, writer: &mut OperationWriter) {
@@ -242,18 +279,21 @@ impl Encoder {
                 if *returns_previous {
                     self.write_read(keys, 0, number, writer);
                 }
-                let range = keys.to_range();
-                let (start, end) = (&range.start[..], range.end.as_deref());
-                writer.write(&match keys {
-                    Keys::One(_) => Operation::Delete { start, end },
-                    Keys::Range(_) => Operation::DeleteUnlimited { start, end },
+                with_bounds(keys, |start, end| {
+                    writer.write(&match keys {
+                        Keys::One(_) => Operation::Delete { start, end },
+                        Keys::Range(_) => Operation::DeleteUnlimited { start, end },
+                    });
                 });
             }
-            KvOp::Transaction(Transaction { conditions, then, otherwise, .. }) => writer.write_if(
-                |writer| conditions.iter().for_each(|condition| write_condition(condition, writer)),
-                |writer| then.iter().for_each(|op| self.write(op, writer)),
-                |writer| otherwise.iter().for_each(|op| self.write(op, writer)),
-            ),
+            KvOp::Transaction(transaction) => {
+                let Transaction { conditions, then, otherwise, .. } = &**transaction;
+                writer.write_if(
+                    |writer| conditions.iter().for_each(|it| write_condition(it, writer)),
+                    |writer| then.iter().for_each(|op| self.write(op, writer)),
+                    |writer| otherwise.iter().for_each(|op| self.write(op, writer)),
+                );
+            }
         }
     }
 
@@ -261,25 +301,46 @@ impl Encoder {
     /// permission or names a revision.
     fn write_read(self, keys: &Keys, revision: u64, number: u32, writer: &mut OperationWriter) {
         if self.authorizes_reads || revision != 0 {
-            let KeyRange { start, end } = &keys.to_range();
-            writer.write(&Operation::CheckRead { start, end: end.as_deref(), revision, number });
+            with_bounds(keys, |start, end| {
+                writer.write(&Operation::CheckRead { start, end, revision, number });
+            });
         }
     }
 }
 
 fn write_condition(condition: &Condition, writer: &mut OperationWriter) {
-    let (range, relation) = (condition.keys.to_range(), condition.relation);
-    let (start, end) = (&range.start[..], range.end.as_deref());
-    writer.write(&match (&condition.operand, &condition.keys) {
-        (Operand::Value(value), Keys::One(key)) => {
-            Operation::Condition(ConditionRef::Value { key, relation, value })
-        }
-        (Operand::Value(value), Keys::Range(_)) => {
-            Operation::Condition(ConditionRef::Values { start, end, relation, value })
-        }
-        (&Operand::Number(property, number), _) => {
-            Operation::Condition(ConditionRef::Number { start, end, property, relation, number })
-        }
-        (&Operand::Lease(lease), _) => Operation::LeaseCondition { start, end, relation, lease },
+    let Condition { keys, relation, operand } = condition;
+    let relation = *relation;
+    with_bounds(keys, |start, end| {
+        writer.write(&match (operand, keys) {
+            (Operand::Value(value), Keys::One(key)) => {
+                Operation::Condition(ConditionRef::Value { key, relation, value })
+            }
+            (Operand::Value(value), Keys::Range(_)) => {
+                Operation::Condition(ConditionRef::Values { start, end, relation, value })
+            }
+            (&Operand::Number(property, number), _) => Operation::Condition(ConditionRef::Number {
+                start,
+                end,
+                property,
+                relation,
+                number,
+            }),
+            (&Operand::Lease(lease), _) => {
+                Operation::LeaseCondition { start, end, relation, lease }
+            }
+        });
     });
+}
+
+/// Passes the bounds of [`Keys::to_range`] to `take`. A key of the usual length needs no allocation.
+fn with_bounds(keys: &Keys, take: impl FnOnce(&[u8], Option<&[u8]>)) {
+    match keys {
+        Keys::One(key) => {
+            let mut successor = SmallVec::<[u8; 256]>::from_slice(key);
+            successor.push(0);
+            take(key, Some(&successor));
+        }
+        Keys::Range(KeyRange { start, end }) => take(start, end.as_deref()),
+    }
 }

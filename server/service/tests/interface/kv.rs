@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Consistency, Error, ErrorCode, KeyRange, Origin, Relation, Request, Response,
+    Certainty, Consistency, Error, ErrorCode, KeyRange, Order, Origin, Property, Relation, Request,
+    Response, Watch,
 };
-use service::kv::{
-    Condition, Content, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Transaction,
-};
-use service::simulated::Cluster;
-use service::{OpResult, Output};
+use service::kv::{Condition, Content, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range};
+use service::simulated::{Cluster, Settings};
+use service::{Op, OpResult, Output, WatchPolicy};
 use state::{KEY_BYTES_MAX, Record};
 
 use crate::client::{Client, execute, put, put_record};
@@ -35,7 +34,7 @@ fn all() -> Keys {
 
 fn items_and_count(result: Result<KvResult, Error>) -> (Vec<Item>, u64) {
     let Ok(KvResult::Range { items, count, .. }) = result else { panic!("{result:?}") };
-    (items, count)
+    (items.into_vec(), count)
 }
 
 fn delete(key: String) -> Request {
@@ -73,6 +72,96 @@ fn large_read_shows_one_revision_and_delays_no_other_call() {
     assert_eq!(cluster.budget(1).held_bytes(), 0);
 }
 
+/// Starts one node with distinct values of which some are in the index, the newest are in memory,
+/// and more are on disk than one fetch reads. Returns the cluster and its keys and values.
+fn mixed() -> (Cluster, Vec<(Bytes, Bytes)>) {
+    let mut settings = Settings::default();
+    settings.engine.tail_bytes_max = 256 << 10;
+    let mut cluster = Cluster::with_settings(1, settings);
+    let pair = |number: usize| {
+        let key = format!("{number:05}");
+        (key.clone().into(), key.repeat([0, 3, 20, 41, 97][number % 5]).into())
+    };
+    let pairs: Vec<(Bytes, Bytes)> = (0..3_500).map(pair).collect();
+    for pairs in pairs.chunks(250) {
+        let put = |(key, value)| Request::Put { origin: Origin::NONE, key, value };
+        execute(&mut cluster, pairs.iter().cloned().map(put));
+    }
+    (cluster, pairs)
+}
+
+#[test]
+fn list_joins_values_from_the_index_from_memory_and_from_disk() {
+    let (mut cluster, pairs) = mixed();
+    let read = |cluster: &mut Cluster, range| {
+        let (items, _) = items_and_count(call(cluster, KvOp::Range(range)));
+        items.into_iter().map(|item| (item.key, item.value)).collect::<Vec<_>>()
+    };
+    assert!(read(&mut cluster, Range::new(all())) == pairs);
+    let last = Range { order: Order::Descending, limit: 3_000, ..Range::new(all()) };
+    assert!(read(&mut cluster, last).iter().eq(pairs.iter().rev().take(3_000)));
+    // The newest values need no step of the replica.
+    let mut client = Client::of(&cluster, 1);
+    client.submit(KvOp::Range(Range::new(Keys::Range(KeyRange::from("03300")))));
+    let output = (0..10).find_map(|_| client.dispatcher.poll()).expect("the values are in memory");
+    let (items, _) = items_and_count(result(output).1);
+    assert!(items.into_iter().map(|item| (item.key, item.value)).eq(pairs[3_300..].to_vec()));
+}
+
+#[test]
+fn events_of_one_revision_join_values_from_the_index_from_memory_and_from_disk() {
+    let (mut cluster, pairs) = mixed();
+    let mut client = Client::of(&cluster, 1);
+    let watch = Watch::after(KeyRange::all(), cluster.service(1).revision());
+    client.submit(Op::Watch(Watch { previous: true, ..watch }, WatchPolicy::Native));
+    call(&mut cluster, KvOp::Delete(Delete { keys: all(), returns_previous: false })).unwrap();
+    let mut deleted = Vec::new();
+    while deleted.len() < pairs.len() {
+        let events = client.page(&mut cluster).events().to_vec();
+        deleted.extend(events.into_iter().map(|it| (it.key, it.previous.unwrap().value)));
+    }
+    assert!(deleted == pairs);
+}
+
+#[test]
+fn transaction_that_only_puts_is_answered_without_a_read() {
+    let (mut cluster, revision) = filled(1);
+    let mut client = Client::of(&cluster, 1);
+    let (key, value) = (Bytes::from("00000"), Some(Bytes::from("new")));
+    let keys = Keys::One(key.clone());
+    let operand = Operand::Number(Property::ModRevision, revision);
+    client.submit(KvOp::transaction(
+        vec![Condition { keys: keys.clone(), relation: Relation::Equal, operand }],
+        vec![KvOp::Put(Put { key, value, lease: Some(0), returns_previous: false })],
+        vec![KvOp::Range(Range::new(keys))],
+    ));
+    client.dispatcher.process();
+    // Only `process` runs reads.
+    let output = cluster.run_until(|_| {
+        client.dispatcher.receive();
+        client.dispatcher.take_output()
+    });
+    let revision = revision + 1;
+    let results = vec![KvResult::Put { revision, previous: None }];
+    assert_eq!(result(output).1, Ok(KvResult::Transaction { revision, succeeded: true, results }));
+}
+
+#[test]
+fn rejected_transaction_leaves_nothing_in_the_next_command() {
+    let mut cluster = Cluster::start(1);
+    let mut client = Client::of(&cluster, 1);
+    let put = |key: &'static str, bytes| {
+        let (key, value) = (key.into(), Some(vec![7; bytes].into()));
+        KvOp::Put(Put { key, value, lease: Some(0), returns_previous: false })
+    };
+    let bytes = protocol::Limits::default().value_bytes_max as usize;
+    client.submit(KvOp::transaction(vec![], vec![put("a", bytes), put("b", bytes)], vec![]));
+    assert_eq!(result(client.next(&mut cluster)).1.unwrap_err().code, ErrorCode::TooLarge);
+    client.submit(KvOp::transaction(vec![], vec![put("c", 1)], vec![]));
+    result(client.next(&mut cluster)).1.unwrap();
+    assert_eq!(items_and_count(call(&mut cluster, KvOp::Range(Range::new(all())))).1, 1);
+}
+
 #[test]
 fn count_at_an_old_revision_takes_one_step_for_a_large_range() {
     let (mut cluster, revision) = filled(20_000);
@@ -101,9 +190,7 @@ fn condition_compares_values_from_disk_over_several_steps() {
     let holds = |cluster: &mut Cluster| {
         let operand = Operand::Value(vec![8].into());
         let conditions = vec![Condition { keys: all(), relation: Relation::Less, operand }];
-        let consistency = Consistency::Linearizable;
-        let op = Transaction { conditions, then: vec![], otherwise: vec![], consistency };
-        let result = call(cluster, KvOp::Transaction(op)).unwrap();
+        let result = call(cluster, KvOp::transaction(conditions, vec![], vec![])).unwrap();
         matches!(result, KvResult::Transaction { succeeded: true, .. })
     };
     assert!(holds(&mut cluster));
@@ -121,10 +208,8 @@ fn transaction_reads_and_deletes_more_keys_than_a_native_one_may() {
     let count = KvOp::Range(Range { content: Content::Count, ..Range::new(all()) });
     let then =
         vec![count.clone(), KvOp::Delete(Delete { keys: all(), returns_previous: true }), count];
-    let consistency = Consistency::Linearizable;
-    let transaction = Transaction { conditions: vec![], then, otherwise: vec![], consistency };
     let Ok(KvResult::Transaction { results, .. }) =
-        call(&mut cluster, KvOp::Transaction(transaction))
+        call(&mut cluster, KvOp::transaction(vec![], then, vec![]))
     else {
         panic!("the transaction commits")
     };

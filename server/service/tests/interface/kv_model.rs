@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use protocol::{Consistency, ErrorCode, Filter, KeyRange, Order, Property, Relation};
+use protocol::{ErrorCode, Filter, KeyRange, Order, Property, Relation};
 use service::kv::{
-    Condition, Content, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Transaction,
+    Condition, Content, Delete, Item, Keys, KvOp, KvResult, List, Operand, Put, Range, Transaction,
 };
 use service::simulated::Cluster;
 
@@ -50,7 +50,8 @@ impl Run<'_> {
                 previous.retain(|_| *returns_previous);
                 Ok(KvResult::Delete { revision: self.revision(), deleted, previous })
             }
-            KvOp::Transaction(Transaction { conditions, then, otherwise, .. }) => {
+            KvOp::Transaction(transaction) => {
+                let Transaction { conditions, then, otherwise, .. } = &**transaction;
                 let succeeded = conditions.iter().all(|it| holds(it, self.past.last().unwrap()));
                 let branch = if succeeded { then } else { otherwise };
                 let results = branch.iter().map(|op| self.execute(op)).collect::<Result<_, _>>()?;
@@ -104,7 +105,7 @@ impl Run<'_> {
     }
 }
 
-fn select(items: &Items, keys: &Keys) -> Vec<Item> {
+fn select(items: &Items, keys: &Keys) -> List<Item> {
     items.values().filter(|item| keys.to_range().contains(&item.key)).cloned().collect()
 }
 
@@ -176,20 +177,12 @@ fn condition() -> impl Strategy<Value = Condition> {
         .prop_map(|(keys, relation, operand)| Condition { keys, relation, operand })
 }
 
-fn transaction(conditions: Vec<Condition>, then: Vec<KvOp>, otherwise: Vec<KvOp>) -> KvOp {
-    KvOp::Transaction(Transaction {
-        conditions,
-        then,
-        otherwise,
-        consistency: Consistency::Linearizable,
-    })
-}
-
 pub(crate) fn nested(leaf: impl Strategy<Value = KvOp> + 'static) -> impl Strategy<Value = KvOp> {
     leaf.prop_recursive(3, 48, 4, |op| {
         let branch = || prop::collection::vec(op.clone(), 0..4);
-        (prop::collection::vec(condition(), 0..3), branch(), branch())
-            .prop_map(|(conditions, then, otherwise)| transaction(conditions, then, otherwise))
+        (prop::collection::vec(condition(), 0..3), branch(), branch()).prop_map(
+            |(conditions, then, otherwise)| KvOp::transaction(conditions, then, otherwise),
+        )
     })
 }
 
@@ -199,9 +192,9 @@ fn logged() -> impl Strategy<Value = KvOp> {
     let padded =
         (nested(prop_oneof![range(), write()]), prop_oneof![Just(0), 58..66_usize], write());
     let padded = padded.prop_map(|(op, padding, last)| {
-        let mut then = vec![transaction(vec![], vec![], vec![]); padding];
+        let mut then = vec![KvOp::transaction(vec![], vec![], vec![]); padding];
         then.extend([op, last]);
-        transaction(vec![], then, vec![])
+        KvOp::transaction(vec![], then, vec![])
     });
     prop_oneof![write(), padded]
 }

@@ -34,7 +34,8 @@ fn to_native(op: &mut KvOp) -> Operation {
             Operation::put(put.key.clone(), put.value.get_or_insert_default().clone())
         }
         KvOp::Delete(delete) => Operation::Delete(delete.keys.to_range()),
-        KvOp::Transaction(kv::Transaction { conditions, then, otherwise, .. }) => {
+        KvOp::Transaction(transaction) => {
+            let kv::Transaction { conditions, then, otherwise, .. } = &mut **transaction;
             let mut native = Vec::new();
             conditions.retain(|kv::Condition { keys, relation, operand }| {
                 native.push(match operand.clone() {
@@ -55,7 +56,7 @@ fn to_native(op: &mut KvOp) -> Operation {
     }
 }
 
-fn native_items(items: Vec<kv::Item>) -> Vec<RangeItem> {
+fn native_items(items: kv::List<kv::Item>) -> Vec<RangeItem> {
     let convert = |kv::Item { key, value, create_revision, mod_revision, version, .. }| RangeItem {
         key,
         item: Item { value, create_revision, mod_revision, version, session: 0 },

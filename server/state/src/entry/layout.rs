@@ -13,6 +13,7 @@ use crate::command::{
 use crate::import::ImportMarker;
 use crate::lease::LeaseCommand;
 use crate::metadata::{MetadataChange, MetadataKey, MetadataKind};
+use crate::operation::OperationWriter;
 use crate::rbac::Credential;
 use engine::bytes_reader::{Cursor, length_u32};
 
@@ -101,6 +102,30 @@ pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut By
     out.put_slice(parts.value);
     out.put_slice(parts.appendix);
     out.put_bytes(0, start + bytes - out.len());
+}
+
+/// Like [`encode_command`], for a transaction without a session, whose operations `write` encodes
+/// in place. `bytes_max` is the expected size of the operations. Returns the encoded operations.
+///
+/// The caller must remove the command from `out` unless [`Command::check`] accepts it.
+pub fn encode_transaction(
+    out: &mut BytesMut,
+    bytes_max: usize,
+    write: impl FnOnce(&mut OperationWriter),
+) -> &[u8] {
+    let start = out.len();
+    out.reserve(COMMAND_HEADER_BYTES + bytes_max + PRINCIPAL_BYTES);
+    encode_command_ref(Origin::NONE, &CommandRef::Transaction { operations: &[] }, out);
+    OperationWriter::append(out, write);
+    // Fill in the two lengths, which are the first and the last field of the header. Operations
+    // are aligned, so the command needs no padding.
+    let (_, command) = out.split_at_mut(start);
+    let bytes = length_u32(command.len());
+    let (header, operations) = command.split_at_mut(COMMAND_HEADER_BYTES);
+    *header.first_chunk_mut().expect("the header has a length") = bytes.to_le_bytes();
+    *header.last_chunk_mut().expect("the header has an argument") =
+        (operations.len() as u64).to_le_bytes();
+    operations
 }
 
 /// Appends the user ID and credential to an encoded command. The user ID requires

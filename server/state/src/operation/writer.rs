@@ -24,9 +24,11 @@ pub struct OperationWriter {
 }
 
 impl OperationWriter {
-    /// Creates a writer that can hold `bytes` bytes of encoded operations without growing.
-    pub fn with_capacity(bytes: usize) -> OperationWriter {
-        OperationWriter { out: BytesMut::with_capacity(bytes), number: 0 }
+    /// Appends the operations that `write` writes to `out`.
+    pub(crate) fn append(out: &mut BytesMut, write: impl FnOnce(&mut OperationWriter)) {
+        let mut writer = OperationWriter { out: std::mem::take(out), number: 0 };
+        write(&mut writer);
+        *out = writer.out;
     }
 
     /// Returns the position of the next operation in the client's request, and advances it.

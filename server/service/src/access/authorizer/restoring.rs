@@ -70,7 +70,8 @@ impl Authorizer {
             }
             // A write that was acknowledged precedes the restore, and so do its results.
             Query::Kv(query) => query.applied_revision().is_some(),
-            Query::Watch(_)
+            Query::KvGet { .. }
+            | Query::Watch(_)
             | Query::Readers
             | Query::Lease(_)
             | Query::LeasePage { .. }

@@ -8,7 +8,7 @@ use state::{Grant, Record, ResourceKind, Verbs};
 use super::*;
 use crate::api::kv;
 use crate::authenticator::Proof;
-use crate::read::{Count, KvQuery, ReadOnlyTxn, TxnRecord};
+use crate::read::{Count, ReadOnlyTxn, TxnRecord};
 
 /// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the
 /// names in `b..d`.
@@ -85,10 +85,7 @@ fn transactions_with(operation: Operation) -> Vec<Vec<Operation>> {
 
 /// Returns key-value operations that read `keys`: directly, in a condition, and in each branch.
 fn kv_reads(keys: &Keys) -> [KvOp; 4] {
-    let transaction = |conditions, then, otherwise| {
-        let consistency = protocol::Consistency::Linearizable;
-        KvOp::Transaction(kv::Transaction { conditions, then, otherwise, consistency })
-    };
+    let transaction = KvOp::transaction;
     let read = KvOp::Range(kv::Range::new(keys.clone()));
     let (relation, operand) = (protocol::Relation::Equal, kv::Operand::Lease(0));
     let compare =
@@ -120,7 +117,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     for (name, is_within) in NAMES {
         let name = Bytes::from(name);
         for op in kv_reads(&Keys::One(name.clone())) {
-            queries.push((Query::Kv(Box::new(KvQuery::read(op))), READ_KEYS, is_within));
+            queries.push((Query::kv(op), READ_KEYS, is_within));
         }
         queries.extend([
             (Query::get(name.clone(), 0), READ_KEYS, is_within),
@@ -146,7 +143,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
             (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),
         ]);
         for op in kv_reads(&Keys::Range(scan.range.clone())) {
-            queries.push((Query::Kv(Box::new(KvQuery::read(op))), READ_KEYS, is_within));
+            queries.push((Query::kv(op), READ_KEYS, is_within));
         }
         for operations in transactions_with(Operation::Read(scan)) {
             let record = TxnRecord {
@@ -160,8 +157,8 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     }
     assert_rows!(queries: [
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
-        Query::Transaction(_), Query::ReadOnly(_), Query::Kv(_), Query::Readers,
-        Query::Locks { .. }, Query::Lock { .. }
+        Query::Transaction(_), Query::ReadOnly(_), Query::Kv(_), Query::KvGet { .. },
+        Query::Readers, Query::Locks { .. }, Query::Lock { .. }
     ] but not [
         // Omitted, because the permissions for a lease depend on the keys that are attached to the
         // lease.

@@ -1,19 +1,27 @@
 //! Reads and counts any number of keys at one position of the history, in steps.
 
 use bytes::Bytes;
-use protocol::{ChangePosition, Filter, KeyRange, Scan};
+use engine::Reader;
+use protocol::{ChangePosition, Filter, KeyRange, RangeReply, Scan};
 use state::{ItemRef as StoredItem, Order, RevisionError};
 
-use crate::api::kv::{Content, Item, Keys, Range};
+use super::listing::Listing;
+use crate::api::kv::{Content, Item, Keys, List, Range};
 use crate::read::page::Page;
-use crate::read::range::RangeEnd;
+use crate::read::range::{RangeEnd, walk_range};
 use crate::read::{Count, STEP_COST_MAX, View};
+
+/// A listing with at most this many bytes of keys and values is copied at once. A larger one is
+/// copied after the state lock has been released.
+const LOCKED_COPY_BYTES_MAX: usize = 16 << 10;
 
 /// The progress and the result of a [`Range`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct RangeRead {
     phase: Phase,
-    pub(super) items: Vec<Item>,
+    pub(super) items: List<Item>,
+    /// The keys that the last step has listed, if [`RangeRead::copy_listing`] must still add them.
+    listing: Option<Box<Listing>>,
     /// The number of items from before the last step.
     old_items: usize,
     /// Whether further keys pass the filter.
@@ -39,7 +47,18 @@ type Target<'a> = (&'a Range, ChangePosition);
 
 impl RangeRead {
     pub(super) fn is_done(&self) -> bool {
-        self.phase == Phase::Done
+        self.phase == Phase::Done && self.listing.is_none()
+    }
+
+    pub(super) fn has_listing(&self) -> bool {
+        self.listing.is_some()
+    }
+
+    /// Adds the items of the last step's listing, and records them in the empty `page`.
+    pub(super) fn copy_listing(&mut self, reader: &Reader, page: &mut Page) {
+        let listing = self.listing.take().expect("the last step has left a listing");
+        page.reserve(listing.bytes());
+        listing.copy(reader, page, &mut self.items);
     }
 
     /// Returns the items that the last step added.
@@ -54,6 +73,7 @@ impl RangeRead {
         view: &View<'_>,
         page: &mut Page,
     ) -> Result<(), RevisionError> {
+        assert!(self.listing.is_none(), "a listing is copied before the next step");
         self.old_items = self.items.len();
         if self.is_done() || page.cost > STEP_COST_MAX {
             return Ok(());
@@ -96,8 +116,9 @@ impl RangeRead {
             let Some(value) = view.add_item(key, &item, keys_only, page) else {
                 return Phase::Start;
             };
-            self.items.reserve_exact(1);
-            self.push(view, (key, &item, value), keys_only);
+            let value_bytes = if keys_only { 0 } else { item.value_bytes as usize };
+            self.bytes += size_of::<Item>() + key.len() + value_bytes;
+            self.items.push(view.kv_item(key.clone(), &item, value));
         }
         Phase::Done
     }
@@ -115,35 +136,44 @@ impl RangeRead {
         let scan = Scan { order, filter, keys_only, ..Scan::new(rest) };
         let limit = if limit == 0 { u64::MAX } else { limit };
         page.allow(limit - self.count);
-        let end = view.read_range((&scan, at), page, |key, item, value| {
-            self.push(view, (key, item, value), keys_only);
+        let (mut listing, mut cost) = (Listing::new(limit - self.count), page.cost);
+        let end = walk_range(view.state, (&scan, at), &mut cost, |key, item| {
+            let value_bytes = if keys_only { 0 } else { item.value_bytes as usize };
+            let fits = listing.has_room() && page.try_add(RangeReply::item_bytes(key, value_bytes));
+            if fits {
+                listing.push(key, &item, view.state.lease_id(item.end), keys_only);
+            }
+            fits
         });
-        self.count = self.items.len() as u64;
+        page.cost = cost;
+        self.count += listing.len() as u64;
+        self.bytes += listing.len() * size_of::<Item>() + listing.bytes();
         let after = |key: &[u8]| Phase::List(scan.after_page(0, key).range);
-        match (end, self.items.last()) {
+        let phase = match (end, listing.last_key()) {
             (RangeEnd::Exhausted, _) if filter == Filter::default() => Phase::Done,
             (RangeEnd::Exhausted, _) => start_count(target),
             (RangeEnd::CostLimit(key), _) => after(&key),
-            (RangeEnd::Full, Some(_)) if self.count == limit || is_paged => {
+            (RangeEnd::Full, _) if self.count == limit || is_paged && self.count > 0 => {
                 self.more = true;
                 start_count(target)
             }
-            (RangeEnd::Full, Some(last)) if self.items.len() > self.old_items => after(&last.key),
-            (RangeEnd::Full, _) => Phase::List(scan.range),
+            (RangeEnd::Full, Some(last)) => after(last),
+            (RangeEnd::Full, None) => Phase::List(scan.range),
+        };
+        if listing.bytes() <= LOCKED_COPY_BYTES_MAX {
+            listing.copy(view.reader, page, &mut self.items);
+        } else {
+            self.listing = Some(Box::new(listing));
         }
+        phase
     }
+}
 
-    fn push(
-        &mut self,
-        view: &View<'_>,
-        (key, item, value): (&[u8], &StoredItem<'_>, Bytes),
-        keys_only: bool,
-    ) {
-        let StoredItem { create_revision, mod_revision, version, end, value_bytes, .. } = *item;
-        self.bytes +=
-            size_of::<Item>() + key.len() + if keys_only { 0 } else { value_bytes as usize };
-        let (key, lease) = (Bytes::copy_from_slice(key), view.state.lease_id(end));
-        self.items.push(Item { key, value, create_revision, mod_revision, version, lease });
+impl View<'_> {
+    /// Builds the item of a key-value result.
+    pub(in crate::read) fn kv_item(&self, key: Bytes, item: &StoredItem<'_>, value: Bytes) -> Item {
+        let StoredItem { create_revision, mod_revision, version, end, .. } = *item;
+        Item { key, value, create_revision, mod_revision, version, lease: self.state.lease_id(end) }
     }
 }
 
