@@ -73,6 +73,7 @@ fn print(counters: &Counters, begun: Instant) {
          {scenarios} scenarios in {} s",
         begun.elapsed().as_secs()
     );
+    println!("  {} scenarios in an encrypted directory", counters.scenarios_encrypted);
     let Counters { scenarios_cleaned, slots_cleaned, cleaned_reused, values_reused, .. } = counters;
     println!(
         "  {whole} intact, {torn} with a torn tail truncated, {replaced} replaced by a snapshot; \

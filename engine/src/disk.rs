@@ -18,6 +18,7 @@ pub(crate) mod blocking;
 #[cfg(test)]
 mod contract;
 mod data_dir;
+pub(crate) mod encrypted;
 mod file_system;
 pub(crate) mod limited;
 pub(crate) mod lock;
@@ -32,6 +33,8 @@ pub mod signal;
 pub mod syscall;
 pub mod uring;
 mod wake_flag;
+#[cfg(feature = "xts")]
+pub mod xts;
 
 pub use data_dir::PageCache;
 
@@ -262,6 +265,10 @@ pub trait Disk {
     /// Sends queued operations to the device, then blocks until a completion is ready for
     /// [`Disk::poll`], the waker has been called since the last `wait`, or `timeout` expires.
     fn wait(&mut self, timeout: Option<Duration>);
+
+    /// Announces the path to which `file` will be renamed, before the first write to it. Encryption
+    /// depends on that path.
+    fn set_final_path(&mut self, _file: FileId, _path: &str) {}
 
     /// Returns whether the disk can move to another thread now. Some backends tie in-flight
     /// operations to the thread that submitted them.

@@ -18,6 +18,7 @@ use crate::checkpoint::retention::Retained;
 use crate::checkpoint::writer::CheckpointWriter;
 use crate::damage::FaultyRange;
 use crate::disk::blocking::Blocking;
+use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync, is_full};
@@ -44,7 +45,7 @@ mod values;
 
 /// The log and checkpoints of one data directory.
 pub struct Engine<D: Disk> {
-    disk: Limited<D>,
+    disk: Encrypted<Limited<D>>,
     /// The directory's path, for error messages.
     dir: String,
     meta: Meta,
@@ -117,7 +118,7 @@ impl<D: Disk> std::fmt::Debug for Engine<D> {
 }
 
 impl<D: Disk> Engine<D> {
-    pub(crate) fn new(disk: Limited<D>, dir: String, parts: Parts) -> Engine<D> {
+    pub(crate) fn new(disk: Encrypted<Limited<D>>, dir: String, parts: Parts) -> Engine<D> {
         let Parts { meta, mut slots, log, values, cleaning, retained, spare } = parts;
         let needs = space::needs(&log, &values, &retained);
         needs.writers.union(&needs.checkpoints).for_each(|slot| slots.take(*slot, 0));

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::damage::{Check, Damage, FaultyRange};
-use crate::format::{FORMAT_VERSION, META_PATH};
+use crate::format::{FORMAT_VERSION, FORMAT_VERSION_ENCRYPTED, META_PATH};
+use crate::keyring::KeyMismatch;
 use crate::types::{Location, Position};
 
 /// Why a data directory could not be opened. Nothing in it has been deleted. The caller should
@@ -65,12 +66,20 @@ pub enum OpenError {
     },
     /// `META` was written by another application or in another format version.
     #[error(
-        "{dir}/META is not in format version {FORMAT_VERSION}, which this release requires; use \
-         the release that wrote it, or an empty directory"
+        "{dir}/META is not in format version {FORMAT_VERSION} or {FORMAT_VERSION_ENCRYPTED}, which \
+         this release requires; use the release that wrote it, or an empty directory"
     )]
     MetaForeign {
         /// Path of the data directory.
         dir: String,
+    },
+    /// The keyring is missing or wrong, or was given for a plaintext directory.
+    #[error("{dir} {mismatch}")]
+    Key {
+        /// Path of the data directory.
+        dir: String,
+        /// How the keyring and the directory disagree.
+        mismatch: KeyMismatch,
     },
     /// The directory belongs to another node.
     #[error(

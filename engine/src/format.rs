@@ -10,6 +10,10 @@ pub const BLOCK_BYTES: usize = 4096;
 /// The format version recorded in file and segment headers. Any other version is rejected.
 pub const FORMAT_VERSION: u16 = 5;
 
+/// The format version in the `META` of an encrypted directory, which releases without encryption
+/// reject. The directory's other files decrypt to [`FORMAT_VERSION`].
+pub const FORMAT_VERSION_ENCRYPTED: u16 = 6;
+
 /// The base-2 logarithm of [`BLOCK_BYTES`], as recorded in file headers.
 pub const ALIGN_SHIFT: u8 = 12;
 

@@ -5,6 +5,7 @@
 //!   fuzzes corrupt checkpoints, and [`store_ops`] checks all engine operations against a model.
 //! - [`crash_images`] tries the outcomes of a power loss at successive crash points of a
 //!   scenario, up to a limit on the number of disk states.
+//! - Some scripts and scenarios encrypt their directory, and rotate its key at every open.
 //! - [`World`] runs an engine on a simulated disk. Its oracle checks that recovery finds every
 //!   acknowledged write and only written data, in order and without gaps. A small model state
 //!   supplies values for checkpoints and garbage collection.
@@ -13,6 +14,7 @@ mod checkpoint;
 mod fuse;
 mod image;
 mod images;
+mod keyring;
 mod model;
 mod oracle;
 mod points;
@@ -25,6 +27,7 @@ mod world;
 pub use checkpoint::checkpoint_decode;
 pub use fuse::{Fuse, FusedDisk, PowerCut};
 pub use images::{Choice, Counters, ImageFailure, crash_images, replay};
+pub use keyring::TestKeyring;
 pub use oracle::{Content, MARKED_KIND, Oracle, payload};
 pub use script::{run_script, run_script_cleaned, run_script_scrubbed};
 pub use store::store_ops;

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -12,6 +13,8 @@ use crate::codec::crc;
 use crate::disk::simulated::{SimDisk, SimFaults};
 use crate::event::Event;
 use crate::format::*;
+use crate::fuzzing::TestKeyring;
+use crate::keyring::{KeyId, Keyring, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::meta;
 use crate::opening::open;
 use crate::options::Options;
@@ -211,12 +214,13 @@ fn checkpoint_header_matches_golden_bytes() {
 
 /// Returns the first log file of a new directory after the engine has written one vote and one
 /// entry.
-fn tiny_log() -> Vec<u8> {
+fn tiny_log(keyring: Option<Arc<dyn Keyring>>) -> Vec<u8> {
     let disk = SimDisk::new(1, SimFaults::none());
     let options = Options {
         slot_bytes: 1 << 20,
         note_after_us: u64::MAX,
         seed: [1, 1],
+        keyring,
         ..Options::default()
     };
     let identity = Identity { node: 1, incarnation: 1, log_id: LOG_ID };
@@ -236,7 +240,7 @@ fn tiny_log() -> Vec<u8> {
 
 #[test]
 fn single_entry_log_matches_golden_bytes() {
-    let slot = tiny_log();
+    let slot = tiny_log(None);
     let (used, rest) = slot.split_at(SEGMENT_HEADER_BYTES + BLOCK_BYTES);
     assert!(rest.iter().all(|byte| *byte == 0));
     check("tiny-log.bin", used);
@@ -252,6 +256,16 @@ fn single_entry_log_matches_golden_bytes() {
         pointed += 1;
     }
     assert!(pointed > 10);
+}
+
+/// OpenSSL computed the golden file from the plaintext one, as the document describes.
+#[test]
+fn encrypted_log_matches_golden_bytes() {
+    let slot = tiny_log(Some(TestKeyring::of(&[1])));
+    let (used, rest) = slot.split_at(SEGMENT_HEADER_BYTES + BLOCK_BYTES);
+    assert!(rest.iter().all(|byte| *byte == 0));
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tiny-log-encrypted.bin");
+    assert!(used == fs::read(golden).unwrap());
 }
 
 /// A row of a field table in `docs/internals/log-format.md`.
@@ -292,6 +306,10 @@ fn check_table(table: &[Row], bytes: &[u8], magic: &[u8], fields: &[(&str, u128)
         let found = &bytes[*offset..end];
         match field.as_str() {
             "–" => assert!(found.iter().all(|byte| *byte == 0), "at {offset}"),
+            "wrapped_key" => {
+                let expected = fields.next().filter(|(name, _)| *name == "wrapped_key").unwrap().1;
+                assert_eq!(found, [u8::try_from(expected).unwrap(); WRAPPED_KEY_BYTES]);
+            }
             "magic" => {
                 let shown = meaning.trim_matches('`').replace("\\0", "\0").replace("\\x01", "\x01");
                 assert_eq!((found, shown.as_bytes()), (magic, magic));
@@ -322,27 +340,39 @@ fn versioned(bytes: &[u8], fields: &[(&'static str, u128)]) -> Vec<(&'static str
 
 #[test]
 fn documented_meta_layout_matches_code() {
-    let meta = Meta {
-        format: FORMAT_VERSION,
-        log_id: LOG_ID,
-        node: 3,
-        incarnation: 0xF0E1_D2C3,
-        slot_bytes: SLOT_BYTES,
-        slots_min: 17,
-        application: b"ours".to_vec(),
-    };
-    let file = meta::encode(&meta);
-    let fields = [
-        ("log_id", LOG_ID),
-        ("incarnation", meta.incarnation),
-        ("node", 3),
-        ("slot_bytes", u128::from(SLOT_BYTES)),
-        ("slots_min", 17),
-        ("application_bytes", 4),
-    ];
-    let bytes = file.as_slice();
-    check_table(&tables()[0], bytes, &META_MAGIC, &versioned(bytes, &fields));
-    assert_eq!(&bytes[META_HEADER_BYTES..META_HEADER_BYTES + 4], b"ours");
+    let key = WrappedKey { id: KeyId([0x1D; 8]), bytes: [0xAB; WRAPPED_KEY_BYTES] };
+    for (format, data_key) in [(FORMAT_VERSION, None), (FORMAT_VERSION_ENCRYPTED, Some(key))] {
+        let meta = Meta {
+            format,
+            log_id: LOG_ID,
+            node: 3,
+            incarnation: 0xF0E1_D2C3,
+            slot_bytes: SLOT_BYTES,
+            slots_min: 17,
+            data_key,
+            application: b"ours".to_vec(),
+        };
+        let file = meta::encode(&meta);
+        let fields = [
+            ("log_id", LOG_ID),
+            ("incarnation", meta.incarnation),
+            ("node", 3),
+            ("slot_bytes", u128::from(SLOT_BYTES)),
+            ("slots_min", 17),
+            ("application_bytes", 4),
+            ("key_id", data_key.map_or(0, |key| u64::from_le_bytes(key.id.0).into())),
+            ("wrapped_key", data_key.map_or(0, |key| key.bytes[0].into())),
+        ];
+        let bytes = file.as_slice();
+        let mut fields = versioned(bytes, &fields);
+        fields[1] = ("version", format.into());
+        check_table(&tables()[0], bytes, &META_MAGIC, &fields);
+        assert_eq!(&bytes[META_HEADER_BYTES..META_HEADER_BYTES + 4], b"ours");
+        assert_eq!(meta::decode(bytes).unwrap().meta, meta);
+        if data_key.is_some() {
+            check("encrypted-meta.bin", bytes);
+        }
+    }
 }
 
 #[test]

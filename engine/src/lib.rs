@@ -111,10 +111,12 @@ pub mod format;
 pub mod fuzzing;
 #[cfg(test)]
 mod golden;
+pub mod keyring;
 mod latencies;
 mod log;
 mod meta;
 mod mutant;
+mod names;
 mod opening;
 mod options;
 mod random;
@@ -137,9 +139,11 @@ pub use latencies::Latencies;
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
 pub use opening::inspect::{
-    Dumped, FrameView, HeldSegment, HoleView, Inspection, RecordView, SegmentView, dump, verify,
+    Dumped, FrameView, HeldSegment, HoleView, Inspection, RecordView, SegmentView, dump, dump_with,
+    verify, verify_with,
 };
 pub use opening::reset::{change_meta, read_meta};
+pub use opening::unlock::check_keyring;
 pub use opening::{CheckpointSink, Opened, open, open_with};
 pub use options::{OnDamage, Options};
 pub use report::{Recovered, Report};

@@ -20,9 +20,10 @@ use crate::disk::blocking::Blocking;
 use crate::disk::{Op, WriteBuf, WriteSync};
 use crate::error::OpenError;
 use crate::format::{
-    ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FORMAT_VERSION, META_APPLICATION_BYTES_MAX,
-    META_HEADER_BYTES, META_MAGIC, META_PATH, META_TEMPORARY_PATH,
+    ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FORMAT_VERSION, FORMAT_VERSION_ENCRYPTED,
+    META_APPLICATION_BYTES_MAX, META_HEADER_BYTES, META_MAGIC, META_PATH, META_TEMPORARY_PATH,
 };
+use crate::keyring::{KeyId, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::mutant::{self, Mutant};
 use crate::types::Meta;
 
@@ -53,6 +54,9 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
     let (_, checked) = file.as_mut_slice().split_at_mut(12);
     let (fields, rest) = checked.split_at_mut(META_HEADER_BYTES - 12);
     let length = u32::try_from(meta.application.len()).expect("at most 64 KiB");
+    assert!(meta.data_key.is_some() == (meta.format == FORMAT_VERSION_ENCRYPTED));
+    let no_key = WrappedKey { id: KeyId([0; 8]), bytes: [0; WRAPPED_KEY_BYTES] };
+    let key = meta.data_key.unwrap_or(no_key);
     Writer::new(fields)
         .u16(meta.format)
         .u8(ALIGN_SHIFT)
@@ -63,6 +67,8 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
         .u64(meta.slot_bytes)
         .u32(meta.slots_min)
         .u32(length)
+        .bytes(&key.id.0)
+        .bytes(&key.bytes)
         .zeros();
     Writer::new(rest).bytes(&meta.application);
     seal(file.as_mut_slice());
@@ -142,7 +148,8 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     let (fields, rest) = checked.split_at_checked(META_HEADER_BYTES - 12)?;
     let reader = &mut Cursor::new(fields);
     let format = reader.u16()?;
-    if (format, reader.u8()?, reader.u8()?) != (FORMAT_VERSION, ALIGN_SHIFT, CHECKSUM_CRC32_IEEE) {
+    let is_known = matches!(format, FORMAT_VERSION | FORMAT_VERSION_ENCRYPTED);
+    if !is_known || (reader.u8()?, reader.u8()?) != (ALIGN_SHIFT, CHECKSUM_CRC32_IEEE) {
         return Some(Err(MetaError::OtherVersion));
     }
     let log_id = reader.u128()?;
@@ -151,8 +158,20 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     let slot_bytes = reader.u64()?;
     let slots_min = reader.u32()?;
     let length = reader.u32()? as usize;
+    let id = KeyId(reader.take(8)?.try_into().ok()?);
+    let bytes = reader.take(WRAPPED_KEY_BYTES)?.try_into().ok()?;
+    let data_key = (format == FORMAT_VERSION_ENCRYPTED).then_some(WrappedKey { id, bytes });
     let application = rest.get(..length)?.to_vec();
-    Some(Ok(Meta { format, log_id, node, incarnation, slot_bytes, slots_min, application }))
+    Some(Ok(Meta {
+        format,
+        log_id,
+        node,
+        incarnation,
+        slot_bytes,
+        slots_min,
+        data_key,
+        application,
+    }))
 }
 
 /// Reads and decodes `META`, which must exist.
@@ -216,6 +235,7 @@ mod tests {
             incarnation: 77,
             slot_bytes: 1 << 20,
             slots_min: 2,
+            data_key: None,
             application: application.to_vec(),
         }
     }
@@ -278,7 +298,7 @@ mod tests {
     #[test]
     fn meta_of_another_version_is_not_corruption() {
         let mut file = encode(&meta(b"abc"));
-        file.as_mut_slice()[12] += 1;
+        file.as_mut_slice()[12] += 2;
         seal(file.as_mut_slice());
         assert_eq!(decode(file.as_slice()), Err(MetaError::OtherVersion));
     }

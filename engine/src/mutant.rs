@@ -149,6 +149,14 @@ mutants! {
     TailKept,
     /// The directory lock is released while writes of a killed process are in flight (pitfall P8).
     LockEndsWithProcess,
+    /// An encrypted directory stores its checkpoints as plaintext.
+    CheckpointNotEncrypted,
+    /// All encrypted files use the same tweaks, so equal data at equal offsets is recognizable.
+    TweakIgnoresFile,
+    /// Every read is decrypted as if it began at the start of its file.
+    ReadOffsetIgnored,
+    /// Space that was never written is decrypted, and so reads as garbage (pitfall P12).
+    BlankSectorDecrypted,
 }
 
 #[cfg(feature = "mutants")]

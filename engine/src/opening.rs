@@ -1,9 +1,9 @@
 //! Opens a data directory: checks its identity, recovers its checkpoints and log, and builds the
 //! engine. All I/O here is blocking.
 //!
-//! The order is: read `META`; sync every slot and directory before reading them (pitfall P5); read
-//! the checkpoints; recover the log. Only then are corrupt checkpoints quarantined and unfinished
-//! files deleted.
+//! The order is: read `META` and check the key; sync every slot and directory before reading them
+//! (pitfall P5); read the checkpoints; recover the log. Only then are corrupt checkpoints
+//! quarantined, unfinished files deleted and the key rotated.
 //!
 //! Invariants:
 //! - A directory that is rejected for its content is left unchanged.
@@ -24,19 +24,20 @@ use crate::checkpoint::reserve::{Spare, SpareFile};
 use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
 use crate::damage::Check;
 use crate::disk::blocking::Blocking;
+use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
 use crate::disk::{Disk, FileId, Op, WriteBuf, WriteSync, is_full};
 use crate::engine::{Engine, Parts};
 use crate::error::{OpenError, Unusable};
 use crate::format::{
-    BLOCK_BYTES, CHECKPOINT_DIR, CHECKPOINT_HEADER_BYTES, FORMAT_VERSION, META_PATH,
-    META_TEMPORARY_PATH, SLOT_DIR, SPARE_PATH, checkpoint_path, part_path, slot_path,
-    slot_temporary_path,
+    BLOCK_BYTES, CHECKPOINT_DIR, CHECKPOINT_HEADER_BYTES, META_TEMPORARY_PATH, SLOT_DIR,
+    SPARE_PATH, checkpoint_path, part_path, slot_path, slot_temporary_path,
 };
 use crate::log::Log;
 use crate::log::recovery::{RecoveredLog, RecoveryInput, Slots, recover};
-use crate::meta::{self, Loaded};
+use crate::meta;
 use crate::mutant::{self, Mutant};
+use crate::names::{CheckpointName, SlotName, checkpoint_name, slot_number};
 use crate::options::{OnDamage, Options};
 use crate::report::{Recovered, Report};
 use crate::segment::slots::SlotTable;
@@ -46,6 +47,7 @@ use crate::values::writer::ValueLog;
 
 pub(crate) mod inspect;
 pub(crate) mod reset;
+pub(crate) mod unlock;
 
 /// The result of opening a directory.
 pub struct Opened<D: Disk> {
@@ -101,17 +103,20 @@ pub fn open_with<D: Disk>(
     sink: &mut dyn CheckpointSink,
 ) -> Result<Opened<D>, OpenError> {
     options.validate()?;
-    let mut disk = Limited::new(disk, options.space_bytes_max);
-    let mut opening = Opening::new(&mut disk, dir_for_messages);
+    let mut disk = Encrypted::new(Limited::new(disk, options.space_bytes_max));
+    let (loaded, created) =
+        Opening::new(&mut disk, dir_for_messages).load_or_create_meta(&options, identity)?;
+    let (mut opening, mut meta) =
+        Opening::unlock(&mut disk, dir_for_messages, loaded, options.keyring.as_deref())?;
     let dir = opening.dir.clone();
-    let (mut meta, created) = opening.meta(&options, identity)?;
+    opening.make_dirs()?;
     let mut files = opening.slots(&meta)?;
     let checkpoints = opening.checkpoints(&meta, sink)?;
     opening.check_referenced_slots(&files, &checkpoints)?;
     let Options { on_damage, marked_kind, .. } = options;
     let log = opening.recover(&meta, &files, &checkpoints, on_damage, marked_kind)?;
     let (kept, parts) = opening.clean_up(checkpoints, &log)?;
-    opening.repair_meta(&meta)?;
+    opening.update_meta(&mut meta)?;
     if files.is_empty() {
         files.push(opening.make_first_slot(&meta)?);
         meta.slots_min = 1;
@@ -165,8 +170,9 @@ struct Opening<'a> {
     unfinished: Vec<String>,
     /// Whether the preallocated file that reserves space for the next checkpoint exists.
     has_spare: bool,
-    /// Whether one of the two copies in `META` is missing or corrupt.
-    needs_meta_repair: bool,
+    /// The replacement for a `META` that has only one intact copy, or whose data key is not wrapped
+    /// with the keyring's first key.
+    next_meta: Option<Meta>,
 }
 
 /// The checkpoint files found in a directory, classified but not yet modified.
@@ -204,90 +210,30 @@ impl<'a> Opening<'a> {
             report: Report::default(),
             unfinished: Vec::new(),
             has_spare: false,
-            needs_meta_repair: false,
+            next_meta: None,
         }
     }
 }
 
 impl Opening<'_> {
-    /// Reads `META`, or creates it in an empty directory. Also returns whether it was created.
-    fn meta(&mut self, options: &Options, identity: Identity) -> Result<(Meta, bool), OpenError> {
-        let exists = self.io.list("")?.iter().any(|name| name == META_PATH);
-        let meta = if exists {
-            let meta = self.load_meta()?;
-            self.check_meta(&meta, options, identity)?;
-            meta
-        } else {
-            self.reject_files_without_meta()?;
-            let Identity { node, incarnation, log_id } = identity;
-            let (format, slot_bytes) = (FORMAT_VERSION, options.slot_bytes);
-            let application = Vec::new();
-            let meta =
-                Meta { format, log_id, node, incarnation, slot_bytes, slots_min: 0, application };
-            meta::store(&mut self.io, &meta)?;
-            meta
-        };
+    fn make_dirs(&mut self) -> Result<(), OpenError> {
         for dir in [SLOT_DIR, CHECKPOINT_DIR] {
             self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
         }
-        self.io.sync_dir("")?;
-        Ok((meta, !exists))
+        self.io.sync_dir("")
     }
 
-    fn load_meta(&mut self) -> Result<Meta, OpenError> {
-        let Loaded { meta, has_both_copies, damage } = meta::load(&mut self.io, &self.dir)?;
-        self.needs_meta_repair = !has_both_copies;
-        self.report.meta_damage = damage;
-        Ok(meta)
-    }
-
-    /// Rewrites `META` if only one of its two copies is intact. If the disk is full, the repair is
-    /// left to the next startup.
-    fn repair_meta(&mut self, meta: &Meta) -> Result<(), OpenError> {
-        if !self.needs_meta_repair || meta::is_too_large_for_copy(meta) {
-            return Ok(());
-        }
-        match meta::write_next(&mut self.io, meta) {
-            Ok(()) => meta::commit_next(&mut self.io),
+    /// Replaces `META` if it needs a repair or a key rotation. If the disk is full, the next
+    /// startup tries again.
+    fn update_meta(&mut self, meta: &mut Meta) -> Result<(), OpenError> {
+        let Some(next) = self.next_meta.take() else { return Ok(()) };
+        match meta::write_next(&mut self.io, &next) {
+            Ok(()) => meta::commit_next(&mut self.io).map(|()| *meta = next),
             Err(OpenError::Io { source, .. }) if is_full(&source) => {
                 self.io.remove_if_exists(META_TEMPORARY_PATH)
             }
             Err(error) => Err(error),
         }
-    }
-
-    fn check_meta(
-        &self,
-        meta: &Meta,
-        options: &Options,
-        identity: Identity,
-    ) -> Result<(), OpenError> {
-        let dir = self.dir.clone();
-        if meta.node != identity.node {
-            let (found, expected) = (meta.node, identity.node);
-            return Err(OpenError::WrongNode { dir, found, expected });
-        }
-        if meta.slot_bytes != options.slot_bytes {
-            let (found, expected) = (meta.slot_bytes, options.slot_bytes);
-            return Err(OpenError::WrongSlotBytes { dir, found, expected });
-        }
-        Ok(())
-    }
-
-    /// Rejects a directory that has log or checkpoint files but no `META`, because those files may
-    /// be the only copy of the data.
-    fn reject_files_without_meta(&mut self) -> Result<(), OpenError> {
-        let names = self.io.list("")?;
-        for dir in [SLOT_DIR, CHECKPOINT_DIR] {
-            if !names.iter().any(|name| name == dir) {
-                continue;
-            }
-            if let Some(name) = self.io.list(dir)?.first() {
-                let found = format!("{dir}/{name}");
-                return Err(OpenError::MetaMissing { dir: self.dir.clone(), found });
-            }
-        }
-        Ok(())
     }
 
     /// Opens and syncs every log file.
@@ -669,75 +615,5 @@ impl Slots for SlotFiles<'_, '_> {
         seen: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
         self.io.read_streaming(self.files[slot as usize], 0, bytes, into, seen)
-    }
-}
-
-enum SlotName {
-    Slot,
-    Temporary,
-}
-
-fn slot_number(name: &str) -> Option<(u32, SlotName)> {
-    let (digits, kind) = match name.split_once('.')? {
-        (digits, "seg") => (digits, SlotName::Slot),
-        (digits, "tmp") => (digits, SlotName::Temporary),
-        _ => return None,
-    };
-    let number = u32::from_str_radix(digits, 16).ok()?;
-    (format!("{number:08x}") == digits).then_some((number, kind))
-}
-
-enum CheckpointName {
-    Durable(u64),
-    Temporary,
-    Spare,
-    Quarantined,
-    /// One file of a partially received snapshot: the snapshot's index and the part's number.
-    Part(u64, u32),
-}
-
-fn checkpoint_name(name: &str) -> Option<CheckpointName> {
-    if SPARE_PATH.strip_prefix(CHECKPOINT_DIR).and_then(|spare| spare.strip_prefix('/'))
-        == Some(name)
-    {
-        return Some(CheckpointName::Spare);
-    }
-    let (digits, kind) = name.split_once('.')?;
-    let index = u64::from_str_radix(digits, 16).ok()?;
-    if format!("{index:016x}") != digits {
-        return None;
-    }
-    match kind {
-        "ckpt" => Some(CheckpointName::Durable(index)),
-        kind if kind.starts_with("ckpt.bad.") => Some(CheckpointName::Quarantined),
-        kind if kind.strip_suffix(".tmp").is_some() => Some(CheckpointName::Temporary),
-        kind => {
-            let digits = kind.strip_prefix("part.")?;
-            let number = digits.parse().ok().filter(|number: &u32| number.to_string() == digits)?;
-            Some(CheckpointName::Part(index, number))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_canonical_file_names_are_recognized() {
-        for name in ["0.seg", "0000000g.seg", "00000001.seg.bak", "00000001", "0000000A.seg"] {
-            assert!(slot_number(name).is_none(), "{name}");
-        }
-        assert!(matches!(slot_number("0000000a.seg"), Some((10, SlotName::Slot))));
-        assert!(matches!(slot_number("0000000a.tmp"), Some((10, SlotName::Temporary))));
-        for name in ["1.ckpt", "notes.tmp", "000000000000000a.old"] {
-            assert!(checkpoint_name(name).is_none(), "{name}");
-        }
-        assert!(matches!(checkpoint_name("spare.tmp"), Some(CheckpointName::Spare)));
-        let part = checkpoint_name("000000000000000a.part.12");
-        assert!(matches!(part, Some(CheckpointName::Part(10, 12))));
-        assert!(checkpoint_name("000000000000000a.part.012").is_none());
-        let name = "000000000000000a.ckpt";
-        assert!(matches!(checkpoint_name(name), Some(CheckpointName::Durable(10))));
     }
 }

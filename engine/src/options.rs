@@ -1,10 +1,13 @@
 //! Engine limits and tuning options.
 
+use std::sync::Arc;
+
 use crate::error::OpenError;
 use crate::format::{
     BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, SLOT_BYTES_MAX,
     SLOT_BYTES_MIN,
 };
+use crate::keyring::Keyring;
 
 /// The upper limit for `clean_below_percent`. At 70% live data, garbage collection already copies 7
 /// bytes for every 3 that it reclaims. Also, a full log file of very large values may be only about
@@ -22,7 +25,7 @@ pub enum OnDamage {
     HandUp,
 }
 
-/// Engine configuration. Only `slot_bytes` is part of the on-disk format.
+/// Engine configuration. Only `slot_bytes` and `keyring` affect the on-disk format.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The size of every slot (preallocated log file): a multiple of 1 MiB, from 1 MiB to 1 GiB.
@@ -82,6 +85,9 @@ pub struct Options {
     /// The seed for salts. A salt is a random value that distinguishes a segment's data from stale
     /// data in a reused file. The seed must be different each time the directory is opened.
     pub seed: [u64; 2],
+    /// The keys of an encrypted directory. A directory is encrypted if it was created with a
+    /// keyring. Opening it wraps its data key with the first key, unless the disk is full.
+    pub keyring: Option<Arc<dyn Keyring>>,
 }
 
 impl Default for Options {
@@ -107,6 +113,7 @@ impl Default for Options {
             on_damage: OnDamage::Refuse,
             marked_kind: None,
             seed: [0, 0],
+            keyring: None,
         }
     }
 }

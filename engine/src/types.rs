@@ -4,6 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::keyring::WrappedKey;
+
 use crate::format::{
     CHECKPOINT_SLOT_BYTES, CHECKPOINT_SLOTS_ALIGN_BYTES, RECORD_ALIGN_BYTES, SLOT_BYTES_MAX,
 };
@@ -212,7 +214,7 @@ pub struct ValueSlots {
 /// The content of `META`: a data directory's identity and the application metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Meta {
-    /// The format version of every file.
+    /// The format version of the directory.
     pub format: u16,
     /// Random ID mixed into the header checksum of every log write, so that data from another log
     /// is rejected.
@@ -226,6 +228,8 @@ pub struct Meta {
     pub slot_bytes: u64,
     /// A lower bound on the number of log files, which lets recovery detect missing ones.
     pub slots_min: u32,
+    /// The key that encrypts all other files; `None` in a plaintext directory.
+    pub data_key: Option<WrappedKey>,
     /// Application metadata; opaque to the engine and at most 64 KiB.
     pub application: Vec<u8>,
 }

@@ -158,7 +158,7 @@ impl CheckpointWriter {
             let path = self.path.clone();
             return self.submit(Op::Open { path, mode: OpenMode::CreateNew }, disk);
         };
-        self.file = Some(file);
+        self.set_file(file, disk);
         self.allocated = bytes;
         self.state = State::Filling;
         if announced > bytes {
@@ -167,6 +167,11 @@ impl CheckpointWriter {
             self.spare_bytes = Some(bytes).filter(|_| self.origin == CheckpointOrigin::Local);
             self.grow_to(announced, disk);
         }
+    }
+
+    fn set_file(&mut self, file: FileId, disk: &mut dyn Disk) {
+        disk.set_final_path(file, &self.final_path);
+        self.file = Some(file);
     }
 
     pub(crate) fn index(&self) -> u64 {
@@ -342,7 +347,7 @@ impl CheckpointWriter {
     ) -> Result<Option<Outcome>, Fault> {
         self.in_flight -= 1;
         match result {
-            Ok(Done::Opened { file, .. }) => self.file = Some(file),
+            Ok(Done::Opened { file, .. }) => self.set_file(file, disk),
             Ok(Done::Read { buf, read }) if self.failure.is_none() => {
                 self.verify(&buf.as_slice()[..read.min(buf.len())], disk);
                 return Ok(None);

@@ -25,7 +25,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use crate::disk::simulated::{Fate, SimFaults, Unsynced};
-use crate::opening::inspect::{Dumped, dump};
+use crate::opening::inspect::{Dumped, dump_with};
 use crate::options::Options;
 use crate::random::Random;
 use crate::report::Recovered;
@@ -76,6 +76,8 @@ impl fmt::Display for Choice {
 pub struct Counters {
     /// Number of scripted workloads that were run.
     pub scenarios: u64,
+    /// Scenarios that ran in an encrypted directory.
+    pub scenarios_encrypted: u64,
     /// Number of moments at which a power loss was simulated.
     pub points: u64,
     /// Number of simulated power losses that occurred while the engine was opening its directory.
@@ -134,6 +136,7 @@ pub fn crash_images(
 ) -> Result<(), ImageFailure> {
     let (points, slot_stats) = points_of(scenario)?;
     counters.scenarios += 1;
+    counters.scenarios_encrypted += u64::from(is_encrypted(scenario));
     counters.scenarios_cleaned += u64::from(slot_stats.slots_cleaned > 0);
     counters.slots_cleaned += slot_stats.slots_cleaned;
     counters.cleaned_reused += slot_stats.cleaned_reused;
@@ -173,7 +176,8 @@ pub fn replay(
     explorer.cut_power(point, &differing, choice);
     point.expected.oracle.describe(show);
     show(format!("in an open: {}, checkpoint: {:?}", point.in_open, point.expected.checkpoint));
-    let shown = dump(explorer.world.disk.handle(), Path::new("data"), &mut |dumped| {
+    let (disk, keyring) = (explorer.world.disk.handle(), explorer.world.options.keyring.as_deref());
+    let shown = dump_with(disk, Path::new("data"), keyring, &mut |dumped| {
         show(match dumped {
             Dumped::Record(record) => format!("  {} {}", record.kind, record.at),
             Dumped::Meta(_)
@@ -191,6 +195,15 @@ pub fn replay(
     }
     explorer.try_image(point, &differing, choice, 0, &mut Counters::default());
     Ok(())
+}
+
+/// Three in seven scenarios encrypt their directory.
+fn is_encrypted(scenario: u64) -> bool {
+    scenario % 7 < 3
+}
+
+fn world_of(scenario: u64, seed: u64) -> World {
+    World::new(seed, options(scenario), SimFaults::none()).encrypted_if(is_encrypted(scenario))
 }
 
 /// Engine options with log files so small that a short script fills and reuses them. Three in eight
@@ -231,7 +244,7 @@ fn script_of(scenario: u64) -> Vec<u8> {
 fn points_of(scenario: u64) -> Result<(Vec<CrashPoint>, SlotStats), ImageFailure> {
     let script = script_of(scenario);
     let ran = catch_unwind(|| {
-        let mut world = World::new(scenario, options(scenario), SimFaults::none());
+        let mut world = world_of(scenario, scenario);
         let recorder = Recorder::default();
         world.recorder = Some(recorder.clone());
         run_steps(&mut world, &script);
@@ -259,7 +272,7 @@ struct Explorer {
 
 impl Explorer {
     fn new(scenario: u64) -> Explorer {
-        let world = World::new(scenario ^ 0xE8, options(scenario), SimFaults::none());
+        let world = world_of(scenario, scenario ^ 0xE8);
         Explorer { scenario, world }
     }
 

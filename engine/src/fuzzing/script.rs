@@ -57,9 +57,15 @@ pub(super) fn cleaning_options() -> Options {
 }
 
 fn run(script: &[u8], options: Options) {
-    let mut world = World::new(script.len() as u64, options, SimFaults::none());
+    let world = World::new(script.len() as u64, options, SimFaults::none());
+    let mut world = world.encrypted_if(is_encrypted(script));
     run_steps(&mut world, script);
     world.open_and_check("an open after a clean one");
+}
+
+/// Whether a script runs in an encrypted directory: if the argument of its first step is odd.
+pub(super) fn is_encrypted(script: &[u8]) -> bool {
+    script.get(1).is_some_and(|amount| amount % 2 == 1)
 }
 
 /// Opens a new directory, runs a script and crashes.

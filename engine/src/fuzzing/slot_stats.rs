@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::keyring::TestKeyring;
 use crate::disk::simulated::SimDisk;
 use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
+use crate::options::Options;
 use crate::segment::header::{FirstBlock, SegmentHeader};
 use crate::segment::kind::SegmentKind;
 
@@ -42,14 +44,17 @@ impl SlotStats {
         &mut self,
         disk: &SimDisk,
         log_id: u128,
-        slot_bytes: u64,
+        options: &Options,
         live: &BTreeSet<u32>,
     ) {
         self.emptied.retain(|slot| !live.contains(slot));
         for slot in 0.. {
-            let Some(file) = disk.read_file(&slot_path(slot)) else { return };
-            let block = &file[..SEGMENT_HEADER_BYTES];
-            let head = SegmentHeader::classify(block, log_id, slot, slot_bytes);
+            let Some(mut file) = disk.read_file(&slot_path(slot)) else { return };
+            let block = &mut file[..SEGMENT_HEADER_BYTES];
+            if options.keyring.is_some() {
+                TestKeyring::decrypt(&slot_path(slot), block);
+            }
+            let head = SegmentHeader::classify(block, log_id, slot, options.slot_bytes);
             let FirstBlock::Segment(SegmentHeader { kind, salt, .. }) = head else { continue };
             let present = SlotUse { kind, salt };
             if let Some(before) =

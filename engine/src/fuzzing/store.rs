@@ -6,10 +6,10 @@ use std::path::Path;
 
 use crate::disk::simulated::{SimDisk, SimFaults};
 use crate::error::{OpenError, ReadError};
-use crate::opening::inspect::verify;
+use crate::opening::inspect::verify_with;
 use crate::options::Options;
 
-use super::script::{Runner, STEPS_MAX, cleaning_options};
+use super::script::{Runner, STEPS_MAX, cleaning_options, is_encrypted};
 use super::world::{World, body_of};
 
 /// Fuzz target for the whole engine. The first byte selects the options, and each step is two
@@ -18,7 +18,8 @@ use super::world::{World, body_of};
 /// Panics if a read returns data that was not written, or misses data that was.
 pub fn store_ops(data: &[u8]) {
     let Some((flags, script)) = data.split_first() else { return };
-    let mut world = World::new(u64::from(*flags), options(*flags), SimFaults::none());
+    let world = World::new(u64::from(*flags), options(*flags), SimFaults::none());
+    let mut world = world.encrypted_if(is_encrypted(script));
     world.open_and_check("first open");
     let mut runner = Runner::resume(&mut world);
     for (number, step) in script.chunks_exact(2).take(STEPS_MAX).enumerate() {
@@ -104,7 +105,8 @@ fn verify_copy(world: &World) {
         disk.files().iter().map(|path| disk.read_file(path)).collect()
     };
     let before = files(&copy);
-    let found = verify(copy.handle(), Path::new("data")).expect("the disk is intact");
+    let found = verify_with(copy.handle(), Path::new("data"), world.options.keyring.as_deref());
+    let found = found.expect("the disk is intact");
     assert!(found.damaged.is_empty());
     assert!(found.rotten.is_empty(), "{:?}", found.rotten);
     assert!(files(&copy) == before);

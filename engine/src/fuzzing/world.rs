@@ -6,6 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::fuse::{Fuse, FusedDisk, PowerCut};
+use super::keyring::TestKeyring;
 use super::model::{ModelState, Value};
 use super::oracle::{Content, MARKED_KIND, Oracle, payload};
 use super::points::{Expected, Recorder};
@@ -81,6 +82,8 @@ pub struct World {
     pub(super) recorder: Option<Recorder>,
     /// Statistics on garbage-collected and reused log files.
     pub(super) slot_stats: SlotStats,
+    /// Whether every open rotates the key.
+    rotates_key: bool,
     opens: u64,
     seed: u64,
 }
@@ -101,9 +104,20 @@ impl World {
             checkpoint_models: BTreeMap::new(),
             recorder: None,
             slot_stats: SlotStats::default(),
+            rotates_key: false,
             opens: 0,
             seed,
         }
+    }
+
+    /// If `is_encrypted`, encrypts the directory and rotates its key at every open.
+    ///
+    /// Requires: the directory has not been created yet.
+    #[must_use]
+    pub fn encrypted_if(mut self, is_encrypted: bool) -> World {
+        self.rotates_key = is_encrypted;
+        self.options.keyring = is_encrypted.then(|| TestKeyring::rotating(0));
+        self
     }
 
     /// Creates and opens a new directory on a healthy disk.
@@ -142,6 +156,9 @@ impl World {
         self.engine = None;
         self.events.clear();
         self.opens += 1;
+        if self.rotates_key {
+            self.options.keyring = Some(TestKeyring::rotating(self.opens));
+        }
         let options = Options { seed: [self.seed, self.opens], ..self.options.clone() };
         self.update_recorder(true);
         let disk = FusedDisk::new(&self.disk, &self.fuse, self.recorder.clone());
@@ -321,7 +338,7 @@ impl World {
     pub(super) fn count_slots(&mut self) {
         if self.recorder.is_some() {
             let live = self.model.slots();
-            self.slot_stats.take(&self.disk, IDENTITY.log_id, self.options.slot_bytes, &live);
+            self.slot_stats.take(&self.disk, IDENTITY.log_id, &self.options, &live);
         }
     }
 

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use super::{
-    CheckpointName, Checkpoints, DiscardSink, Extent, Opening, SlotFiles, checkpoint_name,
-    recovered,
-};
+use super::{Checkpoints, DiscardSink, Extent, Opening, SlotFiles, recovered};
 use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::{Check, Damage};
+use crate::disk::encrypted::Encrypted;
 use crate::disk::{Disk, FileId};
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, checkpoint_path, slot_path};
+use crate::keyring::Keyring;
 use crate::log::recovery::{RecoveredLog, Slots};
+use crate::names::{CheckpointName, checkpoint_name};
 use crate::options::OnDamage;
 use crate::report::Recovered;
 use crate::scrub::segment::check_slot;
@@ -73,9 +73,18 @@ impl Inspection {
 /// values in such a segment have their own checksums.
 ///
 /// Errors: any error for which opening would reject the directory.
-pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspection, OpenError> {
-    let mut opening = Opening::new(&mut disk, dir_for_messages);
-    let meta = opening.load_meta()?;
+pub fn verify<D: Disk>(disk: D, dir_for_messages: &Path) -> Result<Inspection, OpenError> {
+    verify_with(disk, dir_for_messages, None)
+}
+
+/// Like [`verify`], with the keyring that an encrypted directory needs.
+pub fn verify_with<D: Disk>(
+    disk: D,
+    dir_for_messages: &Path,
+    keyring: Option<&dyn Keyring>,
+) -> Result<Inspection, OpenError> {
+    let mut disk = Encrypted::new(disk);
+    let (mut opening, meta) = Opening::existing(&mut disk, dir_for_messages, keyring)?;
     let files = opening.slots(&meta)?;
     let checkpoints = opening.checkpoints(&meta, &mut DiscardSink)?;
     let mut damaged = opening.damaged(&meta, &checkpoints)?;
@@ -285,15 +294,27 @@ pub struct RecordView<'a> {
 ///
 /// Errors: a failure that prevents the dump, such as a corrupt `META`.
 pub fn dump<D: Disk>(
-    mut disk: D,
+    disk: D,
     dir_for_messages: &Path,
     show: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
 ) -> Result<(), OpenError> {
+    dump_with(disk, dir_for_messages, None, show)
+}
+
+/// Like [`dump`], with the keyring that an encrypted directory needs.
+pub fn dump_with<D: Disk>(
+    disk: D,
+    dir_for_messages: &Path,
+    keyring: Option<&dyn Keyring>,
+    show: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
+) -> Result<(), OpenError> {
+    let mut disk = Encrypted::new(disk);
+    let (mut opening, meta) = Opening::existing(&mut disk, dir_for_messages, keyring)?;
     let mut show = |dumped: Dumped<'_>| match show(dumped) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(()) => Err(Stop::Enough),
     };
-    match Opening::new(&mut disk, dir_for_messages).dump(&mut show) {
+    match opening.dump(&meta, &mut show) {
         Ok(()) | Err(Stop::Enough) => Ok(()),
         Err(Stop::Failed(error)) => Err(error),
     }
@@ -314,8 +335,7 @@ impl From<OpenError> for Stop {
 type Show<'a> = dyn FnMut(Dumped<'_>) -> Result<(), Stop> + 'a;
 
 impl Opening<'_> {
-    fn dump(&mut self, show: &mut Show<'_>) -> Result<(), Stop> {
-        let meta = &self.load_meta()?;
+    fn dump(&mut self, meta: &Meta, show: &mut Show<'_>) -> Result<(), Stop> {
         show(Dumped::Meta(meta))?;
         self.dump_checkpoints(meta, show)?;
         let files = self.slots(meta)?;

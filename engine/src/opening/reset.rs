@@ -2,18 +2,19 @@
 
 use std::path::Path;
 
-use super::{CheckpointName, Opening, checkpoint_name, slot_number};
+use super::Opening;
 use crate::disk::{Disk, Op};
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
 use crate::meta;
+use crate::names::{CheckpointName, checkpoint_name, slot_number};
 use crate::types::Meta;
 
-/// Reads the directory's `META`.
+/// Reads the directory's `META`, which is never encrypted.
 ///
 /// Errors: `META` is missing, unreadable or invalid.
 pub fn read_meta<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Meta, OpenError> {
-    Opening::new(&mut disk, dir_for_messages).load_meta()
+    Ok(Opening::new(&mut disk, dir_for_messages).load_meta()?.meta)
 }
 
 /// Applies `change` to `META`, atomically and durably. The caller must hold the directory lock.
@@ -30,7 +31,7 @@ pub fn change_meta<D: Disk>(
     change: impl FnOnce(&mut Meta),
 ) -> Result<(), OpenError> {
     let mut opening = Opening::new(&mut disk, dir_for_messages);
-    let mut meta = opening.load_meta()?;
+    let mut meta = opening.load_meta()?.meta;
     let log_id = meta.log_id;
     change(&mut meta);
     if meta.log_id == log_id {

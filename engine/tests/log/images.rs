@@ -31,6 +31,7 @@ fn try_images_of(mut scenarios: impl Iterator<Item = u64>, images: u64) -> Count
 fn crash_images_keep_acknowledged_writes() {
     let counters = try_images(1);
     assert!(counters.scenarios >= 10, "{counters:?}");
+    assert!(counters.scenarios_encrypted >= 4, "{counters:?}");
     assert!(counters.points_in_open > 50, "{counters:?}");
     assert!(counters.points_exhausted > counters.points / 2, "{counters:?}");
     assert!(counters.torn > 1_000, "{counters:?}");

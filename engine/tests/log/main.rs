@@ -9,6 +9,7 @@ mod corpus;
 mod crashes;
 mod damage;
 mod disk;
+mod encryption;
 mod faults;
 mod forbidden_ring;
 mod holes;

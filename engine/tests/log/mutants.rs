@@ -40,7 +40,9 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::BadFrameIsEnd => "faults::lost_write_is_detected_by_later_frame",
         Mutant::CheckpointProvesNothing => "faults::corrupt_frame_covered_by_checkpoint_fails_open",
         Mutant::OtherSlotProvesNothing => "faults::lost_first_write_of_segment_is_detected",
-        Mutant::EarlierLifeAccepted => "images::crash_images_keep_acknowledged_writes",
+        Mutant::EarlierLifeAccepted | Mutant::ReadOffsetIgnored => {
+            "images::crash_images_keep_acknowledged_writes"
+        }
         Mutant::SlotFreedEarly => {
             "checkpoints::two_corrupt_checkpoints_with_reused_slots_fail_open_without_deleting"
         }
@@ -86,6 +88,9 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::RepairForgotten => "holes::crash_during_repair_keeps_acknowledged_repairs",
         Mutant::ReadOnceIsCut => "silent_faults::one_bad_read_during_open_loses_nothing",
         Mutant::TailKept => "reads::recent_frames_respect_memory_limit",
+        Mutant::CheckpointNotEncrypted => "encryption::no_file_contains_plaintext",
+        Mutant::TweakIgnoresFile => "encryption::equal_data_never_has_equal_ciphertext",
+        Mutant::BlankSectorDecrypted => "encryption::power_loss_has_same_outcome_as_in_plaintext",
         other => panic!("{other:?} has no test that catches it"),
     })
 }

@@ -8,10 +8,6 @@ use clap::builder::BoolishValueParser;
 use ctl::connect::duration_within;
 use ctl::outcome::Failure;
 use objects::{Keys, Location, Options, Store};
-use support::text::ReadError;
-
-/// The size limit of a key file, which is enough for about 10,000 keys.
-const KEY_FILE_MIB_MAX: u32 = 1;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Encryption and object storage")]
@@ -72,16 +68,9 @@ impl StoreArgs {
 
 /// Returns the keys in a key file, and its text.
 pub(crate) fn read_key_file(path: &Path) -> Result<(Keys, String), Failure> {
-    let failure = |problem: &dyn std::fmt::Display| {
-        Failure::failed(format!("cannot read the key file {}: {problem}", path.display()))
-            .hint("`holdfast backup keygen FILE` creates a key file")
-    };
-    let text = support::text::read(path, KEY_FILE_MIB_MAX).map_err(|error| match error {
-        // The decoder's message quotes a byte of the file, which may be part of a binary key.
-        ReadError::Encoding(_) => failure(&"it is not UTF-8 text"),
-        ReadError::Io(_) | ReadError::TooLarge(_) => failure(&error),
-    })?;
-    Ok((Keys::parse(&text).map_err(|error| failure(&error))?, text))
+    Keys::load(path).map_err(|error| {
+        Failure::failed(error.to_string()).hint("`holdfast backup keygen FILE` creates a key file")
+    })
 }
 
 /// Converts the error of a store, with its hint.

@@ -8,10 +8,8 @@
 use std::io::{self, ErrorKind, Read, Write};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use support::keys::{Key, KeyId, Keys};
 use support::random::random;
-
-use crate::keys::{Key, KeyId, Keys};
 
 const MAGIC: [u8; 8] = *b"hfcipher";
 const VERSION: u32 = 1;
@@ -276,7 +274,7 @@ impl<R: Read> Read for Decryptor<R> {
 
 impl Cipher {
     fn new(key: &Key, salt: &[u8; SALT_BYTES], header: Vec<u8>) -> Cipher {
-        let extracted = Salt::new(HKDF_SHA256, salt).extract(&key.secret);
+        let extracted = key.extract(salt);
         let expanded = extracted.expand(&[OBJECT_KEY_LABEL], &AES_256_GCM);
         let key = UnboundKey::from(expanded.expect("HKDF can derive 32 bytes"));
         Cipher { key: LessSafeKey::new(key), header, chunks: 0 }

@@ -6,10 +6,11 @@
 //!
 //! All calls block. Requests to a cloud store time out, so a store that hangs causes an error.
 
+pub use support::keys::{KeyFileError, KeyId, Keys};
+
 pub use self::backend::Entry;
 pub use self::envelope::{Decryptor, Encryptor, EnvelopeError};
 pub use self::error::Error;
-pub use self::keys::{KeyFileError, KeyId, Keys};
 pub use self::location::{Location, LocationError};
 #[cfg(any(test, feature = "simulated"))]
 pub use self::memory::{Faults, Memory};
@@ -22,7 +23,6 @@ mod cloud;
 mod directory;
 mod envelope;
 mod error;
-mod keys;
 mod location;
 #[cfg(any(test, feature = "simulated"))]
 mod memory;

@@ -14,9 +14,9 @@ use crate::backend::{Backend, Body, Entry, Pending};
 use crate::directory::Directory;
 use crate::envelope::{Decryptor, Encryptor};
 use crate::error::Error;
-use crate::keys::Keys;
 use crate::location::{Kind, Location, is_valid_name};
 use crate::options::Options;
+use support::keys::Keys;
 
 /// The number of objects that [`Prefetch`] requests ahead of its reader.
 const PREFETCH_OBJECTS: usize = 8;

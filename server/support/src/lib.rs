@@ -11,6 +11,7 @@ mod compat;
 #[cfg(feature = "simulated")]
 pub mod corpus;
 pub mod json;
+pub mod keys;
 pub mod latency;
 pub mod password;
 pub mod process;

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 use super::{CHUNK_BYTES, Decryptor, Encryptor, SALT_BYTES};
-use crate::keys::Keys;
+use support::keys::Keys;
 
 /// The key of the golden file and of the corpus.
 pub(super) const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";

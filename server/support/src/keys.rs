@@ -1,14 +1,23 @@
-//! Encryption keys and the text of a key file.
+//! Encryption keys and key files, for backups and for data directories.
 //!
 //! No error message and no `Debug` output contains any part of a key.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
+use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
 use aws_lc_rs::hmac;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
-use support::random::random;
+pub use engine::keyring::KeyId;
 
+use crate::random::random;
+use crate::text::{self, ReadError};
+
+mod data_key;
+
+/// The size limit of a key file, which is enough for about 10,000 keys.
+const KEY_FILE_MIB_MAX: u32 = 1;
 const KEY_BYTES: usize = 32;
 const KEY_ID_LABEL: &[u8] = b"holdfast backup key id";
 
@@ -16,14 +25,28 @@ const KEY_ID_LABEL: &[u8] = b"holdfast backup key id";
 #[derive(Clone)]
 pub struct Keys(Arc<[Key]>);
 
-pub(crate) struct Key {
-    pub(crate) id: KeyId,
-    pub(crate) secret: [u8; KEY_BYTES],
+/// One key of a key file.
+pub struct Key {
+    /// The public identifier, derived from the key with a one-way function.
+    pub id: KeyId,
+    secret: [u8; KEY_BYTES],
 }
 
-/// The public identifier of a key, derived from the key with a one-way function.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct KeyId(pub(crate) [u8; 8]);
+/// Why the keys of a key file cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The file is missing, unreadable or malformed.
+    #[error("cannot read the key file {}: {problem}", path.display())]
+    File {
+        /// The key file.
+        path: PathBuf,
+        /// What is wrong with the file.
+        problem: String,
+    },
+    /// No file has the given name, which looks like a key and is therefore not shown.
+    #[error("a key was given in place of the path of a key file")]
+    KeyAsPath,
+}
 
 /// Why a text is not a valid key file.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -37,6 +60,21 @@ pub enum KeyFileError {
 }
 
 impl Keys {
+    /// Reads a key file. Also returns its text.
+    pub fn load(path: &Path) -> Result<(Keys, String), LoadError> {
+        let failed = |problem: &dyn fmt::Display| LoadError::File {
+            path: path.to_owned(),
+            problem: problem.to_string(),
+        };
+        let text = text::read(path, KEY_FILE_MIB_MAX).map_err(|error| match error {
+            _ if Keys::parse(&path.to_string_lossy()).is_ok() => LoadError::KeyAsPath,
+            // The decoder's message quotes a byte of the file, which may be part of a binary key.
+            ReadError::Encoding(_) => failed(&"it is not UTF-8 text"),
+            ReadError::Io(_) | ReadError::TooLarge(_) => failed(&error),
+        })?;
+        Ok((Keys::parse(&text).map_err(|error| failed(&error))?, text))
+    }
+
     /// Parses a key file: one key of 64 hexadecimal digits per line. A `#` starts a comment. Blank
     /// lines, whitespace around a key and byte order marks are ignored.
     pub fn parse(text: &str) -> Result<Keys, KeyFileError> {
@@ -68,11 +106,13 @@ impl Keys {
         self.0.iter().map(|key| key.id)
     }
 
-    pub(crate) fn first(&self) -> &Key {
+    /// Returns the key that encrypts.
+    pub fn first(&self) -> &Key {
         &self.0[0]
     }
 
-    pub(crate) fn find(&self, id: KeyId) -> Option<&Key> {
+    /// Returns the key with the given ID.
+    pub fn find(&self, id: KeyId) -> Option<&Key> {
         self.0.iter().find(|key| key.id == id)
     }
 }
@@ -88,11 +128,11 @@ impl Key {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), KEY_ID_LABEL);
         Key { id: KeyId(*tag.as_ref().first_chunk().expect("the tag has 32 bytes")), secret }
     }
-}
 
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&HEXLOWER.encode(&self.0))
+    /// Runs the extract step of HKDF-SHA-256. Every use of a key expands the result with its own
+    /// label.
+    pub fn extract(&self, salt: &[u8]) -> Prk {
+        Salt::new(HKDF_SHA256, salt).extract(&self.secret)
     }
 }
 
