@@ -2,6 +2,7 @@
 //! act as a client are in the `ctl` and `backup` crates.
 
 pub mod config;
+mod data_key;
 pub mod debug;
 pub mod dev;
 pub mod doctor;

@@ -163,6 +163,8 @@ pub struct NodeConfig {
     pub advertise: String,
     /// The data directory. It is created if it does not exist.
     pub data: PathBuf,
+    /// The key file of an encrypted data directory. `None` stores plaintext.
+    pub data_key_file: Option<PathBuf>,
     /// Whether a new store may be created in a data directory of etcd or ZooKeeper.
     pub ignore_foreign_data: bool,
     /// The peer addresses of all members by id, including this node. Empty for a single-node

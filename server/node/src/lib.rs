@@ -8,6 +8,7 @@ pub mod admin;
 mod compat;
 pub mod config;
 pub mod descriptors;
+pub mod encryption;
 pub mod insecure_check;
 mod lifecycle;
 pub mod log_output;

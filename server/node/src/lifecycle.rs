@@ -34,6 +34,7 @@ use self::replica_thread::{CLOSE_TIMEOUT, ReplicaRun};
 use crate::admin::{self, Admin, AdminPort};
 use crate::config::{NodeConfig, PortKind};
 use crate::descriptors;
+use crate::encryption::{Encryption, keyring_for};
 use crate::metrics;
 use crate::notify::{self, Stage};
 use crate::peer::PeerTraffic;
@@ -59,6 +60,7 @@ fn run_on(
     stop: Stop,
     phase: &Arc<RwLock<Phase>>,
 ) -> Result<(), NodeError> {
+    let encryption = Encryption::new(keyring_for(&config.data, config.data_key_file.as_deref())?);
     let connections_max = descriptors::connections_max(config.connections_max);
     let runtime = client_runtime(config)?;
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
@@ -83,6 +85,7 @@ fn run_on(
         etcd_quota_bytes: config.etcd.options.quota_bytes,
         started_ms: clock.wall_ms(),
         certificate_expiry,
+        encryption: encryption.clone(),
     };
     let admin = Arc::new(Admin::new(config, Arc::clone(phase), clock, node));
     let acceptor = Acceptor::new(connections_max, Arc::clone(&counters));
@@ -119,8 +122,13 @@ fn run_on(
         notify::report(Stage::Stopping, "stopping; a leader transfers leadership first");
         requested
     });
-    let client_side =
-        ClientSide { runtime: runtime.handle().clone(), budget, counters, peer_traffic };
+    let client_side = ClientSide {
+        runtime: runtime.handle().clone(),
+        budget,
+        counters,
+        peer_traffic,
+        encryption,
+    };
     let mut reloads = StateReloads::default();
     loop {
         let peers = listeners.duplicate(PortKind::Peer)?;

@@ -25,7 +25,7 @@ use finding::{Finding, Grade};
 
 const LONG_ABOUT: &str = "\
 Checks whether this machine is suitable for a node: the file system, durable write latency, \
-dm-crypt, free space, resource limits, ports, clock synchronization and connectivity to the other \
+encryption, free space, resource limits, ports, clock synchronization and connectivity to the other \
 nodes. It also runs every check of `config check`.
 
 It takes the same settings as `serve`; the disk checks need only --data. Latency is measured with \

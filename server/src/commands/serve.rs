@@ -15,6 +15,7 @@ use node::shutdown::Stop;
 use node::{self, NodeError};
 use replica::ReplicaError;
 
+use super::data_key;
 use super::settings::ConfigArgs;
 
 const LONG_ABOUT: &str = "\
@@ -167,6 +168,8 @@ pub(super) fn failure(error: &NodeError) -> Failure {
         }
         NodeError::Certificate(_) => Failure::usage(error.to_string())
             .hint("`holdfast cert show FILE` prints the contents of a certificate file"),
+        NodeError::DataKey(error) => data_key::failure(error),
+        NodeError::Open(OpenError::Key { .. }) => Failure::usage(error.to_string()),
         NodeError::Resolve { flag, .. } => Failure::failed(error.to_string())
             .hint(format!("check /etc/hosts and /etc/resolv.conf, or set {flag} to an IP address")),
         NodeError::Loopback { flag, .. } => Failure::failed(error.to_string())

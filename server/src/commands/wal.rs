@@ -2,16 +2,19 @@
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use clap::Subcommand;
 use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
 use engine::disk::offline::OfflineDisk;
+use engine::keyring::Keyring;
 use engine::{Hole, HoleFate, InspectLock, Inspection, LockWait, OpenError, SegmentKind};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
+use super::data_key::DataKeyArgs;
 use super::lock_wait;
 
 mod dump;
@@ -31,7 +34,7 @@ Exit codes:
       truncates them when it starts
   2   corrupt (`damaged`); the output gives the location
   64  invalid usage
-  66  the directory is unreadable, or a running node has locked it";
+  66  the directory is unreadable, its key is missing or wrong, or a running node has locked it";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -62,6 +65,8 @@ struct CommonArgs {
     /// The data directory of a stopped node
     #[arg(value_name = "DIR")]
     dir: PathBuf,
+    #[command(flatten)]
+    key: DataKeyArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -101,6 +106,7 @@ impl State {
     fn of_error(error: &OpenError) -> State {
         match error {
             OpenError::Io { .. }
+            | OpenError::Key { .. }
             | OpenError::Locked { .. }
             | OpenError::MetaForeign { .. }
             | OpenError::Unreadable { .. }
@@ -144,8 +150,8 @@ fn is_unrepaired((_, fate): &(Hole, HoleFate)) -> bool {
 
 /// Returns the result of `wal verify` as JSON, for a debug bundle. Fails immediately if the
 /// directory is locked.
-pub(super) fn inspect(dir: &Path) -> Result<Value, Failure> {
-    let inspected = InspectedDir::open_with(dir, &mut |_| ControlFlow::Break(()))?;
+pub(super) fn inspect(dir: &Path, key: &DataKeyArgs) -> Result<Value, Failure> {
+    let inspected = InspectedDir::open_with(dir, key, &mut |_| ControlFlow::Break(()))?;
     let found = inspected.verify()?;
     Ok(verify::object(&found, State::of(&found)))
 }
@@ -153,16 +159,18 @@ pub(super) fn inspect(dir: &Path) -> Result<Value, Failure> {
 /// A data directory that is locked for inspection, so that no node can open it meanwhile.
 struct InspectedDir<'a> {
     dir: &'a Path,
+    keyring: Option<Arc<dyn Keyring>>,
     _lock: InspectLock,
 }
 
 impl<'a> InspectedDir<'a> {
-    fn open(dir: &'a Path) -> Result<InspectedDir<'a>, Failure> {
-        InspectedDir::open_with(dir, &mut lock_wait::print_wait)
+    fn open(dir: &'a Path, key: &DataKeyArgs) -> Result<InspectedDir<'a>, Failure> {
+        InspectedDir::open_with(dir, key, &mut lock_wait::print_wait)
     }
 
     fn open_with(
         dir: &'a Path,
+        key: &DataKeyArgs,
         on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
     ) -> Result<InspectedDir<'a>, Failure> {
         if !dir.join("META").try_exists().map_err(|error| cannot_open(dir, &error))? {
@@ -170,8 +178,10 @@ impl<'a> InspectedDir<'a> {
                 format!("{} is not a holdfast data directory: it has no META file", dir.display());
             return Err(Failure::new(Exit::Of(66), message));
         }
+        let keyring = key.keyring_for(dir);
+        let keyring = keyring.map_err(|failure| Failure { exit: Exit::Of(66), ..failure })?;
         let lock = InspectLock::acquire_with(dir, on_wait).map_err(|error| unreadable(&error))?;
-        Ok(InspectedDir { dir, _lock: lock })
+        Ok(InspectedDir { dir, keyring, _lock: lock })
     }
 
     /// Opens a read-only disk on the directory. `on_read` is called with the size of each read.
@@ -188,7 +198,7 @@ impl<'a> InspectedDir<'a> {
         bar.set_message("reading");
         let shown = bar.clone();
         let disk = self.disk(move |bytes| shown.inc(bytes))?;
-        let found = engine::verify(disk, self.dir);
+        let found = engine::verify_with(disk, self.dir, self.keyring.as_deref());
         bar.finish_and_clear();
         match found {
             Err(error) if State::of_error(&error) == State::Unreadable => Err(unreadable(&error)),

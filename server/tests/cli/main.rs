@@ -8,6 +8,7 @@ mod backup;
 mod backup_encryption;
 mod bundle;
 mod config;
+mod data_key;
 mod dev;
 mod doctor;
 mod elect;

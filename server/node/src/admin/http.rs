@@ -182,6 +182,7 @@ mod tests {
             zookeeper: Arc::default(),
             started_ms: 0,
             certificate_expiry: EarliestExpiry::default(),
+            encryption: crate::encryption::Encryption::default(),
         };
         let phase = Arc::new(RwLock::new(Phase::Opening));
         let admin = Arc::new(Admin::new(&config, phase, Clock::start(), node));

@@ -211,6 +211,7 @@ mod tests {
         let without_default = [
             "admin_listen",
             "metrics_listen",
+            "data_key_file",
             "ignore_foreign_data",
             "join",
             "tls_cert",

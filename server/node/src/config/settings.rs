@@ -119,6 +119,7 @@ impl Default for Draft {
             metrics_listen: None,
             advertise: String::new(),
             data: PathBuf::from("holdfast-data"),
+            data_key_file: None,
             ignore_foreign_data: false,
             peers: BTreeMap::new(),
             join: false,
@@ -392,6 +393,14 @@ const GENERAL: &[Setting] = &[
         help: "Data directory, created if it does not exist. Each node needs its own [default: \
                holdfast-data]",
         set: |draft, text| path(text).map(|dir| draft.config.data = dir),
+    },
+    Setting {
+        flag: "data-key-file",
+        value_name: "FILE",
+        help: "Encrypt the data directory, using a key file from `holdfast backup keygen`. Only a \
+               new directory can be encrypted. To rotate, put a new key first in the file and \
+               restart [default: no encryption]",
+        set: |draft, text| path(text).map(|file| draft.config.data_key_file = Some(file)),
     },
     Setting {
         flag: "ignore-foreign-data",

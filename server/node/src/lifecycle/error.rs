@@ -14,6 +14,8 @@ use replica::membership::ClusterId;
 use thiserror::Error;
 use tls::FileError;
 
+use crate::encryption::DataKeyError;
+
 /// Why a node failed to start, or stopped without a shutdown request.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -54,6 +56,9 @@ pub enum NodeError {
     /// A certificate, key or CA file cannot be loaded.
     #[error(transparent)]
     Certificate(#[from] FileError),
+    /// `--data-key-file` does not open the data directory.
+    #[error(transparent)]
+    DataKey(#[from] DataKeyError),
     /// The log cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),

@@ -20,11 +20,13 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use engine::bytes_reader::{Malformed, length_u32};
 use engine::disk::open::{AnyDisk, Backend, OpenDiskError, open_disk};
+use engine::keyring::Keyring;
 use engine::{
     CachePolicy, CheckpointError, CheckpointOrigin, DirLock, Engine, EngineError, Entry, Event,
     FaultyRange, Identity, Location, LockWait, Meta, OnDamage, OpenError, Opened, Options,
@@ -134,18 +136,20 @@ pub fn convert(
     dir: &Path,
     on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
 ) -> Result<NewCluster, ConversionError> {
-    convert_with(dir, CounterBound::Clock, on_wait)
+    convert_with(dir, CounterBound::Clock, None, on_wait)
 }
 
-/// Like [`convert`], with the operator's bound on the counters of earlier clusters.
+/// Like [`convert`], with the operator's bound on the counters of earlier clusters, and the keys of
+/// an encrypted directory.
 pub fn convert_with(
     dir: &Path,
     bound: CounterBound,
+    keyring: Option<&Arc<dyn Keyring>>,
     on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
 ) -> Result<NewCluster, ConversionError> {
     let _lock = DirLock::acquire_with(dir, on_wait)?;
-    let Detached { meta, record, at, mut state } = detach(dir, bound)?;
-    replace_log(dir, &meta, &mut state, (at, &record))?;
+    let Detached { meta, record, at, mut state } = detach(dir, bound, keyring)?;
+    replace_log(dir, &meta, keyring, &mut state, (at, &record))?;
     Ok(NewCluster {
         node: meta.node,
         cluster: record.founding.cluster_id(),
@@ -177,10 +181,14 @@ struct Detached {
 
 /// Steps 1 and 2 of the conversion: applies the log in memory, then writes the new cluster to
 /// `META`.
-fn detach(dir: &Path, bound: CounterBound) -> Result<Detached, ConversionError> {
+fn detach(
+    dir: &Path,
+    bound: CounterBound,
+    keyring: Option<&Arc<dyn Keyring>>,
+) -> Result<Detached, ConversionError> {
     let meta = read_meta(dir)?;
     let former = LocalMembership::decode(&meta.application)?;
-    let (last, mut state) = read_all(dir, &meta)?;
+    let (last, mut state) = read_all(dir, &meta, keyring)?;
     let at = Position { index: last.index + 1, ..last };
     close_sessions(&mut state, at.index)?;
     state.recover_counters(bound, Clock::start().wall_ms())?;
@@ -206,12 +214,16 @@ fn read_meta(dir: &Path) -> Result<Meta, ConversionError> {
 
 /// Applies the whole log to the state from the newest checkpoint, or to an empty state. Returns the
 /// index of the last entry with the highest known term, and the resulting state.
-fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), ConversionError> {
+fn read_all(
+    dir: &Path,
+    meta: &Meta,
+    keyring: Option<&Arc<dyn Keyring>>,
+) -> Result<(Position, State), ConversionError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let mut loader = Loader::on_threads(threads);
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     let Opened { engine, recovered } =
-        engine::open_with(disk, dir, options(meta)?, identity(meta), &mut loader)?;
+        engine::open_with(disk, dir, options(meta, keyring)?, identity(meta), &mut loader)?;
     let applied = recovered.checkpoint.map_or(0, |info| info.at.index);
     if let Some((first, last)) = first_missing(&recovered.faulty, applied) {
         return Err(ConversionError::Damaged { first, last });
@@ -261,11 +273,13 @@ fn close_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
 fn replace_log(
     dir: &Path,
     meta: &Meta,
+    keyring: Option<&Arc<dyn Keyring>>,
     state: &mut State,
     (at, record): (Position, &LocalMembership),
 ) -> Result<(), ConversionError> {
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
-    let mut log = Log::new(engine::open(disk, dir, options(meta)?, identity(meta))?.engine);
+    let mut log =
+        Log::new(engine::open(disk, dir, options(meta, keyring)?, identity(meta))?.engine);
     // Delete any partially received snapshot, because it belongs to the old cluster.
     log.engine.drop_parts();
     let membership = record.founding.membership();
@@ -274,9 +288,10 @@ fn replace_log(
     Ok(())
 }
 
-fn options(meta: &Meta) -> Result<Options, ConversionError> {
+fn options(meta: &Meta, keyring: Option<&Arc<dyn Keyring>>) -> Result<Options, ConversionError> {
     Ok(Options {
         slot_bytes: meta.slot_bytes,
+        keyring: keyring.cloned(),
         // Disable garbage collection, which would invalidate the value locations in the loaded
         // state.
         clean_below_percent: 0,
@@ -495,7 +510,7 @@ mod tests {
         start(dir).unwrap();
 
         let meta = read_meta(dir).unwrap();
-        let (last, state) = read_all(dir, &meta).unwrap();
+        let (last, state) = read_all(dir, &meta, None).unwrap();
         assert!(last.index >= 4);
         assert_eq!((state.sessions_count(), state.locks_count()), (0, 0));
         assert!(state.revision() >= converted.revision && converted.revision > 1 << 40);
@@ -507,7 +522,7 @@ mod tests {
         let (key, checksum) = (Bytes::from("long"), crc32fast::hash(LONG));
         let wanted = ValueRequest { location, key, value_bytes: 1000, checksum };
         let (disk, _) = open_disk(dir, Backend::Syscall).unwrap();
-        let options = options(&meta).unwrap();
+        let options = options(&meta, None).unwrap();
         let mut log = Log::new(engine::open(disk, dir, options, identity(&meta)).unwrap().engine);
         assert_eq!(log.load(vec![wanted]).unwrap().unwrap()[&location], LONG);
     }
@@ -519,7 +534,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         member_of_three(dir);
-        detach(dir, CounterBound::Clock).map(drop).unwrap();
+        detach(dir, CounterBound::Clock, None).map(drop).unwrap();
         assert!(matches!(start(dir), Err(NodeError::CutOff { .. })));
         assert_eq!(convert_now(dir).unwrap().keys, 2);
         start(dir).unwrap();

@@ -8,14 +8,17 @@
 //! | error | exits with code 2 if the node is new; otherwise logs it | exits with code 2 | `bad` |
 //! | fatal | exits with code 2 | exits with code 2 | `bad` |
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
 use engine::OpenError;
-use engine::disk::offline::OfflineDisk;
 use replica::membership::LocalMembership;
 
 use super::bootstrap::check_cluster_id;
 use super::error::NodeError;
 use super::listeners::{dry_run, look_up};
 use crate::config::{NodeConfig, existing_data, unknown_variables};
+use crate::encryption::{keyring_for, peek_meta};
 use crate::insecure_check::{self, Verdict};
 use crate::log_output;
 use crate::ports::{Ports, host_of};
@@ -65,7 +68,7 @@ impl Report {
 }
 
 /// Runs the checks before a node starts: unknown environment variables, the log filter, another
-/// system's data directory, ports that are open without TLS, and the certificates.
+/// system's data directory, the key file, ports that are open without TLS, and the certificates.
 pub fn check(config: &NodeConfig) -> Report {
     let mut issues = Vec::new();
     let mut add = |check, severity, message: String, hint: &str| {
@@ -138,7 +141,31 @@ pub fn check(config: &NodeConfig) -> Report {
             add("certificate", Severity::Error, problem.error.to_string(), &replace);
         }
     }
+    issues.extend(data_key_issue(config));
     Report { issues, ports, is_new }
+}
+
+/// Checks `--data-key-file` before the node binds a port, locks its directory or contacts a peer.
+fn data_key_issue(config: &NodeConfig) -> Option<Issue> {
+    let issue = |severity, message, hint: &str| {
+        Some(Issue { check: "encryption", severity, message, hint: hint.to_owned() })
+    };
+    let file = config.data_key_file.as_deref();
+    if let Err(error) = keyring_for(&config.data, file) {
+        return issue(Severity::Fatal, error.to_string(), error.hint());
+    }
+    let file = file?.canonicalize().ok()?;
+    let shown = file.display();
+    if config.data.canonicalize().is_ok_and(|data| file.starts_with(data)) {
+        let message =
+            format!("the key file {shown} is in the data directory, so every copy includes it");
+        return issue(Severity::Warning, message, "move the key file to another volume");
+    }
+    if fs::metadata(&file).is_ok_and(|metadata| metadata.mode() & 0o004 != 0) {
+        let message = format!("every user can read the key file {shown}");
+        return issue(Severity::Warning, message, "restrict it with `chmod o-r`");
+    }
+    None
 }
 
 /// Predicts the errors that a node would get when it binds its addresses and opens its data
@@ -152,14 +179,12 @@ pub fn startup_errors(config: &NodeConfig) -> Vec<NodeError> {
 }
 
 fn cluster_mismatch(config: &NodeConfig) -> Option<NodeError> {
-    let disk = OfflineDisk::open(&config.data, |_| {}).ok()?;
-    let meta = engine::read_meta(disk, &config.data).ok()?;
+    let meta = peek_meta(&config.data)?;
     check_cluster_id(config, Some(&LocalMembership::decode(&meta.application).ok()?)).err()
 }
 
 fn directory_mismatch(config: &NodeConfig) -> Option<OpenError> {
-    let disk = OfflineDisk::open(&config.data, |_| {}).ok()?;
-    let meta = engine::read_meta(disk, &config.data).ok()?;
+    let meta = peek_meta(&config.data)?;
     let dir = config.data.display().to_string();
     if meta.node != config.id {
         return Some(OpenError::WrongNode { dir, found: meta.node, expected: config.id });

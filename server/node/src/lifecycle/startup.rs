@@ -37,6 +37,7 @@ use super::options::{
 use super::spin::Spin;
 use super::{event_loop, force_new_cluster};
 use crate::config::NodeConfig;
+use crate::encryption::Encryption;
 use crate::notify::{self, Stage};
 use crate::outbox::NetworkOutbox;
 use crate::peer::{Links, PeerEvent, PeerTraffic};
@@ -54,8 +55,8 @@ pub(super) struct Directory {
     lock: Option<DirLock>,
 }
 
-/// The client runtime, memory budget and counters. They survive when the replica restarts to reload
-/// its state from disk.
+/// The client runtime, memory budget, counters and keys. They survive when the replica restarts to
+/// reload its state from disk.
 #[derive(Clone)]
 pub(super) struct ClientSide {
     /// The tokio runtime whose threads serve clients.
@@ -63,6 +64,7 @@ pub(super) struct ClientSide {
     pub(super) budget: Arc<Budget>,
     pub(super) counters: Arc<ClientCounters>,
     pub(super) peer_traffic: PeerTraffic,
+    pub(super) encryption: Encryption,
 }
 
 /// Everything that the replica thread needs to start.
@@ -119,10 +121,12 @@ impl Startup {
         }
         let completed = disk.completion_signal()?;
         let identity = identity(self.config.id)?;
-        let options = engine_options(&self.config)?;
+        let keyring = self.client_side.encryption.keyring.clone();
+        let options = engine::Options { keyring, ..engine_options(&self.config)? };
         self.entry_bytes_max = entry_bytes_max(&self.config, &options)?;
         let mut loader = Loader::on_threads(recovery_threads(&self.config));
         let opened = engine::open_with(disk, &path, options, identity, &mut loader)?;
+        self.client_side.encryption.opened(opened.engine.meta());
         let report = &opened.recovered.report;
         if report.has_damage() {
             tracing::error!(%report, "log opened; corruption detected");

@@ -8,6 +8,7 @@ use service::counters::LatencyClass;
 use support::json::{memory_use, role_name};
 
 use super::Snapshot;
+use crate::encryption::KeyInUse;
 use crate::peer::Traffic;
 
 /// One metric, with one sample per combination of label values.
@@ -622,6 +623,18 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &[],
         help: "Times the node reloaded its in-memory state because the state failed verification",
         read: |snapshot| from_stat(snapshot, "state_renewals", Value::Integer),
+    },
+    Metric {
+        name: "holdfast_data_encrypted",
+        kind: Kind::Gauge,
+        labels: &["key_id"],
+        help: "1 if the data directory is encrypted, with the ID of the key that opens it; 0 if it is plaintext",
+        read: |snapshot| {
+            samples(snapshot.node.encryption.in_use(), |key| match key {
+                KeyInUse::Plaintext => Sample::labelled([&""], 0),
+                KeyInUse::Key(id) => Sample::labelled([&id], 1),
+            })
+        },
     },
     Metric {
         name: "holdfast_certificate_end_time_seconds",

@@ -11,6 +11,7 @@ use service::counters::ClientCounters;
 use support::certificates::EarliestExpiry;
 use support::process::Process;
 
+use crate::encryption::Encryption;
 use crate::peer::PeerTraffic;
 
 /// The metric sources that live as long as the process.
@@ -32,6 +33,7 @@ pub(crate) struct Node {
     pub(crate) started_ms: u64,
     /// The earliest expiry of the node's certificates.
     pub(crate) certificate_expiry: EarliestExpiry,
+    pub(crate) encryption: Encryption,
 }
 
 /// The inputs of all metrics at one point in time.

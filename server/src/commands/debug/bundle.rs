@@ -12,10 +12,11 @@ use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::Output;
 use ctl::status;
-use node::config::Loaded;
+use node::config::{Loaded, NodeConfig};
 use serde_json::{Value, json};
 use support::clock::Clock;
 
+use super::super::data_key::DataKeyArgs;
 use super::super::doctor::{self, finding};
 use super::super::{member, wal};
 use super::BundleArgs;
@@ -23,8 +24,9 @@ use super::BundleArgs;
 /// The directory that the files unpack into.
 const DIRECTORY: &str = "holdfast-report";
 
-/// A setting whose name contains one of these words is left out of the archive.
-const SECRETS: [&str; 3] = ["password", "secret", "token"];
+/// A setting whose name contains one of these words is left out of the archive. The path of
+/// the key file is omitted in case the key itself was given by mistake.
+const SECRETS: [&str; 4] = ["password", "secret", "token", "data_key"];
 
 /// The archive shows this text if the connection settings are invalid. The real error is withheld,
 /// because it may quote a line of `contexts.toml`.
@@ -85,7 +87,7 @@ fn node(args: &BundleArgs) -> Vec<File> {
         Err(_) if args.connect.target().is_err() => format!("{CANNOT_CONNECT}\n"),
         Err(failure) => failure.to_string(),
     };
-    let data = data(&loaded.config.data);
+    let data = data(&loaded.config);
     vec![
         ("settings.toml", settings(&loaded)),
         ("doctor.txt", report),
@@ -104,7 +106,8 @@ fn settings(loaded: &Loaded) -> String {
 }
 
 /// Counts the log and checkpoint files, and adds the result of verifying the data directory.
-fn data(dir: &Path) -> Value {
+fn data(config: &NodeConfig) -> Value {
+    let dir = &config.data;
     let files = |part: &str| {
         let entries = fs::read_dir(dir.join(part)).into_iter().flatten().flatten();
         let bytes: Vec<u64> =
@@ -112,7 +115,7 @@ fn data(dir: &Path) -> Value {
         json!({ "files": bytes.len(), "bytes": bytes.iter().sum::<u64>() })
     };
     let mut found = json!({ "slots": files("seg"), "checkpoints": files("ckpt") });
-    match wal::inspect(dir) {
+    match wal::inspect(dir, &DataKeyArgs { data_key_file: config.data_key_file.clone() }) {
         Ok(mut inspected) => {
             let unknown = inspected["unknown_files"].as_array().map_or(0, Vec::len);
             inspected["unknown_files"] = unknown.into();

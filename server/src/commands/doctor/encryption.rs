@@ -1,7 +1,8 @@
-//! Reports whether the data directory is encrypted with dm-crypt.
+//! Reports whether the data directory is encrypted, with `--data-key-file` or with dm-crypt.
 //!
-//! The check follows the stack of block devices in sysfs, so it sees through LVM, software RAID and
-//! partitions. It cannot see encryption by the disk, the file system or a cloud provider.
+//! For dm-crypt, the check follows the stack of block devices in sysfs, so it sees through LVM,
+//! software RAID and partitions. It cannot see encryption by the disk, the file system or a cloud
+//! provider.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -9,10 +10,13 @@ use std::path::{Path, PathBuf};
 
 use engine::disk::open::mount;
 use node::config::NodeConfig;
+use node::encryption::peek_meta;
 use rustix::fs::{major, minor};
 
 use super::finding::Finding;
 use super::write_latency::nearest_existing_dir;
+
+const CHECK: &str = "encryption";
 
 /// The most layers of block devices that the check follows.
 const LAYERS_MAX: usize = 16;
@@ -26,8 +30,16 @@ struct Backing {
     plain: Vec<String>,
 }
 
-/// Checks the device of the data directory. Encryption is optional, so its absence is no warning.
+/// Checks the data directory and its device. Encryption is optional, so its absence is no warning.
+/// The validation of the settings reports a key file that does not open the directory.
 pub(super) fn encryption(config: &NodeConfig) -> Finding {
+    let meta = peek_meta(&config.data);
+    if let Some(key) = meta.as_ref().and_then(|meta| meta.data_key) {
+        return Finding::ok(CHECK, format!("the data directory is encrypted with key {}", key.id));
+    }
+    if meta.is_none() && config.data_key_file.is_some() {
+        return Finding::ok(CHECK, "--data-key-file encrypts a new data directory");
+    }
     let dir = nearest_existing_dir(&config.data);
     // Btrfs reports an anonymous device for its files, so also try the source of the mount.
     let source = mount(&dir).and_then(|mount| fs::metadata(mount.source).ok());
@@ -38,7 +50,6 @@ pub(super) fn encryption(config: &NodeConfig) -> Finding {
 }
 
 fn describe(backing: Option<Backing>) -> Finding {
-    const CHECK: &str = "encryption";
     let Some(Backing { encrypted, plain }) = backing else {
         return Finding::ok(CHECK, "unknown: no block device of the data directory is visible");
     };

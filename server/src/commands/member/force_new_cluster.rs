@@ -13,6 +13,7 @@ use support::text::counted;
 use super::offline::check_data_dir;
 use super::owner::OwnerArgs;
 use super::report::Report;
+use crate::commands::data_key::DataKeyArgs;
 use crate::commands::lock_wait;
 
 const ABOUT: &str = "\
@@ -45,6 +46,8 @@ pub(super) struct ForceNewClusterArgs {
     #[command(flatten)]
     counters: CounterArgs,
     #[command(flatten)]
+    key: DataKeyArgs,
+    #[command(flatten)]
     owner: OwnerArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -61,10 +64,12 @@ pub(super) fn run(args: &ForceNewClusterArgs) -> Result<Exit, Failure> {
         return Err(Failure::failed(message)
             .hint("copy the directory, then add --yes if the other members are permanently lost"));
     }
+    let keyring = args.key.keyring_for(&args.dir)?;
     args.owner.act_as_owner(&args.dir)?;
     let converted = force_new_cluster::convert_with(
         &args.dir,
         args.counters.bound(),
+        keyring.as_ref(),
         &mut lock_wait::print_wait,
     );
     let converted = converted.map_err(|error| failure(&error))?;

@@ -21,6 +21,7 @@ use self::old_log::OldLog;
 use super::owner::OwnerArgs;
 use super::peer_check::{self, Verdict};
 use super::report::Report;
+use crate::commands::data_key::DataKeyArgs;
 use crate::commands::lock_wait;
 
 mod old_log;
@@ -70,6 +71,8 @@ pub(super) struct RebuildArgs {
     #[arg(long, visible_alias = "even-if-last")]
     force: bool,
     #[command(flatten)]
+    key: DataKeyArgs,
+    #[command(flatten)]
     owner: OwnerArgs,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -85,6 +88,8 @@ pub(super) struct ForceVoteArgs {
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
+    key: DataKeyArgs,
+    #[command(flatten)]
     owner: OwnerArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -97,6 +102,7 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
             .hint("add --yes if the other members have a copy of the data"));
     }
     check_data_dir(&args.dir)?;
+    args.key.keyring_for(&args.dir)?;
     args.owner.act_as_owner(&args.dir)?;
     let (meta, charter) = read_membership(&args.dir)?;
     if !args.force {
@@ -181,6 +187,7 @@ fn warn_if_no_intact_copy(args: &RebuildArgs, node: u64, cluster_id: u128) -> Re
 
 pub(super) fn force_vote(args: &ForceVoteArgs) -> Result<Exit, Failure> {
     check_data_dir(&args.dir)?;
+    args.key.keyring_for(&args.dir)?;
     args.owner.act_as_owner(&args.dir)?;
     let mut was_recovering = false;
     change(&args.dir, &lock(&args.dir)?, |_, charter| {

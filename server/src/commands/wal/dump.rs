@@ -28,8 +28,8 @@ pub(super) struct Args {
 const WRITE_BYTES: usize = 64 << 10;
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
-    let CommonArgs { dir, output } = &args.common;
-    let inspected = InspectedDir::open(dir)?;
+    let CommonArgs { dir, key, output } = &args.common;
+    let inspected = InspectedDir::open(dir, key)?;
     let mut lines = Lines {
         format: output.format,
         commands: args.commands,
@@ -40,7 +40,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     // Ignore the read progress. No progress bar is needed, because the output itself shows
     // progress.
     let disk = inspected.disk(|_| {})?;
-    let dumped = engine::dump(disk, dir, &mut |dumped| lines.show(&dumped));
+    let keyring = inspected.keyring.as_deref();
+    let dumped = engine::dump_with(disk, dir, keyring, &mut |dumped| lines.show(&dumped));
     lines.flush();
     if !lines.result? {
         return Ok(Exit::Done);

@@ -25,8 +25,8 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
-    let CommonArgs { dir, output } = &args.common;
-    let found = InspectedDir::open(dir)?.verify()?;
+    let CommonArgs { dir, key, output } = &args.common;
+    let found = InspectedDir::open(dir, key)?.verify()?;
     let state = State::of(&found);
     let mut out = Output::stdout();
     match output.format {
@@ -62,6 +62,9 @@ fn describe(found: &Inspection, text: &mut String) {
         text,
         format_args!("node {node}, log ID {:032x}, {slots} log files of {mib} MiB", meta.log_id),
     );
+    if let Some(key) = meta.data_key {
+        put(text, format_args!("encrypted with key {}", key.id));
+    }
     for CheckpointInfo { at, body_bytes, installed, .. } in checkpoints {
         let origin = if *installed { "installed from a snapshot" } else { "created locally" };
         put(text, format_args!("checkpoint at entry {at}, {body_bytes} bytes, {origin}"));
@@ -138,6 +141,7 @@ fn inspection(found: &Inspection) -> Value {
     json!({
         "node": meta.node,
         "log": format!("{:032x}", meta.log_id),
+        "key_id": meta.data_key.map(|key| key.id.to_string()),
         "slots": report.slots,
         "slot_bytes": meta.slot_bytes,
         "segments": report.segments,
