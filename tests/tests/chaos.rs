@@ -36,9 +36,9 @@ fn power_cuts_lose_no_acknowledged_write_with_system_calls() {
 }
 
 #[test]
-fn acknowledged_writes_survive_power_cuts_without_the_leaders_disk() {
+fn encrypted_writes_survive_power_cuts_without_the_leaders_disk() {
     if can_cut_power() && require(Capability::IoUring) {
-        expect("power --seed 3 --cuts 3 --nodes 3", 0, "no data lost");
+        expect("power --seed 3 --cuts 3 --nodes 3", 0, "storage    encrypted");
     }
 }
 

@@ -5,7 +5,8 @@
 //! themselves. They are not killed first, and an acknowledgement counts even if it follows the cut.
 //!
 //! The seed selects the values and the losses. Timing decides which writes a cut interrupts, but
-//! not the verdict: a correct node passes with any timing.
+//! not the verdict: a correct node passes with any timing. If the seed is a multiple of 3, the data
+//! directories are encrypted, and every start after a cut rotates the key.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -40,7 +41,8 @@ const WRITERS: usize = 8;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "holdfast-chaos power", bin_name = "holdfast-chaos power")]
 pub struct Options {
-    /// Seed of the workload and of the blocks that each cut loses.
+    /// Seed of the workload and of the blocks that each cut loses. A multiple of 3 also encrypts
+    /// the data directories.
     #[arg(long)]
     pub seed: u64,
     /// Number of power cuts under load. Every third is followed by another during startup.
@@ -88,11 +90,13 @@ pub struct Report {
     /// The number of blocks that the cuts found in the disks' caches.
     cached_blocks: u64,
     acknowledged: u64,
+    is_encrypted: bool,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { cuts, cached_blocks, acknowledged } = self;
+        let Report { cuts, cached_blocks, acknowledged, is_encrypted } = self;
+        writeln!(f, "storage    {}", if *is_encrypted { "encrypted" } else { "plaintext" })?;
         writeln!(f, "faults     {cuts} power cuts, with {cached_blocks} blocks not flushed")?;
         write!(f, "writes     {acknowledged} acknowledged, no data lost")
     }
@@ -112,10 +116,17 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
     let site = Arc::new(Mounts(disks.iter().map(|disk| disk.path().to_owned()).collect()));
     let layout = Layout::new(program, options.nodes).map_err(|error| error.to_string())?;
     let flags = FLAGS.split_whitespace().chain(["--io", &options.io]);
-    let cluster = Cluster::new(layout.at(site).flags(flags));
+    let mut layout = layout.at(site).flags(flags);
+    let key_file = options.seed.is_multiple_of(3).then(|| dir.path().join("data.key"));
+    if let Some(file) = &key_file {
+        write_keys(file, 0)?;
+        layout = layout.env("HOLDFAST_DATA_KEY_FILE", file);
+    }
+    let cluster = Cluster::new(layout);
     let mut random = Random::new(options.seed);
     let ledger = Arc::new(Mutex::new(Ledger::new(random.split())));
-    let mut test = PowerTest { cluster, disks, ledger, random, report: Report::default() };
+    let mut test =
+        PowerTest { cluster, disks, key_file, ledger, random, report: Report::default() };
     for round in 0..options.cuts {
         if let Err(reason) = test.round(round, options.ignore_flushes).await {
             let log = |id| format!("\n--- log of node {id}\n{}", test.cluster.log(id));
@@ -124,13 +135,15 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
         }
     }
     let acknowledged = test.ledger.lock().acknowledged();
-    Ok(Report { acknowledged, ..test.report })
+    let is_encrypted = test.cluster.log(1).contains("the data directory is encrypted");
+    Ok(Report { acknowledged, is_encrypted, ..test.report })
 }
 
 struct PowerTest {
     /// Declared before the disks, so that the nodes are killed first.
     cluster: Cluster,
     disks: Vec<Disk>,
+    key_file: Option<PathBuf>,
     ledger: Arc<Mutex<Ledger>>,
     random: Random,
     report: Report,
@@ -208,8 +221,15 @@ impl PowerTest {
 
     fn restore_power(&mut self) -> Result<(), String> {
         self.cluster.kill_all();
+        self.key_file.iter().try_for_each(|file| write_keys(file, self.report.cuts))?;
         self.disks.iter_mut().try_for_each(Disk::restore_power).map_err(disk_error)
     }
+}
+
+/// Writes a key file with two keys, whose order changes with each of the `cuts`.
+fn write_keys(file: &Path, cuts: u64) -> Result<(), String> {
+    let lines = [cuts % 2, 1 - cuts % 2].map(|key| format!("{key:064x}\n"));
+    std::fs::write(file, lines.concat()).map_err(|error| format!("cannot write the keys: {error}"))
 }
 
 /// Puts each node's data on its own disk.

@@ -115,7 +115,7 @@ impl Corrupter {
     /// Corrupts consecutive frames (durable log writes), preferring recent ones because the log
     /// still needs them.
     fn corrupt_frames(&mut self, node: &Node, ctx: &mut Context) -> bool {
-        let frames = Contents::of(node.disk()).covered_frames();
+        let frames = Contents::of(node).covered_frames();
         if frames.is_empty() {
             return false;
         }
@@ -138,7 +138,7 @@ impl Corrupter {
     }
 
     fn lose_block(&mut self, node: &Node, ctx: &mut Context) -> bool {
-        let frames = Contents::of(node.disk()).covered_frames();
+        let frames = Contents::of(node).covered_frames();
         if frames.is_empty() {
             return false;
         }
@@ -152,7 +152,7 @@ impl Corrupter {
     }
 
     fn corrupt_segment(&mut self, node: &Node) -> bool {
-        let slots = Contents::of(node.disk()).covered_segments();
+        let slots = Contents::of(node).covered_segments();
         if slots.is_empty() {
             return false;
         }
@@ -162,7 +162,7 @@ impl Corrupter {
     }
 
     fn corrupt_checkpoint(&mut self, node: &Node) -> bool {
-        let checkpoints = Contents::of(node.disk()).checkpoints;
+        let checkpoints = Contents::of(node).checkpoints;
         if checkpoints.is_empty() {
             return false;
         }
@@ -250,7 +250,7 @@ struct Contents {
 }
 
 impl Contents {
-    fn of(disk: &SimDisk) -> Contents {
+    fn of(node: &Node) -> Contents {
         let mut contents = Contents::default();
         let mut show = |dumped: Dumped<'_>| {
             match dumped {
@@ -272,7 +272,8 @@ impl Contents {
             }
             ControlFlow::Continue(())
         };
-        let shown = engine::dump(durable_copy(disk).handle(), Path::new("simulated"), &mut show);
+        let disk = durable_copy(node.disk()).handle();
+        let shown = engine::dump_with(disk, Path::new("simulated"), node.keyring(), &mut show);
         // If the disk is already too corrupt to parse, report no contents, so that no further
         // corruption is injected.
         shown.map_or_else(|_| Contents::default(), |()| contents)

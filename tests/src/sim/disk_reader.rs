@@ -1,5 +1,5 @@
 //! An independent reader of a data directory, written only from `docs/internals/log-format.md` and
-//! sharing no code with the engine.
+//! sharing no code with the engine, except for decryption.
 //!
 //! It is slow, verifies no checksums and has no index. Its job is to check that durable data is
 //! stored on disk as documented.
@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use engine::disk::simulated::SimDisk;
+use engine::fuzzing::TestKeyring;
 
 use super::power::durable_copy;
 use super::trace::digest;
@@ -68,18 +69,25 @@ struct Segment {
 
 /// Reads what would survive a power failure now. Frames (log writes) with a sequence number above
 /// `durable_seq` are ignored because they may be torn.
-pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
+pub fn read(disk: &SimDisk, durable_seq: u64, is_encrypted: bool) -> Result<Found, String> {
     let mut segments = Vec::new();
     let mut found = Found::default();
     let disk = durable_copy(disk);
+    let content_of = |name: &str| {
+        let mut content = disk.read_file(name).unwrap_or_default();
+        if is_encrypted {
+            TestKeyring::decrypt(name, &mut content);
+        }
+        content
+    };
     for name in disk.files() {
         if name.strip_suffix(".seg").is_some() {
-            let content = disk.read_file(&name).unwrap_or_default();
+            let content = content_of(&name);
             segments.extend(segment(content).map_err(|error| format!("{name}: {error}"))?);
         } else if let Some(index) = name.strip_suffix(".ckpt") {
             let index = index.rsplit('/').next().unwrap_or(index);
             let index = u64::from_str_radix(index, 16).map_err(|error| error.to_string())?;
-            let content = disk.read_file(&name).unwrap_or_default();
+            let content = content_of(&name);
             check_checkpoint(&Bytes(&content), index)
                 .map_err(|error| format!("{name}: {error}"))?;
             found.checkpoint = found.checkpoint.max(index);
@@ -194,7 +202,7 @@ mod tests {
         let disk = SimDisk::new(1, SimFaults::none());
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../engine/tests/golden/tiny-log.bin");
         disk.write_file("seg/00000000.seg", &std::fs::read(golden).unwrap());
-        let found = read(&disk, 1).unwrap();
+        let found = read(&disk, 1, false).unwrap();
         assert_eq!((found.term, found.vote, found.checkpoint, found.last_index), (1, 2, 0, 1));
         assert_eq!(found.entries, BTreeMap::from([(1, (1, digest(b"hello")))]));
     }

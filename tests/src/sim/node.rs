@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use engine::disk::simulated::{SimDisk, SimFaults, SimImage};
 use engine::format::META_PATH;
+use engine::fuzzing::TestKeyring;
+use engine::keyring::Keyring;
 use engine::{Engine, Identity, OnDamage, Recovered};
 use parking_lot::Mutex;
 use protocol::{LeaderHint, Limits};
@@ -255,6 +257,8 @@ pub struct Node {
     cluster_id: Option<ClusterId>,
     machine_role: MachineRole,
     disk: SimDisk,
+    /// The keys of the data directory. One node in four is encrypted.
+    keyring: Option<Arc<dyn Keyring>>,
     process: Option<Process>,
     /// The number of process starts on this node, which identifies the current process.
     start: u64,
@@ -299,6 +303,7 @@ impl Node {
     /// Creates a machine with an empty disk.
     pub fn new(at: usize, plan: &Plan, mutant: Option<Mutant>, mut random: Random) -> Node {
         let peers: Vec<NodeId> = (1..=plan.nodes as u64).map(NodeId).collect();
+        let disk_seed = random.number();
         Node {
             id: NodeId(at as u64 + 1),
             machine_role: if at < plan.nodes {
@@ -308,7 +313,8 @@ impl Node {
             },
             peers,
             cluster_id: None,
-            disk: SimDisk::new(random.number(), plan.disk.clone()),
+            disk: SimDisk::new(disk_seed, plan.disk.clone()),
+            keyring: disk_seed.is_multiple_of(4).then(|| TestKeyring::of(&[1])),
             process: None,
             start: 0,
             wall_ms: 1_700_000_000_000 + random.below(1_000_000),
@@ -537,6 +543,7 @@ impl Node {
             let defaults = engine::Options::default();
             options = engine::Options { slot_bytes, marked_kind, on_damage, seed, ..defaults };
         }
+        options.keyring.clone_from(&self.keyring);
         self.bounds = Bounds::of(&options);
         let identity = Identity {
             node: self.id.0,

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use engine::HoleFate;
 use engine::format::META_PATH;
+use engine::keyring::Keyring;
 use raft::{LogIndex, NodeId, RecoveryId};
 use replica::membership::LocalMembership;
 
@@ -14,6 +15,11 @@ impl Node {
     /// The node's id.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// The keys of the node's data directory, if it is encrypted.
+    pub fn keyring(&self) -> Option<&dyn Keyring> {
+        self.keyring.as_deref()
     }
 
     /// Whether the node has ever been a member.
@@ -35,7 +41,8 @@ impl Node {
 
     /// Whether the node's data directory passes `wal verify`.
     fn is_intact(&self) -> bool {
-        let verified = engine::verify(durable_copy(&self.disk).handle(), Path::new("simulated"));
+        let disk = durable_copy(&self.disk).handle();
+        let verified = engine::verify_with(disk, Path::new("simulated"), self.keyring());
         verified.is_ok_and(|found| {
             let holes = &found.recovered.report.holes;
             let is_intact = holes.iter().all(|(_, fate)| *fate == HoleFate::Repaired);

@@ -100,7 +100,7 @@ impl World {
                 continue;
             }
             let (durable, durable_seq) = replica.engine().durable();
-            let found = disk_reader::read(node.disk(), durable_seq);
+            let found = disk_reader::read(node.disk(), durable_seq, node.keyring().is_some());
             let found = found.map_err(|error| format!("the disk of node {id}: {error}"))?;
             oracle.started(id, (found.term, found.vote), found.last_index);
             // Check only up to this node's durable index: the node may have applied a committed
