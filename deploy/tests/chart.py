@@ -49,7 +49,7 @@ EVERYTHING: Object = {
     },
     "config": {"history": "1h", "history_changes_max": 20000000, "lease_reads": False},
     "resources": {"limits": {"memory": "1.5Gi"}},
-    "persistence": {"retentionPolicy": {"whenScaled": "Delete"}},
+    "persistence": {"retentionPolicy": {"whenScaled": "Delete"}, "keySecret": "data-key"},
     "tls": {"clients": ["app"], "extraDnsNames": ["db.example.org"], "extraIpAddresses": ["192.0.2.1"]},
     "auth": {"enabled": True, "rootPasswordSecret": "password"},
     "etcd": {"enabled": True, "clientCerts": "off"},
@@ -205,6 +205,14 @@ def authentication(objects: dict[str, Object]) -> None:
     passed("with authentication, a new cluster admits only root")
 
 
+def encryption(objects: dict[str, Object]) -> None:
+    spec = objects["StatefulSet/holdfast"]["spec"]["template"]["spec"]
+    [volume] = (found["name"] for found in spec["volumes"] if found.get("secret", {}).get("secretName") == "data-key")
+    [directory] = (found["mountPath"] for found in spec["containers"][0]["volumeMounts"] if found["name"] == volume)
+    require(node_variables(objects).get("HOLDFAST_DATA_KEY_FILE") == f"{directory}/key", "the nodes do not get the key file")
+    passed("the nodes get the key file of persistence.keySecret")
+
+
 def agents() -> None:
     deployment = render(VALUE_SETS["minimal"])["Deployment/holdfast-backup"]["spec"]
     require(deployment.get("strategy", {}).get("rollingUpdate", {}).get("maxSurge") == 0, "two pods would need one claim")
@@ -286,6 +294,7 @@ def check() -> None:
     settings(everything)
     listeners(everything)
     authentication(everything)
+    encryption(everything)
     agents()
     monitoring(everything)
 

@@ -49,6 +49,9 @@ persistence:
   # The StatefulSet's persistentVolumeClaimRetentionPolicy. By default, claims outlive both scaling and the release.
   # With `whenScaled: Delete`, scaling to zero deletes all data.
   retentionPolicy: {}
+  # A secret whose key `key` holds the keys that encrypt the volumes' data. Keep a copy outside Kubernetes.
+  # A node refuses a volume that was created without it.
+  keySecret: ""
 
 tls:
   # selfSigned: Helm issues the certificates. Do not use it with `helm template` or Argo CD, where every rendering makes a new CA.

@@ -88,6 +88,9 @@ spec:
             - {name: HOLDFAST_LISTEN, value: "[::]:7400"}
             - {name: HOLDFAST_METRICS_LISTEN, value: "[::]:7430"}
             - {name: HOLDFAST_DATA, value: /var/lib/holdfast/data}
+            {{- if .Values.persistence.keySecret }}
+            - {name: HOLDFAST_DATA_KEY_FILE, value: /etc/holdfast/data-key/key}
+            {{- end }}
             {{- with include "holdfast.memoryMax" . }}
             - {name: HOLDFAST_MEMORY_MAX, value: {{ . }}}
             {{- end }}
@@ -153,6 +156,9 @@ spec:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/holdfast}
+            {{- if .Values.persistence.keySecret }}
+            - {name: data-key, mountPath: /etc/holdfast/data-key, readOnly: true}
+            {{- end }}
             {{- if $hasTls }}
             - {name: tls, mountPath: /etc/holdfast/tls, readOnly: true}
             {{- include "holdfast.clientMount" . | nindent 12 }}
@@ -171,6 +177,10 @@ spec:
         - name: tls
           secret: {secretName: {{ include "holdfast.nodeSecret" . }}, defaultMode: 0440}
         {{- include "holdfast.clientVolume" (list . "root") | nindent 8 }}
+        {{- end }}
+        {{- with .Values.persistence.keySecret }}
+        - name: data-key
+          secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}
         {{- with $saslUsers }}
         - name: sasl
