@@ -48,16 +48,19 @@ pub(crate) fn check_intact(call: &Call) -> Result<(), Status> {
 /// Fails while any alarm is active. Also raises a `NOSPACE` alarm and fails if storing `bytes` more
 /// bytes would exceed the quota. Every call that stores data runs this check.
 pub(crate) async fn check_space(call: &Call, bytes: usize) -> Result<(), Status> {
-    let cluster = Cluster::of(call.service());
-    if !cluster.stored_alarms().is_empty() {
+    if has_alarm(call) {
         return check_intact(call).and(Err(errors::NO_SPACE));
     }
-    let quota_bytes = call.options().quota_bytes;
-    if quota_bytes == 0 || cluster.charged_bytes() + bytes as u64 <= quota_bytes {
+    if is_within_quota(call, bytes) {
         return Ok(());
     }
     // Box the future, so that this rare path does not enlarge the future of every write.
     Box::pin(exceed_quota(call)).await
+}
+
+/// Whether [`check_space`] would succeed.
+pub(crate) fn has_space(call: &Call, bytes: usize) -> bool {
+    !has_alarm(call) && is_within_quota(call, bytes)
 }
 
 /// etcd's name for the reason of an alarm.
@@ -66,6 +69,15 @@ pub(crate) fn name_of(kind: AlarmKind) -> &'static str {
         AlarmKind::NoSpace => "NOSPACE",
         AlarmKind::Corrupt => "CORRUPT",
     }
+}
+
+fn has_alarm(call: &Call) -> bool {
+    !Cluster::of(call.service()).stored_alarms().is_empty()
+}
+
+fn is_within_quota(call: &Call, bytes: usize) -> bool {
+    let quota_bytes = call.options().quota_bytes;
+    quota_bytes == 0 || Cluster::of(call.service()).charged_bytes() + bytes as u64 <= quota_bytes
 }
 
 async fn exceed_quota(call: &Call) -> Result<(), Status> {

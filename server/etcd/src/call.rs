@@ -99,12 +99,7 @@ impl Call {
     /// The header of a response at `revision`.
     #[expect(clippy::unnecessary_wraps, reason = "every response has the header as an `Option`")]
     pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
-        Some(ResponseHeader {
-            cluster_id: self.connection.cluster_id,
-            member_id: self.connection.member_id,
-            revision: revision.cast_signed(),
-            raft_term: self.service().term(),
-        })
+        Some(self.connection.header(revision))
     }
 
     /// The header of a response at this node's current revision.
@@ -146,6 +141,11 @@ impl Call {
     pub(crate) async fn identity(&self) -> Result<Identity, AuthError> {
         let token = self.token.as_deref();
         self.connection.identities.identify(self.service(), token).await
+    }
+
+    /// Returns the client's identity if the connection has verified it, and it is still current.
+    pub(crate) fn verified_identity(&self) -> Option<Identity> {
+        self.connection.identities.find(self.service(), self.token.as_deref())
     }
 
     /// Runs a request to [`service::auth`], with the same retries as [`Call::execute`].

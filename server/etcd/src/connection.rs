@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use etcd_api::ResponseHeader;
 use parking_lot::Mutex;
 use protocol::Error;
 use service::auth::Identity;
@@ -14,7 +15,6 @@ use crate::identity::Identities;
 use crate::memory::Memory;
 use crate::multiplexer::{Lane, Multiplexer, Reply};
 use crate::options::{MetricsPage, Options};
-use crate::sequential::Sequential;
 
 /// The most multiplexers that a connection keeps. A proxy may send the calls of many users over one
 /// connection.
@@ -28,9 +28,8 @@ pub(crate) struct Connection {
     pub(crate) memory: Arc<Memory>,
     pub(crate) identities: Identities,
     /// The cluster ID in etcd's 64-bit form.
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
-    pub(crate) sequential: Sequential,
+    cluster_id: u64,
+    member_id: u64,
     /// For each identity and lane, the service handle that concurrent calls share; oldest first.
     multiplexers: Mutex<VecDeque<(Identity, Lane, Multiplexer)>>,
 }
@@ -52,19 +51,24 @@ impl Connection {
             identities: Identities::new(address, certificate),
             cluster_id: short_cluster_id(view.cluster_id),
             member_id: view.node,
-            sequential: Sequential::default(),
             multiplexers: Mutex::default(),
         })
+    }
+
+    /// The header of a response at `revision`.
+    pub(crate) fn header(&self, revision: u64) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+            revision: revision.cast_signed(),
+            raft_term: self.service.term(),
+        }
     }
 
     /// Executes an operation that has exactly one reply.
     pub(crate) async fn execute(&self, identity: Identity, op: Op) -> Result<Reply, Error> {
         self.service.check_history(&op)?;
-        match self.sequential.begin(&op) {
-            // Box the future, so that it does not enlarge the futures of concurrent calls.
-            Some(turn) => Box::pin(turn.execute(&self.service, identity, op)).await,
-            None => self.multiplexer(&identity, Lane::of(&op)).execute(op).await,
-        }
+        self.multiplexer(&identity, Lane::of(&op)).execute(op).await
     }
 
     /// Returns the service handle that the concurrent calls of `identity` share for `lane`. Opens a

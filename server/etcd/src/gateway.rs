@@ -77,7 +77,7 @@ pub(crate) async fn handle(
         Handler::Unary(handler) => {
             let response = async {
                 let (request, _charge) = reader.only_message().await?;
-                to_json(route, &within(deadline, handler(call, request)).await?, ("", ""))
+                to_json(route, within(deadline, handler(call, request)).await?, ("", ""))
             };
             let completion = Completion { counters: &route.counters, started_at };
             let response = response.await;
@@ -234,7 +234,7 @@ fn lines(
             }
         };
         let frame = within(deadline, next).await;
-        let line = |frame| to_json(route, &frame, ("{\"result\":", "}\n"));
+        let line = |frame| to_json(route, frame, ("{\"result\":", "}\n"));
         match frame.and_then(|frame| frame.map(line).transpose()) {
             Ok(Some(line)) => Some((Ok(line), Some((frames, interruption, open)))),
             end => {
@@ -247,10 +247,11 @@ fn lines(
 }
 
 /// Transcodes a response to JSON, and encloses the JSON in the texts `before` and `after`.
-fn to_json(route: &Route, frame: &Frame, (before, after): (&str, &str)) -> Result<Bytes, Status> {
-    route.counters.sent(frame.message().len());
+fn to_json(route: &Route, frame: Frame, (before, after): (&str, &str)) -> Result<Bytes, Status> {
+    let message = frame.into_bytes();
+    route.counters.sent(message.len());
     let mut json = before.as_bytes().to_vec();
-    encode::write_message(route.response, frame.message(), &mut json)
+    encode::write_message(route.response, &message, &mut json)
         .ok_or_else(|| Status::new(Code::Internal, "the response does not match its schema"))?;
     json.extend_from_slice(after.as_bytes());
     Ok(json.into())

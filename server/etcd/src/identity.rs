@@ -69,7 +69,8 @@ impl Identities {
         Ok(identity)
     }
 
-    fn find(&self, service: &Service, token: Option<&[u8]>) -> Option<Identity> {
+    /// Returns the cached identity for `token`, if it is still current.
+    pub(crate) fn find(&self, service: &Service, token: Option<&[u8]>) -> Option<Identity> {
         let verified = self.verified.lock();
         let (_, identity) = verified.iter().rfind(|(other, _)| other.as_deref() == token)?;
         identity.is_current(service).then(|| identity.clone())

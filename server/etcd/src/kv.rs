@@ -7,10 +7,9 @@
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
-use etcd_api::PutResponse;
 use etcd_api::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse,
-    ResponseHeader, TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, ResponseHeader,
+    TxnRequest, TxnResponse,
 };
 use prost::Message;
 use protocol::{Certainty, Error, ErrorCode};
@@ -138,10 +137,6 @@ pub(crate) async fn range(call: Call, request: RangeRequest) -> Result<RangeResp
     typed(&call, Method::Range, request).await
 }
 
-pub(crate) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
-    typed(&call, Method::Put, request).await
-}
-
 pub(crate) async fn delete_range(
     call: Call,
     request: DeleteRangeRequest,
@@ -199,7 +194,7 @@ async fn typed<R: Message + Default>(
     let mut reply = unary(call, method, request.encode_to_vec().into()).await?;
     let _charge = call.memory().charge(Usage::Reply, reply.held_bytes());
     let mut response = BytesMut::with_capacity(reply.encoded_len());
-    reply.write(&mut response, reply.remaining())?;
+    reply.write(&mut response, reply.remaining());
     message::decode(response.freeze())
 }
 

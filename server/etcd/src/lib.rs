@@ -7,6 +7,9 @@
 //! 3. A handler, in one module per gRPC service, translates the request to operations of the
 //!    [`service`] interface. It reaches the node only through its `Call`.
 //!
+//! The usual KV calls skip the handler: the transport submits them in batches, through the same
+//! `kv::prepare` and `kv::respond`.
+//!
 //! Clients match the codes and texts of errors, so those in [`errors`] are part of the interface.
 
 mod alarm;
@@ -33,7 +36,6 @@ mod multiplexer;
 mod options;
 mod route;
 mod routes;
-mod sequential;
 mod snapshot;
 mod status;
 mod transport;

@@ -74,9 +74,9 @@ impl Memory {
         Arc::new(Memory { account: Mutex::new(account), replies_sent: Notify::new() })
     }
 
-    /// Returns the total of all charges.
-    pub(crate) fn bytes(&self) -> usize {
-        self.account.lock().bytes.iter().sum()
+    /// Whether the node's budget has room only for small requests and replies.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.account.lock().reservation.is_nearly_full()
     }
 
     /// Charges the memory for a request before the memory is allocated. Fails if the budget has no
@@ -124,7 +124,8 @@ impl Memory {
         unsent > 0 && !has_progressed && account.reservation.is_nearly_full()
     }
 
-    fn has_room_for_reply(&self) -> bool {
+    /// Whether the connection may take another reply from the service.
+    pub(crate) fn has_room_for_reply(&self) -> bool {
         let account = self.account.lock();
         let unsent = account.counted_reply_bytes;
         unsent < UNSENT_REPLY_BYTES_MIN
@@ -148,24 +149,39 @@ impl Account {
 }
 
 impl Charge {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the charge to `bytes`, which are already allocated.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            self.set(bytes, false);
+        }
+    }
+
     /// Records that a part of the charged output was written, so the client is not stalled.
     pub(crate) fn record_progress(&self) {
         self.memory.account.lock().has_progressed = true;
+    }
+
+    fn set(&mut self, bytes: usize, has_progressed: bool) {
+        let mut account = self.memory.account.lock();
+        let counted_before = account.counted_reply_bytes;
+        account.counted_reply_bytes -= self.usage.counted_reply_bytes(self.bytes);
+        account.bytes[self.usage as usize] -= std::mem::replace(&mut self.bytes, bytes);
+        account.add(self.usage, bytes);
+        account.has_progressed |= has_progressed;
+        let has_shrunk = account.counted_reply_bytes < counted_before;
+        drop(account);
+        if has_shrunk && counted_before >= UNSENT_REPLY_BYTES_MIN {
+            self.memory.replies_sent.notify_waiters();
+        }
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let mut account = self.memory.account.lock();
-        let before = account.counted_reply_bytes;
-        account.counted_reply_bytes -= self.usage.counted_reply_bytes(self.bytes);
-        account.bytes[self.usage as usize] -= self.bytes;
-        account.has_progressed |= self.usage != Usage::Request;
-        let total = account.bytes.iter().sum();
-        account.reservation.hold(total);
-        drop(account);
-        if self.usage == Usage::Reply && before >= UNSENT_REPLY_BYTES_MIN {
-            self.memory.replies_sent.notify_waiters();
-        }
+        self.set(0, self.usage != Usage::Request);
     }
 }

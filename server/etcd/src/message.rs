@@ -42,13 +42,29 @@ pub(crate) trait Response: Send + 'static {
     /// The schema of the message.
     fn response_schema() -> &'static Schema;
 
-    /// Encodes the message behind its gRPC prefix.
-    fn into_frame(self) -> Result<Frame, Status>;
+    /// Encodes the message.
+    fn into_frame(self) -> Frame;
 }
 
-/// An encoded message behind its gRPC prefix.
-#[derive(Debug)]
-pub(crate) struct Frame(Bytes);
+/// A response that is encoded in steps, as the client reads it.
+pub(crate) trait Encoder: Send + 'static {
+    /// The size of the part of the encoding that is not written yet.
+    fn remaining(&self) -> usize;
+
+    /// The memory that the response holds.
+    fn held_bytes(&self) -> usize;
+
+    /// Appends the next `bytes_max` bytes of the encoding to `out`, or all if fewer remain.
+    fn write(&mut self, out: &mut BytesMut, bytes_max: usize);
+}
+
+/// The protobuf encoding of one response message.
+pub(crate) enum Frame {
+    Whole(Bytes),
+    /// Consecutive pieces, which other messages may share.
+    Pieces(Vec<Bytes>),
+    Deferred(Box<dyn Encoder>),
+}
 
 /// A message of type `T` that is already encoded, so that many streams can share parts of the
 /// encoding.
@@ -63,10 +79,8 @@ impl<T: Message + Described + 'static> Response for T {
         T::schema()
     }
 
-    fn into_frame(self) -> Result<Frame, Status> {
-        let mut frame = begin_frame(self.encoded_len())?;
-        self.encode_raw(&mut frame);
-        Ok(Frame(frame.freeze()))
+    fn into_frame(self) -> Frame {
+        Frame::Whole(self.encode_to_vec().into())
     }
 }
 
@@ -84,38 +98,45 @@ impl<T: Described + 'static> Response for Encoded<T> {
         T::schema()
     }
 
-    fn into_frame(self) -> Result<Frame, Status> {
-        let mut frame = begin_frame(self.pieces.iter().map(Bytes::len).sum())?;
-        for piece in &self.pieces {
-            frame.extend_from_slice(piece);
-        }
-        Ok(Frame(frame.freeze()))
+    fn into_frame(self) -> Frame {
+        Frame::Pieces(self.pieces)
     }
 }
 
 impl Frame {
-    /// The prefix and the message, as gRPC sends them.
-    pub(crate) fn into_bytes(self) -> Bytes {
-        self.0
+    /// The size of the message in bytes.
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Frame::Whole(bytes) => bytes.len(),
+            Frame::Pieces(pieces) => pieces.iter().map(Bytes::len).sum(),
+            Frame::Deferred(encoder) => encoder.remaining(),
+        }
     }
 
-    /// The protobuf encoding of the message.
-    pub(crate) fn message(&self) -> &[u8] {
-        &self.0[PREFIX_BYTES..]
+    /// Returns the message in one piece.
+    pub(crate) fn into_bytes(self) -> Bytes {
+        match self {
+            Frame::Whole(bytes) => bytes,
+            Frame::Pieces(pieces) => pieces.concat().into(),
+            Frame::Deferred(mut encoder) => {
+                let mut bytes = BytesMut::with_capacity(encoder.remaining());
+                encoder.write(&mut bytes, encoder.remaining());
+                bytes.freeze()
+            }
+        }
     }
 }
 
-fn begin_frame(message_bytes: usize) -> Result<BytesMut, Status> {
-    let Ok(length) = i32::try_from(message_bytes) else {
+/// Returns gRPC's prefix for a message of `bytes` bytes. Fails if gRPC cannot carry the message.
+pub(crate) fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; PREFIX_BYTES], Status> {
+    let Ok(length) = i32::try_from(bytes) else {
         let max = i32::MAX;
-        let text =
-            format!("grpc: trying to send message larger than max ({message_bytes} vs. {max})");
+        let text = format!("grpc: trying to send message larger than max ({bytes} vs. {max})");
         return Err(Status::new(Code::ResourceExhausted, text));
     };
-    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message_bytes);
-    frame.put_u8(0);
-    frame.put_i32(length);
-    Ok(frame)
+    let mut prefix = [u8::from(is_compressed); PREFIX_BYTES];
+    (&mut prefix[1..]).put_i32(length);
+    Ok(prefix)
 }
 
 /// Checks the limits on an encoded request, and reserves the memory that is needed to decode the

@@ -1,4 +1,4 @@
-//! Shares one [`Handle`] among the concurrent calls of a connection.
+//! Shares one [`Handle`] among the concurrent handlers of a connection.
 //!
 //! A task owns the handle. It submits all operations that have arrived before it polls the handle
 //! again, so that they reach the replica as one batch. The task ends when the handle is closed, or

@@ -6,7 +6,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use etcd_api::schema::{Described, Schema};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -15,10 +15,10 @@ use service::clients::closed;
 
 use crate::call::Call;
 use crate::counters::CallCounters;
-use crate::errors;
 use crate::memory::Charge;
-use crate::message::{self, Frame, Requests, Response, Responses};
+use crate::message::{self, Encoder, Frame, Requests, Response, Responses};
 use crate::status::Status;
+use crate::{errors, kv};
 
 /// One method of the API.
 pub(crate) struct Route {
@@ -29,6 +29,8 @@ pub(crate) struct Route {
     pub(crate) request: &'static Schema,
     pub(crate) response: &'static Schema,
     pub(crate) handler: Handler,
+    /// The method as [`kv::prepare`] knows it, if the transport may serve it without `handler`.
+    pub(crate) kv_method: Option<kv::Method>,
     pub(crate) counters: CallCounters,
 }
 
@@ -55,9 +57,26 @@ impl Route {
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
         let handler = Handler::Unary(Box::new(move |call, request| {
-            Box::pin(async move { handler(call, message::decode(request)?).await?.into_frame() })
+            Box::pin(
+                async move { handler(call, message::decode(request)?).await.map(R::into_frame) },
+            )
         }));
         Route::new((path, gateway_path), (Q::schema(), R::response_schema()), handler)
+    }
+
+    /// A unary method of the KV service, with requests of type `Q` and responses of type `R`.
+    pub(crate) fn kv<Q: Described, R: Described>(
+        path: &'static str,
+        gateway_path: &'static str,
+        method: kv::Method,
+    ) -> Route {
+        let handler = Handler::Unary(Box::new(move |call, request| {
+            Box::pin(async move {
+                Ok(Frame::Deferred(Box::new(kv::unary(&call, method, request).await?)))
+            })
+        }));
+        let route = Route::new((path, gateway_path), (Q::schema(), R::schema()), handler);
+        Route { kv_method: Some(method), ..route }
     }
 
     /// A method with one request and a stream of responses.
@@ -100,7 +119,12 @@ impl Route {
         (request, response): (&'static Schema, &'static Schema),
         handler: Handler,
     ) -> Route {
-        Route { path, gateway_path, request, response, handler, counters: CallCounters::default() }
+        let counters = CallCounters::default();
+        Route { path, gateway_path, request, response, handler, kv_method: None, counters }
+    }
+
+    pub(crate) fn is_unary(&self) -> bool {
+        matches!(self.handler, Handler::Unary(_))
     }
 
     /// Counts an encoded request in the metrics, checks the limits on the request, and reserves the
@@ -111,8 +135,22 @@ impl Route {
     }
 }
 
+impl Encoder for kv::Reply {
+    fn remaining(&self) -> usize {
+        self.remaining()
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.held_bytes()
+    }
+
+    fn write(&mut self, out: &mut BytesMut, bytes_max: usize) {
+        self.write(out, bytes_max);
+    }
+}
+
 fn encode_all<R: Response>(responses: Responses<R>) -> Responses<Frame> {
-    Box::pin(responses.map(|response| response?.into_frame()))
+    Box::pin(responses.map(|response| response.map(R::into_frame)))
 }
 
 /// Returns a future that completes when a streaming call must end: the replica has stopped, or the

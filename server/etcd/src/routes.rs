@@ -2,8 +2,14 @@
 
 use std::sync::LazyLock;
 
+use etcd_api::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    TxnRequest, TxnResponse,
+};
+
 use crate::concurrency::{election, lock};
 use crate::counters::CallCounters;
+use crate::kv::Method;
 use crate::route::{Handler, Route};
 use crate::snapshot;
 use crate::status::{Code, Status};
@@ -13,10 +19,10 @@ use crate::{alarm, auth, cluster, compact, health, lease, maintenance, watch};
 #[rustfmt::skip]
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     // KV
-    Route::unary("/etcdserverpb.KV/Range", "/v3/kv/range", crate::kv::range),
-    Route::unary("/etcdserverpb.KV/Txn", "/v3/kv/txn", crate::kv::txn),
-    Route::unary("/etcdserverpb.KV/Put", "/v3/kv/put", crate::kv::put),
-    Route::unary("/etcdserverpb.KV/DeleteRange", "/v3/kv/deleterange", crate::kv::delete_range),
+    Route::kv::<RangeRequest, RangeResponse>("/etcdserverpb.KV/Range", "/v3/kv/range", Method::Range),
+    Route::kv::<TxnRequest, TxnResponse>("/etcdserverpb.KV/Txn", "/v3/kv/txn", Method::Txn),
+    Route::kv::<PutRequest, PutResponse>("/etcdserverpb.KV/Put", "/v3/kv/put", Method::Put),
+    Route::kv::<DeleteRangeRequest, DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", "/v3/kv/deleterange", Method::DeleteRange),
     Route::server_stream("/etcdserverpb.KV/RangeStream", "", crate::kv::range_stream),
 
     // Watch and Compact
@@ -108,14 +114,15 @@ pub fn method_stats() -> impl Iterator<Item = MethodStats> {
     })
 }
 
-/// Finds the method with this gRPC path. The error is the one that Go's gRPC server returns.
-pub(crate) fn find(path: &str) -> Result<&'static Route, Status> {
-    ROUTES.iter().find(|route| route.path == path).ok_or_else(|| unknown(path))
+/// Finds the method with this gRPC path.
+pub(crate) fn find(path: &[u8]) -> Option<&'static Route> {
+    ROUTES.iter().find(|route| route.path.as_bytes() == path)
 }
 
-fn unknown(path: &str) -> Status {
+/// The error of Go's gRPC server for a path that names no method.
+pub(crate) fn unknown(path: &str) -> Status {
     let is_known = |service| ROUTES.iter().any(|it| it.path.split('/').nth(1) == Some(service));
-    let text = match path.trim_start_matches('/').rsplit_once('/') {
+    let text = match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {
         Some((service, method)) if is_known(service) => {
             format!("unknown method {method} for service {service}")
         }

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::http2::PREFACE;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
@@ -22,15 +23,22 @@ use self::socket::Socket;
 use crate::connection::Connection;
 use crate::options::{MetricsPage, Options};
 
+mod direct;
 mod grpc;
+mod gzip;
+mod handlers;
 mod http1;
 mod http2;
+mod inbound;
+mod outgoing;
+mod parts;
 mod reader;
+mod rejections;
+mod responder;
+mod slots;
 mod socket;
-mod writer;
+mod wire;
 
-/// The first bytes of every HTTP/2 connection.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The time limit for the first bytes after the TLS handshake.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an HTTP/2 connection waits for a starting or stopping node before it is closed.
@@ -111,7 +119,6 @@ impl Server {
             if certificate.is_some() { EvictionClass::Known } else { EvictionClass::Nobody };
         slot.admit(class).map_err(io::Error::other)?;
         slot.count_accepted();
-        let socket = Socket::new(stream, input.freeze());
         let connect = |service| {
             Connection::new(
                 service,
@@ -123,13 +130,14 @@ impl Server {
         };
         if protocol == Protocol::Http1 {
             let (service, _open) = (self.phase.read().service(), self.connections.subscribe());
+            let socket = Socket::new(stream, input.freeze());
             return Box::pin(http1::serve(socket, service.map(connect))).await;
         }
         // Delay the HTTP/2 handshake, so that a gRPC client sends its calls to other nodes instead
         // of having them fail on this node.
         let service = timeout(STARTUP_TIMEOUT, started(&self.phase)).await?;
         let _open = self.connections.subscribe();
-        Box::pin(http2::serve(socket, connect(service))).await
+        Box::pin(http2::serve(stream, input, connect(service))).await
     }
 }
 

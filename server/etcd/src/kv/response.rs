@@ -16,7 +16,6 @@ use smallvec::SmallVec;
 
 use super::shape::Shape;
 use super::wire::{Fields, Pair};
-use crate::status::Status;
 
 #[cfg(test)]
 mod tests;
@@ -88,8 +87,7 @@ impl Reply {
 
     /// Appends exactly the next `bytes_max` bytes of the message to `out`, or all remaining bytes
     /// if there are fewer.
-    #[expect(clippy::unnecessary_wraps, reason = "the transport allows for a failure")]
-    pub(crate) fn write(&mut self, out: &mut BytesMut, bytes_max: usize) -> Result<(), Status> {
+    pub(crate) fn write(&mut self, out: &mut BytesMut, bytes_max: usize) {
         let mut window = Window { room: self.remaining.min(bytes_max), out };
         window.out.reserve(window.room);
         self.remaining -= window.room;
@@ -106,7 +104,6 @@ impl Reply {
             self.gaps.pop();
         }
         assert_eq!(window.room, 0, "the message has its announced length");
-        Ok(())
     }
 
     /// Prepends the fields of a response. `outermost` is `None` inside a transaction.

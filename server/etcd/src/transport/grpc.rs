@@ -1,241 +1,160 @@
-//! Serves one gRPC call on an HTTP/2 stream: its metadata, deadline, cancellation and status.
+//! gRPC's use of HTTP/2 headers: which requests are calls, and how a call ends.
+//!
+//! The checks of a request run in the order of Go's gRPC server, and give its statuses.
 
-use std::future::{pending, poll_fn};
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use h2::server::SendResponse;
-use h2::{RecvStream, SendStream};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http2::{Field, Headers, StreamId};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::reader::Reader;
-use super::writer::{Chunk, send_all};
 use crate::call::{Call, Metadata};
 use crate::connection::Connection;
-use crate::counters::Completion;
-use crate::memory::Usage;
-use crate::message::{Frame, Requests, Responses};
-use crate::route::{Handler, Route, interruption};
+use crate::route::{Handler, Route};
 use crate::status::{Code, Status};
 use crate::{errors, routes};
 
-const GRPC: &str = "application/grpc";
-const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const GRPC: &[u8] = b"application/grpc";
+const OK: Field<'_> = Field::indexed(b":status", b"200");
+const CONTENT_TYPE: Field<'_> = Field::indexed(b"content-type", GRPC);
+const GZIP: Field<'_> = Field::indexed(b"grpc-encoding", b"gzip");
+const ACCEPT_GZIP: Field<'_> = Field::indexed(b"grpc-accept-encoding", b"gzip");
+const STATUS_OK: Field<'_> = Field::indexed(b"grpc-status", b"0");
 /// The ASCII characters that `grpc-message` carries percent-encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+/// An error text quotes at most this many bytes of a header.
+const QUOTED_BYTES_MAX: usize = 256;
 
-const DEADLINE_EXCEEDED: Status =
-    Status::constant(Code::DeadlineExceeded, "context deadline exceeded");
-
-/// The successful result of a handler: one response or a stream of responses.
-enum Outcome {
-    One(Frame),
-    Stream(Call, Responses<Frame>),
+/// The valid headers of a gRPC call.
+pub(super) struct Head {
+    pub(super) route: &'static Route,
+    pub(super) call: Call,
+    timeout: Option<Duration>,
+    /// Whether the messages may be compressed, in both directions.
+    pub(super) is_gzip: bool,
 }
 
-/// Whether a request is a gRPC call.
-pub(super) fn is_call(request: &Request<RecvStream>) -> bool {
-    request.headers().get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(GRPC.as_bytes()))
+/// The response to a request that is meant as a gRPC call, but names no method or is malformed.
+pub(super) struct Rejection {
+    http_status: &'static str,
+    pub(super) status: Status,
 }
 
-/// Serves a call until it completes, its deadline passes or the client cancels it. In the last two
-/// cases, the handler is dropped. The caller records the duration of a unary call.
-pub(super) async fn serve(
-    connection: &Arc<Connection>,
-    request: Request<RecvStream>,
-    mut responder: SendResponse<Chunk>,
-    started_at: Instant,
-) -> Option<Completion> {
-    let route = match routes::find(request.uri().path()) {
-        Ok(route) => route,
-        Err(status) => {
-            fail(responder, &status);
-            return None;
+impl Head {
+    /// Checks the headers of a request. Returns `None` for a plain HTTP request.
+    pub(super) fn parse(
+        connection: &Arc<Connection>,
+        headers: &Headers,
+    ) -> Result<Option<Head>, Rejection> {
+        let reject = |http_status, code, text| {
+            Err(Rejection { http_status, status: Status::new(code, text) })
+        };
+        if headers.is_oversized() {
+            return reject("431", Code::Internal, "the request headers are too large".to_owned());
         }
-    };
-    let mut open = route.counters.start();
-    let timeout = request.headers().get(TIMEOUT).and_then(|it| parse_timeout(it.as_bytes()));
-    let deadline = timeout.and_then(|timeout| started_at.checked_add(timeout));
-    let outcome = {
-        let (mut handled, mut expired) =
-            (pin!(handle(connection, route, request)), pin!(expiry(deadline)));
-        poll_fn(|cx| match handled.as_mut().poll(cx) {
-            Poll::Pending if responder.poll_reset(cx).is_ready() => {
-                Poll::Ready(Err(errors::CANCELED))
+        let (mut is_grpc, mut content_type, mut encoding) = (false, &b""[..], &b""[..]);
+        let fields = headers.iter().inspect(|&(name, value)| match name {
+            b"content-type" => (is_grpc, content_type) = (is_grpc || names_grpc(value), value),
+            b"grpc-encoding" => encoding = value,
+            _ => {}
+        });
+        let metadata = Metadata::parse(fields);
+        let route = routes::find(headers.path());
+        if !is_grpc {
+            if !content_type.starts_with(GRPC) && route.is_none() {
+                return Ok(None);
             }
-            Poll::Pending => expired.as_mut().poll(cx).map(Err),
-            outcome @ Poll::Ready(_) => outcome,
-        })
-        .await
-    };
-    // Ignore errors from sending, which fails only if the client has canceled the call or closed
-    // the connection.
-    match outcome {
-        Ok(Outcome::One(frame)) => {
-            route.counters.sent(frame.message().len());
-            open.finish(None);
-            send_one(connection, responder, frame).ok();
+            let text = format!("invalid gRPC request content-type \"{}\"", quote(content_type));
+            return reject("415", Code::InvalidArgument, text);
         }
-        Ok(Outcome::Stream(call, frames)) => {
-            let stream = responder.send_response(head(), false).ok()?;
-            // Box the future, so that streaming does not enlarge the future of a unary call.
-            let sent = Box::pin(send_stream(&call, route, stream, frames, deadline));
-            open.finish(sent.await.err().as_ref());
+        let metadata = metadata.map_err(|status| {
+            let http_status = if status.code() == Code::Internal { "400" } else { "200" };
+            Rejection { http_status, status }
+        })?;
+        if headers.method() != b"POST" {
+            let method = quote(headers.method());
+            let text = format!("the request has :method \"{method}\", which should be POST");
+            return reject("405", Code::Internal, text);
         }
-        Err(status) => {
-            let status = resumable(route, status);
-            open.finish(Some(&status));
-            fail(responder, &status);
+        if metadata.timeout == Some(Duration::ZERO) {
+            return Err(Rejection { http_status: "200", status: errors::DEADLINE_EXCEEDED });
         }
+        let Some(route) = route else {
+            let status = routes::unknown(&quote(headers.path()));
+            return Err(Rejection { http_status: "200", status });
+        };
+        if !matches!(encoding, b"" | b"identity" | b"gzip") {
+            let encoding = quote(encoding);
+            let text = format!("grpc-encoding \"{encoding}\" is not supported; use gzip or none");
+            return reject("200", Code::Unimplemented, text);
+        }
+        let call = Call::new(Arc::clone(connection), &metadata);
+        Ok(Some(Head { route, call, timeout: metadata.timeout, is_gzip: encoding == b"gzip" }))
     }
-    let is_unary = matches!(route.handler, Handler::Unary(_));
-    is_unary.then_some(Completion { counters: &route.counters, started_at })
+
+    /// The deadline of a call that has started at `now`.
+    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
+        now.checked_add(self.timeout?)
+    }
 }
 
-/// Rejects a call without reading its requests.
-pub(super) fn reject(
-    request: &Request<RecvStream>,
-    responder: SendResponse<Chunk>,
-    status: Status,
+impl Rejection {
+    /// Whether the request violates gRPC's protocol, so that its client may not show the status.
+    pub(super) fn is_malformed(&self) -> bool {
+        self.http_status != "200"
+    }
+
+    pub(super) fn send(&self, http2: &mut http2::Connection, stream: StreamId) {
+        let status = Field::literal(b":status", self.http_status.as_bytes());
+        send_error(http2, stream, &[status, CONTENT_TYPE, ACCEPT_GZIP], &self.status);
+    }
+}
+
+/// The headers that precede the first message of a response.
+pub(super) fn response_head(is_gzip: bool) -> &'static [Field<'static>] {
+    if is_gzip { &[OK, CONTENT_TYPE, GZIP] } else { &[OK, CONTENT_TYPE] }
+}
+
+/// Ends a call, with `error` if it has failed. `has_head` states whether the response has begun.
+pub(super) fn send_status(
+    http2: &mut http2::Connection,
+    stream: StreamId,
+    has_head: bool,
+    error: Option<&Status>,
 ) {
-    match routes::find(request.uri().path()) {
-        Ok(route) => fail(responder, &resumable(route, status)),
-        Err(unknown) => fail(responder, &unknown),
+    match error {
+        Some(error) if has_head => send_error(http2, stream, &[], error),
+        Some(error) => send_error(http2, stream, response_head(false), error),
+        None if has_head => http2.send_headers(stream, &[STATUS_OK], true),
+        None => http2.send_headers(stream, &[OK, CONTENT_TYPE, STATUS_OK], true),
     }
 }
 
 /// Reports overload on a watch or keep-alive stream as `Unavailable`. Clients resume such a stream
 /// after that code, whereas `ResourceExhausted` would cancel all of its watches for good.
-fn resumable(route: &Route, status: Status) -> Status {
+pub(super) fn resumable(route: &Route, status: Status) -> Status {
     if status == errors::TOO_MANY_REQUESTS && matches!(route.handler, Handler::Bidirectional(_)) {
         return Status::new(Code::Unavailable, status.message().to_owned());
     }
     status
 }
 
-/// Ends a call with the error `status`, before any response has been sent.
-fn fail(mut responder: SendResponse<Chunk>, status: &Status) {
-    let mut head = head();
-    head.headers_mut().extend(trailers(Err(status)));
-    responder.send_response(head, true).ok();
+fn send_error(http2: &mut http2::Connection, stream: StreamId, head: &[Field<'_>], error: &Status) {
+    let code = (error.code() as u8).to_string();
+    let message = utf8_percent_encode(error.message(), ESCAPED).to_string();
+    let status = [
+        Field::literal(b"grpc-status", code.as_bytes()),
+        Field::literal(b"grpc-message", message.as_bytes()),
+    ];
+    http2.send_headers(stream, &[head, &status].concat(), true);
 }
 
-async fn handle(
-    connection: &Arc<Connection>,
-    route: &'static Route,
-    request: Request<RecvStream>,
-) -> Result<Outcome, Status> {
-    let fields = request.headers().iter().map(|(name, value)| (name.as_ref(), value.as_bytes()));
-    let call = Call::new(Arc::clone(connection), &Metadata::parse(fields)?);
-    call.check_leader()?;
-    let mut reader = Reader::new(request.into_body());
-    match &route.handler {
-        Handler::Unary(handler) => {
-            let request = reader.only_message(&call).await?;
-            let _charge = route.admit(&call, &request)?;
-            handler(call, request).await.map(Outcome::One)
-        }
-        Handler::ServerStream(handler) => {
-            let request = reader.only_message(&call).await?;
-            let _charge = route.admit(&call, &request)?;
-            let frames = handler(call.clone(), request).await?;
-            Ok(Outcome::Stream(call, frames))
-        }
-        Handler::Bidirectional(handler) => {
-            let frames = handler(call.clone(), requests(route, call.clone(), reader)).await?;
-            Ok(Outcome::Stream(call, frames))
-        }
-    }
+/// Whether a content type is gRPC's, alone or with a subtype or parameters.
+fn names_grpc(content_type: &[u8]) -> bool {
+    matches!(content_type.strip_prefix(GRPC), Some([] | [b'+' | b';', ..]))
 }
 
-fn requests(route: &'static Route, call: Call, reader: Reader) -> Requests<Bytes> {
-    let requests = stream::try_unfold((call, reader), move |(call, mut reader)| async move {
-        let Some(request) = reader.next_message(&call).await? else { return Ok(None) };
-        route.admit(&call, &request)?;
-        // Copy the request, because a watch retains the request's keys, and a slice would keep a
-        // whole read buffer alive.
-        Ok(Some((Bytes::copy_from_slice(&request), (call, reader))))
-    });
-    Box::pin(requests.fuse())
-}
-
-fn send_one(
-    connection: &Connection,
-    mut responder: SendResponse<Chunk>,
-    frame: Frame,
-) -> Result<(), h2::Error> {
-    let mut stream = responder.send_response(head(), false)?;
-    stream.send_data(Chunk::new(frame.into_bytes(), Usage::Reply, &connection.memory), false)?;
-    stream.send_trailers(trailers(Ok(())))
-}
-
-async fn send_stream(
-    call: &Call,
-    route: &'static Route,
-    mut stream: SendStream<Chunk>,
-    frames: Responses<Frame>,
-    deadline: Option<Instant>,
-) -> Result<(), Status> {
-    let frames = frames.inspect_ok(|frame| route.counters.sent(frame.message().len()));
-    let parts = Box::pin(frames.map_ok(Frame::into_bytes));
-    let result = tokio::select! {
-        biased;
-        result = send_all(&mut stream, parts, call.memory()) => result,
-        status = interruption(call) => Err(status),
-        status = expiry(deadline) => Err(status),
-    };
-    let result = result.map_err(|status| resumable(route, status));
-    stream.send_trailers(trailers(result.as_ref().copied())).ok();
-    result
-}
-
-async fn expiry(deadline: Option<Instant>) -> Status {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
-        None => pending().await,
-    }
-    DEADLINE_EXCEEDED
-}
-
-fn head() -> Response<()> {
-    let mut head = Response::new(());
-    head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
-    head
-}
-
-fn trailers(result: Result<(), &Status>) -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(2);
-    match result {
-        Ok(()) => drop(trailers.insert(STATUS, HeaderValue::from_static("0"))),
-        Err(status) => {
-            let message = utf8_percent_encode(status.message(), ESCAPED).to_string();
-            trailers.insert(STATUS, HeaderValue::from(status.code() as u16));
-            trailers.insert(MESSAGE, message.try_into().expect("the text is printable ASCII"));
-        }
-    }
-    trailers
-}
-
-/// Parses a `grpc-timeout`: up to eight digits and a unit.
-fn parse_timeout(text: &[u8]) -> Option<Duration> {
-    let (unit, digits) = text.split_last().filter(|(_, digits)| digits.len() <= 8)?;
-    let count: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
-    Some(match unit {
-        b'H' => Duration::from_hours(count),
-        b'M' => Duration::from_mins(count),
-        b'S' => Duration::from_secs(count),
-        b'm' => Duration::from_millis(count),
-        b'u' => Duration::from_micros(count),
-        b'n' => Duration::from_nanos(count),
-        _ => return None,
-    })
+fn quote(value: &[u8]) -> String {
+    value[..value.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string()
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
 use http::{Request, Response};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
@@ -19,11 +19,10 @@ use service::clients::closed;
 use tokio::time::timeout;
 
 use super::socket::{DRAIN_TIMEOUT, Socket};
-use super::writer::Chunk;
 use crate::connection::Connection;
 use crate::errors;
 use crate::http::{Body, handle, handle_while_starting};
-use crate::memory::{Memory, Usage};
+use crate::memory::{Charge, Memory, Usage};
 use crate::message::Requests;
 use crate::status::Status;
 
@@ -38,6 +37,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 struct ChargedBody {
     body: Option<Body>,
     memory: Arc<Memory>,
+}
+
+/// A part of a response body, which stays charged until the library has written it.
+struct Chunk {
+    bytes: Bytes,
+    charge: Charge,
 }
 
 /// Serves a connection until the client closes it or the replica stops. If the node is not serving
@@ -114,7 +119,7 @@ impl hyper::body::Body for ChargedBody {
             }
             None => None,
         };
-        let frame = |bytes| Frame::data(Chunk::new(bytes, Usage::Stream, &self.memory));
+        let frame = |bytes| Frame::data(Chunk::new(bytes, &self.memory));
         Poll::Ready(next.map(|bytes| bytes.map(frame)))
     }
 
@@ -124,5 +129,26 @@ impl hyper::body::Body for ChargedBody {
             Some(Body::Stream(_)) => SizeHint::default(),
             None => SizeHint::with_exact(0),
         }
+    }
+}
+
+impl Chunk {
+    fn new(bytes: Bytes, memory: &Arc<Memory>) -> Chunk {
+        Chunk { charge: memory.charge(Usage::Stream, size_of::<Chunk>() + bytes.len()), bytes }
+    }
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+        self.charge.record_progress();
     }
 }

@@ -1,252 +1,368 @@
 //! Serves an HTTP/2 connection.
 //!
-//! One task runs the connection and all its calls. Each wakeup reads all requests that have
+//! One task runs the connection and all its calls, in turns. A turn reads the requests that have
 //! arrived, advances the calls, and sends all their output in one write. While the client makes one
 //! small call at a time, the task may run on the replica's thread.
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use futures_util::stream::{self, FuturesUnordered};
-use futures_util::{FutureExt, StreamExt};
-use h2::RecvStream;
-use h2::server::{Builder, SendResponse};
-use http::{Method, Request, Response};
+use bytes::{Bytes, BytesMut};
+use futures_util::future::ready;
+use futures_util::{StreamExt, stream};
+use http2::{ErrorCode, Event, Limits, StreamId};
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
-use tokio::runtime::Handle;
-use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, sleep, timeout};
+use tls::Stream;
+use tokio::task::yield_now;
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::grpc;
-use super::reader::{STREAM_WINDOW_BYTES, next_chunk};
-use super::socket::{Batching, DRAIN_TIMEOUT, Socket};
-use super::writer::{Chunk, send_all};
+use super::direct::{Direct, DirectCall, Progress};
+use super::grpc::Head;
+use super::handlers::Handlers;
+use super::parts;
+use super::rejections::log_rejection;
+use super::responder::Responder;
+use super::socket::DRAIN_TIMEOUT;
+use super::wire::Wire;
 use crate::connection::Connection;
-use crate::counters::Completion;
-use crate::http::Body;
-use crate::memory::Usage;
-use crate::message::Requests;
+use crate::memory::{Charge, Usage};
 
-/// The flow control window for all requests of a connection together.
+/// The flow control windows for requests: of one stream, and of all streams together.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The maximum size of the headers of one request.
-const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// A stream pauses while `h2` buffers this many bytes of its output.
-const SEND_BUFFER_BYTES_MAX: usize = 128 << 10;
-/// The estimated memory of an open call with a small request.
-const CALL_BYTES: usize = 4 << 10;
+const HEADERS_BYTES_MAX: u32 = 256 << 10;
+/// The connection reads nothing while it has this much unsent output. Only headers and control
+/// frames can take the output that far.
+const UNSENT_BYTES_MAX: usize = 1 << 20;
+/// A turn ends after it has written this many bytes.
+const TURN_BYTES_MAX: usize = 256 << 10;
+/// The buffers of a lightly loaded connection, which the fixed cost of a connection covers.
+const IDLE_BUFFER_BYTES: usize = 12 << 10;
+/// Larger buffers are freed after this time.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Task {
     connection: Arc<Connection>,
-    h2: h2::server::Connection<Batching, Chunk>,
-    socket: Batching,
-    calls: FuturesUnordered<BoxFuture<'static, Option<Completion>>>,
-    /// A buffer for the unary calls that complete in one wakeup.
-    completions: Vec<Completion>,
+    wire: Wire,
+    responder: Responder,
+    direct: Direct,
+    handlers: Handlers,
+    /// Fires at `due`, when a call expires or the buffers shrink. One timer serves all calls.
+    timer: Pin<Box<Sleep>>,
+    due: Option<Instant>,
+    /// The charge for the buffers and the direct calls.
+    charge: Charge,
     placement: Placement,
-    /// Whether the newest call belongs to the KV service. No other call starts on the replica's
-    /// thread.
-    is_kv_call: bool,
     /// Whether the replica has begun to stop, so that only the calls in flight complete.
     is_draining: bool,
 }
 
-/// Serves a connection until the client closes it or the replica begins to stop.
-pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Result<()> {
-    let (socket, streams_max) = (Batching::new(socket), connection.options.streams_max);
-    let handshake = Builder::new()
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(HEADERS_BYTES_MAX)
-        .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
-        .max_concurrent_streams(streams_max)
-        // Allow as many pending resets as there can be streams, because a well-behaved client may
-        // cancel all its calls at once, and may do so repeatedly.
-        .max_pending_accept_reset_streams(streams_max as usize)
-        .max_local_error_reset_streams(None)
-        .handshake(socket.clone());
-    let h2 = handshake.await.map_err(io::Error::other)?;
+/// How a turn has ended, unless the connection waits for a wake-up.
+enum Turn {
+    /// There is more to do after other tasks have run.
+    Unfinished,
+    Move(Move),
+}
+
+/// Serves a connection until the client closes it or the replica begins to stop. `input` holds the
+/// bytes that were already read.
+pub(super) async fn serve(
+    stream: Stream,
+    input: BytesMut,
+    connection: Arc<Connection>,
+) -> io::Result<()> {
     let memory = Arc::clone(&connection.memory);
     let (mut stopping, mut stall) = (pin!(connection.service.stopping()), pin!(memory.stall()));
-    let (calls, placement) = (FuturesUnordered::new(), Placement::ClientThread { waits: 0 });
-    let mut task = Box::new(Task {
-        connection,
-        h2,
-        socket,
-        calls,
-        completions: Vec::new(),
-        placement,
-        is_kv_call: false,
-        is_draining: false,
-    });
+    let mut task = Box::new(Task::new(Wire::new(stream, input), connection));
     loop {
         let next = tokio::select! {
             biased;
             () = &mut stopping => break,
-            next = poll_fn(|cx| task.poll_until_move(cx)) => next?,
+            next = task.run() => next?,
             error = &mut stall => return Err(error),
         };
-        let Move::Inline(slot) = next else { return Ok(()) };
-        let Some(back) = slot.run(task.run_inline(Handle::current())).await?? else {
-            return Ok(());
-        };
-        task = back;
+        let Move::Inline(slot) = next else { return task.close().await };
+        let next;
+        (task, next) = slot.run(task.run_inline()).await??;
         task.settle(Placement::ClientThread { waits: 0 });
+        if matches!(next, Move::End) {
+            return task.close().await;
+        }
     }
-    task.connection.sequential.close();
-    // GOAWAY makes the client send new calls to another node, or reconnect to the new replica.
-    task.h2.graceful_shutdown();
+    // GOAWAY makes the client send new calls to another node, or reconnect to the new replica. A
+    // call that crosses it is refused, which makes gRPC repeat the call on another connection. An
+    // error status would end the watches of a Go client whose new login it answers.
+    task.responder.http2.go_away();
     task.is_draining = true;
-    timeout(DRAIN_TIMEOUT, poll_fn(|cx| task.poll_calls(cx))).await?
+    timeout(DRAIN_TIMEOUT, task.run()).await??;
+    task.close().await
 }
 
 impl Task {
-    /// Serves the connection on the replica's thread. Returns the connection if it must move back
-    /// to a client thread, or `None` if it has closed.
-    async fn run_inline(mut self: Box<Self>, clients: Handle) -> io::Result<Option<Box<Task>>> {
+    fn new(wire: Wire, connection: Arc<Connection>) -> Task {
+        let http2 = http2::Connection::new(Limits {
+            streams_max: connection.options.streams_max,
+            header_list_bytes_max: HEADERS_BYTES_MAX,
+            stream_window_bytes: STREAM_WINDOW_BYTES,
+            connection_window_bytes: CONNECTION_WINDOW_BYTES,
+            ..Limits::default()
+        });
+        Task {
+            wire,
+            responder: Responder::new(http2, Arc::clone(&connection.memory)),
+            direct: Direct::default(),
+            handlers: Handlers::default(),
+            timer: Box::pin(sleep(Duration::ZERO)),
+            due: None,
+            charge: connection.memory.charge(Usage::Request, 0),
+            placement: Placement::ClientThread { waits: 0 },
+            is_draining: false,
+            connection,
+        }
+    }
+
+    /// Serves the connection until it ends or must move to another thread. Cancel safe.
+    async fn run(&mut self) -> io::Result<Move> {
+        loop {
+            match poll_fn(|cx| self.poll_turn(cx)).await? {
+                Turn::Unfinished => yield_now().await,
+                Turn::Move(next) => return Ok(next),
+            }
+        }
+    }
+
+    /// Serves the connection on the replica's thread, until it ends or must move back.
+    async fn run_inline(mut self: Box<Self>) -> io::Result<(Box<Task>, Move)> {
         self.settle(Placement::Inline);
         let stopping = self.connection.service.stopping();
-        let served = poll_fn(|cx| {
-            // Create the calls' timers and tasks on the clients' runtime, because they may outlive
-            // the replica's runtime.
-            let _guard = clients.enter();
-            self.poll_until_move(cx)
-        });
         let next = tokio::select! {
             biased;
-            next = served => next?,
+            next = self.run() => next?,
             () = sleep(INLINE_TERM) => Move::ToClientThread,
             () = stopping => Move::ToClientThread,
         };
-        Ok(matches!(next, Move::ToClientThread).then_some(self))
+        Ok((self, next))
     }
 
     /// Records that the connection has moved to the current thread.
     fn settle(&mut self, placement: Placement) {
         self.placement = placement;
-        self.socket.adopt();
+        self.wire.adopt();
     }
 
-    /// Serves the connection until it closes or must move to another thread.
-    fn poll_until_move(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Move>> {
-        if self.poll_h2(cx)?.is_ready() {
-            return Poll::Ready(Ok(Move::End));
+    /// Cancels the remaining calls. If this side ends the connection, also writes its last frames.
+    async fn close(self: Box<Self>) -> io::Result<()> {
+        let Task { mut wire, mut responder, direct, handlers, .. } = *self;
+        drop((direct, handlers));
+        if !responder.http2.is_finished() {
+            return Ok(());
         }
-        let is_light = self.calls.len() <= 1 && self.connection.memory.bytes() <= LIGHT_BYTES_MAX;
-        if self.placement == Placement::Inline && !(is_light && self.is_kv_call) {
-            return Poll::Ready(Ok(Move::ToClientThread));
-        }
-        self.connection.sequential.permit(is_light);
-        if self.poll_calls(cx)?.is_ready() {
-            return Poll::Ready(Ok(Move::End));
-        }
-        let Connection { service, memory, sequential, .. } = &*self.connection;
-        let waits = sequential.is_running();
-        let has_more = self.calls.len() > usize::from(waits);
-        let load = Load { waits, bytes: memory.bytes(), has_more, requests: service.requests() };
-        let next = self.placement.review(load, service.inline_slots());
-        next.map_or(Poll::Pending, |next| Poll::Ready(Ok(next)))
+        timeout(DRAIN_TIMEOUT, wire.finish(responder.http2.output())).await?
     }
 
-    /// Advances the calls and sends their output. Returns `Ready` once the connection has closed.
-    fn poll_calls(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Poll the calls outside Tokio's cooperative budget, which all calls of this task share.
-        // Once the budget was spent, every remaining call would be polled without making progress.
-        // Streaming calls yield explicitly instead.
-        let calls = poll_fn(|cx| {
-            while let Poll::Ready(Some(completion)) = self.calls.poll_next_unpin(cx) {
-                self.completions.extend(completion);
-            }
-            Poll::Ready(())
-        });
-        assert!(pin!(unconstrained(calls)).poll(cx).is_ready());
-        Completion::record_all(&self.completions);
-        self.completions.clear();
-        let started = self.calls.len();
-        if self.poll_h2(cx)?.is_ready() {
-            return Poll::Ready(Ok(()));
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Turn>> {
+        const MOVE_BACK: Poll<io::Result<Turn>> = Poll::Ready(Ok(Turn::Move(Move::ToClientThread)));
+        let is_inline = self.placement == Placement::Inline;
+        let may_read = self.responder.http2.unsent_bytes() < UNSENT_BYTES_MAX;
+        let read = if may_read { self.wire.poll_read(cx)? } else { Poll::Pending };
+        // A connection that gets busier leaves the replica's thread before it does the new work.
+        if is_inline && self.wire.input.len() > LIGHT_BYTES_MAX {
+            return MOVE_BACK;
         }
-        if self.calls.len() > started {
-            cx.waker().wake_by_ref();
+        if let Err(error) = self.receive() {
+            log_rejection(&self.connection, &error);
+            return Poll::Ready(Ok(Turn::Move(Move::End)));
         }
-        match self.socket.poll_send(cx) {
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
+        if is_inline && self.responder.http2.open_streams() > 1
+            || !self.direct.submit(&self.connection, &mut self.responder, is_inline)
+        {
+            return MOVE_BACK;
         }
-    }
-
-    /// Lets `h2` read and write frames, and starts the calls that have arrived. Returns `Ready`
-    /// once the connection has closed.
-    fn poll_h2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut now = None;
-        while let Some(accepted) = std::task::ready!(self.h2.poll_accept(cx)) {
-            let (request, responder) = accepted.map_err(io::Error::other)?;
-            self.start(request, responder, *now.get_or_insert_with(Instant::now));
+        let progress = self.direct.poll(cx, &self.connection, &mut self.responder);
+        self.start_handed_over();
+        if is_inline && !self.handlers.is_empty() {
+            return MOVE_BACK;
         }
-        Poll::Ready(Ok(()))
-    }
-
-    fn start(
-        &mut self,
-        request: Request<RecvStream>,
-        mut responder: SendResponse<Chunk>,
-        now: Instant,
-    ) {
+        self.handlers.poll(cx, &mut self.responder);
+        let has_output = self.write(cx)?;
+        self.account();
         if self.is_draining {
-            // Refuse the stream, which makes gRPC repeat the call on another connection. An error
-            // status would end the watches of a Go client whose new login it answers.
-            return responder.send_reset(h2::Reason::REFUSED_STREAM);
+            self.direct.close_idle();
         }
-        let (connection, is_grpc) = (Arc::clone(&self.connection), grpc::is_call(&request));
-        self.is_kv_call = request.uri().path().starts_with("/etcdserverpb.KV/");
-        match connection.memory.reserve(CALL_BYTES) {
-            Ok(charge) if is_grpc => self.calls.push(Box::pin(async move {
-                let completion = grpc::serve(&connection, request, responder, now).await;
-                drop(charge);
-                completion
-            })),
-            Ok(charge) => {
-                let served = serve_http(connection, request, responder);
-                self.calls.push(Box::pin(served.map(|_| {
-                    drop(charge);
-                    None
-                })));
+        if self.wire.is_ended() || self.responder.http2.is_finished() {
+            return Poll::Ready(Ok(Turn::Move(Move::End)));
+        }
+        if let Some(next) = self.review_placement() {
+            return Poll::Ready(Ok(Turn::Move(next)));
+        }
+        let has_expired = self.poll_timer(cx).is_ready();
+        let has_handlers = self.handlers.resume(&mut self.responder);
+        let has_input =
+            read.is_ready() || !may_read && self.responder.http2.unsent_bytes() < UNSENT_BYTES_MAX;
+        let has_replies = progress == Progress::Unfinished
+            || progress == Progress::Paused && self.connection.memory.has_room_for_reply();
+        if has_input || has_replies || has_handlers || has_output || has_expired {
+            return Poll::Ready(Ok(Turn::Unfinished));
+        }
+        Poll::Pending
+    }
+
+    /// Handles all complete frames in the input.
+    fn receive(&mut self) -> Result<(), http2::Error> {
+        let mut now = None;
+        while let Some(event) = self.responder.http2.next_event(&mut self.wire.input)? {
+            match event {
+                Event::Request { stream, is_end } => {
+                    self.open(stream, *now.get_or_insert_with(Instant::now));
+                    if is_end {
+                        self.receive_body(stream, Bytes::new(), true);
+                    }
+                }
+                Event::Data { stream, data, is_end } => self.receive_body(stream, data, is_end),
+                Event::Reset { stream, violation, .. } => {
+                    violation.inspect(|violation| log_rejection(&self.connection, violation));
+                    self.direct.remove(stream);
+                    self.handlers.cancel(stream);
+                    self.responder.cancel(stream);
+                }
+                Event::Rejected { violation } => log_rejection(&self.connection, &violation),
+                Event::Writable { stream } => self.responder.unblock(stream),
+                Event::GoAway { .. } => {}
             }
-            Err(status) if is_grpc => grpc::reject(&request, responder, status),
-            Err(_) => responder.send_reset(h2::Reason::REFUSED_STREAM),
+        }
+        Ok(())
+    }
+
+    fn open(&mut self, stream: StreamId, now: Instant) {
+        let head = match Head::parse(&self.connection, self.responder.http2.headers()) {
+            Ok(Some(head)) => head,
+            Ok(None) => return self.open_plain(stream),
+            Err(rejection) => {
+                if rejection.is_malformed() {
+                    log_rejection(&self.connection, &rejection.status.message());
+                }
+                return rejection.send(&mut self.responder.http2, stream);
+            }
+        };
+        self.responder.open_call(stream, &head, now);
+        if let Some(method) = head.route.kv_method.filter(|_| !head.is_gzip) {
+            let expiry = self.direct.open(stream, head, method, now);
+            self.wake_at(expiry);
+        } else {
+            let deadline = head.deadline(now);
+            self.start_handler(stream, head, deadline, Bytes::new());
         }
     }
-}
 
-/// Serves an HTTP request that is not a gRPC call. Fails if the client has canceled the request.
-async fn serve_http(
-    connection: Arc<Connection>,
-    request: Request<RecvStream>,
-    mut responder: SendResponse<Chunk>,
-) -> Result<(), h2::Error> {
-    let (memory, is_head) = (Arc::clone(&connection.memory), request.method() == Method::HEAD);
-    let request = request.map(|body| -> Requests<_> {
-        let next = |mut body| async move { Some((next_chunk(&mut body).await?, body)) };
-        Box::pin(stream::unfold(body, next).fuse())
-    });
-    let (head, body) = tokio::select! {
-        response = crate::http::handle(connection, request) => response.into_parts(),
-        reset = poll_fn(|cx| responder.poll_reset(cx)) => return reset.map(drop),
-    };
-    let mut stream = responder.send_response(Response::from_parts(head, ()), is_head)?;
-    let last = match body {
-        _ if is_head => return Ok(()),
-        Body::Full(bytes) => bytes,
-        Body::Stream(parts) => match send_all(&mut stream, parts, &memory).await {
-            Ok(()) => bytes::Bytes::new(),
-            // Return without ending the stream. Dropping an unfinished stream resets it, which
-            // aborts the response.
-            Err(_) => return Ok(()),
-        },
-    };
-    stream.send_data(Chunk::new(last, Usage::Reply, &memory), true)
+    fn open_plain(&mut self, stream: StreamId) {
+        let Some(request) = parts::plain_request(self.responder.http2.headers()) else {
+            log_rejection(&self.connection, &"the method, the path or a header is invalid");
+            return self.responder.http2.reset(stream, ErrorCode::PROTOCOL_ERROR);
+        };
+        let connection = Arc::clone(&self.connection);
+        let handler = |body| parts::of_plain_request(connection, request.map(|()| body));
+        match self.handlers.start(stream, None, &self.connection.memory, handler) {
+            Ok(()) => self.responder.open_plain(stream),
+            Err(_) => self.responder.http2.reset(stream, ErrorCode::REFUSED_STREAM),
+        }
+    }
+
+    /// Starts the handler of a gRPC call, whose request begins with `received`.
+    fn start_handler(
+        &mut self,
+        stream: StreamId,
+        head: Head,
+        deadline: Option<Instant>,
+        received: Bytes,
+    ) {
+        let handler =
+            |rest| parts::of_call(head, Box::pin(stream::once(ready(Ok(received))).chain(rest)));
+        match self.handlers.start(stream, deadline, &self.connection.memory, handler) {
+            Ok(()) => self.wake_at(deadline),
+            Err(status) => self.responder.end(stream, Err(status)),
+        }
+    }
+
+    fn start_handed_over(&mut self) {
+        while let Some((stream, call)) = self.direct.take_handed_over() {
+            let DirectCall { head, deadline, body, is_end, .. } = call;
+            // Copy the body, because a call that waits would keep a whole read buffer alive.
+            self.start_handler(stream, head, deadline, Bytes::copy_from_slice(&body));
+            self.handlers.receive(stream, &[], is_end);
+        }
+    }
+
+    fn receive_body(&mut self, stream: StreamId, body: Bytes, is_end: bool) {
+        if !self.handlers.receive(stream, &body, is_end) {
+            self.responder.http2.release(stream, body.len());
+            self.direct.receive(stream, body, is_end);
+            self.start_handed_over();
+        }
+    }
+
+    /// Writes the output, and refills it from the queued responses. Returns whether the socket
+    /// could have taken more.
+    fn write(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        let mut written = 0;
+        while written < TURN_BYTES_MAX {
+            self.responder.fill_output();
+            match self.wire.poll_write(cx, self.responder.http2.output())? {
+                Poll::Ready(bytes @ 1..) => written += bytes,
+                Poll::Ready(0) | Poll::Pending => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    fn account(&mut self) {
+        self.responder.account();
+        let buffer_bytes = self.wire.memory_bytes() + self.responder.http2.memory_bytes();
+        let excess_bytes = buffer_bytes.saturating_sub(IDLE_BUFFER_BYTES);
+        let has_grown = excess_bytes + self.direct.held_bytes() > self.charge.bytes();
+        self.charge.resize(excess_bytes + self.direct.held_bytes());
+        if has_grown && excess_bytes > 0 {
+            self.wake_at(Some(Instant::now() + SHRINK_INTERVAL));
+        }
+    }
+
+    fn review_placement(&mut self) -> Option<Move> {
+        let service = &self.connection.service;
+        let load = Load {
+            waits: self.direct.is_waiting(),
+            bytes: self.direct.held_bytes() + self.responder.http2.unsent_bytes(),
+            has_more: self.is_draining
+                || self.responder.http2.open_streams() > self.direct.len().min(1),
+            requests: service.requests(),
+        };
+        self.placement.review(load, service.inline_slots())
+    }
+
+    /// Makes the timer fire no later than `time`.
+    fn wake_at(&mut self, time: Option<Instant>) {
+        if let Some(time) = time.filter(|time| self.due.is_none_or(|due| *time < due)) {
+            self.due = Some(time);
+            self.timer.as_mut().reset(time);
+        }
+    }
+
+    /// When the timer fires, ends the expired calls and frees spare memory.
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.due.is_none() || self.timer.as_mut().poll(cx).is_pending() {
+            return Poll::Pending;
+        }
+        self.due = None;
+        let now = Instant::now();
+        let direct = self.direct.expire(now, &mut self.responder);
+        let handlers = self.handlers.expire(now, &mut self.responder);
+        self.wake_at(direct);
+        self.wake_at(handlers);
+        self.wire.shrink();
+        self.responder.http2.shrink();
+        Poll::Ready(())
+    }
 }

@@ -4,54 +4,44 @@
 //! memory as the bytes arrive, so that a length prefix alone takes nothing from the budget.
 
 use bytes::{Buf, Bytes};
-use futures_util::FutureExt;
-use h2::RecvStream;
+use futures_util::{FutureExt, StreamExt};
 use tokio::time::timeout;
 
+use super::gzip;
 use crate::call::Call;
 use crate::errors;
-use crate::message::{MESSAGE_TIMEOUT, PREFIX_BYTES};
+use crate::message::{MESSAGE_TIMEOUT, PREFIX_BYTES, Requests};
 use crate::status::{Code, Status};
 
-/// The flow control window of a request stream, which bounds the input that `h2` buffers for it.
-pub(super) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The buffer of an incomplete message is at most this many times as large as the received part.
 const GROWTH_FACTOR: usize = 4;
 
-const TRUNCATED: Status = Status::constant(Code::Internal, "unexpected EOF");
+const MISSING: Status = Status::constant(Code::Unknown, "EOF");
+const TRUNCATED: Status = Status::constant(Code::Unknown, "unexpected EOF");
+const NO_ENCODING: Status =
+    Status::constant(Code::Internal, "grpc: compressed flag set with identity or empty encoding");
 
 /// The receiving half of a gRPC call.
 pub(super) struct Reader {
-    body: RecvStream,
+    body: Requests<Bytes>,
+    /// Whether the messages may be compressed.
+    is_gzip: bool,
     /// The unconsumed part of the last chunk of the body.
     chunk: Bytes,
 }
 
 impl Reader {
-    pub(super) fn new(body: RecvStream) -> Reader {
-        Reader { body, chunk: Bytes::new() }
+    pub(super) fn new(body: Requests<Bytes>, is_gzip: bool) -> Reader {
+        Reader { body, is_gzip, chunk: Bytes::new() }
     }
 
-    /// Reads the request of a method that takes exactly one request.
+    /// Reads the request of a method that takes exactly one request. As in etcd, anything after
+    /// that request is ignored.
     pub(super) async fn only_message(&mut self, call: &Call) -> Result<Bytes, Status> {
-        let violation =
-            |text| Status::new(Code::Internal, format!("cardinality violation: {text}"));
         if self.fill().now_or_never().transpose()?.is_none() {
             within_timeout(self.fill()).await?;
         }
-        let Some(message) = self.next_message(call).await? else {
-            return Err(violation("received no request message from non-client-streaming RPC"));
-        };
-        if self.chunk.is_empty() && self.body.is_end_stream() {
-            return Ok(message);
-        }
-        let _charge = call.memory().reserve(message.len())?;
-        if within_timeout(self.fill()).await? {
-            return Err(violation(
-                "received multiple request messages for non-client-streaming RPC",
-            ));
-        }
-        Ok(message)
+        self.next_message(call).await?.ok_or(MISSING)
     }
 
     /// Reads the next message; `None` at the end of the stream. The message may share its
@@ -69,7 +59,12 @@ impl Reader {
         }
         match flag {
             0 => self.take(length, call).await.map(Some),
-            1 => Err(Status::new(Code::Unimplemented, "grpc: compression is not supported")),
+            1 if self.is_gzip => {
+                let message = self.take(length, call).await?;
+                // Box the future, so that the decoder does not enlarge the future of every call.
+                Box::pin(gzip::decompress(&message, max, call.memory())).await.map(Some)
+            }
+            1 => Err(NO_ENCODING),
             _ => {
                 let text = format!("grpc: received unexpected payload format {flag}");
                 Err(Status::new(Code::Internal, text))
@@ -105,7 +100,7 @@ impl Reader {
     /// Waits until `chunk` is not empty. Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool, Status> {
         while self.chunk.is_empty() {
-            match next_chunk(&mut self.body).await {
+            match self.body.next().await {
                 Some(chunk) => self.chunk = chunk?,
                 None => return Ok(false),
             }
@@ -118,14 +113,4 @@ impl Reader {
 async fn within_timeout<T>(read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     // Box the future, so that the timer does not enlarge the future of every call.
     Box::pin(timeout(MESSAGE_TIMEOUT, read)).await.map_err(|_| errors::TIMEOUT)?
-}
-
-/// Reads the next chunk of a request body, and returns the chunk's size to the flow control window,
-/// so that the client can send more.
-pub(super) async fn next_chunk(body: &mut RecvStream) -> Option<Result<Bytes, Status>> {
-    let chunk = body.data().await?.and_then(|chunk| {
-        body.flow_control().release_capacity(chunk.len())?;
-        Ok(chunk)
-    });
-    Some(chunk.map_err(|_| errors::CANCELED))
 }

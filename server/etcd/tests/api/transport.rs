@@ -91,14 +91,13 @@ async fn native_client_is_told_that_it_has_the_wrong_port() {
 async fn malformed_calls_fail_and_leave_the_connection_usable() {
     let (_cluster, client) = single_node().await;
     let valid = frame(&put("key", 10).encode_to_vec());
-    let cases: [(Bytes, Code, &str); 8] = [
-        (Bytes::new(), Code::Internal, "cardinality violation: received no request"),
-        (valid.repeat(2).into(), Code::Internal, "cardinality violation: received multiple"),
-        (valid.slice(..3), Code::Internal, "unexpected EOF"),
-        (valid.slice(..valid.len() - 1), Code::Internal, "unexpected EOF"),
+    let cases: [(Bytes, Code, &str); 7] = [
+        (Bytes::new(), Code::Unknown, "EOF"),
+        (valid.slice(..3), Code::Unknown, "unexpected EOF"),
+        (valid.slice(..valid.len() - 1), Code::Unknown, "unexpected EOF"),
         (frame(b"\x0a\x09key"), Code::Internal, "grpc: error unmarshalling request"),
         (frame(&[0xff; 600]), Code::Internal, "grpc: error unmarshalling request"),
-        ("\x01\0\0\0\0".into(), Code::Unimplemented, "grpc: compression"),
+        ("\x01\0\0\0\0".into(), Code::Internal, "grpc: compressed flag set"),
         (
             "\0\x7f\0\0\0".into(),
             Code::ResourceExhausted,

@@ -71,6 +71,12 @@ impl Retry {
         }
     }
 
+    /// Handles a failed first attempt for a caller that leaves all further attempts to
+    /// [`Retry::run`]. Returns the error for the client if there must be no second attempt.
+    pub fn permits_second(mut self, service: &Service, error: Error) -> Result<(), Error> {
+        self.after(service, error, Micros(0)).map(drop)
+    }
+
     /// Runs `attempt` until it succeeds, or until [`Retry::after`] returns an error.
     pub async fn run<T, F>(mut self, service: &Service, attempt: impl Fn() -> F) -> Result<T, Error>
     where

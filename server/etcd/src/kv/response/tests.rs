@@ -103,7 +103,7 @@ fn steps_of_any_size_give_the_bytes_of_the_generated_types() {
         let step_max = 1 + (2 * expected.len()).checked_shr(random.u32(..10)).unwrap_or(0);
         while reply.remaining() > 0 {
             let (before, bytes_max) = (out.len(), random.usize(..=step_max));
-            reply.write(&mut out, bytes_max).unwrap();
+            reply.write(&mut out, bytes_max);
             assert_eq!(out.len(), expected.len().min(before + bytes_max), "seed {seed}");
         }
         assert!(out == expected, "seed {seed}");

@@ -1,0 +1,104 @@
+//! The socket of an HTTP/2 connection, and its read buffer.
+
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use service::socket::{finish, limit_unsent_bytes};
+use tls::Stream;
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// The bounds of the read size, which follows the amount that the client sends.
+const READ_BYTES_MIN: usize = 2 << 10;
+const READ_BYTES_MAX: usize = 64 << 10;
+/// The most slices of one vectored write.
+const SLICES_MAX: usize = 64;
+
+/// A client's socket.
+pub(super) struct Wire {
+    stream: Stream,
+    /// The bytes that were read but not parsed.
+    pub(super) input: BytesMut,
+    /// The size of the allocation behind `input`, which `BytesMut` does not report after a split.
+    input_bytes: usize,
+    read_bytes: usize,
+    /// Whether the client has closed its side.
+    is_ended: bool,
+}
+
+impl Wire {
+    pub(super) fn new(stream: Stream, input: BytesMut) -> Wire {
+        // Small replies cannot overtake the bytes in the kernel's buffer.
+        limit_unsent_bytes(stream.socket());
+        let input_bytes = input.capacity();
+        Wire { stream, input, input_bytes, read_bytes: READ_BYTES_MIN, is_ended: false }
+    }
+
+    pub(super) fn is_ended(&self) -> bool {
+        self.is_ended
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.input_bytes
+    }
+
+    /// Frees the spare part of the read buffer.
+    pub(super) fn shrink(&mut self) {
+        self.input = BytesMut::from(&self.input[..]);
+        (self.input_bytes, self.read_bytes) = (self.input.capacity(), READ_BYTES_MIN);
+    }
+
+    /// Registers the socket with the current runtime.
+    pub(super) fn adopt(&mut self) {
+        if let Err(error) = self.stream.move_here() {
+            tracing::debug!(%error, "cannot move the client socket to another thread");
+        }
+    }
+
+    /// Appends the bytes that have arrived to `input`. Returns `Ready` if more may have arrived, so
+    /// that no wake-up follows.
+    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut total = 0;
+        while total < READ_BYTES_MAX && !self.is_ended {
+            if self.input.capacity() - self.input.len() < self.read_bytes / 2 {
+                self.input.reserve(self.read_bytes);
+                self.input_bytes = self.input.capacity();
+            }
+            let bytes = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))?;
+            total += bytes;
+            self.is_ended = bytes == 0;
+            self.read_bytes = self.read_bytes.max(4 * total).min(READ_BYTES_MAX);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Writes some of `output`, and returns the number of bytes. If `output` is empty, flushes the
+    /// TLS layer instead.
+    pub(super) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        output: &mut impl Buf,
+    ) -> Poll<io::Result<usize>> {
+        let stream = Pin::new(&mut self.stream);
+        if !output.has_remaining() {
+            return stream.poll_flush(cx).map_ok(|()| 0);
+        }
+        // `writev` costs more than `send`.
+        let bytes = if output.chunk().len() == output.remaining() {
+            ready!(stream.poll_write(cx, output.chunk()))?
+        } else {
+            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+            let count = output.chunks_vectored(&mut slices);
+            ready!(stream.poll_write_vectored(cx, &slices[..count]))?
+        };
+        output.advance(bytes);
+        Poll::Ready(if bytes == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(bytes) })
+    }
+
+    /// Writes the last output, and closes the connection.
+    pub(super) async fn finish(&mut self, output: &mut impl Buf) -> io::Result<()> {
+        self.stream.write_all_buf(output).await?;
+        finish(&mut self.stream, &[]).await
+    }
+}
