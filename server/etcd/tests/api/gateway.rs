@@ -167,7 +167,7 @@ async fn write_is_applied_only_with_a_valid_timeout() {
     ] {
         let header = format!("Grpc-Timeout: {timeout}");
         assert_eq!(post_with(&cluster, "/v3/kv/put", &[&header], PUT).await.0, status, "{timeout}");
-        assert_eq!(client.delete("k", "").await, Ok((status == 200).into()), "{timeout}");
+        assert_eq!(client.get("k").await.unwrap().count, i64::from(status == 200), "{timeout}");
     }
 }
 
