@@ -122,13 +122,18 @@ def interop_checks() -> Iterator[Check]:
     sizes = {
         "backup-faults": ("", 1, 600),
         "backup-recovery": ("", 1, 900),
+        "coredns": ("", 1, 10),
         "curator": ("--jobs 6", 1, 900),
         "degraded": ("", 1, 3000),
         "differential": ("--requests 200000", 5, 360),
+        "go-client": ("", 1, 20),
+        "grpcio": ("", 1, 10),
         "kazoo": ("--jobs 4", 1, 240),
+        "kube-apiserver": ("", 1, 40),
         "kubernetes": ("", 1, 1500),
         "robustness": ("--runs 40", 5, 300),
         "zookeeper-client": ("--jobs 4", 1, 300),
+        "transport": ("", 1, 60),
         "zookeeper-differential": ("--requests 200000", 5, 240),
         "zookeeper-lock": ("--runs 100", 2, 300),
     }
