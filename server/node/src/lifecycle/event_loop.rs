@@ -38,8 +38,8 @@ const SLOW_ITERATION_US: u64 = 100_000;
 const WARNING_INTERVAL_US: u64 = 10_000_000;
 /// A busy loop polls its sockets between iterations, once it has run for this long.
 const POLL_INTERVAL_US: u64 = 50;
-/// After an input, the timer is set at most this far ahead. The deadlines that later inputs create,
-/// such as that of the log's NOTE frame, are usually no nearer, and then need no reset.
+/// After an input, the [`Alarm`] is set at most this far ahead. The deadlines that the input leads
+/// to, such as that of the log's NOTE frame, are usually no nearer, so the alarm only moves later.
 const ACTIVE_US: u64 = 5_000;
 
 /// Creates the runtime of the replica's thread, and a notification for the end of each of its waits.
@@ -213,8 +213,8 @@ fn warn_if_slow(began: Micros, ended: Micros, next_warning: &mut Micros) {
     }
 }
 
-/// The event loop's wake-up timer, which may fire early. An early wake-up is nearly free, whereas
-/// resetting the timer for every wait would cost a system call.
+/// The event loop's wake-up timer. Postponing it is nearly free, whereas moving it earlier or
+/// restarting it after it has fired costs two system calls.
 struct Alarm {
     timer: Pin<Box<Sleep>>,
     set_for: Option<Micros>,
@@ -225,9 +225,9 @@ impl Alarm {
         Alarm { timer: Box::pin(sleep(Duration::ZERO)), set_for: None }
     }
 
-    /// Completes at `due` or earlier.
+    /// Completes at `due`.
     async fn wait_until(&mut self, due: Micros, now: Micros) {
-        if self.set_for.is_none_or(|set_for| due < set_for) {
+        if self.set_for != Some(due) {
             self.set_for = Some(due);
             self.timer.as_mut().reset(Instant::now() + Duration::from_micros(due.0 - now.0));
         }
@@ -238,12 +238,14 @@ impl Alarm {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use tokio::time::timeout;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn alarm_fires_at_the_earliest_requested_time() {
+    async fn alarm_fires_at_the_time_that_was_requested_last() {
         let (mut alarm, began) = (Alarm::new(), Instant::now());
         for due_ms in [90, 30] {
             timeout(Duration::ZERO, alarm.wait_until(Micros(due_ms * 1_000), Micros(0)))
@@ -251,8 +253,39 @@ mod tests {
                 .unwrap_err();
         }
         alarm.wait_until(Micros(60_000), Micros(0)).await;
-        assert_eq!(began.elapsed().as_millis(), 30);
-        alarm.wait_until(Micros(60_000), Micros(30_000)).await;
         assert_eq!(began.elapsed().as_millis(), 60);
+        alarm.wait_until(Micros(70_000), Micros(60_000)).await;
+        assert_eq!(began.elapsed().as_millis(), 70);
+    }
+
+    /// The runtime does not promise this order. Without it, entries would be sent after the submit.
+    #[test]
+    fn woken_tasks_run_first_and_without_a_poll_of_the_sockets() {
+        let (runtime, _) = runtime().unwrap();
+        let task = runtime.spawn(async {
+            let has_run = Arc::new(AtomicBool::new(false));
+            let flag = Arc::clone(&has_run);
+            let polled = tokio::spawn(yield_now());
+            tokio::spawn(async move { flag.store(true, Ordering::Relaxed) });
+            run_woken_tasks().await;
+            run_woken_tasks().await;
+            (has_run.load(Ordering::Relaxed), polled.is_finished())
+        });
+        assert_eq!(runtime.block_on(task).unwrap(), (true, false));
+    }
+
+    #[test]
+    fn disk_is_polled_after_a_wait_that_only_woke_another_task() {
+        const NEVER: Micros = Micros(60_000_000);
+        let (runtime, unparked) = runtime().unwrap();
+        let task = runtime.spawn(async {
+            let (completed, clock) = (Signal::new().unwrap(), Clock::start());
+            let mut waiter = Waiter::new(completed, unparked, Spin::new(0), clock).unwrap();
+            let other = tokio::spawn(sleep(Duration::from_millis(1)));
+            let due = |_| (!other.is_finished()).then_some(NEVER);
+            waiter.wait(&Inbox::default(), due, clock.now()).await.unwrap();
+            assert!(other.is_finished() && clock.now() < NEVER);
+        });
+        runtime.block_on(task).unwrap();
     }
 }
