@@ -168,8 +168,13 @@ pub struct ClientRegistration {
 }
 
 impl ClientRegistration {
+    /// The ID under which the replica answers the connection.
+    pub fn client(&self) -> ClientId {
+        self.client
+    }
+
     /// Waits for the answer to the only request in flight.
-    pub(crate) async fn answer(&self) -> Answer {
+    pub async fn answer(&self) -> Answer {
         loop {
             self.queue.ready().await;
             let mut messages = Messages::default();
