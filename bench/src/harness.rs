@@ -20,7 +20,7 @@ use crate::load::run;
 use crate::load::scenarios::fanout::{self, FanoutOptions, FanoutReport};
 use crate::load::workload::{Concurrency, Workload};
 use crate::report::Report;
-use crate::targets::etcd::kubernetes::Storage;
+use crate::targets::etcd::storage::Storage;
 use crate::targets::{self, Connected, Target};
 
 pub mod clients;

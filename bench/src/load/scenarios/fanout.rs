@@ -9,6 +9,7 @@ use bytes::Bytes;
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, value_parser};
 use client::{Client, KeyRange, Tls, Watch, Watcher};
+use etcd_api::PutRequest;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -18,7 +19,8 @@ use crate::error::{Error, usage};
 use crate::load::options::ClusterOptions;
 use crate::report::stats::to_f64;
 use crate::targets::Target;
-use crate::targets::etcd::watch::{Watches, Writer};
+use crate::targets::etcd::storage::Storage;
+use crate::targets::etcd::watch::Watches;
 
 /// The maximum number of watchers.
 pub const WATCHERS_MAX: u32 = 10_000;
@@ -149,8 +151,12 @@ async fn run_etcd(options: &FanoutOptions, endpoints: &[String]) -> io::Result<F
         let stream = Watches::start(endpoint, PREFIX, count).await?;
         watchers.spawn(receive_etcd(stream, options.changes as usize));
     }
-    let writer = Writer::connect(&endpoints[0]).await?;
-    measure(options, watchers, |key, value| writer.put(key, value)).await
+    let writer = Storage::connect(&endpoints[0]).await?;
+    let put = |key, value| {
+        let writer = writer.clone();
+        async move { writer.put(PutRequest::new(key, value)).await.map(i64::cast_unsigned) }
+    };
+    measure(options, watchers, put).await
 }
 
 /// Writes the changes with `put`, which yields the revision of a write. Each task in `watchers`
@@ -202,11 +208,8 @@ async fn receive(mut watcher: Watcher, count: usize) -> Vec<u64> {
 /// Returns the revisions of the first `count` events of each watch. Returns fewer revisions if the
 /// stream fails or times out.
 async fn receive_etcd(mut watches: Watches, count: usize) -> Vec<Vec<u64>> {
-    let mut received = vec![Vec::new(); watches.count()];
-    while received.iter().any(|revisions| revisions.len() < count)
-        && let Ok(Ok((watch, revisions))) = timeout(TIMEOUT, watches.next()).await
-    {
-        received[watch].extend(revisions);
-    }
-    received
+    while watches.received.iter().any(|revisions| revisions.len() < count)
+        && let Ok(Ok(())) = timeout(TIMEOUT, watches.receive()).await
+    {}
+    watches.received
 }

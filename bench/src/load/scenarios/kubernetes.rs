@@ -20,7 +20,7 @@ use self::resource::Resource;
 use self::writes::{Objects, Stream};
 use crate::error::Error;
 use crate::load::run::runtime;
-use crate::targets::etcd::kubernetes::Storage;
+use crate::targets::etcd::storage::Storage;
 
 mod cache;
 mod report;
@@ -58,30 +58,31 @@ pub fn run(plan: &KubernetesPlan) -> Result<KubernetesReport, Error> {
 async fn simulate(plan: &KubernetesPlan) -> io::Result<KubernetesReport> {
     let progress = ProgressBar::new_spinner().with_message("creating objects");
     progress.enable_steady_tick(Duration::from_millis(200));
+    let storage = Storage::connect(&plan.endpoints[0]).await?;
     let [leases, nodes, pods] = Resource::busy();
-    let leases = Objects::create(leases, plan.nodes, &plan.endpoints).await?;
-    let nodes = Objects::create(nodes, plan.nodes, &plan.endpoints).await?;
-    let pods = Objects::create(pods, plan.nodes, &plan.endpoints).await?;
-    let events = Objects::create(Resource::events(), 0, &plan.endpoints).await?;
+    let leases = Objects::create(leases, plan.nodes, &storage).await?;
+    let nodes = Objects::create(nodes, plan.nodes, &storage).await?;
+    let pods = Objects::create(pods, plan.nodes, &storage).await?;
+    let events = Objects::create(Resource::events(), 0, &storage).await?;
 
     progress.set_message("filling the watch caches");
     let measurements = Arc::new(Measurements::new());
-    // Keep the watch tasks in a set of their own. They run until the set is dropped.
-    let (mut watches, mut servers) = (JoinSet::new(), Vec::new());
+    let mut servers = Vec::new();
     for server in 0..API_SERVERS as usize {
         let resources = Resource::busy().into_iter().chain((0..IDLE_RESOURCES).map(Resource::idle));
         let mut caches = Vec::new();
         for (resource, endpoint) in resources.zip(plan.endpoints.iter().cycle().skip(server)) {
-            caches.push(WatchCache::start(resource, endpoint, &measurements, &mut watches).await?);
+            caches.push(WatchCache::start(resource, endpoint, &measurements).await?);
         }
         servers.push(Arc::<[WatchCache]>::from(caches));
     }
 
+    let streams = Stream::all([leases, nodes, pods, events], plan.nodes, &plan.endpoints).await?;
     progress.set_message(format!("simulating {} nodes", plan.nodes));
     measurements.begin(plan.duration);
     let mut tasks = JoinSet::new();
-    for stream in Stream::all(leases, nodes, pods, events) {
-        tasks.spawn(stream.run(plan.nodes, Arc::clone(&measurements)));
+    for stream in streams {
+        tasks.spawn(stream.run(Arc::clone(&measurements)));
     }
     for (caches, number) in servers.iter().zip(1..) {
         // Spread the API servers' full lists over the first three quarters of each period.
@@ -89,7 +90,6 @@ async fn simulate(plan: &KubernetesPlan) -> io::Result<KubernetesReport> {
         tasks.spawn(list_consistently(Arc::clone(caches), Arc::clone(&measurements)));
         tasks.spawn(verify_caches(Arc::clone(caches), (first, period), Arc::clone(&measurements)));
     }
-    let storage = Storage::connect(&plan.endpoints[0]).await?;
     tasks.spawn(compact(storage, plan.period, Arc::clone(&measurements)));
 
     measurements.ended().await;

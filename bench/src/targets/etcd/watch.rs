@@ -1,76 +1,59 @@
-//! Watches over etcd's API, and the puts that they observe.
+//! Many watches of one prefix over etcd's API.
 
 use std::io;
 
 use bytes::Bytes;
-use etcd_api::client::{Channel, Stream, method};
-use etcd_api::{PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse};
+use etcd_api::client::{Error, method};
+use etcd_api::{WatchCreateRequest, WatchRequest};
 
-use super::kubernetes::all_of;
-use super::open_channel;
+use super::grpc::{Connection, Event};
+use super::messages::Changes;
+use super::storage::all_of;
 use crate::targets::malformed;
 
 /// Equal watches that share one connection and one gRPC stream, as in etcd's Go client.
 pub(crate) struct Watches {
-    stream: Stream,
-    count: usize,
+    connection: Connection<()>,
+    /// The revisions of the events that each watch has received.
+    pub(crate) received: Vec<Vec<u64>>,
 }
-
-/// A connection for puts.
-pub(crate) struct Writer(Channel);
 
 impl Watches {
-    /// Starts `count` watches of `prefix`, and returns once the server has created them.
-    pub(crate) async fn start(
-        addr: &str,
-        prefix: &'static str,
-        count: usize,
-    ) -> io::Result<Watches> {
-        let mut stream = open_channel(addr).await?.stream(method::WATCH).await?;
+    /// Starts `count` watches of `prefix`, and returns once the server has created them. Requires:
+    /// `count` is at least 1.
+    pub(crate) async fn start(addr: &str, prefix: &str, count: usize) -> io::Result<Watches> {
+        let mut connection = Connection::open(addr).await?;
         let range = all_of(prefix);
         let request = WatchRequest::from(WatchCreateRequest::new(range.key, range.range_end));
+        let call = connection.stream(method::WATCH, &request, ());
+        (1..count).for_each(|_| connection.send(call, &request));
         for _ in 0..count {
-            stream.send(&request)?;
-        }
-        for _ in 0..count {
-            let response: WatchResponse = stream.message().await?;
-            if !response.created || response.canceled {
-                return Err(io::Error::other(format!("watch failed: {}", response.cancel_reason)));
+            if !Changes::decode(&message(connection.event().await?)?)?.created {
+                return Err(malformed("watch: an event precedes its creation"));
             }
         }
-        Ok(Watches { stream, count })
+        Ok(Watches { connection, received: vec![Vec::new(); count] })
     }
 
-    /// The number of watches.
-    pub(crate) fn count(&self) -> usize {
-        self.count
-    }
-
-    /// Receives the next events. Returns the index of their watch, and their revisions.
-    pub(crate) async fn next(&mut self) -> io::Result<(usize, impl Iterator<Item = u64> + use<>)> {
-        let WatchResponse { watch_id, events, .. } = self.stream.message().await?;
-        let index = usize::try_from(watch_id).ok().filter(|index| *index < self.count);
-        let revisions =
-            events.into_iter().filter_map(|it| Some(it.kv?.mod_revision.cast_unsigned()));
-        Ok((index.ok_or_else(|| malformed("watch ID"))?, revisions))
+    /// Waits for events, and records all that have arrived.
+    pub(crate) async fn receive(&mut self) -> io::Result<()> {
+        let mut next = Some(self.connection.event().await?);
+        while let Some(event) = next {
+            let message = message(event)?;
+            let changes = Changes::decode(&message)?;
+            let index = usize::try_from(changes.watch_id).ok();
+            let revisions = index.and_then(|index| self.received.get_mut(index));
+            let revisions = revisions.ok_or_else(|| malformed("watch ID"))?;
+            changes.for_each(|change| revisions.push(change.kv.mod_revision.cast_unsigned()))?;
+            next = self.connection.next_event();
+        }
+        Ok(())
     }
 }
 
-impl Writer {
-    pub(crate) async fn connect(addr: &str) -> io::Result<Writer> {
-        open_channel(addr).await.map(Writer)
-    }
-
-    /// Returns a future that writes a key and yields the revision of the write.
-    pub(crate) fn put(
-        &self,
-        key: String,
-        value: Bytes,
-    ) -> impl Future<Output = io::Result<u64>> + use<> {
-        let call = self.0.call(method::PUT, &PutRequest::new(key, value));
-        async move {
-            let response: PutResponse = call.await?;
-            Ok(response.header.unwrap_or_default().revision.cast_unsigned())
-        }
+fn message(event: Event<()>) -> Result<Bytes, Error> {
+    match event {
+        Event::Message(message) => Ok(message),
+        Event::Ended((), result) => result.and(Err(Error::Truncated)),
     }
 }

@@ -1,4 +1,7 @@
 //! etcd's API. The client moves to the next endpoint when a call fails or times out.
+//!
+//! This client must cancel calls as a library does, and its cost does not matter. It therefore uses
+//! the general client of `etcd_api`.
 
 use std::cell::Cell;
 use std::io;
@@ -7,10 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_api::client::method::{self, Method};
-use etcd_api::client::{Channel, Error};
+use etcd_api::client::{Channel, Error, Scheme};
 use etcd_api::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LockRequest, LockResponse, UnlockRequest, WatchCreateRequest,
+    LockRequest, LockResponse, PutRequest, UnlockRequest, WatchCreateRequest,
 };
 use prost::Message;
 use tokio::sync::Mutex;
@@ -20,9 +23,12 @@ use super::{
     LOCK_HOLD, LOCK_NAME, Observation, Observer, REQUEST_TIMEOUT, RETRY_PAUSE, Resilient,
     SESSION_TIMEOUT, STATUS_INTERVAL, WATCHED_KEY,
 };
-use crate::targets::etcd::{open_channel, put_request, role};
+use crate::targets::dial;
+use crate::targets::etcd::role;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// HTTP/2 receive window, large enough that flow control never blocks the server.
+const WINDOW_BYTES: u32 = 1 << 30;
 
 pub(crate) struct Etcd {
     endpoints: Vec<String>,
@@ -137,7 +143,7 @@ impl Resilient for Etcd {
     }
 
     async fn put(&self, key: &'static str, value: Bytes) -> io::Result<()> {
-        self.call(method::PUT, &put_request(key.as_bytes(), &value), REQUEST_TIMEOUT).await
+        self.call(method::PUT, &PutRequest::new(key, value), REQUEST_TIMEOUT).await
     }
 
     async fn contend(&self) -> io::Result<()> {
@@ -161,8 +167,13 @@ impl Resilient for Etcd {
     async fn monitor(endpoint: &str, observer: &Observer) -> io::Result<()> {
         let channel = open_channel(endpoint).await?;
         loop {
-            observer(Observation::Role(role(&channel).await?));
+            observer(Observation::Role(role(&channel.call(method::STATUS, &()).await?)));
             sleep(STATUS_INTERVAL).await;
         }
     }
+}
+
+async fn open_channel(addr: &str) -> io::Result<Channel> {
+    let origin = (Scheme::HTTP, addr.parse().map_err(io::Error::other)?);
+    Ok(Channel::open(dial(addr).await?, origin, WINDOW_BYTES).await?)
 }

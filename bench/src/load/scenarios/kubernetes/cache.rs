@@ -4,15 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_api::event::EventType;
-use etcd_api::{Event, RangeRequest, WatchResponse};
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
+use etcd_api::RangeRequest;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::report::Measurements;
 use super::resource::{Resource, Revisions, due_ns};
-use crate::targets::etcd::kubernetes::{PrefixWatch, Storage, all_of, revision};
+use crate::targets::etcd::messages::{Change, Changes, Page};
+use crate::targets::etcd::storage::{Storage, all_of};
 
 /// The interval between progress requests while a consistent list waits.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,8 +25,6 @@ pub(super) struct WatchCache {
     resource: Resource,
     storage: Storage,
     contents: watch::Receiver<Contents>,
-    /// Makes the watch task send a progress request.
-    wants_progress: Arc<Notify>,
 }
 
 /// The objects of a resource at one revision.
@@ -37,38 +34,29 @@ struct Contents {
     objects: Revisions,
 }
 
-/// The task that applies the events of a watch.
+/// Applies the events of a watch.
 struct Follower {
     resource: Resource,
-    watch: PrefixWatch,
     contents: watch::Sender<Contents>,
-    wants_progress: Arc<Notify>,
     measurements: Arc<Measurements>,
 }
 
 impl WatchCache {
-    /// Lists the resource on a new connection, and starts the watch as a task in `watches`.
+    /// Lists the resource on a new connection, and starts the watch on the same connection.
     pub(super) async fn start(
         resource: Resource,
         endpoint: &str,
         measurements: &Arc<Measurements>,
-        watches: &mut JoinSet<()>,
     ) -> io::Result<WatchCache> {
         let storage = Storage::connect(endpoint).await?;
         let revision = storage.revision(&resource.prefix).await?;
         // Omit the values from this list, which is not measured.
         let objects = list(&storage, &resource, revision, true).await?;
         let (sender, contents) = watch::channel(Contents { revision, objects });
-        let wants_progress = Arc::new(Notify::new());
-        let follower = Follower {
-            resource: resource.clone(),
-            watch: storage.watch(&resource.prefix, revision).await?,
-            contents: sender,
-            wants_progress: Arc::clone(&wants_progress),
-            measurements: Arc::clone(measurements),
-        };
-        watches.spawn(follower.run());
-        Ok(WatchCache { resource, storage, contents, wants_progress })
+        let measurements = Arc::clone(measurements);
+        let follower = Follower { resource: resource.clone(), contents: sender, measurements };
+        storage.watch(&resource.prefix, revision, move |changes| follower.observe(changes)).await?;
+        Ok(WatchCache { resource, storage, contents })
     }
 
     /// Waits until the cache has reached the store's current revision, as a consistent list does.
@@ -76,7 +64,7 @@ impl WatchCache {
         let revision = self.storage.revision(&self.resource.prefix).await?;
         let mut contents = self.contents.clone();
         while contents.borrow_and_update().revision < revision {
-            self.wants_progress.notify_one();
+            self.storage.request_progress()?;
             let reached = contents.wait_for(|contents| contents.revision >= revision);
             if let Ok(Err(_)) = timeout(PROGRESS_INTERVAL, reached).await {
                 return Err(io::Error::other("its watch has ended"));
@@ -88,8 +76,7 @@ impl WatchCache {
     /// Counts and lists the resource at the cache's revision, and returns whether the list equals
     /// the cache.
     pub(super) async fn matches_list(&self) -> io::Result<bool> {
-        let count = RangeRequest { count_only: true, ..all_of(&self.resource.prefix) };
-        self.storage.range(&count).await?;
+        self.storage.count(&self.resource.prefix).await?;
         // Catch up first, because the revision of a rarely changed resource may be compacted.
         self.catch_up().await?;
         let Contents { revision, objects } = self.contents.borrow().clone();
@@ -98,44 +85,39 @@ impl WatchCache {
 }
 
 impl Follower {
-    async fn run(mut self) {
-        let error = loop {
-            let result = tokio::select! {
-                response = self.watch.next() => response.map(|response| self.apply(&response)),
-                () = self.wants_progress.notified() => self.watch.request_progress(),
-            };
-            if let Err(error) = result {
-                break error;
-            }
-        };
-        self.measurements.abort(&format!("a watch of {} ended: {error}", self.resource.prefix));
+    fn observe(&self, changes: io::Result<Changes<'_>>) {
+        if let Err(error) = changes.and_then(|changes| self.apply(&changes)) {
+            self.measurements.abort(&format!("a watch of {} ended: {error}", self.resource.prefix));
+        }
     }
 
-    fn apply(&self, response: &WatchResponse) {
+    fn apply(&self, changes: &Changes<'_>) -> io::Result<()> {
+        let mut result = Ok(());
         self.contents.send_modify(|contents| {
-            if response.events.is_empty() {
-                contents.revision = contents.revision.max(revision(response.header.as_ref()));
+            if !changes.has_events {
+                contents.revision = contents.revision.max(changes.revision);
             }
-            for event in &response.events {
-                if apply_event(&self.resource, event, contents).is_none() {
+            result = changes.for_each(|change| {
+                if apply_event(&self.resource, &change, contents).is_none() {
                     self.measurements.record_error("a watch lost, repeated or reordered an event");
                 }
-            }
+                if let Some(due_ns) = due_ns(change.kv.value) {
+                    self.measurements.record_event(due_ns);
+                }
+            });
         });
-        let values = response.events.iter().filter_map(|event| event.kv.as_ref());
-        self.measurements.record_events(values.filter_map(|kv| due_ns(&kv.value)));
+        result
     }
 }
 
 /// Applies an event. Returns `None` unless the event is newer than the cache, and its previous
 /// version is the cached one.
-fn apply_event(resource: &Resource, event: &Event, contents: &mut Contents) -> Option<()> {
-    let kv = event.kv.as_ref()?;
-    let number = resource.number(&kv.key)?;
-    let previous = event.prev_kv.as_ref().map_or(0, |kv| kv.mod_revision);
+fn apply_event(resource: &Resource, change: &Change<'_>, contents: &mut Contents) -> Option<()> {
+    let Change { is_delete, kv, previous_revision } = *change;
+    let number = resource.number(kv.key)?;
     // Every write of the run changes one key, so no two events share a revision.
-    let follows = kv.mod_revision > contents.revision && previous == contents.objects.get(number);
-    let is_delete = event.r#type() == EventType::Delete;
+    let follows =
+        kv.mod_revision > contents.revision && previous_revision == contents.objects.get(number);
     contents.objects.set(number, if is_delete { 0 } else { kv.mod_revision });
     contents.revision = kv.mod_revision;
     follows.then_some(())
@@ -153,16 +135,21 @@ async fn list(
     let mut request = RangeRequest { revision, limit, keys_only, ..all_of(&resource.prefix) };
     let mut objects = Revisions::default();
     loop {
-        let page = storage.range(&request).await?;
-        for kv in &page.kvs {
-            let number = resource.number(&kv.key).ok_or(io::ErrorKind::InvalidData)?;
-            objects.set(number, kv.mod_revision);
+        let response = storage.range(request.clone()).await?;
+        let (mut last, mut is_valid) = (None, true);
+        let page = Page::decode(&response, |kv| {
+            last = Some(kv.key);
+            match resource.number(kv.key) {
+                Some(number) => objects.set(number, kv.mod_revision),
+                None => is_valid = false,
+            }
+        })?;
+        if !is_valid {
+            return Err(io::Error::other(format!("{} has a foreign key", resource.prefix)));
         }
         // Take the end of the list from the count, as kube-apiserver does.
-        match page.kvs.last() {
-            Some(last) if page.count > limit => {
-                request.key = [&last.key[..], b"\0"].concat().into();
-            }
+        match last {
+            Some(last) if page.count > limit => request.key = [last, b"\0"].concat().into(),
             _ => return Ok(objects),
         }
     }
@@ -170,21 +157,18 @@ async fn list(
 
 #[cfg(test)]
 mod tests {
-    use etcd_api::KeyValue;
-
     use super::*;
+    use crate::targets::etcd::messages::KeyValue;
 
     #[test]
     fn missed_or_repeated_event_is_detected() {
         let resource = Resource::events();
-        let version =
-            |mod_revision| KeyValue { key: resource.key(3), mod_revision, ..KeyValue::default() };
-        let follows = |before, after| {
+        let follows = |previous_revision, mod_revision| {
             let mut contents = Contents { revision: 6, objects: Revisions::default() };
-            contents.objects.set(3, 5);
-            let (kv, prev_kv) = (Some(version(after)), Some(version(before)));
-            let event = Event { kv, prev_kv, ..Event::default() };
-            apply_event(&resource, &event, &mut contents).is_some()
+            contents.objects.set(30, 5);
+            let kv = KeyValue { key: &resource.key(30), value: b"", mod_revision };
+            let change = Change { is_delete: false, kv, previous_revision };
+            apply_event(&resource, &change, &mut contents).is_some()
         };
         assert_eq!([follows(5, 7), follows(7, 8), follows(5, 6)], [true, false, false]);
     }

@@ -105,6 +105,10 @@ impl Measurements {
         totals.duration = Duration::from_nanos(self.now_ns() - totals.began_ns);
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        *self.has_ended.borrow()
+    }
+
     /// Awaits `future`. Returns `None` if the run ends first.
     pub(super) async fn unless_ended<F: Future>(&self, future: F) -> Option<F::Output> {
         let mut has_ended = self.has_ended.subscribe();
@@ -129,9 +133,8 @@ impl Measurements {
         self.totals.lock().writes += self.us_since(due_ns);
     }
 
-    pub(super) fn record_events(&self, due_ns: impl Iterator<Item = u64>) {
-        let mut totals = self.totals.lock();
-        due_ns.for_each(|due_ns| totals.events += self.us_since(due_ns));
+    pub(super) fn record_event(&self, due_ns: u64) {
+        self.totals.lock().events += self.us_since(due_ns);
     }
 
     pub(super) fn record_progress(&self, began_ns: u64) {

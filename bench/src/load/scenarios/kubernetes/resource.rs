@@ -1,7 +1,5 @@
 //! The keys and values of the simulated Kubernetes objects.
 
-use bytes::{BufMut, Bytes};
-
 /// The prefix of all keys of the benchmark.
 pub(super) const ROOT: &str = "/holdfast-bench/";
 /// The length of every key. An object's number fills the part after the prefix.
@@ -35,8 +33,17 @@ impl Resource {
         Resource { prefix: format!("{ROOT}{name}/"), value_bytes }
     }
 
-    pub(super) fn key(&self, number: usize) -> Bytes {
-        format!("{}{number:0width$}", self.prefix, width = KEY_BYTES - self.prefix.len()).into()
+    pub(super) fn key(&self, mut number: usize) -> [u8; KEY_BYTES] {
+        let mut key = [b'0'; KEY_BYTES];
+        key[..self.prefix.len()].copy_from_slice(self.prefix.as_bytes());
+        for digit in key.iter_mut().rev() {
+            if number == 0 {
+                break;
+            }
+            *digit += u8::try_from(number % 10).expect("a digit is below ten");
+            number /= 10;
+        }
+        key
     }
 
     /// The inverse of [`Resource::key`].
@@ -44,16 +51,20 @@ impl Resource {
         str::from_utf8(key.strip_prefix(self.prefix.as_bytes())?).ok()?.parse().ok()
     }
 
-    /// Builds a value that begins with the time at which its write was due.
-    pub(super) fn value(&self, due_ns: u64) -> Bytes {
-        let mut value = Vec::with_capacity(self.value_bytes);
-        value.put_u64_le(due_ns);
-        value.resize(self.value_bytes, b'v');
-        value.into()
+    /// Builds a value whose write is due at time 0.
+    pub(super) fn value(&self) -> Vec<u8> {
+        let mut value = vec![b'v'; self.value_bytes];
+        set_due_ns(&mut value, 0);
+        value
     }
 }
 
-/// Returns the time that [`Resource::value`] has stored.
+/// Stores the time at which a write is due in the start of its value.
+pub(super) fn set_due_ns(value: &mut [u8], due_ns: u64) {
+    value[..size_of::<u64>()].copy_from_slice(&due_ns.to_le_bytes());
+}
+
+/// Returns the time that [`set_due_ns`] has stored.
 pub(super) fn due_ns(value: &[u8]) -> Option<u64> {
     value.first_chunk().copied().map(u64::from_le_bytes)
 }
