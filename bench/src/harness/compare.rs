@@ -19,6 +19,7 @@ use crate::report::rounds::Sample;
 use crate::report::stats::round_order;
 use crate::targets::Target;
 
+mod etcd_client;
 mod report;
 mod work;
 mod yardstick;
@@ -88,6 +89,11 @@ pub struct CompareOptions {
     #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
     yardstick: Option<PathBuf>,
 
+    /// Load etcd's API with this program, such as tests/interop/etcd/load, instead of the built-in
+    /// client
+    #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
+    etcd_client: Option<PathBuf>,
+
     /// Write a chart of latency against throughput to this file
     #[arg(long, value_name = "FILE", value_parser = parse_output_file)]
     pub svg: Option<PathBuf>,
@@ -115,6 +121,9 @@ struct Participants {
 pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
     let CompareOptions { work: workloads, harness, rounds, nodes, .. } = options;
     harness.check()?;
+    if options.etcd_client.is_some() {
+        etcd_client::check(workloads)?;
+    }
     let Participants { systems: mut participants, mut notes } = Participants::start(options)?;
     let mut samples = vec![vec![Vec::new(); participants.len()]; workloads.len()];
     let mut disk_rates = Vec::new();
@@ -146,6 +155,7 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
             options.watch_changes
         ));
     }
+    notes.extend(options.etcd_client.as_deref().map(etcd_client::describe));
     notes.insert(0, harness.method());
     Ok(Comparison {
         nodes: *nodes,
@@ -254,6 +264,9 @@ impl Participant {
         options.harness.wait_until_idle();
         match (self, work) {
             (Participant::Servers(servers), Work::Requests(work)) => {
+                if let (Some(program), Target::Etcd) = (&options.etcd_client, servers.target()) {
+                    return etcd_client::measure(program, &options.harness, servers, work);
+                }
                 if round == 0 && servers.target() == Target::Zookeeper {
                     // An unmeasured first run warms up the JIT compiler of ZooKeeper's JVM.
                     Sample::of(servers.measure(work))?;

@@ -1,6 +1,6 @@
 //! Aggregates and compares the results of several benchmark rounds.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::report::Report;
@@ -9,7 +9,7 @@ use crate::report::table::cell;
 
 /// The results of one round, or the aggregate of several. A metric is `None` if it was not
 /// measured.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Sample {
     /// Successful operations per second.
     pub ops_per_s: Option<f64>,

@@ -106,6 +106,7 @@ fn server_exit_is_reported_with_its_last_output() {
 fn invalid_options_are_rejected_before_servers_start() {
     for (words, why) in [
         ("compare --yardstick ./missing", "program not found"),
+        ("compare --etcd-client sh --work lock:1x1", "only put:CxP and get:CxP, not lock:1x1"),
         ("compare --svg missing/a.svg", "an existing directory"),
         ("clients --tasks 10 --batch 3", "not a multiple of --batch 3"),
         ("cost --seconds 0", "--seconds 0"),
@@ -184,6 +185,23 @@ fn transactions_and_watches_run_through_both_apis() {
     assert_eq!(report["names"], serde_json::json!(["holdfast-etcd", "holdfast"]));
     assert_all_worked(&report["rows"], 4);
     assert!(report["rows"].as_array().unwrap().iter().all(|row| row["errors"] == 0), "{report}");
+}
+
+#[test]
+fn external_client_loads_the_etcd_port_and_the_baseline_is_native() {
+    let workdir = Workdir::new();
+    workdir.script("client", r#"echo "$@" >arguments; echo '{"ops_per_s": 50, "errors": 0}'"#);
+    let report = workdir.report(&format!(
+        "compare --rounds 1 --nodes 1 --no-rivals --api etcd --work get:2x3 \
+         --etcd-client ./client --baseline {}",
+        kit::server_binary().display()
+    ));
+    assert_eq!(report["names"], serde_json::json!(["holdfast-etcd", "baseline"]));
+    assert_all_worked(&report["rows"], 2);
+    assert_eq!(report["rows"][0]["ops_per_s"], 50.0);
+    assert!(report["rows"][1]["p50_us"].is_number(), "{report}");
+    let arguments = fs::read_to_string(workdir.path("arguments")).unwrap();
+    assert!(arguments.contains(" -op=get -connections=2 -inflight=3 -keys=20 "), "{arguments}");
 }
 
 #[test]

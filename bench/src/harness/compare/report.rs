@@ -10,7 +10,7 @@ use crate::load::plan::OpKind;
 use crate::load::workload::Workload;
 use crate::report::chart::{Chart, Panel, Ticks};
 use crate::report::rounds::{Metric, Sample, ratio};
-use crate::report::stats::{median, short, spread};
+use crate::report::stats::{median, short, spread, time};
 use crate::report::table::{Table, cell, write_notes};
 
 /// The results of a comparison. Serialized as the JSON output.
@@ -109,15 +109,15 @@ impl Comparison {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let headers =
-            [Sample::HEADERS, ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s per round"]];
-        let mut table = Table::new(&["work", "target"], headers.as_flattened());
+        let headers = ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s per round", "client CPU"];
+        let mut table = Table::new(&["work", "target"], &[&Sample::HEADERS[..], &headers].concat());
         for row in &self.rows {
             let names = [row.work.to_string(), row.name.clone()];
             let ratios =
                 [row.ops_ratio, row.p50_ratio, row.p99_ratio].map(|ratio| cell(ratio, short));
             let spread = spread(row.rounds.iter().filter_map(|round| round.ops_per_s));
-            table.push(names.into_iter().chain(row.median.cells()).chain(ratios).chain([spread]));
+            let last = [spread, cell(row.median.client_cpu_us, time)];
+            table.push(names.into_iter().chain(row.median.cells()).chain(ratios).chain(last));
         }
         writeln!(f, "{table}")?;
         let disk_rates = self.disk_writes_per_s.iter().copied();
