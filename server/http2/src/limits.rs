@@ -8,6 +8,8 @@ pub(crate) const SETTINGS_MAX: usize = 100;
 pub(crate) const OVERHEAD_FRAMES_MAX: u32 = 10_000;
 /// An empty buffer with a larger capacity is freed.
 pub(crate) const RETAINED_BYTES_MAX: usize = 256 << 10;
+/// A larger header list is freed after its request.
+pub(crate) const RETAINED_HEADER_BYTES_MAX: usize = 32 << 10;
 
 /// What a server accepts from a client. The connection announces these limits in its first frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

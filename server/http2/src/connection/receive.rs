@@ -20,7 +20,7 @@ use crate::frame::{
     self, ACK, Frame, HEAD_BYTES, Head, Kind, PADDED, PREFACE, Setting, Settings, WINDOW_BYTES_MAX,
 };
 use crate::headers::Headers;
-use crate::limits::{OVERHEAD_FRAMES_MAX, RETAINED_BYTES_MAX, SETTINGS_MAX};
+use crate::limits::{OVERHEAD_FRAMES_MAX, RETAINED_HEADER_BYTES_MAX, SETTINGS_MAX};
 use crate::streams::{Stream, StreamId, Streams};
 use crate::window::ReceiveWindow;
 
@@ -58,7 +58,7 @@ impl Connection {
         if let Phase::Failed(error) = self.phase {
             return Err(error);
         }
-        if self.headers.memory_bytes() > RETAINED_BYTES_MAX {
+        if self.headers.memory_bytes() > RETAINED_HEADER_BYTES_MAX {
             self.headers = Headers::default();
         }
         self.receive(input).map_err(|violation| self.fail(violation))
