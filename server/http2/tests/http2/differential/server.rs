@@ -98,6 +98,7 @@ struct Generator {
     next_stream: u32,
     /// The streams whose request is incomplete.
     open: Vec<u32>,
+    may_fragment: bool,
 }
 
 impl Generator {
@@ -136,8 +137,8 @@ impl Generator {
             flags |= HAS_PRIORITY;
             payload.extend([0, 0, 0, 0, 9]);
         }
-        let bytes =
-            if self.random.bool() { block.len() } else { self.random.usize(..=block.len()) };
+        let is_whole = !self.may_fragment || self.random.bool();
+        let bytes = if is_whole { block.len() } else { self.random.usize(..=block.len()) };
         payload.extend_from_slice(&block.split_to(bytes));
         self.push_padded(raw(HEADERS, flags, stream, payload));
         while !block.is_empty() {
@@ -214,6 +215,8 @@ impl Generator {
             _ => fields.push(field),
         }
         let flags = self.pick(&[0, END_STREAM]);
+        // `h2` accepts some malformed fields if a CONTINUATION frame follows them.
+        self.may_fragment = false;
         self.push_block(self.next_stream, flags, &fields);
     }
 
@@ -257,6 +260,7 @@ fn both_servers_see_the_same_requests_and_reject_the_same_frames() {
             frames: Vec::new(),
             next_stream: 1,
             open: Vec::new(),
+            may_fragment: true,
         };
         (0..seed % 16).for_each(|_| generator.push_valid());
         match seed % 5 {
