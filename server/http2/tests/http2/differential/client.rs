@@ -166,7 +166,10 @@ fn run(seed: u64) {
         }
         if let Poll::Ready(closed) = Pin::new(&mut connection).poll(&mut cx) {
             closed.unwrap();
-            return assert!(callers.is_empty() && server.connection.is_finished());
+            while !pipe.from_h2.borrow().is_empty() {
+                server.step(&pipe, &mut random);
+            }
+            return assert_eq!((callers.len(), server.connection.open_streams()), (0, 0));
         }
         server.step(&pipe, &mut random);
     }

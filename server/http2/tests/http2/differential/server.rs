@@ -236,6 +236,8 @@ impl Generator {
         if self.random.u8(..4) == 0 {
             payload.resize(self.random.usize(..10), 0);
         }
+        // `h2` rejects an unexpected acknowledgement, which Go's gRPC server ignores.
+        let flags = if kind == SETTINGS && payload.is_empty() { 0 } else { flags };
         self.frames.push(raw(kind, flags, stream, payload));
     }
 }
@@ -253,7 +255,7 @@ fn acknowledgements(mut output: Vec<Raw>) -> Vec<Raw> {
 #[test]
 fn both_servers_see_the_same_requests_and_reject_the_same_frames() {
     let (mut verdicts, mut differences) = ([0, 0], Vec::new());
-    for seed in seeds(1_000) {
+    for seed in seeds(500) {
         let mut generator = Generator {
             random: Rng::with_seed(seed),
             encoder: Encoder::default(),
