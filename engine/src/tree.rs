@@ -109,6 +109,26 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
         hinted.unwrap_or_else(|| self.root.get(key)).map(|item| &item.value)
     }
 
+    /// Returns the position of `key`, or the position at which it would be inserted. Skips the
+    /// search if `hint` is that position.
+    pub fn position(&self, key: &[u8], hint: Hint) -> Hint {
+        let (Ok(path) | Err(path)) = self.locate(key, hint);
+        Hint(Some(path))
+    }
+
+    /// Like [`Tree::get_hinted`], but also sets `hint` to the key's [position](Tree::position), so
+    /// that a following update needs no search.
+    #[inline]
+    pub fn seek(&self, key: &[u8], hint: &mut Hint) -> Option<&V> {
+        let hinted = hint.0.and_then(|path| self.root.follow(&path, key));
+        let search = || {
+            let found = self.root.locate(key);
+            *hint = Hint(Some(found.unwrap_or_else(|path| path)));
+            found.ok().map(|path| self.root.item(&path))
+        };
+        hinted.unwrap_or_else(search).map(|item| &item.value)
+    }
+
     /// Returns the value at the position `hint`, which may belong to any key.
     #[inline]
     pub fn peek(&self, hint: Hint) -> Option<&V> {
@@ -174,11 +194,12 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
         }
     }
 
-    /// Like [`Tree::add`], but stores a clone of `key`, which shares its memory.
-    pub fn add_shared(&mut self, key: &K, value: V) {
-        let bytes = &*key.contiguous();
-        let path = self.root.locate(bytes).expect_err("the key is absent");
-        Vacancy { tree: self, key: bytes, path }.insert(key.clone(), value);
+    /// Like [`Tree::insert`], but stores a clone of an absent `key`, which shares its memory.
+    pub fn insert_shared(&mut self, key: &K, value: V) {
+        match self.entry(&key.contiguous(), Hint::NONE) {
+            Entry::Occupied(_, present) => *present = value,
+            Entry::Vacant(vacancy) => vacancy.insert(key.clone(), value),
+        }
     }
 
     /// Removes `key` and returns its value. May copy the nodes on its path and one sibling of each.

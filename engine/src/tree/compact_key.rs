@@ -9,6 +9,9 @@
 //!                                          └─ r-stable-5b6c7d8-mz8wt
 //! ```
 //!
+//! The keys of znodes start with one of a few 35-byte *known prefixes*. Such a key stores the number
+//! of its prefix, and is then inline with up to 30 further bytes.
+//!
 //! The bytes of a long key are not contiguous. Comparisons work on the parts, and
 //! [`CompactKey::bytes`] joins them on the stack.
 
@@ -21,7 +24,7 @@ use triomphe::ThinArc;
 
 use super::allocation::allocation_bytes;
 use super::cpu_cache::preload_bytes;
-use super::key::{SHORT_BYTES_MAX, StoredKey};
+use super::key::{SHORT_BYTES_MAX, StoredKey, compare_after};
 
 /// The inline bytes of a long key: 32 bytes minus the pointer, the length and a flag.
 const SUFFIX_BYTES_MAX: usize = 22;
@@ -33,7 +36,17 @@ const REUSE_CHARGE_DIVISOR: u64 = 4;
 /// The prefetched part of a prefix, whose length is unknown until it has been loaded.
 const TOUCHED_PREFIX_BYTES: usize = 64;
 
-const _: () = assert!(size_of::<CompactKey>() == 32);
+/// The prefixes that a key can store as a number: 33 bytes of `0xff`, `z` and one more letter. They
+/// affect only how keys are held in memory.
+static KNOWN_PREFIXES: [[u8; KNOWN_PREFIX_BYTES]; 4] =
+    [known_prefix(b'n'), known_prefix(b'd'), known_prefix(b's'), known_prefix(b'a')];
+const KNOWN_PREFIX_BYTES: usize = 35;
+/// The low bits of a [`Known`] key's header, which hold the length of its suffix.
+const KNOWN_LENGTH_BITS: u32 = 5;
+/// The longest key that [`CompactKey::bytes`] joins on the stack.
+const JOINED_BYTES_MAX: usize = 128;
+
+const _: () = assert!(size_of::<CompactKey>() == 32 && SHORT_BYTES_MAX >> KNOWN_LENGTH_BITS == 0);
 
 /// An owned, immutable key whose prefix may be shared. Cloning it never allocates.
 #[derive(Clone)]
@@ -42,7 +55,16 @@ pub struct CompactKey(Repr);
 #[derive(Clone)]
 enum Repr {
     Short(u8, [u8; SHORT_BYTES_MAX]),
+    Known(Known),
     Long(Long),
+}
+
+/// A key that starts with one of the [`KNOWN_PREFIXES`].
+#[derive(Clone)]
+struct Known {
+    /// The number of the prefix, and the length of the suffix.
+    header: u8,
+    suffix: [u8; SHORT_BYTES_MAX],
 }
 
 #[derive(Clone)]
@@ -61,20 +83,13 @@ pub struct KeyBytes<'a>(Joined<'a>);
 enum Joined<'a> {
     Borrowed(&'a [u8]),
     /// Typical keys fit on the stack.
-    Copied(SmallVec<[u8; 128]>),
+    Copied(SmallVec<[u8; JOINED_BYTES_MAX]>),
 }
 
 impl CompactKey {
     /// Copies `bytes` into a key that shares no prefix.
     pub fn new(bytes: &[u8]) -> CompactKey {
-        if bytes.len() <= SHORT_BYTES_MAX {
-            let (length, short) = inline(bytes);
-            return CompactKey(Repr::Short(length, short));
-        }
-        let (prefix, suffix) = bytes.split_at(bytes.len() - SUFFIX_BYTES_MAX);
-        let (prefix, (suffix_bytes, suffix)) =
-            (ThinArc::from_header_and_slice((), prefix), inline(suffix));
-        CompactKey(Repr::Long(Long { prefix, suffix, suffix_bytes, is_reused: false }))
+        CompactKey::beside(bytes, || None)
     }
 
     /// Returns the length in bytes.
@@ -92,6 +107,13 @@ impl CompactKey {
     /// Returns the bytes of the key. A long key is copied.
     #[inline]
     pub fn bytes(&self) -> KeyBytes<'_> {
+        if let Repr::Known(known) = &self.0 {
+            // Copies of a constant length need no call to `memcpy`.
+            let mut joined = [0; JOINED_BYTES_MAX];
+            joined[..KNOWN_PREFIX_BYTES].copy_from_slice(known.prefix());
+            joined[KNOWN_PREFIX_BYTES..][..SHORT_BYTES_MAX].copy_from_slice(&known.suffix);
+            return KeyBytes(Joined::Copied(SmallVec::from_buf_and_len(joined, self.len())));
+        }
         KeyBytes(match self.parts() {
             ([], whole) => Joined::Borrowed(whole),
             (prefix, suffix) => {
@@ -112,6 +134,7 @@ impl CompactKey {
     pub fn parts(&self) -> (&[u8], &[u8]) {
         match &self.0 {
             Repr::Short(length, bytes) => (&[], &bytes[..usize::from(*length)]),
+            Repr::Known(known) => (known.prefix(), known.suffix()),
             Repr::Long(long) => (&long.prefix.slice, &long.suffix[..long.suffix_bytes.into()]),
         }
     }
@@ -125,6 +148,28 @@ impl CompactKey {
     }
 }
 
+impl Known {
+    /// Returns `None` unless `bytes` has a known prefix, and the rest fits inline.
+    #[inline]
+    fn new(bytes: &[u8]) -> Option<Known> {
+        let (prefix, rest) =
+            bytes.split_first_chunk().filter(|it| it.1.len() <= SHORT_BYTES_MAX)?;
+        let (number, _) = (0_u8..).zip(&KNOWN_PREFIXES).find(|(_, known)| *known == prefix)?;
+        let (length, suffix) = inline(rest);
+        Some(Known { header: number << KNOWN_LENGTH_BITS | length, suffix })
+    }
+
+    #[inline]
+    fn prefix(&self) -> &'static [u8; KNOWN_PREFIX_BYTES] {
+        &KNOWN_PREFIXES[usize::from(self.header >> KNOWN_LENGTH_BITS)]
+    }
+
+    #[inline]
+    fn suffix(&self) -> &[u8] {
+        &self.suffix[..usize::from(self.header % (1 << KNOWN_LENGTH_BITS))]
+    }
+}
+
 impl StoredKey for CompactKey {
     type Borrowed = CompactKey;
 
@@ -133,10 +178,19 @@ impl StoredKey for CompactKey {
         I: IntoIterator<Item = &'a CompactKey>,
     {
         if bytes.len() <= SHORT_BYTES_MAX {
-            return CompactKey::new(bytes);
+            let (length, short) = inline(bytes);
+            return CompactKey(Repr::Short(length, short));
         }
-        let reused = neighbors().into_iter().find_map(|it| it.with_same_prefix(bytes));
-        reused.unwrap_or_else(|| CompactKey::new(bytes))
+        if let Some(known) = Known::new(bytes) {
+            return CompactKey(Repr::Known(known));
+        }
+        if let Some(reused) = neighbors().into_iter().find_map(|it| it.with_same_prefix(bytes)) {
+            return reused;
+        }
+        let (prefix, suffix) = bytes.split_at(bytes.len() - SUFFIX_BYTES_MAX);
+        let (prefix, (suffix_bytes, suffix)) =
+            (ThinArc::from_header_and_slice((), prefix), inline(suffix));
+        CompactKey(Repr::Long(Long { prefix, suffix, suffix_bytes, is_reused: false }))
     }
 
     #[inline]
@@ -156,12 +210,12 @@ impl StoredKey for CompactKey {
 
     #[inline]
     fn compare(&self, other: &[u8]) -> Ordering {
-        match self.parts() {
-            ([], whole) => whole.cmp(other),
-            (prefix, suffix) => {
-                let (start, rest) = other.split_at(prefix.len().min(other.len()));
-                prefix.cmp(start).then_with(|| suffix.cmp(rest))
+        match &self.0 {
+            Repr::Short(length, bytes) => bytes[..usize::from(*length)].cmp(other),
+            Repr::Known(known) if other.first_chunk() == Some(known.prefix()) => {
+                compare_after(self, other, KNOWN_PREFIX_BYTES)
             }
+            Repr::Known(_) | Repr::Long(_) => compare_after(self, other, 0),
         }
     }
 
@@ -213,6 +267,13 @@ impl Deref for KeyBytes<'_> {
     }
 }
 
+const fn known_prefix(letter: u8) -> [u8; KNOWN_PREFIX_BYTES] {
+    let mut prefix = [0xff; KNOWN_PREFIX_BYTES];
+    prefix[KNOWN_PREFIX_BYTES - 2] = b'z';
+    prefix[KNOWN_PREFIX_BYTES - 1] = letter;
+    prefix
+}
+
 /// Returns the length of `bytes`, and the bytes padded with zeros.
 ///
 /// Requires: `bytes` is at most `N` bytes long.
@@ -230,12 +291,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tree::{Builder, Tree};
+    use crate::tree::key::common_prefix;
+    use crate::tree::{Builder, Hint, Tree};
 
     /// Generates keys around the inline limits. Many share a prefix, or are a prefix of another.
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        let run = prop_oneof![0_usize..45, Just(20), Just(130)];
-        (run, vec(0_u8..2, 0..30)).prop_map(|(run, rest)| [vec![1; run], rest].concat())
+        let run = prop_oneof![0_usize..45, Just(20), Just(130)].prop_map(|run| vec![1; run]);
+        let length = prop_oneof![30..KNOWN_PREFIX_BYTES, Just(KNOWN_PREFIX_BYTES)];
+        let known = (b'a'..b't', length).prop_map(|(it, bytes)| known_prefix(it)[..bytes].to_vec());
+        let prefix = prop_oneof![run, known, Just(KNOWN_PREFIXES[0].to_vec())];
+        (prefix, vec(0_u8..2, 0..34)).prop_map(|(prefix, rest)| [prefix, rest].concat())
     }
 
     fn pod(number: u32) -> Vec<u8> {
@@ -255,6 +320,27 @@ mod tests {
         }
     }
 
+    #[test]
+    fn key_with_a_known_prefix_is_inline_up_to_30_further_bytes() {
+        for (prefix, length) in KNOWN_PREFIXES.iter().flat_map(|it| (0..40).map(move |n| (it, n))) {
+            let key = CompactKey::new(&[&prefix[..], &vec![7; length]].concat());
+            assert_eq!(key.heap_bytes() == 0, length <= 30, "{key:?}");
+        }
+    }
+
+    #[test]
+    fn seek_yields_the_position_of_a_present_or_absent_key_from_any_hint() {
+        let (mut tree, mut hint) = (Tree::<u32, CompactKey>::default(), Hint::NONE);
+        for number in (0..400).step_by(2) {
+            tree.add(&pod(number), number);
+        }
+        for number in (0..400).map(|it| it * 7 % 400).flat_map(|it| [it, it]) {
+            let found = tree.seek(&pod(number), &mut hint);
+            assert_eq!(found, (number % 2 == 0).then_some(&number));
+            assert_eq!(hint, tree.position(&pod(number), Hint::NONE));
+        }
+    }
+
     proptest! {
         #[test]
         fn key_compares_like_its_bytes(neighbor in key(), bytes in key(), other in key()) {
@@ -262,6 +348,9 @@ mod tests {
             let key = CompactKey::beside(&bytes, || [&neighbor]);
             prop_assert_eq!((&*key.bytes(), &key.to_vec(), key.len()), (&*bytes, &bytes, bytes.len()));
             prop_assert_eq!(key.compare(&other), bytes.cmp(&other));
+            for skip in 0..=common_prefix(&bytes, &other) {
+                prop_assert_eq!(compare_after(&key, &other, skip), bytes.cmp(&other));
+            }
             prop_assert_eq!(key == *other, bytes == other);
             prop_assert!(key == CompactKey::new(&bytes));
         }

@@ -3,7 +3,7 @@
 //! nearly every comparison in a search.
 
 use super::fences::Fences;
-use super::key::{Keyed, StoredKey, common_prefix};
+use super::key::{Keyed, StoredKey, common_prefix, compare_after};
 use std::cmp::Ordering;
 
 /// The maximum number of children of an inner node. This is also the capacity of a node's array of
@@ -79,7 +79,8 @@ impl Heads {
         // Clamp it to the item count: unused positions hold `VACANT`, which would also match a head
         // of four 0xFF bytes.
         let end = sorted.len().min(below + equal.count());
-        match sorted[below..end].binary_search_by(|item| item.key().compare(key)) {
+        let compare = |item: &T| compare_after(item.key(), key, self.skip.into());
+        match sorted[below..end].binary_search_by(compare) {
             Ok(at) => Ok(below + at),
             Err(at) => Err(below + at),
         }

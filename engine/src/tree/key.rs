@@ -195,6 +195,42 @@ fn ordered_word(bytes: &[u8; SHORT_BYTES_MAX], place: usize) -> u64 {
     u64::from_be_bytes(*word)
 }
 
+/// Like [`StoredKey::compare`], for two keys whose first `skip` bytes are known to be equal.
+#[inline]
+pub(super) fn compare_after(stored: &impl StoredKey, other: &[u8], skip: usize) -> Ordering {
+    let (first, second) = stored.parts();
+    let (start, rest) = other.split_at(first.len().min(other.len()));
+    match skip.checked_sub(first.len()) {
+        Some(skip) => compare_slices_after(second, rest, skip),
+        None => compare_slices_after(first, start, skip)
+            .then_with(|| compare_slices_after(second, rest, 0)),
+    }
+}
+
+/// Compares two slices whose first `skip` bytes are equal. A short remainder is compared in words,
+/// which is faster than a call to `memcmp`.
+#[inline]
+#[expect(clippy::big_endian_bytes, reason = "big-endian words sort like their bytes")]
+fn compare_slices_after(a: &[u8], b: &[u8], skip: usize) -> Ordering {
+    const WORD_BYTES: usize = size_of::<u64>();
+    const REMAINDER_BYTES_MAX: usize = 4 * WORD_BYTES;
+    let common = a.len().min(b.len());
+    if common < WORD_BYTES || common > skip + REMAINDER_BYTES_MAX {
+        return a[skip..].cmp(&b[skip..]);
+    }
+    let mut end = skip;
+    while end < common {
+        // The last word may overlap bytes that are known to be equal.
+        end = common.min(end + WORD_BYTES);
+        let word = |bytes: &[u8]| bytes[..end].last_chunk().map(|word| u64::from_be_bytes(*word));
+        let order = word(a).cmp(&word(b));
+        if order.is_ne() {
+            return order;
+        }
+    }
+    a.len().cmp(&b.len())
+}
+
 /// An element that is ordered by a key.
 pub(super) trait Keyed {
     type Key: StoredKey;

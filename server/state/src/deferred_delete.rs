@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - A store has at most one deferred delete, which covers none of the reserved keys.
-//! - An unpurged key has no tombstone and no later change. A command that would write it waits for
-//!   the purge.
+//! - An unpurged key has no later change, and no tombstone of this delete. A command that would
+//!   write it waits for the purge.
 //! - The unpurged keys, in key order, belong to the remaining reserved positions.
 
 use std::ops;

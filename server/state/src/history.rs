@@ -10,8 +10,8 @@
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
 //!   which may not exist yet.
 //! - `tombstones` has a tombstone for every absent key that was deleted since `kept_from`, and
-//!   possibly some older ones. A key that exists, or that a
-//!   [deferred delete](crate::deferred_delete) has not purged yet, has no tombstone.
+//!   possibly some older ones. A key that is created again keeps its tombstone, so that a lock that
+//!   comes and goes only overwrites it. The key's item in the index takes precedence.
 //! - `superseded` totals the values that a change in the list has overwritten or deleted.
 
 use std::collections::VecDeque;
@@ -269,10 +269,10 @@ impl History {
                 self.superseded.add(&key, &item);
                 item
             }
-            None => self.take_tombstone(&key),
+            None => self.tombstone(&key),
         };
         if after.is_absent() {
-            self.tombstones.add_shared(&key, after.clone());
+            self.tombstones.insert_shared(&key, after.clone());
         }
         let change = Change { key, before, after };
         self.encoded_bytes += record_size::change_bytes_max(&change);
@@ -295,19 +295,18 @@ impl History {
             return (key, Some(before));
         }
         if before.mod_revision > 0 {
-            self.tombstones.add_shared(&key, before);
+            self.tombstones.insert_shared(&key, before);
         }
         (key, None)
     }
 
-    /// Removes and returns the tombstone of a key that is being created. If the key's deletion has
-    /// been compacted, the key is treated as if it had never existed.
-    fn take_tombstone(&mut self, key: &CompactKey) -> Item {
-        let tombstones =
-            if self.tombstones.is_empty() { None } else { self.tombstones.remove(&key.bytes()) };
-        tombstones
-            .filter(|tombstones| tombstones.mod_revision >= self.kept_from)
-            .unwrap_or_else(|| Item::absent(0, 0))
+    /// Returns the tombstone of a key that is being created. If the key's deletion has been
+    /// compacted, the key is treated as if it had never existed.
+    fn tombstone(&self, key: &CompactKey) -> Item {
+        let found =
+            if self.tombstones.is_empty() { None } else { self.tombstones.get(&key.bytes()) };
+        let retained = found.filter(|tombstone| tombstone.mod_revision >= self.kept_from);
+        retained.map_or_else(|| Item::absent(0, 0), Item::clone)
     }
 
     /// Removes the tombstone of a key, if the key has a tombstone. The caller must then compact the
@@ -464,7 +463,7 @@ impl History {
     }
 
     /// Iterates over the tombstones in a range: all absent keys that were deleted since the oldest
-    /// readable revision, and possibly older ones.
+    /// readable revision, and possibly older ones and keys that exist again.
     pub(crate) fn tombstones<'a>(
         &'a self,
         start: &[u8],

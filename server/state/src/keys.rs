@@ -351,6 +351,12 @@ impl Keys {
         self.stored_item(key, hint).filter(|item| !self.is_unpurged(key, item))
     }
 
+    /// Like [`Keys::item_hinted`], but also sets `hint` to the key's position.
+    #[inline]
+    pub(crate) fn seek(&self, key: &[u8], hint: &mut Hint) -> Option<&Item> {
+        self.tree.seek(key, hint).filter(|item| !self.is_unpurged(key, item))
+    }
+
     /// Returns the item of a key, with the index's own copy of the key for sharing.
     pub(crate) fn entry(&self, key: &[u8]) -> Option<(&CompactKey, &Item)> {
         self.tree.get_entry(key).filter(|(_, item)| !self.is_unpurged(key, item))
@@ -496,7 +502,7 @@ impl Keys {
         update_expiry(&mut self.expiry_index, key, end, new.end);
         match item {
             Some(item) => *item = new,
-            None => self.tree.add_shared(stored, new),
+            None => self.tree.insert_shared(stored, new),
         }
     }
 

@@ -6,11 +6,12 @@
 //!   or an import increases it otherwise.
 //! - The first feature level keeps no history, so that its state matches that of the first release.
 
+use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
 
 use engine::Location;
-use engine::tree::{CompactKey, Hint};
+use engine::tree::{CompactKey, Hint, StoredKey};
 use protocol::{ChangePosition, Expiry};
 
 use mutant::Mutant;
@@ -331,9 +332,9 @@ impl Store {
             ScannedKey { key, item: item.map(Item::to_ref), cost }
         };
         match order {
-            Order::Ascending => Box::new(merged(newest, tombstones, |a, b| a < b).map(as_of)),
+            Order::Ascending => Box::new(merged(newest, tombstones, Ordering::Less).map(as_of)),
             Order::Descending => {
-                Box::new(merged(newest.rev(), tombstones.rev(), |a, b| a > b).map(as_of))
+                Box::new(merged(newest.rev(), tombstones.rev(), Ordering::Greater).map(as_of))
             }
         }
     }
@@ -566,18 +567,22 @@ fn sub_revision(position: u64) -> u64 {
 
 type Entry<'a> = (&'a CompactKey, Option<&'a Item>);
 
-/// Merges two sorted iterators with disjoint keys.
+/// Merges the keys of the index with the tombstones, and drops the tombstones of keys that exist.
+/// In both iterators, a key compares to its successor as `order`.
 fn merged<'a>(
-    a: impl Iterator<Item = Entry<'a>>,
-    b: impl Iterator<Item = Entry<'a>>,
-    comes_first: fn(&[u8], &[u8]) -> bool,
+    items: impl Iterator<Item = Entry<'a>>,
+    tombstones: impl Iterator<Item = Entry<'a>>,
+    order: Ordering,
 ) -> impl Iterator<Item = Entry<'a>> {
-    let (mut a, mut b) = (a.peekable(), b.peekable());
-    iter::from_fn(move || match (a.peek(), b.peek()) {
-        (Some((first, _)), Some((second, _))) if comes_first(&second.bytes(), &first.bytes()) => {
-            b.next()
+    let (mut items, mut tombstones) = (items.peekable(), tombstones.peekable());
+    iter::from_fn(move || {
+        let (Some((item, _)), Some((tombstone, _))) = (items.peek(), tombstones.peek()) else {
+            return items.next().or_else(|| tombstones.next());
+        };
+        match tombstone.compare(&item.bytes()) {
+            Ordering::Equal => tombstones.next().and(items.next()),
+            found if found == order => tombstones.next(),
+            Ordering::Less | Ordering::Greater => items.next(),
         }
-        (Some(_), _) => a.next(),
-        (None, _) => b.next(),
     })
 }

@@ -1,6 +1,7 @@
 //! Sharing of long keys, and the estimate of the heap usage.
 
 use bytes::Bytes;
+use engine::tree::{CompactKey, StoredKey};
 use protocol::{Condition, Lifetime, Operation};
 use state::fuzzing::harness::*;
 use state::{Command, HISTORY_LEVEL, Origin, State};
@@ -48,6 +49,16 @@ fn retained_change_of_a_long_key_is_estimated_at_130_bytes() {
     let after = node.state.memory_bytes();
     assert_eq!((before.keys / 1_020, after.keys), (122, before.keys));
     assert!((128..=130).contains(&((after.history - before.history) / 1_020)));
+}
+
+/// The index knows the prefixes of the tree's keys, but the `znode` crate defines them.
+#[test]
+fn keys_of_znodes_with_paths_of_up_to_30_bytes_need_no_allocation() {
+    use znode::keys::{all_acls, data, node, staged_data};
+    let path = b"/locks/01234567890123456789012";
+    for key in [node(path), data(path), staged_data(&[0; 28]), all_acls().0] {
+        assert_eq!(CompactKey::new(&key).heap_bytes(), 0);
+    }
 }
 
 #[test]
