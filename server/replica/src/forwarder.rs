@@ -10,14 +10,15 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use engine::disk::Disk;
 use protocol::{ErrorCode, Response};
 use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{
-    Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, Outcome,
-    strip_credential,
+    Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, EntryResults, HISTORY_LEVEL, LEASE_LEVEL,
+    Outcome, strip_credential,
 };
 
 use crate::answers::forward_outcome_unknown;
@@ -75,18 +76,33 @@ pub(crate) struct Forwarder {
     awaited: VecDeque<Awaited>,
     /// The command outcomes of the most recently applied entries, without gaps. They are kept only
     /// while a forwarded command is waiting for the leader to report its log position.
-    outcomes: VecDeque<(LogId, Vec<Applied>)>,
+    outcomes: VecDeque<PastEntry>,
     outcomes_count: usize,
     /// The maximum size of an entry. Used to reject an impossibly large command position in the
     /// leader's response.
     entry_bytes_max: usize,
 }
 
+/// What applying an entry has yielded.
+#[derive(Debug)]
+struct PastEntry {
+    id: LogId,
+    outcomes: Vec<Applied>,
+    results: Option<Arc<EntryResults>>,
+}
+
+impl PastEntry {
+    /// The entry's share of [`OUTCOMES_MAX`].
+    fn count(&self) -> usize {
+        1 + self.outcomes.len() + self.results.as_ref().map_or(0, |results| results.count())
+    }
+}
+
 /// The result of looking up a forwarded command among the entries that are already applied. The
 /// lookup is needed when the leader's response arrives after the entry.
 #[derive(Debug)]
 enum PastOutcome {
-    Applied(Applied),
+    Applied(Applied, Option<Arc<EntryResults>>),
     /// A different entry was committed at the index that the leader reported.
     Replaced,
     /// The command's outcome is no longer retained, so it is unknown.
@@ -149,16 +165,22 @@ impl Forwarder {
 
     /// Retains the outcomes of an applied entry while forwarded commands are in flight. The leader
     /// may report later that one of those commands was in this entry.
-    pub(crate) fn applied(&mut self, entry: LogId, outcomes: &[Applied]) {
+    pub(crate) fn applied(
+        &mut self,
+        id: LogId,
+        outcomes: &[Applied],
+        results: Option<&Arc<EntryResults>>,
+    ) {
         if self.in_flight_bytes == 0 {
             return;
         }
-        self.outcomes_count += outcomes.len() + 1;
-        self.outcomes.push_back((entry, outcomes.to_vec()));
+        let entry = PastEntry { id, outcomes: outcomes.to_vec(), results: results.cloned() };
+        self.outcomes_count += entry.count();
+        self.outcomes.push_back(entry);
         while self.outcomes_count > OUTCOMES_MAX
-            && let Some((_, outcomes)) = self.outcomes.pop_front()
+            && let Some(oldest) = self.outcomes.pop_front()
         {
-            self.outcomes_count -= outcomes.len() + 1;
+            self.outcomes_count -= oldest.count();
         }
     }
 
@@ -170,28 +192,28 @@ impl Forwarder {
     }
 
     fn past_outcome(&self, entry: LogId, position: u32) -> PastOutcome {
-        let first = self.outcomes.partition_point(|(kept, _)| kept.index < entry.index);
+        let first = self.outcomes.partition_point(|kept| kept.id.index < entry.index);
         let since = || self.outcomes.range(first..);
-        let Some((kept, outcomes)) = since().next().filter(|(kept, _)| kept.index == entry.index)
+        let Some(kept) = since().next().filter(|kept| kept.id.index == entry.index) else {
+            return PastOutcome::Forgotten;
+        };
+        if kept.id != entry {
+            return PastOutcome::Replaced;
+        }
+        let Some(applied) = kept.outcomes.iter().find(|applied| applied.position == position)
         else {
             return PastOutcome::Forgotten;
         };
-        if *kept != entry {
-            return PastOutcome::Replaced;
-        }
-        let Some(applied) = outcomes.iter().find(|applied| applied.position == position) else {
-            return PastOutcome::Forgotten;
-        };
         if applied.outcome != Outcome::Queued {
-            return PastOutcome::Applied(*applied);
+            return PastOutcome::Applied(*applied, kept.results.clone());
         }
         // Match the outcomes of the same lock acquire, by session and sequence number. A later
         // entry may have resolved or retried the queued acquire, so its latest outcome counts.
         let is_same_acquire = |later: &&Applied| {
             (later.session, later.sequence) == (applied.session, applied.sequence)
         };
-        let last = since().flat_map(|(_, outcomes)| outcomes).rfind(is_same_acquire);
-        PastOutcome::Applied(*last.unwrap_or(applied))
+        let last = since().flat_map(|kept| &kept.outcomes).rfind(is_same_acquire);
+        PastOutcome::Applied(*last.unwrap_or(applied), None)
     }
 
     fn placed(&mut self, awaited: Awaited) {
@@ -413,8 +435,14 @@ impl Forwarder {
             );
         }
         match past_outcome {
-            PastOutcome::Applied(applied) => {
-                waiters.complete_command(cx, entry, applied, Some(reply_to), times);
+            PastOutcome::Applied(applied, results) => {
+                waiters.complete_command(
+                    cx,
+                    entry,
+                    (applied, results.as_ref()),
+                    Some(reply_to),
+                    times,
+                );
             }
             PastOutcome::Replaced => cx.fail(reply_to, cx.not_leader()),
             PastOutcome::Forgotten => {

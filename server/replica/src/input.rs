@@ -7,7 +7,7 @@ use protocol::{
 };
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use state::Outcome;
-use state::{ChangeSlice, Compaction};
+use state::{ChangeSlice, Compaction, Results};
 use support::availability::Availability;
 use tokio::sync::oneshot;
 
@@ -212,6 +212,13 @@ pub struct AcquireWait {
 pub enum Answer {
     /// The command was applied.
     Outcome(Outcome),
+    /// A write to znodes has succeeded, and has results. This replaces its outcome.
+    Written {
+        /// The store's revision after the write.
+        revision: u64,
+        /// The results of its operations.
+        results: Results,
+    },
     /// The connection may now serve this linearizable read from the local state.
     ReadNow,
     /// Kept for source compatibility; answers [`Input::Watch`].

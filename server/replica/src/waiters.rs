@@ -8,11 +8,12 @@
 //! - "Unknown", if leadership was lost first.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use engine::disk::Disk;
 use raft::{LogId, LogIndex, Term};
 use state::mutant::{self, Mutant};
-use state::{Applied, CommandRef, EntryReader, Outcome, RESOLVED};
+use state::{Applied, CommandRef, EntryReader, EntryResults, Outcome, RESOLVED, TreeOutcome};
 
 use crate::answers::{acquire_retried, forward_outcome_unknown, leadership_lost};
 use crate::context::Context;
@@ -134,7 +135,7 @@ impl Waiters {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         (entry, payload): (LogId, &[u8]),
-        outcomes: impl Iterator<Item = Applied>,
+        (outcomes, results): (impl Iterator<Item = Applied>, Option<&Arc<EntryResults>>),
         deadlines: &mut Deadlines,
         times: &StageTimes,
     ) -> u64 {
@@ -163,7 +164,7 @@ impl Waiters {
             commands += 1;
             let waiter = waiters.get_mut(position as usize).and_then(Option::take);
             let Waiter { reply_to, wait } = waiter.unwrap_or(Waiter { reply_to: None, wait: None });
-            if self.complete_command(cx, entry, applied, reply_to, times)
+            if self.complete_command(cx, entry, (applied, results), reply_to, times)
                 && let Some(AcquireWait { name, wait_ms: Some(wait_ms), .. }) = wait
             {
                 deadlines.wait(session, sequence, name, wait_ms);
@@ -188,7 +189,7 @@ impl Waiters {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         entry: LogId,
-        applied: Applied,
+        (applied, results): (Applied, Option<&Arc<EntryResults>>),
         reply_to: Option<ReplyTo>,
         times: &StageTimes,
     ) -> bool {
@@ -200,7 +201,7 @@ impl Waiters {
                     let took = times.breakdown(entry.index, reply_to.since, cx.now);
                     cx.out.answer(reply_to, Answer::Took(took));
                 }
-                cx.out.answer(reply_to, Answer::Outcome(outcome));
+                cx.out.answer(reply_to, answer_for(applied, results));
             }
             return false;
         }
@@ -221,6 +222,17 @@ impl Waiters {
         }
         is_led
     }
+}
+
+/// Returns the answer to a command. `results` belongs to the command's entry.
+#[inline]
+fn answer_for(applied: Applied, results: Option<&Arc<EntryResults>>) -> Answer {
+    if let Outcome::Tree(TreeOutcome::Done { revision }) = applied.outcome
+        && let Some(results) = results.and_then(|it| it.of_command(applied.position))
+    {
+        return Answer::Written { revision, results };
+    }
+    Answer::Outcome(applied.outcome)
 }
 
 /// The local clients among an entry's waiters.

@@ -51,7 +51,7 @@ pub(crate) use kv::KvQuery;
 use page::Page;
 pub(crate) use transaction::ReadOnlyTxn;
 pub use transaction::TxnRecord;
-pub(crate) use znodes::{ZnodeReads, write_results};
+pub(crate) use znodes::ZnodeReads;
 
 /// Limit on the work that a query does while it holds the state lock, counted in visited versions,
 /// changes and skipped keys. It amounts to a few milliseconds.

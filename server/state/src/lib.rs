@@ -117,3 +117,4 @@ pub use source::EntrySource;
 pub use store::{Order, RevisionError, ScannedKey};
 pub use transaction::sequential_key;
 pub use value::ValueRef;
+pub use znode::{EntryResults, Results};

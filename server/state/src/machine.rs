@@ -59,6 +59,8 @@ pub struct State {
     /// client abandons them by advancing its session's deduplication window past them. Empty
     /// between commands.
     withdrawn: Vec<u64>,
+    /// The results of the znode writes in the current or last entry.
+    tree_results: znode::EntryResults,
 }
 
 impl Default for State {
@@ -87,6 +89,7 @@ impl State {
             replaced_store: None,
             resolved: Vec::new(),
             withdrawn: Vec::new(),
+            tree_results: znode::EntryResults::default(),
         }
     }
 

@@ -1,12 +1,9 @@
-//! Interprets changes to record keys: as the results of the operations that made them, and as watch
-//! events. The log stores neither, so every node derives both from its history.
-
-use bytes::Bytes;
+//! Interprets changes to record keys as watch events. The log stores no events, so every node
+//! derives them from its history.
 
 use crate::acl_table;
-use crate::command::Write;
 use crate::keys::{self, Key};
-use crate::record::{Node, Stat};
+use crate::record::Node;
 use crate::tree::{Entry, Tree};
 
 /// A change to the record of one znode.
@@ -31,22 +28,6 @@ pub enum EventKind {
     DataChanged = 3,
     /// A child was created or deleted.
     ChildrenChanged = 4,
-}
-
-/// The result of a successful operation.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Written {
-    /// A znode was created.
-    Created {
-        /// The znode's path, including any sequence number.
-        path: Bytes,
-        /// The znode's metadata after the operation.
-        stat: Stat,
-    },
-    /// The data or the ACL of a znode was replaced. Holds its metadata after the operation.
-    Changed(Stat),
-    /// A znode was deleted, or a check passed.
-    Done,
 }
 
 impl NodeChange {
@@ -83,33 +64,4 @@ impl NodeChange {
         let is_written = (before.version, before.mzxid) != (after.version, after.mzxid);
         is_written.then_some(EventKind::DataChanged)
     }
-}
-
-/// Returns the results of a client's successful `writes`, given the `changes` of their revision.
-/// Returns `None` if changes are missing.
-pub fn results(
-    writes: &[Write],
-    mut changes: impl Iterator<Item = NodeChange>,
-) -> Option<Vec<Written>> {
-    let result = |write: &Write| match write {
-        Write::Create { .. } => {
-            let (NodeChange { path, after, .. }, _parent) = (changes.next()?, changes.next()?);
-            Some(Written::Created { path: Bytes::copy_from_slice(&path), stat: after?.stat() })
-        }
-        Write::SetData { .. } | Write::SetAcl { .. } => {
-            Some(Written::Changed(changes.next()?.after?.stat()))
-        }
-        Write::Delete { .. } => {
-            // A delete needs nothing from its two changes, so it succeeds even if they are missing.
-            changes.nth(1);
-            Some(Written::Done)
-        }
-        Write::Check { .. }
-        | Write::Fail
-        | Write::Put { .. }
-        | Write::Remove { .. }
-        | Write::SetMode { .. }
-        | Write::Require { .. } => Some(Written::Done),
-    };
-    writes.iter().map(result).collect()
 }

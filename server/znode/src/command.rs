@@ -187,6 +187,11 @@ impl Write {
         self.to_ref().data().map_or(0, <[u8]>::len)
     }
 
+    /// Returns whether the success of the operation yields a [`Written`](crate::Written).
+    pub fn has_result(&self) -> bool {
+        matches!(self, Write::Create { .. } | Write::SetData { .. } | Write::SetAcl { .. })
+    }
+
     /// Returns whether the operation may add data, so that a full disk must reject it.
     pub fn stores(&self) -> bool {
         matches!(
@@ -256,11 +261,12 @@ impl<'a> Write<&'a [u8]> {
         if self.kind() != CREATE_SEQUENTIAL {
             return keys::data(self.path());
         }
-        let mut link = Vec::with_capacity(28);
+        let mut link = [0; 28];
+        let mut out = &mut link[..];
         for number in [ticket.session, ticket.generation, ticket.sequence] {
-            link.put_u64(number);
+            out.put_u64(number);
         }
-        link.put_u32(position);
+        out.put_u32(position);
         keys::staged_data(&link)
     }
 
@@ -342,6 +348,7 @@ impl Command<'_, &[Write]> {
 
 impl<'a> Command<'a> {
     /// Decodes a command, but not yet its operations. Returns `None` if it is malformed.
+    #[inline]
     pub fn decode(encoded: &'a [u8]) -> Option<Command<'a>> {
         let (&kind, mut rest) = encoded.split_first()?;
         let operations = |rest| Operations { encoded: rest, command_bytes: encoded.len() };
@@ -431,6 +438,7 @@ impl<'a> Operations<'a> {
         true
     }
 
+    #[inline]
     fn take(&mut self) -> Option<Operation<'a>> {
         let kind = self.encoded.try_get_u8().ok()?;
         let path = take_short(&mut self.encoded)?;
@@ -481,6 +489,7 @@ impl<'a> Operations<'a> {
     }
 
     /// Takes an operation's data. Sets `stored` if the data is too long for the key index.
+    #[inline]
     fn data(&mut self, stored: &mut Option<StoredData<'a>>) -> Result<Option<&'a [u8]>, Malformed> {
         let length = match self.encoded.try_get_u32_le().map_err(|_| Malformed)? {
             NULL => return Ok(None),
@@ -495,6 +504,7 @@ impl<'a> Operations<'a> {
         data.map(Some).ok_or(Malformed)
     }
 
+    #[inline]
     fn stored_data(&mut self, length: usize) -> Option<StoredData<'a>> {
         let checksum = self.encoded.try_get_u32_le().ok()?;
         let key_bytes = usize::from(self.encoded.try_get_u16_le().ok()?);

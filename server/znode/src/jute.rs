@@ -10,6 +10,10 @@ use crate::record::Stat;
 
 /// The length of a null buffer or list.
 const NULL: i32 = -1;
+/// The size of a `Stat` record.
+const STAT_BYTES: usize = 68;
+/// The vector of `ACL` records that grants all permissions to `world:anyone`.
+const OPEN_ACL: &[u8] = b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone";
 
 /// The input is truncated or has a negative length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -92,6 +96,15 @@ impl Decoder {
         })
     }
 
+    /// Skips a vector of `ACL` records if it is the open ACL, and returns whether it was.
+    pub fn skip_open_acl(&mut self) -> bool {
+        let is_open = self.0.starts_with(OPEN_ACL);
+        if is_open {
+            self.0.advance(OPEN_ACL.len());
+        }
+        is_open
+    }
+
     /// Reads a `Stat` record.
     pub fn stat(&mut self) -> Result<Stat, Malformed> {
         let bytes = &mut self.0;
@@ -157,7 +170,10 @@ pub fn put_acl(out: &mut BytesMut, acl: &[AclEntry]) {
 }
 
 /// Appends a `Stat` record.
-pub fn put_stat(out: &mut BytesMut, stat: &Stat) {
+pub fn put_stat(buffer: &mut BytesMut, stat: &Stat) {
+    // Filling an array is faster than appending each field.
+    let mut bytes = [0; STAT_BYTES];
+    let mut out = &mut bytes[..];
     for number in [stat.czxid, stat.mzxid, stat.ctime, stat.mtime] {
         out.put_u64(number);
     }
@@ -168,4 +184,5 @@ pub fn put_stat(out: &mut BytesMut, stat: &Stat) {
     out.put_u32(stat.data_length);
     out.put_u32(stat.num_children);
     out.put_u64(stat.pzxid);
+    buffer.extend_from_slice(&bytes);
 }

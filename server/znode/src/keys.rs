@@ -4,6 +4,8 @@
 //! of a znode are therefore one key range, all its descendants are one range too, and a parent
 //! sorts before its children.
 
+use std::ops::Range;
+
 use bytes::BufMut;
 use smallvec::SmallVec;
 
@@ -31,6 +33,51 @@ pub type Key = SmallVec<[u8; STACK_BYTES]>;
 
 const STACK_BYTES: usize = 128;
 
+/// A list of keys in one buffer, for prefetching.
+#[derive(Debug)]
+pub struct KeyList {
+    bytes: Vec<u8>,
+    /// The position of each key in `bytes`.
+    keys: Vec<Range<usize>>,
+}
+
+impl KeyList {
+    /// Creates a list with room for `keys` typical keys.
+    pub fn with_capacity(keys: usize) -> KeyList {
+        KeyList {
+            bytes: Vec::with_capacity(keys * STACK_BYTES / 2),
+            keys: Vec::with_capacity(keys),
+        }
+    }
+
+    /// Appends the [`node`] key of `path`, and returns its index.
+    pub fn push_node(&mut self, path: &[u8]) -> usize {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(ROOT);
+        self.bytes.extend(without_root(path).iter().copied().map(encode));
+        mark_last_slash(&mut self.bytes[start..]);
+        self.end_key(start)
+    }
+
+    /// Appends the [`data`] key that belongs to the record key at `index`, and returns its index.
+    pub fn push_data_of(&mut self, index: usize) -> usize {
+        let start = self.bytes.len();
+        self.bytes.extend_from_within(self.keys[index].clone());
+        self.bytes[start + PREFIX.len()] = DATA;
+        self.end_key(start)
+    }
+
+    /// Iterates over the keys.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|key| &self.bytes[key.clone()])
+    }
+
+    fn end_key(&mut self, start: usize) -> usize {
+        self.keys.push(start..self.bytes.len());
+        self.keys.len() - 1
+    }
+}
+
 /// Returns the first `N - 1` bytes of the prefix, followed by `last`.
 const fn prefix_with<const N: usize>(last: u8) -> [u8; N] {
     let mut key = [0xff; N];
@@ -49,6 +96,13 @@ pub fn node(path: &[u8]) -> Key {
 /// any path.
 pub fn data(path: &[u8]) -> Key {
     of_path(DATA, path)
+}
+
+/// Returns the [`data`] key of the znode whose record has the key `node`.
+pub(crate) fn data_of(node: &[u8]) -> Key {
+    let mut key = Key::from_slice(node);
+    key[PREFIX.len()] = DATA;
+    key
 }
 
 /// Returns the key of data that was written before the name of its sequential znode was known.
@@ -134,24 +188,43 @@ fn of_kind(kind: u8) -> Key {
 /// Encodes a path with all its slashes as inner slashes.
 #[inline]
 fn of_ancestor(kind: u8, path: &[u8]) -> Key {
-    let path = if path == path::ROOT { &[] } else { path };
+    let path = without_root(path);
     // Filling an array is faster than appending to the key.
     let mut stack = [kind; STACK_BYTES];
     stack[..PREFIX.len()].copy_from_slice(PREFIX);
     let mut key = Key::from_buf_and_len(stack, (ROOT.len() + path.len()).min(STACK_BYTES));
-    key.resize(ROOT.len() + path.len(), 0);
+    if ROOT.len() + path.len() > STACK_BYTES {
+        key.resize(ROOT.len() + path.len(), 0);
+    }
     for (encoded, byte) in key[ROOT.len()..].iter_mut().zip(path) {
-        *encoded = if *byte == b'/' { INNER_SLASH } else { *byte };
+        *encoded = encode(*byte);
     }
     key
 }
 
+#[inline]
 fn of_path(kind: u8, path: &[u8]) -> Key {
     let mut key = of_ancestor(kind, path);
-    if let Some(slash) = key.iter_mut().rfind(|byte| **byte == INNER_SLASH) {
+    mark_last_slash(&mut key);
+    key
+}
+
+/// Returns the part of a path that its key contains, which is empty for the root.
+#[inline]
+fn without_root(path: &[u8]) -> &[u8] {
+    if path == path::ROOT { &[] } else { path }
+}
+
+#[inline]
+fn encode(byte: u8) -> u8 {
+    if byte == b'/' { INNER_SLASH } else { byte }
+}
+
+#[inline]
+fn mark_last_slash(key: &mut [u8]) {
+    if let Some(slash) = key[ROOT.len()..].iter_mut().rfind(|byte| **byte == INNER_SLASH) {
         *slash = LAST_SLASH;
     }
-    key
 }
 
 fn below(path: &[u8], separator: u8) -> Key {
@@ -185,6 +258,18 @@ mod tests {
             let expected = [PREFIX, b"d\x01a\x00", &name].concat();
             assert_eq!(data(&[b"/a/", &name[..]].concat())[..], expected);
         }
+    }
+
+    #[test]
+    fn list_holds_the_same_keys_as_the_functions_return() {
+        let (mut list, paths) = (KeyList::with_capacity(0), PATHS.map(str::as_bytes));
+        for path in paths {
+            let record = list.push_node(path);
+            assert_eq!(list.push_data_of(record), record + 1);
+            assert_eq!(data_of(&node(path)), data(path));
+        }
+        let expected = paths.into_iter().flat_map(|path| [node(path), data(path)]);
+        assert!(list.iter().map(Key::from_slice).eq(expected));
     }
 
     #[test]

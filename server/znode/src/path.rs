@@ -13,7 +13,9 @@ pub fn is_valid(path: &[u8]) -> bool {
         return false;
     };
     let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..");
-    (names.is_empty() || names.split(|byte| *byte == b'/').all(is_name)) && has_valid_text(names)
+    names.is_empty()
+        || is_plain(path)
+        || names.split(|byte| *byte == b'/').all(is_name) && has_valid_text(names)
 }
 
 /// Returns the path up to its last slash, which is the parent's path if `path` is valid. The root
@@ -23,11 +25,20 @@ pub fn parent(path: &[u8]) -> Option<&[u8]> {
     Some(if slash == 0 { ROOT } else { &path[..slash] })
 }
 
+/// Returns whether an absolute path is printable ASCII, and has no name that is empty or starts with
+/// a dot. Nearly all paths are, and this loop has no branches, so that it is vectorized.
+fn is_plain(path: &[u8]) -> bool {
+    let is_unusual = |(before, byte): (&u8, &u8)| {
+        !matches!(byte, b' '..=b'~') | (*before == b'/') & matches!(byte, b'/' | b'.')
+    };
+    let has_unusual = path.iter().zip(&path[1..]).fold(false, |any, it| any | is_unusual(it));
+    !has_unusual && !path.ends_with(b"/")
+}
+
 fn has_valid_text(text: &[u8]) -> bool {
     let is_allowed =
         |letter| matches!(letter, ' '..='~' | '\u{a0}'..='\u{d7ff}' | '\u{f900}'..='\u{ffef}');
-    text.iter().all(|byte| matches!(byte, b' '..=b'~'))
-        || std::str::from_utf8(text).is_ok_and(|text| text.chars().all(is_allowed))
+    std::str::from_utf8(text).is_ok_and(|text| text.chars().all(is_allowed))
 }
 
 #[cfg(test)]

@@ -58,5 +58,10 @@ impl Entry<'_> {
 
 /// Looks up the znode at `path`, which may be invalid.
 pub(crate) fn find(tree: &impl Tree, path: &[u8]) -> Option<Node> {
-    path::is_valid(path).then(|| tree.get(&keys::node(path)))??.to_node()
+    path::is_valid(path).then(|| find_by_key(tree, &keys::node(path)))?
+}
+
+/// Looks up the znode whose record has this key.
+pub(crate) fn find_by_key(tree: &impl Tree, key: &[u8]) -> Option<Node> {
+    tree.get(key)?.to_node()
 }

@@ -6,7 +6,6 @@
 //! - An ACL is stored before, and deleted after, the change to the record that refers to it.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 
 use protocol::Expiry;
 
@@ -15,7 +14,8 @@ use crate::command::{Operation, Operations, StoredData, Write, length_u32};
 use crate::error::{Error, Failure};
 use crate::keys::{self, Key};
 use crate::record::{DataForm, Mode, Node, Record};
-use crate::tree::{Entry, TreeMut, find};
+use crate::results::{EntryResults, Written, sequence_suffix};
+use crate::tree::{TreeMut, find_by_key};
 use crate::{acl_table, path};
 
 /// The znodes that every tree has, and that cannot be deleted.
@@ -41,10 +41,17 @@ struct NewData<'a> {
     stored: Option<StoredData<'a>>,
 }
 
+/// The parent of the znode that an operation creates or deletes.
+struct Parent {
+    key: Key,
+    node: Node,
+}
+
 /// The execution of one command.
 struct Execution<'a, T> {
     tree: &'a mut T,
     sender: Sender<'a>,
+    results: &'a mut EntryResults,
     /// The permissions that each ACL has granted so far. Without this cache, a `multi` of many small
     /// operations would search a large ACL once for each of them.
     granted: BTreeMap<u32, u32>,
@@ -63,31 +70,32 @@ pub fn initialize(tree: &mut impl TreeMut) {
         Record { acl, aversion: -1, ..empty },
     ];
     for (path, record) in BUILT_IN_PATHS.into_iter().zip(records) {
-        put_node(tree, path, Node { record, owner: 0 });
+        put_node(tree, &keys::node(path), &Node { record, owner: 0 });
     }
 }
 
-/// Executes operations in order, until one fails. After a failure, the caller must roll back all
-/// changes.
+/// Executes operations in order, and appends their results. If one fails, the command has no
+/// results, and the caller must roll back all changes.
 pub fn execute(
     tree: &mut impl TreeMut,
     sender: Sender<'_>,
     operations: Operations<'_>,
+    results: &mut EntryResults,
 ) -> Result<(), Failure> {
-    let mut execution = Execution { tree, sender, granted: BTreeMap::new() };
-    (0..).zip(operations.iter()).try_for_each(|(position, operation)| {
+    let mut execution = Execution { tree, sender, results, granted: BTreeMap::new() };
+    let outcome = (0..).zip(operations.iter()).try_for_each(|(position, operation)| {
         execution.run(&operation).map_err(|error| Failure { operation: position, error })
-    })
+    });
+    outcome.inspect_err(|_| results.roll_back())
 }
 
 /// Deletes the znode whose record key has expired or has lost its session, together with its data.
 /// Returns `false`, and changes nothing, if `key` does not hold a znode's record.
 pub fn remove(tree: &mut impl TreeMut, key: &[u8]) -> bool {
     let path = keys::path_of(key).filter(|path| *keys::node(path) == *key);
-    let Some((path, node)) = path.zip(tree.get(key).and_then(Entry::to_node)) else { return false };
-    let revision = tree.revision();
-    let parent = find_parent(tree, &path).ok();
-    delete_node(tree, &path, &node.record, parent.map(|it| child_deleted(it, Some(revision))));
+    let Some((path, node)) = path.zip(find_by_key(tree, key)) else { return false };
+    let (revision, mut parent) = (tree.revision(), find_parent(tree, &path).ok());
+    delete_node(tree, key, &node.record, parent.as_mut(), Some(revision));
     true
 }
 
@@ -103,7 +111,8 @@ impl<T: TreeMut> Execution<'_, T> {
             }
             Write::SetAcl { path, acl, version } => self.set_acl(path, acl, version),
             Write::Check { path, version } => {
-                check_version(self.open(path, Permissions::READ)?.record.version, version)
+                let node = self.open(path, &keys::node(path), Permissions::READ)?;
+                check_version(node.record.version, version)
             }
             Write::Fail => Err(Error::Rejected),
             Write::Put { path, data: bytes, acl, record } => {
@@ -125,21 +134,23 @@ impl<T: TreeMut> Execution<'_, T> {
         acl: &[u8],
         mode: Mode,
     ) -> Result<(), Error> {
-        let (parent_path, mut parent) = find_parent(self.tree, path)?;
-        self.check(&parent, Permissions::CREATE)?;
-        let mut path = Key::from_slice(path);
-        if is_sequential {
-            let mut digits = [0; 10];
-            write!(&mut digits[..], "{:010}", parent.record.creates).expect("a u32 has 10 digits");
-            path.extend_from_slice(&digits);
-        }
-        if !path::is_valid(&path) {
+        let mut parent = find_parent(self.tree, path)?;
+        self.check(&parent.node, Permissions::CREATE)?;
+        let sequence = is_sequential.then_some(parent.node.record.creates);
+        let numbered = sequence.map(|sequence| {
+            let mut path = Key::from_slice(path);
+            path.extend_from_slice(&sequence_suffix(sequence));
+            path
+        });
+        let path = numbered.as_deref().unwrap_or(path);
+        if !path::is_valid(path) {
             return Err(Error::BadArguments);
         }
-        if self.tree.get(&keys::node(&path)).is_some() {
+        let key = keys::node(path);
+        if self.tree.get(&key).is_some() {
             return Err(Error::NodeExists);
         }
-        check_may_have_children(&parent)?;
+        check_may_have_children(&parent.node)?;
         let (revision, now) = (self.tree.revision(), self.tree.time_ms());
         let mut record = Record {
             czxid: revision,
@@ -151,45 +162,49 @@ impl<T: TreeMut> Execution<'_, T> {
             mode,
             ..Record::default()
         };
-        replace_data(self.tree, &path, &mut record, data);
-        put_node(self.tree, &path, Node { record, owner: self.sender.session });
-        parent.record.creates = parent.record.creates.wrapping_add(1);
-        parent.record.children = parent.record.children.saturating_add(1);
-        parent.record.pzxid = revision;
-        put_node(self.tree, parent_path, parent);
+        replace_data(self.tree, &key, &mut record, data);
+        let owner = if mode == Mode::Ephemeral { self.sender.session } else { 0 };
+        self.put_with_result(&key, &Node { record, owner }, sequence);
+        let counters = &mut parent.node.record;
+        counters.creates = counters.creates.wrapping_add(1);
+        counters.children = counters.children.saturating_add(1);
+        counters.pzxid = revision;
+        put_node(self.tree, &parent.key, &parent.node);
         Ok(())
     }
 
     fn delete(&mut self, path: &[u8], version: i32) -> Result<(), Error> {
         check_not_built_in(path)?;
-        let parent = find_parent(self.tree, path)?;
-        self.check(&parent.1, Permissions::DELETE)?;
-        let Node { record, .. } = find(self.tree, path).ok_or(Error::NoNode)?;
+        let (mut parent, key) = (find_parent(self.tree, path)?, keys::node(path));
+        self.check(&parent.node, Permissions::DELETE)?;
+        let Node { record, .. } = find(self.tree, path, &key).ok_or(Error::NoNode)?;
         check_version(record.version, version)?;
         check_empty(&record)?;
-        let parent = child_deleted(parent, Some(self.tree.revision()));
-        delete_node(self.tree, path, &record, Some(parent));
+        let revision = self.tree.revision();
+        delete_node(self.tree, &key, &record, Some(&mut parent), Some(revision));
         Ok(())
     }
 
     fn set_data(&mut self, path: &[u8], data: NewData<'_>, version: i32) -> Result<(), Error> {
-        let mut node = self.open(path, Permissions::WRITE)?;
+        let key = keys::node(path);
+        let mut node = self.open(path, &key, Permissions::WRITE)?;
         let record = &mut node.record;
         check_version(record.version, version)?;
         record.version = record.version.wrapping_add(1);
         (record.mzxid, record.mtime) = (self.tree.revision(), self.tree.time_ms());
-        replace_data(self.tree, path, record, data);
-        put_node(self.tree, path, node);
+        replace_data(self.tree, &key, record, data);
+        self.put_with_result(&key, &node, None);
         Ok(())
     }
 
     fn set_acl(&mut self, path: &[u8], acl: &[u8], version: i32) -> Result<(), Error> {
-        let mut node = self.open(path, Permissions::ADMIN)?;
+        let key = keys::node(path);
+        let mut node = self.open(path, &key, Permissions::ADMIN)?;
         let former = node.record;
         check_version(former.aversion, version)?;
         node.record.aversion = former.aversion.wrapping_add(1);
         node.record.acl = self.acquire(acl);
-        put_node(self.tree, path, node);
+        self.put_with_result(&key, &node, None);
         acl_table::release(self.tree, former.acl);
         Ok(())
     }
@@ -204,9 +219,9 @@ impl<T: TreeMut> Execution<'_, T> {
         if !path::is_valid(path) {
             return Err(Error::BadArguments);
         }
-        let (parent_path, mut parent) = find_parent(self.tree, path)?;
-        check_may_have_children(&parent)?;
-        let existing = find(self.tree, path);
+        let (mut parent, key) = (find_parent(self.tree, path)?, keys::node(path));
+        check_may_have_children(&parent.node)?;
+        let existing = find_by_key(self.tree, &key);
         let former = existing.unwrap_or_default().record;
         if former.mode == Mode::Ephemeral {
             return Err(Error::NodeExists);
@@ -219,11 +234,11 @@ impl<T: TreeMut> Execution<'_, T> {
             mode: Mode::Persistent,
             ..*source
         };
-        replace_data(self.tree, path, &mut record, data);
-        put_node(self.tree, path, Node { record, owner: 0 });
+        replace_data(self.tree, &key, &mut record, data);
+        put_node(self.tree, &key, &Node { record, owner: 0 });
         if existing.is_none() {
-            parent.record.children = parent.record.children.saturating_add(1);
-            put_node(self.tree, parent_path, parent);
+            parent.node.record.children = parent.node.record.children.saturating_add(1);
+            put_node(self.tree, &parent.key, &parent.node);
         }
         acl_table::release(self.tree, former.acl);
         Ok(())
@@ -231,28 +246,39 @@ impl<T: TreeMut> Execution<'_, T> {
 
     fn remove(&mut self, path: &[u8]) -> Result<(), Error> {
         check_not_built_in(path)?;
-        let Some(Node { record, .. }) = find(self.tree, path) else { return Ok(()) };
+        let key = keys::node(path);
+        let Some(Node { record, .. }) = find(self.tree, path, &key) else { return Ok(()) };
         check_empty(&record)?;
-        let parent = child_deleted(find_parent(self.tree, path)?, None);
-        delete_node(self.tree, path, &record, Some(parent));
+        let mut parent = find_parent(self.tree, path)?;
+        delete_node(self.tree, &key, &record, Some(&mut parent), None);
         Ok(())
     }
 
     fn set_mode(&mut self, path: &[u8], mode: Mode) -> Result<(), Error> {
         check_not_built_in(path)?;
-        let Some(Node { record, .. }) = find(self.tree, path) else { return Ok(()) };
+        let key = keys::node(path);
+        let Some(Node { record, .. }) = find(self.tree, path, &key) else { return Ok(()) };
         if record.mode == Mode::Ephemeral {
             return Err(Error::BadArguments);
         }
-        put_node(self.tree, path, Node { record: Record { mode, ..record }, owner: 0 });
+        put_node(self.tree, &key, &Node { record: Record { mode, ..record }, owner: 0 });
         Ok(())
     }
 
-    /// Returns the znode at `path` if the sender has the permission `wanted` on it.
-    fn open(&mut self, path: &[u8], wanted: Permissions) -> Result<Node, Error> {
-        let missing = || if path::is_valid(path) { Error::NoNode } else { Error::BadArguments };
-        let node = find(self.tree, path).ok_or_else(missing)?;
+    /// Returns the znode with this path and record key if the sender has the permission `wanted` on
+    /// it.
+    fn open(&mut self, path: &[u8], key: &[u8], wanted: Permissions) -> Result<Node, Error> {
+        if !path::is_valid(path) {
+            return Err(Error::BadArguments);
+        }
+        let node = find_by_key(self.tree, key).ok_or(Error::NoNode)?;
         self.check(&node, wanted).map(|()| node)
+    }
+
+    /// Writes a znode's record, and reports its metadata as the operation's result.
+    fn put_with_result(&mut self, key: &[u8], node: &Node, sequence: Option<u32>) {
+        put_node(self.tree, key, node);
+        self.results.push(Written { stat: node.stat(), sequence });
     }
 
     fn check(&mut self, node: &Node, wanted: Permissions) -> Result<(), Error> {
@@ -289,61 +315,66 @@ fn check_may_have_children(parent: &Node) -> Result<(), Error> {
     if parent.record.mode == Mode::Ephemeral { Err(Error::NoChildrenForEphemerals) } else { Ok(()) }
 }
 
-/// Returns the path and the znode of the parent of `path`.
-fn find_parent<'p>(tree: &impl TreeMut, path: &'p [u8]) -> Result<(&'p [u8], Node), Error> {
-    let parent = path::parent(path).ok_or(Error::BadArguments)?;
-    Ok((parent, find(tree, parent).ok_or(Error::NoNode)?))
+/// Looks up the znode with this record key, unless its `path` is invalid.
+fn find(tree: &impl TreeMut, path: &[u8], key: &[u8]) -> Option<Node> {
+    path::is_valid(path).then(|| find_by_key(tree, key))?
 }
 
-/// Updates a parent for the delete of a child. An import passes no `revision`, so that the parent
-/// keeps its `pzxid`.
-fn child_deleted((path, mut parent): (&[u8], Node), revision: Option<u64>) -> (&[u8], Node) {
-    parent.record.children = parent.record.children.saturating_sub(1);
-    parent.record.pzxid = revision.unwrap_or(parent.record.pzxid);
-    (path, parent)
+#[inline]
+fn find_parent(tree: &impl TreeMut, path: &[u8]) -> Result<Parent, Error> {
+    let path = path::parent(path).ok_or(Error::BadArguments)?;
+    let key = keys::node(path);
+    Ok(Parent { node: find(tree, path, &key).ok_or(Error::NoNode)?, key })
 }
 
 /// Writes a znode's record. The expiry of the key makes the state machine call [`remove`] when the
 /// znode is due. A new deadline is always in the future, so the expiry that is being applied never
 /// selects a parent that it has just emptied.
-fn put_node(tree: &mut impl TreeMut, path: &[u8], Node { record, owner }: Node) {
+fn put_node(tree: &mut impl TreeMut, key: &[u8], Node { record, owner }: &Node) {
     let (now, is_empty) = (tree.time_ms(), record.children == 0);
     let after = |ms: u64| Expiry::Time(ms.max(now).saturating_add(1).min(i64::MAX.cast_unsigned()));
     let expiry = match record.mode {
-        Mode::Ephemeral => Expiry::Session(owner),
+        Mode::Ephemeral => Expiry::Session(*owner),
         Mode::Container { grace_ms } if is_empty && record.creates > 0 => {
             after(now.saturating_add(grace_ms))
         }
         Mode::Ttl { ttl_ms } if is_empty => after(record.mtime.saturating_add(ttl_ms)),
         Mode::Persistent | Mode::Container { .. } | Mode::Ttl { .. } => Expiry::Never,
     };
-    tree.put(&keys::node(path), &record.to_bytes(), expiry);
+    tree.put(key, &record.to_bytes(), expiry);
 }
 
-/// Deletes a znode and writes its updated `parent`.
+/// Deletes a znode and updates its `parent`. An import passes no `revision`, so that the parent
+/// keeps its `pzxid`.
 fn delete_node(
     tree: &mut impl TreeMut,
-    path: &[u8],
+    key: &[u8],
     record: &Record,
-    parent: Option<(&[u8], Node)>,
+    parent: Option<&mut Parent>,
+    revision: Option<u64>,
 ) {
-    replace_data(tree, path, &mut { *record }, NewData { bytes: None, stored: None });
-    tree.delete(&keys::node(path));
-    if let Some((parent_path, parent)) = parent {
-        put_node(tree, parent_path, parent);
+    replace_data(tree, key, &mut { *record }, NewData { bytes: None, stored: None });
+    tree.delete(key);
+    if let Some(parent) = parent {
+        let counters = &mut parent.node.record;
+        counters.children = counters.children.saturating_sub(1);
+        counters.pzxid = revision.unwrap_or(counters.pzxid);
+        put_node(tree, &parent.key, &parent.node);
     }
     acl_table::release(tree, record.acl);
 }
 
-/// Replaces the data that `record` describes, and updates `record`.
-fn replace_data(tree: &mut impl TreeMut, path: &[u8], record: &mut Record, new: NewData<'_>) {
-    let (key, bytes) = (keys::data(path), new.bytes.unwrap_or_default());
-    if record.data == DataForm::Staged
-        && let Some(staged) = tree.get(&key).map(|link| keys::staged_data(link.value))
-    {
+/// Replaces the data that the `record` at `record_key` describes, and updates `record`.
+fn replace_data(tree: &mut impl TreeMut, record_key: &[u8], record: &mut Record, new: NewData<'_>) {
+    let (was_staged, bytes) = (record.data == DataForm::Staged, new.bytes.unwrap_or_default());
+    record.data = if new.bytes.is_some() { DataForm::Direct } else { DataForm::Null };
+    if !was_staged && record.data_bytes == 0 && bytes.is_empty() {
+        return;
+    }
+    let key = keys::data_of(record_key);
+    if was_staged && let Some(staged) = tree.get(&key).map(|link| keys::staged_data(link.value)) {
         tree.delete(&staged);
     }
-    record.data = if new.bytes.is_some() { DataForm::Direct } else { DataForm::Null };
     match new.stored {
         Some(StoredData { key: stored_key, value, checksum, key_offset }) => {
             tree.put_stored(stored_key, value, checksum, key_offset);

@@ -1,9 +1,11 @@
 //! Encodes the packets that a client receives.
 
+use std::slice::Iter;
+
 use bytes::{BufMut, BytesMut};
 use znode::codes::{Code, op};
 use znode::jute::{put_acl, put_buffer, put_length, put_packet, put_stat, put_string};
-use znode::{EventKind, Failure, Found, Names, Scheme, Written};
+use znode::{EventKind, Failure, Found, Names, Results, Scheme, Write, Written, sequence_suffix};
 
 use crate::request::Writes;
 
@@ -74,7 +76,7 @@ impl Header {
     pub(crate) fn put_written(
         self,
         writes: &Writes,
-        results: &Result<Vec<Written>, Failure>,
+        results: &Result<Results, Failure>,
         out: &mut BytesMut,
     ) {
         match results {
@@ -82,9 +84,7 @@ impl Header {
                 self.put(Code::Ok, out, |out| put_multi(writes, results, out));
             }
             Ok(results) => self.put(Code::Ok, out, |out| {
-                for result in results {
-                    put_written(self.opcode, result, out);
-                }
+                put_written(self.opcode, &writes.operations[0], &mut results.iter(), out);
             }),
             Err(failure) => self.put_code(failure.error.into(), out),
         }
@@ -151,25 +151,31 @@ fn put_names(names: &Names, out: &mut BytesMut) {
     names.iter().for_each(|name| put_string(out, name));
 }
 
-fn put_written(opcode: i32, written: &Written, out: &mut BytesMut) {
-    match written {
-        Written::Created { path, stat } => {
-            put_string(out, path);
-            if opcode != op::CREATE {
-                put_stat(out, stat);
-            }
-        }
-        Written::Changed(stat) => put_stat(out, stat),
-        Written::Done => {}
+/// Appends the result of one write. Takes its metadata from `results`, if the write has any.
+fn put_written(opcode: i32, write: &Write, results: &mut Iter<'_, Written>, out: &mut BytesMut) {
+    if !write.has_result() {
+        return;
+    }
+    let Written { stat, sequence } = results.next().expect("a successful write has its result");
+    if let Write::Create { path, .. } = write {
+        let suffix = sequence.map(sequence_suffix);
+        let suffix = suffix.as_slice().as_flattened();
+        put_length(out, path.len() + suffix.len());
+        out.put_slice(path);
+        out.put_slice(suffix);
+    }
+    if opcode != op::CREATE {
+        put_stat(out, stat);
     }
 }
 
-fn put_multi(writes: &Writes, results: &Result<Vec<Written>, Failure>, out: &mut BytesMut) {
+fn put_multi(writes: &Writes, results: &Result<Results, Failure>, out: &mut BytesMut) {
     match results {
         Ok(results) => {
-            for (opcode, written) in writes.result_types.iter().zip(results) {
+            let mut results = results.iter();
+            for (opcode, write) in writes.result_types.iter().zip(&*writes.operations) {
                 put_operation_header(*opcode, Code::Ok, out);
-                put_written(*opcode, written, out);
+                put_written(*opcode, write, &mut results, out);
             }
         }
         Err(Failure { operation, error }) => {

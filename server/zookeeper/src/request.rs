@@ -142,25 +142,20 @@ impl Context<'_> {
         let is_too_long = path.len() > path::BYTES_MAX;
         let checked = match opcode {
             op::CREATE | op::CREATE2 | op::CREATE_CONTAINER | op::CREATE_TTL => {
-                let (data, acl, flags) = (body.buffer()?, body.acl()?, body.i32()?);
+                let (data, acl, flags) = (body.buffer()?, self.acl(body)?, body.i32()?);
                 let ttl_ms = if opcode == op::CREATE_TTL { body.i64()? } else { -1 };
                 self.mode(opcode, flags, ttl_ms).and_then(|(mode, is_sequential)| {
                     path::parent(&path).filter(|_| !is_too_long).ok_or(Code::BadArguments)?;
-                    let acl = resolve_acl(&acl, self.identities)?;
-                    Ok(Write::Create { path, data, acl, mode, is_sequential })
+                    Ok(Write::Create { path, data, acl: acl?, mode, is_sequential })
                 })
             }
             op::DELETE => Ok(Write::Delete { path, version: body.i32()? }),
             op::SET_DATA => Ok(Write::SetData { path, data: body.buffer()?, version: body.i32()? }),
             op::CHECK => Ok(Write::Check { path, version: body.i32()? }),
             op::SET_ACL => {
-                let (acl, version) = (body.acl()?, body.i32()?);
+                let (acl, version) = (self.acl(body)?, body.i32()?);
                 if path::is_valid(&path) || is_too_long {
-                    resolve_acl(&acl, self.identities).map(|acl| Write::SetAcl {
-                        path,
-                        acl,
-                        version,
-                    })
+                    acl.map(|acl| Write::SetAcl { path, acl, version })
                 } else {
                     Err(Code::BadArguments)
                 }
@@ -169,6 +164,15 @@ impl Context<'_> {
         };
         // No znode has a path above the limit, and such a path does not fit in a command.
         Ok(checked.and_then(|write| if is_too_long { Err(Code::NoNode) } else { Ok(write) }))
+    }
+
+    /// Reads an ACL, and encodes it if it is valid. The open ACL, which most creates have, needs no
+    /// allocation.
+    fn acl(self, body: &mut Decoder) -> Result<Result<Bytes, Code>, Malformed> {
+        if body.skip_open_acl() {
+            return Ok(Ok(Bytes::new()));
+        }
+        Ok(resolve_acl(&body.acl()?, self.identities))
     }
 
     /// Interprets the flags of a create. Returns the mode, and whether the znode is sequential.

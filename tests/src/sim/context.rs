@@ -226,6 +226,7 @@ impl Context {
                 matches!(error.code, ErrorCode::Corrupt | ErrorCode::Internal)
             }
             Answer::Outcome(_)
+            | Answer::Written { .. }
             | Answer::ReadNow
             | Answer::ReadOn { .. }
             | Answer::Waited { .. }

@@ -110,7 +110,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.published.are_permissions_stale(state) && state.is_restoring() {
             self.publish_permissions(state);
         }
-        self.forwarder.applied(entry, self.applier.outcomes());
+        let results = state.take_tree_results();
+        self.forwarder.applied(entry, self.applier.outcomes(), results.as_ref());
         self.deadlines.observe_entry(&context!(self), state, entry, self.clock.timestamp_ms());
         for applied in self.applier.outcomes() {
             if let Outcome::Lease(outcome) = applied.outcome {
@@ -120,7 +121,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.counters.commands += self.waiters.complete_entry(
             &mut context!(self),
             (entry, payload),
-            self.applier.drain_outcomes(),
+            (self.applier.drain_outcomes(), results.as_ref()),
             &mut self.deadlines,
             &self.stage_times,
         );

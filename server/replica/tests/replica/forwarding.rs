@@ -81,6 +81,34 @@ fn outcome_is_found_when_the_position_arrives_after_apply() {
     assert!(matches!(answer, Answer::Outcome(Outcome::Put { .. })), "{answer:?}");
 }
 
+/// The results of a write to znodes are not part of its outcome, and must be retained with it.
+#[test]
+fn znode_results_are_found_when_the_position_arrives_after_apply() {
+    let tree = |parts: &[&[u8]]| Command::Tree { command: parts.concat().into() };
+    let (mut cluster, leader, follower) = forwarding();
+    let open = tree(&[&[1], &[7; 16], &60_000_u64.to_le_bytes()]);
+    let request = cluster.propose_freeing(leader, &open);
+    let Answer::Outcome(Outcome::SessionOpened { session, generation, .. }) =
+        cluster.answer(leader, request)
+    else {
+        panic!("the session was not opened")
+    };
+    let created = cluster.node(leader).state().read().revision() + 1;
+    // An anonymous write that creates the persistent znode `/a` without data.
+    let ticket = [session, generation, 1].map(u64::to_le_bytes);
+    let create = tree(&[&[4], ticket.as_flattened(), b"\0\0\x01\x02\0/a", &[0; 14]]);
+    let (request, mut held) = (cluster.propose_freeing(follower, &create), Vec::new());
+    while cluster.node(follower).state().read().revision() < created {
+        cluster.step();
+        held.extend(cluster.hold_back(follower, is_forward_reply));
+    }
+    assert!(!cluster.node(follower).outbox().answers.contains_key(&request));
+    cluster.inputs(follower).extend(held);
+    let answer = cluster.answer(follower, request);
+    let Answer::Written { revision, results } = answer else { panic!("{answer:?}") };
+    assert_eq!((revision, results.len(), results[0].stat.czxid), (created, 1, created));
+}
+
 #[test]
 fn acquire_granted_before_its_position_arrives_is_reported() {
     let (mut cluster, leader, waiter) = with_held_lock();

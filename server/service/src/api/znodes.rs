@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use protocol::kind;
-use znode::{Error, Failure, Found, Identities, Read, Write, Written};
+use znode::{Error, Failure, Found, Identities, Read, Results, Write};
 
 /// Who a ZooKeeper client is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -83,8 +83,8 @@ pub enum ZnodeReply {
     Written {
         /// The revision after the writes.
         revision: u64,
-        /// One result per write, or the write that failed.
-        results: Result<Vec<Written>, Failure>,
+        /// The results of the writes that have one, or the write that failed.
+        results: Result<Results, Failure>,
     },
     /// The writes were not executed, because an earlier write was not.
     OutOfSequence,

@@ -34,7 +34,7 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.refresh(&self.service);
         let is_overtaken = self.has_ordinary_writes && self.authorizer.awaits_restore();
         for (to, mut answer) in messages.answers.drain(..) {
-            if is_overtaken && matches!(answer, Answer::Outcome(_)) {
+            if is_overtaken && matches!(answer, Answer::Outcome(_) | Answer::Written { .. }) {
                 answer = Answer::Error(overtaken_by_restore());
             }
             self.handle_answer(to, answer);

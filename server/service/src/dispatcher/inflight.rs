@@ -103,8 +103,8 @@ pub(super) enum Waiter {
 pub(super) enum ZnodeStage {
     /// The outcome of a session command, or the result of a keep-alive.
     Session,
-    /// The outcome of these writes.
-    Write(Arc<[znode::Write]>),
+    /// The outcome of a write.
+    Write,
     /// The read-index confirmation for these reads.
     Read(Vec<znode::Read>),
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use protocol::{Error, ErrorCode, IfNotLeader};
 use replica::{Answer, Input, Proposal, SpaceNeed};
 use state::{CommandRef, Origin, Outcome, State, TreeOutcome, encode_command_ref};
-use znode::{Command, Read, Ticket, Watches, Write, Writer};
+use znode::{Command, Read, Results, Ticket, Watches, Write, Writer};
 
 use super::inflight::{PendingRequest, Slot, ZnodeStage};
 use super::{Dispatcher, no_memory};
@@ -15,7 +15,7 @@ use crate::api::sink::ReplySink;
 use crate::api::znodes::{ZnodeClient, ZnodeOp, ZnodeReply, range_in_use};
 use crate::clients::{Clients, Closing};
 use crate::limits::budget::SMALL_BYTES;
-use crate::read::{Reply, Step, View, ZnodeReads, write_results};
+use crate::read::{Reply, Step, View, ZnodeReads};
 use crate::service::shutting_down;
 use crate::watch::Subscription;
 
@@ -164,7 +164,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 Command::Write(writer, &*writes).encode(encoded);
                 let stores = writes.iter().any(Write::stores);
                 let room = if stores { SpaceNeed::Needs } else { SpaceNeed::Frees };
-                self.propose_znodes(pending, ZnodeStage::Write(writes), room);
+                self.propose_znodes(pending, ZnodeStage::Write, room);
             }
             ZnodeOp::Read { reads, catches_up } if catches_up && !self.is_sole_voter() => {
                 let reply_to =
@@ -184,12 +184,8 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         let reply = match (stage, answer) {
             (ZnodeStage::Read(reads), Answer::ReadNow) => return self.read_znodes(pending, &reads),
-            (
-                ZnodeStage::Write(writes),
-                Answer::Outcome(Outcome::Tree(TreeOutcome::Done { revision })),
-            ) => {
-                let results = write_results(&self.service.replica.state.read(), revision, &writes);
-                results.map(|results| ZnodeReply::Written { revision, results: Ok(results) })
+            (_, Answer::Written { revision, results }) => {
+                Ok(ZnodeReply::Written { revision, results: Ok(results) })
             }
             (_, Answer::Outcome(Outcome::Tree(outcome))) => reply_for(outcome),
             (_, Answer::Outcome(Outcome::SessionOpened { session, generation, ttl_ms })) => {
@@ -255,7 +251,7 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         encode_command_ref(Origin::NONE, command, &mut self.commands);
         // Only writes carry the user, so that a revoked login does not affect the session.
-        let (command, level) = if matches!(stage, ZnodeStage::Write(_)) {
+        let (command, level) = if matches!(stage, ZnodeStage::Write) {
             self.take_command(command.level())
         } else {
             (self.commands.split().freeze(), state::TREE_LEVEL)
@@ -304,9 +300,12 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 }
 
-/// Converts the outcome of a command that did not succeed.
+/// Converts the outcome of a command without results.
 fn reply_for(outcome: TreeOutcome) -> Result<ZnodeReply, Error> {
     match outcome {
+        TreeOutcome::Done { revision } => {
+            Ok(ZnodeReply::Written { revision, results: Ok(Results::default()) })
+        }
         TreeOutcome::Failed { revision, failure } => {
             Ok(ZnodeReply::Written { revision, results: Err(failure) })
         }
@@ -317,6 +316,5 @@ fn reply_for(outcome: TreeOutcome) -> Result<ZnodeReply, Error> {
             let message = "an import or a restore has not finished; see `holdfast import status`";
             Err(Error::not_done(ErrorCode::NotEmpty, message))
         }
-        TreeOutcome::Done { .. } => unreachable!("only a write has this outcome"),
     }
 }

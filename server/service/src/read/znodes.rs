@@ -1,11 +1,10 @@
-//! Evaluates the reads of ZooKeeper clients, and builds the results of their writes.
+//! Evaluates the reads of ZooKeeper clients.
 
 use bytes::Bytes;
 use protocol::{Error, ErrorCode};
-use state::{ItemRef, State};
-use znode::{Entry, Read, ReadTree, Reader, Tree, Watches, Write, Written};
+use state::ItemRef;
+use znode::{Entry, Read, ReadTree, Reader, Tree, Watches};
 
-use super::errors::results_unavailable;
 use super::page::Page;
 use super::{Step, View, check_quarantine};
 use crate::api::op_result::OpResult;
@@ -60,20 +59,6 @@ impl ZnodeReads<'_> {
         page.reserve(bytes);
         Ok(view.finish(page, OpResult::Znode(reply)))
     }
-}
-
-/// Builds the results of `writes`, which have succeeded and left the store at `revision`.
-pub(crate) fn write_results(
-    state: &State,
-    revision: u64,
-    writes: &[Write],
-) -> Result<Vec<Written>, Error> {
-    let changes =
-        state.changes_after((revision - 1).into()).ok().filter(|_| !state.is_quarantined());
-    let changes = changes.into_iter().flatten().take_while(|change| change.revision == revision);
-    let changes = changes.filter_map(|change| change.to_node_change());
-    let lost = || results_unavailable(revision, "its changes are no longer in the history");
-    znode::results(writes, changes).ok_or_else(lost)
 }
 
 impl Tree for CurrentTree<'_> {

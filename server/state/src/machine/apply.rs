@@ -1,9 +1,13 @@
 //! Applies log entries: decodes them, prefetches what their commands touch, and runs the commands
 //! within a budget.
 
+use std::sync::Arc;
+
 use engine::tree::Hint;
 use engine::{Location, ValueRequest};
 use smallvec::SmallVec;
+use znode::EntryResults;
+use znode::keys::KeyList;
 
 use super::execute::Hints;
 use super::purge::waits_for_purge;
@@ -17,7 +21,7 @@ use crate::compare::Ranges;
 use crate::entry::{DecodedCommand, EntryError, EntryReader, time_of};
 use crate::item::LoadedValues;
 use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
-use crate::outcome::Applied;
+use crate::outcome::{Applied, Outcome};
 use crate::rbac::Credential;
 use crate::source::EntrySource;
 use crate::store::ZnodeHints;
@@ -137,6 +141,7 @@ impl State {
         } else {
             let begin = self.begin(&entry, &commands, source.place);
             begin.map_err(|source| ApplyError { index, source })?;
+            self.tree_results.clear();
             PartialEntry::default()
         };
         out.append(&mut partial_entry.outcomes);
@@ -157,6 +162,12 @@ impl State {
         assert!(self.incremental_delete.is_none(), "a delete ends within its entry");
         self.applied_index = index;
         Ok(Progress::Whole)
+    }
+
+    /// Takes the results of the znode writes in the entry that was just applied, if it has any.
+    pub fn take_tree_results(&mut self) -> Option<Arc<EntryResults>> {
+        assert!(!self.is_within_entry(), "a partially applied entry has no results yet");
+        self.tree_results.take()
     }
 
     /// Skips entries that are internal to Raft.
@@ -196,12 +207,12 @@ impl State {
             return;
         }
         let paths = paths.filter(|path| path.len() <= znode::path::BYTES_MAX);
-        let mut keys = Vec::with_capacity(2 * requests);
+        let mut keys = KeyList::with_capacity(2 * requests);
         for path in paths {
-            keys.push(znode::keys::node(path));
-            keys.push(znode::keys::data(path));
+            let record = keys.push_node(path);
+            keys.push_data_of(record);
         }
-        let hints = self.prefetch(requests, keys.iter().map(|key| &key[..]));
+        let hints = self.prefetch(requests, keys.iter());
         self.store.keys.warm_values(hints.into_iter());
     }
 
@@ -290,6 +301,9 @@ impl State {
             let outcome =
                 if budget.is_spent() { None } else { self.execute(decoded, hints, source, budget) };
             let Some(outcome) = outcome else { return Some(position) };
+            if let Outcome::Tree(_) = outcome {
+                self.tree_results.end_command(position);
+            }
             out.push(Applied { session, sequence, position, outcome });
             out.append(&mut self.resolved);
         }

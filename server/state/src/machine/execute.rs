@@ -405,7 +405,7 @@ impl State {
     ) -> Outcome {
         let command = decoded.command.to_tree().expect("the entry was validated");
         let (place, meta) = (source.place.plus(decoded.key_offset), self.meta(decoded));
-        let tables = (&mut self.store, &mut self.sessions);
+        let tables = (&mut self.store, &mut self.sessions, &mut self.tree_results);
         let outcome = tree::execute(tables, (command, place, hints), meta, budget);
         if command.is_import() {
             self.forget_ended_leases();

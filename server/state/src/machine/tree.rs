@@ -3,7 +3,8 @@
 use engine::Location;
 use engine::tree::Hint;
 use smallvec::SmallVec;
-use znode::{Command, Operations, Sender, Write, keys, path};
+use znode::keys::KeyList;
+use znode::{Command, EntryResults, Operations, Sender, Write, path};
 
 use crate::budget::ApplyBudget;
 use crate::entry::DecodedCommand;
@@ -15,7 +16,7 @@ use crate::store::{Store, TreeEdit, ZnodeHints};
 
 /// Executes a command that is at `place` in this node's log.
 pub(super) fn execute(
-    (store, sessions): (&mut Store, &mut Sessions),
+    (store, sessions, results): (&mut Store, &mut Sessions, &mut EntryResults),
     (command, place, hints): (Command<'_>, Location, ZnodeHints),
     meta: RevisionMeta,
     budget: &mut ApplyBudget,
@@ -29,7 +30,7 @@ pub(super) fn execute(
     let creates_tree = matches!(command, Command::Open { .. } | Command::Import(_));
     if creates_tree {
         let mut edit = store.edit(meta);
-        let exists = TreeEdit { edit: &mut edit, place, hints }.ensure_tree();
+        let exists = TreeEdit::new(&mut edit, place, hints).ensure_tree();
         edit.finish();
         if !exists {
             return Outcome::Tree(TreeOutcome::RangeInUse);
@@ -37,8 +38,8 @@ pub(super) fn execute(
     }
     let mut write = |sender: Sender<'_>, operations: Operations<'_>| {
         let (revision, mut edit) = (store.revision, store.edit(meta));
-        let mut tree = TreeEdit { edit: &mut edit, place, hints };
-        let result = znode::execute(&mut tree, sender, operations);
+        let mut tree = TreeEdit::new(&mut edit, place, hints);
+        let result = znode::execute(&mut tree, sender, operations, results);
         // One operation changes about two keys, and costs little more than a put.
         budget.spend(edit.changes().saturating_sub(2));
         Outcome::Tree(match result {
@@ -68,15 +69,14 @@ pub(super) fn execute(
 
 /// Prefetches what the first operation of each command uses, and returns the hints for each.
 pub(super) fn prefetch(store: &Store, commands: &[DecodedCommand<'_>]) -> Vec<ZnodeHints> {
-    let [mut records, mut data, mut parents] =
-        [keys::node, keys::data, keys::node].map(|to_key| Batch::new(to_key, commands.len()));
-    let (mut hints, mut tombstones) = (vec![ZnodeHints::NONE; commands.len()], Vec::new());
-    for (position, decoded) in commands.iter().enumerate() {
+    let mut list = KeyList::with_capacity(2 * commands.len());
+    // For each command, the list indexes of its record, its parent's record and its data.
+    let mut uses = SmallVec::<[_; 64]>::from_elem([None; 3], commands.len());
+    let mut last_parent = None;
+    for (decoded, uses) in commands.iter().zip(&mut uses) {
         let Some(first) = decoded.command.to_tree().and_then(|it| it.operations().next()) else {
             continue;
         };
-        let path = first.write.path();
-        hints[position].key_bytes = keys::ROOT.len() + path.len();
         let (has_name, has_data, changes_parent) = match first.write {
             Write::Create { is_sequential, data, .. } => {
                 (!is_sequential, data.is_some_and(|it| !it.is_empty()), true)
@@ -89,62 +89,30 @@ pub(super) fn prefetch(store: &Store, commands: &[DecodedCommand<'_>]) -> Vec<Zn
             }
             Write::Fail | Write::Require { .. } => continue,
         };
-        if has_name {
-            records.push(position, path);
-            tombstones.extend(changes_parent.then(|| records.keys.len() - 1));
-        }
-        if has_name && has_data {
-            data.push(position, path);
-        }
-        if let Some(parent) = path::parent(path).filter(|_| changes_parent) {
-            parents.push(position, parent);
-        }
+        let path = first.write.path();
+        let record = has_name.then(|| list.push_node(path));
+        let data = record.filter(|_| has_data).map(|record| list.push_data_of(record));
+        let parent = changes_parent.then(|| path::parent(path)).flatten().map(|parent| {
+            // Consecutive commands often have the same parent, and share its key.
+            let same = last_parent.filter(|(last, _)| *last == parent);
+            last_parent.insert(same.unwrap_or_else(|| (parent, list.push_node(parent)))).1
+        });
+        *uses = [record, parent, data];
     }
-    records.prefetch(store, |position, hint| hints[position].record = hint);
-    data.prefetch(store, |position, hint| hints[position].data = hint);
-    parents.prefetch(store, |position, hint| hints[position].parent = hint);
-    store.keys.warm_values(hints.iter().map(|it| it.record));
+    let keys: SmallVec<[_; 128]> = list.iter().collect();
+    let hints = store.keys.warm(&keys);
+    store.keys.warm_values(uses.iter().filter_map(|[record, ..]| Some(hints[(*record)?])));
     if let Some(history) = &store.history {
-        let keys: SmallVec<[_; 64]> = tombstones.iter().map(|at| &records.keys[*at][..]).collect();
-        history.warm_tombstones(&keys);
+        let created_or_deleted = uses.iter().filter_map(|[record, parent, _]| parent.and(*record));
+        history
+            .warm_tombstones(&created_or_deleted.map(|at| keys[at]).collect::<SmallVec<[_; 64]>>());
     }
-    hints
-}
-
-/// The keys of one kind that are prefetched together.
-struct Batch<'a> {
-    to_key: fn(&[u8]) -> keys::Key,
-    keys: Vec<keys::Key>,
-    /// The position of each command that uses one of the keys, and the index of that key.
-    uses: Vec<(usize, usize)>,
-    last_path: Option<&'a [u8]>,
-}
-
-impl<'a> Batch<'a> {
-    fn new(to_key: fn(&[u8]) -> keys::Key, commands: usize) -> Batch<'a> {
-        Batch {
-            to_key,
-            keys: Vec::with_capacity(commands),
-            uses: Vec::with_capacity(commands),
-            last_path: None,
-        }
-    }
-
-    /// Adds the key of `path`. Consecutive commands often have the same parent, and share its key.
-    fn push(&mut self, position: usize, path: &'a [u8]) {
-        if self.last_path.replace(path) != Some(path) {
-            self.keys.push((self.to_key)(path));
-        }
-        self.uses.push((position, self.keys.len() - 1));
-    }
-
-    fn prefetch(&self, store: &Store, mut set_hint: impl FnMut(usize, Hint)) {
-        let hints =
-            store.keys.warm(&self.keys.iter().map(|key| &key[..]).collect::<SmallVec<[_; 64]>>());
-        for &(position, key) in &self.uses {
-            set_hint(position, hints[key]);
-        }
-    }
+    let hint = |at: Option<usize>| at.map_or((0, Hint::NONE), |at| (keys[at].len(), hints[at]));
+    let of_command = |&[record, parent, data]: &[Option<usize>; 3]| ZnodeHints {
+        records: [hint(record), hint(parent)],
+        data: hint(data).1,
+    };
+    uses.iter().map(of_command).collect()
 }
 
 /// Counts the znodes other than the built-in ones.

@@ -1,6 +1,9 @@
 //! Lets the `znode` crate edit the keys of the tree. These keys are reserved, but hold no users or
 //! roles, so changing them leaves the access control table valid.
 
+use std::cell::RefCell;
+use std::mem;
+
 use engine::Location;
 use engine::tree::Hint;
 use protocol::Expiry;
@@ -17,37 +20,46 @@ const _: () = assert!(znode::keys::PREFIX.len() == RESERVED_KEYS.len() + 1);
 
 /// An edit of the znode tree.
 pub(crate) struct TreeEdit<'a, 'e> {
-    pub(crate) edit: &'a mut Edit<'e>,
+    edit: &'a mut Edit<'e>,
     /// The location of the encoded `znode::Command` in this node's log.
-    pub(crate) place: Location,
-    pub(crate) hints: ZnodeHints,
+    place: Location,
+    hints: RefCell<ZnodeHints>,
 }
 
-/// The probable index positions of the keys that the first operation of a command uses.
+/// The probable index positions of the keys that an operation uses. A prefetch or a lookup finds
+/// them, so that the write of a key needs no second search.
 #[derive(Clone, Copy)]
 pub(crate) struct ZnodeHints {
-    /// The length of the znode's keys. The key of its parent is shorter.
-    pub(crate) key_bytes: usize,
-    pub(crate) record: Hint,
+    /// The positions of the two records that were used last, the later one first. Each has the
+    /// length of its key, which distinguishes a znode from its parent.
+    pub(crate) records: [(usize, Hint); 2],
     pub(crate) data: Hint,
-    pub(crate) parent: Hint,
 }
 
 impl ZnodeHints {
     pub(crate) const NONE: ZnodeHints =
-        ZnodeHints { key_bytes: 0, record: Hint::NONE, data: Hint::NONE, parent: Hint::NONE };
+        ZnodeHints { records: [(0, Hint::NONE); 2], data: Hint::NONE };
 
     /// Chooses the hint for `key`. The index verifies it, so a wrong choice costs only time.
-    fn of(&self, key: &[u8]) -> Hint {
-        match (key.starts_with(znode::keys::ROOT), key.len() < self.key_bytes) {
-            (true, true) => self.parent,
-            (true, false) => self.record,
-            (false, _) => self.data,
+    #[inline]
+    fn of(&mut self, key: &[u8]) -> &mut Hint {
+        if !key.starts_with(znode::keys::ROOT) {
+            return &mut self.data;
         }
+        let [last, earlier] = &mut self.records;
+        if last.0 != key.len() {
+            let hint = if earlier.0 == key.len() { earlier.1 } else { Hint::NONE };
+            *earlier = mem::replace(last, (key.len(), hint));
+        }
+        &mut last.1
     }
 }
 
-impl TreeEdit<'_, '_> {
+impl<'a, 'e> TreeEdit<'a, 'e> {
+    pub(crate) fn new(edit: &'a mut Edit<'e>, place: Location, hints: ZnodeHints) -> Self {
+        TreeEdit { edit, place, hints: RefCell::new(hints) }
+    }
+
     /// Creates the tree unless it exists. Returns `false` if other keys occupy its range.
     pub(crate) fn ensure_tree(&mut self) -> bool {
         if self.edit.store.records_end().is_some() {
@@ -69,13 +81,13 @@ pub(super) fn remove(edit: &mut Edit<'_>, key: &[u8]) -> Option<Expiry> {
     }
     let end = Expiry::from_word(edit.keys().item(key)?.end);
     // A delete writes only inline values, so the location is never used.
-    let mut tree = TreeEdit { edit, place: Location::new(0, 0), hints: ZnodeHints::NONE };
+    let mut tree = TreeEdit::new(edit, Location::new(0, 0), ZnodeHints::NONE);
     znode::remove(&mut tree, key).then_some(end)
 }
 
 impl Tree for TreeEdit<'_, '_> {
     fn get(&self, key: &[u8]) -> Option<Entry<'_>> {
-        let item = self.edit.keys().item_hinted(key, self.hints.of(key))?;
+        let item = self.edit.keys().seek(key, self.hints.borrow_mut().of(key))?;
         Some(item.to_ref().to_tree_entry())
     }
 
@@ -97,16 +109,16 @@ impl TreeMut for TreeEdit<'_, '_> {
         assert!(bytes.len() <= INLINE_BYTES_MAX, "a longer value needs a location in the log");
         let (checksum, place) = (engine::crc(bytes), self.place);
         let value = NewValue { bytes, checksum, place, end: Some(expiry) };
-        self.edit.record_put(key, self.hints.of(key), value);
+        self.edit.record_put(key, *self.hints.get_mut().of(key), value);
     }
 
     fn put_stored(&mut self, key: &[u8], bytes: &[u8], checksum: u32, key_offset: usize) {
         let place = self.place.plus(key_offset);
         let value = NewValue { bytes, checksum, place, end: Some(Expiry::Never) };
-        self.edit.record_put(key, self.hints.of(key), value);
+        self.edit.record_put(key, *self.hints.get_mut().of(key), value);
     }
 
     fn delete(&mut self, key: &[u8]) {
-        self.edit.record_delete(key, self.hints.of(key));
+        self.edit.record_delete(key, *self.hints.get_mut().of(key));
     }
 }

@@ -4,6 +4,7 @@
 //! steps, and is often restored from its own snapshot or checkpoint. All three must agree.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use state::fuzzing::budgets::relocate_random_value;
@@ -15,8 +16,8 @@ use state::{
     Progress, TREE_LEVEL, TreeOutcome,
 };
 use znode::{
-    AclEntry, Entry, Found, Identities, Mode, Permissions, Read, ReadTree, Reader, Scheme, Ticket,
-    Tree, Write, Writer, encode_acl, keys,
+    AclEntry, Entry, EntryResults, Found, Identities, Mode, Permissions, Read, ReadTree, Reader,
+    Scheme, Ticket, Tree, Write, Writer, Written, encode_acl, keys,
 };
 
 use crate::shorthands::node_at;
@@ -35,7 +36,7 @@ struct Trial {
     /// The model at each readable revision.
     past: BTreeMap<u64, Model>,
     /// The commands that the replica has yet to apply, with their outcomes on the node.
-    batch: Vec<(Command, Outcome)>,
+    batch: Vec<(Command, (Outcome, Vec<Written>))>,
     /// The hash of the node's keys before and after each of these commands.
     key_hashes: Vec<u128>,
     /// The kinds of outcomes so far.
@@ -61,6 +62,10 @@ pub(crate) fn write_as(user: &str, ticket: Ticket, writes: &[Write]) -> Command 
     identities.add(Scheme::Sasl, user.as_bytes());
     let sender = Writer { ticket, identities: identities.as_bytes(), is_anonymous: false };
     tree_command(znode::Command::Write(sender, writes))
+}
+
+fn results_of(entry: Option<&Arc<EntryResults>>, position: u32) -> Vec<Written> {
+    entry.and_then(|it| it.of_command(position)).unwrap_or_default().to_vec()
 }
 
 impl Trial {
@@ -112,7 +117,8 @@ impl Trial {
         let commands = [(Origin::NONE, command.clone())];
         let outcome = self.node.apply_at(self.model.now_ms, &commands)[0].outcome;
         assert_eq!(self.node.state.revision(), self.model.revision, "{outcome:?}");
-        self.batch.push((command, outcome));
+        let results = results_of(self.node.state.take_tree_results().as_ref(), 0);
+        self.batch.push((command, (outcome, results)));
         self.key_hashes.push(self.node.state.hash_keys());
         outcome
     }
@@ -192,9 +198,7 @@ impl Trial {
         }
         assert_eq!(outcome, Outcome::Tree(TreeOutcome::Done { revision }), "{writes:?}");
         self.seen.insert(format!("written {}", count.min(3)));
-        let changes = self.node.state.changes_after((revision - 1).into()).into_iter().flatten();
-        let changes = changes.filter_map(|it| it.to_node_change());
-        assert_eq!(znode::results(&writes, changes), expected.ok());
+        assert_eq!(self.batch.last().map(|(_, (_, results))| results), expected.as_ref().ok());
     }
 
     /// Applies the batch on the replica, whose reads must never see a part of a command.
@@ -217,7 +221,9 @@ impl Trial {
                 break;
             }
         }
-        assert_eq!(out.iter().map(|applied| applied.outcome).collect::<Vec<_>>(), outcomes);
+        let results = replica.state.take_tree_results();
+        let found = out.iter().map(|it| (it.outcome, results_of(results.as_ref(), it.position)));
+        assert_eq!(found.collect::<Vec<_>>(), outcomes);
         assert_ne!(replica.state.check(20), CheckStatus::Rotten);
         match random.below(12) {
             0 => *replica = restore(&snapshot(replica)),

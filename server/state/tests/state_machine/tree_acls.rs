@@ -38,7 +38,8 @@ impl CountingTree {
             panic!()
         };
         let sender = Sender { session: 1, identities: client.identities };
-        znode::execute(self, sender, operations).map_err(|failure| failure.error)
+        let results = &mut znode::EntryResults::default();
+        znode::execute(self, sender, operations, results).map_err(|failure| failure.error)
     }
 }
 

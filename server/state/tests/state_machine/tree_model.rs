@@ -91,19 +91,19 @@ impl Model {
         next.revision += u64::from(writes.iter().any(|it| !matches!(it, Write::Check { .. })));
         let run =
             |(operation, write)| next.run(by, write).map_err(|error| Failure { operation, error });
-        let results = (0..).zip(writes).map(run).collect::<Result<_, _>>()?;
+        let results = (0..).zip(writes).map(run).collect::<Result<Vec<_>, _>>()?;
         *self = next;
-        Ok(results)
+        Ok(results.into_iter().flatten().collect())
     }
 
-    fn run(&mut self, sender: Sender, write: &Write) -> Result<Written, Error> {
+    fn run(&mut self, sender: Sender, write: &Write) -> Result<Option<Written>, Error> {
         let path = std::str::from_utf8(write.to_ref().path()).unwrap();
         let (revision, now_ms) = (self.revision, self.now_ms);
         match write {
             Write::Create { data, acl, mode, is_sequential, .. } => {
                 let parent = self.open(sender, parent_of(path), Permissions::CREATE)?;
-                let number =
-                    if *is_sequential { format!("{:010}", parent.creates) } else { String::new() };
+                let sequence = is_sequential.then_some(parent.creates);
+                let number = sequence.map(|it| format!("{it:010}")).unwrap_or_default();
                 let (path, is_ephemeral) =
                     (format!("{path}{number}"), parent.mode == Mode::Ephemeral);
                 fail_if(self.znodes.contains_key(&path), Error::NodeExists)?;
@@ -126,7 +126,7 @@ impl Model {
                 let parent = self.touch_parent(&path);
                 parent.creates += 1;
                 parent.stat.num_children += 1;
-                Ok(Written::Created { path: path.into(), stat })
+                Ok(Some(Written { stat, sequence }))
             }
             Write::Delete { version, .. } => {
                 let is_built_in = znode::BUILT_IN_PATHS.contains(&path.as_bytes());
@@ -136,7 +136,7 @@ impl Model {
                 check_version(stat.version, *version)?;
                 fail_if(self.children(path).next().is_some(), Error::NotEmpty)?;
                 self.remove(path);
-                Ok(Written::Done)
+                Ok(None)
             }
             Write::SetData { data, version, .. } => {
                 let znode = self.open(sender, path, Permissions::WRITE)?;
@@ -145,18 +145,18 @@ impl Model {
                 let (version, data_length) = (znode.stat.version + 1, length_of(data.as_ref()));
                 znode.stat =
                     Stat { mzxid: revision, mtime: now_ms, version, data_length, ..znode.stat };
-                Ok(Written::Changed(znode.stat))
+                Ok(Some(Written { stat: znode.stat, sequence: None }))
             }
             Write::SetAcl { acl, version, .. } => {
                 let znode = self.open(sender, path, Permissions::ADMIN)?;
                 check_version(znode.stat.aversion, *version)?;
                 (znode.acl, znode.touched_ms) = (decode_acl(acl), now_ms);
                 znode.stat.aversion += 1;
-                Ok(Written::Changed(znode.stat))
+                Ok(Some(Written { stat: znode.stat, sequence: None }))
             }
             Write::Check { version, .. } => {
                 let stat = self.open(sender, path, Permissions::READ)?.stat;
-                check_version(stat.version, *version).map(|()| Written::Done)
+                check_version(stat.version, *version).map(|()| None)
             }
             _ => Err(Error::Rejected),
         }

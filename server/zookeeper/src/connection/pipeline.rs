@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use service::znodes::ZnodeOp;
 use znode::codes::Code;
-use znode::{Error, Failure, Found, Read, Scheme, Written};
+use znode::{Error, Failure, Found, Read, Results, Scheme};
 
 use super::backoff::Backoff;
 use crate::request::Request;
@@ -59,7 +59,7 @@ pub(super) enum Outcome {
     Code(Code),
     /// An error after which the connection closes.
     Fatal(Code),
-    Written(Result<Vec<Written>, Failure>),
+    Written(Result<Results, Failure>),
     Found(Result<Found, Error>),
     UserNames(Vec<(Scheme, String)>),
 }
