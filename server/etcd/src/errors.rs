@@ -102,7 +102,8 @@ impl From<Error> for Status {
             // must resume them on another node.
             _ if [Availability::Behind, Availability::Restoring]
                 .iter()
-                .any(|it| it.is_cause_of(&error)) =>
+                .any(|it| it.is_cause_of(&error))
+                || service::is_too_stale(&error) =>
             {
                 Status::new(Code::Unavailable, error.message)
             }

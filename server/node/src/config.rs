@@ -237,6 +237,8 @@ pub struct NodeConfig {
     /// Whether the leader serves reads under a lease, without a quorum round trip, while its
     /// followers have promised not to elect another leader.
     pub lease_reads: bool,
+    /// The bound on the age of the state that stale reads see; `None` if there is no bound.
+    pub stale_reads_max: Option<Duration>,
     /// The base election timeout. A follower starts an election after a randomized period of at
     /// least this length without a message from the leader.
     pub election_timeout_ms: u64,

@@ -60,6 +60,7 @@ mod shutdown;
 pub mod simulated;
 mod snapshots;
 mod space;
+mod staleness;
 #[cfg(test)]
 mod testing;
 mod timing_log;

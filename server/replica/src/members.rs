@@ -22,10 +22,12 @@ use crate::sessions::Deadlines;
 
 mod automatic;
 mod changes;
+mod placement;
 mod promotion;
 
 pub use self::automatic::MemberPolicy;
 pub(crate) use self::automatic::{AutomaticChanges, awaits_promotion};
+pub(crate) use self::placement::Placement;
 pub(crate) use self::promotion::Promoter;
 
 /// Publishes the membership at the applied `index` to the peer transport. Returns whether this node

@@ -30,7 +30,7 @@ use crate::input::Outbox;
 use crate::latency::StageTimes;
 use crate::levels::FeatureLevels;
 use crate::log_store::stored_of;
-use crate::members::{self, AutomaticChanges, MemberPolicy, Promoter};
+use crate::members::{self, AutomaticChanges, MemberPolicy, Placement, Promoter};
 use crate::membership::{ClusterId, LocalMembership};
 use crate::memory::{MemoryBudget, MemoryLimits};
 use crate::notifier::Notifier;
@@ -47,6 +47,7 @@ use crate::sessions::Deadlines;
 use crate::shutdown::{Stop, StopRequest};
 use crate::snapshots::SnapshotTransfer;
 use crate::space::{DiskMonitor, cluster_space_level};
+use crate::staleness::StalenessBound;
 use crate::timing_log::TimingLog;
 use crate::values::Values;
 use crate::waiters::Waiters;
@@ -103,6 +104,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     notifier: Notifier,
     availability: AvailabilityMonitor,
     freshness: Freshness,
+    staleness: Option<StalenessBound>,
 
     // The components that maintain and verify stored data.
     checkpointer: Checkpointer,
@@ -116,6 +118,7 @@ pub struct Replica<D: Disk, O: Outbox> {
 
     // The components for membership and lifecycle.
     promoter: Promoter,
+    placement: Placement,
     automatic: AutomaticChanges,
     recovery: Recovery,
     levels: FeatureLevels,
@@ -152,6 +155,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             published: Published::new(&state),
             availability: AvailabilityMonitor::default(),
             freshness: Freshness::new(&raft),
+            staleness: None,
             cluster_id: options.cluster_id,
             clock: TurnClock::new(options.raft.tick, state.time_ms()),
             snapshots: SnapshotTransfer::new(&mut engine, entry_bytes_max),
@@ -179,6 +183,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             memory: MemoryBudget::new(MemoryLimits::NONE),
             self_check: SelfCheck::default(),
             promoter: Promoter::new(&options.raft),
+            placement: Placement::default(),
             automatic: AutomaticChanges::default(),
             recovery: Recovery::new(record.clone()),
             levels: FeatureLevels::new(),
@@ -210,6 +215,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     pub fn manage_members(&mut self, policy: MemberPolicy) {
         let history_upto = self.raft.last_index().max(self.recovery.admitted());
         self.automatic = AutomaticChanges::new(policy, history_upto);
+    }
+
+    /// Makes the replica track the age of its state, which it does not by default. Returns the
+    /// shared time, on the clock of [`Replica::turn`], until which the state has every write that
+    /// was acknowledged more than `bound` earlier.
+    pub fn bound_staleness(&mut self, bound: Micros) -> Arc<AtomicU64> {
+        self.staleness.insert(StalenessBound::new(bound)).fresh_until()
     }
 
     /// Limits the supported feature level, to simulate an older release in upgrade tests.
@@ -379,7 +391,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain(self.self_check.figures())
             .chain(self.memory.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
-        figures.chain(latency_stats("disk", &self.engine.status().writes)).collect()
+        let priorities = self.placement.figures(&self.state.read(), self.now);
+        figures
+            .chain(priorities)
+            .chain(latency_stats("disk", &self.engine.status().writes))
+            .collect()
     }
 
     fn report(&self) -> Report {

@@ -130,6 +130,11 @@ pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> O
     is_full.then(|| raft.successor_with_credit(CREDIT_LOW_BYTES)).flatten()
 }
 
+/// Whether a follower that grants `credit_bytes` has plenty of disk space.
+pub(crate) fn has_space(credit_bytes: u32) -> bool {
+    credit_bytes > CREDIT_LOW_BYTES
+}
+
 /// Returns the disk space level that limits writes to the cluster. This is the worse of two levels:
 /// this node's own, and that of a majority of the nodes.
 pub(crate) fn cluster_space_level(raft: &Raft, engine: &Engine<impl Disk>) -> SpaceLevel {

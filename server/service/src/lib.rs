@@ -66,6 +66,7 @@ pub use self::handle::{Handle, SessionInfo};
 pub use self::limits::{admission, budget, connection_slots, counters, inline_slots};
 pub use self::queue::ClientQueue;
 pub use self::service::retry::Retry;
+pub use self::service::staleness::is_too_stale;
 pub use self::service::znodes::{ZnodeStats, Znodes};
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::watch::MatchPass;

@@ -27,6 +27,7 @@ use crate::watch::MatchPass;
 
 mod availability;
 pub(crate) mod retry;
+pub(crate) mod staleness;
 pub(crate) mod znodes;
 
 /// The parts of a replica that client connections read from other threads.
@@ -122,6 +123,8 @@ pub struct Service {
     pub(crate) authenticator: Authenticator,
     /// See [`Service::set_initial_admin`].
     pub(crate) initial_admin: OnceLock<String>,
+    /// See [`Service::bound_stale_reads`].
+    stale_reads: OnceLock<staleness::Deadline>,
     /// A lock that is held while a change to users and roles is planned and committed.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
     /// Caches [`Service::has_history`], which locks the state, once it is true.
@@ -145,6 +148,7 @@ impl Service {
             inline_slots,
             authenticator: Authenticator::default(),
             initial_admin: OnceLock::new(),
+            stale_reads: OnceLock::new(),
             user_changes: tokio::sync::Mutex::default(),
             has_history: AtomicBool::new(false),
             limits,

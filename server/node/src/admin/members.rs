@@ -33,6 +33,7 @@ impl Admin {
         for member in view["members"].as_array_mut().into_iter().flatten() {
             let id = NodeId(member["node"].as_u64().expect("a member has an ID"));
             member["version"] = self.version_of(id).into();
+            member["priority"] = report.as_ref().ok().map(|it| priority(it, id)).into();
             member["feature_level_max"] =
                 report.as_ref().ok().and_then(|it| level_max(it, id)).into();
         }
@@ -60,6 +61,12 @@ fn level_max(report: &Report, member: NodeId) -> Option<u16> {
         return Some(state::SUPPORTED_LEVEL);
     }
     report.members.iter().find(|it| it.member.id == member)?.level_max
+}
+
+/// A member's leader priority, as far as this node has applied it.
+fn priority(report: &Report, member: NodeId) -> u64 {
+    let name = format!("priority_{member}");
+    report.figures.iter().find(|it| it.name == name).map_or(0, |it| it.value)
 }
 
 fn leader_view(members: &Members) -> Value {

@@ -228,6 +228,7 @@ mod tests {
             "space_max",
             "memory_max",
             "lease_reads",
+            "stale_reads_max",
             "replace_wiped_after",
             "auto_add_address",
             "cluster_id",

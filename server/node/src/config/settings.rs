@@ -11,7 +11,7 @@ use service::budget::Budget;
 use support::address::{is_local, is_name, parse_endpoint, wildcard_of};
 use support::units::parse_duration;
 
-use self::values::{memory, number, path, peers, size, switch};
+use self::values::{memory, number, path, peers, size, staleness, switch};
 use super::api_tls::ApiTlsFiles;
 use super::etcd::{EtcdConfig, default_urls};
 use super::listen::{PortKind, parse_list};
@@ -152,6 +152,7 @@ impl Default for Draft {
             tick_ms: 10,
             heartbeat_ms: 50,
             lease_reads: false,
+            stale_reads_max: None,
             election_timeout_ms: 250,
             client_threads: 0,
             spin_us: 0,
@@ -662,6 +663,14 @@ const GENERAL: &[Setting] = &[
                stay linearizable unless one node's clock runs 10% faster than another's or stops, \
                as in a paused virtual machine. Use the same value on every node",
         set: |draft, text| switch(text).map(|leases| draft.config.lease_reads = leases),
+    },
+    Setting {
+        flag: "stale-reads-max",
+        value_name: "TIME",
+        help: "Fail stale and serializable reads while this node may lack a write that was \
+               acknowledged longer ago than this, from 100ms to 24h. Allow at least four round \
+               trips to the leader [default: no limit]",
+        set: |draft, text| staleness(text).map(|time| draft.config.stale_reads_max = Some(time)),
     },
     Setting {
         flag: "client-threads",

@@ -207,6 +207,11 @@ impl Startup {
             node: self.config.id,
         };
         let service = Service::new(ReplicaView::of(&replica), options);
+        if let Some(bound) = self.config.stale_reads_max {
+            let bound = raft::Micros(u64::try_from(bound.as_micros()).unwrap_or(u64::MAX));
+            let clock = self.clock;
+            service.bound_stale_reads(replica.bound_staleness(bound), move || clock.now());
+        }
         let rule = CertificateRule::of_cluster(&record.founding);
         service.set_certificate_rule(self.config.certificate_rule.unwrap_or(rule));
         if let Some(name) = &self.config.initial_admin {

@@ -19,6 +19,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.freshness.confirm(index);
         }
         self.availability.observe_read(&read, self.now);
+        if let Some(staleness) = &mut self.staleness {
+            staleness.observe_read(&read);
+        }
         self.reads.indexed(read, self.now);
     }
 
@@ -33,6 +36,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Recomputes the availability, and notifies the service layer of a change.
     pub(super) fn publish_availability(&mut self) {
         let applied = self.applier.index();
+        if let Some(staleness) = &mut self.staleness {
+            staleness.publish(applied);
+        }
         let conditions = Conditions {
             applied,
             has_caught_up: self.freshness.has_caught_up(applied),
@@ -57,6 +63,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.published.set_latency_us(self.availability.latency_us(&self.raft));
         if self.stop != Stop::No {
             return;
+        }
+        if let Some(staleness) = &mut self.staleness {
+            staleness.tick(&mut self.raft, self.now);
         }
         if self.availability.needs_witness(&self.raft, self.now) {
             self.raft.propose_noop().ok();

@@ -160,7 +160,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    fn handle_members(&mut self, reply_to: ReplyTo, request: MembersRequest, nodes: &KnownNodes) {
+    fn handle_members(
+        &mut self,
+        reply_to: ReplyTo,
+        mut request: MembersRequest,
+        nodes: &KnownNodes,
+    ) {
         if request == MembersRequest::ListViaLeader
             && self.should_forward(protocol::IfNotLeader::Relay)
         {
@@ -171,6 +176,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             && self.should_forward(protocol::IfNotLeader::Relay)
         {
             return self.forwarder.forward_member_change(&mut context!(self), reply_to, forward);
+        }
+        if request == MembersRequest::Transfer(None) && self.raft.transfer_target().is_none() {
+            let preferred = self.placement.successor(&self.raft, self.now);
+            request = MembersRequest::Transfer(preferred.map(|NodeId(id)| id));
         }
         let cx = &mut context!(self);
         let answer = members::handle_request(cx, request, nodes, &self.deadlines, &self.automatic);

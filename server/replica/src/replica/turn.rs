@@ -133,6 +133,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.raft.tick(self.now);
         self.timing_log.tick(&self.raft, self.now);
         self.promoter.tick(&mut context!(self));
+        self.placement.tick(&mut context!(self));
         self.automatic.tick(&context!(self));
         members::disconnect_removed(&mut context!(self), applied);
         self.compactor.report_pins(&mut context!(self));
@@ -287,7 +288,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         // Propose the commands admitted so far first, because a leader rejects proposals during a
         // transfer.
         self.propose_entry();
-        self.raft.transfer(None).ok();
+        let preferred = self.placement.successor(&self.raft, self.now);
+        self.raft.transfer(preferred).or_else(|_| self.raft.transfer(None)).ok();
     }
 
     /// Moves a shutdown to its last phase once all pending proposals, forwarded requests and any

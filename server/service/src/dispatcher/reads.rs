@@ -137,6 +137,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if service.is_known(&state)
             || self.authorizer.may_decide_early(&service, &state) && exists()
         {
+            if let Err(error) = service.check_staleness() {
+                return self.fail(read.pending, error);
+            }
             let reader = &service.replica.reader;
             if let Some(work) = self.answer_from(reader, &state, read, &mut Usage::default()) {
                 drop(state);

@@ -171,7 +171,15 @@ impl<S: ReplySink> Dispatcher<S> {
                     self.register(Slot::Znode { pending, stage: ZnodeStage::Read(reads) });
                 self.inputs.push(Input::Read(reply_to));
             }
-            ZnodeOp::Read { reads, .. } => self.read_znodes(pending, &reads),
+            ZnodeOp::Read { reads, .. } => {
+                // Only a read-only connection, which has no session, reads without any confirmation.
+                if session == 0
+                    && let Err(error) = self.service.check_staleness()
+                {
+                    return self.fail(pending, error);
+                }
+                self.read_znodes(pending, &reads);
+            }
         }
     }
 

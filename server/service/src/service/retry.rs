@@ -10,6 +10,7 @@ use raft::Micros;
 use replica::Availability;
 use tokio::time::{Instant, sleep};
 
+use super::staleness::is_too_stale;
 use crate::api::lease::LeaseOp;
 use crate::api::op::Op;
 use crate::service::Service;
@@ -156,6 +157,7 @@ pub(crate) fn is_transient(error: &Error) -> bool {
         && matches!(error.code, NotLeader | Unavailable | LeadershipLost | UpgradePending)
         && !Availability::Behind.is_cause_of(error)
         && !Availability::Restoring.is_cause_of(error)
+        && !is_too_stale(error)
 }
 
 /// The delay after which the service expects to accept an operation that it has shed. The native

@@ -28,9 +28,12 @@ impl<'a> Znodes<'a> {
     }
 
     /// Whether this node is leaderless, and its state is at least as new as it was before the
-    /// node's last restart. A restarted node applies its log only once a leader has confirmed it.
+    /// node's last restart. A restarted node applies its log only once a leader has confirmed it. The
+    /// state must also be within any [staleness bound](Service::bound_stale_reads).
     pub fn may_serve_read_only(self) -> bool {
-        self.service.is_leaderless() && self.service.is_known(&self.service.replica.state.read())
+        self.service.is_leaderless()
+            && self.service.check_staleness().is_ok()
+            && self.service.is_known(&self.service.replica.state.read())
     }
 
     /// Whether there is a live session with this ID and password.

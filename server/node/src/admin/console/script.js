@@ -217,7 +217,8 @@ function show_members({ source, members }) {
     const version = member.version ?? (member.feature_level_max === null ? 'unknown' : 'before 0.1.4')
     const holds_back = member.feature_level_max !== null && member.feature_level_max < status.feature_level_max
     const release = holds_back ? `${version} (feature level ${member.feature_level_max})` : version
-    return [node, member.address, member.role, release, lag, element('span', { text, className: is_healthy ? 'good' : 'bad' })]
+    const role = member.priority ? `${member.role} (priority ${member.priority})` : member.role
+    return [node, member.address, role, release, lag, element('span', { text, className: is_healthy ? 'good' : 'bad' })]
   }
   table('#members', ['Node', 'Address', 'Role', 'Version', 'Replication lag', 'Status'], members.map(row), '')
   $('#hint').textContent =

@@ -5,9 +5,10 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use support::address::{Endpoint, parse_endpoint};
-use support::units::parse_bytes;
+use support::units::{parse_bytes, parse_duration};
 
 use crate::config::NODES_MAX;
 
@@ -35,6 +36,13 @@ pub(super) fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, Stri
 /// Parses a memory size.
 pub(super) fn memory(text: &str) -> Result<usize, String> {
     usize::try_from(size(text, 0..=1 << 40)?).map_err(|error| error.to_string())
+}
+
+/// Parses the bound on the staleness of reads.
+pub(super) fn staleness(text: &str) -> Result<Duration, String> {
+    let time = parse_duration(text)?;
+    let is_valid = (Duration::from_millis(100)..=Duration::from_hours(24)).contains(&time);
+    if is_valid { Ok(time) } else { Err("a time from 100ms to 24h".to_owned()) }
 }
 
 /// Parses a path. Rejects control characters, surrounding quotes and a leading `~` or `$`, which a

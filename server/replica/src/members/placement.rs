@@ -1,0 +1,193 @@
+//! Moves leadership to the healthy voter with the highest priority. Voting is unchanged, so any
+//! voter can lead while the preferred ones are down.
+//!
+//! Each leader change restarts the session TTLs, so leadership must not flap. A *move* is a change to
+//! a leader with a higher priority, or a failed attempt at one. Every node counts the moves that it
+//! observes, and starts none while there were two in the last hour. A preferred node that keeps
+//! failing thus causes at most five leader changes per hour: three failures, and two moves.
+
+use std::collections::BTreeMap;
+
+use engine::disk::Disk;
+use protocol::Stat;
+use raft::{LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft};
+use state::State;
+use state::mutant::{self, Mutant};
+
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::space::has_space;
+
+/// How long a voter must have been healthy before leadership moves to it.
+const HEALTHY_FOR_US: u64 = 30_000_000;
+/// How long a healthy voter may take to store a committed entry, unless the leader's disk is slow.
+const LAG_MAX: Micros = Micros(1_000_000);
+const MOVES_MAX: usize = 2;
+const MOVES_PERIOD_US: u64 = 3_600_000_000;
+
+/// Decides when leadership moves, and to which voter.
+#[derive(Debug, Default)]
+pub(crate) struct Placement {
+    /// The priorities above 0, as of the last tick.
+    priorities: Vec<(u64, u32)>,
+    /// The last known leader.
+    leader: Option<NodeId>,
+    /// When each of the last moves stops counting, oldest first.
+    moves: [Micros; MOVES_MAX],
+    /// Whether the next move carries out a change of the priorities, and therefore does not count.
+    is_move_requested: bool,
+    /// Whether this node has started a transfer whose outcome is still open.
+    is_transferring: bool,
+    /// On the leader, the voters that have a priority above 0 and [can lead](can_lead).
+    candidates: BTreeMap<NodeId, Candidate>,
+}
+
+/// How well a voter keeps up with the log.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    /// Since when the voter has stored every target in time.
+    healthy_since: Option<Micros>,
+    /// The index that the voter must store next, and since when.
+    target: (LogIndex, Micros),
+    /// An entry that was proposed to test the voter's disk, which an idle cluster does not use.
+    probe: Option<LogIndex>,
+}
+
+impl Placement {
+    /// Observes the leader and the voters. On the leader, starts a transfer if one is due.
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        self.observe_leader(cx.raft, cx.now);
+        self.load_priorities(cx);
+        if self.priorities.is_empty() || !cx.raft.is_leader_ready() {
+            return self.candidates.clear();
+        }
+        self.observe_voters(cx.raft, cx.now);
+        let own = self.priority(cx.raft.id());
+        let Some(best) = self.successor(cx.raft, cx.now).filter(|it| self.priority(*it) > own)
+        else {
+            return;
+        };
+        let candidate = self.candidates.get_mut(&best).expect("a successor is a candidate");
+        let is_proven = candidate.healthy_since.is_some_and(|it| cx.now.0 >= it.0 + HEALTHY_FOR_US);
+        if !is_proven || !cx.is_running() || !is_stable(cx.raft) {
+            candidate.probe = None;
+            return;
+        }
+        let Some(probe) = candidate.probe else {
+            candidate.probe = cx.raft.propose_noop().ok().map(|entry| entry.index);
+            return;
+        };
+        let has_stored = cx.raft.peers().any(|peer| peer.id == best && peer.match_index >= probe);
+        if has_stored && cx.raft.transfer(Some(best)).is_ok() {
+            tracing::info!(to = %best, "transferring leadership to a voter with a higher priority");
+            self.is_transferring = true;
+            self.candidates.remove(&best);
+        }
+    }
+
+    /// On the leader, returns the healthy voter with the highest priority above 0. During a backoff,
+    /// only voters that do not outrank this node qualify.
+    pub(crate) fn successor(&self, raft: &Raft, now: Micros) -> Option<NodeId> {
+        let is_backing_off = self.backoff_us(now) > 0;
+        let priority_max = if is_backing_off { self.priority(raft.id()) } else { u32::MAX };
+        let healthy = self.candidates.iter().filter_map(|(id, it)| Some((*id, it.healthy_since?)));
+        let eligible = healthy.filter(|(id, _)| self.priority(*id) <= priority_max);
+        let best = eligible.max_by_key(|(id, since)| (self.priority(*id), now.0 - since.0));
+        best.map(|(id, _)| id)
+    }
+
+    /// Returns the priorities and any backoff, as statistics.
+    pub(crate) fn figures(&self, state: &State, now: Micros) -> Vec<Stat> {
+        let priorities = state.metadata().priorities();
+        let priorities = priorities.map(|(node, it)| (format!("priority_{node}"), u64::from(it)));
+        let backoff_ms = Some(self.backoff_us(now).div_ceil(1_000)).filter(|ms| *ms > 0);
+        let figures = priorities.chain(backoff_ms.map(|ms| ("priority_backoff_ms".to_owned(), ms)));
+        figures.map(|(name, value)| Stat { name, value }).collect()
+    }
+
+    fn priority(&self, NodeId(id): NodeId) -> u32 {
+        self.priorities.iter().find(|(node, _)| *node == id).map_or(0, |(_, priority)| *priority)
+    }
+
+    /// How long no move may start.
+    fn backoff_us(&self, now: Micros) -> u64 {
+        if mutant::is(Mutant::PriorityWithoutBackoff) {
+            return 0;
+        }
+        self.moves[0].0.saturating_sub(now.0)
+    }
+
+    /// Follows a change of the priorities, which also ends a backoff.
+    fn load_priorities(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) {
+        let state = cx.state.read();
+        if state.metadata().priorities().eq(self.priorities.iter().copied()) {
+            return;
+        }
+        self.priorities = state.metadata().priorities().collect();
+        self.moves = Default::default();
+        let highest = cx.raft.membership().voters.ids.iter().map(|id| self.priority(*id)).max();
+        self.is_move_requested = self.leader.is_some_and(|it| Some(self.priority(it)) < highest);
+    }
+
+    fn observe_leader(&mut self, raft: &Raft, now: Micros) {
+        let Some(leader) = raft.leader().filter(|_| raft.transfer_target().is_none()) else {
+            return;
+        };
+        let former = self.leader.replace(leader).unwrap_or(leader);
+        let was_attempted = std::mem::take(&mut self.is_transferring);
+        let is_move = was_attempted || self.priority(leader) > self.priority(former);
+        if !is_move || std::mem::take(&mut self.is_move_requested) {
+            return;
+        }
+        self.moves.rotate_left(1);
+        self.moves[MOVES_MAX - 1] = Micros(now.0 + MOVES_PERIOD_US);
+        if let backoff_s @ 1.. = self.backoff_us(now) / 1_000_000 {
+            tracing::warn!(
+                backoff_s,
+                "priorities have moved leadership twice within an hour, and will not move it again \
+                 for a while; check the preferred nodes, or use `holdfast member transfer`"
+            );
+        }
+    }
+
+    fn observe_voters(&mut self, raft: &Raft, now: Micros) {
+        let lag_us_max = raft.adapt(LAG_MAX).0;
+        // The probe commits like any entry, so a voter that does not store it stops being healthy.
+        let next = (raft.commit_index(), now);
+        let voters = &raft.membership().voters.ids;
+        self.candidates.retain(|id, _| voters.contains(id));
+        for peer in raft.peers().filter(|peer| voters.contains(&peer.id)) {
+            if self.priority(peer.id) == 0 || !can_lead(&peer) {
+                self.candidates.remove(&peer.id);
+                continue;
+            }
+            let new = Candidate { healthy_since: None, target: next, probe: None };
+            let candidate = self.candidates.entry(peer.id).or_insert(new);
+            if now.0 > candidate.target.1.0 + lag_us_max {
+                *candidate = new;
+            } else if peer.match_index >= candidate.target.0 {
+                candidate.healthy_since.get_or_insert(now);
+                candidate.target = next;
+            }
+        }
+    }
+}
+
+/// Whether a voter is responsive, replicates the log, may vote and has disk space.
+fn can_lead(peer: &PeerStatus) -> bool {
+    peer.active
+        && !peer.is_in_doubt
+        && peer.state == PeerState::Replicate
+        && has_space(peer.credit_bytes)
+}
+
+/// Whether the membership and the leadership are settled, and an election quorum is reachable.
+fn is_stable(raft: &Raft) -> bool {
+    let membership = raft.membership();
+    let can_vote = |it: &PeerStatus| it.active && !it.is_in_doubt && membership.is_voter(it.id);
+    let votes = 1 + raft.peers().filter(can_vote).count();
+    !membership.is_joint()
+        && raft.membership_index() <= raft.commit_index()
+        && raft.transfer_target().is_none()
+        && votes >= usize::from(membership.voters.quorums.election)
+}
