@@ -10,6 +10,7 @@ use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs, notice};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use self::priority::Priorities;
 use self::progress::Progress;
 use self::reachability::{Change, ForceArgs, ForcePromotionArgs, minority_commit_warning};
 use self::report::Report;
@@ -18,6 +19,7 @@ mod force_new_cluster;
 mod offline;
 mod owner;
 mod peer_check;
+mod priority;
 mod progress;
 mod reachability;
 mod report;
@@ -49,6 +51,15 @@ a single disk, and no leader can be elected while any voter is down. The command
 
 Both quorums return to a majority with COUNT 0, and whenever the number of voters changes.";
 
+const PRIORITY_ABOUT: &str = "\
+Set a member's leader priority.
+
+Leadership moves to the voter with the highest priority once that voter has been healthy for 30 s. \
+Any voter can lead while the preferred ones are down. Every member starts with priority 0.
+
+To prevent flapping, priorities move leadership at most twice per hour. Changing a priority \
+resets this limit.";
+
 const AFTER_HELP: &str = "\
 Examples:
   holdfast member list                          show each member's role and replication lag
@@ -57,6 +68,7 @@ Examples:
   holdfast member replace 2                     node 2 lost its disk and restarted with --join
   holdfast member replace 2 5                   replace node 2 with node 5, started with --join
   holdfast member transfer 3                    transfer leadership to node 3
+  holdfast member priority 1 10                 prefer node 1 as the leader
   holdfast member quorum 0                      restore the default majority quorums
   holdfast member rebuild --yes DIR             rebuild a corrupt node from its peers
   holdfast member force-new-cluster --yes DIR   recover from permanent quorum loss";
@@ -98,6 +110,9 @@ enum Command {
     Replace(ReplaceArgs),
     /// Transfer leadership to another voter
     Transfer(TransferArgs),
+    /// Set a member's leader priority, so that leadership moves to the preferred healthy voter
+    #[command(long_about = PRIORITY_ABOUT)]
+    Priority(PriorityArgs),
     /// Set the election quorum, which also determines the commit quorum
     #[command(long_about = QUORUM_ABOUT)]
     Quorum(QuorumArgs),
@@ -177,11 +192,25 @@ struct ReplaceArgs {
 
 #[derive(Debug, clap::Args)]
 struct TransferArgs {
-    /// The new leader [default: the most up-to-date voter]
+    /// The new leader [default: the healthy voter with the highest priority, or the most up-to-date]
     #[arg(value_name = "ID")]
     node: Option<u64>,
     #[command(flatten)]
     force: ForceArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct PriorityArgs {
+    /// The ID of the member
+    #[arg(value_name = "ID")]
+    node: u64,
+    /// The priority; the highest is preferred, and 0 is the default
+    #[arg(value_name = "N")]
+    priority: u32,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -229,16 +258,30 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
                 remove(&client, node).await
             })
         }
-        Command::Replace(ReplaceArgs { old, new, force, connect, output }) => run_change(
-            &connect,
-            output,
-            |client| async move { replace(&client, old, new, force).await },
-        ),
-        Command::Transfer(TransferArgs { node, force, connect, output }) => run_change(
-            &connect,
-            output,
-            |client| async move { transfer(&client, node, force).await },
-        ),
+        Command::Replace(ReplaceArgs { old, new, force, ref connect, output }) => {
+            run_change(connect, output, |client| async move {
+                // The cluster discards the priority when it removes the old member.
+                let inherited = Priorities::read(&client).await?.of(old);
+                let report = replace(&client, old, new, force).await?;
+                if inherited > 0 {
+                    priority::set(connect, new.unwrap_or(old), inherited).await?;
+                }
+                Ok(report)
+            })
+        }
+        Command::Transfer(TransferArgs { node, force, connect, output }) => {
+            run_change(&connect, output, |client| async move {
+                let priorities = Priorities::read(&client).await?;
+                let report = transfer(&client, node, force).await?;
+                warn_if_outranked(&client, &priorities).await;
+                Ok(report)
+            })
+        }
+        Command::Priority(PriorityArgs { node, priority, ref connect, output }) => {
+            run_change(connect, output, |client| async move {
+                set_priority(&client, connect, node, priority).await
+            })
+        }
         Command::Quorum(QuorumArgs { election, force, connect, output }) => {
             run_change(&connect, output, |client| async move {
                 set_quorum(&client, election, force).await
@@ -260,18 +303,54 @@ fn run_change<F: Future<Output = Result<Report, Failure>>>(
 }
 
 fn list(args: &ListArgs) -> Result<Exit, Failure> {
-    let members = block_on(async { Ok(args.connect.cluster()?.client.members().await?) })?;
+    let (members, priorities) = block_on(collect(&args.connect))?;
     let mut output = Output::stdout();
     match args.output.format {
-        ListFormat::Plain | ListFormat::Table => output.write(table::table(&members).as_bytes())?,
-        ListFormat::Json => output.json(&table::json(&members))?,
+        ListFormat::Plain | ListFormat::Table => {
+            output.write(table::table(&members, &priorities).as_bytes())?
+        }
+        ListFormat::Json => output.json(&table::json(&members, &priorities))?,
     };
     Ok(Exit::Done)
 }
 
 /// Returns the member list as `member list -o json` prints it.
 pub(super) async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
-    Ok(table::json(&connect.cluster()?.client.members().await?))
+    let (members, priorities) = collect(connect).await?;
+    Ok(table::json(&members, &priorities))
+}
+
+async fn collect(connect: &ConnectArgs) -> Result<(Members, Priorities), Failure> {
+    let client = connect.cluster()?.client;
+    // The member list comes first, because it makes the client find the leader.
+    Ok((client.members().await?, Priorities::read(&client).await?))
+}
+
+async fn set_priority(
+    client: &Client,
+    connect: &ConnectArgs,
+    node: u64,
+    priority: u32,
+) -> Result<Report, Failure> {
+    let members = check_member(client, node).await?;
+    priority::set(connect, node, priority).await?;
+    if priority > 0 && member(&members, node).is_some_and(|it| it.role == MemberRole::Learner) {
+        notice(&format!("warning: node {node} is a learner, and cannot lead until it is promoted"));
+    }
+    Ok(Report {
+        plain: format!("node {node} has priority {priority}"),
+        json: json!({ "node": node, "priority": priority }),
+    })
+}
+
+/// Warns if a voter's priority will undo a transfer. The transfer has succeeded in any case.
+async fn warn_if_outranked(client: &Client, priorities: &Priorities) {
+    if let Some(node) = client.members().await.ok().and_then(|it| priorities.preferred(&it)) {
+        notice(&format!(
+            "warning: node {node} has a higher priority than the leader, and takes over once it \
+             has been healthy for 30 s; `holdfast member priority {node} 0` prevents that"
+        ));
+    }
 }
 
 async fn set_quorum(client: &Client, election: u8, force: ForceArgs) -> Result<Report, Failure> {

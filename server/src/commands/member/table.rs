@@ -5,10 +5,12 @@ use ctl::table::Table;
 use protocol::PeerState;
 use serde_json::{Value, json};
 
-const HEADINGS: [&str; 6] = ["NODE", "ROLE", "LAG", "STATE", "CLIENTS", "PEERS"];
+use super::priority::Priorities;
 
-pub(super) fn table(members: &Members) -> String {
-    let rows = members.members.iter().map(|member| row(member, members.leader).into());
+const HEADINGS: [&str; 7] = ["NODE", "ROLE", "LAG", "STATE", "CLIENTS", "PEERS", "PRIORITY"];
+
+pub(super) fn table(members: &Members, priorities: &Priorities) -> String {
+    let rows = members.members.iter().map(|member| row(member, members.leader, priorities).into());
     let text = Table::new(&HEADINGS).lines(rows.collect());
     let Members { election_quorum, commit_quorum, .. } = members;
     let change = if members.changing { "; a membership change is in progress" } else { "" };
@@ -21,10 +23,17 @@ pub(super) fn table(members: &Members) -> String {
         let how = if is_taken { "replace" } else { "add" };
         format!("node {node} is waiting to join; run: holdfast member {how} {node}\n")
     });
-    text + &quorums + &waiting.collect::<String>()
+    let backoff = priorities.preferred(members).filter(|_| priorities.backoff_ms > 0).map(|node| {
+        let minutes = priorities.backoff_ms.div_ceil(60_000);
+        format!(
+            "leadership has moved too often, and stays for another {minutes} min; to move it now, \
+             run: holdfast member transfer {node}\n"
+        )
+    });
+    text + &quorums + &backoff.unwrap_or_default() + &waiting.collect::<String>()
 }
 
-fn row(member: &MemberStatus, leader: u64) -> [String; 6] {
+fn row(member: &MemberStatus, leader: u64, priorities: &Priorities) -> [String; 7] {
     let peer = &member.peer;
     let role = if peer.node == leader { "leader" } else { role(member.role) };
     [
@@ -34,6 +43,7 @@ fn row(member: &MemberStatus, leader: u64) -> [String; 6] {
         state(member).to_owned(),
         peer.addr.clone(),
         member.peer_addr.clone(),
+        priorities.of(peer.node).to_string(),
     ]
 }
 
@@ -57,12 +67,13 @@ fn state(member: &MemberStatus) -> &'static str {
     }
 }
 
-pub(super) fn json(members: &Members) -> Value {
+pub(super) fn json(members: &Members, priorities: &Priorities) -> Value {
     let member = |member: &MemberStatus| {
         json!({
             "node": member.peer.node,
             "role": role(member.role),
             "leader": member.peer.node == members.leader,
+            "priority": priorities.of(member.peer.node),
             "state": state(member),
             "connected": member.peer.connected,
             "address": member.peer.addr,
@@ -82,6 +93,7 @@ pub(super) fn json(members: &Members) -> Value {
         "changing": members.changing,
         "election_quorum": members.election_quorum,
         "commit_quorum": members.commit_quorum,
+        "priority_backoff_ms": priorities.backoff_ms,
         "waiting": members.waiting,
     })
 }
