@@ -18,10 +18,10 @@ use protocol::{
 };
 
 use crate::clock::{Clock, within};
-use crate::core::{Core, SessionKey, Target};
+use crate::core::{Core, SessionKey, Target, reads_state};
 use crate::driver::Driver;
 use crate::login::ReloadableLogin;
-use crate::options::ClientOptions;
+use crate::options::{ClientOptions, ReadFrom};
 use crate::shared::{Reply, Shared, Submission, Timeout, closed};
 use crate::tls::Tls;
 use crate::{Error, Result};
@@ -30,7 +30,7 @@ use crate::{Error, Result};
 /// [`Session`] are dropped.
 ///
 /// Calls go to the current leader unless documented otherwise, if necessary relayed by another
-/// node.
+/// node. [`ClientOptions::read_from`] sends reads and watches to the given endpoints instead.
 ///
 /// # Retries
 ///
@@ -69,12 +69,19 @@ pub struct Client {
     session: Option<SessionKey>,
 }
 
-/// The reference that all clones of a client share. Dropping it lets the driver finish.
-struct Handle(Arc<Shared>);
+/// The reference that all clones of a client share. Dropping it lets the drivers finish.
+struct Handle {
+    shared: Arc<Shared>,
+    /// The state of the reads and watches, if they do not go to the leader.
+    reader: Option<Arc<Shared>>,
+}
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.finish();
+        self.shared.finish();
+        if let Some(reader) = &self.reader {
+            reader.finish();
+        }
     }
 }
 
@@ -176,15 +183,21 @@ impl Client {
         let seed = options.seed.map_or_else(random_seed, Ok)?;
         let mut core = Core::new(hello, endpoints, seed)?;
         core.set_waits_max(options.waits_max);
-        let login = options.login.clone().zip(options.login_file);
-        let reloadable = login.map(|(login, file)| ReloadableLogin { login, file });
+        let reloadable = options.login.clone().zip(options.login_file);
         if let Some(login) = options.login {
             core.log_in(login, options.tls.is_some());
         }
-        let tls = options.tls.as_ref().map(Tls::connector).transpose()?;
-        let shared = Arc::new(Shared::new(core, Clock::new(), options.queue_bytes_max));
-        Driver::spawn(Arc::clone(&shared), tls, reloadable);
-        Ok(Client { handle: Arc::new(Handle(shared)), timeout, session: None })
+        let spawn = |core| -> Result<Arc<Shared>> {
+            let tls = options.tls.as_ref().map(Tls::connector).transpose()?;
+            let login = reloadable.clone().map(|(login, file)| ReloadableLogin { login, file });
+            let shared = Arc::new(Shared::new(core, Clock::new(), options.queue_bytes_max));
+            Driver::spawn(Arc::clone(&shared), tls, login);
+            Ok(shared)
+        };
+        let reader = (options.read_from == ReadFrom::Endpoints).then(|| core.reader());
+        let mut handle = Handle { shared: spawn(core)?, reader: None };
+        handle.reader = reader.map(spawn).transpose()?;
+        Ok(Client { handle: Arc::new(handle), timeout, session: None })
     }
 
     /// Like [`Client::connect`], with endpoints of any string type.
@@ -205,7 +218,12 @@ impl Client {
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.handle.0
+        &self.handle.shared
+    }
+
+    /// Returns the state that serves reads and watches.
+    pub(crate) fn reader(&self) -> &Arc<Shared> {
+        self.handle.reader.as_ref().unwrap_or(&self.handle.shared)
     }
 
     /// Returns a clone of this client that sends its writes in `session`.
@@ -424,8 +442,17 @@ impl Client {
         request: Request,
         timeout: Timeout,
     ) -> Reply<'_> {
-        let target = Target::Leader;
-        self.shared().call(Submission { request, session, target, timeout, is_urgent: false })
+        let shared = match &self.handle.reader {
+            Some(reader) if session.is_none() && reads_state(&request) => reader,
+            _ => self.shared(),
+        };
+        shared.call(Submission {
+            request,
+            session,
+            target: Target::Leader,
+            timeout,
+            is_urgent: false,
+        })
     }
 
     /// Runs independent calls, with the writes in this client's session if it has one.
@@ -433,7 +460,11 @@ impl Client {
         &self,
         requests: Vec<Request>,
     ) -> impl Iterator<Item = Result<Response>> + use<> {
-        self.shared().call_all(requests, self.session, self.timeout).await
+        let (shared, session) = match &self.handle.reader {
+            Some(reader) if requests.iter().all(reads_state) => (reader, None),
+            _ => (self.shared(), self.session),
+        };
+        shared.call_all(requests, session, self.timeout).await
     }
 
     /// Returns a read that does not borrow this client.

@@ -47,12 +47,13 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use protocol::{Hello, IfNotLeader, Login, Request, Response};
 
 use self::backoff::Jitter;
-pub(crate) use self::calls::{CallOptions, is_control};
+pub(crate) use self::calls::{CallOptions, is_control, reads_state};
 use self::class::Class;
 use self::conn::Conn;
 use self::deadlines::Deadlines;
@@ -262,6 +263,11 @@ pub struct Core {
     /// The credentials for new connections, and whether those connections are encrypted.
     login: Option<(Login, bool)>,
     cluster_id: Option<u128>,
+    /// The cluster ID that this core and its [reader](Core::reader) must agree on, if it has one.
+    common_cluster_id: Option<Arc<OnceLock<u128>>>,
+    /// Whether this core looks for the leader. If not, the node that it presumes to be the leader
+    /// is simply the configured endpoint that it currently uses.
+    follows_leader: bool,
     jitter: Jitter,
     endpoints: Endpoints,
     /// Whether the client still has to ask a node for the other nodes' addresses. This is needed if
@@ -328,6 +334,8 @@ impl Core {
         let endpoints = Endpoints::new(endpoints, &mut jitter);
         Ok(Core {
             cluster_id: hello.cluster_id,
+            common_cluster_id: None,
+            follows_leader: true,
             hello,
             login: None,
             jitter,
@@ -367,6 +375,17 @@ impl Core {
     /// more fails immediately with [`ErrorCode::TooManyRequests`](crate::ErrorCode::TooManyRequests).
     pub fn set_waits_max(&mut self, waits_max: usize) {
         self.waits_max = waits_max;
+    }
+
+    /// Creates a second core for the same cluster, which sends its calls only to the configured
+    /// endpoints. It has its own connections, queue and backoff, so a distant or failed leader does
+    /// not delay its calls.
+    ///
+    /// Requires: this core has had no call yet.
+    pub(crate) fn reader(&mut self) -> Core {
+        assert!(self.pending.is_empty() && self.conns.is_empty());
+        self.common_cluster_id = Some(Arc::default());
+        Core { follows_leader: false, needs_discovery: false, ..self.clone() }
     }
 
     /// Returns the next output, if any. After every input, call this until it returns `None`.

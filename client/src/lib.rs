@@ -97,7 +97,7 @@ pub use error::Error;
 pub use login::{secret_in, secret_of};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
-pub use options::ClientOptions;
+pub use options::{ClientOptions, ReadFrom};
 pub use pipeline::{GetManyReply, Pipeline, PipelineReply};
 /// The wire protocol types, as sent and received on a [`Connection`].
 pub use protocol;

@@ -9,6 +9,19 @@ use crate::core::Core;
 use crate::shared::Timeout;
 use crate::tls::Tls;
 
+/// The nodes that serve a client's reads and watches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum ReadFrom {
+    /// The leader, wherever it is.
+    #[default]
+    Leader,
+    /// One of the endpoints that the client was given, and another of them if that one fails. A
+    /// linearizable read stays linearizable, and a stale read needs no contact with the leader.
+    /// Writes, transactions, sessions and locks still go to the leader.
+    Endpoints,
+}
+
 /// Options for [`Client::connect`](crate::Client::connect).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -45,6 +58,9 @@ pub struct ClientOptions {
     /// fails immediately with [`ErrorCode::TooManyRequests`](crate::ErrorCode::TooManyRequests).
     /// The default is 65,536.
     pub waits_max: usize,
+    /// The nodes that serve reads and watches; by default the leader. With [`ReadFrom::Endpoints`],
+    /// reads have a queue of their own, to which `queue_bytes_max` applies separately.
+    pub read_from: ReadFrom,
 }
 
 impl ClientOptions {
@@ -69,6 +85,7 @@ impl Default for ClientOptions {
             seed: None,
             queue_bytes_max: 64 << 20,
             waits_max: Core::WAITS_MAX_DEFAULT,
+            read_from: ReadFrom::Leader,
         }
     }
 }

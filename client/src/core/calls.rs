@@ -24,6 +24,23 @@ pub(crate) fn is_control(request: &Request) -> bool {
     Class::of(request) < Class::Ordinary
 }
 
+/// Returns whether `request` only reads the replicated state, so that any node can serve it.
+pub(crate) fn reads_state(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Get { .. }
+            | Request::GetAt { .. }
+            | Request::Range { .. }
+            | Request::Scan(_)
+            | Request::Count { .. }
+            | Request::History { .. }
+            | Request::Watch(_)
+            | Request::Readers { .. }
+            | Request::Locks { .. }
+            | Request::LockQuery { .. }
+    )
+}
+
 impl Core {
     /// Starts a call. Its result is reported as [`Output::Done`], possibly immediately.
     pub fn submit(&mut self, now: Micros, call: Call) -> Ticket {

@@ -16,6 +16,9 @@ impl Core {
     /// the leader named in `hint`. If that leader is unreachable, the client sends its requests
     /// through the reporting node where possible. Otherwise it tries the next node.
     pub(super) fn not_leader(&mut self, now: Micros, conn: ConnId, hint: Option<&LeaderHint>) {
+        if !self.follows_leader {
+            return self.leader_unavailable(now, conn, None);
+        }
         let Some(endpoint) = self.leader_endpoint_of(now, conn) else {
             return;
         };

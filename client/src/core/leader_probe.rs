@@ -14,11 +14,11 @@ const PROBE_TIMEOUT_US: u64 = 1_000_000;
 
 impl Core {
     /// Returns the connection to the presumed leader on which a response is the most overdue.
-    /// Returns `None` if the client knows no other node to fail over to.
+    /// Returns `None` if the client knows no other node to fail over to, or needs no leader.
     fn monitored_leader_conn(&self) -> Option<ConnId> {
         let conns = self.endpoints.get(self.endpoints.leader()).all_conns();
         let conn = conns.min_by_key(|conn| self.conn(*conn).suspected_at());
-        conn.filter(|_| self.endpoints.has_alternatives())
+        conn.filter(|_| self.follows_leader && self.endpoints.has_alternatives())
     }
 
     pub(super) fn probe_wake_at(&self) -> Micros {

@@ -40,7 +40,10 @@ impl Core {
             }
             Err(error) => return self.close_conn(now, conn, &error.to_string()),
         };
-        let cluster_id = *self.cluster_id.get_or_insert(welcome.cluster_id);
+        let cluster_id = *self.cluster_id.get_or_insert_with(|| match &self.common_cluster_id {
+            Some(common) => *common.get_or_init(|| welcome.cluster_id),
+            None => welcome.cluster_id,
+        });
         if welcome.cluster_id != cluster_id {
             let found = welcome.cluster_id;
             let why = format!("it belongs to cluster {found:032x}, not {cluster_id:032x}");
@@ -61,7 +64,9 @@ impl Core {
         if std::mem::take(&mut self.adopts_next_ready) {
             self.endpoints.set_leader(endpoint);
         }
-        if let Some(leader) = welcome.leader.filter(|leader| leader.node != welcome.node) {
+        if self.follows_leader
+            && let Some(leader) = welcome.leader.filter(|leader| leader.node != welcome.node)
+        {
             self.not_leader(now, conn, Some(&leader));
         }
     }

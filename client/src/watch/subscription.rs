@@ -57,7 +57,7 @@ impl Subscription {
         let after = watch.after.expect("the first response has set the position");
         let mut spec = WatchSpec::new(watch.clone(), after, micros_of(client.timeout()));
         spec.adapts_timeout = client.call_timeout().adapts;
-        let (id, outputs) = client.shared().open_watch(spec)?;
+        let (id, outputs) = client.reader().open_watch(spec)?;
         Ok(Subscription {
             client: client.clone(),
             id,
@@ -74,7 +74,7 @@ impl Subscription {
     pub(super) fn request_progress(&mut self) -> bool {
         let is_new = !std::mem::replace(&mut self.awaits_progress, true);
         if is_new {
-            self.client.shared().with_core(|core, now| core.request_progress(now, self.id));
+            self.client.reader().with_core(|core, now| core.request_progress(now, self.id));
         }
         is_new
     }
@@ -131,13 +131,13 @@ impl Subscription {
         self.unreported_bytes += bytes;
         if self.unreported_bytes >= REPORT_BYTES {
             let bytes = std::mem::take(&mut self.unreported_bytes);
-            self.client.shared().with_core(|core, now| core.watch_consumed(now, self.id, bytes));
+            self.client.reader().with_core(|core, now| core.watch_consumed(now, self.id, bytes));
         }
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.client.shared().close_watch(self.id);
+        self.client.reader().close_watch(self.id);
     }
 }

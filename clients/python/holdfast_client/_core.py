@@ -18,7 +18,7 @@ from ._queue import PERIOD_SECONDS, Queues, Ticket
 from ._retries import NO_ATTEMPTS, RETRYABLE, Attempts, failure, is_refusal, is_safe_to_retry
 from ._steps import Flow, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
-from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, Lane
+from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, STATE_READS, Lane
 from .errors import Code, HoldfastError, error_of
 
 S = TypeVar("S")
@@ -69,6 +69,17 @@ def immediately(function: Callable[[], T]) -> Flow[T]:
     return function()
 
 
+def _reads_state(message: Any) -> bool:
+    return not message.has_writes() if type(message) is Part else type(message) in STATE_READS
+
+
+def _is_final(message: Any, answer: Error, attempts: Attempts, nodes: Sequence[str]) -> bool:
+    """Whether a call that may use `nodes` must fail with `answer`."""
+    if is_refusal(answer):
+        return attempts.refusing.issuperset(nodes)
+    return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not is_safe_to_retry(message))
+
+
 class Closable(Protocol):
     """What the core needs of a session in order to close it when the client shuts down."""
 
@@ -80,7 +91,9 @@ class Closable(Protocol):
 class Core:
     """The state that all calls of a client share."""
 
-    def __init__(self, endpoints: Sequence[str], timeout: Optional[float], cluster_id: Optional[int], random: Random) -> None:
+    def __init__(
+        self, endpoints: Sequence[str], timeout: Optional[float], cluster_id: Optional[int], random: Random, follows_leader: bool = True
+    ) -> None:
         self.now = 0.0
         """The monotonic time in seconds. The runner sets it before it resumes a call, because the core reads no clock."""
         self.timeout = TIMEOUT_SECONDS if timeout is None else timeout
@@ -137,6 +150,8 @@ class Core:
         """All known node addresses."""
         self._target = endpoints[0]
         """The address to which requests are sent."""
+        self._read_target = None if follows_leader else endpoints[0]
+        """The configured endpoint that serves reads and watches instead; `None` if they go to the leader too."""
         self._forwarding_until = 0.0
         """Until this time, the client asks a follower to forward its requests, because the leader's address was unreachable."""
         self._discovered_from: Optional[str] = None
@@ -154,8 +169,8 @@ class Core:
 
     def quick_target(self) -> Optional[str]:
         """The node for a read that bypasses routing and the queue. `None` unless the client is settled, and its reads are idle and fast."""
-        is_settled = self._target == self._discovered_from and not self.closed
-        return self._target if is_settled and self.queues.reads.is_idle_and_fast() else None
+        is_settled = (self._read_target or self._target == self._discovered_from) and not self.closed
+        return (self._read_target or self._target) if is_settled and self.queues.reads.is_idle_and_fast() else None
 
     def remaining(self, timeout: Optional[float], elapsed: float) -> Optional[float]:
         """What is left of a call's timeout. The default timeout stays `None` if it is adaptive."""
@@ -275,7 +290,8 @@ class Core:
                     yield from self._wait_for_room(ticket, message, attempts, began, cancel)
                     retry_until = max(retry_until, min(ticket.until_max, self.now + SLOW_CONNECT_SECONDS))
                     requests, _, _ = self._prepare(message, lane, retry_until, 0.0)
-                address, sent, is_forwardable = self._target, self.now, requests[0].is_forwardable
+                replica = self._read_target if self._read_target and _reads_state(message) else None
+                address, sent, is_forwardable = replica or self._target, self.now, requests[0].is_forwardable
                 # An attempt may use the whole extension, because unanswered pings end it if the node has failed.
                 attempt_until = until + EXTENSION_SECONDS_MAX if adapts else self._attempt_deadline(message, attempts, until)
                 stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
@@ -301,7 +317,7 @@ class Core:
             if isinstance(answer, expected):
                 if self._unreachable:
                     self._unreachable.pop(address, None)
-                if self._discovered_from != address and not self.closed:
+                if self._discovered_from != address and not replica and not self.closed:
                     yield from self._learn_nodes(address, attempt_until if adapts else until, used_lane)
                 return answer, sent
             if not isinstance(answer, Error):
@@ -313,17 +329,21 @@ class Core:
             if attempts is NO_ATTEMPTS:
                 attempts = Attempts()
             attempts.note(address, answer)
+            nodes = self._endpoints if replica else self._nodes
             # Avoid an address only if connecting was slow. A quick failure, such as a node restart, is cheap to repeat.
             if isinstance(answer, Unreachable) and self.now >= min(attempt_until, retry_until, sent + SLOW_CONNECT_SECONDS):
                 self._unreachable[address] = self.now + UNREACHABLE_SECONDS
                 # One slow node has probably failed. If all are slow, the network is the likely cause.
-                if all(map(self._is_avoided, self._nodes)):
+                if all(map(self._is_avoided, nodes)):
                     self._record_connect_latency(self.now - sent)
-            if self._is_final(message, answer, attempts):
+            if _is_final(message, answer, attempts, nodes):
                 raise failure(type(message), answer, attempts.may_have_applied)
             self._check_allowed(message, attempts)
-            self._choose_next_node(address, answer, attempts, is_forwardable)
-            yield Wait(min(retry_until, self.now + self._backoff(attempts.failures, answer, self.now - began)))
+            if replica:
+                self._choose_next_replica(address, answer)
+            else:
+                self._choose_next_node(address, answer, attempts, is_forwardable)
+            yield Wait(min(retry_until, self.now + self._backoff(attempts.failures // len(nodes), answer, self.now - began)))
 
     def await_abandoned_writes(self, until: float) -> Flow[None]:
         """Waits for the cancelled writes in flight. A release on another connection could overtake them, and leave them unprotected."""
@@ -339,11 +359,14 @@ class Core:
 
     def fail_over(self, address: str, error: Error, failures: int) -> Flow[None]:
         """Chooses the next node and backs off after a watch stream has failed. `failures` counts consecutive failed streams."""
-        if error.code in RETRYABLE:
+        if error.code in RETRYABLE and self._read_target:
+            self._choose_next_replica(address, error)
+        elif error.code in RETRYABLE:
             attempts = Attempts()
             attempts.note(address, error)
             self._choose_next_node(address, error, attempts, self.now < self._forwarding_until)
-        yield Wait(self.now + self._backoff(failures, error, float("inf")))
+        rounds = failures // len(self._endpoints if self._read_target else self._nodes)
+        yield Wait(self.now + self._backoff(rounds, error, float("inf")))
 
     def _prepare(self, message: Any, lane: Optional[Lane], until: float, timeout: float) -> tuple[Sequence[Body], Lane, Optional[Ticket]]:
         """Encodes a request or a part of a batch. Also returns its lane, and a ticket if it must pass through a queue."""
@@ -451,11 +474,6 @@ class Core:
         if self.stopped or (self.closed and not isinstance(message, messages.SessionClose)):
             raise failure(type(message), CLOSED, attempts.may_have_applied)
 
-    def _is_final(self, message: Any, answer: Error, attempts: Attempts) -> bool:
-        if is_refusal(answer):
-            return attempts.refusing.issuperset(self._nodes)
-        return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not is_safe_to_retry(message))
-
     def _is_avoided(self, address: str) -> bool:
         return self.now < self._unreachable.get(address, 0.0)
 
@@ -474,13 +492,21 @@ class Core:
                 self._nodes = [*self._endpoints, *learned[1 - ADDRESSES_MAX :], self._target]
         elif self._target == address and answer.code != Code.TOO_MANY_REQUESTS:
             self._forwarding_until = 0.0
-            index = self._nodes.index(address) + 1 if address in self._nodes else 0
-            others = [other for other in self._nodes[index:] + self._nodes[:index] if other != address]
-            self._target = min(others, key=lambda other: max(self.now, self._unavailable.get(other, 0.0)), default=address)
+            self._target = self._node_after(address, self._nodes)
 
-    def _backoff(self, failures: int, answer: Error, elapsed: float) -> float:
-        """The delay before a retry: none until every node has been tried, then exponential backoff with jitter."""
-        rounds = failures // len(self._nodes)
+    def _choose_next_replica(self, address: str, answer: Error) -> None:
+        """Moves reads to the next configured endpoint, unless a concurrent call has already done so."""
+        if self._read_target == address and answer.code != Code.TOO_MANY_REQUESTS:
+            self._read_target = self._node_after(address, self._endpoints)
+
+    def _node_after(self, address: str, nodes: Sequence[str]) -> str:
+        """The next of `nodes` in turn. A node that was just unavailable comes last."""
+        index = nodes.index(address) + 1 if address in nodes else 0
+        others = [other for other in (*nodes[index:], *nodes[:index]) if other != address]
+        return min(others, key=lambda other: max(self.now, self._unavailable.get(other, 0.0)), default=address)
+
+    def _backoff(self, rounds: int, answer: Error, elapsed: float) -> float:
+        """The delay before a retry, after every node has failed `rounds` times: none at first, then exponential backoff with jitter."""
         pause = min(BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MIN * 2 ** min(rounds, 10)) if rounds else 0.0
         if answer.code != Code.TOO_MANY_REQUESTS:
             pause = min(pause, max(SEARCH_SECONDS, elapsed / 10))

@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, Callable, Generic, Optional, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Generic, Literal, Optional, TypeVar
 
 from ._calls import Expected, Reads, Stream, Writes
 from ._codec import Text
@@ -58,6 +58,7 @@ class ClientHandle(Handle[Writes]):
         password: Optional[str] = None,
         token: Optional[str] = None,
         close_at_exit: bool = True,
+        read_from: Literal["leader", "endpoints"] = "leader",
     ) -> None:
         """Creates a client. It connects on the first request.
 
@@ -76,10 +77,15 @@ class ClientHandle(Handle[Writes]):
           addresses.
         - `close_at_exit`: whether to close the sessions when the interpreter exits normally. Otherwise they expire by
           their TTL.
+        - `read_from`: the nodes that serve reads and watches. With `"endpoints"`, the client uses the first of the given
+          endpoints, and the next if that one fails. A linearizable read stays linearizable, and a stale read needs no
+          contact with the leader. Writes, transactions, sessions and locks always go to the leader.
 
-        Raises `ValueError` for invalid endpoints or incomplete credentials, and `OSError` if a file cannot be loaded.
+        Raises `ValueError` for invalid arguments or incomplete credentials, and `OSError` if a file cannot be loaded.
         """
-        core = Core(endpoints_of(endpoints), timeout, cluster_id, SystemRandom())
+        if read_from not in ("leader", "endpoints"):
+            raise ValueError(f'read_from must be "leader" or "endpoints", not {read_from!r}')
+        core = Core(endpoints_of(endpoints), timeout, cluster_id, SystemRandom(), follows_leader=read_from == "leader")
         super().__init__(self._runner_class(core, name, Credentials(cacert, cert, key, user, password, token)), Writes(core))
         self._reads = Reads(core)
         if close_at_exit:

@@ -36,11 +36,8 @@ LANES: dict[type, Lane] = {
 CONTROL_BYTES_MAX = 16 * 1024
 """The size above which a control request counts as data. A leader can proclaim a value of any size."""
 
-READS = frozenset(
+STATE_READS = frozenset(
     {
-        messages.Status,
-        messages.Members,
-        messages.Figures,
         messages.Get,
         messages.GetAt,
         messages.Scan,
@@ -52,4 +49,7 @@ READS = frozenset(
         messages.Locks,
     }
 )
+"""The requests that read the replicated state, which any node can serve."""
+
+READS = STATE_READS | {messages.Status, messages.Members, messages.Figures}
 """The requests that change nothing."""

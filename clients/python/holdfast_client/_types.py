@@ -15,7 +15,7 @@ class Consistency(IntEnum):
     LINEARIZABLE = 0
     """The read reflects every write that was acknowledged before the read began."""
     STALE = 1
-    """The read reflects one node's state, which may be arbitrarily old. It needs no quorum."""
+    """The read reflects one node's state, which may be arbitrarily old unless the node has `--stale-reads-max`. It needs no quorum."""
 
 
 class Order(IntEnum):

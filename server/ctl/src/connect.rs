@@ -69,6 +69,10 @@ pub struct ConnectArgs {
     token_file: Option<PathBuf>,
     #[arg(long, value_name = "NAME", help = CONTEXT_HELP, value_parser = non_empty_arg)]
     context: Option<String>,
+    /// The nodes that serve reads and watches; `endpoints` uses only the given ones, which may be
+    /// followers or learners
+    #[arg(long, value_name = "NODES", value_enum, default_value_t = ReadNodes::Leader)]
+    read_from: ReadNodes,
     // This field must precede `timeout`, because parsing a field removes it from the matches.
     #[command(flatten)]
     timeout_source: TimeoutSource,
@@ -81,6 +85,13 @@ pub struct ConnectArgs {
     /// clones share the cache.
     #[arg(skip)]
     target: Arc<OnceLock<Result<Target, Failure>>>,
+}
+
+/// The values of `--read-from`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+enum ReadNodes {
+    Leader,
+    Endpoints,
 }
 
 /// Records whether `--timeout` was given. It adds no argument.
@@ -141,7 +152,7 @@ impl ConnectArgs {
 }
 
 impl Cluster {
-    /// Sends a read. A linearizable read goes to the leader; a stale read tries the configured
+    /// Sends a read. A linearizable read goes where `--read-from` says; a stale read tries the configured
     /// endpoints in order until one succeeds.
     pub async fn read(
         &self,

@@ -18,13 +18,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{BulkClient, Client, ClientOptions, Login, Tls};
+use client::{BulkClient, Client, ClientOptions, Login, ReadFrom, Tls};
 use serde::{Deserialize, Serialize};
 use support::address::{Endpoint, parse_endpoint};
 use support::text::visible;
 
 use super::contexts::Context;
-use super::{Cluster, ConnectArgs};
+use super::{Cluster, ConnectArgs, ReadNodes};
 use crate::outcome::Failure;
 use crate::secret;
 
@@ -47,6 +47,9 @@ pub struct Target {
     /// Whether calls may outlast the timeout while the cluster is slow, because the user set none.
     #[serde(default)]
     adapts_timeout: bool,
+    /// Whether reads and watches go to the endpoints instead of the leader.
+    #[serde(default)]
+    reads_from_endpoints: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -86,6 +89,7 @@ impl Target {
             endpoints: endpoints.into_iter().map(|endpoint| endpoint.address).collect(),
             tls,
             adapts_timeout: flags.timeout_source.is_default,
+            reads_from_endpoints: flags.read_from == ReadNodes::Endpoints,
             // Resolve the credentials last, so that all other errors are reported before the
             // password prompt.
             credentials: credentials(flags, &context)?,
@@ -118,6 +122,9 @@ impl Target {
         name.clone_into(&mut options.name);
         options.timeout = timeout;
         options.adapts_default_timeout = self.adapts_timeout;
+        if self.reads_from_endpoints {
+            options.read_from = ReadFrom::Endpoints;
+        }
         options.tls = self.tls.as_ref().map(|files| match &files.cert_and_key {
             Some((cert, key)) => Tls::new(&files.cacert).with_identity(cert, key),
             None => Tls::new(&files.cacert),
