@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine::disk::simulated::SimDisk;
 use parking_lot::Mutex;
@@ -28,6 +29,8 @@ pub struct Cluster {
     nodes: simulated::Cluster<Network>,
     services: BTreeMap<u64, Arc<Service>>,
     is_hub_paused: bool,
+    /// The simulated time, for the nodes that bound their stale reads.
+    now_us: Arc<AtomicU64>,
     /// An empty buffer, reused for the inputs of each event-loop iteration.
     inputs: Vec<Input>,
 }
@@ -78,6 +81,7 @@ impl Cluster {
             nodes: simulated::Cluster::new(1..=count, settings),
             services: BTreeMap::new(),
             is_hub_paused: false,
+            now_us: Arc::default(),
             inputs: Vec::new(),
         };
         (1..=count).for_each(|id| cluster.start_node(id, limits, budget_bytes));
@@ -131,6 +135,14 @@ impl Cluster {
         self.is_hub_paused = is_paused;
     }
 
+    /// Bounds the staleness of a node's reads, until the node restarts.
+    pub fn bound_stale_reads(&mut self, id: u64, bound: Micros) {
+        let (fresh_until, now_us) =
+            (self.nodes.node(id).bound_staleness(bound), Arc::clone(&self.now_us));
+        self.service(id)
+            .bound_stale_reads(fresh_until, move || Micros(now_us.load(Ordering::Relaxed)));
+    }
+
     /// The number of snapshots that leaders have offered.
     pub fn snapshots_sent(&self) -> u64 {
         self.nodes.snapshots_sent()
@@ -182,6 +194,7 @@ impl Cluster {
             }
         }
         self.nodes.step_by(us).expect("no client can stop a node");
+        self.now_us.store(self.nodes.now_us(), Ordering::Relaxed);
         if !self.is_hub_paused {
             for service in self.services.values() {
                 service.match_watches(Micros(self.nodes.now_us()));

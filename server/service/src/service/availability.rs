@@ -2,15 +2,18 @@
 //! the latency of its disks and links. The replica computes both.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use protocol::Error;
+use raft::Micros;
 use replica::{Availability, AvailabilityReport, ELECTION_FLUSHES};
 use state::State;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::staleness::Deadline;
 use crate::service::Service;
 
 impl Service {
@@ -72,6 +75,24 @@ impl Service {
                 return output;
             }
         }
+    }
+
+    /// Makes stale reads fail from the time in `fresh_until` on, which comes from
+    /// [`Replica::bound_staleness`](replica::Replica::bound_staleness). `clock` must be the clock of
+    /// the replica's turns. Only the first call has an effect.
+    pub fn bound_stale_reads(
+        &self,
+        fresh_until: Arc<AtomicU64>,
+        clock: impl Fn() -> Micros + Send + Sync + 'static,
+    ) {
+        self.stale_reads.get_or_init(|| Deadline { fresh_until, clock: Box::new(clock) });
+    }
+
+    /// Fails if the state may be older than the staleness bound. Call this before locking the state
+    /// or while holding the lock, because a state that was read earlier may predate the deadline.
+    #[inline]
+    pub(crate) fn check_staleness(&self) -> Result<(), Error> {
+        self.stale_reads.get().filter(|_| !self.is_sole_voter()).map_or(Ok(()), Deadline::check)
     }
 
     /// Whether `state` has everything that this node had applied before it started. Until then, it

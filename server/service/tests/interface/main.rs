@@ -13,4 +13,5 @@ mod native_reads;
 mod outdated_access;
 mod restoring;
 mod sessions;
+mod staleness;
 mod watches;

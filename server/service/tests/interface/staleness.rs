@@ -1,0 +1,64 @@
+//! The staleness bound holds for the reads of every API.
+
+use protocol::{Consistency, Error, ErrorCode, Request};
+use raft::Micros;
+use service::authenticator::Caller;
+use service::simulated::Cluster;
+use service::znodes::ZnodeOp;
+use service::{Retry, Source, ZnodeConnection, Znodes, is_too_stale};
+
+use crate::client::Client;
+
+fn read_stale(cluster: &mut Cluster, node: u64) -> Result<(), Error> {
+    let get = Request::Get { consistency: Consistency::Stale, key: "key".into() };
+    Client::of(cluster, node).call(cluster, get).map(drop)
+}
+
+/// Returns a cluster whose `node` serves stale reads within a bound of `bound_ms`.
+fn bounded(node: fn(&Cluster) -> u64, bound_ms: u64) -> (Cluster, u64) {
+    let mut cluster = Cluster::start(3);
+    let node = node(&cluster);
+    cluster.bound_stale_reads(node, Micros(bound_ms * 1_000));
+    cluster.run_until(|cluster| read_stale(cluster, node).ok());
+    (cluster, node)
+}
+
+#[test]
+fn isolated_node_fails_stale_reads_at_the_bound_and_serves_them_again_later() {
+    for role in [Cluster::follower, Cluster::leader] {
+        let (mut cluster, node) = bounded(role, 200);
+        for _ in 0..300 {
+            cluster.step();
+            read_stale(&mut cluster, node).unwrap();
+        }
+        cluster.isolate(node);
+        let isolated_ms = cluster.now_ms();
+        let error = cluster.run_until(|cluster| read_stale(cluster, node).err());
+        let served_ms = cluster.now_ms() - isolated_ms;
+        assert!((160..=200).contains(&served_ms), "{served_ms} ms");
+        assert!(error.code == ErrorCode::Unavailable && is_too_stale(&error), "{error}");
+        // The etcd API must report the error, so that its client turns to another node.
+        assert!(Retry::new(false).after(cluster.service(node), error, Micros(0)).is_err());
+
+        cluster.reconnect();
+        cluster.run_until(|cluster| read_stale(cluster, node).ok());
+    }
+}
+
+#[test]
+fn read_only_zookeeper_connection_is_served_only_within_the_bound() {
+    let (mut cluster, node) = bounded(Cluster::follower, 2_500);
+    cluster.disconnect(node);
+    let isolated_ms = cluster.now_ms();
+    let mut connection =
+        ZnodeConnection::open(cluster.service(node), Caller::Nobody, Source::default());
+    cluster.run_until(|_| connection.begin_read_only().then_some(()));
+    let error = cluster.run_until(|_| {
+        connection.submit(1, ZnodeOp::Read { reads: Vec::new(), catches_up: false });
+        connection.process();
+        connection.take_result().unwrap().expect("a local read is answered at once").1.err()
+    });
+    assert!(is_too_stale(&error), "{error}");
+    assert!((2_200..=2_500).contains(&(cluster.now_ms() - isolated_ms)));
+    assert!(!Znodes::of(cluster.service(node)).may_serve_read_only());
+}
