@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use kit::wait;
 use serde_json::json;
 
 use crate::support::{Cluster, Node, holdfast, layout, run, words};
@@ -75,8 +76,15 @@ fn membership_changes_print_json() {
     let quorums = json!({ "election_quorum": 2, "commit_quorum": 2 });
     assert_eq!(change(&cluster, "member quorum 0"), quorums);
 
+    assert_eq!(change(&cluster, "member priority 3 7"), json!({ "node": 3, "priority": 7 }));
+    let priority =
+        |cluster: &Cluster| change(cluster, "member list")["members"][2]["priority"].clone();
+    run(&mut cluster.client(1, &["member", "transfer", "2"])).expect(0, &["member priority 3 0"]);
+    run(&mut cluster.client(1, &["member", "priority", "9", "1"])).expect(3, &["not a member"]);
+
     cluster.rejoin(3);
     assert_eq!(change(&cluster, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
+    wait::until("the replacement has the priority", || priority(&cluster) == 7);
     assert_eq!(change(&cluster, "member remove 3"), json!({ "node": 3, "removed": true }));
     cluster.rejoin(3);
     let learner = json!({ "node": 3, "role": "learner" });

@@ -11,6 +11,7 @@ mod large_deletes;
 mod levels;
 mod memory;
 mod payloads;
+mod priorities;
 mod recovery;
 mod resume;
 mod scans;
