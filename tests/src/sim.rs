@@ -14,6 +14,7 @@
 //! - [`watch_checker`]: checks watch events against the applied changes;
 //! - [`access`]: the credential rotation workload of the `access` profile;
 //! - [`outsiders`]: clients that must never get a value, in the `outsider` profile;
+//! - [`sites`]: the staleness bound and leader priorities, in the `sites` profile;
 //! - [`degraded`]: lasting faults and bounds on the service during them;
 //! - [`old_terms`], [`elections`]: messages from earlier terms, and the check of election quorums;
 //! - [`import`]: the workload and the checker of the `import` profile;
@@ -69,6 +70,7 @@ pub mod report;
 pub mod schedule;
 pub mod script;
 pub mod service_client;
+pub mod sites;
 pub mod trace;
 pub mod ttl_checker;
 pub mod values;

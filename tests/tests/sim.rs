@@ -130,6 +130,15 @@ fn clients_without_permission_get_no_value_from_a_restarted_or_replaced_node() {
 }
 
 #[test]
+fn stale_reads_stay_within_their_bound_across_partitioned_sites() {
+    let summary = run_seeds(Profile::Sites, 1);
+    assert!(summary.requests("priority", "set") > 0, "{summary}");
+    for outcome in ["served", "refused"] {
+        assert!(summary.requests("bounded-read", outcome) > 0, "none was {outcome}: {summary}");
+    }
+}
+
+#[test]
 fn trace_is_determined_by_the_seed() {
     let trace = |seed| run_seed(Profile::Chaos, seed).trace_hash;
     let first = trace(100);

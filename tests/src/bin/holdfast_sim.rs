@@ -38,7 +38,8 @@ struct Args {
     /// (mixed, with more request types), access (chaos, with users and revoked credentials),
     /// import (chaos, during an import), heal (chaos, with lost disks and automatic replacement),
     /// terms (messages from earlier terms), degraded (bounds on the service during lasting faults),
-    /// or outsider (clients without permissions, with crashes and lost disks).
+    /// outsider (clients without permissions, with crashes and lost disks), or sites (partitions
+    /// and crashes across three sites, with bounded stale reads).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.

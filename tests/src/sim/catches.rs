@@ -107,6 +107,8 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Access, "CredentialNotChecked"),
     within(20, Profile::Access, "DenialNotConfirmed"),
     within(5, Profile::Terms, "CountsStaleVotes"),
+    within(20, Profile::Sites, "FreshBeforeApplied"),
+    within(20, Profile::Sites, "HeartbeatBoundsStaleness"),
     within(5, Profile::Degraded, "FixedTimeouts"),
     within(31, Profile::Degraded, "ControlBehindData"),
     within(31, Profile::Degraded, "LateCallsSent"),

@@ -128,6 +128,8 @@ pub struct Context {
     election_checker: ElectionChecker,
     /// Records which nodes must refuse clients without permissions.
     pub enforcement: Enforcement,
+    /// When any node first applied each revision, as (time, revision), in the `sites` profile.
+    pub first_applied: Vec<(u64, u64)>,
     /// Delays messages into later terms, in the `terms` profile.
     pub old_terms: Option<OldTerms>,
     /// Limits which disks may be corrupted.
@@ -160,6 +162,7 @@ impl Context {
             znode_checker: ZnodeChecker::default(),
             election_checker: ElectionChecker::default(),
             enforcement: Enforcement::default(),
+            first_applied: Vec::new(),
             old_terms: None,
             fault_budget: FaultBudget::new(guarantee, voters),
             trace,

@@ -89,6 +89,9 @@ const PIECE_BYTES: usize = 1_500;
 pub struct NetFaults {
     /// One-way packet latency, in microseconds.
     pub delay_us: RangeInclusive<u64>,
+    /// Extra one-way latency between nodes at different sites, in microseconds. The nodes are spread
+    /// over three sites in turn.
+    pub site_delay_us: u64,
     /// Fraction of packets that must be retransmitted, in parts per million.
     pub loss_ppm: u32,
     /// Extra latency of a retransmitted packet, in microseconds.
@@ -630,6 +633,9 @@ impl Network {
 
     fn delay_us(&mut self, from: Host, to: Host) -> u64 {
         let mut delay_us = self.random.within(&self.faults.delay_us);
+        if matches!((from, to), (Host::Node(from), Host::Node(to)) if from % 3 != to % 3) {
+            delay_us += self.faults.site_delay_us;
+        }
         if self.random.chance(self.faults.loss_ppm) {
             self.counters.resends += 1;
             delay_us += self.random.within(&self.faults.resend_us);

@@ -46,6 +46,7 @@ use super::outsiders::Outsiders;
 use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::random::Random;
+use super::sites::StaleReader;
 use super::znodes::ZnodeClient;
 
 mod front_end;
@@ -179,6 +180,7 @@ struct Process {
     local_watch_client: Option<LocalWatchClient>,
     znode_client: Option<ZnodeClient>,
     outsiders: Option<Outsiders>,
+    stale_reader: Option<StaleReader>,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
     new_requests: Vec<Input>,
@@ -495,6 +497,7 @@ impl Node {
                     + self.random.below(2 * self.plan.drift_ppm + 1),
             },
             local_watch_client: None,
+            stale_reader: None,
             znode_client: None,
             outsiders: None,
             links,
@@ -649,6 +652,10 @@ impl Node {
             node: self.id.0,
         };
         let serving = Service::new(ReplicaView::of(&replica), options);
+        process.stale_reader = self.plan.stale_reads_us_max.map(|bound_us| {
+            let bound = (replica.bound_staleness(Micros(bound_us)), bound_us);
+            StaleReader::new(&serving, bound, self.random.split())
+        });
         process.phase = Phase::Serving { replica: Box::new(replica), serving };
         process.busy_us = process.busy_us.max(self.disk.now_us());
         process.open_us = process.busy_us;
@@ -808,6 +815,8 @@ impl Node {
         if self.is_paused {
             return Ok(());
         }
+        // A connection's thread may run before the event loop, also after a pause.
+        process.read_stale(self.id, ctx);
         let Phase::Serving { replica, .. } = &mut process.phase else { return Ok(()) };
         self.disk.advance(now_us);
         let wall_ms = self.wall_ms + now_us / 1_000;
@@ -863,6 +872,7 @@ impl Node {
         self.run_local_watch_workload(ctx);
         self.run_znode_workload(ctx);
         self.run_outsiders(ctx);
+        self.run_site_workload(ctx);
         self.close_links(ctx)?;
         self.plan_next_turn(ctx);
         Ok(())

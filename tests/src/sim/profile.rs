@@ -68,11 +68,14 @@ pub enum Profile {
     /// Authentication is enabled during the run, after which nodes crash and lose their disks.
     /// [Clients without permissions](super::outsiders) keep trying to read.
     Outsider,
+    /// The faults of `Partition`, and crashes, across [three sites](super::sites) with leader
+    /// priorities and a bound on stale reads.
+    Sites,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 17] = [
+    pub const ALL: [(&'static str, Profile); 18] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -90,6 +93,7 @@ impl Profile {
         ("terms", Profile::Terms),
         ("degraded", Profile::Degraded),
         ("outsider", Profile::Outsider),
+        ("sites", Profile::Sites),
     ];
 
     /// Looks up a profile by name.
@@ -108,6 +112,7 @@ impl Profile {
             Profile::Calm | Profile::Slow | Profile::Degraded => Vec::new(),
             Profile::Crash | Profile::Terms | Profile::Outsider => CRASH_FAULTS.to_vec(),
             Profile::Partition => PARTITION_FAULTS.to_vec(),
+            Profile::Sites => [PARTITION_FAULTS, CRASH_FAULTS].concat(),
             Profile::Disk => DISK_FAULTS.to_vec(),
             Profile::Rot | Profile::Ruin => {
                 let corruption = Corruption::ALL
@@ -345,6 +350,8 @@ pub struct Plan {
     pub scenario: Option<Scenario>,
     /// Whether the nodes run the [import workload](super::import).
     pub has_import: bool,
+    /// The bound on the staleness of reads, in microseconds, if the run has one.
+    pub stale_reads_us_max: Option<u64>,
 }
 
 impl Plan {
@@ -367,6 +374,9 @@ impl Plan {
         }
         if profile == Profile::Outsider {
             return Plan::new(Profile::Crash, seed).with_outsiders(seed);
+        }
+        if profile == Profile::Sites {
+            return Plan::new(Profile::Partition, seed).with_sites(seed);
         }
         let mut random = Random::new(seed ^ 0x0070_6c61_6e00);
         let profile = profile.resolve(&mut random);
@@ -416,6 +426,7 @@ impl Plan {
             has_outsiders: false,
             scenario: None,
             has_import: false,
+            stale_reads_us_max: None,
             has_local_watch_workload: seed % 3 == 1,
             has_znode_workload: seed % 3 == 2,
             profile,
@@ -467,6 +478,22 @@ impl Plan {
             // Rare checkpoints keep the states without authentication on disk for longer.
             checkpoint_interval_bytes: random.skewed(&(256 << 10..=8 << 20)),
             ..plan
+        }
+    }
+
+    /// Spreads the nodes over three sites, with round trips of up to 80 ms.
+    fn with_sites(self, seed: u64) -> Plan {
+        let mut random = Random::new(seed ^ 0x7369_7465);
+        Plan {
+            profile: Profile::Sites,
+            faults: faults(Profile::Sites, &mut random),
+            net: NetFaults { site_delay_us: *random.pick(&[5_000, 40_000, 40_000]), ..self.net },
+            stale_reads_us_max: Some(*random.pick(&[400_000, 1_000_000])),
+            drift_ppm: self.drift_ppm.min(200),
+            // Each request takes longer, so more workers are needed for the same number.
+            workers: 3,
+            think_us: think_us(self.clients * 3, self.duration_us / 2, self.requests),
+            ..self
         }
     }
 
@@ -607,7 +634,8 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Heal
         | Profile::Terms
         | Profile::Degraded
-        | Profile::Outsider => 0,
+        | Profile::Outsider
+        | Profile::Sites => 0,
     }
 }
 
@@ -693,6 +721,7 @@ impl Shape {
             && self.is_lossy;
         NetFaults {
             delay_us: self.net_us / 2..=self.net_us * 3,
+            site_delay_us: 0,
             loss_ppm: if is_bad { 20_000 } else { 500 },
             resend_us: 20_000..=300_000,
             reset_ppm: if is_bad { 1_500 } else { 0 },

@@ -11,6 +11,7 @@ struct Net {
 impl Net {
     fn new() -> Net {
         let faults = NetFaults {
+            site_delay_us: 0,
             delay_us: 50..=500,
             loss_ppm: 100_000,
             resend_us: 1_000..=50_000,

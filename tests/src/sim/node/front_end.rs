@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use raft::NodeId;
 use service::Service;
 
-use super::{Node, Phase};
+use super::{Node, Phase, Process};
 use crate::sim::context::Context;
 use crate::sim::outsiders::Outsiders;
 
@@ -30,6 +31,14 @@ impl Node {
         }
     }
 
+    /// Runs the [workload of the `sites` profile](crate::sim::sites).
+    pub(super) fn run_site_workload(&mut self, ctx: &mut Context) {
+        if let Some(process) = self.process.as_mut().filter(|it| it.stale_reader.is_some()) {
+            process.read_stale(self.id, ctx);
+            self.take_requests(ctx.now_us());
+        }
+    }
+
     /// Runs the [clients without permissions](crate::sim::outsiders) of this process.
     pub(super) fn run_outsiders(&mut self, ctx: &mut Context) {
         let Some(process) = self.process.as_mut().filter(|_| self.plan.has_outsiders) else {
@@ -44,5 +53,16 @@ impl Node {
             ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
         self.take_requests(ctx.now_us());
+    }
+}
+
+impl Process {
+    /// Makes and checks a stale read, if the run bounds them and one is due.
+    pub(super) fn read_stale(&mut self, node: NodeId, ctx: &mut Context) {
+        if let Some(reader) = &mut self.stale_reader
+            && let Err(reason) = reader.run(self.clock.now(ctx.now_us()), ctx)
+        {
+            ctx.oracle.fail(|| format!("node {node}: {reason}"));
+        }
     }
 }
