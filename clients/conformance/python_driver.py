@@ -132,7 +132,7 @@ class Driver:
         return ["cancel_after"] if self._client is aio.Client else []
 
     async def do_connect(self, _: None, request: Json) -> None:
-        self._handles[request["as"]] = self._client(request["endpoints"], **pick(request, "timeout", "cacert"))
+        self._handles[request["as"]] = self._client(request["endpoints"], **pick(request, "timeout", "cacert", "read_from"))
 
     async def do_close(self, on: Any, request: Json) -> None:
         await done(on.close())
@@ -142,7 +142,8 @@ class Driver:
         return await done(put(request["key"], request["value"], **pick(request, "ttl")))
 
     async def do_get(self, on: Any, request: Json) -> Any:
-        found = await done(on.get(request["key"], **pick(request, "revision")))
+        stale = {"consistency": holdfast.Consistency.STALE} if request.get("stale") else {}
+        found = await done(on.get(request["key"], **pick(request, "revision"), **stale))
         return text(found) if isinstance(found, bytes) else value_of(found)
 
     async def do_get_many(self, on: Any, request: Json) -> Any:

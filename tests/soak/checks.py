@@ -77,6 +77,7 @@ def project_checks() -> Iterator[Check]:
     # Its exit code is 2 if an interpreter is not available.
     yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
     yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90)
+    yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90)
     yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl"])
     for part in ("alerts", "unit", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)

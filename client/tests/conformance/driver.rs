@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_client::{
-    Certainty, Client, ClientOptions, Condition, Error, Expect, Item, KeyRange, LockGuard,
-    LockOptions, Operation, OperationResult, OptimisticTxn, Pipeline, PipelineReply, RangeItem,
-    Result, Scan, Session, SessionState, Tls, Wait, Watch, Watcher,
+    Certainty, Client, ClientOptions, Condition, Consistency, Error, Expect, Item, KeyRange,
+    LockGuard, LockOptions, Operation, OperationResult, OptimisticTxn, Pipeline, PipelineReply,
+    RangeItem, ReadFrom, Result, Scan, Session, SessionState, Tls, Wait, Watch, Watcher,
 };
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -120,6 +120,9 @@ fn connect(request: &Value) -> Result<Object> {
     let mut options = ClientOptions::default();
     options.timeout = seconds(&request["timeout"]).expect("a client has a timeout");
     options.tls = request["cacert"].as_str().map(Tls::new);
+    if request["read_from"] == "endpoints" {
+        options.read_from = ReadFrom::Endpoints;
+    }
     Client::connect(&endpoints, options).map(Object::Client)
 }
 
@@ -157,6 +160,9 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
         }),
         "get" => value_json(match request["revision"].as_u64() {
             Some(revision) => client.get_at(revision, field("key")).await?.item,
+            None if request["stale"] == true => {
+                client.get_with(Consistency::Stale, field("key")).await?.item
+            }
             None => client.get(field("key")).await?.item,
         }),
         "get_many" => {
