@@ -14,6 +14,8 @@
 
 mod alarm;
 mod auth;
+#[cfg(feature = "simulated")]
+pub mod benchmarks;
 mod call;
 mod cluster;
 mod compact;

@@ -23,6 +23,8 @@ use service::{EventPage, Handle, Op, OpResult, Output, WatchOpened, WatchPolicy}
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
+#[cfg(feature = "simulated")]
+pub(crate) use self::events::encode as encode_events;
 pub(crate) use self::events::key_value;
 use self::watcher::Watcher;
 use crate::call::Call;

@@ -37,7 +37,7 @@ pub(crate) fn key_value(event: &protocol::Event) -> KeyValue {
 
 /// Encodes the events of a page as the `events` field of a response. As in etcd, events up to the
 /// compacted revision `hidden_below` have no previous value.
-pub(super) fn encode(page: &EventPage, hidden_below: u64) -> Bytes {
+pub(crate) fn encode(page: &EventPage, hidden_below: u64) -> Bytes {
     if page.events().first().is_some_and(|first| first.revision <= hidden_below) {
         return encode_unshared(page.events(), hidden_below);
     }
