@@ -347,6 +347,11 @@ impl Keys {
         self.tree.get(key).filter(|item| !self.is_unpurged(key, item))
     }
 
+    /// Returns the index position of a key, or the position at which it would be inserted.
+    pub(crate) fn position(&self, key: &[u8]) -> Hint {
+        self.tree.position(key, Hint::NONE)
+    }
+
     pub(crate) fn item_hinted(&self, key: &[u8], hint: Hint) -> Option<&Item> {
         self.stored_item(key, hint).filter(|item| !self.is_unpurged(key, item))
     }

@@ -312,6 +312,9 @@ impl State {
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
         let (locks, sessions, revision) = (&self.locks, &self.sessions, self.store.revision);
+        // Search once for the key that the condition and the put of most transactions share.
+        let unhinted = if hint == Hint::NONE { operations.first_key() } else { None };
+        let hint = unhinted.map_or(hint, |key| self.store.keys.position(key));
         let transaction = Transaction { operations, locks, sessions, source, hint };
         let paused = self.paused_transaction.take().zip(self.incremental_delete.take());
         let (mut plan, mut copy) = match paused {
