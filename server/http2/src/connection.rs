@@ -173,33 +173,26 @@ impl Connection {
     }
 
     /// Like [`Connection::send_data`], but `encode` appends exactly `bytes` bytes to the output
-    /// buffer. If `encode` fails, nothing is queued and no window is used. It is not called for a
-    /// closed stream, or if there is nothing to send.
+    /// buffer. It is not called for a closed stream, or if there is nothing to send.
     #[inline]
-    pub fn send_data_with<E>(
+    pub fn send_data_with(
         &mut self,
         stream: StreamId,
         bytes: usize,
         is_end: bool,
-        encode: impl FnOnce(&mut BytesMut) -> Result<(), E>,
-    ) -> Result<(), E> {
+        encode: impl FnOnce(&mut BytesMut),
+    ) {
         if !self.has_frame(stream, bytes, is_end) {
-            return Ok(());
+            return;
         }
         let out = self.output.frames();
-        let (start, mut encoded) = (out.len(), Ok(()));
         frame::put_data(out, stream.number(), is_end, self.send_frame_bytes_max, |out| {
             out.reserve(bytes);
             let end = out.len() + bytes;
-            encoded = encode(out);
-            assert!(encoded.is_err() || out.len() == end, "the declared length must be appended");
+            encode(out);
+            assert_eq!(out.len(), end, "the encoder must append the declared length");
         });
-        if encoded.is_ok() {
-            self.finish_send(stream, bytes, is_end);
-        } else {
-            out.truncate(start);
-        }
-        encoded
+        self.finish_send(stream, bytes, is_end);
     }
 
     /// Like [`Connection::send_data`], but queues a reference to `data` for a vectored write.

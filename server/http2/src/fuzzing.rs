@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::frame::{self, Frame, HEAD_BYTES, Head, Kind, PREFACE, Setting, WINDOW_BYTES_DEFAULT};
 use crate::hpack::Decoder;
@@ -149,12 +149,7 @@ impl Server {
             match stream.number() % 3 {
                 0 => connection.send_data(stream, &data, is_end),
                 1 => connection.send_shared(stream, data, is_end),
-                _ => {
-                    let Ok(()) = connection.send_data_with(stream, data.len(), is_end, |out| {
-                        out.extend_from_slice(&data);
-                        Ok::<(), std::convert::Infallible>(())
-                    });
-                }
+                _ => connection.send_data_with(stream, data.len(), is_end, |out| out.put(data)),
             }
             connection.is_open(stream)
         });

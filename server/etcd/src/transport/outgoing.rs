@@ -85,12 +85,9 @@ impl Outgoing {
                 }
                 Piece::Prefix(_) | Piece::Bytes(_) | Piece::Deferred(_) => {
                     let length = self.copied_bytes(rest);
-                    http2
-                        .send_data_with(stream, length, false, |out| {
-                            self.copy(out, length);
-                            Ok::<(), ()>(())
-                        })
-                        .ok();
+                    http2.send_data_with(stream, length, false, |out| {
+                        self.copy(out, length);
+                    });
                     length
                 }
             };

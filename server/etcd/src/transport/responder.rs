@@ -130,13 +130,10 @@ impl Responder {
         }
         self.begin_message(stream, length);
         let prefix = prefix(false, length).expect("the message is small");
-        self.http2
-            .send_data_with(stream, bytes, false, |out| {
-                out.put_slice(&prefix);
-                message.write(out, length);
-                Ok::<(), ()>(())
-            })
-            .ok();
+        self.http2.send_data_with(stream, bytes, false, |out| {
+            out.put_slice(&prefix);
+            message.write(out, length);
+        });
         self.count_small(bytes);
         self.end(stream, Ok(()));
     }

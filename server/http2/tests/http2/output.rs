@@ -2,7 +2,7 @@
 
 use std::io::IoSlice;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http2::{Event, Field, Limits};
 
 use crate::peer::*;
@@ -32,13 +32,7 @@ fn all_ways_to_send_and_to_write_give_the_same_bytes() {
         match random.u8(..3) {
             0 => peer.server.send_data(stream, &data, false),
             1 => peer.server.send_shared(stream, data, false),
-            _ => {
-                let encode = |out: &mut BytesMut| {
-                    out.extend_from_slice(&data);
-                    Ok::<(), ()>(())
-                };
-                peer.server.send_data_with(stream, bytes, false, encode).unwrap();
-            }
+            _ => peer.server.send_data_with(stream, bytes, false, |out| out.put(data)),
         }
         if random.u8(..20) == 0 {
             peer.server.shrink();
@@ -69,19 +63,6 @@ fn neither_received_nor_shared_data_is_copied() {
     peer.server.send_shared(stream, data, false);
     peer.server.output().advance(9);
     assert_eq!(peer.server.output().chunk().as_ptr(), address);
-}
-
-#[test]
-fn failed_encoding_queues_nothing_and_uses_no_window() {
-    let mut peer = Peer::new();
-    let stream = peer.open(1, END_STREAM);
-    peer.server.send_data(stream, b"a", false);
-    let failed = peer.server.send_data_with(stream, 30_000, true, |out| {
-        out.extend_from_slice(&vec![0; 20_000]);
-        Err("unreadable value")
-    });
-    assert_eq!((failed, peer.server.send_capacity(stream)), (Err("unreadable value"), 65_534));
-    assert_eq!(peer.read(), [raw(DATA, 0, 1, "a")]);
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn stale_id_affects_neither_the_output_nor_the_next_stream_in_its_slot() {
     peer.server.send_headers(stale, OK, true);
     peer.server.send_data(stale, b"a", true);
     peer.server.send_shared(stale, "a".into(), true);
-    assert_eq!(peer.server.send_data_with(stale, 1, true, |_| Err("called")), Ok(()));
+    peer.server.send_data_with(stale, 1, true, |_| panic!("nothing must be encoded"));
     peer.server.release(stale, 1);
     peer.server.reset(stale, ErrorCode::CANCEL);
     assert_eq!((peer.read(), peer.server.send_capacity(stale)), (vec![], 0));
