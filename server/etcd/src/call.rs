@@ -15,7 +15,7 @@ use crate::errors;
 use crate::memory::Memory;
 pub(crate) use crate::multiplexer::Reply;
 use crate::options::Options;
-use crate::status::{Code, Status};
+use crate::status::{Code, Status, quote};
 
 /// The metadata of a call that affects how it is served.
 #[derive(Clone, Copy, Debug, Default)]
@@ -172,7 +172,7 @@ impl Call {
 /// Parses a `grpc-timeout`: one to eight digits and a unit.
 fn parse_timeout(text: &[u8]) -> Result<Duration, Status> {
     let malformed = || {
-        let text = format!("malformed grpc-timeout: \"{}\"", text.escape_ascii());
+        let text = format!("malformed grpc-timeout: \"{}\"", quote(text));
         Status::new(Code::Internal, text)
     };
     let (unit, digits) = text.split_last().ok_or_else(malformed)?;

@@ -41,6 +41,8 @@ impl Identities {
     /// instead of copied.
     pub(crate) fn token(&self, header: &[u8]) -> Option<Bytes> {
         let token = header.strip_prefix(b"Bearer ").unwrap_or(header);
+        // One byte beyond the limit keeps a longer token invalid and uncached.
+        let token = &token[..token.len().min(TOKEN_BYTES_MAX + 1)];
         let verified = self.verified.lock();
         let cached =
             verified.iter().rev().filter_map(|(it, _)| it.as_ref()).find(|it| *it == token);

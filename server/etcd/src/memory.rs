@@ -153,25 +153,21 @@ impl Charge {
         self.bytes
     }
 
-    /// Changes the charge to `bytes`, which are already allocated.
-    pub(crate) fn resize(&mut self, bytes: usize) {
-        if bytes != self.bytes {
-            self.set(bytes, false);
-        }
-    }
-
     /// Records that a part of the charged output was written, so the client is not stalled.
     pub(crate) fn record_progress(&self) {
         self.memory.account.lock().has_progressed = true;
     }
 
-    fn set(&mut self, bytes: usize, has_progressed: bool) {
+    /// Changes the charge to `bytes`, which are already allocated.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        if bytes == self.bytes {
+            return;
+        }
         let mut account = self.memory.account.lock();
         let counted_before = account.counted_reply_bytes;
         account.counted_reply_bytes -= self.usage.counted_reply_bytes(self.bytes);
         account.bytes[self.usage as usize] -= std::mem::replace(&mut self.bytes, bytes);
         account.add(self.usage, bytes);
-        account.has_progressed |= has_progressed;
         let has_shrunk = account.counted_reply_bytes < counted_before;
         drop(account);
         if has_shrunk && counted_before >= UNSENT_REPLY_BYTES_MIN {
@@ -182,6 +178,9 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.set(0, self.usage != Usage::Request);
+        if self.usage != Usage::Request {
+            self.record_progress();
+        }
+        self.resize(0);
     }
 }

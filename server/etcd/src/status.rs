@@ -5,6 +5,9 @@ use std::fmt;
 
 pub use etcd_api::Code;
 
+/// A message quotes at most this many bytes of a header.
+const QUOTED_BYTES_MAX: usize = 256;
+
 /// The code and the message of a failed call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
@@ -43,3 +46,8 @@ impl fmt::Display for Status {
 }
 
 impl std::error::Error for Status {}
+
+/// Shortens and escapes a header of a request, so that a message can quote it.
+pub(crate) fn quote(value: &[u8]) -> String {
+    value[..value.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string()
+}

@@ -39,13 +39,21 @@ pub enum Event {
         violation: Violation,
     },
     /// A send window has grown.
-    Writable {
-        /// The stream whose window has grown, or `None` if any stream may have more capacity.
-        stream: Option<StreamId>,
-    },
+    Writable(Window),
     /// The client has sent GOAWAY. Open streams continue.
     GoAway {
         /// The client's reason.
         code: ErrorCode,
     },
+}
+
+/// The send windows that a frame has enlarged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Window {
+    /// The window that all streams share.
+    Connection,
+    /// The window of one stream.
+    Stream(StreamId),
+    /// The window of each stream, after a change of the client's settings.
+    AllStreams,
 }

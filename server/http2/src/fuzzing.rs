@@ -134,8 +134,10 @@ impl Server {
                 assert!(body.len() <= LIMITS.stream_window_bytes as usize);
             }
             Event::Reset { stream, .. } => assert!(self.echoes.remove(&stream).is_some()),
-            Event::Writable { stream: Some(stream) } => assert!(self.echoes.contains_key(&stream)),
-            Event::Writable { stream: None } | Event::Rejected { .. } | Event::GoAway { .. } => {}
+            Event::Writable(crate::Window::Stream(stream)) => {
+                assert!(self.echoes.contains_key(&stream));
+            }
+            Event::Writable(_) | Event::Rejected { .. } | Event::GoAway { .. } => {}
         }
     }
 

@@ -17,6 +17,7 @@ use etcd_api::ResponseHeader;
 use http2::StreamId;
 use protocol::Error;
 use service::auth::Identity;
+use service::kv::KvOp;
 use service::{Handle, Op, OpResult, Retry};
 use tokio::time::Instant;
 
@@ -33,7 +34,7 @@ use crate::{alarm, errors};
 /// A larger request must be measured before it is decoded, which its handler does.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The estimated memory of a call, without its request and its operation.
-const CALL_BYTES: usize = 512;
+const CALL_BYTES: usize = 1 << 10;
 /// The most users for which a connection keeps a handle. A proxy may send the calls of many users
 /// over one connection.
 const USERS_MAX: usize = 16;
@@ -49,8 +50,6 @@ pub(super) struct Direct {
     arrived: Vec<StreamId>,
     /// The size of the arrived requests that are not ranges.
     arrived_write_bytes: usize,
-    /// The size of all requests in `calls`.
-    request_bytes: usize,
     users: Vec<User>,
     users_opened: u64,
     handed_over: Vec<(StreamId, DirectCall)>,
@@ -84,6 +83,8 @@ struct User {
     handle: Handle,
     /// The operations without a reply, including those of canceled calls.
     inflight: usize,
+    /// Whether one of those operations may be too costly for the replica's thread.
+    has_costly: bool,
     /// Whether the handle knows the size of the current batch.
     expects_batch: bool,
 }
@@ -111,14 +112,19 @@ impl Direct {
         self.calls.len()
     }
 
-    /// The memory of the calls.
+    /// The memory of the calls, without their requests, which are slices of the read buffers.
     pub(super) fn held_bytes(&self) -> usize {
-        self.calls.len() * CALL_BYTES + self.request_bytes
+        self.calls.len() * CALL_BYTES
     }
 
     /// Whether an operation waits for its reply.
     pub(super) fn is_waiting(&self) -> bool {
         self.users.iter().any(|user| user.inflight > 0)
+    }
+
+    /// Whether an operation in flight may be too costly for the replica's thread.
+    pub(super) fn has_costly(&self) -> bool {
+        self.users.iter().any(|user| user.inflight > 0 && user.has_costly)
     }
 
     /// Opens a call whose request has not arrived yet. Returns the time at which the call expires.
@@ -147,7 +153,6 @@ impl Direct {
         let is_whole = length
             .and_then(|it| prefix(false, it).ok())
             .is_some_and(|it| body[..PREFIX_BYTES] == it);
-        self.request_bytes += body.len();
         self.arrived_write_bytes += if call.method == kv::Method::Range { 0 } else { body.len() };
         (call.body, call.is_end, call.stage) = (body, is_end, Stage::Arrived);
         if is_whole {
@@ -159,7 +164,7 @@ impl Direct {
 
     /// Forgets a call. Its operation may still take effect.
     pub(super) fn remove(&mut self, stream: StreamId) -> Option<DirectCall> {
-        self.calls.remove(stream).inspect(|call| self.request_bytes -= call.body.len())
+        self.calls.remove(stream)
     }
 
     /// Takes the next call that its handler must serve.
@@ -190,24 +195,18 @@ impl Direct {
         if self.arrived.is_empty() {
             return true;
         }
-        let is_short = connection.memory.is_nearly_full();
         for index in 0..self.arrived.len() {
             let stream = self.arrived[index];
             let Some(call) = self.calls.get_mut(stream) else { continue };
-            match if is_short { Admission::HandOver } else { call.admit() } {
-                Admission::Submit(Prepared { op, .. }, _)
-                    if is_inline && op.key_count().is_none_or(|keys| keys > INLINE_KEYS_MAX) =>
-                {
+            match call.admit() {
+                Admission::Submit(Prepared { op, .. }, _) if is_inline && is_costly(&op) => {
                     self.arrived.drain(..index);
                     return false;
                 }
                 Admission::Submit(prepared, identity) => {
                     self.submit_one(connection, stream, prepared, identity);
                 }
-                Admission::Fail(status) => {
-                    call.count_request();
-                    self.reject(stream, status, responder);
-                }
+                Admission::Fail(status) => self.reject(stream, status, responder),
                 Admission::HandOver => self.hand_over(stream),
             }
         }
@@ -228,6 +227,8 @@ impl Direct {
         for index in (0..self.users.len()).rev() {
             loop {
                 if !connection.memory.has_room_for_reply() {
+                    // Let another user go first next time.
+                    self.users.rotate_right(usize::from(header.is_some()));
                     return Progress::Paused;
                 }
                 let Poll::Ready(output) = self.users[index].handle.poll_next(cx) else { break };
@@ -263,7 +264,7 @@ impl Direct {
         Prepared { op, shape, .. }: Prepared,
         identity: Identity,
     ) {
-        let (op, batch_bytes) = (Op::Kv(op), self.arrived_write_bytes);
+        let (is_costly, op, batch_bytes) = (is_costly(&op), Op::Kv(op), self.arrived_write_bytes);
         let has_history = connection.service.check_history(&op).is_ok();
         let user = self.user(connection, identity);
         let Some(user) = user.filter(|user| has_history && user.handle.has_capacity()) else {
@@ -272,12 +273,11 @@ impl Direct {
         if !std::mem::replace(&mut user.expects_batch, true) {
             user.handle.expect_batch(batch_bytes);
         }
+        user.has_costly = is_costly || user.has_costly && user.inflight > 0;
         user.inflight += 1;
         user.handle.submit_accepted(operation_id(stream), op);
         let stage = Stage::Submitted { user: user.number, shape };
-        let call = self.calls.get_mut(stream).expect("the call was just admitted");
-        call.count_request();
-        call.stage = stage;
+        self.calls.get_mut(stream).expect("the call was just admitted").stage = stage;
     }
 
     /// Returns the handle of `identity`, or `None` if the connection has too many busy handles.
@@ -291,7 +291,14 @@ impl Direct {
         }
         self.users_opened += 1;
         let (number, handle) = (self.users_opened, identity.connect(&connection.service));
-        self.users.push(User { number, identity, handle, inflight: 0, expects_batch: false });
+        self.users.push(User {
+            number,
+            identity,
+            handle,
+            inflight: 0,
+            has_costly: false,
+            expects_batch: false,
+        });
         self.users.last_mut()
     }
 
@@ -312,7 +319,7 @@ impl Direct {
             Ok(_) => unreachable!("a key-value operation has a key-value result"),
             Err(error) => return self.fail(stream, error, responder),
         };
-        let Some(DirectCall { stage: Stage::Submitted { shape, .. }, .. }) = self.remove(stream)
+        let Some(DirectCall { stage: Stage::Submitted { shape, .. }, .. }) = self.complete(stream)
         else {
             unreachable!("only a submitted call gets a reply")
         };
@@ -342,8 +349,14 @@ impl Direct {
     }
 
     fn reject(&mut self, stream: StreamId, status: Status, responder: &mut Responder) {
-        self.remove(stream);
+        self.complete(stream);
         responder.end(stream, Err(status));
+    }
+
+    /// Removes a call that needs no handler, and counts its request as a handler would.
+    fn complete(&mut self, stream: StreamId) -> Option<DirectCall> {
+        let count = |it: &DirectCall| it.head.route.counters.received(it.body.len() - PREFIX_BYTES);
+        self.remove(stream).inspect(count)
     }
 
     fn hand_over(&mut self, stream: StreamId) {
@@ -356,10 +369,6 @@ impl DirectCall {
     fn expiry(&self) -> Option<Instant> {
         let Stage::Opened(limit) = self.stage else { return self.deadline };
         Some(self.deadline.map_or(limit, |deadline| deadline.min(limit)))
-    }
-
-    fn count_request(&self) {
-        self.head.route.counters.received(self.body.len() - PREFIX_BYTES);
     }
 
     /// Runs the checks of [`kv::unary`] that need no waiting.
@@ -379,6 +388,10 @@ impl DirectCall {
         };
         if is_allowed { Admission::Submit(prepared, identity) } else { Admission::HandOver }
     }
+}
+
+fn is_costly(op: &KvOp) -> bool {
+    op.key_count().is_none_or(|keys| keys > INLINE_KEYS_MAX)
 }
 
 /// The ID under which a call's operation is submitted. No two streams of a connection share it.

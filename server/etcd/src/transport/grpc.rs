@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::call::{Call, Metadata};
 use crate::connection::Connection;
 use crate::route::{Handler, Route};
-use crate::status::{Code, Status};
+use crate::status::{Code, Status, quote};
 use crate::{errors, routes};
 
 const GRPC: &[u8] = b"application/grpc";
@@ -23,8 +23,6 @@ const ACCEPT_GZIP: Field<'_> = Field::indexed(b"grpc-accept-encoding", b"gzip");
 const STATUS_OK: Field<'_> = Field::indexed(b"grpc-status", b"0");
 /// The ASCII characters that `grpc-message` carries percent-encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
-/// An error text quotes at most this many bytes of a header.
-const QUOTED_BYTES_MAX: usize = 256;
 
 /// The valid headers of a gRPC call.
 pub(super) struct Head {
@@ -153,8 +151,4 @@ fn send_error(http2: &mut http2::Connection, stream: StreamId, head: &[Field<'_>
 /// Whether a content type is gRPC's, alone or with a subtype or parameters.
 fn names_grpc(content_type: &[u8]) -> bool {
     matches!(content_type.strip_prefix(GRPC), Some([] | [b'+' | b';', ..]))
-}
-
-fn quote(value: &[u8]) -> String {
-    value[..value.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string()
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::task::AtomicWaker;
 use futures_util::{FutureExt, StreamExt};
 use http2::{Field, StreamId};
@@ -29,8 +30,8 @@ const HANDLER_BYTES: usize = 4 << 10;
 
 /// One part of a response.
 pub(super) enum Part {
-    /// The headers of a gRPC response, which otherwise precede its first message.
-    CallHead,
+    /// The start of a streaming gRPC response, with the future that interrupts the call.
+    StreamHead(BoxFuture<'static, Status>),
     Message(Message),
     /// The status and the headers of a plain HTTP response.
     PlainHead(Box<http::response::Parts>),
@@ -49,6 +50,7 @@ pub(super) struct Handlers {
 
 struct Running {
     parts: Responses<Part>,
+    interruption: Option<BoxFuture<'static, Status>>,
     inbound: Inbound,
     waker: Waker,
     deadline: Option<Instant>,
@@ -73,18 +75,25 @@ impl Handlers {
     }
 
     /// Starts the handler that `handler` builds from the request's body. Fails if the memory budget
-    /// has no room.
+    /// has no room for a handler that holds `request_bytes` of its request.
     pub(super) fn start(
         &mut self,
         stream: StreamId,
         deadline: Option<Instant>,
-        memory: &Arc<Memory>,
+        (memory, request_bytes): (&Arc<Memory>, usize),
         handler: impl FnOnce(Requests<Bytes>) -> Responses<Part>,
     ) -> Result<(), Status> {
-        let charge = memory.reserve(HANDLER_BYTES)?;
+        let charge = memory.reserve(HANDLER_BYTES + request_bytes)?;
         let waker = Waker::from(Arc::new(StreamWaker { stream, woken: Arc::clone(&self.woken) }));
         let (inbound, body) = Inbound::new(memory, waker.clone());
-        let running = Running { parts: handler(body), inbound, waker, deadline, _charge: charge };
+        let running = Running {
+            parts: handler(body),
+            interruption: None,
+            inbound,
+            waker,
+            deadline,
+            _charge: charge,
+        };
         self.running.insert(stream, running);
         self.woken.streams.lock().push(stream);
         Ok(())
@@ -102,12 +111,11 @@ impl Handlers {
     /// Schedules the handlers that waited for room in their responses. Returns whether any handler
     /// must be polled.
     pub(super) fn resume(&mut self, responder: &mut Responder) -> bool {
-        let resumed = responder.take_resumed();
-        if self.is_empty() {
-            return false;
-        }
         let mut streams = self.woken.streams.lock();
-        streams.extend(resumed);
+        streams.extend(responder.take_resumed());
+        if self.is_empty() {
+            streams.clear();
+        }
         !streams.is_empty()
     }
 
@@ -158,7 +166,10 @@ impl Running {
                 break;
             };
             match part.transpose()? {
-                Some(Part::CallHead) => responder.send_call_head(stream),
+                Some(Part::StreamHead(interruption)) => {
+                    self.interruption = Some(interruption);
+                    responder.send_call_head(stream);
+                }
                 Some(Part::Message(message)) => responder.push_message(stream, message)?,
                 Some(Part::PlainHead(head)) => {
                     let status = Field::literal(b":status", head.status.as_str().as_bytes());
@@ -173,7 +184,8 @@ impl Running {
             }
         }
         responder.http2.release(stream, self.inbound.take_consumed());
-        Poll::Pending
+        let Some(interruption) = &mut self.interruption else { return Poll::Pending };
+        pin!(unconstrained(interruption)).poll(&mut cx).map(Err)
     }
 }
 

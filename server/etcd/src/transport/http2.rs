@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
-use http2::{ErrorCode, Event, Limits, StreamId};
+use http2::{ErrorCode, Event, Limits, StreamId, Window};
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
 use tls::Stream;
 use tokio::task::yield_now;
@@ -168,8 +168,7 @@ impl Task {
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Turn>> {
         const MOVE_BACK: Poll<io::Result<Turn>> = Poll::Ready(Ok(Turn::Move(Move::ToClientThread)));
         let is_inline = self.placement == Placement::Inline;
-        let may_read = self.responder.http2.unsent_bytes() < UNSENT_BYTES_MAX;
-        let read = if may_read { self.wire.poll_read(cx)? } else { Poll::Pending };
+        let read = if self.is_throttled() { Poll::Pending } else { self.wire.poll_read(cx)? };
         // A connection that gets busier leaves the replica's thread before it does the new work.
         if is_inline && self.wire.input.len() > LIGHT_BYTES_MAX {
             return MOVE_BACK;
@@ -178,6 +177,7 @@ impl Task {
             log_rejection(&self.connection, &error);
             return Poll::Ready(Ok(Turn::Move(Move::End)));
         }
+        let was_throttled = self.is_throttled();
         if is_inline && self.responder.http2.open_streams() > 1
             || !self.direct.submit(&self.connection, &mut self.responder, is_inline)
         {
@@ -202,8 +202,7 @@ impl Task {
         }
         let has_expired = self.poll_timer(cx).is_ready();
         let has_handlers = self.handlers.resume(&mut self.responder);
-        let has_input =
-            read.is_ready() || !may_read && self.responder.http2.unsent_bytes() < UNSENT_BYTES_MAX;
+        let has_input = read.is_ready() || was_throttled && !self.is_throttled();
         let has_replies = progress == Progress::Unfinished
             || progress == Progress::Paused && self.connection.memory.has_room_for_reply();
         if has_input || has_replies || has_handlers || has_output || has_expired {
@@ -212,13 +211,21 @@ impl Task {
         Poll::Pending
     }
 
-    /// Handles all complete frames in the input.
+    fn is_throttled(&self) -> bool {
+        self.responder.http2.unsent_bytes() >= UNSENT_BYTES_MAX
+    }
+
+    /// Handles the complete frames in the input.
     fn receive(&mut self) -> Result<(), http2::Error> {
-        let mut now = None;
-        while let Some(event) = self.responder.http2.next_event(&mut self.wire.input)? {
+        let (mut arrival, mut have_windows_grown) = (None, false);
+        while !self.is_throttled()
+            && let Some(event) = self.responder.http2.next_event(&mut self.wire.input)?
+        {
             match event {
                 Event::Request { stream, is_end } => {
-                    self.open(stream, *now.get_or_insert_with(Instant::now));
+                    let observe = || (Instant::now(), self.connection.memory.is_nearly_full());
+                    let (now, is_memory_short) = *arrival.get_or_insert_with(observe);
+                    self.open(stream, now, is_memory_short);
                     if is_end {
                         self.receive_body(stream, Bytes::new(), true);
                     }
@@ -231,14 +238,18 @@ impl Task {
                     self.responder.cancel(stream);
                 }
                 Event::Rejected { violation } => log_rejection(&self.connection, &violation),
-                Event::Writable { stream } => self.responder.unblock(stream),
-                Event::GoAway { .. } => {}
+                Event::Writable(Window::Stream(stream)) => self.responder.send(stream),
+                Event::Writable(Window::AllStreams) => have_windows_grown = true,
+                Event::Writable(Window::Connection) | Event::GoAway { .. } => {}
             }
+        }
+        if have_windows_grown {
+            self.responder.unblock_all();
         }
         Ok(())
     }
 
-    fn open(&mut self, stream: StreamId, now: Instant) {
+    fn open(&mut self, stream: StreamId, now: Instant, is_memory_short: bool) {
         let head = match Head::parse(&self.connection, self.responder.http2.headers()) {
             Ok(Some(head)) => head,
             Ok(None) => return self.open_plain(stream),
@@ -250,7 +261,8 @@ impl Task {
             }
         };
         self.responder.open_call(stream, &head, now);
-        if let Some(method) = head.route.kv_method.filter(|_| !head.is_gzip) {
+        // Only a handler reserves its memory before it starts.
+        if let Some(method) = head.route.kv_method.filter(|_| !head.is_gzip && !is_memory_short) {
             let expiry = self.direct.open(stream, head, method, now);
             self.wake_at(expiry);
         } else {
@@ -264,9 +276,10 @@ impl Task {
             log_rejection(&self.connection, &"the method, the path or a header is invalid");
             return self.responder.http2.reset(stream, ErrorCode::PROTOCOL_ERROR);
         };
+        let bytes = parts::plain_request_bytes(self.responder.http2.headers());
         let connection = Arc::clone(&self.connection);
         let handler = |body| parts::of_plain_request(connection, request.map(|()| body));
-        match self.handlers.start(stream, None, &self.connection.memory, handler) {
+        match self.handlers.start(stream, None, (&self.connection.memory, bytes), handler) {
             Ok(()) => self.responder.open_plain(stream),
             Err(_) => self.responder.http2.reset(stream, ErrorCode::REFUSED_STREAM),
         }
@@ -280,9 +293,10 @@ impl Task {
         deadline: Option<Instant>,
         received: Bytes,
     ) {
+        let memory = (&self.connection.memory, received.len());
         let handler =
             |rest| parts::of_call(head, Box::pin(stream::once(ready(Ok(received))).chain(rest)));
-        match self.handlers.start(stream, deadline, &self.connection.memory, handler) {
+        match self.handlers.start(stream, deadline, memory, handler) {
             Ok(()) => self.wake_at(deadline),
             Err(status) => self.responder.end(stream, Err(status)),
         }
@@ -336,6 +350,7 @@ impl Task {
             waits: self.direct.is_waiting(),
             bytes: self.direct.held_bytes() + self.responder.http2.unsent_bytes(),
             has_more: self.is_draining
+                || self.direct.has_costly()
                 || self.responder.http2.open_streams() > self.direct.len().min(1),
             requests: service.requests(),
         };

@@ -2,7 +2,6 @@
 //! plain HTTP requests.
 
 use std::sync::Arc;
-use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::future::ready;
@@ -20,6 +19,9 @@ use crate::http::Body;
 use crate::message::{Frame, Requests, Responses};
 use crate::route::{Handler, Route, interruption};
 use crate::status::Status;
+
+/// The estimated memory of one field in a header map, without its name and value.
+const FIELD_BYTES: usize = 128;
 
 /// Serves a gRPC call whose request has the body `body`.
 pub(super) fn of_call(head: Head, body: Requests<Bytes>) -> Responses<Part> {
@@ -42,6 +44,12 @@ pub(super) fn of_call(head: Head, body: Requests<Bytes>) -> Responses<Part> {
 pub(super) fn plain_request(headers: &Headers) -> Option<Request<()>> {
     let request = Request::builder().method(headers.method()).uri(headers.path());
     headers.iter().fold(request, |request, (name, value)| request.header(name, value)).body(()).ok()
+}
+
+/// Estimates the memory of the result of [`plain_request`].
+pub(super) fn plain_request_bytes(headers: &Headers) -> usize {
+    let fields = headers.iter().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
+    headers.path().len() + fields.sum::<usize>()
 }
 
 /// Serves a request that is not a gRPC call.
@@ -84,7 +92,8 @@ async fn invoke(
             handler(call.clone(), requests(route, call.clone(), reader)).await?
         }
     };
-    Ok(Box::pin(stream::once(ready(Ok(Part::CallHead))).chain(until_interrupted(&call, frames))))
+    let head = Part::StreamHead(interruption(&call));
+    Ok(Box::pin(stream::once(ready(Ok(head))).chain(frames.map_ok(message))))
 }
 
 fn requests(route: &'static Route, call: Call, reader: Reader) -> Requests<Bytes> {
@@ -96,15 +105,6 @@ fn requests(route: &'static Route, call: Call, reader: Reader) -> Requests<Bytes
         Ok(Some((Bytes::copy_from_slice(&request), (call, reader))))
     });
     Box::pin(requests.fuse())
-}
-
-/// Passes on the messages of a streaming call. While it has none, the call can be interrupted.
-fn until_interrupted(call: &Call, mut frames: Responses<Frame>) -> Responses<Part> {
-    let mut interruption = interruption(call);
-    Box::pin(stream::poll_fn(move |cx| match frames.poll_next_unpin(cx) {
-        Poll::Pending => interruption.as_mut().poll(cx).map(|status| Some(Err(status))),
-        frame @ Poll::Ready(_) => frame.map_ok(message),
-    }))
 }
 
 fn message(frame: Frame) -> Part {

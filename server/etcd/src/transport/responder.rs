@@ -188,11 +188,8 @@ impl Responder {
         }
     }
 
-    /// Queues the responses that waited for the window of `stream`, or of any stream.
-    pub(super) fn unblock(&mut self, stream: Option<StreamId>) {
-        if let Some(stream) = stream {
-            return self.send(stream);
-        }
+    /// Queues all responses that waited for the window of their stream.
+    pub(super) fn unblock_all(&mut self) {
         let is_blocked = |it: &Response| !it.is_queued && it.body.unsent_bytes() > 0;
         let blocked = self.responses.iter().filter(|(_, response)| is_blocked(response));
         for stream in blocked.map(|(stream, _)| stream).collect::<Vec<_>>() {
@@ -283,7 +280,7 @@ impl Responder {
         let usage = if response.is_unary() { Usage::Reply } else { Usage::Stream };
         let charge = response.charge.get_or_insert_with(|| self.memory.charge(usage, 0));
         charge.resize(response.body.held_bytes());
-        // A stream that has used up its own window is queued again by `unblock`.
+        // A stream that has used up its own window is queued again when that window grows.
         let is_blocked =
             self.http2.send_capacity(stream) == 0 && self.http2.connection_send_capacity() > 0;
         if !is_blocked && !std::mem::replace(&mut response.is_queued, true) {

@@ -22,6 +22,8 @@ pub(super) struct Wire {
     pub(super) input: BytesMut,
     /// The size of the allocation behind `input`, which `BytesMut` does not report after a split.
     input_bytes: usize,
+    /// Earlier read buffers with their sizes, while requests in flight hold slices of them.
+    retired: Vec<(BytesMut, usize)>,
     read_bytes: usize,
     /// Whether the client has closed its side.
     is_ended: bool,
@@ -32,21 +34,25 @@ impl Wire {
         // Small replies cannot overtake the bytes in the kernel's buffer.
         limit_unsent_bytes(stream.socket());
         let input_bytes = input.capacity();
-        Wire { stream, input, input_bytes, read_bytes: READ_BYTES_MIN, is_ended: false }
+        let (retired, read_bytes) = (Vec::new(), READ_BYTES_MIN);
+        Wire { stream, input, input_bytes, retired, read_bytes, is_ended: false }
     }
 
     pub(super) fn is_ended(&self) -> bool {
         self.is_ended
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.input_bytes
+    /// Frees the read buffers that are no longer used, and returns the size of the others.
+    pub(super) fn memory_bytes(&mut self) -> usize {
+        // Reclaiming a whole buffer succeeds only if no slice of it remains.
+        self.retired.retain_mut(|(buffer, bytes)| !buffer.try_reclaim(*bytes));
+        self.input_bytes + self.retired.iter().map(|(_, bytes)| bytes).sum::<usize>()
     }
 
     /// Frees the spare part of the read buffer.
     pub(super) fn shrink(&mut self) {
-        self.input = BytesMut::from(&self.input[..]);
-        (self.input_bytes, self.read_bytes) = (self.input.capacity(), READ_BYTES_MIN);
+        self.read_bytes = READ_BYTES_MIN;
+        self.replace_input(0);
     }
 
     /// Registers the socket with the current runtime.
@@ -60,10 +66,11 @@ impl Wire {
     /// that no wake-up follows.
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut total = 0;
-        while total < READ_BYTES_MAX && !self.is_ended {
-            if self.input.capacity() - self.input.len() < self.read_bytes / 2 {
-                self.input.reserve(self.read_bytes);
-                self.input_bytes = self.input.capacity();
+        while self.input.len() < READ_BYTES_MAX && !self.is_ended {
+            if self.input.capacity() - self.input.len() < self.read_bytes / 2
+                && !self.input.try_reclaim(self.read_bytes)
+            {
+                self.replace_input(self.read_bytes);
             }
             let bytes = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))?;
             total += bytes;
@@ -100,5 +107,14 @@ impl Wire {
     pub(super) async fn finish(&mut self, output: &mut impl Buf) -> io::Result<()> {
         self.stream.write_all_buf(output).await?;
         finish(&mut self.stream, &[]).await
+    }
+
+    /// Moves the unparsed bytes to a new buffer, which has room for `spare_bytes` more.
+    fn replace_input(&mut self, spare_bytes: usize) {
+        let mut input = BytesMut::with_capacity(self.input.len() + spare_bytes);
+        input.extend_from_slice(&self.input);
+        self.input.clear();
+        let bytes = std::mem::replace(&mut self.input_bytes, input.capacity());
+        self.retired.push((std::mem::replace(&mut self.input, input), bytes));
     }
 }

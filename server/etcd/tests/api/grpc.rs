@@ -183,3 +183,31 @@ async fn deadline_ends_a_submitted_call() {
     let response = raw.call("Put", &[("grpc-timeout", "5m")], &put).await;
     assert_eq!(response.statuses(), (200, Code::DeadlineExceeded));
 }
+
+#[tokio::test]
+async fn error_quotes_only_the_start_of_a_large_header() {
+    let (_cluster, _, mut raw) = connect().await;
+    let large = "x".repeat(10_000);
+    for name in [":method", ":path", "content-type", "grpc-encoding", "grpc-timeout"] {
+        let response = raw.call("Put", &[(name, &large)], &frame(&PutRequest::new("k", ""))).await;
+        assert!(response.fields["grpc-message"].len() < 400, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn read_buffers_of_waiting_calls_count_against_the_budget() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader();
+    let mut raw = RawClient::connect(cluster.address(leader)).await;
+    let (put, padding) = (frame(&PutRequest::new("key", "v")), "x".repeat(60_000));
+    raw.call("Put", &[], &put).await;
+    for node in 1..=3 {
+        cluster.simulated().disk(node).stall(u64::MAX / 2);
+    }
+    for _ in 0..40 {
+        raw.start("Put", &[("padding", &padding)], &put);
+    }
+    raw.call("Other", &[], &put).await;
+    let held_bytes = cluster.simulated().budget(leader).held_bytes();
+    assert!(held_bytes > 1 << 20, "{held_bytes}");
+}

@@ -257,6 +257,41 @@ async fn sequential_client_moves_to_the_replica_thread_and_a_stream_moves_it_bac
 }
 
 #[tokio::test]
+async fn sequential_ranges_stay_off_the_replica_thread() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader();
+    let (client, service) =
+        (cluster.client(leader).await, Arc::clone(cluster.simulated().service(leader)));
+    let range = async {
+        for _ in 0..100 {
+            client.range(RangeRequest::new("a", "z")).await.unwrap();
+        }
+    };
+    let observe = async {
+        while service.inline_slots().in_use() == 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = range => {}
+        () = observe => panic!("the connection has moved"),
+    }
+}
+
+#[tokio::test]
+async fn stopping_node_ends_a_watch_that_its_client_does_not_read() {
+    let (cluster, client) = single_node().await;
+    let _unread = watch(&client, "key").await;
+    for _ in 0..4 {
+        client.put("key", vec![7; 128 << 10]).await.unwrap();
+    }
+    let clients = Arc::clone(cluster.simulated().service(1).clients());
+    cluster.simulated().stop(1);
+    until(&cluster, || clients.count() == 0).await;
+    assert!(held_bytes(&cluster) > 0, "the connection is still open");
+}
+
+#[tokio::test]
 async fn stopping_node_closes_a_connection_on_the_replica_thread() {
     let (cluster, client) = single_node().await;
     put_until_inline(&cluster, &client).await;

@@ -65,8 +65,10 @@ fn half_closed_stream_rejects_data_and_headers() {
 fn half_closed_stream_accepts_window_updates_and_a_reset_with_any_code() {
     let (mut peer, code) = (Peer::new(), ErrorCode(0xff));
     let stream = peer.open(1, END_STREAM);
-    let expected =
-        [Event::Writable { stream: Some(stream) }, Event::Reset { stream, code, violation: None }];
+    let expected = [
+        Event::Writable(http2::Window::Stream(stream)),
+        Event::Reset { stream, code, violation: None },
+    ];
     assert_eq!(peer.send(&[window_update(1, 1), reset(1, code)]), expected);
     assert_eq!(peer.read(), [], "a reset is never answered with a reset");
 }

@@ -65,9 +65,7 @@ impl Echo {
                 body.extend_from_slice(&data);
                 *is_complete = is_end;
             }
-            Event::Reset { violation: None, .. }
-            | Event::Writable { .. }
-            | Event::GoAway { .. } => {}
+            Event::Reset { violation: None, .. } | Event::Writable(_) | Event::GoAway { .. } => {}
             Event::Reset { .. } | Event::Rejected { .. } => panic!("{event:?}"),
         }
     }
