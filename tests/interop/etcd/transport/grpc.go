@@ -41,11 +41,17 @@ func grpcProtocol() protocol {
 }
 
 func grpcContentTypes() []variation {
-	return append(
+	others := append(each("content-type", "Application/GRPC", "application/json", ""), header("content-type"))
+	for i := range others {
+		others[i].difference = &difference{reason: plainHTTP2, allows: func(r request, a answer) bool {
+			return r.get(":path") != putPath && a.status != 0 && a.code == "" && a.stored == ""
+		}}
+	}
+	return slices.Concat(
 		each("content-type", "application/grpc+proto", "application/grpc+json", "application/grpc+", "application/grpc;charset=utf-8",
-			"application/grpc-web", "application/grpcx", "Application/GRPC", "application/json", ""),
-		header("content-type"),
-		header("content-type", "text/plain", "application/grpc"))
+			"application/grpc-web", "application/grpcx"),
+		[]variation{header("content-type", "text/plain", "application/grpc")},
+		others)
 }
 
 // grpcAuthorities has what Go clients before 3.5.1 and gRPC's C core send for several endpoints and for Unix sockets.
@@ -56,7 +62,7 @@ func grpcAuthorities() []variation {
 		header(":authority").like(ordinary, lenientHeaders),
 		all(header(":authority"), header("host", "localhost")),
 		header("host", "other"),
-		header("host", "a", "b"))
+		header("host", "a", "b").like(ordinary, lenientHeaders))
 }
 
 func grpcTimeouts() []variation {
@@ -73,13 +79,11 @@ func grpcMetadata() []variation {
 		header("trace-bin", "!").like(ordinary, lenientHeaders),
 		header("trace", "\xff"),
 		header("te"),
-		header("te", "gzip"),
 		header("hasleader", "true"),
 		header("client-api-version", "3.5"),
-		header("client-api-version", "\xff"),
+		header("client-api-version", "\xff").gives(200, "3", versionFirst),
 		header("grpc-accept-encoding", "gzip"),
 		header(":scheme", "https"),
-		header(":scheme"),
 	}
 }
 
@@ -135,6 +139,7 @@ func grpcSingles() []variation {
 	call := func(path string, message []byte) variation {
 		return all(header(":path", path), body("request", framed(0, message)))
 	}
+	reset := func(v variation) variation { return v.gives(0, "aborted", malformedHTTP2) }
 	large := func(valueBytes int) variation {
 		return all(usesGzip, body(fmt.Sprintf("gzip of %d bytes", valueBytes), framed(1, compress(putMessage(valueBytes)))))
 	}
@@ -153,17 +158,19 @@ func grpcSingles() []variation {
 		all(usesGzip, body("empty compressed message", framed(1, nil))),
 		large(1_000_000), large(1_800_000), large(10_000_000),
 		header(":path", putPath[1:]),
-		header(":path", ""),
-		header(":path"),
-		header(":method"),
+		reset(header(":path", "")),
+		reset(header(":path")),
+		reset(header(":method")),
+		reset(header(":scheme")),
+		reset(header("te", "gzip")),
+		reset(header("transfer-encoding", "chunked")),
+		reset(header("keep-alive", "timeout=5")),
+		reset(header("content-length", "1")),
 		header("connection", "close"),
-		header("transfer-encoding", "chunked"),
-		header("keep-alive", "timeout=5"),
-		header("content-length", "1"),
 		header("Trace", "upper case"),
 		header("trace", " space "),
 		padding("trace-", 1, 200_000),
-		padding("trace-", 1, 1<<20).gives(0, "aborted", headerLimit),
+		padding("trace-", 1, 300_000).gives(431, "13", headerLimit),
 		call("/grpc.health.v1.Health/Check", nil),
 		call("/grpc.health.v1.Health/List", nil),
 		all(call("/v3lockpb.Lock/Lock", lock), header("grpc-timeout", "200m")),

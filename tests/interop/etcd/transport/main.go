@@ -146,7 +146,7 @@ func (c *comparison) explain(p protocol, variations []variation, got answer) (st
 		case v.difference == nil:
 		case v.difference.equivalent != nil:
 			reason, equivalents[i].apply = v.difference.reason, v.difference.equivalent
-		case v.difference.allows(got):
+		case v.difference.allows(p.build(variations), got):
 			return v.difference.reason, nil
 		}
 	}

@@ -17,6 +17,9 @@ const (
 	headProbes     = "the health routes answer HEAD"
 	noBrowsers     = "the gateway rejects requests from web pages"
 	streamErrors   = "the gateway reports malformed JSON in a stream"
+	malformedHTTP2 = "a request that HTTP/2 defines as malformed is reset"
+	plainHTTP2     = "the HTTP routes are also served over HTTP/2 without TLS"
+	versionFirst   = "the client API version is checked first"
 	headerLimit    = "headers have a lower size limit"
 )
 
@@ -44,8 +47,8 @@ type difference struct {
 	reason string
 	// equivalent makes the request to which etcd gives the candidate's answer.
 	equivalent change
-	// allows returns whether the candidate's answer is the documented one.
-	allows func(answer) bool
+	// allows returns whether the candidate's answer to a request is the documented one.
+	allows func(request, answer) bool
 }
 
 // protocol is a way to reach a server, with its variations.
@@ -86,6 +89,15 @@ func (a answer) String() string {
 	return fmt.Sprintf("HTTP %d, code %q %.200q, headers [%s], body %.200q, stored [%.60s]", a.status, a.code, a.message, a.headers, a.body, a.stored)
 }
 
+// build returns the ordinary request with some variations.
+func (p protocol) build(variations []variation) request {
+	r := p.put()
+	for _, v := range variations {
+		v.apply(&r)
+	}
+	return r
+}
+
 func (p protocol) describe(variations ...variation) string {
 	var names []string
 	for _, v := range variations {
@@ -102,7 +114,7 @@ func (v variation) like(other variation, reason string) variation {
 
 // gives documents that the candidate answers with an HTTP status and a gRPC code, and stores nothing.
 func (v variation) gives(status int, code, reason string) variation {
-	allows := func(a answer) bool { return a.status == status && a.code == code && a.stored == "" }
+	allows := func(_ request, a answer) bool { return a.status == status && a.code == code && a.stored == "" }
 	v.difference = &difference{reason: reason, allows: allows}
 	return v
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -70,11 +69,7 @@ func (s *server) enableAuth() error {
 
 // send sends a varied put. It then deletes what the request has stored, so that every request finds the same state.
 func (s *server) send(p protocol, variations []variation) (answer, error) {
-	r := p.put()
-	for _, v := range variations {
-		v.apply(&r)
-	}
-	r.headers = slices.Clone(r.headers)
+	r := p.build(variations)
 	for i := range r.headers {
 		r.headers[i][1] = strings.ReplaceAll(r.headers[i][1], tokenPlaceholder, s.token)
 	}
