@@ -7,6 +7,7 @@
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
+use etcd_api::schema::Described;
 use etcd_api::{
     DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, ResponseHeader,
     TxnRequest, TxnResponse,
@@ -186,7 +187,7 @@ fn check_size(request: &impl Message, options: &Options) -> Result<usize, Status
 }
 
 /// Like [`unary`], for the services that are built on the KV service.
-async fn typed<R: Message + Default>(
+async fn typed<R: Message + Described + Default>(
     call: &Call,
     method: Method,
     request: impl Message,

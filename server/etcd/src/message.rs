@@ -12,7 +12,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use etcd_api::TxnRequest;
 use etcd_api::schema::{Described, Kind, Label, Schema};
 use futures_core::Stream;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{
+    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field,
+};
 use prost::{DecodeError, Message};
 
 use crate::errors;
@@ -155,13 +157,54 @@ pub(crate) fn admit(
 }
 
 /// Decodes a request that [`admit`] has accepted.
-pub(crate) fn decode<T: Message + Default>(message: Bytes) -> Result<T, Status> {
-    T::decode(message).map_err(|error| malformed(&error))
+pub(crate) fn decode<T: Message + Described + Default>(message: Bytes) -> Result<T, Status> {
+    let mut decoded = T::default();
+    merge(&mut decoded, message).map(|()| decoded)
 }
 
 /// Like [`decode`], but reuses the memory of the empty message `into`.
-pub(crate) fn merge(into: &mut impl Message, message: Bytes) -> Result<(), Status> {
-    into.merge(message).map_err(|error| malformed(&error))
+#[expect(clippy::needless_pass_by_value, reason = "the decoded message keeps slices of it")]
+pub(crate) fn merge<T: Message + Described>(into: &mut T, message: Bytes) -> Result<(), Status> {
+    if into.merge(message.clone()).is_ok() {
+        return Ok(());
+    }
+    // prost rejects a known field with another wire type, which etcd skips like an unknown field.
+    into.clear();
+    into.merge(matching_fields(T::schema(), &message, 0)?).map_err(|error| malformed(&error))
+}
+
+/// Copies the fields of an encoded message, and of its nested messages, whose number and wire type
+/// match the schema.
+fn matching_fields(schema: &Schema, mut message: &[u8], depth: usize) -> Result<Bytes, Status> {
+    if depth > DEPTH_MAX {
+        return Err(errors::TOO_MANY_OPS);
+    }
+    let mut out = BytesMut::new();
+    while !message.is_empty() {
+        let start = message;
+        let (number, wire_type, payload) =
+            next_field(&mut message).map_err(|error| malformed(&error))?;
+        let Some(field) = schema.field(number) else { continue };
+        let matches = match field.kind {
+            Kind::Message(nested) if wire_type == WireType::LengthDelimited => {
+                let nested = matching_fields(nested(), payload, depth + 1)?;
+                encode_key(number, wire_type, &mut out);
+                encode_varint(nested.len() as u64, &mut out);
+                out.put(nested);
+                continue;
+            }
+            Kind::Message(_) | Kind::String | Kind::Bytes => wire_type == WireType::LengthDelimited,
+            Kind::Bool | Kind::Int64 | Kind::Uint32 | Kind::Uint64 | Kind::Enum(_) => {
+                let is_packed =
+                    field.label == Label::Repeated && wire_type == WireType::LengthDelimited;
+                is_packed || wire_type == WireType::Varint
+            }
+        };
+        if matches {
+            out.extend_from_slice(&start[..start.len() - message.len()]);
+        }
+    }
+    Ok(out.freeze())
 }
 
 /// Counts the elements of all repeated fields in an encoded message and its nested messages.
@@ -178,7 +221,7 @@ fn count_elements(
     // The lengths of a transaction's three lists, indexed by field number.
     let (mut elements, mut list_lengths) = (0, [0; 4]);
     while !message.is_empty() {
-        let (number, payload) = next_field(&mut message).map_err(|error| malformed(&error))?;
+        let (number, _, payload) = next_field(&mut message).map_err(|error| malformed(&error))?;
         let Some(field) = schema.field(number) else { continue };
         elements += usize::from(field.label == Label::Repeated);
         if is_txn && let Some(length) = list_lengths.get_mut(number as usize) {
@@ -194,17 +237,17 @@ fn count_elements(
     Ok(elements)
 }
 
-/// Removes the first field from `message`. Returns the field's number and, for a length-delimited
-/// field, the payload.
-fn next_field<'a>(message: &mut &'a [u8]) -> Result<(u32, &'a [u8]), DecodeError> {
+/// Removes the first field from `message`. Returns the field's number, its wire type and, for a
+/// length-delimited field, the payload.
+fn next_field<'a>(message: &mut &'a [u8]) -> Result<(u32, WireType, &'a [u8]), DecodeError> {
     let (number, wire_type) = decode_key(message)?;
     let mut value = *message;
     skip_field(wire_type, number, message, DecodeContext::default())?;
     if wire_type != WireType::LengthDelimited {
-        return Ok((number, &[]));
+        return Ok((number, wire_type, &[]));
     }
     decode_varint(&mut value)?;
-    Ok((number, &value[..value.len() - message.len()]))
+    Ok((number, wire_type, &value[..value.len() - message.len()]))
 }
 
 fn malformed(error: &DecodeError) -> Status {
@@ -215,4 +258,40 @@ fn malformed(error: &DecodeError) -> Status {
         return errors::TOO_MANY_OPS;
     }
     Status::new(Code::Internal, format!("grpc: error unmarshalling request: {text}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use etcd_api::watch_request::RequestUnion;
+    use etcd_api::{WatchCreateRequest, WatchRequest};
+
+    use super::*;
+
+    /// Regression test: a known field with another wire type failed the call, whereas etcd skips
+    /// the field.
+    #[test]
+    fn field_with_another_wire_type_is_skipped_at_any_depth() {
+        let create = [
+            &b"\x0a\x01k"[..], // key
+            b"\x2a\x01\x01",   // filters, packed
+            b"\x28\x00",       // filters, not packed
+            b"\x10\x07",       // range_end as a varint
+            b"\x1a\x01\x07",   // start_revision as bytes
+            b"\x1d\x07\0\0\0", // start_revision as 32 bits
+        ]
+        .concat();
+        let cancel_as_varint = [0x10, 0x07];
+        let length = u8::try_from(create.len()).unwrap();
+        let request = [&[0x0a, length][..], &create, &cancel_as_varint].concat();
+        let expected = WatchCreateRequest {
+            key: "k".into(),
+            filters: vec![1, 0],
+            ..WatchCreateRequest::default()
+        };
+        let decoded: WatchRequest = decode(request.clone().into()).unwrap();
+        assert_eq!(decoded.request_union, Some(RequestUnion::CreateRequest(expected)));
+
+        let truncated = Bytes::copy_from_slice(&request[..request.len() - 1]);
+        assert_eq!(decode::<WatchRequest>(truncated).unwrap_err().code(), Code::Internal);
+    }
 }
