@@ -170,7 +170,7 @@ impl<T> Session<T> {
         Ok(())
     }
 
-    /// Handles a frame whose payload of `length` bytes lies in `frames`.
+    /// Handles a frame whose payload of `length` bytes is part of `frames`.
     fn handle(&mut self, frame: Frame<'_>, length: usize, frames: &Bytes) -> io::Result<()> {
         if let Some((id, is_end, mut block)) = self.continued.take() {
             let Frame::Continuation { stream, fragment, is_complete } = frame else {
