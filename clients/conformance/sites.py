@@ -19,11 +19,7 @@ from collections.abc import Awaitable
 from contextlib import AsyncExitStack, suppress
 from typing import Callable
 
-from harness.checks import require, wait_until
-from harness.cluster import memory_directory
-from harness.servers import Port
-
-from clusters import HOST, TARGET, Cluster, Failure, clear_settings
+from clusters import HOST, TARGET, Cluster, Failure, Port, clear_settings, memory_directory, require, wait_until
 from driver import Driver
 from run import HERE, driver_commands
 
