@@ -148,8 +148,9 @@ async def seconds_served(read: Reader, since: float) -> float:
     return last - since
 
 
-async def check_reads(sites: Sites, drivers: list[Driver]) -> None:
-    readers = {"etcd": etcd_reader(sites)}
+async def check_reads(sites: Sites, drivers: list[Driver]) -> list[str]:
+    """Returns the clients whose reads are too slow, so that a busy machine does not prevent the other checks."""
+    readers, slow = {"etcd": etcd_reader(sites)}, []
     for driver in drivers:
         readers[driver.name] = await native_reader(driver, sites, "endpoints")
         remote = await median_seconds(await native_reader(driver, sites, "leader"), 5)
@@ -157,7 +158,8 @@ async def check_reads(sites: Sites, drivers: list[Driver]) -> None:
     for name, read in readers.items():
         local = await median_seconds(read, 200)
         print(f"{name}: a stale read at the learner takes {local * 1000:.2f} ms")
-        require(local < LOCAL_READ_SECONDS_MAX, f"{name} does not read locally")
+        if local >= LOCAL_READ_SECONDS_MAX:
+            slow.append(name)
     sites.learner_link.is_up.clear()
     cut_at = time.monotonic()
     for name, served in zip(readers, await asyncio.gather(*(seconds_served(read, cut_at) for read in readers.values()))):
@@ -166,6 +168,7 @@ async def check_reads(sites: Sites, drivers: list[Driver]) -> None:
     sites.learner_link.is_up.set()
     for read in readers.values():
         await median_seconds(read, 1)
+    return slow
 
 
 def check_priority(sites: Sites) -> None:
@@ -193,8 +196,9 @@ async def main() -> None:
             stack.push_async_callback(drivers[-1].stop)
         await sites.connect()
         await asyncio.to_thread(sites.form)
-        await check_reads(sites, drivers)
+        slow = await check_reads(sites, drivers)
         await asyncio.to_thread(check_priority, sites)
+        require(not slow, f"stale reads at the learner take {LOCAL_READ_SECONDS_MAX * 1000:g} ms or more: {', '.join(slow)}")
 
 
 if __name__ == "__main__":
