@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use clap::Command;
 
 /// The options of client commands that `etcdctl` takes before the subcommand. Each takes a value.
-const OPTIONS: [&str; 14] = [
+const OPTIONS: [&str; 15] = [
     "--endpoints",
     "--cacert",
     "--cert",
@@ -13,6 +13,7 @@ const OPTIONS: [&str; 14] = [
     "--user",
     "--password-file",
     "--token-file",
+    "--read-from",
     "--context",
     "--timeout",
     "--command-timeout",
