@@ -37,7 +37,7 @@ const SLOW_ITERATION_US: u64 = 100_000;
 /// Minimum interval between two warnings about slow iterations.
 const WARNING_INTERVAL_US: u64 = 10_000_000;
 /// A busy loop polls its sockets between iterations, once it has run for this long.
-const POLL_INTERVAL_US: u64 = 50;
+const POLL_INTERVAL_US: u64 = 200;
 /// After an input, the [`Alarm`] is set at most this far ahead. The deadlines that the input leads
 /// to, such as that of the log's NOTE frame, are usually no nearer, so the alarm only moves later.
 const ACTIVE_US: u64 = 5_000;
