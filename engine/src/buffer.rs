@@ -96,11 +96,16 @@ impl Frame {
         }
     }
 
-    /// Returns a zero-copy slice that keeps the frame alive.
+    /// Returns a zero-copy slice that keeps the frame alive. A frame in the segment cache is copied
+    /// instead, because a slice would keep its whole segment in memory.
     ///
     /// Requires: `start + bytes` is within the frame.
     pub fn slice(self: &Arc<Frame>, start: usize, bytes: usize) -> Bytes {
-        Bytes::from_owner(FrameRef(Arc::clone(self))).slice(start..start + bytes)
+        let range = start..start + bytes;
+        match &self.0 {
+            Memory::Pooled { .. } => Bytes::from_owner(FrameRef(Arc::clone(self))).slice(range),
+            Memory::Cached(frame) => Bytes::copy_from_slice(&frame[range]),
+        }
     }
 }
 

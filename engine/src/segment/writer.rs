@@ -50,7 +50,7 @@ pub(crate) trait FrameCache {
     /// `None`, without calling `encode`, if the segment is not cached.
     fn append(
         &mut self,
-        slot: u32,
+        slot_and_kind: (u32, SegmentKind),
         offset_and_bytes: (u64, usize),
         encode: &mut dyn FnMut(&mut [u8]),
     ) -> Option<Bytes>;
@@ -64,7 +64,12 @@ pub(crate) struct NoCache;
 impl FrameCache for NoCache {
     fn begin_segment(&mut self, _: u32) {}
 
-    fn append(&mut self, _: u32, _: (u64, usize), _: &mut dyn FnMut(&mut [u8])) -> Option<Bytes> {
+    fn append(
+        &mut self,
+        _: (u32, SegmentKind),
+        _: (u64, usize),
+        _: &mut dyn FnMut(&mut [u8]),
+    ) -> Option<Bytes> {
         None
     }
 }
@@ -250,7 +255,7 @@ impl SegmentWriter {
             }
             crc = encode(self.tag, &mut header, records, &mut rest[..bytes]);
         };
-        let cached = cache.append(extent.slot, (offset, start + bytes), &mut fill);
+        let cached = cache.append((extent.slot, self.kind), (offset, start + bytes), &mut fill);
         let frame = if let Some(cached) = cached {
             Frame::cached(cached)
         } else {

@@ -76,7 +76,7 @@ impl Reader {
         self.shared.pins.pin()
     }
 
-    /// Returns the value if it is in a recent log write (without copying) or in a cache. A
+    /// Returns the value if it is in a recent log write or in a cache. A
     /// copy that fails verification counts as absent, so that the caller reads from disk.
     pub fn recent(&self, wanted: &ValueRequest) -> Option<Bytes> {
         let (location, length) = (wanted.location, wanted.bytes());
@@ -85,7 +85,7 @@ impl Reader {
             Found::InCache(bytes) => Some(Bytes::copy_from_slice(&bytes)),
             Found::Nothing => None,
         };
-        // Try the segment cache last, because a recent log write needs no copy.
+        // Try the segment cache last, because a recent log write may need no copy.
         let verified = |bytes: Bytes| wanted.verify(&bytes).ok();
         found
             .and_then(verified)

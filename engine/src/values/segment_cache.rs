@@ -37,15 +37,16 @@ pub(crate) struct Segments(Arc<Vec<Option<Arc<Region>>>>);
 #[derive(Debug)]
 struct SegmentCopy {
     memory: RegionWriter,
-    /// The bytes of `memory` that an earlier copy has made resident.
-    reused_bytes: usize,
+    /// Covers the offsets of `memory` that earlier copies have made resident.
+    reused: Range<usize>,
 }
 
 /// The memory of an evicted copy. Reusing it avoids the page faults of a new mapping.
 #[derive(Debug)]
 pub(super) struct SpareMemory {
     memory: RegionWriter,
-    pub(super) resident_bytes: usize,
+    /// Covers the offsets of `memory` that are resident.
+    resident: Range<usize>,
 }
 
 impl SegmentCache {
@@ -63,17 +64,16 @@ impl SegmentCache {
         spare: Option<SpareMemory>,
     ) {
         let offset = index(offset);
-        let reused = spare.and_then(|it| Some((it.memory.restart(offset)?, it.resident_bytes)));
-        let memory = reused.or_else(|| Some((RegionWriter::new(index(slot_bytes), offset)?, 0)));
-        self.replace(
-            slot,
-            memory.map(|(memory, reused_bytes)| SegmentCopy { memory, reused_bytes }),
-        );
+        let reused = spare.and_then(|it| Some((it.memory.restart(offset)?, it.resident)));
+        let memory = reused.or_else(|| Some((RegionWriter::new(index(slot_bytes), offset)?, 0..0)));
+        self.replace(slot, memory.map(|(memory, reused)| SegmentCopy { memory, reused }));
     }
 
     pub(super) fn remove(&mut self, slot: u32) -> Option<SpareMemory> {
         let copy = self.replace(slot, None)?;
-        Some(SpareMemory { resident_bytes: copy.resident_bytes(), memory: copy.memory })
+        let parts = [copy.filled(), copy.reused].into_iter().filter(|part| !part.is_empty());
+        let resident = parts.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
+        Some(SpareMemory { memory: copy.memory, resident: resident.unwrap_or_default() })
     }
 
     /// Lets `fill` write the `bytes` at `offset` of log file `slot`, if they adjoin the cached part
@@ -128,7 +128,15 @@ impl SegmentCopy {
     }
 
     fn resident_bytes(&self) -> usize {
-        self.filled().len().max(self.reused_bytes)
+        let (filled, reused) = (self.filled(), &self.reused);
+        let overlap = filled.start.max(reused.start)..filled.end.min(reused.end);
+        filled.len() + reused.len() - overlap.len()
+    }
+}
+
+impl SpareMemory {
+    pub(super) fn resident_bytes(&self) -> u64 {
+        self.resident.len() as u64
     }
 }
 
@@ -159,6 +167,18 @@ mod tests {
         rewrite(&mut cache, 2);
         assert_eq!([0, 32].map(|at| byte_at(&cache.published.read(), at)), [Some(2), None]);
         assert_eq!((cache.filled_bytes(), cache.resident_bytes()), (32, 64));
+    }
+
+    #[test]
+    fn resident_bytes_cover_both_the_reused_and_the_filled_offsets() {
+        let mut cache = SegmentCache::new(Arc::default());
+        cache.insert(3, 1 << 20, 64, None);
+        cache.extend(3, (64, 32), |bytes| bytes.fill(1));
+        rewrite(&mut cache, 2);
+        assert_eq!(cache.resident_bytes(), 64);
+        cache.extend(3, (32, 48), |bytes| bytes.fill(2));
+        assert_eq!(cache.resident_bytes(), 96);
+        assert_eq!(cache.remove(3).unwrap().resident_bytes(), 96);
     }
 
     #[test]

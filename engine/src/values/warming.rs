@@ -5,8 +5,8 @@
 //! exceeds the cache causes no churn. Reads do not influence the choice: the value cache keeps
 //! frequently read values of the other segments.
 //!
-//! The segments with the last [`Options::tail_bytes_max`] of writes stay even without live values,
-//! because watches and lagging peers read them.
+//! The segments with the last [`Options::tail_bytes_max`] of log writes stay even without live
+//! values, because watches and lagging peers read them.
 //!
 //! Invariants:
 //! - A load reads only bytes that are durable and that do not change while their segment exists.
@@ -23,6 +23,7 @@ use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, Op};
 use crate::options::Options;
 use crate::segment::header::Segment;
+use crate::segment::kind::SegmentKind;
 use crate::segment::slots::SlotTable;
 use crate::segment::writer::FrameCache;
 use crate::values::segment_cache::{SegmentCache, SharedSegments, SpareMemory};
@@ -49,7 +50,7 @@ pub(crate) struct Warming {
     is_enabled: bool,
     slot_bytes: u64,
     tail_bytes: u64,
-    /// The bytes that have been written to cached segments.
+    /// The bytes that have been written to cached log segments. Value segments do not count.
     written_bytes: u64,
     /// The log files that hold the last `tail_bytes` of writes, each with the value of
     /// `written_bytes` after its newest write.
@@ -105,7 +106,7 @@ impl Warming {
     }
 
     pub(crate) fn cached_bytes(&self) -> u64 {
-        let spare = self.spare.as_ref().map_or(0, |(spare, _)| spare.resident_bytes as u64);
+        let spare = self.spare.as_ref().map_or(0, |(spare, _)| spare.resident_bytes());
         self.cache.resident_bytes() + spare
     }
 
@@ -255,13 +256,15 @@ impl FrameCache for Warming {
 
     fn append(
         &mut self,
-        slot: u32,
+        (slot, kind): (u32, SegmentKind),
         offset_and_bytes: (u64, usize),
         encode: &mut dyn FnMut(&mut [u8]),
     ) -> Option<Bytes> {
         let frame = self.cache.extend(slot, offset_and_bytes, encode)?;
-        self.written_bytes += frame.len() as u64;
-        self.tail.insert(slot, self.written_bytes);
+        if kind == SegmentKind::Log {
+            self.written_bytes += frame.len() as u64;
+            self.tail.insert(slot, self.written_bytes);
+        }
         Some(frame)
     }
 }
