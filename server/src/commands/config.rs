@@ -13,6 +13,7 @@ use node::NodeError;
 use node::config::{NodeConfig, unknown_variables};
 use node::preflight::{self, Severity};
 use serde_json::json;
+use support::keys::{Keys, LoadError};
 
 use super::serve::{fail_if_any, failure, issue_failure};
 use super::settings::ConfigArgs;
@@ -75,6 +76,10 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         }
         Action::Print(action) => {
             let loaded = action.settings.load()?;
+            let keys = loaded.config.data_key_file.as_deref().map(Keys::load);
+            if let Some(Err(error @ LoadError::KeyAsPath)) = keys {
+                return Err(Failure::usage(format!("--data-key-file: {error}")));
+            }
             unknown_variables(std::env::vars_os()).iter().for_each(warn);
             match action.output.format {
                 Format::Plain => Output::stdout().write(loaded.to_file().as_bytes())?,

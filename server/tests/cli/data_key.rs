@@ -266,6 +266,23 @@ fn offline_commands_work_with_the_key_and_never_show_it() {
     assert_eq!(words_in(&data, &["city", "Bonn"]), BTreeSet::new());
 }
 
+#[test]
+fn config_print_does_not_show_a_key_that_was_given_as_the_path() {
+    let key = KeyFile::new();
+    let ended = run(&mut holdfast(&["config", "print", "--data-key-file", &key.secret]));
+    assert_contains(&ended.stderr, &["a key was given in place of the path"]);
+    assert!(ended.stdout.is_empty() && !ended.stderr.contains(&key.secret));
+}
+
+#[test]
+fn doctor_warns_if_it_cannot_check_the_key() {
+    let (key, data) = (KeyFile::new(), Dir::new());
+    std::fs::write(data.path("META"), "corrupt").unwrap();
+    let doctor = ["doctor", "--timeout", "100ms", "--data", &data.path("")];
+    let ended = run(holdfast(&doctor).args(key.flags()));
+    assert_contains(&String::from_utf8_lossy(&ended.stdout), &["the key was not checked"]);
+}
+
 /// A client that writes keys and reads them back, and panics if a request fails.
 struct Load {
     written: Arc<AtomicU64>,

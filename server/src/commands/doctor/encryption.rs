@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use engine::disk::open::mount;
+use engine::format::META_PATH;
 use node::config::NodeConfig;
 use node::encryption::peek_meta;
 use rustix::fs::{major, minor};
@@ -38,7 +39,11 @@ pub(super) fn encryption(config: &NodeConfig) -> Finding {
         return Finding::ok(CHECK, format!("the data directory is encrypted with key {}", key.id));
     }
     if meta.is_none() && config.data_key_file.is_some() {
-        return Finding::ok(CHECK, "--data-key-file encrypts a new data directory");
+        if let Ok(false) = config.data.join(META_PATH).try_exists() {
+            return Finding::ok(CHECK, "--data-key-file encrypts a new data directory");
+        }
+        let text = "cannot read META, so the key was not checked";
+        return Finding::warning(CHECK, text, "run `holdfast doctor` as the directory's owner");
     }
     let dir = nearest_existing_dir(&config.data);
     // Btrfs reports an anonymous device for its files, so also try the source of the mount.
