@@ -12,9 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use etcd_api::TxnRequest;
 use etcd_api::schema::{Described, Kind, Label, Schema};
 use futures_core::Stream;
-use prost::encoding::{
-    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field,
-};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, skip_field};
 use prost::{DecodeError, Message};
 
 use crate::errors;
@@ -170,16 +168,22 @@ pub(crate) fn merge<T: Message + Described>(into: &mut T, message: Bytes) -> Res
     }
     // prost rejects a known field with another wire type, which etcd skips like an unknown field.
     into.clear();
-    into.merge(matching_fields(T::schema(), &message, 0)?).map_err(|error| malformed(&error))
+    let mut matching = BytesMut::with_capacity(message.len());
+    copy_matching_fields(T::schema(), &message, 0, &mut matching)?;
+    into.merge(matching.freeze()).map_err(|error| malformed(&error))
 }
 
-/// Copies the fields of an encoded message, and of its nested messages, whose number and wire type
-/// match the schema.
-fn matching_fields(schema: &Schema, mut message: &[u8], depth: usize) -> Result<Bytes, Status> {
+/// Appends the fields of an encoded message, and of its nested messages, whose number and wire type
+/// match the schema. Each byte is copied once, and the copy is at most three times as large.
+fn copy_matching_fields(
+    schema: &Schema,
+    mut message: &[u8],
+    depth: usize,
+    out: &mut BytesMut,
+) -> Result<(), Status> {
     if depth > DEPTH_MAX {
         return Err(errors::TOO_MANY_OPS);
     }
-    let mut out = BytesMut::new();
     while !message.is_empty() {
         let start = message;
         let (number, wire_type, payload) =
@@ -187,10 +191,12 @@ fn matching_fields(schema: &Schema, mut message: &[u8], depth: usize) -> Result<
         let Some(field) = schema.field(number) else { continue };
         let matches = match field.kind {
             Kind::Message(nested) if wire_type == WireType::LengthDelimited => {
-                let nested = matching_fields(nested(), payload, depth + 1)?;
-                encode_key(number, wire_type, &mut out);
-                encode_varint(nested.len() as u64, &mut out);
-                out.put(nested);
+                encode_key(number, wire_type, out);
+                out.put_slice(&padded_varint(0));
+                let first = out.len();
+                copy_matching_fields(nested(), payload, depth + 1, out)?;
+                let length = padded_varint(out.len() - first);
+                out[first - length.len()..first].copy_from_slice(&length);
                 continue;
             }
             Kind::Message(_) | Kind::String | Kind::Bytes => wire_type == WireType::LengthDelimited,
@@ -204,7 +210,13 @@ fn matching_fields(schema: &Schema, mut message: &[u8], depth: usize) -> Result<
             out.extend_from_slice(&start[..start.len() - message.len()]);
         }
     }
-    Ok(out.freeze())
+    Ok(())
+}
+
+/// Encodes a length below 2^35 in a fixed size, so that it can be filled in after its message.
+fn padded_varint(length: usize) -> [u8; 5] {
+    let group = |index: u32| (length >> (7 * index)).to_le_bytes()[0] & 0x7f;
+    [group(0) | 0x80, group(1) | 0x80, group(2) | 0x80, group(3) | 0x80, group(4)]
 }
 
 /// Counts the elements of all repeated fields in an encoded message and its nested messages.
@@ -266,6 +278,13 @@ mod tests {
     use etcd_api::{WatchCreateRequest, WatchRequest};
 
     use super::*;
+
+    #[test]
+    fn padded_varint_decodes_to_its_length() {
+        for length in [0, 127, 128, 16_384, 3 << 21, 1 << 30] {
+            assert_eq!(decode_varint(&mut &padded_varint(length)[..]), Ok(length as u64));
+        }
+    }
 
     /// Regression test: a known field with another wire type failed the call, whereas etcd skips
     /// the field.
