@@ -122,6 +122,12 @@ pub enum PeerMessage {
         /// The state hash.
         hash: u128,
     },
+    /// Tells the leader whether the sender could serve clients as the leader. A follower with a
+    /// priority repeats this message, and sends it only to nodes that support `PRIORITY_LEVEL`.
+    Readiness {
+        /// Whether the sender is serving, has memory for new data, and is not about to stop.
+        can_lead: bool,
+    },
     /// Forwards a client request to the leader. Older releases cannot decode this message, so it is
     /// sent only to nodes that support feature level `HISTORY_LEVEL`.
     Relay {

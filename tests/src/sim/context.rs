@@ -214,6 +214,7 @@ impl Context {
             | PeerMessage::Entries { .. }
             | PeerMessage::Levels { .. }
             | PeerMessage::StateHash { .. }
+            | PeerMessage::Readiness { .. }
             | PeerMessage::Relay { .. }
             | PeerMessage::Relayed { .. } => {}
         }

@@ -108,6 +108,7 @@ impl Counters {
             | PeerMessage::EntriesPull { .. }
             | PeerMessage::Levels { .. }
             | PeerMessage::StateHash { .. }
+            | PeerMessage::Readiness { .. }
             | PeerMessage::Relayed { .. } => {}
         }
     }

@@ -1,6 +1,9 @@
 //! Moves leadership to the healthy voter with the highest priority. Voting is unchanged, so any
 //! voter can lead while the preferred ones are down.
 //!
+//! The leader sees whether a voter stores entries, but not whether it could serve clients. A follower
+//! with a priority therefore reports its readiness, and is healthy only while those reports arrive.
+//!
 //! Each leader change restarts the session TTLs, so leadership must not flap. A *move* is a change to
 //! a leader with a higher priority, or a failed attempt at one. Every node counts the moves that it
 //! observes, and starts none while there were two in the last hour. A preferred node that keeps
@@ -10,18 +13,21 @@ use std::collections::BTreeMap;
 
 use engine::disk::Disk;
 use protocol::Stat;
-use raft::{LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft};
-use state::State;
+use raft::{Lane, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft};
 use state::mutant::{self, Mutant};
+use state::{PRIORITY_LEVEL, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
+use crate::peer_message::PeerMessage;
 use crate::space::has_space;
 
 /// How long a voter must have been healthy before leadership moves to it.
 const HEALTHY_FOR_US: u64 = 30_000_000;
 /// How long a healthy voter may take to store a committed entry, unless the leader's disk is slow.
 const LAG_MAX: Micros = Micros(1_000_000);
+/// How often a follower repeats its readiness report. A report expires after [`LAG_MAX`].
+const REPORT_INTERVAL_US: u64 = 200_000;
 const MOVES_MAX: usize = 2;
 const MOVES_PERIOD_US: u64 = 3_600_000_000;
 
@@ -38,8 +44,12 @@ pub(crate) struct Placement {
     is_move_requested: bool,
     /// Whether this node has started a transfer whose outcome is still open.
     is_transferring: bool,
-    /// On the leader, the voters that have a priority above 0 and [can lead](can_lead).
+    /// On the leader, the voters that have a priority above 0, replicate the log and are ready.
     candidates: BTreeMap<NodeId, Candidate>,
+    /// The peers whose last report said that they can lead, and when that report arrived.
+    ready_at: BTreeMap<NodeId, Micros>,
+    /// The last report that this node sent, and when.
+    reported: Option<(bool, Micros)>,
 }
 
 /// How well a voter keeps up with the log.
@@ -54,10 +64,12 @@ struct Candidate {
 }
 
 impl Placement {
-    /// Observes the leader and the voters. On the leader, starts a transfer if one is due.
-    pub(crate) fn tick(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    /// Observes the leader and the voters. On the leader, starts a transfer if one is due. On a
+    /// follower, reports whether this node `can_lead`.
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, can_lead: bool) {
         self.observe_leader(cx.raft, cx.now);
         self.load_priorities(cx);
+        self.report_readiness(cx, can_lead);
         if self.priorities.is_empty() || !cx.raft.is_leader_ready() {
             return self.candidates.clear();
         }
@@ -82,6 +94,16 @@ impl Placement {
             tracing::info!(to = %best, "transferring leadership to a voter with a higher priority");
             self.is_transferring = true;
             self.candidates.remove(&best);
+        }
+    }
+
+    /// Records a follower's report. A negative report restarts the follower's waiting time.
+    pub(crate) fn handle_readiness(&mut self, from: NodeId, can_lead: bool, now: Micros) {
+        if can_lead {
+            self.ready_at.insert(from, now);
+        } else {
+            self.ready_at.remove(&from);
+            self.candidates.remove(&from);
         }
     }
 
@@ -129,6 +151,19 @@ impl Placement {
         self.is_move_requested = self.leader.is_some_and(|it| Some(self.priority(it)) < highest);
     }
 
+    /// On a follower with a priority, sends a report if the last one is outdated or due again.
+    fn report_readiness(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, can_lead: bool) {
+        let is_current =
+            |(sent, at): (bool, Micros)| sent == can_lead && cx.now.0 < at.0 + REPORT_INTERVAL_US;
+        if self.priority(cx.raft.id()) == 0 || self.reported.is_some_and(is_current) {
+            return;
+        }
+        if let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, PRIORITY_LEVEL) {
+            cx.out.send(leader, link, Lane::Urgent, PeerMessage::Readiness { can_lead });
+            self.reported = Some((can_lead, cx.now));
+        }
+    }
+
     fn observe_leader(&mut self, raft: &Raft, now: Micros) {
         let Some(leader) = raft.leader().filter(|_| raft.transfer_target().is_none()) else {
             return;
@@ -156,8 +191,10 @@ impl Placement {
         let next = (raft.commit_index(), now);
         let voters = &raft.membership().voters.ids;
         self.candidates.retain(|id, _| voters.contains(id));
+        self.ready_at.retain(|_, at| now.0 <= at.0 + lag_us_max);
         for peer in raft.peers().filter(|peer| voters.contains(&peer.id)) {
-            if self.priority(peer.id) == 0 || !can_lead(&peer) {
+            let is_ready = self.ready_at.contains_key(&peer.id);
+            if self.priority(peer.id) == 0 || !is_ready || !is_replicating(&peer) {
                 self.candidates.remove(&peer.id);
                 continue;
             }
@@ -174,7 +211,7 @@ impl Placement {
 }
 
 /// Whether a voter is responsive, replicates the log, may vote and has disk space.
-fn can_lead(peer: &PeerStatus) -> bool {
+fn is_replicating(peer: &PeerStatus) -> bool {
     peer.active
         && !peer.is_in_doubt
         && peer.state == PeerState::Replicate

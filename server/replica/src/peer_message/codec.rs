@@ -48,6 +48,7 @@ pub(super) enum FrameKind {
     StateHash = 41,
     Relay = 42,
     Relayed = 43,
+    Readiness = 44,
 }
 
 pub(super) fn encode_body(
@@ -133,6 +134,10 @@ pub(super) fn encode_body(
             put_u64(body, index.0);
             body.extend_from_slice(&hash.to_le_bytes());
             FrameKind::StateHash
+        }
+        PeerMessage::Readiness { can_lead } => {
+            body.push(u8::from(*can_lead));
+            FrameKind::Readiness
         }
         PeerMessage::Relay { id, relay } => {
             put_u64(body, *id);
@@ -325,6 +330,9 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     if is(FrameKind::StateHash) {
         let (index, hash) = (LogIndex(reader.u64(WHAT)?), reader.u128(WHAT)?);
         return Ok(PeerMessage::StateHash { index, hash });
+    }
+    if is(FrameKind::Readiness) {
+        return Ok(PeerMessage::Readiness { can_lead: reader.bool(WHAT)? });
     }
     if is(FrameKind::Relayed) {
         let id = reader.u64(WHAT)?;

@@ -108,6 +108,7 @@ fn samples() -> Vec<PeerMessage> {
             PeerMessage::Entries { id: 9, batches: peer_reads },
             PeerMessage::Entries { id: 9, batches: Vec::new() },
             PeerMessage::Levels { state: 1, supported: 2 },
+            PeerMessage::Readiness { can_lead: true },
             PeerMessage::StateHash { index: LogIndex(64), hash: 1 << 100 | 7 },
         ])
         .collect()

@@ -91,6 +91,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
+    /// Whether this node could serve all requests if it became the leader now.
+    pub(super) fn can_lead(&self) -> bool {
+        self.availability.current() == Availability::Serving
+            && !self.applier.is_replaying()
+            && !self.memory.is_full()
+            && !self.stop_request.is_set()
+            && !self.self_check.is_quarantined()
+    }
+
     /// Whether a follower that is behind rejects a request at once. It does so if the request `waits`
     /// for later entries, or if no entries are being applied.
     pub(super) fn is_too_far_behind(&self, waits: bool) -> bool {

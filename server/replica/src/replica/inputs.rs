@@ -240,6 +240,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             PeerMessage::StateHash { index, hash } => {
                 self.self_check.handle_hash(&context!(self), from, index, hash);
             }
+            PeerMessage::Readiness { can_lead } => {
+                self.placement.handle_readiness(from, can_lead, self.now);
+            }
             PeerMessage::Relay { id, relay } => self.handle_forward(requester(id), relay),
             PeerMessage::Relayed { id, relayed } => self.forwarder.handle_reply(
                 &mut context!(self),

@@ -133,7 +133,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.raft.tick(self.now);
         self.timing_log.tick(&self.raft, self.now);
         self.promoter.tick(&mut context!(self));
-        self.placement.tick(&mut context!(self));
+        let can_lead = self.can_lead();
+        self.placement.tick(&mut context!(self), can_lead);
         self.automatic.tick(&context!(self));
         members::disconnect_removed(&mut context!(self), applied);
         self.compactor.report_pins(&mut context!(self));

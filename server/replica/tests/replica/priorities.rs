@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::RoleKind;
-use replica::Input;
+use replica::{Input, MemoryLimits};
 use state::mutant::Mutant;
 use state::{Command, Metadata, MetadataChange, MetadataKey, MetadataKind, PRIORITY_LEVEL};
 
@@ -81,6 +81,21 @@ fn preferred_node_with_a_hung_disk_gets_no_transfer_in_an_idle_cluster() {
     assert!(seconds_until_led_by(&mut cluster, preferred).is_some());
 }
 
+/// Regression: leadership moved to a voter that stored every entry, but had no memory for new data.
+#[test]
+fn preferred_node_that_runs_out_of_memory_while_it_waits_gets_no_transfer() {
+    let (mut cluster, leader, preferred) = with_preferred_follower();
+    cluster.put(leader);
+    for _ in 0..25 * SECOND_US / STEP_US {
+        cluster.step_by(STEP_US).expect("no fault is fatal");
+    }
+    cluster.node(preferred).limit_memory(MemoryLimits::strict(1));
+    assert_eq!(seconds_until_led_by(&mut cluster, preferred), None);
+    cluster.node(preferred).limit_memory(MemoryLimits::NONE);
+    let seconds = seconds_until_led_by(&mut cluster, preferred);
+    assert!(matches!(seconds, Some(30..40)), "{seconds:?}");
+}
+
 #[test]
 fn stopping_leader_hands_over_to_the_highest_priority() {
     for offset in [1, 2] {
@@ -88,7 +103,7 @@ fn stopping_leader_hands_over_to_the_highest_priority() {
         let second = (leader + offset - 1) % 3 + 1;
         set_priority(&mut cluster, leader, 10);
         set_priority(&mut cluster, second, 5);
-        cluster.advance(50);
+        cluster.advance(500);
         cluster.push(leader, Input::Stop);
         assert_eq!(cluster.run_until(|it| it.ready_leader().filter(|id| *id != leader)), second);
     }
