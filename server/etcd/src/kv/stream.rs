@@ -123,7 +123,8 @@ impl Pager {
         next.limit = next.limit.saturating_sub(read);
         next.is_counted = false;
         // Read the later pages without confirmation by the leader, because this node has already
-        // applied their revision.
+        // applied their revision. Only a serializable stream remains subject to the staleness bound.
+        next.is_confirmed |= next.consistency == Consistency::Linearizable;
         next.consistency = Consistency::Stale;
         if next.revision == 0 {
             next.revision = revision;

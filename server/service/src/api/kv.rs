@@ -65,6 +65,9 @@ pub struct Range {
     pub is_paged: bool,
     /// Whether the keys are counted. Otherwise the count in the result is meaningless.
     pub is_counted: bool,
+    /// Whether this is a later page of a linearizable read, at the revision that its first page
+    /// confirmed. The node's staleness bound does not apply to such a page.
+    pub is_confirmed: bool,
 }
 
 /// What a [`Range`] returns for each key.
@@ -301,6 +304,7 @@ impl Range {
             content: Content::Values,
             is_paged: false,
             is_counted: true,
+            is_confirmed: false,
         }
     }
 }

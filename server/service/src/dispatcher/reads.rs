@@ -137,7 +137,8 @@ impl<S: ReplySink> Dispatcher<S> {
         if service.is_known(&state)
             || self.authorizer.may_decide_early(&service, &state) && exists()
         {
-            if let Err(error) = service.check_staleness() {
+            let is_confirmed = matches!(&read.query, Query::Kv(query) if query.is_confirmed());
+            if !is_confirmed && let Err(error) = service.check_staleness() {
                 return self.fail(read.pending, error);
             }
             let reader = &service.replica.reader;

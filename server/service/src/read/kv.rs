@@ -115,6 +115,11 @@ impl KvQuery {
         Some(key)
     }
 
+    /// Returns whether the query is a [later page](Range::is_confirmed) of a linearizable read.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        matches!(self.op, KvOp::Range(Range { is_confirmed: true, .. }))
+    }
+
     /// Returns the store's revision after the operation, if the operation has taken effect.
     pub(crate) fn applied_revision(&self) -> Option<u64> {
         self.progress.applied.map(|applied| applied.revision)

@@ -1,13 +1,14 @@
 //! The staleness bound holds for the reads of every API.
 
-use protocol::{Consistency, Error, ErrorCode, Request};
+use protocol::{Consistency, Error, ErrorCode, KeyRange, Request};
 use raft::Micros;
 use service::authenticator::Caller;
+use service::kv::{Keys, KvOp, Range};
 use service::simulated::Cluster;
 use service::znodes::ZnodeOp;
-use service::{Retry, Source, ZnodeConnection, Znodes, is_too_stale};
+use service::{Output, Retry, Source, ZnodeConnection, Znodes, is_too_stale};
 
-use crate::client::Client;
+use crate::client::{Client, catch_up, execute, put};
 
 fn read_stale(cluster: &mut Cluster, node: u64) -> Result<(), Error> {
     let get = Request::Get { consistency: Consistency::Stale, key: "key".into() };
@@ -42,6 +43,27 @@ fn isolated_node_fails_stale_reads_at_the_bound_and_serves_them_again_later() {
 
         cluster.reconnect();
         cluster.run_until(|cluster| read_stale(cluster, node).ok());
+    }
+}
+
+/// Regression: the bound aborted a linearizable `RangeStream` after its first page.
+#[test]
+fn later_page_of_a_linearizable_read_is_served_beyond_the_bound() {
+    let (mut cluster, node) = bounded(Cluster::follower, 200);
+    let revision = execute(&mut cluster, [put("key", 1)]);
+    catch_up(&mut cluster, node, revision);
+    cluster.isolate(node);
+    cluster.run_until(|cluster| read_stale(cluster, node).err());
+    for is_confirmed in [false, true] {
+        let (all, consistency) = (Range::new(Keys::Range(KeyRange::all())), Consistency::Stale);
+        let mut client = Client::of(&cluster, node);
+        client.submit(KvOp::Range(Range { revision, consistency, is_confirmed, ..all }));
+        if is_confirmed {
+            let output = client.next(&mut cluster);
+            assert!(matches!(output, Output::Value { .. }), "{output:?}");
+        } else {
+            assert!(is_too_stale(&client.reply(&mut cluster).unwrap_err()));
+        }
     }
 }
 
