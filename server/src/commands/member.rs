@@ -260,13 +260,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         }
         Command::Replace(ReplaceArgs { old, new, force, ref connect, output }) => {
             run_change(connect, output, |client| async move {
-                // The cluster discards the priority when it removes the old member.
-                let inherited = Priorities::read(&client).await?.of(old);
-                let report = replace(&client, old, new, force).await?;
-                if inherited > 0 {
-                    priority::set(connect, new.unwrap_or(old), inherited).await?;
-                }
-                Ok(report)
+                replace(&client, connect, old, new, force).await
             })
         }
         Command::Transfer(TransferArgs { node, force, connect, output }) => {
@@ -415,8 +409,12 @@ async fn remove(client: &Client, node: u64) -> Result<Report, Failure> {
 ///
 /// A replacement that reuses the id is added after the removal, because the old vote must be gone
 /// before the new one counts.
+///
+/// The removal discards the old member's priority. A new id therefore gets the priority before the
+/// removal. A reused id can only get it afterwards, so the operator first learns how to restore it.
 async fn replace(
     client: &Client,
+    connect: &ConnectArgs,
     old: u64,
     new: Option<u64>,
     force: ForcePromotionArgs,
@@ -436,6 +434,9 @@ async fn replace(
             force.check(client, new).await?;
         }
         add(client, new, votes).await?;
+        if let inherited @ 1.. = Priorities::read(client).await?.of(old) {
+            priority::set(connect, new, inherited).await?;
+        }
         remove(client, old).await?;
         if is_voter(role) {
             client.change_members(MemberChange::Promote { node: new }).await?;
@@ -461,14 +462,35 @@ async fn replace(
     // The replacement becomes a voter unless the old member is a learner. The old member is absent
     // if an interrupted replacement has already removed it.
     let votes = member(&members, old).is_none_or(|member| member.role != MemberRole::Learner);
-    remove(client, old).await?;
-    wait(client, is_waiting).await?;
-    add(client, old, votes).await?;
+    let inherited = Priorities::read(client).await?.of(old);
+    let rejoin = async {
+        remove(client, old).await?;
+        wait(client, is_waiting).await?;
+        add(client, old, votes).await
+    };
+    if inherited == 0 {
+        rejoin.await?;
+    } else {
+        let advice = format!(
+            "once node {old} is a member again, `holdfast member priority {old} {inherited}` \
+             restores its priority"
+        );
+        notice(&format!("if this command is interrupted: {advice}"));
+        let add_hint = |failure| with_advice(failure, &advice);
+        rejoin.await.map_err(add_hint)?;
+        priority::set(connect, old, inherited).await.map_err(add_hint)?;
+    }
     let role = if votes { "voter" } else { "learner" };
     Ok(Report {
         plain: format!("replaced node {old}; it is a {role} with a new data directory"),
         json: json!({ "node": old, "replaced": old }),
     })
+}
+
+/// Adds `advice` to the hint of `failure`.
+fn with_advice(mut failure: Failure, advice: &str) -> Failure {
+    let hint = failure.hint.take();
+    failure.hint(hint.map_or_else(|| advice.to_owned(), |hint| format!("{hint}; {advice}")))
 }
 
 async fn check_member(client: &Client, node: u64) -> Result<Members, Failure> {

@@ -83,7 +83,10 @@ fn membership_changes_print_json() {
     run(&mut cluster.client(1, &["member", "priority", "9", "1"])).expect(3, &["not a member"]);
 
     cluster.rejoin(3);
-    assert_eq!(change(&cluster, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
+    // Regression: an interrupted replacement lost the priority without notice.
+    let replaced = cluster.change_members(&with_json("member replace 3"));
+    let replaced = replaced.expect(0, &["`holdfast member priority 3 7`"]);
+    assert_eq!(replaced.json(), json!({ "node": 3, "replaced": 3 }));
     wait::until("the replacement has the priority", || priority(&cluster) == 7);
     assert_eq!(change(&cluster, "member remove 3"), json!({ "node": 3, "removed": true }));
     cluster.rejoin(3);
@@ -94,4 +97,23 @@ fn membership_changes_print_json() {
     assert_eq!(change(&cluster, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
     assert_eq!(change(&cluster, "member list")["members"][2]["role"], "learner");
     assert_eq!(change(&cluster, "member promote 3"), json!({ "node": 3, "role": "voter" }));
+}
+
+/// Regression: the new node got the priority after the removal, so an interruption lost it.
+#[test]
+fn replacement_with_a_new_id_has_the_priority_before_the_old_member_is_removed() {
+    let mut cluster = Cluster::start(layout(3));
+    for line in ["member transfer 1", "member remove 3", "member priority 2 7"] {
+        cluster.change_members(&with_json(line));
+    }
+    cluster.rejoin(3);
+    let mut list = cluster.client(1, &with_json("member list"));
+    let observer = std::thread::spawn(move || {
+        wait::until_some("node 2 is removed", || {
+            let listed = Some(run(&mut list)).filter(|it| it.code == Some(0))?.json();
+            Some(listed["members"][1].clone()).filter(|member| member["node"] == 3)
+        })
+    });
+    cluster.change_members(&["member", "replace", "2", "3"]);
+    assert_eq!(observer.join().unwrap()["priority"], 7);
 }
