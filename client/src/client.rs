@@ -415,12 +415,17 @@ impl Client {
     ///
     /// Fails with [`Error::Timeout`] if requests are still in flight after the client's timeout.
     pub async fn settle(&self) -> Result<()> {
-        let settled = within(self.timeout.limit(), self.shared().settled()?).await;
+        let both = async {
+            self.shared().settled()?.await.map_err(|_| closed())?;
+            let Some(reader) = &self.handle.reader else { return Ok(()) };
+            reader.settled()?.await.map_err(|_| closed())
+        };
+        let settled = within(self.timeout.limit(), both).await;
         let timed_out = || Error::Timeout {
             certainty: Certainty::Unknown,
             problem: "requests are still in flight".to_owned(),
         };
-        settled.ok_or_else(timed_out)?.map_err(|_| closed())
+        settled.ok_or_else(timed_out)?
     }
 
     /// Sends a raw protocol request to the leader, with the client's timeout and retry rules.

@@ -3,8 +3,9 @@
 
 use std::pin::pin;
 
-use client::{LockGuard, SessionState};
+use client::{LockGuard, ReadFrom, SessionState};
 use futures_util::FutureExt;
+use protocol::{KeyRange, Request, Scan};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
 
@@ -155,6 +156,26 @@ async fn settle_waits_for_a_dropped_write_that_was_sent() {
     assert!(settle.as_mut().now_or_never().is_none());
     node.resume();
     settle.await.unwrap();
+}
+
+/// Regression: `settle` ignored the reads of a client that reads from its endpoints.
+#[tokio::test]
+async fn settle_waits_for_a_read_at_the_endpoints() {
+    let node = Fake::leader().await;
+    let mut options = ClientOptions::default();
+    options.read_from = ReadFrom::Endpoints;
+    let client = Client::connect(&[node.addr()], options).unwrap();
+    node.pause();
+    let mut read = pin!(client.call(Request::Scan(Scan::new(KeyRange::all()))));
+    tokio::select! {
+        _ = &mut read => panic!("the node is paused"),
+        () = node.until(|state| state.postponed() == 1) => {}
+    }
+    let hurried = client.with_timeout(Duration::from_millis(50));
+    assert!(matches!(hurried.settle().await, Err(client::Error::Timeout { .. })));
+    node.resume();
+    client.settle().await.unwrap();
+    read.await.unwrap();
 }
 
 /// Regression: a call to `proclaim` timed out and was retried concurrently with a later call. The
