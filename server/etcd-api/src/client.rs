@@ -1,8 +1,8 @@
-//! A gRPC client on one HTTP/2 connection, for imports, the load generator and tests.
+//! A gRPC client on one HTTP/2 connection, for imports, the fault benchmarks and tests.
 //!
-//! The client sits directly on `h2` instead of using `tonic`, for two reasons: the load generator
-//! must stay cheaper than the server that it measures, and `tonic` would add about a minute to
-//! every cold build. Dialing, TLS, deadlines and retries are left to the caller.
+//! The client sits directly on `h2`, because `tonic` would add about a minute to every cold build.
+//! It shares no HTTP/2 code with the server, so tests compare two implementations. Dialing, TLS,
+//! deadlines and retries are left to the caller.
 
 use std::io;
 
