@@ -11,6 +11,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use quick_cache::unsync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
+use smallvec::SmallVec;
 
 use crate::mutant::{self, Mutant};
 use crate::types::{Location, ValueRequest};
@@ -149,9 +150,9 @@ impl ValueCache {
         // Lock each shard with `try_read`, and skip the shard if that fails. A blocking `read`
         // could deadlock with a writer that waits for a lock already held here.
         let enter = |at: &Location| Some((self.shard(*at).try_read()?, *at));
-        let mut shards = Vec::with_capacity(locations.len());
+        let mut shards = SmallVec::<[_; 16]>::with_capacity(locations.len());
         shards.extend(locations.iter().filter_map(enter));
-        let mut found = Vec::with_capacity(locations.len());
+        let mut found = SmallVec::<[&[u8]; 16]>::with_capacity(locations.len());
         let cached = shards.iter().filter_map(|(shard, at)| shard.peek(at));
         found.extend(cached.map(|cached| &*cached.bytes));
         visit(&found);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::RwLockReadGuard;
+use smallvec::SmallVec;
 
 use crate::buffer::AlignedBuf;
 use crate::codec::crc;
@@ -130,7 +131,7 @@ impl Reader {
     /// misses overlap, so a batch takes little longer than one value.
     pub fn prefetch(&self, wanted: &[(Location, usize)]) {
         let (segments, mut tail) = (self.segments(), None);
-        let mut others = Vec::new();
+        let mut others = SmallVec::<[Location; 16]>::new();
         for &(location, bytes) in wanted {
             let found = match segments.get(location, bytes) {
                 None => {
