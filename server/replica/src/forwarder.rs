@@ -18,7 +18,7 @@ use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{
     Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, EntryResults, HISTORY_LEVEL, LEASE_LEVEL,
-    Outcome, strip_credential,
+    Outcome, TreeOutcome, strip_credential,
 };
 
 use crate::answers::forward_outcome_unknown;
@@ -41,6 +41,9 @@ const IN_FLIGHT_MAX: usize = 65_536;
 /// Maximum number of retained command outcomes. A follower retains outcomes because it may apply a
 /// forwarded command before the leader reports the command's log position.
 const OUTCOMES_MAX: usize = 65_536;
+/// Maximum number of retained results of znode writes. They have their own limit, so that one
+/// client's large `multi` requests do not displace the outcomes of other commands.
+const RESULTS_MAX: usize = 1 << 18;
 /// The retry delay suggested to a client when too many requests are in flight.
 const RETRY_AFTER_MS: u32 = 20;
 
@@ -78,6 +81,7 @@ pub(crate) struct Forwarder {
     /// while a forwarded command is waiting for the leader to report its log position.
     outcomes: VecDeque<PastEntry>,
     outcomes_count: usize,
+    results_count: usize,
     /// The maximum size of an entry. Used to reject an impossibly large command position in the
     /// leader's response.
     entry_bytes_max: usize,
@@ -89,12 +93,13 @@ struct PastEntry {
     id: LogId,
     outcomes: Vec<Applied>,
     results: Option<Arc<EntryResults>>,
+    /// Whether `results` was dropped, because it would have exceeded [`RESULTS_MAX`].
+    lacks_results: bool,
 }
 
 impl PastEntry {
-    /// The entry's share of [`OUTCOMES_MAX`].
-    fn count(&self) -> usize {
-        1 + self.outcomes.len() + self.results.as_ref().map_or(0, |results| results.count())
+    fn results_count(&self) -> usize {
+        self.results.as_ref().map_or(0, |results| results.count())
     }
 }
 
@@ -174,13 +179,17 @@ impl Forwarder {
         if self.in_flight_bytes == 0 {
             return;
         }
-        let entry = PastEntry { id, outcomes: outcomes.to_vec(), results: results.cloned() };
-        self.outcomes_count += entry.count();
+        let lacks_results = results.is_some_and(|it| self.results_count + it.count() > RESULTS_MAX);
+        let results = results.filter(|_| !lacks_results).cloned();
+        let entry = PastEntry { id, outcomes: outcomes.to_vec(), results, lacks_results };
+        self.outcomes_count += outcomes.len() + 1;
+        self.results_count += entry.results_count();
         self.outcomes.push_back(entry);
         while self.outcomes_count > OUTCOMES_MAX
             && let Some(oldest) = self.outcomes.pop_front()
         {
-            self.outcomes_count -= oldest.count();
+            self.outcomes_count -= oldest.outcomes.len() + 1;
+            self.results_count -= oldest.results_count();
         }
     }
 
@@ -189,6 +198,7 @@ impl Forwarder {
     pub(crate) fn forget_outcomes(&mut self) {
         self.outcomes.clear();
         self.outcomes_count = 0;
+        self.results_count = 0;
     }
 
     fn past_outcome(&self, entry: LogId, position: u32) -> PastOutcome {
@@ -204,6 +214,10 @@ impl Forwarder {
         else {
             return PastOutcome::Forgotten;
         };
+        if kept.lacks_results && matches!(applied.outcome, Outcome::Tree(TreeOutcome::Done { .. }))
+        {
+            return PastOutcome::Forgotten;
+        }
         if applied.outcome != Outcome::Queued {
             return PastOutcome::Applied(*applied, kept.results.clone());
         }
@@ -545,5 +559,25 @@ mod tests {
         forwarder.fail_link(&mut node.cx(), NodeId(2), LINK);
         assert!(forwarder.in_flight.is_empty());
         assert_eq!(node.out.take_errors(), [(1, ErrorCode::Unavailable, Certainty::Unknown)]);
+    }
+
+    /// Regression test: results counted as outcomes, so large `multi` requests made the outcomes of
+    /// other clients' forwarded writes unknown.
+    #[test]
+    fn results_do_not_displace_outcomes() {
+        let id = |index| LogId { term: raft::Term(1), index: LogIndex(index) };
+        let applied = |position, outcome| Applied { session: 0, sequence: 0, position, outcome };
+        let outcomes = [
+            applied(0, Outcome::Tree(TreeOutcome::Done { revision: 2 })),
+            applied(1, Outcome::Put { revision: 3 }),
+        ];
+        let results = Arc::new(EntryResults::filled(RESULTS_MAX));
+        let mut forwarder = Forwarder { in_flight_bytes: 1, ..Forwarder::default() };
+        for index in [1, 2] {
+            forwarder.applied(id(index), &outcomes, Some(&results));
+            assert!(matches!(forwarder.past_outcome(id(index), 1), PastOutcome::Applied(..)));
+        }
+        assert!(matches!(forwarder.past_outcome(id(1), 0), PastOutcome::Applied(_, Some(_))));
+        assert!(matches!(forwarder.past_outcome(id(2), 0), PastOutcome::Forgotten));
     }
 }

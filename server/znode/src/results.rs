@@ -42,6 +42,13 @@ impl EntryResults {
         self.positions.resize(self.written.len(), position);
     }
 
+    /// Creates `count` empty results of an entry's first command, for tests.
+    #[doc(hidden)]
+    pub fn filled(count: usize) -> EntryResults {
+        let written = vec![Written { stat: Stat::default(), sequence: None }; count];
+        EntryResults { written, positions: vec![0; count] }
+    }
+
     /// Returns the number of results.
     pub fn count(&self) -> usize {
         self.written.len()
