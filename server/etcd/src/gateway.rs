@@ -159,11 +159,16 @@ impl Reader {
     /// empty request.
     async fn only_message(mut self) -> Result<(Bytes, Option<Charge>), Status> {
         self.call.check_leader()?;
-        let message = self.next_message().await?.unwrap_or_default();
-        // Read the rest of the body, so that the connection can serve another request.
+        let message = match self.next_message().await {
+            Err(status) if status == errors::TIMEOUT => return Err(status),
+            message => message,
+        };
+        (self.splitter, self.charge) = (Splitter::default(), None);
+        // Read the rest of the body, so that the connection can serve another request. Do so before
+        // an error too, because curl discards a response that ends its HTTP/2 upload early.
         let deadline = Some(Instant::now() + MESSAGE_TIMEOUT);
         while self.next_chunk(deadline).await?.is_some() {}
-        Ok(message)
+        message.map(Option::unwrap_or_default)
     }
 
     fn into_stream(self) -> Requests<Bytes> {

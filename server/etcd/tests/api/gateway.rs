@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::auth::{self, PASSWORD};
 use crate::harness::Cluster;
+use crate::raw::RawClient;
 
 /// A put of the key `k`.
 const PUT: &str = r#"{"key":"aw=="}"#;
@@ -191,4 +192,18 @@ async fn large_request_gets_the_error_of_the_highest_limit_that_it_exceeds() {
         let (actual, lines) = post(&cluster, "/v3/kv/put", &put).await;
         assert_eq!((actual, &lines[0]["code"]), (status, &json!(code)));
     }
+}
+
+/// Regression test: an error ended an HTTP/2 upload early, so curl discarded the response.
+#[tokio::test]
+async fn error_follows_the_end_of_the_request() {
+    let cluster = Cluster::start(1).await;
+    let mut raw = RawClient::connect(cluster.address(1)).await;
+    let json = [(":path", "/v3/kv/put"), ("content-type", "application/json")];
+    let stream = raw.open("Put", &json);
+    raw.send(stream, b"[", false);
+    raw.call("Put", &json, b"[").await;
+    assert!(raw.until(stream, |_| true).await.fields.is_empty());
+    raw.send(stream, b"]", true);
+    assert_eq!(raw.until(stream, |response| response.is_ended).await.fields[":status"], "400");
 }

@@ -49,6 +49,13 @@ impl RawClient {
 
     /// Queues a call of the KV service. Each of `changes` replaces or adds a header.
     pub(crate) fn start(&mut self, method: &str, changes: &[(&str, &str)], body: &[u8]) -> u32 {
+        let stream = self.open(method, changes);
+        self.send(stream, body, true);
+        stream
+    }
+
+    /// Like [`RawClient::start`], but queues only the headers.
+    pub(crate) fn open(&mut self, method: &str, changes: &[(&str, &str)]) -> u32 {
         let path = format!("/etcdserverpb.KV/{method}");
         let mut fields = BTreeMap::from([
             (":authority", "localhost"),
@@ -63,8 +70,12 @@ impl RawClient {
         self.next_stream += 2;
         let encode = |out: &mut BytesMut| self.encoder.encode(&fields, out);
         frame::put_headers(&mut self.output, stream, false, FRAME_BYTES, encode);
-        frame::put_data(&mut self.output, stream, true, FRAME_BYTES, |out| out.extend(body));
         stream
+    }
+
+    /// Queues a part of a request's body.
+    pub(crate) fn send(&mut self, stream: u32, body: &[u8], is_end: bool) {
+        frame::put_data(&mut self.output, stream, is_end, FRAME_BYTES, |out| out.extend(body));
     }
 
     /// Makes one call, as in [`RawClient::start`].
