@@ -192,3 +192,19 @@ async fn token_that_cannot_be_checked_is_not_treated_as_absent() {
     let AuthError::Service(error) = error else { panic!("{error:?}") };
     assert!(matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader), "{error:?}");
 }
+
+/// Regression: an anonymous write that crossed the start of authentication got `permission_denied`,
+/// after which etcd's clients do not log in.
+#[test]
+fn anonymous_write_that_follows_the_first_user_in_the_log_asks_for_a_login() {
+    let mut cluster = Cluster::start(3);
+    run(&mut cluster, 100);
+    let leader = cluster.leader();
+    let mut clients = [(); 2].map(|()| Client::of(&cluster, leader));
+    for (client, request) in clients.iter_mut().zip([put_record(Record::User("root")), put("k", 1)])
+    {
+        client.submit(request);
+        client.dispatcher.process();
+    }
+    assert_eq!(clients[1].reply(&mut cluster).unwrap_err().code, ErrorCode::Unauthenticated);
+}
