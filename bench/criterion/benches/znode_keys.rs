@@ -1,5 +1,5 @@
-//! Benchmarks the steps from a znode's path to its place in an index of 100,000 znodes: validation,
-//! key encoding, the search, and the insert and removal of a lock's key.
+//! Benchmarks znode keys in an index of 100,000 znodes: path validation, key encoding, lookup, and
+//! the insertion and removal of a lock's key.
 
 use std::hint::black_box;
 
