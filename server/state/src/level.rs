@@ -28,5 +28,8 @@ pub const TREE_LEVEL: u16 = 5;
 /// [`Priority`](crate::MetadataKind::Priority).
 pub const PRIORITY_LEVEL: u16 = 6;
 
+/// The feature level that allows the formats for large and shared clusters, such as quotas.
+pub const SCALE_LEVEL: u16 = 7;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = PRIORITY_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = SCALE_LEVEL;

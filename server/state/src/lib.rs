@@ -88,7 +88,7 @@ pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
 pub use level::{
     CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, PRIORITY_LEVEL,
-    SUPPORTED_LEVEL, TREE_LEVEL,
+    SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{ApplyError, MemoryUsage, ReservedKeys, State};
