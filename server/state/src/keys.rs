@@ -5,22 +5,29 @@
 //! still take memory and log space.
 
 use std::mem;
-use std::ops::{self, Deref};
+use std::ops;
 
 use engine::Location;
-use engine::tree::{self, CompactKey, Entry, Hint, Range};
+use engine::tree::{CompactKey, Entry, Hint, Range};
 use protocol::Expiry;
 
+use self::totals::Totals;
 use crate::deferred_delete::{DeferredDelete, Indexes, Unpurged, count_visits};
 use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::ExpiryIndex;
-use crate::hash::ItemHash;
 use crate::item::{Item, ItemTree, NewValue, hash_key};
-use crate::record_size;
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
 use crate::self_check::{CheckStatus, Pass};
 use crate::value::ValueRef;
+
+mod builder;
+mod delete_set;
+mod totals;
+
+pub(crate) use builder::{KeysBuilder, KeysChunk};
+pub(crate) use delete_set::{DeleteSet, SelectedKeys};
+pub(crate) use totals::SlotBytes;
 
 /// Returns the exclusive end of the range of keys with this prefix, or `None` if the range is
 /// unbounded.
@@ -29,180 +36,6 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
     Some(end)
-}
-
-/// A set of keys that are deleted in one revision.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum DeleteSet<'a> {
-    /// The keys in `start..end`; an end of `None` is unbounded.
-    Range(&'a [u8], Option<&'a [u8]>),
-    /// The keys whose expiry is in `first..=last`.
-    Expiring(Expiry, Expiry),
-}
-
-impl DeleteSet<'_> {
-    /// Selects the ephemeral keys of a session.
-    pub(crate) fn of_session(session: u64) -> Self {
-        DeleteSet::Expiring(Expiry::Session(session), Expiry::Session(session))
-    }
-
-    /// Selects the keys whose TTL has passed at `now_ms`.
-    pub(crate) fn expired(now_ms: u64) -> Self {
-        DeleteSet::Expiring(Expiry::Time(0), Expiry::Time(now_ms))
-    }
-
-    fn of_unpurged(keys: &Unpurged) -> DeleteSet<'_> {
-        match keys {
-            Unpurged::Range { start, end } => DeleteSet::Range(start, end.as_deref()),
-            Unpurged::Session(session) => DeleteSet::of_session(*session),
-        }
-    }
-
-    /// Returns the set as the keys of a deferred delete. Returns `None` for expired keys, which
-    /// the leader deletes in batches instead.
-    pub(crate) fn to_unpurged(self) -> Option<Unpurged> {
-        match self {
-            DeleteSet::Range(start, end) => {
-                Some(Unpurged::Range { start: start.to_vec(), end: end.map(<[u8]>::to_vec) })
-            }
-            DeleteSet::Expiring(first @ Expiry::Session(session), last) if first == last => {
-                Some(Unpurged::Session(session))
-            }
-            DeleteSet::Expiring(..) => None,
-        }
-    }
-}
-
-/// The keys for one step of a delete, each with its expiry. They are copied into one buffer, so
-/// that the index can change while they are visited.
-#[derive(Default)]
-pub(crate) struct SelectedKeys {
-    bytes: Vec<u8>,
-    /// The expiry and the length of each key.
-    keys: Vec<(Expiry, usize)>,
-}
-
-impl SelectedKeys {
-    pub(crate) fn len(&self) -> u64 {
-        self.keys.len() as u64
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Expiry, &[u8])> {
-        let mut rest = self.bytes.as_slice();
-        self.keys.iter().map(move |&(end, length)| {
-            (end, rest.split_off(..length).expect("the buffer holds every key"))
-        })
-    }
-}
-
-impl<K: Deref<Target = [u8]>> FromIterator<(Expiry, K)> for SelectedKeys {
-    fn from_iter<I: IntoIterator<Item = (Expiry, K)>>(keys: I) -> SelectedKeys {
-        let mut selected = SelectedKeys::default();
-        for (end, key) in keys {
-            selected.bytes.extend_from_slice(&key);
-            selected.keys.push((end, key.len()));
-        }
-        selected
-    }
-}
-
-/// Totals of the current keys. Invariant: every field is the sum over all items.
-#[derive(Clone, Default)]
-struct Totals {
-    /// The sum of the items' hashes.
-    hash: u128,
-    /// The size of the items in a checkpoint, in bytes.
-    encoded_bytes: u64,
-    /// The extra bytes that log-stored values need in a snapshot, compared with a checkpoint. A
-    /// snapshot embeds the values; a checkpoint stores only their log locations.
-    located_bytes: u64,
-    /// The bytes that current keys and values occupy in each log slot (log file).
-    live: SlotBytes,
-    /// The heap bytes of the inline values.
-    inline_bytes: u64,
-}
-
-/// A byte count per log slot (log file), indexed by slot number.
-#[derive(Clone, Default)]
-pub(crate) struct SlotBytes(Vec<u64>);
-
-impl SlotBytes {
-    pub(crate) fn of(&self, slot: u32) -> u64 {
-        self.0.get(slot as usize).copied().unwrap_or(0)
-    }
-
-    pub(crate) fn add(&mut self, location: Location, bytes: u64) {
-        let slot = location.slot() as usize;
-        if slot >= self.0.len() {
-            self.0.resize(slot + 1, 0);
-        }
-        self.0[slot] += bytes;
-    }
-
-    /// Subtracts `bytes` from the count of the log file that holds `location`.
-    ///
-    /// Requires: that count is at least `bytes`.
-    pub(crate) fn subtract(&mut self, location: Location, bytes: u64) {
-        self.0[location.slot() as usize] -= bytes;
-    }
-
-    fn merge(&mut self, other: &SlotBytes) {
-        if other.0.len() > self.0.len() {
-            self.0.resize(other.0.len(), 0);
-        }
-        for (bytes, more) in self.0.iter_mut().zip(&other.0) {
-            *bytes += more;
-        }
-    }
-
-    /// Iterates over the numbers of the log slots (log files) with a nonzero byte count.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = u32> {
-        (0..).zip(&self.0).filter(|(_, bytes)| **bytes > 0).map(|(slot, _)| slot)
-    }
-}
-
-impl Totals {
-    fn add(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
-        self.hash = self.hash.wrapping_add(item.hash(hash));
-        self.encoded_bytes += record_size::item_bytes(key.len(), item);
-        self.inline_bytes += item.value.heap_bytes();
-        if let Some(location) = item.location() {
-            self.located_bytes += record_size::located_bytes(item.value.bytes());
-            self.live.add(location, item.footprint(key.len()));
-        }
-    }
-
-    fn subtract(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
-        self.hash = self.hash.wrapping_sub(item.hash(hash));
-        self.encoded_bytes -= record_size::item_bytes(key.len(), item);
-        self.inline_bytes -= item.value.heap_bytes();
-        if let Some(location) = item.location() {
-            self.located_bytes -= record_size::located_bytes(item.value.bytes());
-            self.live.subtract(location, item.footprint(key.len()));
-        }
-    }
-
-    /// Updates the hash and size totals when a key's item changes from `before` to `after`. Returns
-    /// the change in the sum of item hashes.
-    #[inline]
-    fn replace(&mut self, key: &[u8], before: Option<&Item>, after: Option<&Item>) -> u128 {
-        let (hash, sum) = (hash_key(key), self.hash);
-        if let Some(before) = before {
-            self.subtract(key, hash, before);
-        }
-        if let Some(after) = after {
-            self.add(key, hash, after);
-        }
-        self.hash.wrapping_sub(sum)
-    }
-
-    fn merge(&mut self, other: &Totals) {
-        self.hash = self.hash.wrapping_add(other.hash);
-        self.encoded_bytes += other.encoded_bytes;
-        self.located_bytes += other.located_bytes;
-        self.inline_bytes += other.inline_bytes;
-        self.live.merge(&other.live);
-    }
 }
 
 /// The index of current keys. It also holds their size and hash totals, their expiry index, and the
@@ -625,141 +458,6 @@ fn update_expiry(expiry_index: &mut ExpiryIndex, key: &[u8], before: u64, after:
     }
     if after != 0 {
         expiry_index.insert(after, key);
-    }
-}
-
-/// Builds [`Keys`] from items in ascending key order.
-pub(crate) struct KeysBuilder {
-    tree: tree::Builder<Item, CompactKey>,
-    totals: Totals,
-    expiry_index: ExpiryIndex,
-    count: u64,
-    /// The first revision of the retained history. `recent` counts the keys modified at or after
-    /// it, so that a restore can validate the history.
-    recent_from: u64,
-    recent: u64,
-    last: Vec<u8>,
-}
-
-impl KeysBuilder {
-    /// Creates a builder that also counts the keys modified at or after `recent_from`.
-    pub(crate) fn new(recent_from: u64) -> KeysBuilder {
-        let (tree, totals, expiry_index) = Default::default();
-        KeysBuilder {
-            tree,
-            totals,
-            expiry_index,
-            count: 0,
-            recent_from,
-            recent: 0,
-            last: Vec::new(),
-        }
-    }
-
-    /// Returns whether `key` sorts after all keys added so far.
-    fn accepts(&self, key: &[u8]) -> bool {
-        self.count == 0 || *self.last < *key
-    }
-
-    /// Appends a key. Fails unless it sorts after all keys added so far.
-    pub(crate) fn push(&mut self, key: &[u8], item: Item) -> Result<(), NotAscending> {
-        if !self.accepts(key) {
-            return Err(NotAscending);
-        }
-        self.totals.add(key, hash_key(key), &item);
-        update_expiry(&mut self.expiry_index, key, 0, item.end);
-        self.recent += u64::from(item.mod_revision >= self.recent_from);
-        self.tree.push(key, item);
-        self.last.clear();
-        self.last.extend_from_slice(key);
-        self.count += 1;
-        Ok(())
-    }
-
-    /// Appends a chunk of keys that another thread has built. Fails unless they sort after all keys
-    /// added so far.
-    pub(crate) fn push_chunk(&mut self, chunk: KeysChunk) -> Result<(), NotAscending> {
-        let KeysChunk { run, totals, expiry_index, first, last, count, recent, .. } = chunk;
-        if !self.accepts(&first) {
-            return Err(NotAscending);
-        }
-        self.totals.merge(&totals);
-        for (key, end) in expiry_index {
-            self.expiry_index.insert(end, &key);
-        }
-        self.tree.push_run(run);
-        self.last = last;
-        self.count += count;
-        self.recent += recent;
-        Ok(())
-    }
-
-    /// Returns the keys, and how many of them were modified at or after `recent_from`.
-    pub(crate) fn finish(self) -> (Keys, u64) {
-        let KeysBuilder { tree, totals, expiry_index, recent, .. } = self;
-        let (tree, pass) = (tree.finish(), Pass::default());
-        (Keys { tree, totals, pass, expiry_index, deferred: None }, recent)
-    }
-}
-
-/// A key does not sort after its predecessor.
-#[derive(Debug)]
-pub(crate) struct NotAscending;
-
-/// A chunk of consecutive keys that can be built on any thread.
-pub(crate) struct KeysChunk {
-    run: tree::Run<Item, CompactKey>,
-    totals: Totals,
-    /// The chunk's expiring keys, each with its encoded expiry.
-    expiry_index: Vec<(Box<[u8]>, u64)>,
-    /// The position of this batch's first key among all keys of the checkpoint.
-    pub(crate) first_key: u64,
-    pub(crate) count: u64,
-    /// The first revision of the retained history. `recent` counts the keys modified at or after
-    /// it, so that a restore can validate the history.
-    recent_from: u64,
-    recent: u64,
-    first: Vec<u8>,
-    last: Vec<u8>,
-}
-
-impl KeysChunk {
-    pub(crate) fn new(first_key: u64, recent_from: u64) -> KeysChunk {
-        KeysChunk {
-            run: tree::Run::default(),
-            totals: Totals::default(),
-            expiry_index: Vec::new(),
-            first_key,
-            count: 0,
-            recent_from,
-            recent: 0,
-            first: Vec::new(),
-            last: Vec::new(),
-        }
-    }
-
-    /// Returns whether `key` sorts after all keys in the chunk.
-    pub(crate) fn accepts(&self, key: &[u8]) -> bool {
-        self.count == 0 || *self.last < *key
-    }
-
-    /// Appends a key.
-    ///
-    /// Requires: `key` sorts after all keys in the chunk.
-    pub(crate) fn push(&mut self, key: &[u8], item: Item) {
-        debug_assert!(self.accepts(key), "keys must be added in ascending order");
-        if self.count == 0 {
-            self.first.extend_from_slice(key);
-        }
-        self.totals.add(key, hash_key(key), &item);
-        if item.end != 0 {
-            self.expiry_index.push((key.into(), item.end));
-        }
-        self.recent += u64::from(item.mod_revision >= self.recent_from);
-        self.run.push(key, item);
-        self.last.clear();
-        self.last.extend_from_slice(key);
-        self.count += 1;
     }
 }
 
