@@ -366,6 +366,12 @@ impl Log {
         sealed * self.options.slot_bytes + open.map_or(0, |open| open.end)
     }
 
+    /// Returns about how many bytes of segments hold the entries after `index`.
+    pub(crate) fn bytes_after_entry(&self, index: u64) -> u64 {
+        let Some(extent) = self.index.extent_after(index) else { return 0 };
+        self.bytes_after(extent.seq.saturating_sub(1)).saturating_sub(extent.offset())
+    }
+
     /// Returns true if the log has no work left. That requires two things:
     /// - No write is queued or in flight.
     /// - The log has recorded on disk that all its data is durable, or has no space left to do so.

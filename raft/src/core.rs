@@ -54,6 +54,8 @@ pub(crate) struct Core {
     /// How many bytes of entries this node has space for. Replies report this value to the leader
     /// for flow control.
     pub(crate) credit_bytes: u32,
+    /// A peer whose next entry is below this index catches up faster from a snapshot.
+    pub(crate) snapshot_below: LogIndex,
 
     rng: Rng,
     /// The caller's clock. Only leases and the detection of pauses depend on it.

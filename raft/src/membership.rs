@@ -214,6 +214,11 @@ impl Membership {
     pub(crate) fn elects(&self, granted: &[NodeId]) -> bool {
         self.halves().all(|half| half.reached(half.quorums.election, &|id| granted.contains(&id)))
     }
+
+    /// Whether `members` include a commit quorum.
+    pub(crate) fn commits(&self, members: &[NodeId]) -> bool {
+        self.halves().all(|half| half.reached(half.quorums.commit, &|id| members.contains(&id)))
+    }
 }
 
 fn is_set(ids: &[NodeId]) -> bool {

@@ -444,6 +444,12 @@ impl Raft {
         }
     }
 
+    /// Sets the index below which a snapshot is cheaper than the log; initially 0. A peer that
+    /// connects with a shorter log is offered a snapshot, and gets the log only if that fails.
+    pub fn prefer_snapshot_below(&mut self, index: LogIndex) {
+        self.core.snapshot_below = index;
+    }
+
     /// Repairs the log with entries from a peer. A local entry is rewritten
     /// ([`Write::repairs`](crate::Write::repairs)) if it is unreadable and the peer's copy has the
     /// same term. All other entries in `batches` are ignored.

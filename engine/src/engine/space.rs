@@ -66,6 +66,11 @@ impl<D: Disk> Engine<D> {
         waiting.chain(self.slots.held().map(|(slot, _)| dead(slot, false))).sum()
     }
 
+    /// Returns about how many bytes of log files hold the entries after `index`.
+    pub fn log_bytes_after(&self, index: u64) -> u64 {
+        self.log.bytes_after_entry(index)
+    }
+
     /// Sets the expected body size of the next checkpoint, so that the engine reserves space for
     /// it.
     pub fn expect_checkpoint(&mut self, body_bytes: u64) {

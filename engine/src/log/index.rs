@@ -67,6 +67,12 @@ impl LogIndex {
         LogIndex { start, last: start, ..LogIndex::default() }
     }
 
+    /// Returns the extent of the first frame that has an entry after `index`.
+    pub(crate) fn extent_after(&self, index: u64) -> Option<FrameExtent> {
+        let later = self.frames.partition_point(|frame| frame.last <= index);
+        self.frames.get(later).map(|frame| frame.extent)
+    }
+
     /// Returns the position just before the first live entry.
     pub(crate) fn start(&self) -> Position {
         self.start

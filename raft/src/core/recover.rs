@@ -176,6 +176,7 @@ impl Core {
             recovering: stored.doubt.map(Recovering::new),
             lacks_members: false,
             credit_bytes: u32::MAX,
+            snapshot_below: LogIndex(0),
             round: Round(0),
             last_assigned_id: 0,
             out: Ready::default(),

@@ -24,6 +24,9 @@ pub(super) struct Progress {
     /// The next entry to send.
     pub(super) next_index: LogIndex,
     pub(super) state: State,
+    /// Whether the peer was offered a snapshot on this connection, although the log had its next
+    /// entry. If that snapshot fails, the peer gets the log.
+    pub(super) was_offered_shortcut: bool,
     /// The last index, free space and recovery state from the peer's latest reply.
     pub(super) report: PeerReport,
     /// The tick of the peer's latest message.
@@ -64,9 +67,11 @@ pub(super) enum State {
     },
     /// The logs agree before `next_index`, and entries are pipelined.
     Replicate(Replicate),
-    /// The peer needs entries from before the start of the log.
+    /// The peer needs entries from before the start of the log, or too many to send.
     Snapshot {
         send: SendId,
+        /// Whether the log had the peer's next entry, and the snapshot is merely cheaper.
+        is_shortcut: bool,
         /// The last index of the snapshot offered to the peer; `None` until the caller has chosen a
         /// snapshot.
         offered: Option<LogIndex>,
@@ -98,6 +103,7 @@ impl Progress {
             is_confirmed: false,
             next_index: last.next(),
             state: State::Probe { probed_at: None },
+            was_offered_shortcut: false,
             report: PeerReport { last_index: LogIndex(0), credit_bytes: u32::MAX, doubt: None },
             heard: ticks,
             ack_latency: Latency::default(),

@@ -83,6 +83,7 @@ impl Leader {
     /// Handles a lost connection: all messages in flight are lost, so probing restarts.
     pub(crate) fn peer_lost(&mut self, core: &mut Core, peer: NodeId) {
         let Some(progress) = self.peer_mut(peer) else { return };
+        progress.was_offered_shortcut = false;
         progress.is_confirmed = core.bugs().lost_peer_counts() && progress.is_confirmed;
         if core.bugs().window_kept_on_peer_lost() {
             return;
@@ -112,7 +113,7 @@ impl Leader {
         if batches.is_none() {
             // Send the peer a snapshot. The disk read returned nothing, because the caller has
             // purged the entries but has not reported the purge yet.
-            progress.order_snapshot(core);
+            progress.order_snapshot(core, false);
         } else if let State::Replicate(replicate) = &mut progress.state {
             replicate.load = None;
             replicate.loaded = core.log.checked_load(next, batches).into();
@@ -121,7 +122,7 @@ impl Leader {
 
     pub(crate) fn snapshot_offered(&mut self, core: &mut Core, send: SendId, meta: SnapshotMeta) {
         for progress in &mut self.progress {
-            if let State::Snapshot { send: id, offered } = &mut progress.state
+            if let State::Snapshot { send: id, offered, .. } = &mut progress.state
                 && *id == send
             {
                 assert!((core.log.start().index..=core.commit_index()).contains(&meta.last.index));
@@ -130,6 +131,27 @@ impl Leader {
                 return core.send(progress.id, Message::Snapshot { term, meta, send });
             }
         }
+    }
+
+    /// See [`Raft::can_spare`](crate::Raft::can_spare).
+    pub(crate) fn can_spare(&self, core: &Core, peer: NodeId) -> bool {
+        let needs_snapshot = |it: &&Progress| {
+            it.id == peer && matches!(it.state, State::Snapshot { is_shortcut: false, .. })
+        };
+        let Some(spared) = self.progress.iter().find(needs_snapshot) else { return false };
+        let needed = spared.match_index.max(core.log.start().index);
+        let is_working = |it: &&Progress| {
+            let status = it.status(core);
+            matches!(it.state, State::Replicate(_))
+                && status.active
+                && !status.is_in_doubt
+                && it.confirmed_index() >= needed
+        };
+        let mut others: Vec<NodeId> =
+            self.progress.iter().filter(is_working).map(|it| it.id).collect();
+        others.push(core.config.id);
+        let membership = core.log.membership();
+        self.is_ready(core) && membership.elects(&others) && membership.commits(&others)
     }
 
     pub(crate) fn snapshot_sent(&mut self, core: &mut Core, peer: NodeId, send: SendId, ok: bool) {
@@ -155,7 +177,13 @@ impl Progress {
             State::Probe { .. } if match_index < probed_index => {
                 self.become_probe(core, match_index.next(), Some(core.ticks()));
             }
-            State::Probe { .. } => self.become_replicate(core),
+            State::Probe { .. } => {
+                self.become_replicate(core);
+                self.try_shortcut(core);
+            }
+            // The peer has only repeated its position.
+            State::Snapshot { is_shortcut: true, offered, .. }
+                if offered.is_none_or(|offered| self.match_index < offered) => {}
             // The peer has everything before the leader's log start, so it no longer needs the
             // snapshot.
             State::Snapshot { .. } if self.match_index >= core.log.start().index => {
@@ -188,6 +216,15 @@ impl Progress {
         }
     }
 
+    /// Orders a snapshot instead of the log, if that is cheaper and has not been tried.
+    fn try_shortcut(&mut self, core: &mut Core) {
+        let has_log = core.log.term(self.match_index).is_some();
+        if has_log && self.next_index < core.snapshot_below && !self.was_offered_shortcut {
+            self.was_offered_shortcut = true;
+            self.order_snapshot(core, true);
+        }
+    }
+
     fn awaits(&self, load: LoadId) -> bool {
         matches!(&self.state, State::Replicate(replicate) if replicate.load == Some(load))
     }
@@ -202,15 +239,21 @@ impl Progress {
         }
         let lacks_log = core.log.term(self.next_index.prev()).is_none();
         match &self.state {
+            // The caller has withdrawn its preference, for example because it has no snapshot.
+            State::Snapshot { is_shortcut: true, offered: None, .. }
+                if self.next_index >= core.snapshot_below =>
+            {
+                self.become_probe(core, self.next_index, None);
+            }
             State::Snapshot { .. } => {}
             State::Probe { probed_at } => {
                 let interval = u64::from(core.config.heartbeat_ticks);
                 if probed_at.is_some_and(|probed_at| core.ticks() - probed_at < interval) {
                     return;
                 }
-                if lacks_log { self.order_snapshot(core) } else { self.probe(core, commit) }
+                if lacks_log { self.order_snapshot(core, false) } else { self.probe(core, commit) }
             }
-            State::Replicate(_) if lacks_log => self.order_snapshot(core),
+            State::Replicate(_) if lacks_log => self.order_snapshot(core, false),
             State::Replicate(_) => self.fill_window(core, commit),
         }
     }
@@ -220,10 +263,10 @@ impl Progress {
         self.send_append(core, (self.next_index.prev(), commit), Vec::new());
     }
 
-    /// Starts a snapshot transfer, because the peer needs entries that are no longer in the log.
-    fn order_snapshot(&mut self, core: &mut Core) {
+    /// Starts a snapshot transfer.
+    fn order_snapshot(&mut self, core: &mut Core, is_shortcut: bool) {
         let id = SendId(core.next_id());
-        self.state = State::Snapshot { send: id, offered: None };
+        self.state = State::Snapshot { send: id, is_shortcut, offered: None };
         if let Some(link) = core.link_to(self.id) {
             core.order(SnapshotOrder::Send { id, peer: self.id, link });
         }

@@ -86,6 +86,13 @@ impl Raft {
         self.as_leader()?.successor_with_credit(&self.core, bytes)
     }
 
+    /// Whether this node leads, `peer` cannot catch up without a snapshot, and the other voters are
+    /// a working quorum that has everything `peer` has acknowledged. Peers that need a snapshot never
+    /// count for each other, so any number of them may discard their data at once.
+    pub fn can_spare(&self, peer: NodeId) -> bool {
+        self.as_leader().is_some_and(|leader| leader.can_spare(&self.core, peer))
+    }
+
     // Queries about timing.
 
     /// The current election timeout. It starts at [`Config::election_ticks`], rises up to eightfold
