@@ -103,7 +103,8 @@ impl From<Error> for Status {
             _ if [Availability::Behind, Availability::Restoring]
                 .iter()
                 .any(|it| it.is_cause_of(&error))
-                || service::is_too_stale(&error) =>
+                || service::is_too_stale(&error)
+                || service::is_history_missing(&error) =>
             {
                 Status::new(Code::Unavailable, error.message)
             }

@@ -120,6 +120,16 @@ mutants! {
     /// A node keeps using an in-memory state that has failed verification against the state hash
     /// (P52).
     WrongStateKept,
+    /// A watch skips the changes that the node has not received after a snapshot (P47).
+    MissingHistorySkipped,
+    /// History that arrives after a snapshot leaves no tombstones, so past reads miss deleted keys.
+    BackfillWithoutTombstones,
+    /// A snapshot's receiver reuses a local value that has the same checksum, but another revision.
+    ReusedByChecksum,
+    /// A voter may discard its data although the other voters do not form a quorum (P25).
+    DiscardWithoutQuorum,
+    /// A node that has discarded its data votes at once (P25).
+    DiscardWithoutDoubt,
     /// A new watch misses the changes that were applied between its start position and its
     /// registration (P49).
     WaiterArmedLate,

@@ -65,6 +65,7 @@ pub use self::dispatcher::{Dispatcher, ZnodeConnection};
 pub use self::handle::{Handle, SessionInfo};
 pub use self::limits::{admission, budget, connection_slots, counters, inline_slots};
 pub use self::queue::ClientQueue;
+pub use self::read::is_history_missing;
 pub use self::service::retry::Retry;
 pub use self::service::staleness::is_too_stale;
 pub use self::service::znodes::{ZnodeStats, Znodes};

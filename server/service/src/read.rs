@@ -43,6 +43,7 @@ mod walker;
 mod znodes;
 
 pub use count::Count;
+pub use errors::is_history_missing;
 pub(crate) use errors::{abort_error, explain, revision_error};
 pub(crate) use events::{Events, PageEnd, last_revision_within};
 pub use fetch::Fetch;
@@ -256,7 +257,7 @@ impl View<'_> {
             Query::Scan(scan) => self.scan(request_id, &scan, sink).map_err(unreadable)?,
             Query::Count(count) => self.count(count).map_err(unreadable)?.map(Reply::of),
             Query::History { key, before, limit } => {
-                self.history(&key, before, limit).map(Reply::of)
+                self.history(&key, before, limit).map_err(unreadable)?.map(Reply::of)
             }
             Query::Watch(watch) => self
                 .read_events(&watch, PageEnd::FULL, WatchPolicy::Native)?
@@ -363,7 +364,12 @@ impl View<'_> {
         Ok(Step::Done(Reply::of(OpResult::Kv(result))))
     }
 
-    fn history(&self, key: &[u8], before: u64, limit: u32) -> Step<Response> {
+    fn history(
+        &self,
+        key: &[u8],
+        before: u64,
+        limit: u32,
+    ) -> Result<Step<Response>, RevisionError> {
         let (mut page, mut changes, mut more) = (Page::new(limit), Vec::new(), false);
         for (revision, item) in self.state.versions(key, before) {
             let value_bytes = item.map(|item| item.value_bytes as usize);
@@ -374,8 +380,11 @@ impl View<'_> {
             let item = item.map(|item| to_item(&item, self.load(key, &item, false, &mut page)));
             changes.push(KeyChange { revision, item });
         }
+        if !more {
+            self.state.check_history()?;
+        }
         let (revision, compacted) = (self.state.revision(), self.state.oldest_revision());
-        self.finish(page, Response::History { revision, compacted, changes, more })
+        Ok(self.finish(page, Response::History { revision, compacted, changes, more }))
     }
 
     fn readers(&self) -> Response {

@@ -1,7 +1,7 @@
 //! The change list: every put and delete, in the order of execution.
 //!
-//! The list only grows at its end and shrinks at its start, so it is a queue of chunks, and
-//! appending needs no search. Clones share the chunks copy-on-write.
+//! The list changes only at its two ends, so it is a queue of chunks, and appending needs no
+//! search. Clones share the chunks copy-on-write.
 //!
 //! Invariants:
 //! - Revisions never decrease along the list, so the changes of one revision are adjacent.
@@ -104,6 +104,31 @@ impl SharedChanges {
 }
 
 impl Changes {
+    /// Creates an empty list whose numbering leaves room for [`Changes::push_front`].
+    pub(crate) fn extensible_at_front() -> Changes {
+        const FIRST: u64 = 1 << 48;
+        Changes { chunks: VecDeque::new(), first_in_chunks: FIRST, first: FIRST, end: FIRST }
+    }
+
+    /// Inserts a change before the oldest one. The other changes keep their numbers.
+    ///
+    /// Requires: the list is [extensible](Changes::extensible_at_front).
+    pub(crate) fn push_front(&mut self, change: Change) {
+        if self.first == self.first_in_chunks {
+            // Revision 0 keeps the unused positions in order for a binary search.
+            let changes = Arc::new(vec![Change::reserved(0); CHUNK_CHANGES]);
+            self.chunks.push_front(Chunk { revision: 0, changes });
+            self.first_in_chunks -= CHUNK_CHANGES as u64;
+        }
+        self.first -= 1;
+        let (_, offset) = self.locate(self.first);
+        let chunk = self.chunks.front_mut().expect("the first chunk has a free position");
+        if offset == 0 {
+            chunk.revision = change.revision();
+        }
+        Arc::make_mut(&mut chunk.changes)[offset] = change;
+    }
+
     /// Returns the sequential number of the first change after the position `after`.
     pub(crate) fn first_after(&self, after: ChangePosition) -> u64 {
         let revision = after.revision.saturating_add(1);

@@ -9,7 +9,9 @@
 //! - `kept_from` is the floor or the revision after it. All changes from that revision on are
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
 //!   which may not exist yet.
-//! - `tombstones` has a tombstone for every absent key that was deleted since `kept_from`, and
+//! - After a snapshot without history, the changes in `kept_from..held_from` are missing on this
+//!   node until it has [fetched](backfill) them. Unlike `kept_from`, `held_from` is not replicated.
+//! - `tombstones` has a tombstone for every absent key that was deleted since `held_from`, and
 //!   possibly some older ones. A key that is created again keeps its tombstone, so that a lock that
 //!   comes and goes only overwrites it. The key's item in the index takes precedence.
 //! - `superseded` totals the values that a change in the list has overwritten or deleted.
@@ -28,10 +30,14 @@ use crate::item::{Item, ItemTree, hash_key};
 use crate::keys::SlotBytes;
 use crate::record_size;
 
+pub(crate) mod backfill;
+pub(crate) mod page;
+
 #[derive(Clone)]
 pub(crate) struct History {
     floor: u64,
     kept_from: u64,
+    held_from: u64,
     first_kept: u64,
     changes: Changes,
     tombstones: Tombstones,
@@ -136,6 +142,7 @@ impl History {
         History {
             floor,
             kept_from,
+            held_from: kept_from,
             first_kept: 0,
             changes: Changes::default(),
             tombstones: Tombstones::default(),
@@ -144,6 +151,48 @@ impl History {
             encoded_bytes: 0,
             heap_bytes: 0,
         }
+    }
+
+    /// Creates an empty history that lacks the changes of the revisions in `kept_from..held_from`.
+    pub(crate) fn partial(floor: u64, kept_from: u64, held_from: u64) -> History {
+        let mut history = History::new(floor, kept_from);
+        history.hold_from(held_from);
+        if !history.is_complete() {
+            history.changes = Changes::extensible_at_front();
+            history.first_kept = history.changes.first();
+        }
+        history
+    }
+
+    fn hold_from(&mut self, revision: u64) {
+        // Revision 1 is the empty store, and has no changes.
+        self.held_from = if revision <= 2 { self.kept_from } else { revision.max(self.kept_from) };
+    }
+
+    /// Returns the first revision whose changes are all on this node.
+    pub(crate) fn held_from(&self) -> u64 {
+        self.held_from
+    }
+
+    /// Returns whether this node has all retained changes.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.held_from == self.kept_from
+    }
+
+    /// Returns the oldest revision that this node has the changes to read.
+    pub(crate) fn held_floor(&self) -> u64 {
+        if self.is_complete() { self.floor } else { self.held_from - 1 }
+    }
+
+    /// Returns the time and user of the newest revision, or zeros if they are unknown.
+    pub(crate) fn newest_meta(&self) -> RevisionMeta {
+        self.meta_runs.back().map(|run| run.meta).unwrap_or_default()
+    }
+
+    /// Sets the time and user of the newest revision in a history that has none of its changes.
+    /// Later revisions then share timestamps exactly as on the other nodes.
+    pub(crate) fn seed_meta(&mut self, meta: RevisionMeta) {
+        self.meta_runs = MetaRuns::from([MetaRun { revision: self.held_floor(), meta }]);
     }
 
     /// Returns the oldest revision that can be read.
@@ -223,7 +272,12 @@ impl History {
         // Find the first revisions that were created at or after the time `since_ms`. The revision
         // just before them is the state at that time, so it must stay readable.
         let later = self.meta_runs.partition_point(|run| run.meta.ms < keep.since_ms);
-        let by_age = self.meta_runs.get(later).map_or(next, |run| run.revision - 1);
+        let by_age = match self.meta_runs.get(later) {
+            // The missing changes may be just as recent.
+            Some(_) if later == 0 && !self.is_complete() => 0,
+            Some(run) => run.revision - 1,
+            None => next,
+        };
         let by_count = match self.len().saturating_sub(keep.changes) {
             0 => 0,
             many => self.changes.get(self.changes.first() + many).map_or(next, Change::revision),
@@ -336,6 +390,7 @@ impl History {
     pub(crate) fn compact(&mut self, revision: u64, newest: u64) -> u64 {
         assert!(revision <= newest + 1, "compaction cannot pass the next revision");
         self.kept_from = self.kept_from.max(revision);
+        self.hold_from(self.held_from);
         self.first_kept = self.changes.first_of(self.kept_from);
         self.floor = self.floor.max(revision.min(newest));
         debug_assert!(self.kept_from == self.floor || self.kept_from == self.floor + 1);
@@ -374,7 +429,7 @@ impl History {
     /// Updates the history after a key's current value has moved in the log. The change that wrote
     /// the value gets the new location.
     pub(crate) fn relocated(&mut self, key: &[u8], item: &Item) {
-        if item.mod_revision < self.kept_from {
+        if item.mod_revision < self.held_from {
             return;
         }
         let number = self.changes.find(key, item, self.changes.end());
@@ -449,7 +504,7 @@ impl History {
         if before == 0 {
             return self.all_versions(key, newest);
         }
-        let first = if before > self.floor {
+        let first = if before > self.held_floor() {
             self.version_at(key, newest, (before - 1).into()).0
         } else {
             None
@@ -490,10 +545,10 @@ impl<'a> Iterator for Versions<'a, '_> {
     type Item = &'a Item;
 
     fn next(&mut self) -> Option<&'a Item> {
-        let History { floor, kept_from, changes, .. } = self.history;
+        let History { kept_from, changes, .. } = self.history;
         let item = match self.last {
             None => self.newest.take()?,
-            Some(last) if last.mod_revision <= *floor => return None,
+            Some(last) if last.mod_revision <= self.history.held_floor() => return None,
             Some(last) => {
                 self.end = changes.find(self.key, last, self.end);
                 &changes.get(self.end)?.before

@@ -78,6 +78,8 @@ pub use entry::{
     EntryBuilder, EntryError, EntryReader, NewItem, encode_command, encode_command_ref,
     encode_raise, encode_transaction, open_command, set_principal, strip_credential, time_of,
 };
+pub use history::backfill::Backfill;
+pub use history::page::{HistoryPage, InvalidHistory, NextPage};
 pub use history::{HistoryExtent, REVISION_TIME_STEP_MS, Retention, RevisionMeta};
 pub use import::{
     IMPORT_VERSION_MAX, ImportMarker, LocatedChange, encode_import_changes, import_changes,
@@ -114,7 +116,7 @@ pub use self_check::CheckStatus;
 pub use session::SessionView;
 pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, ViewProgress};
 pub use source::EntrySource;
-pub use store::{Order, RevisionError, ScannedKey};
+pub use store::{HISTORY_MISSING, Order, RevisionError, ScannedKey};
 pub use transaction::sequential_key;
 pub use value::ValueRef;
 pub use znode::{EntryResults, Results};

@@ -17,6 +17,7 @@ use crate::store::Store;
 use crate::transaction::TransactionPlan;
 
 mod apply;
+mod backfill;
 mod execute;
 mod import;
 mod memory;

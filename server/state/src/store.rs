@@ -89,10 +89,19 @@ pub enum RevisionError {
         /// The oldest available revision.
         oldest: u64,
     },
+    /// The revision is retained, but this node has not received its history yet.
+    #[error("{HISTORY_MISSING} revision {revision}; retry, or use another node")]
+    Missing {
+        /// The requested revision.
+        revision: u64,
+    },
     /// The cluster's feature level is too low to keep MVCC history.
     #[error("revision history is unavailable until every member runs a release that supports it")]
     NoHistory,
 }
+
+/// The start of the message of [`RevisionError::Missing`].
+pub const HISTORY_MISSING: &str = "this node is still receiving the history of";
 
 /// The revision of a new store. No change has this revision.
 const FIRST_REVISION: u64 = 1;
@@ -205,9 +214,13 @@ impl Store {
         if revision > newest {
             return Err(RevisionError::Future { revision, newest });
         }
-        let oldest = self.history.as_ref().ok_or(RevisionError::NoHistory)?.floor();
+        let history = self.history.as_ref().ok_or(RevisionError::NoHistory)?;
+        let oldest = history.floor();
         if revision < oldest {
             return Err(RevisionError::Compacted { revision, oldest });
+        }
+        if revision < history.held_floor() {
+            return Err(RevisionError::Missing { revision });
         }
         Ok(revision)
     }
@@ -237,6 +250,12 @@ impl Store {
         if revision.max(FIRST_REVISION + 1) < oldest {
             return Err(RevisionError::Compacted { revision, oldest });
         }
+        if revision < history.held_from()
+            && !history.is_complete()
+            && !mutant::is(Mutant::MissingHistorySkipped)
+        {
+            return Err(RevisionError::Missing { revision });
+        }
         Ok(change_reader::changes_after(history.changes(), &self.keys, after))
     }
 
@@ -250,7 +269,7 @@ impl Store {
     ) -> ChangeSlice {
         let Some(history) = &self.history else { return ChangeSlice::empty(revision) };
         let is_retained = self.changes_after(after).is_ok();
-        let start = if is_retained { after } else { (history.kept_from() - 1).into() };
+        let start = if is_retained { after } else { (history.held_from() - 1).into() };
         ChangeSlice::new((history.changes(), &self.keys), start, revision, len_max)
     }
 

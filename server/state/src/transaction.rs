@@ -511,7 +511,8 @@ impl Execution<'_, '_> {
 
     fn check_read(&self, revision: u64) -> Result<(), AbortReason> {
         match self.edit.store().visible(revision) {
-            Ok(_) => Ok(()),
+            // The outcome must not depend on which history this node has received.
+            Ok(_) | Err(RevisionError::Missing { .. }) => Ok(()),
             Err(RevisionError::Future { .. }) => Err(AbortReason::FutureRevision),
             Err(RevisionError::Compacted { .. } | RevisionError::NoHistory) => {
                 Err(AbortReason::Compacted)

@@ -10,6 +10,9 @@ use state::{AbortReason, RevisionError};
 /// `applied` at a revision, the error states that the write has taken effect.
 pub(crate) fn explain(applied: Option<u64>, error: Error) -> Error {
     match applied {
+        Some(revision) if is_history_missing(&error) => {
+            Error { code: error.code, ..results_unavailable(revision, &error.message) }
+        }
         Some(revision) => results_unavailable(revision, &error.message),
         None => error,
     }
@@ -22,10 +25,16 @@ pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
     Error::new(ErrorCode::Compacted, Certainty::Done, message)
 }
 
+/// Whether a request failed because this node has not yet received the history that it needs.
+pub fn is_history_missing(error: &Error) -> bool {
+    error.code == ErrorCode::Unavailable && error.message.contains(state::HISTORY_MISSING)
+}
+
 pub(crate) fn revision_error(error: &RevisionError) -> Error {
     let code = match error {
         RevisionError::Future { .. } => ErrorCode::FutureRevision,
         RevisionError::Compacted { .. } => ErrorCode::Compacted,
+        RevisionError::Missing { .. } => ErrorCode::Unavailable,
         RevisionError::NoHistory => ErrorCode::UpgradePending,
     };
     Error::not_done(code, error.to_string())

@@ -1,0 +1,185 @@
+//! History pages: the form in which a node sends retained changes to a peer that lacks them.
+//!
+//! Changes travel newest first. The receiver then already has the item that a change wrote, so a
+//! record carries only the item that the change replaced. `docs/internals/raft.md` has the layout.
+#![deny(clippy::indexing_slicing)]
+
+use engine::bytes_reader::{Cursor, length_u32};
+use engine::{ValueRequest, crc};
+use protocol::ChangePosition;
+
+use super::{History, MetaRun, RevisionMeta};
+use crate::changes::{Change, SharedChanges};
+use crate::command::KEY_BYTES_MAX;
+use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
+use crate::value::{Digest, Stored, ValueRef};
+
+/// Record flag: the change is the first of its revision, whose time and user follow.
+const BEGINS_REVISION: u32 = 1;
+/// Record flag: the key existed before the change, and its item follows.
+const HAS_BEFORE: u32 = 2;
+
+/// The size of a record with both flags, without its key and value.
+const RECORD_BYTES: usize = 80;
+
+/// A history page is malformed, or does not fit the changes that this node has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a peer's history is invalid: {0}")]
+pub struct InvalidHistory(pub(super) &'static str);
+
+/// What a node can send from a position in its history backwards.
+#[derive(Debug)]
+pub enum NextPage {
+    /// The changes just before the position.
+    Page(HistoryPage),
+    /// The changes belong to a large delete that is still being purged.
+    Later,
+    /// The node has no older changes, or has not applied the position.
+    End,
+}
+
+/// Consecutive changes that can be encoded without locking the state.
+#[derive(Debug)]
+pub struct HistoryPage {
+    changes: SharedChanges,
+    meta_runs: Vec<MetaRun>,
+    start: ChangePosition,
+}
+
+/// One decoded change.
+#[derive(Debug)]
+pub(super) struct Record<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) revision: u64,
+    /// The version and sub-revision of the item that the change wrote.
+    pub(super) version_word: VersionWord,
+    /// The revision's time and user, if this is its first change.
+    pub(super) meta: Option<RevisionMeta>,
+    /// The replaced item, which lacks its value if that is too large to be inline.
+    pub(super) before: Option<Item>,
+    pub(super) value: &'a [u8],
+}
+
+impl History {
+    /// Selects about `bytes_max` bytes of the changes that end at the position `end`.
+    pub(crate) fn page(&self, end: ChangePosition, bytes_max: usize) -> NextPage {
+        let end = self.changes.first_after(end);
+        let (mut first, mut bytes, mut newest) = (end, 0, 0);
+        while first > self.first_kept && bytes < bytes_max {
+            let change = self.changes.get(first - 1).expect("the change is retained");
+            let value_bytes = change.before.value.bytes() as usize;
+            if change.is_reserved() || bytes > 0 && value_bytes > bytes_max {
+                break;
+            }
+            bytes += RECORD_BYTES + change.key.len() + value_bytes;
+            newest = newest.max(change.revision());
+            first -= 1;
+        }
+        let Some(oldest) = self.changes.get(first).filter(|_| first < end).map(Change::revision)
+        else {
+            return if end > self.first_kept { NextPage::Later } else { NextPage::End };
+        };
+        let runs_upto = |revision| self.meta_runs.partition_point(|run| run.revision <= revision);
+        let runs = runs_upto(oldest).saturating_sub(1)..runs_upto(newest);
+        let count = usize::try_from(end - first).expect("a page is small");
+        let changes = first - self.changes.first_of(oldest);
+        NextPage::Page(HistoryPage {
+            changes: self.changes.share(first, count),
+            meta_runs: self.meta_runs.range(runs).copied().collect(),
+            start: ChangePosition { revision: oldest - 1, changes },
+        })
+    }
+}
+
+impl HistoryPage {
+    /// The position just before the page's oldest change, where the next page ends.
+    pub fn start(&self) -> ChangePosition {
+        self.start
+    }
+
+    /// Appends the page to `out`. `put_value` must append each value that is stored in the log, or
+    /// leave room for it.
+    pub fn encode(&self, out: &mut Vec<u8>, mut put_value: impl FnMut(ValueRequest, &mut Vec<u8>)) {
+        let mut changes: Vec<&Change> = self.changes.iter().collect();
+        while let Some(change) = changes.pop() {
+            let Change { key, before, after } = change;
+            let (key, revision) = (&*key.bytes(), change.revision());
+            let is_first =
+                changes.last().map_or(self.start.changes == 0, |it| it.revision() < revision);
+            let flags =
+                u32::from(is_first) * BEGINS_REVISION + u32::from(!before.is_absent()) * HAS_BEFORE;
+            out.extend([flags, length_u32(key.len())].map(u32::to_le_bytes).as_flattened());
+            put_words(&[revision, after.version_word.0], out);
+            out.extend_from_slice(key);
+            if is_first {
+                let RevisionMeta { ms, user } = self.meta_of(revision);
+                put_words(&[ms, user], out);
+            }
+            if before.is_absent() {
+                continue;
+            }
+            let Item { value, create_revision, mod_revision, version_word, end } = before;
+            out.extend([value.bytes(), value.checksum()].map(u32::to_le_bytes).as_flattened());
+            put_words(&[*create_revision, *mod_revision, version_word.0, *end], out);
+            if let ValueRef::Inline(value) = value.to_ref() {
+                out.extend_from_slice(value);
+            } else if let Some(request) = before.to_ref().value_request(key) {
+                put_value(request, out);
+            }
+        }
+    }
+
+    fn meta_of(&self, revision: u64) -> RevisionMeta {
+        let later = self.meta_runs.partition_point(|run| run.revision <= revision);
+        let run = later.checked_sub(1).and_then(|last| self.meta_runs.get(last));
+        run.map(|run| run.meta).unwrap_or_default()
+    }
+}
+
+fn put_words(words: &[u64], out: &mut Vec<u8>) {
+    out.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+}
+
+impl<'a> Record<'a> {
+    /// Decodes the next record of a page, and verifies its value.
+    pub(super) fn decode(reader: &mut Cursor<'a>) -> Result<Record<'a>, InvalidHistory> {
+        let record = Record::read(reader).ok_or(InvalidHistory("a record is malformed"))?;
+        let Some(before) = &record.before else { return Ok(record) };
+        if before.value.checksum() != crc(record.value) {
+            return Err(InvalidHistory("a value does not match its checksum"));
+        }
+        let revisions = [1, before.create_revision, before.mod_revision, record.revision];
+        if before.is_absent() || !revisions.is_sorted() {
+            return Err(InvalidHistory("an item has an impossible version or revision"));
+        }
+        Ok(record)
+    }
+
+    fn read(reader: &mut Cursor<'a>) -> Option<Record<'a>> {
+        let flags = reader.u32().filter(|flags| flags & !(BEGINS_REVISION | HAS_BEFORE) == 0)?;
+        let key_bytes = reader.u32()? as usize;
+        let (revision, version_word) = (reader.u64()?, VersionWord(reader.u64()?));
+        let key = reader.take(key_bytes).filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()))?;
+        let mut record =
+            Record { key, revision, version_word, meta: None, before: None, value: &[] };
+        if flags & BEGINS_REVISION != 0 {
+            record.meta = Some(RevisionMeta { ms: reader.u64()?, user: reader.u64()? });
+        }
+        if flags & HAS_BEFORE != 0 {
+            let (value_bytes, checksum) = (reader.u32()? as usize, reader.u32()?);
+            let mut before = Item {
+                value: Stored::Missing(Digest::new(value_bytes, checksum)?),
+                create_revision: reader.u64()?,
+                mod_revision: reader.u64()?,
+                version_word: VersionWord(reader.u64()?),
+                end: reader.u64()?,
+            };
+            record.value = reader.take(value_bytes)?;
+            if value_bytes <= INLINE_BYTES_MAX {
+                before.value.set_storage(ValueRef::Inline(record.value));
+            }
+            record.before = Some(before);
+        }
+        Some(record)
+    }
+}
