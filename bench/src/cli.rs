@@ -9,6 +9,7 @@ use crate::harness::degraded::{self, DegradedOptions};
 use crate::harness::kubernetes::{self, KubernetesOptions};
 use crate::harness::restart::RestartOptions;
 use crate::harness::scale::ScaleOptions;
+use crate::harness::strain::CasesOptions;
 use crate::harness::tail::TailOptions;
 use crate::load::checker::CheckOptions;
 use crate::load::options::{self, RunOptions};
@@ -65,9 +66,18 @@ pub enum Command {
     /// otherwise with 1.
     #[command(after_help = watchers::HELP)]
     Watch(WatchOptions),
-    /// Measure latency and the leader's memory with idle, slow and unresponsive clients
+    /// Measure latency and memory beside misbehaving clients
+    ///
+    /// With --cases, starts its own clusters, and exits with 1 if a case misses a target.
     #[command(after_help = bad_clients::HELP)]
-    Strain(StrainOptions),
+    Strain {
+        /// The load and the misbehaving clients for a running cluster.
+        #[command(flatten)]
+        options: StrainOptions,
+        /// The cases for new clusters.
+        #[command(flatten)]
+        cases: CasesOptions,
+    },
     /// Put keys until stdin closes, and report whether maintenance affected the client
     ///
     /// Exits with 0 if no put failed and no key is missing, otherwise with 1.

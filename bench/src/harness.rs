@@ -1,5 +1,5 @@
 //! Starts temporary clusters and runs experiments on them: `clients`, `compare`, `cost`,
-//! `degraded`, `kubernetes`, `restart`, `scale` and `tail`.
+//! `degraded`, `kubernetes`, `restart`, `scale`, `strain --cases` and `tail`.
 //!
 //! The servers and their files are removed when the load generator exits.
 
@@ -34,6 +34,7 @@ pub mod placement;
 pub mod restart;
 pub mod rivals;
 pub mod scale;
+pub mod strain;
 pub mod tail;
 
 /// Timeout for checking whether one server is the leader.

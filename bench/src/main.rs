@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use bench::cli::{Cli, Command};
 use bench::error::Error;
-use bench::harness::{clients, compare, cost, degraded, kubernetes, restart, scale, tail};
+use bench::harness::{clients, compare, cost, degraded, kubernetes, restart, scale, strain, tail};
 use bench::load::checker::{CheckOptions, CheckResult, check_history};
 use bench::load::run::run;
 use bench::load::scenarios::dataset::{self, Action, DatasetOptions};
@@ -48,7 +48,14 @@ fn execute(command: &Command) -> Result<bool, Error> {
         Command::Clients(options) => print_report(&clients::run(options)?, options.harness.json)?,
         Command::Cost(options) => print_report(&cost::run(options)?, options.harness.json)?,
         Command::Restart(options) => print_report(&restart::run(options)?, options.harness.json)?,
-        Command::Strain(options) => print_report(&bad_clients::run(options)?, options.load.json)?,
+        Command::Strain { options, cases } if cases.cases.is_empty() => {
+            print_report(&bad_clients::run(options)?, options.load.json)?;
+        }
+        Command::Strain { cases, .. } if cases.cases == ["list"] => print(&strain::list())?,
+        Command::Strain { options, cases } => {
+            let report = strain::run(options, cases)?;
+            return judge(&report, options.load.json, strain::CasesReport::is_success);
+        }
         Command::Sessions(options) => print_report(&sessions::run(options)?, options.json)?,
         Command::Compare(options) => {
             let report = compare::run(options)?;

@@ -17,7 +17,7 @@ use crate::args::display_as_name;
 pub(crate) mod etcd;
 mod holdfast;
 pub mod library;
-mod pipeline;
+pub(crate) mod pipeline;
 mod redis;
 pub(crate) mod resilient;
 mod zookeeper;
@@ -121,7 +121,7 @@ pub async fn connect(target: Target, addr: &str, tls: Option<&Tls>) -> io::Resul
     found.map_err(|error| io::Error::new(error.kind(), format!("{target} at {addr}: {error}")))
 }
 
-async fn dial(addr: &str) -> io::Result<TcpStream> {
+pub(crate) async fn dial(addr: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(addr).await?;
     stream.set_nodelay(true)?;
     Ok(stream)

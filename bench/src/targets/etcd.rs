@@ -24,7 +24,7 @@ use super::{Connected, Link, Role, get_response, item, txn_response};
 
 pub(crate) mod grpc;
 pub(crate) mod messages;
-mod protobuf;
+pub(crate) mod protobuf;
 pub(crate) mod storage;
 pub(crate) mod watch;
 

@@ -152,7 +152,7 @@ pub(super) async fn round_trip<D: Codec>(
     }
 }
 
-pub(super) async fn read_some(stream: &mut TcpStream, input: &mut BytesMut) -> io::Result<()> {
+pub(crate) async fn read_some(stream: &mut TcpStream, input: &mut BytesMut) -> io::Result<()> {
     if input.capacity() - input.len() < READ_BYTES / 2 {
         input.reserve(READ_BYTES);
     }

@@ -114,11 +114,30 @@ fn invalid_options_are_rejected_before_servers_start() {
         ("degraded --systems etcd --etcd ./missing", "cannot find `./missing`"),
         ("degraded --conditions latency --trial latency-holdfast-round1 --trial-dir .", "internal"),
         ("scale --settle NaN", "--settle NaN"),
+        ("strain --cases idle", "there is no case `idle`"),
+        ("strain --cases long-acl --apis etcd", "none of --apis can express"),
         ("tail --work d:1x1", "adds keys"),
     ] {
         let (code, stderr) = Workdir::new().failure(words);
         assert_eq!(code, Some(2), "{words}");
         assert!(stderr.contains(why), "{words}: {stderr}");
+    }
+}
+
+#[test]
+fn strain_cases_run_through_every_api_beside_quiet_clients() {
+    let workdir = Workdir::new();
+    let cases = "--cases pooled-responses,session-close --nodes 1 --shrink 80";
+    let mut command = workdir.command(&format!("strain {cases} --rounds 1 --seconds 0.1 --json"));
+    // The exit code depends on latencies, which a test does not judge.
+    let output = command.arg("--holdfast").arg(kit::server_binary()).output().unwrap();
+    workdir.assert_cleaned_up();
+    let report: Value = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+    let rows = report["rows"].as_array().unwrap();
+    assert_eq!(rows.len(), 4 + 3);
+    for row in rows {
+        assert!(row["served"].as_u64() > Some(0) && row["refused"] == 0, "{row}");
     }
 }
 

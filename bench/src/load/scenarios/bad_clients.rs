@@ -39,8 +39,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 /// The examples in the command's help.
 pub const HELP: &str = "\
 Examples:
+  holdfast-bench strain --cases all --seconds 3 --rounds 1
+      every kind of misbehaving client through every API, each on a new cluster
   holdfast-bench strain --connections 8 --rate 5000 --seconds 20
-      with clients that are silent, send one byte per second, leave a request unfinished or never read
+      on a running cluster, with clients that are silent, send one byte per second, leave a request unfinished or never read
   holdfast-bench strain --idle 10000 --silent 0 --slow 0 --unfinished 0 --deaf 0
       with 10,000 idle clients only
 
@@ -74,9 +76,9 @@ pub struct StrainOptions {
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(0..=100_000))]
     deaf: u32,
 
-    /// Number of rounds, each with one run without misbehaving clients and one with them
+    /// Number of rounds of the load, or of each case
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
+    pub(crate) rounds: u32,
 }
 
 /// The results of `strain`. Serialized as the JSON output.

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use etcd_api::client::method::Method;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 pub(crate) use self::calls::{CallId, Event};
@@ -38,12 +38,22 @@ pub(crate) struct Connection<T> {
 
 impl<T> Connection<T> {
     pub(crate) async fn open(addr: &str) -> io::Result<Connection<T>> {
-        Connection::open_with_window(addr, WINDOW_BYTES).await
+        Connection::handshake(dial(addr).await?, addr, WINDOW_BYTES).await
+    }
+
+    /// Like [`Connection::open`], on a connected socket.
+    pub(crate) async fn over(socket: TcpStream) -> io::Result<Connection<T>> {
+        let addr = socket.peer_addr()?.to_string();
+        Connection::handshake(socket, &addr, WINDOW_BYTES).await
     }
 
     /// Returns after the handshake, so that the server does not time out an idle connection.
-    async fn open_with_window(addr: &str, window_bytes: u32) -> io::Result<Connection<T>> {
-        let (socket, session) = (dial(addr).await?, Session::new(addr, window_bytes));
+    async fn handshake(
+        socket: TcpStream,
+        addr: &str,
+        window_bytes: u32,
+    ) -> io::Result<Connection<T>> {
+        let session = Session::new(addr, window_bytes);
         let mut connection = Connection { socket, input: BytesMut::new(), session };
         poll_fn(|cx| connection.poll_until(cx, Session::has_settings)).await?;
         Ok(connection)
@@ -68,6 +78,11 @@ impl<T> Connection<T> {
     /// event. After an error, the connection is unusable.
     pub(crate) fn poll_exchange(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_until(cx, Session::has_events)
+    }
+
+    /// Sends the queued requests that flow control admits, without reading.
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        self.socket.write_all_buf(self.session.output()).await
     }
 
     /// Removes the oldest received event. Its bytes share the read buffer, which is reused only if

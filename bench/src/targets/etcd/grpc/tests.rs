@@ -32,7 +32,9 @@ async fn connect(builder: &Builder) -> Connection<usize> {
             tokio::spawn(echo(request, respond));
         }
     });
-    Connection::open_with_window(&addr, WINDOW_BYTES).await.unwrap()
+    Connection::handshake(crate::targets::dial(&addr).await.unwrap(), &addr, WINDOW_BYTES)
+        .await
+        .unwrap()
 }
 
 async fn echo(request: http::Request<RecvStream>, mut respond: SendResponse<Bytes>) {
