@@ -64,6 +64,12 @@ impl Call {
     /// Creates a call. The transport enforces the timeout in `metadata`.
     pub(crate) fn new(connection: Arc<Connection>, metadata: &Metadata<'_>) -> Call {
         let token = metadata.token.and_then(|header| connection.identities.token(header));
+        let holder = connection.memory.holder();
+        if holder.is_guest() {
+            // A user's first request must not depend on the share for clients without a login.
+            let claims = connection.identities.claims(token.as_deref());
+            Identity::admit_to_budget(&connection.service, claims, holder);
+        }
         Call { connection, token, requires_leader: metadata.requires_leader }
     }
 
@@ -123,7 +129,7 @@ impl Call {
     /// waits for the history to begin.
     pub(crate) async fn open(&self) -> Result<Handle, Status> {
         self.service().wait_for_history().await;
-        Ok(self.user().await?.connect(self.service()))
+        Ok(self.connection.connect(&self.user().await?))
     }
 
     /// Fails unless the client is a user, or authentication is disabled. Renews the call's token.

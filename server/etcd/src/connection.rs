@@ -8,7 +8,7 @@ use etcd_api::ResponseHeader;
 use parking_lot::Mutex;
 use protocol::Error;
 use service::auth::Identity;
-use service::{Op, Service};
+use service::{Api, Handle, Op, Service, Source};
 use tls::CertificateDer;
 
 use crate::identity::Identities;
@@ -44,7 +44,7 @@ impl Connection {
     ) -> Arc<Connection> {
         let view = service.view();
         Arc::new(Connection {
-            memory: Memory::new(service.reservation()),
+            memory: Memory::new(service.holder(Source { api: Api::Etcd, address })),
             service,
             options,
             metrics,
@@ -65,6 +65,11 @@ impl Connection {
         }
     }
 
+    /// Opens a service handle whose memory is charged to this connection.
+    pub(crate) fn connect(&self, identity: &Identity) -> Handle {
+        identity.connect_within(&self.service, self.memory.holder())
+    }
+
     /// Executes an operation that has exactly one reply.
     pub(crate) async fn execute(&self, identity: Identity, op: Op) -> Result<Reply, Error> {
         self.service.check_history(&op)?;
@@ -81,7 +86,7 @@ impl Connection {
         if let Some((_, _, multiplexer)) = multiplexers.iter().find(is_usable) {
             return multiplexer.clone();
         }
-        let handle = identity.connect(&self.service);
+        let handle = self.connect(identity);
         let multiplexer = Multiplexer::spawn(handle, lane, Arc::clone(&self.memory));
         multiplexers.retain(|(_, _, it)| !it.is_closed());
         if multiplexers.len() == MULTIPLEXERS_MAX {

@@ -4,6 +4,7 @@
 //! of requests is a sequence of JSON objects in the body. A stream of responses has one line per
 //! message, `{"result":...}`, and ends with `{"error":...}` if the call fails.
 
+use std::io::Write;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,14 +12,17 @@ use futures_util::{StreamExt, stream};
 use http::header::ORIGIN;
 use http::{Method, Request, StatusCode};
 use percent_encoding::percent_decode_str;
+use service::budget::SMALL_BYTES;
 use tokio::time::{Instant, timeout_at};
 
 use self::split::{NotAnObject, Splitter};
+use self::text::Text;
 use crate::call::Call;
 use crate::connection::Connection;
 use crate::counters::{Completion, OpenCall};
 use crate::errors;
-use crate::memory::Charge;
+use crate::kv;
+use crate::memory::{Charge, Memory, Usage};
 use crate::message::{Frame, MESSAGE_TIMEOUT, Requests, Responses};
 use crate::route::{Handler, Route, interruption};
 use crate::routes::ROUTES;
@@ -29,6 +33,7 @@ mod encode;
 mod headers;
 mod scalar;
 mod split;
+mod text;
 
 /// The first segments of the gateway's paths. The route table uses `v3`.
 const PREFIXES: [&str; 2] = ["v3", "v3beta"];
@@ -45,8 +50,8 @@ const FROM_BROWSER: Status = Status::constant(
 
 /// A successful response.
 pub(crate) enum Json {
-    One(Bytes),
-    /// A streamed body with one line per item. The stream yields no errors, because its last line
+    One(Text),
+    /// A streamed body with one line per message. The stream yields no errors, because its last line
     /// reports any failure.
     Lines(Responses<Bytes>),
 }
@@ -77,7 +82,8 @@ pub(crate) async fn handle(
         Handler::Unary(handler) => {
             let response = async {
                 let (request, _charge) = reader.only_message().await?;
-                to_json(route, within(deadline, handler(call, request)).await?, ("", ""))
+                let frame = within(deadline, handler(call.clone(), request)).await?;
+                to_json(route, call.memory(), frame, ("", ""))
             };
             let completion = Completion { counters: &route.counters, started_at };
             let response = response.await;
@@ -99,8 +105,11 @@ pub(crate) async fn handle(
     let mut lines = lines(route, &call, frames, open, deadline);
     let first = lines.next().await.transpose();
     let first = first.map_err(|status| (http_status(status.code()), error_line(&status)))?;
-    let rest = lines.map(|line| Ok(line.unwrap_or_else(|status| error_line(&status).into())));
-    Ok(Json::Lines(Box::pin(stream::iter(first.map(Ok)).chain(rest))))
+    let parts = stream::iter(first.map(Ok)).chain(lines).flat_map(|line| match line {
+        Ok(text) => text.into_parts().left_stream(),
+        Err(status) => stream::iter([Bytes::from(error_line(&status))]).right_stream(),
+    });
+    Ok(Json::Lines(Box::pin(parts.map(Ok))))
 }
 
 /// The response to a call that failed before it returned a message.
@@ -159,7 +168,7 @@ impl Reader {
     /// empty request.
     async fn only_message(mut self) -> Result<(Bytes, Option<Charge>), Status> {
         self.call.check_leader()?;
-        let message = match self.next_message().await {
+        let message = match self.next_message(true).await {
             Err(status) if status == errors::TIMEOUT => return Err(status),
             message => message,
         };
@@ -173,13 +182,19 @@ impl Reader {
 
     fn into_stream(self) -> Requests<Bytes> {
         let messages = stream::try_unfold(self, |mut reader| async move {
-            Ok(reader.next_message().await?.map(|(message, _)| (message, reader)))
+            Ok(reader.next_message(false).await?.map(|(message, _)| (message, reader)))
         });
         Box::pin(messages.fuse())
     }
 
-    async fn next_message(&mut self) -> Result<Option<(Bytes, Option<Charge>)>, Status> {
-        let Some(json) = self.next_object().await? else { return Ok(None) };
+    /// Reads the next request. Unless it `is_due`, a client with a login may take any time to begin it.
+    async fn next_message(
+        &mut self,
+        is_due: bool,
+    ) -> Result<Option<(Bytes, Option<Charge>)>, Status> {
+        let is_due = is_due || self.call.memory().holder().is_guest();
+        let deadline = is_due.then(|| Instant::now() + MESSAGE_TIMEOUT);
+        let Some(json) = self.next_object(deadline).await? else { return Ok(None) };
         let message = decode::to_protobuf(self.route.request, &json);
         self.charge = None;
         let message = message.map_err(|error| invalid(error.to_string()))?;
@@ -188,8 +203,10 @@ impl Reader {
         Ok(Some((message.into(), charge)))
     }
 
-    async fn next_object(&mut self) -> Result<Option<Bytes>, Status> {
-        let mut deadline = None;
+    async fn next_object(
+        &mut self,
+        mut deadline: Option<Instant>,
+    ) -> Result<Option<Bytes>, Status> {
         loop {
             let object = self.splitter.next();
             let object =
@@ -228,9 +245,10 @@ fn lines(
     frames: Responses<Frame>,
     open: OpenCall,
     deadline: Option<Instant>,
-) -> Responses<Bytes> {
-    let lines = stream::unfold(Some((frames, interruption(call), open)), move |state| async move {
-        let (mut frames, mut interruption, mut open) = state?;
+) -> Responses<Text> {
+    let state = (frames, interruption(call), open, Arc::clone(call.memory()));
+    let lines = stream::unfold(Some(state), move |state| async move {
+        let (mut frames, mut interruption, mut open, memory) = state?;
         let next = async {
             tokio::select! {
                 biased;
@@ -239,9 +257,9 @@ fn lines(
             }
         };
         let frame = within(deadline, next).await;
-        let line = |frame| to_json(route, frame, ("{\"result\":", "}\n"));
+        let line = |frame| to_json(route, &memory, frame, ("{\"result\":", "}\n"));
         match frame.and_then(|frame| frame.map(line).transpose()) {
-            Ok(Some(line)) => Some((Ok(line), Some((frames, interruption, open)))),
+            Ok(Some(line)) => Some((Ok(line), Some((frames, interruption, open, memory)))),
             end => {
                 open.finish(end.as_ref().err());
                 end.err().map(|status| (Err(status), None))
@@ -252,14 +270,35 @@ fn lines(
 }
 
 /// Transcodes a response to JSON, and encloses the JSON in the texts `before` and `after`.
-fn to_json(route: &Route, frame: Frame, (before, after): (&str, &str)) -> Result<Bytes, Status> {
+fn to_json(
+    route: &Route,
+    memory: &Arc<Memory>,
+    frame: Frame,
+    (before, after): (&str, &str),
+) -> Result<Text, Status> {
+    let reserve = || memory.reserve_for(Usage::Stream, frame.len()).map_err(|_| no_memory(route));
+    let _charge = (frame.len() > SMALL_BYTES).then(reserve).transpose()?;
     let message = frame.into_bytes();
     route.counters.sent(message.len());
-    let mut json = before.as_bytes().to_vec();
-    encode::write_message(route.response, &message, &mut json)
-        .ok_or_else(|| Status::new(Code::Internal, "the response does not match its schema"))?;
-    json.extend_from_slice(after.as_bytes());
-    Ok(json.into())
+    let mut json = Text::new(memory);
+    let is_written = json.write_all(before.as_bytes()).is_ok()
+        && encode::write_message(route.response, &message, &mut json).is_some()
+        && json.write_all(after.as_bytes()).is_ok();
+    if json.is_refused() {
+        return Err(no_memory(route));
+    }
+    let mismatch = || Status::new(Code::Internal, "the response does not match its schema");
+    is_written.then_some(json).ok_or_else(mismatch)
+}
+
+/// The error for a response whose JSON does not fit in memory. It must not tell the client that a
+/// write has failed.
+fn no_memory(route: &Route) -> Status {
+    if route.kv_method.is_none_or(|method| method == kv::Method::Range) {
+        return errors::TOO_MANY_REQUESTS;
+    }
+    let text = "the request was applied, but its response does not fit in --client-bytes-max";
+    Status::new(Code::Unknown, text)
 }
 
 /// Fails like a gRPC call whose message is too large, because etcd's gateway makes such a call.

@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
+use futures_util::StreamExt;
+use http::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use service::Service;
@@ -88,7 +89,14 @@ pub(crate) async fn handle(
     }
     if gateway::strip_prefix(request.uri().path()).is_some() {
         return match gateway::handle(connection, request).await {
-            Ok(Json::One(json)) => response(StatusCode::OK, JSON, Body::Full(json)),
+            Ok(Json::One(json)) => {
+                let length = json.len();
+                let in_parts = |parts| Body::Stream(Box::pin(StreamExt::map(parts, Ok)));
+                let body = json.into_whole().map_or_else(in_parts, Body::Full);
+                let mut response = response(StatusCode::OK, JSON, body);
+                response.headers_mut().insert(CONTENT_LENGTH, length.into());
+                response
+            }
             Ok(Json::Lines(lines)) => response(StatusCode::OK, JSON, Body::Stream(lines)),
             Err(failure) => failed_call(failure).map(|json| Body::Full(json.into())),
         };

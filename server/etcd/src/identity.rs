@@ -61,14 +61,18 @@ impl Identities {
         if let Some(identity) = self.find(service, token) {
             return Ok(identity);
         }
-        let claims =
-            Claims { token, certificate: self.certificate.as_ref(), address: self.address };
+        let claims = self.claims(token);
         // Box the future, so that this rare step does not enlarge the future of every call.
         let identity = Box::pin(Identity::verify(service, claims)).await?;
         if token.is_none_or(|token| token.len() <= TOKEN_BYTES_MAX) {
             self.insert(token, identity.clone());
         }
         Ok(identity)
+    }
+
+    /// Returns the credentials of a call with `token`.
+    pub(crate) fn claims<'a>(&'a self, token: Option<&'a [u8]>) -> Claims<'a> {
+        Claims { token, certificate: self.certificate.as_ref(), address: self.address }
     }
 
     /// Returns the cached identity for `token`, if it is still current.

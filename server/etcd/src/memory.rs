@@ -4,14 +4,13 @@
 //! This module covers the time before and after: open calls, requests that are being received or
 //! decoded, and responses that the client has not read.
 
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use service::budget::Reservation;
+use service::budget::{Held, Holder, Pool, Reservation};
 use tokio::sync::Notify;
-use tokio::time::sleep;
 
 use crate::errors;
 use crate::status::Status;
@@ -24,8 +23,6 @@ const UNSENT_REPLY_BYTES_MIN: usize = 64 << 10;
 /// One reply counts at most this many bytes toward the limit on unsent replies, so that one large
 /// list does not pause the other calls of its connection.
 const COUNTED_REPLY_BYTES_MAX: usize = 1 << 20;
-/// While the node is short of memory, a client that reads nothing for this long is disconnected.
-const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The purpose for which memory is charged to a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,11 +35,14 @@ pub(crate) enum Usage {
     /// Messages of a response stream. Each stream pauses on its own, so that a stream that the
     /// client does not read blocks no other call.
     Stream,
+    /// A call that may stay open indefinitely. It counts against the share for watches.
+    OpenStream,
 }
 
 /// The memory account of one connection.
 #[derive(Debug)]
 pub(crate) struct Memory {
+    holder: Arc<Holder>,
     account: Mutex<Account>,
     /// Notified when the unsent replies have shrunk.
     replies_sent: Notify,
@@ -52,11 +52,9 @@ pub(crate) struct Memory {
 struct Account {
     reservation: Reservation,
     /// The charged bytes, indexed by [`Usage`].
-    bytes: [usize; 3],
+    bytes: [usize; 4],
     /// The part of the unsent replies that counts toward their limit.
     counted_reply_bytes: usize,
-    /// Whether any output was written since the last call of [`Memory::is_stalled`].
-    has_progressed: bool,
 }
 
 /// Memory that stays charged to a connection until this value is dropped.
@@ -68,13 +66,18 @@ pub(crate) struct Charge {
 }
 
 impl Memory {
-    pub(crate) fn new(reservation: Reservation) -> Arc<Memory> {
-        let account =
-            Account { reservation, bytes: [0; 3], counted_reply_bytes: 0, has_progressed: false };
-        Arc::new(Memory { account: Mutex::new(account), replies_sent: Notify::new() })
+    pub(crate) fn new(holder: Arc<Holder>) -> Arc<Memory> {
+        let reservation = Reservation::of(Arc::clone(&holder));
+        let account = Mutex::new(Account { reservation, bytes: [0; 4], counted_reply_bytes: 0 });
+        Arc::new(Memory { holder, account, replies_sent: Notify::new() })
     }
 
-    /// Whether the node's budget has room only for small requests and replies.
+    /// The connection in the node's budget, to which its service handles are charged too.
+    pub(crate) fn holder(&self) -> &Arc<Holder> {
+        &self.holder
+    }
+
+    /// Whether this connection has room only for small requests and replies.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.account.lock().reservation.is_nearly_full()
     }
@@ -82,12 +85,22 @@ impl Memory {
     /// Charges the memory for a request before the memory is allocated. Fails if the budget has no
     /// room.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Charge, Status> {
+        self.reserve_for(Usage::Request, bytes)
+    }
+
+    /// Like [`Memory::reserve`], for any purpose.
+    pub(crate) fn reserve_for(
+        self: &Arc<Self>,
+        usage: Usage,
+        bytes: usize,
+    ) -> Result<Charge, Status> {
+        let pool = if usage == Usage::OpenStream { Pool::Watches } else { Pool::Requests };
         let mut account = self.account.lock();
-        if !account.reservation.has_room(bytes) {
+        if !account.reservation.has_room(pool, bytes) {
             return Err(errors::TOO_MANY_REQUESTS);
         }
-        account.add(Usage::Request, bytes);
-        Ok(Charge { memory: Arc::clone(self), usage: Usage::Request, bytes })
+        account.add(usage, bytes);
+        Ok(Charge { memory: Arc::clone(self), usage, bytes })
     }
 
     /// Charges memory that is already allocated.
@@ -106,22 +119,9 @@ impl Memory {
         }
     }
 
-    /// Completes when the connection must be closed: the node is short of memory, and the client
-    /// does not read the output that the connection holds.
-    pub(crate) async fn stall(&self) -> io::Error {
-        while !self.is_stalled() {
-            sleep(STALL_TIMEOUT).await;
-        }
-        io::Error::other("the node is short of memory, and the client does not read its responses")
-    }
-
-    /// Whether the node is short of memory, and the client has read none of its pending output
-    /// since the previous call of this method.
-    fn is_stalled(&self) -> bool {
-        let mut account = self.account.lock();
-        let unsent = account.bytes[Usage::Reply as usize] + account.bytes[Usage::Stream as usize];
-        let has_progressed = std::mem::replace(&mut account.has_progressed, unsent == 0);
-        unsent > 0 && !has_progressed && account.reservation.is_nearly_full()
+    /// Completes when the connection must be closed, to free its memory.
+    pub(crate) async fn eviction(&self) -> io::Error {
+        io::Error::other(poll_fn(|cx| self.holder.poll_eviction(cx)).await)
     }
 
     /// Whether the connection may take another reply from the service.
@@ -144,18 +144,15 @@ impl Account {
     fn add(&mut self, usage: Usage, bytes: usize) {
         self.counted_reply_bytes += usage.counted_reply_bytes(bytes);
         self.bytes[usage as usize] += bytes;
-        self.reservation.hold(self.bytes.iter().sum());
+        let watches = self.bytes[Usage::OpenStream as usize];
+        let buffers = self.bytes.iter().sum::<usize>() - watches;
+        self.reservation.set(Held { in_flight: 0, buffers, watches });
     }
 }
 
 impl Charge {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// Records that a part of the charged output was written, so the client is not stalled.
-    pub(crate) fn record_progress(&self) {
-        self.memory.account.lock().has_progressed = true;
     }
 
     /// Changes the charge to `bytes`, which are already allocated.
@@ -178,9 +175,6 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        if self.usage != Usage::Request {
-            self.record_progress();
-        }
         self.resize(0);
     }
 }

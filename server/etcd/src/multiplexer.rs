@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use protocol::{Error, ErrorCode};
 use service::lease::LeaseOp;
 use service::{Handle, Op, OpResult, Output};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::memory::{Charge, Memory, Usage};
 
@@ -43,6 +43,14 @@ pub(crate) struct Multiplexer {
     /// The channel to the task that owns the handle. The limit on calls per connection bounds the
     /// channel's length.
     operations: mpsc::UnboundedSender<(Op, ReplySender)>,
+    /// Notified when a caller no longer waits for its reply.
+    canceled: Arc<Notify>,
+}
+
+/// A caller's end of a reply channel. Dropping it early tells the task to abandon the operation.
+struct Awaited<'a> {
+    receiver: oneshot::Receiver<Result<(Reply, Charge), Error>>,
+    canceled: &'a Notify,
 }
 
 /// The task that owns the handle.
@@ -89,8 +97,10 @@ impl Multiplexer {
     pub(crate) fn spawn(handle: Handle, lane: Lane, memory: Arc<Memory>) -> Multiplexer {
         let (operations, receiver) = mpsc::unbounded_channel();
         let (backlog, inflight, free_ids) = Default::default();
-        tokio::spawn(Driver { handle, lane, memory, backlog, inflight, free_ids }.run(receiver));
-        Multiplexer { operations }
+        let (driver, canceled) =
+            (Driver { handle, lane, memory, backlog, inflight, free_ids }, Arc::new(Notify::new()));
+        tokio::spawn(driver.run(receiver, Arc::clone(&canceled)));
+        Multiplexer { operations, canceled }
     }
 
     /// Whether the handle has been closed, so that it accepts no more operations.
@@ -106,12 +116,26 @@ impl Multiplexer {
             return Err(Error::not_done(ErrorCode::Unavailable, "the connection was closed"));
         }
         let stopped = |_| Error::unknown(ErrorCode::ShuttingDown, "this node is shutting down");
-        receiver.await.map_err(stopped)?.map(|(reply, _charge)| reply)
+        let mut awaited = Awaited { receiver, canceled: &self.canceled };
+        (&mut awaited.receiver).await.map_err(stopped)?.map(|(reply, _charge)| reply)
+    }
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        if !self.receiver.is_terminated() {
+            self.receiver.close();
+            self.canceled.notify_one();
+        }
     }
 }
 
 impl Driver {
-    async fn run(mut self, mut operations: mpsc::UnboundedReceiver<(Op, ReplySender)>) {
+    async fn run(
+        mut self,
+        mut operations: mpsc::UnboundedReceiver<(Op, ReplySender)>,
+        canceled: Arc<Notify>,
+    ) {
         let mut is_open = true;
         let error = loop {
             self.backlog.extend(std::iter::from_fn(|| operations.try_recv().ok()));
@@ -121,6 +145,7 @@ impl Driver {
             }
             tokio::select! {
                 biased;
+                () = canceled.notified() => self.abandon_canceled(),
                 output = self.next_output() => {
                     if let Err(error) = self.deliver_batch(output) {
                         break error;
@@ -156,6 +181,14 @@ impl Driver {
         // Drop the operations of canceled calls from the backlog. Otherwise a client that cancels
         // calls and starts new calls could grow the backlog without limit while the handle is full.
         self.backlog.retain(|(_, sender)| !sender.is_closed());
+    }
+
+    fn abandon_canceled(&mut self) {
+        for (id, sender) in (0..).zip(&self.inflight) {
+            if sender.as_ref().is_some_and(oneshot::Sender::is_closed) {
+                self.handle.abandon(id);
+            }
+        }
     }
 
     async fn next_output(&mut self) -> Output {

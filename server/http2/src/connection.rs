@@ -225,6 +225,11 @@ impl Connection {
         }
     }
 
+    /// Queues a GOAWAY frame with an error. The caller must then write the output and close the socket.
+    pub fn abort(&mut self, code: ErrorCode, reason: &str) {
+        frame::put_go_away(self.output.frames(), self.last_accepted, code, reason.as_bytes());
+    }
+
     /// Whether the connection has failed or completed its shutdown, so that the caller should write
     /// the output and close the socket.
     pub fn is_finished(&self) -> bool {

@@ -226,6 +226,8 @@ pub struct NodeConfig {
     pub connections_max: usize,
     /// Memory budget for all clients together: in-flight requests and unread responses.
     pub client_bytes_max: u64,
+    /// Memory budget for the connections, watches, streams and lock waiters of all clients.
+    pub watch_bytes_max: u64,
     /// Requests that take at least this long are logged. Zero disables the slow request log.
     pub slow_request: Duration,
     /// The format of log messages.

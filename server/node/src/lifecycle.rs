@@ -66,7 +66,9 @@ fn run_on(
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
     let (clock, counters) =
         (Clock::start(), Arc::new(ClientCounters::with_slow_threshold(slow_us)));
-    let budget = Arc::new(Budget::new(config.client_bytes_max));
+    let budget = Budget::new(config.client_bytes_max).with_watch_bytes_max(config.watch_bytes_max);
+    let budget = Arc::new(budget);
+    runtime.spawn(Arc::clone(&budget).run_reviews());
     let certificate_expiry = EarliestExpiry::default();
     let of_apis = [&ports.etcd, &ports.zookeeper].into_iter().filter_map(tls::Port::credentials);
     let credentials = ports.credentials.iter().chain(of_apis).cloned().collect();

@@ -7,8 +7,10 @@
 //! [`Limits`](protocol::Limits), and unread output by `UNWRITTEN_BYTES_MAX` plus one reply. The
 //! [`Budget`](crate::limits::budget::Budget) bounds the sum over all connections.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, IfNotLeader, Request, Response, kind};
@@ -27,7 +29,7 @@ use crate::api::sink::ReplySink;
 use crate::api::source::Source;
 use crate::authenticator::Caller;
 use crate::clients::{ClientRegistration, Closing};
-use crate::limits::budget::{BudgetShare, SMALL_BYTES, Work};
+use crate::limits::budget::{BudgetShare, Held, Holder, Pool, SMALL_BYTES, Traffic, Work};
 use crate::limits::inline_slots::Load;
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
@@ -55,6 +57,9 @@ pub(crate) const RETRY_AFTER_MS: u32 = 100;
 const BATCH_BYTES_MIN: usize = 1 << 10;
 /// The size limit of a buffer into which several commands are encoded.
 const COMMANDS_BYTES_MAX: usize = 32 << 10;
+/// The memory of a watch or a blocking acquire in the tables of the connection, the front end and
+/// the hub, in addition to twice the size of its request.
+const WAITING_BYTES: usize = 512;
 
 /// One client connection, after authentication.
 ///
@@ -79,6 +84,12 @@ pub struct Dispatcher<S> {
     share: BudgetShare,
     /// The bytes of client input that the protocol front end has buffered but not submitted yet.
     input_bytes: usize,
+    /// The memory that the dispatcher holds even while it is idle.
+    fixed_bytes: usize,
+    /// The traffic since the last [`Dispatcher::account`].
+    pub(crate) traffic: Traffic,
+    /// The IDs of the unanswered operations whose replies are no longer needed.
+    abandoned: BTreeSet<u64>,
     inflight: Inflight,
     /// The buffer into which the next command is encoded.
     commands: BytesMut,
@@ -105,6 +116,20 @@ pub struct Dispatcher<S> {
 impl Service {
     /// Opens a connection for a client that [`Service::authenticate`] has identified as `caller`.
     pub fn open<S: ReplySink>(self: &Arc<Self>, caller: Caller, sink: S) -> Dispatcher<S> {
+        let holder = self.budget.holder(Source::default(), false);
+        holder.admit(caller.user_name());
+        let dispatcher = self.open_within(holder, caller, sink);
+        dispatcher.wake_on_eviction();
+        dispatcher
+    }
+
+    /// Like [`Service::open`], but charges the dispatcher's memory to `holder`.
+    pub(crate) fn open_within<S: ReplySink>(
+        self: &Arc<Self>,
+        holder: Arc<Holder>,
+        caller: Caller,
+        sink: S,
+    ) -> Dispatcher<S> {
         Dispatcher {
             service: Arc::clone(self),
             registration: self.clients.register(),
@@ -113,8 +138,11 @@ impl Service {
             has_ordinary_writes: false,
             closing: Closing::No,
             out: sink,
-            share: BudgetShare::new(Arc::clone(&self.budget)),
+            share: BudgetShare::new(holder),
             input_bytes: 0,
+            fixed_bytes: 0,
+            traffic: Traffic::default(),
+            abandoned: BTreeSet::new(),
             inflight: Inflight::default(),
             commands: BytesMut::new(),
             is_batch: false,
@@ -134,6 +162,24 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Sets the client's API and address, which the log shows for refused and slow requests.
     pub(crate) fn set_source(&mut self, source: Source) {
         self.authorizer.set_source(source);
+        self.holder().set_source(source);
+    }
+
+    /// The connection to which the dispatcher's memory is charged.
+    #[inline]
+    pub(crate) fn holder(&self) -> &Arc<Holder> {
+        self.share.memory.holder()
+    }
+
+    /// Makes an eviction of the connection signal its [queue](Dispatcher::queue).
+    fn wake_on_eviction(&self) {
+        self.holder().wake_on_eviction(&Waker::from(self.queue()));
+    }
+
+    /// Charges `bytes` for as long as the dispatcher exists.
+    pub(crate) fn set_fixed_bytes(&mut self, bytes: usize) {
+        self.fixed_bytes = bytes;
+        self.account(self.input_bytes);
     }
 
     /// The client's API and address.
@@ -154,6 +200,9 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Replaces the authenticated client. Requires: no operation is in flight.
     pub fn set_caller(&mut self, caller: Caller) {
         let source = self.source();
+        if let Some(user) = caller.user_name() {
+            self.holder().admit(Some(user));
+        }
         self.authorizer = Authorizer::new(caller);
         self.set_source(source);
     }
@@ -190,13 +239,14 @@ impl<S: ReplySink> Dispatcher<S> {
         let bytes = self.inflight.bytes + self.confirmed.bytes;
         requests < limits.inflight_requests_max as usize
             && bytes < u64::from(limits.inflight_bytes_max)
+            && (bytes < SMALL_BYTES as u64 || !self.share.is_nearly_full())
             && self.has_output_room()
     }
 
     /// Whether the node's memory budget has room for a request of this size. A front end checks
     /// this before it buffers a large request.
     pub(crate) fn has_memory_for(&self, bytes: usize) -> bool {
-        self.share.has_room(bytes)
+        self.share.memory.has_room(Pool::Requests, bytes)
     }
 
     /// Submits an operation. A follower forwards writes and keep-alives to the leader.
@@ -213,7 +263,13 @@ impl<S: ReplySink> Dispatcher<S> {
     /// read values from disk. The connection then exceeds its limits by this one operation.
     pub fn submit_accepted(&mut self, id: u64, op: Op) {
         let (bytes, if_not_leader) = (op.estimated_bytes(), IfNotLeader::Relay);
+        self.traffic.requests += 1;
         self.start(Envelope { id, bytes, if_not_leader }, op);
+    }
+
+    /// See [`Handle::abandon`](crate::Handle::abandon).
+    pub(crate) fn abandon(&mut self, id: u64) {
+        self.abandoned.insert(id);
     }
 
     /// Submits a request of the native protocol; `kind` is its frame type. Equivalent to
@@ -268,6 +324,9 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.refresh(&self.service);
         self.watch_output.observe(self.out.unwritten_bytes());
         self.request_confirmation();
+        if !self.abandoned.is_empty() {
+            self.fail_abandoned_reads();
+        }
         self.answer_reads();
         if !self.cursors.is_idle() {
             self.serve_watches();
@@ -291,14 +350,20 @@ impl<S: ReplySink> Dispatcher<S> {
     /// of the client input that the front end has buffered but not submitted yet.
     pub fn account(&mut self, input_bytes: usize) {
         self.input_bytes = input_bytes;
-        let requests = self.inflight.held_bytes() + self.confirmed.bytes;
-        let requests = usize::try_from(requests).unwrap_or(usize::MAX);
+        let to_usize = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         // Partial results count against the node's budget, but not against the connection's limits,
         // so that a large read delays no other call.
         let results = self.inflight.result_bytes + self.confirmed.result_bytes;
-        let replies = self.inflight.fetch_bytes + results + self.out.held_bytes();
-        let watches = self.znodes.as_ref().map_or(0, |link| link.watch_bytes);
-        self.share.hold(requests + replies + watches + input_bytes);
+        let held = Held {
+            in_flight: to_usize(self.inflight.bytes) + self.inflight.fetch_bytes,
+            buffers: to_usize(self.confirmed.bytes) + results + self.out.held_bytes() + input_bytes,
+            watches: self.watch_bytes(),
+        };
+        self.share.memory.set(held);
+        let znode_watches = self.znodes.as_ref().map_or(0, |link| link.watches.count);
+        self.share.memory.count_watches(self.inflight.waiting_watches + znode_watches);
+        let traffic = std::mem::take(&mut self.traffic);
+        self.holder().count(traffic);
         let reads = self.inflight.reads;
         self.share.count(
             [reads, self.inflight.requests - reads],
@@ -362,6 +427,19 @@ impl<S: ReplySink> Dispatcher<S> {
             bytes: requests_bytes.saturating_add(self.unwritten_bytes()),
             has_more: self.is_unfinished || self.confirmed.len() + self.cursors.ready() > 1,
             requests: self.share.node_requests(),
+        }
+    }
+
+    #[cold]
+    fn fail_abandoned_reads(&mut self) {
+        for _ in 0..self.confirmed.len() {
+            let read = self.confirmed.pop().expect("the queue has that many reads");
+            if self.abandoned.contains(&read.pending.id) {
+                let error = Error::unknown(ErrorCode::Timeout, "the client has canceled the call");
+                self.fail(read.pending, error);
+            } else {
+                self.confirmed.push(read);
+            }
         }
     }
 
@@ -437,6 +515,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Fails if the connection has reached its limit on blocking lock acquisitions and waiting
     /// watches. `bytes` is the size of the new request.
     fn check_waiting(&self, bytes: u64) -> Result<(), Error> {
+        self.check_watch_memory(bytes, ErrorCode::TooManyRequests)?;
         let (limits, waiting) = (&self.service.limits, self.inflight.waiting);
         if waiting < limits.inflight_requests_max as usize
             && self.inflight.waiting_bytes + bytes <= u64::from(limits.inflight_bytes_max)
@@ -448,6 +527,31 @@ impl<S: ReplySink> Dispatcher<S> {
              watches; cancel some, or use another connection"
         );
         Err(Error::not_done(ErrorCode::TooManyRequests, message))
+    }
+
+    /// Fails with `code` unless the connection has memory for another watch or blocking acquire,
+    /// whose request has `bytes`.
+    fn check_watch_memory(&self, bytes: u64, code: ErrorCode) -> Result<(), Error> {
+        // The charge may lag by the requests of the current batch.
+        let wanted = self.watch_bytes() + waiting_bytes(1, bytes);
+        let memory = &self.share.memory;
+        if memory.has_room(Pool::Watches, wanted.saturating_sub(memory.held().watches)) {
+            return Ok(());
+        }
+        let message = format!(
+            "this node has reached its limit of {} bytes for watches and pending lock acquisitions \
+             (--watch-bytes-max); cancel some, or raise the limit",
+            self.service.budget.pool_bytes_max(Pool::Watches)
+        );
+        Err(Error::not_done(code, message))
+    }
+
+    /// The memory that counts against [`Pool::Watches`].
+    fn watch_bytes(&self) -> usize {
+        let znodes = self.znodes.as_ref().map_or(0, |link| link.watches.bytes);
+        self.fixed_bytes
+            + waiting_bytes(self.inflight.waiting, self.inflight.waiting_bytes)
+            + znodes
     }
 
     fn cluster_time_ms(&self) -> u64 {
@@ -470,7 +574,13 @@ impl Dispatcher<OutputQueue> {
 
     /// Returns the next output that is already queued.
     pub fn take_output(&mut self) -> Option<Output> {
-        self.out.pop(|| self.service.revision()).or_else(|| self.end().map(Output::Closed))
+        let output = self.out.pop(|| self.service.revision());
+        if !self.abandoned.is_empty()
+            && let Some(Output::Reply { id, .. } | Output::Value { id, .. }) = &output
+        {
+            self.abandoned.remove(id);
+        }
+        output.or_else(|| self.end().map(Output::Closed))
     }
 
     /// The reason why the connection has ended, if it has.
@@ -487,9 +597,14 @@ impl Dispatcher<OutputQueue> {
     }
 }
 
-/// The error for a large reply while the node's memory budget is nearly exhausted.
-fn no_memory() -> Error {
-    let message = "this node has no memory for large responses because other clients are reading \
-        theirs too slowly; retry later";
+/// Returns the memory of `count` watches or blocking acquires whose requests total `request_bytes`.
+fn waiting_bytes(count: usize, request_bytes: u64) -> usize {
+    count * WAITING_BYTES + 2 * usize::try_from(request_bytes).expect("the requests are in memory")
+}
+
+/// The error for a request or reply for which its connection gets no memory.
+pub(crate) fn no_memory() -> Error {
+    let message = "this node has reached its memory limit for requests and responses \
+        (--client-bytes-max); retry later";
     Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(RETRY_AFTER_MS)
 }

@@ -18,11 +18,14 @@ use crate::authenticator::Caller;
 use crate::clients::{Closing, closed};
 use crate::cluster::Administrator;
 use crate::dispatcher::Dispatcher;
-use crate::limits::budget::ConnectionGuard;
+use crate::limits::budget::{ClientUsage, Holder};
 use crate::queue::ClientQueue;
 use crate::service::Service;
 
 mod inspect;
+
+/// The memory of an idle handle, with its queue and the first nodes of its tables.
+const HANDLE_BYTES: usize = 6 << 10;
 
 /// One client connection. Dropping it ends its watch streams, but not its sessions.
 ///
@@ -34,7 +37,6 @@ pub struct Handle {
     queue: Arc<ClientQueue>,
     /// Completes when the replica ends; `None` afterwards.
     closed: Option<Pin<Box<dyn Future<Output = Closing> + Send + Sync>>>,
-    _charge: ConnectionGuard,
 }
 
 /// A session, as an administrator sees it.
@@ -62,11 +64,22 @@ impl Service {
 impl Handle {
     /// Opens a connection for a caller that [`Service::authenticate`] has returned.
     pub(crate) fn new(service: &Arc<Service>, caller: Caller, source: Source) -> Handle {
-        let mut dispatcher = service.open(caller, OutputQueue::default());
+        Handle::within(service, (caller, source), service.budget.holder(source, false))
+    }
+
+    /// Like [`Handle::new`], but charges `holder`, which may have other handles too.
+    pub(crate) fn within(
+        service: &Arc<Service>,
+        (caller, source): (Caller, Source),
+        holder: Arc<Holder>,
+    ) -> Handle {
+        holder.admit(caller.user_name());
+        let mut dispatcher = service.open_within(holder, caller, OutputQueue::default());
+        dispatcher.set_fixed_bytes(HANDLE_BYTES);
         dispatcher.set_source(source);
         let (queue, mut closing) = (dispatcher.queue(), service.closing());
         let closed = Box::pin(async move { closed(&mut closing).await });
-        Handle { dispatcher, queue, closed: Some(closed), _charge: service.budget.connection() }
+        Handle { dispatcher, queue, closed: Some(closed) }
     }
 
     /// Whether [`Handle::submit`] would accept an operation.
@@ -83,6 +96,12 @@ impl Handle {
     /// Submits an operation without checking the capacity; see [`Dispatcher::submit_accepted`].
     pub fn submit_accepted(&mut self, id: u64, op: Op) {
         self.dispatcher.submit_accepted(id, op);
+    }
+
+    /// Announces that the reply to an unanswered operation is no longer needed. A read then fails
+    /// before its next step, and frees its partial result. A write still takes effect.
+    pub fn abandon(&mut self, id: u64) {
+        self.dispatcher.abandon(id);
     }
 
     /// Announces that about `bytes` of writes will be submitted together, so that their commands
@@ -166,6 +185,12 @@ impl Handle {
             user: state.access_control().user_name(session.user).map(str::to_owned),
         });
         Ok(sessions.collect())
+    }
+
+    /// See [`Service::heaviest_clients`]. Requires administrator permissions.
+    pub fn heaviest_clients(&mut self, limit: usize) -> Result<Vec<ClientUsage>, Error> {
+        self.dispatcher.check_admin()?;
+        Ok(self.dispatcher.service().heaviest_clients(limit))
     }
 
     /// Lists the key ranges of the waiting watches on this node, with the number of watches on each

@@ -44,7 +44,6 @@ pub async fn serve(
     mut slot: ConnectionSlot,
     service: Arc<Service>,
 ) -> io::Result<()> {
-    let _connected = service.budget.connection();
     let mut input = BytesMut::with_capacity(FIRST_READ_BYTES);
     let Some(first) = first_frame(&mut stream, &mut input).await? else { return Ok(()) };
     if first.is_err() && wrong_port::is_http2(&input) {

@@ -2,8 +2,9 @@
 //! connection.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 
 use parking_lot::Mutex;
 use protocol::{ChangePosition, Error};
@@ -136,5 +137,11 @@ impl ClientQueue {
     /// Whether the connection has ended.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
+    }
+}
+
+impl Wake for ClientQueue {
+    fn wake(self: Arc<Self>) {
+        ClientQueue::wake(&self);
     }
 }

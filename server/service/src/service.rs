@@ -18,10 +18,11 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use crate::api::source::Source;
 use crate::authenticator::Authenticator;
 use crate::clients::{Clients, Closing, closed};
 use crate::inbox::Inbox;
-use crate::limits::budget::{Budget, Reservation};
+use crate::limits::budget::{Budget, ClientUsage, Holder, Reservation};
 use crate::limits::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
 
@@ -139,6 +140,7 @@ impl Service {
     pub fn new(replica: ReplicaView, options: ServiceOptions) -> Arc<Service> {
         let ServiceOptions { inbox, clients, budget, gate, inline_slots, limits, cluster_id, node } =
             options;
+        clients.watches.limit_memory(budget.bytes_max());
         Arc::new(Service {
             replica,
             inbox,
@@ -188,7 +190,19 @@ impl Service {
         self.clients.leader.borrow().is_some()
     }
 
-    /// Opens an account in the client memory budget, for buffers that a front end keeps itself.
+    /// Registers a connection with the memory budget. If the cluster requires a login, the
+    /// connection is a guest until it is [admitted](Holder::admit).
+    pub fn holder(&self, source: Source) -> Arc<Holder> {
+        let is_guest = self.replica.state.read().enforces_access_control();
+        self.budget.holder(source, is_guest)
+    }
+
+    /// See [`Budget::heaviest_clients`]. The caller must check that it serves an administrator.
+    pub fn heaviest_clients(&self, limit: usize) -> Vec<ClientUsage> {
+        self.budget.heaviest_clients(limit)
+    }
+
+    /// Opens an account in the client memory budget, as a connection of its own.
     pub fn reservation(&self) -> Reservation {
         Reservation::new(&self.budget)
     }

@@ -38,5 +38,5 @@ pub use read::{Found, Names, Read, ReadTree, Reader, WatchedState};
 pub use record::{DataForm, LIFETIME_MS_MAX, Mode, Node, Record, Stat};
 pub use results::{EntryResults, Results, Written, sequence_suffix};
 pub use tree::{Entry, INLINE_BYTES_MAX, Tree, TreeMut};
-pub use watch::{Event, Overflow, WatchKinds, Watches};
+pub use watch::{Event, Overflow, WatchKinds, WatchUsage, Watches};
 pub use write::{BUILT_IN_PATHS, Sender, execute, initialize, remove};

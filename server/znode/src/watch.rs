@@ -14,14 +14,12 @@ use crate::change::{EventKind, NodeChange};
 use crate::tree::Tree;
 use crate::{acl_table, path};
 
-/// The estimated memory of a watch, excluding its path.
-const WATCH_BYTES: usize = 256;
-
-/// The limits on the undelivered events of persistent watches. A subscriber loses events only if it
-/// exceeds its own share while all subscribers together exceed the total, so a single revision can
-/// have many events. One-time watches need no limit, because each event replaces a watch.
-const PERSISTENT_EVENTS_SHARE: usize = 65_536;
-const PERSISTENT_EVENTS_TOTAL: usize = 1 << 20;
+/// The memory of a watch on a path that is already watched.
+const WATCH_BYTES: usize = 96;
+/// The memory of a watched path, in addition to its bytes. Its oldest subscriber pays for it.
+const PATH_BYTES: usize = 288;
+/// The memory of an undelivered event in a queue that grows by doubling, without its path.
+const EVENT_BYTES: usize = size_of::<Event>() * 3 / 2;
 
 /// A set of kinds of watches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -49,6 +47,15 @@ pub enum Overflow {
     Watches,
 }
 
+/// The watches of one subscriber.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WatchUsage {
+    /// The number of watched paths.
+    pub count: usize,
+    /// The memory of the watches.
+    pub bytes: usize,
+}
+
 /// The watches of all subscribers.
 #[derive(Debug, Default)]
 pub struct Watches {
@@ -58,8 +65,11 @@ pub struct Watches {
     count: usize,
     /// The number of recursive watches. Without any, a change needs no lookup of its ancestors.
     recursive: usize,
-    /// The sum of [`Subscriber::persistent_events`].
-    persistent_events: usize,
+    /// The sum of [`Subscriber::event_bytes`], and the number of subscribers that contribute to it.
+    event_bytes: usize,
+    backlogs: usize,
+    /// See [`Watches::limit_events`].
+    event_bytes_max: Option<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -68,9 +78,11 @@ struct Subscriber {
     paths: BTreeSet<Bytes>,
     /// The estimated memory of the watches.
     bytes: usize,
+    /// See [`Watches::allow`].
+    bytes_max: Option<usize>,
     events: VecDeque<Event>,
-    /// How many events have come from persistent watches since the subscriber last took its events.
-    persistent_events: usize,
+    /// The memory of the undelivered events of persistent watches.
+    event_bytes: usize,
     overflow: Option<Overflow>,
 }
 
@@ -133,9 +145,25 @@ impl Watches {
         self.by_path.iter().map(|(path, watchers)| (path, watchers.len()))
     }
 
-    /// Returns the estimated memory of a subscriber's watches.
-    pub fn bytes_of(&self, id: u64) -> usize {
-        self.subscribers.get(&id).map_or(0, |subscriber| subscriber.bytes)
+    /// Returns the number and the memory of a subscriber's watches.
+    pub fn usage(&self, id: u64) -> WatchUsage {
+        let usage = |it: &Subscriber| WatchUsage { count: it.paths.len(), bytes: it.bytes };
+        self.subscribers.get(&id).map(usage).unwrap_or_default()
+    }
+
+    /// Limits the memory of a subscriber's watches. A watch beyond it is not set, and the subscriber
+    /// gets [`Overflow::Watches`].
+    pub fn allow(&mut self, id: u64, bytes_max: usize) {
+        if let Some(subscriber) = self.subscribers.get_mut(&id) {
+            subscriber.bytes_max = Some(bytes_max);
+        }
+    }
+
+    /// Limits the memory of all undelivered events of persistent watches. At the limit, a subscriber
+    /// with at least the average backlog gets [`Overflow::Events`]. One-time watches need no limit,
+    /// because each event replaces a watch.
+    pub fn limit_events(&mut self, bytes_max: usize) {
+        self.event_bytes_max = Some(bytes_max);
     }
 
     /// Iterates over the subscribers that have a watch.
@@ -151,7 +179,7 @@ impl Watches {
     /// Removes a subscriber with its watches and events.
     pub fn unsubscribe(&mut self, id: u64) {
         let subscriber = self.subscribers.remove(&id).unwrap_or_default();
-        self.persistent_events -= subscriber.persistent_events;
+        self.release_events(subscriber.event_bytes);
         for path in subscriber.paths {
             self.remove(id, &path, WatchKinds::ANY);
         }
@@ -163,8 +191,9 @@ impl Watches {
         if let Some(overflow) = subscriber.overflow {
             return Err(overflow);
         }
-        self.persistent_events -= std::mem::take(&mut subscriber.persistent_events);
+        let bytes = std::mem::take(&mut subscriber.event_bytes);
         out.extend(std::mem::take(&mut subscriber.events));
+        self.release_events(bytes);
         Ok(())
     }
 
@@ -194,6 +223,8 @@ impl Watches {
             return;
         }
         let event = Event { revision, kind, path: Bytes::copy_from_slice(&change.path) };
+        // The subscribers share the path.
+        let bytes = EVENT_BYTES + event.path.len().div_ceil(matches.len());
         for id in matches {
             let is_one_time = self.remove(id, &change.path, kind.triggers().0);
             let Some(subscriber) = self.subscribers.get_mut(&id) else { continue };
@@ -201,24 +232,40 @@ impl Watches {
             if acl_table::check(tree, node.record.acl, client, Permissions::READ).is_err() {
                 continue;
             }
+            if subscriber.overflow.is_some() {
+                continue;
+            }
             if subscriber.events.is_empty() {
                 wake(id);
             }
-            if subscriber.persistent_events >= PERSISTENT_EVENTS_SHARE
-                && self.persistent_events >= PERSISTENT_EVENTS_TOTAL
-            {
-                subscriber.overflow.get_or_insert(Overflow::Events);
+            subscriber.events.push_back(event.clone());
+            if is_one_time {
+                continue;
             }
-            if subscriber.overflow.is_none() {
-                subscriber.persistent_events += usize::from(!is_one_time);
-                self.persistent_events += usize::from(!is_one_time);
-                subscriber.events.push_back(event.clone());
+            self.backlogs += usize::from(subscriber.event_bytes == 0);
+            subscriber.event_bytes += bytes;
+            self.event_bytes += bytes;
+            if self.event_bytes_max.is_some_and(|bytes_max| self.event_bytes > bytes_max)
+                && subscriber.event_bytes >= self.event_bytes / self.backlogs
+            {
+                (subscriber.overflow, subscriber.events) =
+                    (Some(Overflow::Events), VecDeque::new());
+                let bytes = std::mem::take(&mut subscriber.event_bytes);
+                self.release_events(bytes);
             }
         }
     }
 
     pub(crate) fn add(&mut self, id: u64, path: &[u8], kinds: WatchKinds) {
-        self.set(id, path, self.kinds(id, path) | kinds);
+        let held = self.kinds(id, path);
+        if held == WatchKinds::NONE
+            && let Some(subscriber) = self.subscribers.get_mut(&id)
+            && subscriber.bytes_max.is_some_and(|bytes_max| subscriber.bytes >= bytes_max)
+        {
+            subscriber.overflow.get_or_insert(Overflow::Watches);
+            return;
+        }
+        self.set(id, path, held | kinds);
     }
 
     /// Returns whether a subscriber has a watch of one of these kinds on `path`.
@@ -231,6 +278,11 @@ impl Watches {
         let held = self.kinds(id, path);
         self.set(id, path, held.without(kinds));
         held.intersects(kinds)
+    }
+
+    fn release_events(&mut self, bytes: usize) {
+        self.event_bytes -= bytes;
+        self.backlogs -= usize::from(bytes > 0);
     }
 
     /// Returns the subscribers whose watches match an event, each once.
@@ -266,23 +318,33 @@ impl Watches {
         self.recursive -= usize::from(before.intersects(WatchKinds::RECURSIVE));
         let shared = self.by_path.get_key_value(path).map(|(path, _)| path.clone());
         let path = shared.unwrap_or_else(|| Bytes::copy_from_slice(path));
-        let (subscriber, bytes) = (self.subscribers.get_mut(&id), WATCH_BYTES + path.len());
+        let subscriber = self.subscribers.get_mut(&id);
         let watchers = self.by_path.entry(path.clone()).or_default();
+        let old_payer = watchers.keys().next().copied();
         if kinds == WatchKinds::NONE {
             watchers.remove(&id);
-            if watchers.is_empty() {
-                self.by_path.remove(&path);
-            }
             self.count -= 1;
             if let Some(subscriber) = subscriber {
                 subscriber.paths.remove(&path);
-                subscriber.bytes -= bytes;
+                subscriber.bytes -= WATCH_BYTES;
             }
         } else if watchers.insert(id, kinds).is_none() {
             let subscriber = subscriber.expect("only a subscriber adds watches");
-            subscriber.paths.insert(path);
-            subscriber.bytes += bytes;
+            subscriber.paths.insert(path.clone());
+            subscriber.bytes += WATCH_BYTES;
             self.count += 1;
+        }
+        let payer = watchers.keys().next().copied();
+        if payer.is_none() {
+            self.by_path.remove(&path);
+        }
+        if payer != old_payer {
+            if let Some(subscriber) = old_payer.and_then(|id| self.subscribers.get_mut(&id)) {
+                subscriber.bytes -= PATH_BYTES + path.len();
+            }
+            if let Some(subscriber) = payer.and_then(|id| self.subscribers.get_mut(&id)) {
+                subscriber.bytes += PATH_BYTES + path.len();
+            }
         }
     }
 }
@@ -308,6 +370,7 @@ mod tests {
     #[test]
     fn subscriber_exceeds_its_share_of_events_while_the_total_has_room() {
         let mut watches = Watches::default();
+        watches.limit_events(100_000 * EVENT_BYTES);
         watches.subscribe(1, Identities::default());
         watches.add(1, b"/a", WatchKinds::PERSISTENT);
         let change =
@@ -320,8 +383,25 @@ mod tests {
             watches.take_events(1, &mut events).map(|()| events.len())
         };
         assert_eq!(take_after(70_000), Ok(70_000));
-        assert_eq!(take_after(PERSISTENT_EVENTS_TOTAL + 1), Err(Overflow::Events));
+        assert_eq!(take_after(100_000), Err(Overflow::Events));
         watches.unsubscribe(1);
-        assert_eq!(watches.persistent_events, 0);
+        assert_eq!((watches.event_bytes, watches.backlogs), (0, 0));
+    }
+
+    #[test]
+    fn shared_path_is_charged_once_for_as_long_as_it_is_watched() {
+        let mut watches = Watches::default();
+        for id in [2, 1] {
+            watches.subscribe(id, Identities::default());
+            watches.add(id, b"/a", WatchKinds::DATA);
+        }
+        let with_path = WATCH_BYTES + PATH_BYTES + 2;
+        assert_eq!([1, 2].map(|id| watches.usage(id).bytes), [with_path, WATCH_BYTES]);
+        watches.unsubscribe(1);
+        assert_eq!(watches.usage(2), WatchUsage { count: 1, bytes: with_path });
+        watches.allow(2, with_path);
+        watches.add(2, b"/b", WatchKinds::DATA);
+        assert_eq!(watches.count(), 1);
+        assert_eq!(watches.take_events(2, &mut VecDeque::new()), Err(Overflow::Watches));
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use protocol::ErrorCode;
 use service::authenticator::Caller;
-use service::budget::{Reservation, SMALL_BYTES};
+use service::budget::{BufferPeak, Pool, Reservation, SMALL_BYTES, Traffic};
 use service::clients::Closing;
 use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
 use service::{Api, ClientCertificate, ClientQueue, Service, Source, ZnodeConnection};
@@ -38,6 +38,7 @@ mod backoff;
 mod handshake;
 mod heartbeat;
 mod login;
+mod memory;
 mod output;
 mod pipeline;
 mod silence;
@@ -92,6 +93,10 @@ pub struct Connection {
     /// The handshake, until the connection owns its session. That may be after the reply.
     handshake: Option<Handshake>,
     input: BytesMut,
+    /// The memory of `input`.
+    input_peak: BufferPeak,
+    /// The traffic of the current [`Connection::process`].
+    traffic: Traffic,
     output: Output,
     pipeline: Pipeline,
     heartbeat: Heartbeat,
@@ -158,14 +163,17 @@ impl Connection {
     ) -> Connection {
         let source = Source { api: Api::ZooKeeper, address: Some(peer.address) };
         let mut random = &peer.random[..];
+        let znodes = ZnodeConnection::open(service, peer.caller.clone(), source);
         let mut connection = Connection {
-            znodes: ZnodeConnection::open(service, peer.caller.clone(), source),
+            memory: Reservation::of(Arc::clone(znodes.holder())),
+            znodes,
             options,
             registration: Registration::new(counters, peer.address),
-            memory: service.reservation(),
             phase: Phase::AwaitingHandshake,
             handshake: None,
             input: BytesMut::new(),
+            input_peak: BufferPeak::default(),
+            traffic: Traffic::default(),
             output: Output::default(),
             pipeline: Pipeline::default(),
             heartbeat: Heartbeat::default(),
@@ -229,6 +237,7 @@ impl Connection {
 
     /// Handles new input and results, and starts the requests that may start.
     pub fn process(&mut self, now_ms: u64) {
+        self.observe_buffers();
         if self.is_admitted() && !self.previous.was_silent_until(self.buffer_state()) {
             self.deadline_ms = now_ms + self.timeout_ms;
             if matches!(self.phase, Phase::Serving) {
@@ -251,8 +260,8 @@ impl Connection {
         if self.znodes.is_ended() && !self.pipeline.has_in_flight() {
             self.close("the session has ended or moved, or the node cannot serve it");
         }
+        self.account();
         self.previous = self.buffer_state();
-        self.memory.hold(self.input.len() + self.pipeline.bytes() + self.output.held_bytes());
         let tally = std::mem::take(&mut self.output.tally);
         self.registration.publish(&tally, self.pipeline.len() as u64);
     }
@@ -280,7 +289,8 @@ impl Connection {
     }
 
     fn has_output_room(&self) -> bool {
-        self.output.bytes.len() < OUTPUT_BYTES_MAX
+        let bytes = self.output.bytes.len();
+        bytes < SMALL_BYTES || bytes < OUTPUT_BYTES_MAX && !self.memory.is_nearly_full()
     }
 }
 
@@ -320,8 +330,9 @@ impl Connection {
             return None;
         };
         if self.input.len() < LENGTH_BYTES + length {
-            if self.input.len() > SMALL_BYTES && self.memory.is_nearly_full() {
-                self.close("the node has no memory for a large request");
+            let step = (LENGTH_BYTES + length - self.input.len()).min(SMALL_BYTES + 1);
+            if self.input.len() > SMALL_BYTES && !self.memory.has_room(Pool::Requests, step) {
+                self.close("--client-bytes-max leaves no memory for a large request");
             }
             return None;
         }
@@ -329,8 +340,9 @@ impl Connection {
         let (xid, opcode) = (header.try_get_i32().ok(), header.try_get_i32().ok());
         // An identity must apply to exactly the requests that follow its `auth` request.
         let must_be_alone = matches!(opcode, Some(op::AUTH | op::SASL));
-        let bytes_max = if self.memory.is_nearly_full() { SMALL_BYTES } else { CALLS_BYTES_MAX };
-        let is_full = self.pipeline.len() >= CALLS_MAX || self.pipeline.bytes() >= bytes_max;
+        let is_full = self.pipeline.len() >= CALLS_MAX
+            || self.pipeline.bytes() >= CALLS_BYTES_MAX
+            || self.pipeline.bytes() >= SMALL_BYTES && self.memory.is_nearly_full();
         let must_wait = if self.overtakes(xid.zip(opcode)) {
             self.heartbeat.pings() >= CALLS_MAX
         } else {
@@ -356,6 +368,7 @@ impl Connection {
             return;
         };
         self.output.tally.request(opcode);
+        self.traffic.requests += 1;
         if matches!(self.phase, Phase::Serving) {
             self.heartbeat.heard();
         }
@@ -560,12 +573,16 @@ impl Connection {
         if self.is_closed() {
             return false;
         }
+        let known = self.output.events.len();
         let overflow = self.znodes.take_events(&mut self.output.events).err();
-        if let Some(overflow) = overflow.or(self.has_event_backlog().then_some(Overflow::Events)) {
+        let has_backlog = self.output.count_events(known) && self.has_event_backlog();
+        if let Some(overflow) = overflow.or(has_backlog.then_some(Overflow::Events)) {
             let reason = match overflow {
                 Overflow::Compacted => "the changes for its watches are no longer in the history",
-                Overflow::Events => "it has too many unread watch events",
-                Overflow::Watches => "its watches exceed their share of --client-bytes-max",
+                Overflow::Events => {
+                    "its unread watch events exceed their share of --client-bytes-max"
+                }
+                Overflow::Watches => "its watches exceed their share of --watch-bytes-max",
             };
             self.znodes.audit_rejection(reason);
             self.close(reason);
@@ -606,7 +623,7 @@ impl Connection {
             self.deadline_ms = now_ms + self.timeout_ms;
         }
         if !self.pipeline.is_busy() {
-            self.output.put_events(u64::MAX);
+            self.output.put_some_events();
         }
         if matches!(self.phase, Phase::Draining) && self.pipeline.is_empty() {
             self.close("a packet is malformed or too large");
@@ -614,13 +631,10 @@ impl Connection {
         has_replied
     }
 
-    /// Returns whether there are new events for a client that is too far behind to get them.
+    /// Returns whether the client is too far behind to get further events.
     fn has_event_backlog(&self) -> bool {
-        !self.output.events.is_empty() && {
-            let is_short = self.memory.is_nearly_full();
-            let bytes_max = if is_short { OUTPUT_BYTES_MAX } else { EVENT_BACKLOG_BYTES_MAX };
-            self.output.held_bytes() > bytes_max
-        }
+        let bytes = self.output.held_bytes();
+        bytes > EVENT_BACKLOG_BYTES_MAX || bytes > OUTPUT_BYTES_MAX && self.memory.is_nearly_full()
     }
 }
 

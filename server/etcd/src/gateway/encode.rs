@@ -18,32 +18,31 @@ enum Wire<'a> {
 }
 
 /// Appends the JSON object for `message`, which has the type `schema`. Returns `None` if the
-/// message does not match the schema.
-pub(super) fn write_message(schema: &Schema, message: &[u8], out: &mut Vec<u8>) -> Option<()> {
+/// message does not match the schema, or `out` fails.
+pub(super) fn write_message(schema: &Schema, message: &[u8], out: &mut impl Write) -> Option<()> {
     let mut values = split(message)?;
     values.sort_by_key(|(number, _)| *number);
-    out.push(b'{');
-    let start = out.len();
+    out.write_all(b"{").ok()?;
+    let mut separator = "";
     for values in values.chunk_by(|a, b| a.0 == b.0) {
         let (number, last) = *values.last()?;
         let field = schema.field(number)?;
         if is_omitted(field, last) {
             continue;
         }
-        let separator = if out.len() > start { "," } else { "" };
         write!(out, "{separator}\"{}\":", field.name).ok()?;
+        separator = ",";
         if field.label != Label::Repeated {
             write_value(field.kind, last, out)?;
             continue;
         }
         for (position, (_, value)) in values.iter().enumerate() {
-            out.push(if position == 0 { b'[' } else { b',' });
+            out.write_all(if position == 0 { b"[" } else { b"," }).ok()?;
             write_value(field.kind, *value, out)?;
         }
-        out.push(b']');
+        out.write_all(b"]").ok()?;
     }
-    out.push(b'}');
-    Some(())
+    out.write_all(b"}").ok()
 }
 
 /// Splits a message into its values, each with its field number.
@@ -73,7 +72,7 @@ fn is_omitted(field: &Field, value: Wire<'_>) -> bool {
         && matches!(value, Wire::Varint(0) | Wire::Bytes([]))
 }
 
-fn write_value(kind: Kind, value: Wire<'_>, out: &mut Vec<u8>) -> Option<()> {
+fn write_value(kind: Kind, value: Wire<'_>, out: &mut impl Write) -> Option<()> {
     let written = match (kind, value) {
         (Kind::Bool, Wire::Varint(word)) => write!(out, "{}", word != 0),
         (Kind::Int64, Wire::Varint(word)) => write!(out, "\"{}\"", word.cast_signed()),

@@ -162,9 +162,15 @@ impl Direct {
         }
     }
 
-    /// Forgets a call. Its operation may still take effect.
-    pub(super) fn remove(&mut self, stream: StreamId) -> Option<DirectCall> {
-        self.calls.remove(stream)
+    /// Forgets a call that has no reply yet. A read stops, but a write may still take effect.
+    pub(super) fn cancel(&mut self, stream: StreamId) -> Option<DirectCall> {
+        let call = self.calls.remove(stream)?;
+        if let Stage::Submitted { user: number, .. } = call.stage
+            && let Some(user) = self.users.iter_mut().find(|user| user.number == number)
+        {
+            user.handle.abandon(operation_id(stream));
+        }
+        Some(call)
     }
 
     /// Takes the next call that its handler must serve.
@@ -177,7 +183,7 @@ impl Direct {
         let expired = self.calls.iter().filter(|(_, it)| it.expiry().is_some_and(|it| it <= now));
         for stream in expired.map(|(stream, _)| stream).collect::<Vec<_>>() {
             let is_late =
-                self.remove(stream).and_then(|it| it.deadline).is_some_and(|it| it <= now);
+                self.cancel(stream).and_then(|it| it.deadline).is_some_and(|it| it <= now);
             let status = if is_late { errors::DEADLINE_EXCEEDED } else { errors::TIMEOUT };
             responder.end(stream, Err(status));
         }
@@ -290,7 +296,7 @@ impl Direct {
             self.users.remove(self.users.iter().position(|user| user.inflight == 0)?);
         }
         self.users_opened += 1;
-        let (number, handle) = (self.users_opened, identity.connect(&connection.service));
+        let (number, handle) = (self.users_opened, connection.connect(&identity));
         self.users.push(User {
             number,
             identity,
@@ -356,11 +362,11 @@ impl Direct {
     /// Removes a call that needs no handler, and counts its request as a handler would.
     fn complete(&mut self, stream: StreamId) -> Option<DirectCall> {
         let count = |it: &DirectCall| it.head.route.counters.received(it.body.len() - PREFIX_BYTES);
-        self.remove(stream).inspect(count)
+        self.calls.remove(stream).inspect(count)
     }
 
     fn hand_over(&mut self, stream: StreamId) {
-        let call = self.remove(stream);
+        let call = self.calls.remove(stream);
         self.handed_over.extend(call.map(|call| (stream, call)));
     }
 }

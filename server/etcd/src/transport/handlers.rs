@@ -21,7 +21,7 @@ use super::outgoing::Message;
 use super::responder::Responder;
 use super::slots::Slots;
 use crate::errors;
-use crate::memory::{Charge, Memory};
+use crate::memory::{Charge, Memory, Usage};
 use crate::message::{Requests, Responses};
 use crate::status::Status;
 
@@ -80,10 +80,10 @@ impl Handlers {
         &mut self,
         stream: StreamId,
         deadline: Option<Instant>,
-        (memory, request_bytes): (&Arc<Memory>, usize),
+        (memory, usage, request_bytes): (&Arc<Memory>, Usage, usize),
         handler: impl FnOnce(Requests<Bytes>) -> Responses<Part>,
     ) -> Result<(), Status> {
-        let charge = memory.reserve(HANDLER_BYTES + request_bytes)?;
+        let charge = memory.reserve_for(usage, HANDLER_BYTES + request_bytes)?;
         let waker = Waker::from(Arc::new(StreamWaker { stream, woken: Arc::clone(&self.woken) }));
         let (inbound, body) = Inbound::new(memory, waker.clone());
         let running = Running {

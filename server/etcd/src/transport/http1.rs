@@ -42,7 +42,7 @@ struct ChargedBody {
 /// A part of a response body, which stays charged until the library has written it.
 struct Chunk {
     bytes: Bytes,
-    charge: Charge,
+    _charge: Charge,
 }
 
 /// Serves a connection until the client closes it or the replica stops. If the node is not serving
@@ -54,6 +54,8 @@ pub(super) async fn serve(
     let mut builder = Builder::new();
     builder
         .max_buf_size(BUFFER_BYTES_MAX)
+        // Otherwise the library copies each body into a buffer, which keeps its capacity.
+        .writev(true)
         .max_headers(HEADERS_MAX)
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT);
@@ -61,12 +63,13 @@ pub(super) async fn serve(
         Ok(connection) => connection,
         Err(reason) => return serve_while_starting(socket, builder, &reason).await,
     };
+    let socket = socket.charged_to(Arc::clone(&connection.memory));
     let mut closing = connection.service.closing();
     let service = service_fn(|request| respond(Arc::clone(&connection), request));
     let mut served = pin!(builder.serve_connection(TokioIo::new(socket), service));
     tokio::select! {
         result = served.as_mut() => return result.map_err(io::Error::other),
-        error = connection.memory.stall() => return Err(error),
+        error = connection.memory.eviction() => return Err(error),
         _ = closed(&mut closing) => served.as_mut().graceful_shutdown(),
     }
     timeout(DRAIN_TIMEOUT, served).await?.map_err(io::Error::other)
@@ -134,7 +137,7 @@ impl hyper::body::Body for ChargedBody {
 
 impl Chunk {
     fn new(bytes: Bytes, memory: &Arc<Memory>) -> Chunk {
-        Chunk { charge: memory.charge(Usage::Stream, size_of::<Chunk>() + bytes.len()), bytes }
+        Chunk { _charge: memory.charge(Usage::Stream, size_of::<Chunk>() + bytes.len()), bytes }
     }
 }
 
@@ -149,6 +152,5 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
-        self.charge.record_progress();
     }
 }

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -77,14 +77,15 @@ pub(super) async fn serve(
     connection: Arc<Connection>,
 ) -> io::Result<()> {
     let memory = Arc::clone(&connection.memory);
-    let (mut stopping, mut stall) = (pin!(connection.service.stopping()), pin!(memory.stall()));
+    let (mut stopping, mut eviction) =
+        (pin!(connection.service.stopping()), pin!(memory.eviction()));
     let mut task = Box::new(Task::new(Wire::new(stream, input), connection));
     loop {
         let next = tokio::select! {
             biased;
             () = &mut stopping => break,
+            error = &mut eviction => return task.abort(error),
             next = task.run() => next?,
-            error = &mut stall => return Err(error),
         };
         let Move::Inline(slot) = next else { return task.close().await };
         let next;
@@ -165,6 +166,15 @@ impl Task {
         timeout(DRAIN_TIMEOUT, wire.finish(responder.http2.output())).await?
     }
 
+    /// Ends the connection with `error`, which the client gets only if it has read its earlier output.
+    fn abort(mut self: Box<Self>, error: io::Error) -> io::Result<()> {
+        self.responder.http2.abort(ErrorCode::ENHANCE_YOUR_CALM, &error.to_string());
+        let mut cx = Context::from_waker(Waker::noop());
+        while let Poll::Ready(1..) = self.wire.poll_write(&mut cx, self.responder.http2.output())? {
+        }
+        Err(error)
+    }
+
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Turn>> {
         const MOVE_BACK: Poll<io::Result<Turn>> = Poll::Ready(Ok(Turn::Move(Move::ToClientThread)));
         let is_inline = self.placement == Placement::Inline;
@@ -233,7 +243,7 @@ impl Task {
                 Event::Data { stream, data, is_end } => self.receive_body(stream, data, is_end),
                 Event::Reset { stream, violation, .. } => {
                     violation.inspect(|violation| log_rejection(&self.connection, violation));
-                    self.direct.remove(stream);
+                    self.direct.cancel(stream);
                     self.handlers.cancel(stream);
                     self.responder.cancel(stream);
                 }
@@ -279,7 +289,8 @@ impl Task {
         let bytes = parts::plain_request_bytes(self.responder.http2.headers());
         let connection = Arc::clone(&self.connection);
         let handler = |body| parts::of_plain_request(connection, request.map(|()| body));
-        match self.handlers.start(stream, None, (&self.connection.memory, bytes), handler) {
+        let memory = (&self.connection.memory, Usage::Request, bytes);
+        match self.handlers.start(stream, None, memory, handler) {
             Ok(()) => self.responder.open_plain(stream),
             Err(_) => self.responder.http2.reset(stream, ErrorCode::REFUSED_STREAM),
         }
@@ -293,7 +304,8 @@ impl Task {
         deadline: Option<Instant>,
         received: Bytes,
     ) {
-        let memory = (&self.connection.memory, received.len());
+        let usage = if head.route.is_unary() { Usage::Request } else { Usage::OpenStream };
+        let memory = (&self.connection.memory, usage, received.len());
         let handler =
             |rest| parts::of_call(head, Box::pin(stream::once(ready(Ok(received))).chain(rest)));
         match self.handlers.start(stream, deadline, memory, handler) {
@@ -335,6 +347,7 @@ impl Task {
 
     fn account(&mut self) {
         self.responder.account();
+        self.connection.memory.holder().count(self.wire.take_traffic());
         let buffer_bytes = self.wire.memory_bytes() + self.responder.http2.memory_bytes();
         let excess_bytes = buffer_bytes.saturating_sub(IDLE_BUFFER_BYTES);
         let has_grown = excess_bytes + self.direct.held_bytes() > self.charge.bytes();

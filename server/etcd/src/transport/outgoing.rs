@@ -11,6 +11,10 @@ use crate::status::Status;
 
 /// Bytes of at least this size go to the socket by reference. Copying is cheaper for fewer bytes.
 const SHARED_BYTES_MIN: usize = 4 << 10;
+/// The end of an allocation above this size is copied, so that no uncharged slice in the connection's
+/// output keeps the allocation alive. The copied part is larger than that output.
+const PINNED_BYTES_MAX: usize = 2 << 20;
+const COPIED_TAIL_BYTES: usize = 512 << 10;
 
 /// The unsent pieces of one response body, in order.
 #[derive(Default)]
@@ -30,7 +34,8 @@ pub(super) struct Message {
 
 enum Piece {
     Prefix(Cursor<[u8; PREFIX_BYTES]>),
-    Bytes(Bytes),
+    /// The unsent bytes, and the size of the allocation that they keep alive.
+    Bytes(Bytes, usize),
     Deferred(Box<dyn Encoder>),
 }
 
@@ -51,7 +56,8 @@ impl Outgoing {
     }
 
     pub(super) fn push_bytes(&mut self, bytes: Bytes) {
-        self.push(Piece::Bytes(bytes));
+        let allocated = bytes.len();
+        self.push(Piece::Bytes(bytes, allocated));
     }
 
     /// Appends a message behind its gRPC prefix. Fails if the message is too large for gRPC.
@@ -77,13 +83,13 @@ impl Outgoing {
         let mut rest = total;
         while rest > 0 {
             let length = match &mut self.pieces[0] {
-                Piece::Bytes(bytes) if bytes.len() >= SHARED_BYTES_MIN => {
-                    let length = rest.min(bytes.len());
+                Piece::Bytes(bytes, allocated) if is_shared(bytes, *allocated) => {
+                    let length = rest.min(bytes.len() - copied_tail_bytes(*allocated));
                     http2.send_shared(stream, bytes.split_to(length), false);
                     self.pieces.pop_front_if(|piece| piece.remaining() == 0);
                     length
                 }
-                Piece::Prefix(_) | Piece::Bytes(_) | Piece::Deferred(_) => {
+                Piece::Prefix(_) | Piece::Bytes(..) | Piece::Deferred(_) => {
                     let length = self.copied_bytes(rest);
                     http2.send_data_with(stream, length, false, |out| {
                         self.copy(out, length);
@@ -109,7 +115,8 @@ impl Outgoing {
     fn copied_bytes(&self, bytes_max: usize) -> usize {
         let mut length = 0;
         for piece in &self.pieces {
-            let is_shared = matches!(piece, Piece::Bytes(it) if it.len() >= SHARED_BYTES_MIN);
+            let is_shared =
+                matches!(piece, Piece::Bytes(it, allocated) if is_shared(it, *allocated));
             if is_shared || length >= bytes_max {
                 break;
             }
@@ -125,7 +132,7 @@ impl Outgoing {
             let part = length.min(piece.remaining());
             match piece {
                 Piece::Prefix(prefix) => out.put(prefix.take(part)),
-                Piece::Bytes(bytes) => out.put(bytes.take(part)),
+                Piece::Bytes(bytes, _) => out.put(bytes.take(part)),
                 Piece::Deferred(encoder) => encoder.write(out, part),
             }
             self.pieces.pop_front_if(|piece| piece.remaining() == 0);
@@ -138,7 +145,7 @@ impl Piece {
     fn remaining(&self) -> usize {
         match self {
             Piece::Prefix(prefix) => prefix.remaining(),
-            Piece::Bytes(bytes) => bytes.len(),
+            Piece::Bytes(bytes, _) => bytes.len(),
             Piece::Deferred(encoder) => encoder.remaining(),
         }
     }
@@ -146,8 +153,17 @@ impl Piece {
     fn held_bytes(&self) -> usize {
         match self {
             Piece::Prefix(_) => 0,
-            Piece::Bytes(bytes) => bytes.len(),
+            Piece::Bytes(_, allocated) => *allocated,
             Piece::Deferred(encoder) => encoder.held_bytes(),
         }
     }
+}
+
+/// Whether the next bytes of a piece go to the socket by reference.
+fn is_shared(bytes: &Bytes, allocated: usize) -> bool {
+    bytes.len() >= SHARED_BYTES_MIN + copied_tail_bytes(allocated)
+}
+
+fn copied_tail_bytes(allocated: usize) -> usize {
+    if allocated > PINNED_BYTES_MAX { COPIED_TAIL_BYTES } else { 0 }
 }

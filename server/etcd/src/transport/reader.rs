@@ -47,6 +47,15 @@ impl Reader {
     /// Reads the next message; `None` at the end of the stream. The message may share its
     /// allocation with other input of the connection.
     pub(super) async fn next_message(&mut self, call: &Call) -> Result<Option<Bytes>, Status> {
+        let is_guest = || call.memory().holder().is_guest();
+        while is_guest() {
+            // A stream may be idle for any time, but not without a login.
+            match within_timeout(self.fill()).await {
+                Err(status) if status == errors::TIMEOUT && !is_guest() => {}
+                Err(status) => return Err(status),
+                Ok(_) => break,
+            }
+        }
         if !self.fill().await? {
             return Ok(None);
         }

@@ -52,8 +52,6 @@ pub(super) struct Responder {
     resumed: Vec<StreamId>,
     /// The unary calls that have completed since the last [`Responder::account`].
     completions: Vec<Completion>,
-    /// Whether body bytes were sent since the last [`Responder::account`].
-    has_progressed: bool,
     /// The charge for the unsent output.
     output_charge: Charge,
 }
@@ -90,7 +88,6 @@ impl Responder {
             overtaking_bytes: 0,
             resumed: Vec::new(),
             completions: Vec::new(),
-            has_progressed: false,
         }
     }
 
@@ -230,9 +227,6 @@ impl Responder {
         Completion::record_all(&self.completions);
         self.completions.clear();
         self.output_charge.resize(self.http2.unsent_bytes());
-        if std::mem::take(&mut self.has_progressed) {
-            self.output_charge.record_progress();
-        }
     }
 
     fn begin_message(&mut self, stream: StreamId, length: usize) {
@@ -256,7 +250,6 @@ impl Responder {
     fn count_small(&mut self, bytes: usize) {
         self.overtaking_bytes =
             if self.large.is_empty() { 0 } else { self.overtaking_bytes + bytes };
-        self.has_progressed |= bytes > 0;
     }
 
     /// Sends at most `bytes_max` bytes of a response. Then finishes the response, or charges and
@@ -265,7 +258,6 @@ impl Responder {
         let Some(response) = self.responses.get_mut(stream) else { return 0 };
         let was_paused = response.end.is_none() && response.body.unsent_bytes() >= UNSENT_BYTES_MAX;
         let sent = response.body.send(&mut self.http2, stream, bytes_max);
-        self.has_progressed |= sent > 0;
         let unsent = response.body.unsent_bytes();
         if was_paused && unsent < UNSENT_BYTES_MAX {
             self.resumed.push(stream);

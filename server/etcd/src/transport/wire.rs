@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use service::budget::Traffic;
 use service::socket::{finish, limit_unsent_bytes};
 use tls::Stream;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -27,6 +28,8 @@ pub(super) struct Wire {
     read_bytes: usize,
     /// Whether the client has closed its side.
     is_ended: bool,
+    /// The bytes since the last [`Wire::take_traffic`].
+    traffic: Traffic,
 }
 
 impl Wire {
@@ -35,11 +38,23 @@ impl Wire {
         limit_unsent_bytes(stream.socket());
         let input_bytes = input.capacity();
         let (retired, read_bytes) = (Vec::new(), READ_BYTES_MIN);
-        Wire { stream, input, input_bytes, retired, read_bytes, is_ended: false }
+        Wire {
+            stream,
+            input,
+            input_bytes,
+            retired,
+            read_bytes,
+            is_ended: false,
+            traffic: Traffic::default(),
+        }
     }
 
     pub(super) fn is_ended(&self) -> bool {
         self.is_ended
+    }
+
+    pub(super) fn take_traffic(&mut self) -> Traffic {
+        std::mem::take(&mut self.traffic)
     }
 
     /// Frees the read buffers that are no longer used, and returns the size of the others.
@@ -74,6 +89,7 @@ impl Wire {
             }
             let bytes = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))?;
             total += bytes;
+            self.traffic.received_bytes += bytes as u64;
             self.is_ended = bytes == 0;
             self.read_bytes = self.read_bytes.max(4 * total).min(READ_BYTES_MAX);
         }
@@ -100,6 +116,7 @@ impl Wire {
             ready!(stream.poll_write_vectored(cx, &slices[..count]))?
         };
         output.advance(bytes);
+        self.traffic.sent_bytes += bytes as u64;
         Poll::Ready(if bytes == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(bytes) })
     }
 

@@ -19,6 +19,8 @@ const HISTORY_DIVISOR: u64 = 8;
 const CHANGES_MIN: u64 = 100_000;
 /// By default, each cache of log data may use the budget divided by this number.
 const LOG_CACHE_DIVISOR: u64 = 32;
+/// By default, a node with a strict limit accepts one connection for this much of it.
+const LIMIT_BYTES_PER_CONNECTION: u64 = 128 << 10;
 
 /// Returns the memory limits of a node without `--memory-max`.
 pub fn default_memory_limits() -> MemoryLimits {
@@ -60,6 +62,20 @@ fn limits_for(machine: Option<u64>, cgroup: Option<u64>) -> MemoryLimits {
 /// Returns the size of a cache of log data: `bytes_max`, or less if the budget is small.
 pub(crate) fn log_cache_bytes(limits: MemoryLimits, bytes_max: u64) -> u64 {
     bytes_max.min(limits.budget_bytes / LOG_CACHE_DIVISOR / MIB * MIB)
+}
+
+/// Returns the default of `--watch-bytes-max`. Small nodes get a smaller fraction, because the fixed
+/// costs of the process take more of their memory.
+pub(super) fn watch_bytes_max(limits: MemoryLimits) -> u64 {
+    let bytes =
+        if limits.limit_bytes < u64::MAX { limits.limit_bytes } else { limits.budget_bytes };
+    let share = (bytes / 8).max(bytes.saturating_sub(1 << 30) / 4);
+    (share / MIB).clamp(16, 1 << 20) * MIB
+}
+
+/// Returns how many connections a node with a strict limit of `limit_bytes` accepts by default.
+pub(super) fn connections_max(limit_bytes: u64) -> usize {
+    usize::try_from(limit_bytes / LIMIT_BYTES_PER_CONNECTION).unwrap_or(usize::MAX)
 }
 
 /// Returns the default history limits of a node with `memory_bytes` of memory, which is `u64::MAX`
@@ -113,6 +129,15 @@ mod tests {
         assert_eq!(changes, [100_000, 349_525]);
         let cache = |bytes| log_cache_bytes(MemoryLimits::strict(bytes), 64 << 20) >> 20;
         assert_eq!([384 << 20, 8 << 30].map(cache), [12, 64]);
+    }
+
+    #[test]
+    fn share_for_watches_grows_with_the_memory() {
+        let mib = |limits| watch_bytes_max(limits) >> 20;
+        assert_eq!(mib(MemoryLimits::strict(256 << 20)), 32);
+        assert_eq!(mib(limits_for(None, None)), 128);
+        // Ten million ZooKeeper watches on distinct paths of 55 bytes take 4,187 MiB.
+        assert_eq!(mib(limits_for(Some(24 << 30), None)), 5_888);
     }
 
     #[test]

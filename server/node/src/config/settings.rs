@@ -16,7 +16,8 @@ use super::api_tls::ApiTlsFiles;
 use super::etcd::{EtcdConfig, default_urls};
 use super::listen::{PortKind, parse_list};
 use super::memory::{
-    default_memory_limits, history_limits_for, log_cache_bytes, parse_memory_limits,
+    connections_max, default_memory_limits, history_limits_for, log_cache_bytes,
+    parse_memory_limits, watch_bytes_max,
 };
 use super::tls_files::TlsFiles;
 use super::zookeeper::ZooKeeperConfig;
@@ -104,6 +105,8 @@ pub(super) struct Draft {
     recent_bytes_max: Option<usize>,
     cache_bytes_max: Option<usize>,
     client_bytes_max: Option<u64>,
+    watch_bytes_max: Option<u64>,
+    connections_max: Option<usize>,
     tls: TlsFiles,
     etcd_tls: ApiTlsFiles,
     zookeeper_tls: ApiTlsFiles,
@@ -147,6 +150,7 @@ impl Default for Draft {
             scrub_bytes_per_second: 4 << 20,
             connections_max: 10_000,
             client_bytes_max: Budget::BYTES_MAX_DEFAULT,
+            watch_bytes_max: 0,
             slow_request: Duration::from_millis(500),
             log_format: LogFormat::Text,
             tick_ms: 10,
@@ -173,6 +177,8 @@ impl Default for Draft {
             recent_bytes_max: None,
             cache_bytes_max: None,
             client_bytes_max: None,
+            watch_bytes_max: None,
+            connections_max: None,
             tls: TlsFiles::default(),
             etcd_tls: ApiTlsFiles::default(),
             zookeeper_tls: ApiTlsFiles::default(),
@@ -280,6 +286,9 @@ impl Draft {
         }
         config.client_bytes_max =
             self.client_bytes_max.unwrap_or(config.client_bytes_max.min(strict_bytes / 4));
+        config.watch_bytes_max = self.watch_bytes_max.unwrap_or(watch_bytes_max(config.memory));
+        let affordable = config.connections_max.min(connections_max(strict_bytes));
+        config.connections_max = self.connections_max.unwrap_or(affordable);
     }
 }
 
@@ -604,19 +613,28 @@ const GENERAL: &[Setting] = &[
         flag: "connections-max",
         value_name: "N",
         help: "Maximum number of client connections. The node lowers it if the open file limit is \
-               too low [default: 10000]",
+               too low [default: 10000, or one per 128KiB of --memory-max if that is fewer]",
         set: |draft, text| {
-            number(text, 1..=1_000_000).map(|count| draft.config.connections_max = count)
+            number(text, 1..=1_000_000).map(|count| draft.connections_max = Some(count))
         },
     },
     Setting {
         flag: "client-bytes-max",
         value_name: "SIZE",
-        help: "Memory limit for client connections, in-flight requests and unread responses. At \
-               the limit the node rejects requests, starting with large ones [default: 512MiB, or \
+        help: "Memory limit for in-flight requests and unread responses. At the limit the node \
+               slows, rejects or disconnects the clients that hold the most [default: 512MiB, or \
                1/4 of --memory-max if that is smaller]",
         set: |draft, text| {
             size(text, 16 << 20..=1 << 40).map(|bytes| draft.client_bytes_max = Some(bytes))
+        },
+    },
+    Setting {
+        flag: "watch-bytes-max",
+        value_name: "SIZE",
+        help: "Memory limit for client connections and their watches, streams and pending lock \
+               acquisitions [default: 1/8 of the memory limit, or 1/4 of its part above 1GiB]",
+        set: |draft, text| {
+            size(text, 16 << 20..=1 << 40).map(|bytes| draft.watch_bytes_max = Some(bytes))
         },
     },
     Setting {

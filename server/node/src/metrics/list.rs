@@ -7,6 +7,8 @@ use replica::{Counters, Report};
 use service::counters::LatencyClass;
 use support::json::{memory_use, role_name};
 
+use service::budget::Pool;
+
 use super::Snapshot;
 use crate::encryption::KeyInUse;
 use crate::peer::Traffic;
@@ -204,8 +206,8 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_client_bytes",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Memory used for clients: connections, in-flight requests and unread responses",
-        read: |snapshot| one(snapshot.node.budget.held_bytes()),
+        help: "Memory used for in-flight requests and unread responses",
+        read: |snapshot| one(snapshot.node.budget.pool_bytes(Pool::Requests)),
     },
     Metric {
         name: "holdfast_client_bytes_max",
@@ -213,6 +215,27 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &[],
         help: "Limit on the memory used for clients, set by `--client-bytes-max`",
         read: |snapshot| one(snapshot.node.budget.bytes_max()),
+    },
+    Metric {
+        name: "holdfast_watch_bytes",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Memory used for connections, watches, streams and pending lock acquisitions",
+        read: |snapshot| one(snapshot.node.budget.pool_bytes(Pool::Watches)),
+    },
+    Metric {
+        name: "holdfast_watch_bytes_max",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Limit on the memory used for watches, set by `--watch-bytes-max`",
+        read: |snapshot| one(snapshot.node.budget.pool_bytes_max(Pool::Watches)),
+    },
+    Metric {
+        name: "holdfast_client_evictions_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Connections that were closed because they held the most memory at a limit",
+        read: |snapshot| one(snapshot.node.budget.evictions()),
     },
     Metric {
         name: "holdfast_connections",

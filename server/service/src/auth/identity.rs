@@ -14,6 +14,7 @@ use crate::api::source::{Api, Source};
 use crate::audit::{self, UNKNOWN_USER};
 use crate::authenticator::{Caller, ClientCertificate};
 use crate::handle::Handle;
+use crate::limits::budget::Holder;
 use crate::service::Service;
 
 /// The credentials that a client presented with a call.
@@ -82,6 +83,19 @@ impl Identity {
     /// operations and streams fail. The expiry of a token does not affect the connection.
     pub fn connect(&self, service: &Arc<Service>) -> Handle {
         Handle::new(service, self.caller().clone(), self.source())
+    }
+
+    /// Like [`Identity::connect`], but charges the handle's memory to the connection `holder`.
+    pub fn connect_within(&self, service: &Arc<Service>, holder: &Arc<Holder>) -> Handle {
+        Handle::within(service, (self.caller().clone(), self.source()), Arc::clone(holder))
+    }
+
+    /// Admits `holder` to the memory budget if this node's state accepts the claims. That grants no
+    /// access, so the state may lag.
+    pub fn admit_to_budget(service: &Service, claims: Claims<'_>, holder: &Holder) {
+        if let Ok(identity) = Identity::verify_locally(service, claims) {
+            holder.admit(identity.caller().user_name());
+        }
     }
 
     /// Fails unless the client is an administrator, or authentication is disabled.

@@ -112,6 +112,11 @@ impl Caller {
         proof.ambiguity(access_control)
     }
 
+    /// Returns the user name, unless the client is anonymous.
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        (*self != Caller::Nobody).then(|| self.name())
+    }
+
     /// Returns the user name for logs and error messages.
     pub fn name(&self) -> &str {
         match self {

@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use protocol::{ChangePosition, Watch};
 use state::mutant::{self, Mutant};
 
@@ -50,7 +51,11 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    pub(super) fn new(pending: PendingRequest, watch: Watch, policy: WatchPolicy) -> Cursor {
+    pub(super) fn new(pending: PendingRequest, mut watch: Watch, policy: WatchPolicy) -> Cursor {
+        // Copy the keys: a slice would keep the whole receive buffer alive.
+        for key in std::iter::once(&mut watch.range.start).chain(&mut watch.range.end) {
+            *key = Bytes::copy_from_slice(key);
+        }
         let accepts_progress = watch.wait && watch.after.is_some();
         Cursor {
             pending,

@@ -209,7 +209,8 @@ fn pipelined_large_reads_are_paced_by_the_client() {
     }
     assert_eq!(answered, (1..=READS).collect::<Vec<_>>());
     connection.dispatcher.account(0);
-    assert!(!connection.dispatcher.share.is_held(), "sent replies are released from the budget");
+    let held = connection.dispatcher.share.memory.held();
+    assert_eq!(held.buffers, 0, "sent replies are released from the budget");
 }
 
 /// Regression test: 200 clients that never read their replies held more than 1 GB.

@@ -160,13 +160,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         // Limit local watches by memory instead of by count, because etcd clients put all their
         // watches on one stream.
-        let bytes_max = u64::from(self.service.limits.inflight_bytes_max);
-        if self.inflight.waiting_bytes + pending.bytes > bytes_max {
-            let message = format!("the watches of one connection are limited to {bytes_max} bytes");
-            return Err(Error::not_done(ErrorCode::TooLarge, message));
-        }
-        let bytes = usize::try_from(pending.bytes).unwrap_or(usize::MAX);
-        if self.share.has_room(bytes) { Ok(()) } else { Err(no_memory()) }
+        self.check_watch_memory(pending.bytes, ErrorCode::TooLarge)
     }
 
     /// Closes the watch stream `id` without sending anything to the client. Returns whether the

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use protocol::{Error, ErrorCode, IfNotLeader};
 use replica::{Answer, Input, Proposal, SpaceNeed};
 use state::{CommandRef, Origin, Outcome, State, TreeOutcome, encode_command_ref};
-use znode::{Command, Read, Results, Ticket, Watches, Write, Writer};
+use znode::{Command, Read, Results, Ticket, WatchUsage, Watches, Write, Writer};
 
 use super::inflight::{PendingRequest, Slot, ZnodeStage};
 use super::{Dispatcher, no_memory};
@@ -14,7 +14,7 @@ use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::api::znodes::{ZnodeClient, ZnodeOp, ZnodeReply, range_in_use};
 use crate::clients::{Clients, Closing};
-use crate::limits::budget::SMALL_BYTES;
+use crate::limits::budget::{Pool, SMALL_BYTES};
 use crate::read::{Reply, Step, View, ZnodeReads};
 use crate::service::shutting_down;
 use crate::watch::Subscription;
@@ -25,6 +25,8 @@ pub(super) mod connection;
 const COMMAND_SLACK_BYTES: usize = 4 << 10;
 /// The size limit for the result of one read.
 const RESULT_BYTES_MAX: usize = 64 << 20;
+/// A result of up to this size may take all of its connection's room in the memory budget.
+const WHOLE_ROOM_BYTES: usize = 2 << 20;
 /// The largest buffer for encoding commands that a connection keeps.
 const ENCODED_BYTES_KEPT: usize = 4 << 10;
 
@@ -42,8 +44,8 @@ pub(super) struct ZnodeLink {
     awaits_login: bool,
     /// Whether the connection may have a watch or an event.
     has_watches: bool,
-    /// The estimated memory of the connection's watches.
-    pub(super) watch_bytes: usize,
+    /// The connection's watches, when it last took its events.
+    pub(super) watches: WatchUsage,
     encoded: Vec<u8>,
 }
 
@@ -56,7 +58,7 @@ impl ZnodeLink {
             renewed: 0,
             awaits_login: false,
             has_watches: false,
-            watch_bytes: 0,
+            watches: WatchUsage::default(),
             encoded: Vec::new(),
         }
     }
@@ -227,6 +229,9 @@ impl<S: ReplySink> Dispatcher<S> {
     fn is_admitted_to_znodes(&mut self) -> bool {
         let is_admitted = self.is_logged_in() || self.link().client.may_be_anonymous;
         self.link().awaits_login &= !is_admitted;
+        if is_admitted && self.holder().is_guest() {
+            self.holder().admit(None);
+        }
         is_admitted
     }
 
@@ -278,11 +283,13 @@ impl<S: ReplySink> Dispatcher<S> {
             return self.fail(pending, error);
         }
         let (service, now_ms) = (Arc::clone(&self.service), self.cluster_time_ms());
-        let is_short = self.share.is_nearly_full();
-        let bytes_max = if is_short { SMALL_BYTES } else { RESULT_BYTES_MAX };
+        let (bytes_max, is_short) = self.znode_result_bytes_max();
+        let watch_room =
+            reads.iter().any(Read::uses_watches).then(|| self.share.room(Pool::Watches));
         let link = self.link();
         let watcher = link.subscription.as_ref().map(|subscription| subscription.id());
-        let watcher = watcher.filter(|_| reads.iter().any(Read::uses_watches));
+        let watcher = watcher.filter(|_| watch_room.is_some());
+        let watch_bytes_max = link.watches.bytes + watch_room.unwrap_or(0);
         link.has_watches |= watcher.is_some();
         let evaluate = |state: &State, watches: Option<&mut Watches>| {
             check_restored(state)?;
@@ -295,16 +302,32 @@ impl<S: ReplySink> Dispatcher<S> {
         };
         let (hub, state) = (&service.clients.watches.znodes, &service.replica.state);
         let step = match watcher {
-            Some(_) => hub.caught_up(state, |state, watches| evaluate(state, Some(watches))),
+            Some(id) => hub.caught_up(state, |state, watches| {
+                watches.allow(id, watch_bytes_max);
+                evaluate(state, Some(watches))
+            }),
             None => evaluate(&state.read(), None),
         };
         match step {
             Ok(step) => self.finish_step(pending, step.map(Reply::Result)),
             Err(Error { code: ErrorCode::TooLarge, .. }) if is_short => {
+                // The refusal makes stalled clients yield their memory before the retry.
+                self.has_memory_for(2 * bytes_max + 2);
                 self.fail(pending, no_memory());
             }
             Err(error) => self.fail(pending, error),
         }
+    }
+
+    /// Returns the size limit for the result of a read, and whether other clients have lowered it.
+    /// The front end copies a result, so a large one may take only half of the connection's room.
+    fn znode_result_bytes_max(&self) -> (usize, bool) {
+        let room = self.share.room(Pool::Requests);
+        let bytes_max =
+            (room / 2).max(room.min(WHOLE_ROOM_BYTES)).clamp(SMALL_BYTES, RESULT_BYTES_MAX);
+        let is_short =
+            bytes_max < RESULT_BYTES_MAX && (room as u64) < self.service.budget.bytes_max() / 4 * 3;
+        (bytes_max, is_short)
     }
 }
 

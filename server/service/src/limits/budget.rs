@@ -1,10 +1,42 @@
-//! The memory budget that all clients of a node share. It covers connections, partly received and
-//! in-flight requests, and unsent replies.
+//! The memory budget that all clients of a node share.
 //!
-//! Large requests are rejected first, so that heavy clients leave memory for light ones.
+//! Memory is charged to its [`Holder`], which is one connection, and to that connection's user.
+//! It comes from one of two [`Pool`]s, so that idle watches cannot use up what requests need. The
+//! fuller a pool, the smaller a holder must be to get more:
+//!
+//! | The pool fills up to | For |
+//! |---|---|
+//! | 28/32 | Anything |
+//! | 29/32 | A small request, or a connection that stays below 1/32 of the pool |
+//! | 31/32 | A user, or an anonymous connection, that stays below 1/32 of the pool |
+//! | 8 MiB beyond its limit | A small request of a connection that stays below 256 KiB |
+//! | Any size | 8 KiB for such a connection, if it has no more than that in flight |
+//!
+//! Clients that have yet to log in share an eighth of the pool for requests. `reclaim` closes the
+//! connections of the largest holders, which keeps a pool within 4 MiB of its limit.
+//!
+//! While a pool is less than 28/32 full, a check reads only atomics, and a charge is updated at
+//! most once per batch.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+pub use self::buffer::BufferPeak;
+use self::holder::Group;
+pub use self::holder::{Held, Holder, Traffic};
+use self::reclaim::Reclaim;
+pub use self::usage::ClientUsage;
+use crate::api::source::Source;
+
+mod buffer;
+mod holder;
+mod reclaim;
+#[cfg(test)]
+mod tests;
+mod usage;
 
 /// Largest request or reply that counts as small and may use the reserved part of the budget.
 pub const SMALL_BYTES: usize = 64 << 10;
@@ -12,9 +44,55 @@ pub const SMALL_BYTES: usize = 64 << 10;
 /// Estimated memory of an idle connection.
 const CONNECTION_BYTES: u64 = 16 << 10;
 
-/// A connection updates the node-wide memory counter only when its usage has changed by at least
-/// this many bytes. This limits contention on the counter.
-const GRANULARITY_BYTES: u64 = 4 << 10;
+/// A reservation updates the shared counters only when its requests and buffers have changed by at
+/// least this many bytes. This limits contention on the counters.
+const GRANULARITY_BYTES: usize = 4 << 10;
+
+/// How far a limit may be exceeded before a holder is evicted. A step of a read is charged after
+/// it has run, and several threads may start one at the same time.
+const OVERSHOOT_BYTES: u64 = 4 << 20;
+
+/// A part of the budget with its own limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Pool {
+    /// Requests and responses: `--client-bytes-max`.
+    Requests,
+    /// Connections, and what they keep open indefinitely: `--watch-bytes-max`.
+    Watches,
+}
+
+impl Pool {
+    const ALL: [Pool; 2] = [Pool::Requests, Pool::Watches];
+}
+
+/// A limit at which holders are refused or evicted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Limit {
+    Requests,
+    Watches,
+    Guests,
+}
+
+impl Limit {
+    const ALL: [Limit; 3] = [Limit::Requests, Limit::Watches, Limit::Guests];
+
+    fn name(self) -> &'static str {
+        match self {
+            Limit::Requests => "--client-bytes-max",
+            Limit::Watches => "--watch-bytes-max",
+            Limit::Guests => "1/8 of --client-bytes-max, for clients without a login",
+        }
+    }
+}
+
+impl From<Pool> for Limit {
+    fn from(pool: Pool) -> Limit {
+        match pool {
+            Pool::Requests => Limit::Requests,
+            Pool::Watches => Limit::Watches,
+        }
+    }
+}
 
 /// The kind of work that a request needs. Each kind has a separate limit, because read and write
 /// throughput can differ widely.
@@ -41,9 +119,17 @@ impl Work {
 /// Accounts for the memory and the pending requests of all clients of a process.
 #[derive(Debug)]
 pub struct Budget {
-    bytes_max: u64,
-    held: AtomicU64,
+    /// The limit and the charged bytes of each [`Pool`].
+    bytes_max: [u64; 2],
+    held: [AtomicU64; 2],
     connections: AtomicU64,
+    holders: Mutex<BTreeMap<u64, Weak<Holder>>>,
+    last_holder: AtomicU64,
+    users: Mutex<BTreeMap<String, Weak<Group>>>,
+    guests: Arc<Group>,
+    /// The most bytes that one holder has had in [`Pool::Watches`] since the last review.
+    largest_watcher: AtomicU64,
+    reclaim: Reclaim,
     /// Requests waiting for the replica, indexed by [`Work`].
     waiting: [AtomicU64; 2],
     /// The number of requests whose replies are deferred until the client has read its earlier
@@ -58,32 +144,57 @@ impl Budget {
     /// Default size of the budget.
     pub const BYTES_MAX_DEFAULT: u64 = 512 << 20;
 
-    /// Creates a budget of `bytes_max` bytes.
+    /// Creates a budget of `bytes_max` bytes for requests, and a quarter as much for watches.
     pub fn new(bytes_max: u64) -> Budget {
-        let [held, connections, deferred] = [0; 3].map(AtomicU64::new);
-        let (waiting, waiting_max) =
-            ([0; 2].map(AtomicU64::new), [u64::MAX; 2].map(AtomicU64::new));
-        Budget { bytes_max, held, connections, waiting, deferred, waiting_max }
+        Budget {
+            bytes_max: [bytes_max, bytes_max / 4],
+            held: Default::default(),
+            connections: 0.into(),
+            holders: Mutex::default(),
+            last_holder: 0.into(),
+            users: Mutex::default(),
+            guests: Arc::default(),
+            largest_watcher: 0.into(),
+            reclaim: Reclaim::default(),
+            waiting: Default::default(),
+            deferred: 0.into(),
+            waiting_max: [u64::MAX; 2].map(AtomicU64::new),
+        }
     }
 
-    /// Returns the bytes in use. The fixed cost of connections is capped at half of the budget, so
-    /// that memory remains for their requests.
-    #[inline]
+    /// Sets the limit of [`Pool::Watches`].
+    #[must_use]
+    pub fn with_watch_bytes_max(mut self, bytes_max: u64) -> Budget {
+        self.bytes_max[Pool::Watches as usize] = bytes_max;
+        self
+    }
+
+    /// Returns the bytes in use, in both pools.
     pub fn held_bytes(&self) -> u64 {
-        let connections = self.connections.load(Ordering::Relaxed) * CONNECTION_BYTES;
-        self.held.load(Ordering::Relaxed) + connections.min(self.bytes_max / 2)
+        Pool::ALL.into_iter().map(|pool| self.pool_bytes(pool)).sum()
     }
 
-    /// Returns the size of the budget in bytes.
+    /// Returns the limit of [`Pool::Requests`] in bytes.
     pub fn bytes_max(&self) -> u64 {
-        self.bytes_max
+        self.pool_bytes_max(Pool::Requests)
     }
 
-    /// Charges the fixed memory cost of one connection to the budget until the returned guard is
-    /// dropped.
-    pub fn connection(self: &Arc<Self>) -> ConnectionGuard {
-        self.connections.fetch_add(1, Ordering::Relaxed);
-        ConnectionGuard(Arc::clone(self))
+    /// Returns the bytes in use in one pool. The fixed cost of connections takes at most half of
+    /// [`Pool::Watches`], because the connection limit bounds it.
+    #[inline]
+    pub fn pool_bytes(&self, pool: Pool) -> u64 {
+        let held = self.held[pool as usize].load(Ordering::Relaxed);
+        if pool == Pool::Requests {
+            return held;
+        }
+        let connections = self.connections.load(Ordering::Relaxed) * CONNECTION_BYTES;
+        held + connections.min(self.pool_bytes_max(pool) / 2)
+    }
+
+    /// Returns the limit of one pool in bytes.
+    #[inline]
+    pub fn pool_bytes_max(&self, pool: Pool) -> u64 {
+        self.bytes_max[pool as usize]
     }
 
     /// Returns the number of unanswered requests.
@@ -102,79 +213,128 @@ impl Budget {
     pub fn set_waiting_max(&self, work: Work, waiting_max: u64) {
         self.waiting_max[work as usize].store(waiting_max, Ordering::Relaxed);
     }
-}
 
-/// Guard that charges the fixed cost of one connection to the budget.
-#[derive(Debug)]
-pub struct ConnectionGuard(Arc<Budget>);
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Ordering::Relaxed);
+    /// Returns the part of a pool that any holder may use. The rest is reserved for small ones.
+    #[inline]
+    fn common_bytes_max(&self, pool: Pool) -> u64 {
+        self.pool_bytes_max(pool) / 8 * 7
     }
-}
 
-/// The part of the memory budget that a front end holds for the buffers of one connection, in
-/// addition to the fixed cost of that connection. Dropping the reservation releases the memory.
-#[derive(Debug)]
-pub struct Reservation {
-    share: BudgetShare,
-    _connection: ConnectionGuard,
-}
+    fn guest_bytes_max(&self) -> u64 {
+        self.bytes_max() / 8
+    }
 
-impl Reservation {
-    /// Charges a connection to `budget`, without any buffers yet.
-    pub fn new(budget: &Arc<Budget>) -> Reservation {
-        Reservation {
-            share: BudgetShare::new(Arc::clone(budget)),
-            _connection: budget.connection(),
+    #[inline]
+    fn limit_bytes(&self, limit: Limit) -> u64 {
+        match limit {
+            Limit::Requests => self.pool_bytes_max(Pool::Requests),
+            Limit::Watches => self.pool_bytes_max(Pool::Watches),
+            Limit::Guests => self.guest_bytes_max(),
         }
     }
 
-    /// Sets the number of bytes that the front end holds.
-    pub fn hold(&mut self, bytes: usize) {
-        self.share.hold(bytes);
-    }
-
-    /// Returns whether the budget has room for another buffer of this size.
-    pub fn has_room(&self, bytes: usize) -> bool {
-        self.share.has_room(bytes)
-    }
-
-    /// Returns whether memory is so short that only small requests and replies fit.
-    pub fn is_nearly_full(&self) -> bool {
-        self.share.is_nearly_full()
+    #[inline]
+    fn used_bytes(&self, limit: Limit) -> u64 {
+        match limit {
+            Limit::Requests => self.pool_bytes(Pool::Requests),
+            Limit::Watches => self.pool_bytes(Pool::Watches),
+            Limit::Guests => self.guests.held.lock().total(),
+        }
     }
 }
 
-/// One connection's share of the budget, released on drop.
+/// The memory that one component holds for a connection. Dropping the reservation releases it.
+#[derive(Debug)]
+pub struct Reservation {
+    holder: Arc<Holder>,
+    held: Held,
+    watches: u64,
+}
+
+impl Reservation {
+    /// Opens an empty reservation for a new anonymous connection.
+    pub fn new(budget: &Arc<Budget>) -> Reservation {
+        Reservation::of(budget.holder(Source::default(), false))
+    }
+
+    /// Opens an empty reservation for `holder`.
+    pub fn of(holder: Arc<Holder>) -> Reservation {
+        Reservation { holder, held: Held::default(), watches: 0 }
+    }
+
+    /// The connection that is charged.
+    #[inline]
+    pub fn holder(&self) -> &Arc<Holder> {
+        &self.holder
+    }
+
+    /// The current charge.
+    pub(crate) fn held(&self) -> Held {
+        self.held
+    }
+
+    /// Sets the charge to `bytes` of buffers.
+    pub fn hold(&mut self, bytes: usize) {
+        self.set(Held { buffers: bytes, ..Held::default() });
+    }
+
+    /// Sets the charge. Beyond a limit, this evicts the largest holders, which may include this one.
+    #[inline]
+    pub fn set(&mut self, held: Held) {
+        let change =
+            held.in_flight.abs_diff(self.held.in_flight) + held.buffers.abs_diff(self.held.buffers);
+        let is_released = change > 0 && held.of(Pool::Requests) == 0;
+        if change >= GRANULARITY_BYTES || is_released || held.watches != self.held.watches {
+            self.holder.replace(std::mem::replace(&mut self.held, held), held);
+        }
+    }
+
+    /// Sets the number of watches that the client list shows for this reservation.
+    #[inline]
+    pub(crate) fn count_watches(&mut self, watches: usize) {
+        count(&self.holder.watches, &mut self.watches, watches as u64);
+    }
+
+    /// Returns whether the connection may take `bytes` more from `pool`. A refusal lets stalled
+    /// holders be evicted for it.
+    #[inline]
+    pub fn has_room(&self, pool: Pool, bytes: usize) -> bool {
+        self.holder.has_room(pool, bytes)
+    }
+
+    /// Returns the most bytes for which [`Reservation::has_room`] is true.
+    pub fn room(&self, pool: Pool) -> usize {
+        usize::try_from(self.holder.room(pool)).unwrap_or(usize::MAX)
+    }
+
+    /// Returns whether this connection has room only for small requests and replies.
+    #[inline]
+    pub fn is_nearly_full(&self) -> bool {
+        !self.has_room(Pool::Requests, SMALL_BYTES + 1)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set(Held::default());
+        self.count_watches(0);
+    }
+}
+
+/// The memory and the pending requests of one dispatcher, released on drop.
 #[derive(Debug)]
 pub struct BudgetShare {
     budget: Arc<Budget>,
-    held: u64,
+    pub(crate) memory: Reservation,
     waiting: [u64; 2],
     deferred: u64,
 }
 
 impl BudgetShare {
-    /// Creates an empty share of `budget`.
-    pub fn new(budget: Arc<Budget>) -> BudgetShare {
-        BudgetShare { budget, held: 0, waiting: [0; 2], deferred: 0 }
-    }
-
-    /// Sets the number of bytes that the connection holds.
-    #[inline]
-    pub fn hold(&mut self, bytes: usize) {
-        let bytes = bytes as u64;
-        if bytes.abs_diff(self.held) < GRANULARITY_BYTES && bytes > 0 {
-            return;
-        }
-        if bytes > self.held {
-            self.budget.held.fetch_add(bytes - self.held, Ordering::Relaxed);
-        } else {
-            self.budget.held.fetch_sub(self.held - bytes, Ordering::Relaxed);
-        }
-        self.held = bytes;
+    /// Creates an empty share for `holder`.
+    pub fn new(holder: Arc<Holder>) -> BudgetShare {
+        let budget = Arc::clone(&holder.budget);
+        BudgetShare { budget, memory: Reservation::of(holder), waiting: [0; 2], deferred: 0 }
     }
 
     /// Reports this connection's request counts to the node's budget. `waiting` counts the reads
@@ -202,30 +362,20 @@ impl BudgetShare {
         others + waiting as u64 >= limit
     }
 
-    /// Returns whether the connection holds any bytes.
-    pub fn is_held(&self) -> bool {
-        self.held > 0
+    /// See [`Reservation::room`].
+    pub fn room(&self, pool: Pool) -> usize {
+        self.memory.room(pool)
     }
 
-    /// Returns whether `bytes` more bytes fit. The last eighth of the budget is reserved for small
-    /// requests and replies.
-    #[inline]
-    pub fn has_room(&self, bytes: usize) -> bool {
-        let bytes_max = self.budget.bytes_max;
-        let reserve = if bytes > SMALL_BYTES { bytes_max / 8 } else { 0 };
-        self.budget.held_bytes().saturating_add(bytes as u64) <= bytes_max - reserve
-    }
-
-    /// Returns whether memory is so short that only small requests and replies fit.
+    /// See [`Reservation::is_nearly_full`].
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
-        !self.has_room(SMALL_BYTES + 1)
+        self.memory.is_nearly_full()
     }
 }
 
 impl Drop for BudgetShare {
     fn drop(&mut self) {
-        self.hold(0);
         self.count([0; 2], 0);
     }
 }
@@ -237,47 +387,5 @@ fn count(sum: &AtomicU64, own: &mut u64, now: u64) {
         // A decrease wraps around, and the wrapping addition then subtracts it.
         sum.fetch_add(now.wrapping_sub(*own), Ordering::Relaxed);
         *own = now;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_requests_leave_room_for_small_ones() {
-        let budget = Arc::new(Budget::new(8 << 20));
-        let mut large = BudgetShare::new(Arc::clone(&budget));
-        let small = BudgetShare::new(Arc::clone(&budget));
-        assert!(large.has_room(7 << 20) && !large.has_room((7 << 20) + 1));
-        large.hold(7 << 20);
-        large.count([2, 3], 0);
-        large.count([2, 1], 1);
-        assert_eq!((budget.requests(), budget.waiting(Work::Read)), (4, 2));
-        assert!(small.is_nearly_full() && small.has_room(SMALL_BYTES));
-        large.hold(8 << 20);
-        assert!(!small.has_room(1));
-        drop(large);
-        assert_eq!((budget.held_bytes(), budget.requests()), (0, 0));
-        let mut connections: Vec<_> = (0..10).map(|_| budget.connection()).collect();
-        assert_eq!(budget.held_bytes(), 10 * CONNECTION_BYTES);
-        connections.extend((0..10_000).map(|_| budget.connection()));
-        assert_eq!(budget.held_bytes(), 4 << 20);
-        drop(connections);
-        assert_eq!(budget.held_bytes(), 0);
-        assert!(!small.is_nearly_full());
-    }
-
-    #[test]
-    fn requests_blocked_by_their_client_do_not_fill_the_queue() {
-        let budget = Arc::new(Budget::new(8 << 20));
-        let mut first = BudgetShare::new(Arc::clone(&budget));
-        let second = BudgetShare::new(Arc::clone(&budget));
-        first.count([7, 9], 1_000);
-        assert!(!second.is_queue_full(Work::Write, 1_000_000));
-        budget.set_waiting_max(Work::Write, 10);
-        assert!(!second.is_queue_full(Work::Write, 0) && second.is_queue_full(Work::Write, 1));
-        assert!(!first.is_queue_full(Work::Write, 9) && first.is_queue_full(Work::Write, 10));
-        assert!(!second.is_queue_full(Work::Read, 1_000_000));
     }
 }

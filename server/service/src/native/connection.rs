@@ -210,6 +210,7 @@ impl Connection {
     }
 
     fn submit(&mut self, Frame { header, body }: Frame) {
+        self.dispatcher.traffic.requests += 1;
         let Header { kind, request_id: id, body_bytes, if_not_leader } = header;
         let envelope = Envelope { id, bytes: u64::from(body_bytes), if_not_leader };
         let submitted = if StreamRequest::has_kind(kind) {
@@ -251,6 +252,18 @@ impl Connection {
 
     pub(super) fn has_unsent_output(&self) -> bool {
         self.dispatcher.sink().unwritten_bytes() > 0 || self.is_unflushed
+    }
+
+    /// Whether a buffer is larger than an idle connection needs.
+    pub(super) fn has_spare_memory(&self) -> bool {
+        self.intake.has_spare_memory() || self.dispatcher.sink().peak.bytes() > 0
+    }
+
+    /// Frees the buffers that are empty.
+    pub(super) fn shrink(&mut self) {
+        self.intake.shrink();
+        let Frames { output, peak, .. } = self.dispatcher.sink_mut();
+        peak.shrink(output, 0);
     }
 
     /// Returns true if the node is waiting for the client, either to read its replies or to send

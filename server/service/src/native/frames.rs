@@ -11,6 +11,7 @@ use super::renewals::Renewals;
 use crate::api::event_page::EventPage;
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
+use crate::limits::budget::BufferPeak;
 
 /// The largest output buffer that a connection keeps for reuse once the buffer is empty. A larger
 /// buffer is freed.
@@ -21,8 +22,8 @@ const KEPT_OUTPUT_BYTES_MAX: usize = 256 << 10;
 pub struct Frames {
     /// The frames that have not been written to the socket.
     pub(crate) output: BytesMut,
-    /// The largest size of `output` since it was last empty, which approximates its allocation.
-    peak_bytes: usize,
+    /// The memory of `output`.
+    pub(super) peak: BufferPeak,
     /// The connection's sessions, which it learns from the replies.
     pub(super) renewals: Renewals,
 }
@@ -79,14 +80,8 @@ impl ReplySink for Frames {
     }
 
     fn held_bytes(&mut self) -> usize {
-        if self.output.is_empty() {
-            if self.peak_bytes > KEPT_OUTPUT_BYTES_MAX {
-                self.output = BytesMut::new();
-            }
-            self.peak_bytes = 0;
-        }
-        self.peak_bytes = self.peak_bytes.max(self.output.len());
-        self.peak_bytes
+        self.peak.shrink(&mut self.output, KEPT_OUTPUT_BYTES_MAX);
+        self.peak.bytes()
     }
 }
 

@@ -7,10 +7,13 @@
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame};
 
-use crate::dispatcher::RETRY_AFTER_MS;
+use crate::dispatcher::no_memory;
+use crate::limits::budget::BufferPeak;
 
 /// Read size for a client that sends a lot of data.
 const READ_BYTES: usize = 64 << 10;
+/// The largest buffer that is kept between two requests.
+const KEPT_BYTES_MAX: usize = 2 * READ_BYTES;
 /// Read size for a client that sends little data.
 const SMALL_READ_BYTES: usize = 4 << 10;
 /// Read size for a client that has sent only its handshake frame. The size is small so that 10,000
@@ -21,6 +24,8 @@ pub(crate) const FIRST_READ_BYTES: usize = 512;
 #[derive(Debug)]
 pub(crate) struct Intake {
     pub(crate) buffer: BytesMut,
+    /// The memory of `buffer`.
+    peak: BufferPeak,
     /// Capacity to reserve for the next read.
     read_bytes: usize,
     /// Full length of the partly received frame for which memory is reserved; 0 if there is none.
@@ -51,12 +56,31 @@ pub(crate) enum Received {
 
 impl Intake {
     pub(crate) fn new(buffer: BytesMut) -> Intake {
-        Intake { buffer, read_bytes: FIRST_READ_BYTES, reserved_bytes: 0, skipping_frame: None }
+        Intake {
+            buffer,
+            peak: BufferPeak::default(),
+            read_bytes: FIRST_READ_BYTES,
+            reserved_bytes: 0,
+            skipping_frame: None,
+        }
     }
 
     /// Returns the bytes that are buffered or reserved.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.buffer.len().max(self.reserved_bytes)
+        self.buffer.len().max(self.reserved_bytes).max(self.peak.bytes())
+    }
+
+    /// Whether [`Intake::shrink`] may free memory.
+    pub(crate) fn has_spare_memory(&self) -> bool {
+        self.peak.bytes() > 0 && self.reserved_bytes == 0
+    }
+
+    /// Frees the memory that earlier requests have left in the buffer.
+    pub(crate) fn shrink(&mut self) {
+        if self.has_spare_memory() {
+            self.peak.shrink(&mut self.buffer, 0);
+            self.read_bytes = SMALL_READ_BYTES;
+        }
     }
 
     /// Returns the length of the next request, or 0 if its header has not arrived.
@@ -75,12 +99,16 @@ impl Intake {
 
     /// Adapts the next read size to the `bytes` that the last read returned.
     pub(crate) fn record_read(&mut self, bytes: usize) {
+        self.peak.observe(&self.buffer);
         self.read_bytes = (2 * bytes).next_power_of_two().clamp(SMALL_READ_BYTES, READ_BYTES);
     }
 
     /// Reserves capacity for the next read. For a partly received request it reserves exactly the
     /// remainder, because growth by doubling could use twice the memory.
     pub(crate) fn reserve(&mut self) {
+        if self.reserved_bytes == 0 {
+            self.peak.shrink(&mut self.buffer, KEPT_BYTES_MAX);
+        }
         let missing = self.reserved_bytes.saturating_sub(self.buffer.len());
         self.buffer.reserve(if missing > 0 { missing } else { self.read_bytes });
     }
@@ -120,12 +148,7 @@ impl Intake {
             );
             return Some(Error::not_done(ErrorCode::TooLarge, message));
         }
-        if self.reserved_bytes > 0 || has_memory_for(bytes as usize) {
-            return None;
-        }
-        let message = "this node has no memory for more client requests; retry later";
-        let error = Error::not_done(ErrorCode::TooManyRequests, message);
-        Some(error.with_retry_after_ms(RETRY_AFTER_MS))
+        (self.reserved_bytes == 0 && !has_memory_for(bytes as usize)).then(no_memory)
     }
 
     fn take(&mut self, header: Header, cap: u32) -> Result<Option<Received>, FrameError> {
@@ -157,7 +180,7 @@ mod tests {
     use protocol::{Origin, Request};
 
     use super::*;
-    use crate::limits::budget::{Budget, BudgetShare};
+    use crate::limits::budget::{Budget, Pool, Reservation};
 
     fn put(id: u64, value_bytes: usize) -> BytesMut {
         let (key, value) = (Bytes::from_static(b"k"), vec![7; value_bytes].into());
@@ -169,14 +192,15 @@ mod tests {
     /// Feeds `wire` in chunks. Returns each request's ID, with its error code if it was rejected.
     fn feed(
         intake: &mut Intake,
-        share: &mut BudgetShare,
+        share: &mut Reservation,
         wire: &[u8],
     ) -> Vec<(u64, Option<ErrorCode>)> {
         let mut received = Vec::new();
         for bytes in wire.chunks(READ_BYTES) {
             intake.buffer.extend_from_slice(bytes);
-            while let Some(next) =
-                intake.next(&Limits::default(), |bytes| share.has_room(bytes)).unwrap()
+            while let Some(next) = intake
+                .next(&Limits::default(), |bytes| share.has_room(Pool::Requests, bytes))
+                .unwrap()
             {
                 received.push(match next {
                     Received::Frame(frame) => (frame.header.request_id, None),
@@ -197,7 +221,7 @@ mod tests {
     /// which failed all of its other requests.
     #[test]
     fn oversized_value_fails_only_its_own_request() {
-        let mut share = BudgetShare::new(Arc::new(Budget::new(64 << 20)));
+        let mut share = Reservation::new(&Arc::new(Budget::new(64 << 20)));
         let wire = [put(1, 2 << 20), put(2, 30 << 20), put(3, 5)].concat();
         let received = feed(&mut intake(), &mut share, &wire);
         let too_large = Some(ErrorCode::TooLarge);
@@ -210,16 +234,16 @@ mod tests {
         let budget = Arc::new(Budget::new(16 << 20));
         let mut uploads = Vec::new();
         for _ in 0..100 {
-            let (mut intake, mut share) = (intake(), BudgetShare::new(Arc::clone(&budget)));
+            let (mut intake, mut share) = (intake(), Reservation::new(&budget));
             let wire = put(1, 1 << 20);
             assert_eq!(feed(&mut intake, &mut share, &wire[..wire.len() - 1]), []);
             uploads.push((intake, share));
         }
-        assert!(budget.held_bytes() <= 16 << 20, "{}", budget.held_bytes());
+        assert!(budget.pool_bytes(Pool::Requests) <= 16 << 20, "{}", budget.held_bytes());
         let held: usize = uploads.iter().map(|(intake, _)| intake.buffer.capacity()).sum();
         assert!(held < 32 << 20, "{held}");
 
-        let mut share = BudgetShare::new(Arc::clone(&budget));
+        let mut share = Reservation::new(&budget);
         assert_eq!(feed(&mut intake(), &mut share, &put(2, 1000)), [(2, None)]);
         let rejected = feed(&mut intake(), &mut share, &put(3, 1 << 20));
         assert_eq!(rejected, [(3, Some(ErrorCode::TooManyRequests))]);

@@ -11,10 +11,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use protocol::Error;
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, timeout};
 
 use super::connection::{Connection, Transfer};
 use super::handshake::shut_down;
@@ -27,6 +28,8 @@ use crate::socket::linger;
 /// Interval between checks for a stalled client. The checks run only while the node is waiting for
 /// the client.
 const STALL_CHECK: Duration = Duration::from_secs(10);
+/// Interval at which a connection frees its empty buffers.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client may take to read the last replies of a connection.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a socket read of at least this size, the connection's task yields to other tasks.
@@ -94,7 +97,12 @@ async fn serve(
     stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut renewal_check = interval(Duration::from_millis(renewals::CHECK_MS));
     renewal_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut shrink_check = interval_at(Instant::now() + SHRINK_INTERVAL, SHRINK_INTERVAL);
+    shrink_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        if let Some(error) = connection.dispatcher.holder().eviction() {
+            return abort(connection, &mut write, error).await;
+        }
         // Decide which thread should serve the connection, both before and after processing. The
         // first check keeps a burst of requests off the replica's thread. The second sees whether a
         // request waits for the replica.
@@ -116,6 +124,7 @@ async fn serve(
         let is_unfinished = connection.dispatcher.is_unfinished();
         let (has_output, is_awaited) =
             (connection.has_unsent_output(), connection.is_client_awaited());
+        let has_spare_memory = connection.has_spare_memory();
         let Connection { dispatcher, intake, reading, is_unflushed, .. } = &mut *connection;
         let output = &mut dispatcher.sink_mut().output;
         tokio::select! {
@@ -125,6 +134,7 @@ async fn serve(
                     return Ok(Move::End);
                 }
                 connection.sending.bytes += bytes;
+                connection.dispatcher.traffic.received_bytes += bytes as u64;
                 connection.intake.record_read(bytes);
                 if bytes >= LARGE_READ_BYTES {
                     // Without this yield, other connections and their keep-alives would wait until
@@ -134,12 +144,13 @@ async fn serve(
             }
             () = queue.ready() => connection.take_answers(),
             () = yield_now(), if is_unfinished => {}
-            written = write_some(&mut write, output, reading, is_unflushed), if has_output => written?,
+            written = write_some(&mut write, output, reading, is_unflushed), if has_output => {
+                connection.dispatcher.traffic.sent_bytes += written? as u64;
+            }
+            _ = shrink_check.tick(), if has_spare_memory => connection.shrink(),
             _ = stall_check.tick(), if is_awaited => {
                 if let Err(error) = connection.check_stall() {
-                    connection.write_error(error);
-                    write_without_waiting(&mut write, connection.output()).await;
-                    return shut_down(&mut write).await.map(|()| Move::End);
+                    return abort(connection, &mut write, error).await;
                 }
             }
             _ = renewal_check.tick(), if must_renew => {
@@ -153,6 +164,17 @@ async fn serve(
             }
         }
     }
+}
+
+/// Closes a connection with `error`, which the client gets only if it has read its earlier output.
+async fn abort(
+    connection: &mut Connection,
+    write: &mut (impl AsyncWrite + Unpin),
+    error: Error,
+) -> io::Result<Move> {
+    connection.write_error(error);
+    write_without_waiting(write, &std::mem::take(connection.output())).await;
+    shut_down(write).await.map(|()| Move::End)
 }
 
 /// Writes the remaining replies after the replica has stopped or failed, and then closes the
@@ -179,26 +201,32 @@ async fn write_last_replies(
     shut_down(write).await
 }
 
-/// Writes some of the output, and flushes the TLS layer.
+/// Writes some of the output and returns the number of bytes, or flushes the TLS layer.
 async fn write_some(
     write: &mut (impl AsyncWrite + Unpin),
     output: &mut BytesMut,
     reading: &mut Transfer,
     is_unflushed: &mut bool,
-) -> io::Result<()> {
+) -> io::Result<usize> {
+    let mut bytes = 0;
     if output.has_remaining() {
         *is_unflushed = true;
         // `write_buf` would call `writev`, which costs more than `send`.
-        let bytes = write.write(output).await?;
+        bytes = write.write(output).await?;
         output.advance(bytes);
         reading.advance(bytes);
+        // Report the bytes before waiting, because the caller may cancel the wait.
+        if poll_fn(|cx| Poll::Ready(Pin::new(&mut *write).poll_flush(cx))).await?.is_pending() {
+            return Ok(bytes);
+        }
+    } else {
+        write.flush().await?;
     }
-    write.flush().await?;
     *is_unflushed = false;
     if output.is_empty() {
         reading.complete();
     }
-    Ok(())
+    Ok(bytes)
 }
 
 async fn write_without_waiting(write: &mut (impl AsyncWrite + Unpin), output: &[u8]) {

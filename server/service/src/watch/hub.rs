@@ -60,6 +60,13 @@ pub(crate) struct WatchHub {
 }
 
 impl WatchHub {
+    /// Sizes the page caches and the event queues for a client budget of `budget_bytes`.
+    pub(crate) fn limit_memory(&self, budget_bytes: u64) {
+        let bytes = usize::try_from(budget_bytes).unwrap_or(usize::MAX);
+        self.pages.iter().for_each(|pages| pages.limit(bytes / 32));
+        self.znodes.limit_events(bytes / 4);
+    }
+
     /// Makes the hub run a pass ahead of schedule.
     pub(crate) fn wake(&self) {
         self.notified.notify_one();

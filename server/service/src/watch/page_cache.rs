@@ -20,23 +20,35 @@ const CACHED_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct PageCache(Mutex<Pages>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Pages {
     /// The cached pages, newest first.
-    pages: VecDeque<(Watch, Arc<EventPage>)>,
+    entries: VecDeque<(Watch, Arc<EventPage>)>,
     bytes: usize,
+    bytes_max: usize,
+}
+
+impl Default for Pages {
+    fn default() -> Pages {
+        Pages { entries: VecDeque::new(), bytes: 0, bytes_max: CACHED_BYTES_MAX }
+    }
 }
 
 impl Pages {
     fn find(&self, watch: &Watch) -> Option<Arc<EventPage>> {
         // Compare the start positions first, because they are much cheaper to compare than the key
         // ranges.
-        let found = self.pages.iter().find(|(key, _)| key.after == watch.after && key == watch);
+        let found = self.entries.iter().find(|(key, _)| key.after == watch.after && key == watch);
         found.map(|(_, page)| Arc::clone(page))
     }
 }
 
 impl PageCache {
+    /// Lowers the size limit, for a node with little memory.
+    pub(crate) fn limit(&self, bytes_max: usize) {
+        self.0.lock().bytes_max = bytes_max.min(CACHED_BYTES_MAX);
+    }
+
     pub(crate) fn get(&self, watch: &Watch) -> Option<Arc<EventPage>> {
         is_shareable(watch).then(|| self.0.lock().find(watch))?
     }
@@ -53,9 +65,10 @@ impl PageCache {
             return earlier;
         }
         cache.bytes += page.memory_bytes();
-        cache.pages.push_front((watch.clone(), Arc::clone(&page)));
-        while cache.pages.len() > CACHED_PAGES_MAX || cache.bytes > CACHED_BYTES_MAX {
-            let (_, oldest) = cache.pages.pop_back().expect("an empty cache is within its limits");
+        cache.entries.push_front((watch.clone(), Arc::clone(&page)));
+        while cache.entries.len() > CACHED_PAGES_MAX || cache.bytes > cache.bytes_max {
+            let (_, oldest) =
+                cache.entries.pop_back().expect("an empty cache is within its limits");
             cache.bytes -= oldest.memory_bytes();
         }
         page
@@ -63,7 +76,10 @@ impl PageCache {
 
     pub(crate) fn clear(&self) {
         // The pages are freed after the lock is released.
-        let _pages = std::mem::take(&mut *self.0.lock());
+        let mut cache = self.0.lock();
+        let _pages = std::mem::take(&mut cache.entries);
+        cache.bytes = 0;
+        drop(cache);
     }
 }
 

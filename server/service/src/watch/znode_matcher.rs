@@ -16,7 +16,7 @@ use raft::Micros;
 use replica::{Availability, LEADERLESS_AFTER_US};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ChangeSlice, ItemRef, Order, State};
-use znode::{Entry, Event, Identities, NodeChange, Overflow, Tree, Watches};
+use znode::{Entry, Event, Identities, NodeChange, Overflow, Tree, WatchUsage, Watches};
 
 use super::feed::{ChangeFeed, Handover, Matcher, Matching};
 use crate::queue::ClientQueue;
@@ -99,6 +99,11 @@ impl ChangeFeed<ZnodeMatcher> {
         });
     }
 
+    /// Limits the memory of the events that the connections have not taken.
+    pub(crate) fn limit_events(&self, bytes_max: usize) {
+        self.update(|it| it.matcher.watches.limit_events(bytes_max));
+    }
+
     pub(crate) fn unsubscribe(&self, id: u64) {
         self.update(|it| {
             it.matcher.watches.unsubscribe(id);
@@ -126,17 +131,17 @@ impl ChangeFeed<ZnodeMatcher> {
         })
     }
 
-    /// Appends a connection's events up to the current revision to `out`. Returns the estimated
-    /// memory of its remaining watches.
+    /// Appends a connection's events up to the current revision to `out`. Returns its remaining
+    /// watches.
     pub(crate) fn take_events(
         &self,
         subscription: &Subscription,
         state: &RwLock<State>,
         out: &mut VecDeque<Event>,
-    ) -> Result<usize, Overflow> {
+    ) -> Result<WatchUsage, Overflow> {
         let id = subscription.id();
         let mut take =
-            |watches: &mut Watches| watches.take_events(id, out).map(|()| watches.bytes_of(id));
+            |watches: &mut Watches| watches.take_events(id, out).map(|()| watches.usage(id));
         if mutant::is(Mutant::ReplyOvertakesEvent) {
             return self.as_matched(take);
         }

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
+use service::budget::{BufferPeak, SMALL_BYTES};
 use znode::codes::Code;
 use znode::{Event, Found};
 
@@ -14,6 +15,9 @@ use super::pipeline::{Call, Outcome, State};
 use crate::counters::Tally;
 use crate::reply::{Header, NO_ZXID, put_event};
 use crate::request::Request;
+
+/// Events that no reply waits for fill the output only this far, which leaves room for requests.
+const EVENTS_BYTES_MAX: usize = SMALL_BYTES / 2;
 
 /// The bytes for a client, and the events that cannot be written yet.
 #[derive(Debug, Default)]
@@ -25,23 +29,56 @@ pub(super) struct Output {
     pub(super) tally: Tally,
     /// The revision of the last event that was written.
     event_revision: u64,
+    /// The memory of `bytes`.
+    peak: BufferPeak,
+    /// The total length of the paths in `events`.
+    path_bytes: usize,
 }
 
 impl Output {
     /// Returns the memory that the output holds.
     pub(super) fn held_bytes(&self) -> usize {
-        let events = self.events.iter().map(|event| size_of::<Event>() + event.path.len());
-        self.bytes.len() + events.sum::<usize>()
+        let events = self.events.capacity() * size_of::<Event>() + self.path_bytes;
+        self.peak.bytes().max(self.bytes.len()) + events
+    }
+
+    /// Frees the empty buffers that exceed `kept_bytes_max`.
+    pub(super) fn shrink(&mut self, kept_bytes_max: usize) {
+        self.peak.shrink(&mut self.bytes, kept_bytes_max);
+        if self.events.is_empty() && self.events.capacity() * size_of::<Event>() > kept_bytes_max {
+            self.events = VecDeque::new();
+        }
+    }
+
+    /// Measures the events that were appended after the first `known`. Returns whether there are any.
+    pub(super) fn count_events(&mut self, known: usize) -> bool {
+        self.path_bytes += self.events.range(known..).map(|it| it.path.len()).sum::<usize>();
+        self.events.len() > known
+    }
+
+    /// Writes events while the client has little to read. The others keep sharing their paths with
+    /// the other watchers.
+    pub(super) fn put_some_events(&mut self) {
+        while self.bytes.len() < EVENTS_BYTES_MAX
+            && let Some(event) = self.events.pop_front()
+        {
+            self.put_event(&event);
+        }
     }
 
     /// Writes the events up to `revision`.
-    pub(super) fn put_events(&mut self, revision: u64) {
+    fn put_events(&mut self, revision: u64) {
         while let Some(event) = self.events.pop_front_if(|event| event.revision <= revision) {
-            assert!(event.revision >= self.event_revision, "events are in revision order");
-            self.event_revision = event.revision;
-            put_event(event.revision, event.kind, &event.path, &mut self.bytes);
-            self.tally.event();
+            self.put_event(&event);
         }
+    }
+
+    fn put_event(&mut self, event: &Event) {
+        assert!(event.revision >= self.event_revision, "events are in revision order");
+        self.event_revision = event.revision;
+        self.path_bytes -= event.path.len();
+        put_event(event.revision, event.kind, &event.path, &mut self.bytes);
+        self.tally.event();
     }
 
     /// Writes the reply to a call that has its result, or to a confirmed ping.

@@ -17,7 +17,7 @@ use crate::authenticator::Caller;
 use crate::clients::Closing;
 use crate::dispatcher::Dispatcher;
 use crate::dispatcher::inflight::{PendingRequest, Route};
-use crate::limits::budget::{SMALL_BYTES, Work};
+use crate::limits::budget::{Holder, Pool, Work};
 use crate::queue::ClientQueue;
 use crate::service::Service;
 use crate::service::znodes::Znodes;
@@ -34,7 +34,12 @@ pub struct ZnodeConnection {
 impl ZnodeConnection {
     /// Opens a connection without a session.
     pub fn open(service: &Arc<Service>, caller: Caller, source: Source) -> ZnodeConnection {
-        let mut dispatcher = service.open(caller, OutputQueue::default());
+        let holder = service.holder(source);
+        if let Some(user) = caller.user_name() {
+            holder.admit(Some(user));
+        }
+        let mut dispatcher = service.open_within(holder, caller, OutputQueue::default());
+        dispatcher.wake_on_eviction();
         dispatcher.set_source(source);
         dispatcher.znodes = Some(Box::new(ZnodeLink::new(Arc::clone(&service.clients))));
         ZnodeConnection { dispatcher }
@@ -43,6 +48,11 @@ impl ZnodeConnection {
     /// The service that the connection belongs to.
     pub fn service(&self) -> &Arc<Service> {
         self.dispatcher.service()
+    }
+
+    /// The connection in the memory budget. Its eviction signals the [queue](Self::queue).
+    pub fn holder(&self) -> &Arc<Holder> {
+        self.dispatcher.holder()
     }
 
     /// The client's API and address.
@@ -141,16 +151,23 @@ impl ZnodeConnection {
         let Dispatcher { znodes, service, share, .. } = &mut self.dispatcher;
         let Some(link) = znodes.as_deref_mut().filter(|it| it.has_watches) else { return Ok(()) };
         let Some(subscription) = &link.subscription else { return Ok(()) };
-        let (state, before, taken) = (&service.replica.state, link.watch_bytes, out.len());
-        link.watch_bytes = service.clients.watches.znodes.take_events(subscription, state, out)?;
+        let (hub, state, taken) =
+            (&service.clients.watches.znodes, &service.replica.state, out.len());
+        let watches = hub.take_events(subscription, state, out).inspect_err(|overflow| {
+            if *overflow == Overflow::Watches {
+                // The refusal makes the node log the limit and its largest holder.
+                share.memory.has_room(Pool::Watches, usize::MAX);
+            }
+        })?;
         if out.len() > taken && state.read().is_restoring() {
             out.truncate(taken);
             subscription.end();
         }
-        link.has_watches = link.watch_bytes > 0;
-        let is_flood = link.watch_bytes as u64 > service.budget.bytes_max() / 4
-            || link.watch_bytes > before.max(SMALL_BYTES) && share.is_nearly_full();
-        if is_flood { Err(Overflow::Watches) } else { Ok(()) }
+        link.has_watches = watches.count > 0;
+        if std::mem::replace(&mut link.watches, watches) != watches {
+            self.dispatcher.account(0);
+        }
+        Ok(())
     }
 
     /// Handles a stop or failure of the replica.

@@ -1,0 +1,328 @@
+//! One client connection as the budget sees it: what it holds, and how much more it may take.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
+use protocol::{Error, ErrorCode};
+
+use super::{Budget, Limit, OVERSHOOT_BYTES, Pool, SMALL_BYTES};
+use crate::api::source::Source;
+
+/// A connection that holds at most this much of a pool is small.
+pub(super) const SMALL_HOLDER_BYTES: u64 = 256 << 10;
+/// A small connection with at most this much in flight gets this much more, however full the pool.
+pub(super) const GUARANTEED_BYTES: u64 = 8 << 10;
+/// A connection or user that holds at most 1/N of a pool is light.
+const LIGHT_DIVISOR: u64 = 32;
+
+/// Memory by its use, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Held {
+    /// Requests that wait for the replica. Closing their connection would not free them.
+    pub in_flight: usize,
+    /// Partly received requests, partial results and unsent responses.
+    pub buffers: usize,
+    /// Watches, streams and lock waiters, which count against [`Pool::Watches`].
+    pub watches: usize,
+}
+
+/// One client connection. All memory that it causes is charged to it, and to its user, through any
+/// number of [`Reservation`](super::Reservation)s.
+#[derive(Debug)]
+pub struct Holder {
+    pub(super) budget: Arc<Budget>,
+    pub(super) id: u64,
+    is_guest: AtomicBool,
+    is_evicted: AtomicBool,
+    requests: AtomicU64,
+    received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
+    pub(super) watches: AtomicU64,
+    pub(super) record: Mutex<Record>,
+}
+
+/// The part of a [`Holder`] that changes at most once per batch.
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    pub(super) source: Source,
+    pub(super) held: Held,
+    /// The connection's user, or the guests. An anonymous connection stands alone.
+    pub(super) group: Option<Arc<Group>>,
+    /// The limit at which the connection was evicted.
+    eviction: Option<Limit>,
+    waker: Option<Waker>,
+    /// The bytes transferred and the size of the buffers at the last review.
+    pub(super) reviewed: (u64, usize),
+    /// The number of consecutive reviews at which the buffers had hardly moved.
+    pub(super) stalls: u32,
+    /// The traffic at the start of the previous and of the current interval of the client list.
+    pub(super) marks: [Traffic; 2],
+}
+
+/// The connections of one user, or all guests.
+#[derive(Debug, Default)]
+pub(super) struct Group {
+    pub(super) user: Option<String>,
+    pub(super) held: Mutex<Held>,
+}
+
+/// Counts of a connection's requests and bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Traffic {
+    /// The number of requests.
+    pub requests: u64,
+    /// The bytes from the client, without the overhead of TLS.
+    pub received_bytes: u64,
+    /// The bytes to the client, without the overhead of TLS.
+    pub sent_bytes: u64,
+}
+
+impl Held {
+    pub(super) fn of(self, pool: Pool) -> u64 {
+        match pool {
+            Pool::Requests => (self.in_flight + self.buffers) as u64,
+            Pool::Watches => self.watches as u64,
+        }
+    }
+
+    pub(super) fn total(self) -> u64 {
+        self.of(Pool::Requests) + self.of(Pool::Watches)
+    }
+
+    /// Replaces the part `before` of this sum with `after`.
+    fn replace(&mut self, before: Held, after: Held) {
+        self.in_flight = self.in_flight - before.in_flight + after.in_flight;
+        self.buffers = self.buffers - before.buffers + after.buffers;
+        self.watches = self.watches - before.watches + after.watches;
+    }
+}
+
+impl Traffic {
+    pub(super) fn bytes(self) -> u64 {
+        self.received_bytes + self.sent_bytes
+    }
+}
+
+impl Budget {
+    /// Registers a connection. A guest is a client that must log in and has not yet.
+    pub fn holder(self: &Arc<Self>, source: Source, is_guest: bool) -> Arc<Holder> {
+        let group = is_guest.then(|| Arc::clone(&self.guests));
+        let holder = Arc::new(Holder {
+            budget: Arc::clone(self),
+            id: self.last_holder.fetch_add(1, Relaxed) + 1,
+            is_guest: is_guest.into(),
+            is_evicted: false.into(),
+            requests: 0.into(),
+            received_bytes: 0.into(),
+            sent_bytes: 0.into(),
+            watches: 0.into(),
+            record: Mutex::new(Record { source, group, ..Record::default() }),
+        });
+        self.connections.fetch_add(1, Relaxed);
+        self.holders.lock().insert(holder.id, Arc::downgrade(&holder));
+        holder
+    }
+
+    fn group_of(&self, user: &str) -> Arc<Group> {
+        let mut users = self.users.lock();
+        if let Some(group) = users.get(user).and_then(std::sync::Weak::upgrade) {
+            return group;
+        }
+        users.retain(|_, group| group.strong_count() > 0);
+        let group = Arc::new(Group { user: Some(user.to_owned()), ..Group::default() });
+        users.insert(user.to_owned(), Arc::downgrade(&group));
+        group
+    }
+}
+
+impl Holder {
+    /// Whether the client must log in, and has not yet.
+    #[inline]
+    pub fn is_guest(&self) -> bool {
+        self.is_guest.load(Relaxed)
+    }
+
+    /// Records that the client has logged in as `user`, or needs no login. A connection that
+    /// carries the calls of several users counts toward the last one.
+    pub fn admit(&self, user: Option<&str>) {
+        let mut record = self.record.lock();
+        let was_guest = self.is_guest.swap(false, Relaxed);
+        let current = record.group.as_ref().and_then(|group| group.user.as_deref());
+        if !was_guest && (user.is_none() || user == current) {
+            return;
+        }
+        if let Some(group) = &record.group {
+            group.held.lock().replace(record.held, Held::default());
+        }
+        record.group = user.map(|user| self.budget.group_of(user));
+        if let Some(group) = &record.group {
+            group.held.lock().replace(Held::default(), record.held);
+        }
+    }
+
+    /// Adds the traffic of one batch to the connection's counters.
+    #[inline]
+    pub fn count(&self, traffic: Traffic) {
+        let add = |counter: &AtomicU64, count| {
+            if count > 0 {
+                counter.fetch_add(count, Relaxed);
+            }
+        };
+        add(&self.requests, traffic.requests);
+        add(&self.received_bytes, traffic.received_bytes);
+        add(&self.sent_bytes, traffic.sent_bytes);
+    }
+
+    /// Returns the reason if the front end must close the connection, without waiting for the
+    /// client to read its output.
+    #[inline]
+    pub fn eviction(&self) -> Option<Error> {
+        self.is_evicted().then(|| self.eviction_error())?
+    }
+
+    /// Completes with the reason of an [eviction](Holder::eviction). Only the task that polled last
+    /// is woken.
+    pub fn poll_eviction(&self, cx: &mut Context<'_>) -> Poll<Error> {
+        self.wake_on_eviction(cx.waker());
+        self.eviction().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    pub(crate) fn wake_on_eviction(&self, waker: &Waker) {
+        self.record.lock().waker.get_or_insert_with(|| waker.clone()).clone_from(waker);
+    }
+
+    pub(crate) fn set_source(&self, source: Source) {
+        self.record.lock().source = source;
+    }
+
+    /// Returns whether the connection may take `bytes` more from `pool`.
+    #[inline]
+    pub(super) fn has_room(&self, pool: Pool, bytes: usize) -> bool {
+        let bytes = bytes as u64;
+        let is_free = self.budget.pool_bytes(pool).saturating_add(bytes)
+            <= self.budget.common_bytes_max(pool);
+        is_free && !self.is_guest() || self.has_reserved_room(pool, bytes)
+    }
+
+    /// Returns how many bytes the connection may take from `pool`, by the table in the
+    /// [parent module](super).
+    pub(super) fn room(&self, pool: Pool) -> u64 {
+        if self.is_evicted() {
+            return 0;
+        }
+        let budget = &*self.budget;
+        let (held, group) = self.record.lock().with_group();
+        let (own, bytes_max) = (held.of(pool), budget.pool_bytes_max(pool));
+        let (used, part) = (budget.pool_bytes(pool), bytes_max / 32);
+        let below = |limit: u64| limit.saturating_sub(used);
+        let light = |bytes: u64| (bytes_max / LIGHT_DIVISOR).saturating_sub(bytes);
+        let small = SMALL_HOLDER_BYTES.saturating_sub(own).min(SMALL_BYTES as u64);
+        let mut room = below(budget.common_bytes_max(pool))
+            .max(below(29 * part).min(light(own).max(SMALL_BYTES as u64)))
+            .max(below(31 * part).min(light(group.of(pool))))
+            .max(below(bytes_max + 2 * OVERSHOOT_BYTES).min(small));
+        if pool == Pool::Watches {
+            // Watches do not drain, so the largest holder must yield to a much smaller one.
+            room = room.max((budget.largest_watcher.load(Relaxed) / 2).saturating_sub(own));
+        }
+        if self.is_guest() {
+            room = room.min(budget.guest_bytes_max().saturating_sub(group.total()));
+        }
+        let is_guaranteed = held.in_flight as u64 <= GUARANTEED_BYTES;
+        room.max(if is_guaranteed { small.min(GUARANTEED_BYTES) } else { 0 })
+    }
+
+    /// Replaces one reservation's charge, and evicts the largest holders if that exceeds a limit.
+    pub(super) fn replace(&self, before: Held, after: Held) {
+        let mut record = self.record.lock();
+        record.held.replace(before, after);
+        if let Some(group) = &record.group {
+            group.held.lock().replace(before, after);
+        }
+        let watch_bytes = record.held.of(Pool::Watches);
+        drop(record);
+        let budget = &*self.budget;
+        for pool in Pool::ALL {
+            let (before, after) = (before.of(pool), after.of(pool));
+            if after != before {
+                // A decrease wraps around, and the wrapping addition then subtracts it.
+                budget.held[pool as usize].fetch_add(after.wrapping_sub(before), Relaxed);
+            }
+            if after > before {
+                budget.enforce(pool.into());
+            }
+        }
+        if after.watches > before.watches {
+            budget.largest_watcher.fetch_max(watch_bytes, Relaxed);
+        }
+        if self.is_guest() && after.total() > before.total() {
+            budget.enforce(Limit::Guests);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_evicted(&self) -> bool {
+        self.is_evicted.load(Relaxed)
+    }
+
+    pub(super) fn evict(&self, limit: Limit) {
+        let mut record = self.record.lock();
+        record.eviction = Some(limit);
+        self.is_evicted.store(true, Relaxed);
+        let waker = record.waker.take();
+        drop(record);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    pub(super) fn traffic(&self) -> Traffic {
+        Traffic {
+            requests: self.requests.load(Relaxed),
+            received_bytes: self.received_bytes.load(Relaxed),
+            sent_bytes: self.sent_bytes.load(Relaxed),
+        }
+    }
+
+    #[cold]
+    fn has_reserved_room(&self, pool: Pool, bytes: u64) -> bool {
+        let has_room = bytes <= self.room(pool);
+        if !has_room && !self.is_evicted() {
+            let limit = if self.is_guest() { Limit::Guests } else { pool.into() };
+            let wanted = self.record.lock().held.of(pool).saturating_add(bytes);
+            self.budget.record_refusal(limit, self.id, wanted);
+        }
+        has_room
+    }
+
+    #[cold]
+    fn eviction_error(&self) -> Option<Error> {
+        let limit = self.record.lock().eviction?;
+        let message = format!(
+            "this connection held the most memory when the node reached its limit of {} bytes ({})",
+            self.budget.limit_bytes(limit),
+            limit.name(),
+        );
+        Some(Error::unknown(ErrorCode::TooManyRequests, message))
+    }
+}
+
+impl Record {
+    /// Returns the memory of the connection, and that of its group.
+    pub(super) fn with_group(&self) -> (Held, Held) {
+        (self.held, self.group.as_ref().map_or(self.held, |group| *group.held.lock()))
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        self.budget.holders.lock().remove(&self.id);
+        self.budget.connections.fetch_sub(1, Relaxed);
+        if self.is_evicted() {
+            self.budget.rearm();
+        }
+    }
+}

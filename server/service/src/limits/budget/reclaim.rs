@@ -1,0 +1,269 @@
+//! Takes memory back from the largest holders, by closing their connections.
+//!
+//! | Condition | Evicted |
+//! |---|---|
+//! | A charge takes a limit beyond its overshoot | The largest holders, until the rest fits |
+//! | A client was refused, and others' buffers have hardly moved for 1 s | Those that are at least half as large as that client would be; after 15 s, all |
+//!
+//! The largest holder is the largest connection of the largest user. Small connections come last.
+//! Requests in flight do not count, because the replica keeps them: a slow disk evicts nobody.
+
+use std::cmp::Reverse;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::holder::{GUARANTEED_BYTES, Held, Holder, SMALL_HOLDER_BYTES};
+use super::{Budget, Limit, OVERSHOOT_BYTES, Pool, SMALL_BYTES};
+
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// Buffers are stalled if less than 1/N of their size moves between two reviews.
+const STALL_DIVISOR: u64 = 64;
+/// The number of reviews after which stalled buffers yield to a client of their size, and to any.
+const SHORT_STALL_REVIEWS: u32 = 4;
+const LONG_STALL_REVIEWS: u32 = 60;
+/// The number of reviews between two log lines of one kind.
+const LOG_REVIEWS: u64 = 40;
+/// The number of reviews in one interval of the client list.
+const LIST_REVIEWS: u64 = 20;
+/// A limit that stays exceeded is enforced again after this much growth.
+const ENFORCEMENT_STEP_BYTES: u64 = 1 << 20;
+
+/// The state of the evictions and reviews of a [`Budget`].
+#[derive(Debug, Default)]
+pub(super) struct Reclaim {
+    /// For each [`Limit`], the use below which the last enforcement is not repeated.
+    enforced_below: [AtomicU64; Limit::ALL.len()],
+    evictions: AtomicU64,
+    reviews: AtomicU64,
+    /// Held while victims are chosen, so that two threads do not evict for the same excess.
+    choosing: Mutex<()>,
+    shortage: Mutex<Shortage>,
+}
+
+#[derive(Debug, Default)]
+struct Shortage {
+    /// The two smallest holders that were refused memory for requests since the last review: the
+    /// size that each wanted, and its ID.
+    claims: Vec<(u64, u64)>,
+    /// For each [`Limit`], whether it has refused a holder since the last review.
+    has_refused: [bool; Limit::ALL.len()],
+    /// For each [`Limit`], the review from which a refusal, and an eviction, is logged again.
+    refusal_logged_from: [u64; Limit::ALL.len()],
+    eviction_logged_from: [u64; Limit::ALL.len()],
+}
+
+/// A holder, with the bytes that its eviction would free.
+struct Candidate {
+    holder: Arc<Holder>,
+    bytes: u64,
+    group_bytes: u64,
+}
+
+impl Budget {
+    /// Returns the number of connections that were closed to free their memory.
+    pub fn evictions(&self) -> u64 {
+        self.reclaim.evictions.load(Relaxed)
+    }
+
+    /// Calls [`Budget::review`] at its interval. Never returns.
+    pub async fn run_reviews(self: Arc<Self>) {
+        let mut interval = interval(REVIEW_INTERVAL);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            interval.tick().await;
+            self.review();
+        }
+    }
+
+    /// Evicts stalled holders whose memory others need, and logs which limits refuse clients. Call
+    /// it every 250 ms.
+    pub fn review(&self) {
+        let number = self.reclaim.reviews.fetch_add(1, Relaxed);
+        if number.is_multiple_of(LIST_REVIEWS) {
+            self.begin_list_interval();
+        }
+        self.rearm();
+        let mut shortage = self.reclaim.shortage.lock();
+        let claims = std::mem::take(&mut shortage.claims);
+        let has_refused = std::mem::take(&mut shortage.has_refused);
+        drop(shortage);
+        for limit in Limit::ALL.into_iter().filter(|limit| has_refused[*limit as usize]) {
+            self.log_refusals(limit);
+        }
+        if self.pool_bytes(Pool::Requests) > self.bytes_max() / 2 {
+            self.all_holders().iter().for_each(|holder| holder.check_stall());
+            self.evict_stalled(&claims);
+        }
+        if self.largest_watcher.load(Relaxed) > SMALL_HOLDER_BYTES {
+            let sizes = self.all_holders().into_iter().map(|it| it.record.lock().held.watches);
+            self.largest_watcher.store(sizes.max().unwrap_or(0) as u64, Relaxed);
+        }
+    }
+
+    /// Evicts the largest holders if `limit` is exceeded by more than its overshoot.
+    #[inline]
+    pub(super) fn enforce(&self, limit: Limit) {
+        let used = self.used_bytes(limit);
+        if used > self.limit_bytes(limit) + OVERSHOOT_BYTES
+            && used >= self.reclaim.enforced_below[limit as usize].load(Relaxed)
+        {
+            self.evict_largest(limit);
+        }
+    }
+
+    /// Makes the next charge enforce an exceeded limit again.
+    pub(super) fn rearm(&self) {
+        self.reclaim.enforced_below.iter().for_each(|bytes| bytes.store(0, Relaxed));
+    }
+
+    /// Records that `limit` has kept a holder from growing to `wanted` bytes.
+    pub(super) fn record_refusal(&self, limit: Limit, holder: u64, wanted: u64) {
+        let mut shortage = self.reclaim.shortage.lock();
+        shortage.has_refused[limit as usize] = true;
+        if limit == Limit::Requests {
+            let claims = &mut shortage.claims;
+            claims.push((wanted, holder));
+            claims.sort_unstable();
+            claims.dedup_by_key(|(_, holder)| *holder);
+            claims.truncate(2);
+        }
+    }
+
+    pub(super) fn all_holders(&self) -> Vec<Arc<Holder>> {
+        // The result outlives the lock, which dropping a holder takes.
+        self.holders.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
+    #[cold]
+    fn evict_largest(&self, limit: Limit) {
+        let Some(_choosing) = self.reclaim.choosing.try_lock() else { return };
+        let (used, bytes_max) = (self.used_bytes(limit), self.limit_bytes(limit));
+        self.reclaim.enforced_below[limit as usize].store(used + ENFORCEMENT_STEP_BYTES, Relaxed);
+        let (candidates, leaving) = self.candidates(limit);
+        // If requests in flight cause the excess, evicting the others would not remove it.
+        let evictable = candidates.iter().map(|it| it.bytes).sum::<u64>();
+        let mut excess =
+            used.saturating_sub(leaving + bytes_max).min(evictable.saturating_sub(bytes_max / 4));
+        for candidate in candidates {
+            if excess == 0 {
+                break;
+            }
+            excess = excess.saturating_sub(candidate.bytes);
+            self.evict(&candidate, limit);
+        }
+    }
+
+    fn evict_stalled(&self, claims: &[(u64, u64)]) {
+        if claims.is_empty() {
+            return;
+        }
+        let _choosing = self.reclaim.choosing.lock();
+        let (candidates, leaving) = self.candidates(Limit::Requests);
+        let mut used = self.pool_bytes(Pool::Requests).saturating_sub(leaving);
+        for candidate in candidates.iter().filter(|it| it.bytes > SMALL_BYTES as u64) {
+            let claim = claims.iter().find(|(_, holder)| *holder != candidate.holder.id);
+            let Some(&(wanted, _)) = claim else { continue };
+            // Free more than the claim, because a result is refused before it has its full size.
+            let free = wanted.saturating_mul(2).max(self.bytes_max() / 8);
+            let is_short = used.saturating_add(free) > self.common_bytes_max(Pool::Requests);
+            let is_large = candidate.bytes >= wanted / 2;
+            let stalls_max = if is_large { SHORT_STALL_REVIEWS } else { LONG_STALL_REVIEWS };
+            let stalls = candidate.holder.record.lock().stalls;
+            if is_short && stalls >= stalls_max {
+                used = used.saturating_sub(candidate.bytes);
+                self.evict(candidate, Limit::Requests);
+            }
+        }
+    }
+
+    /// Returns the holders that count against `limit`, largest first, and the bytes of those that
+    /// are evicted but have not closed yet.
+    fn candidates(&self, limit: Limit) -> (Vec<Candidate>, u64) {
+        let evictable = |held: Held| match limit {
+            Limit::Requests => held.buffers as u64,
+            Limit::Watches => held.watches as u64,
+            Limit::Guests => held.total(),
+        };
+        let (mut candidates, mut leaving) = (Vec::new(), 0);
+        for holder in self.all_holders() {
+            if limit == Limit::Guests && !holder.is_guest() {
+                continue;
+            }
+            let (own, group) = holder.record.lock().with_group();
+            let (bytes, group_bytes) = (evictable(own), evictable(group));
+            if holder.is_evicted() {
+                leaving += bytes;
+            } else if bytes > GUARANTEED_BYTES {
+                candidates.push(Candidate { holder, bytes, group_bytes });
+            }
+        }
+        candidates
+            .sort_by_key(|it| Reverse((it.bytes > SMALL_HOLDER_BYTES, it.group_bytes, it.bytes)));
+        (candidates, leaving)
+    }
+
+    fn evict(&self, candidate: &Candidate, limit: Limit) {
+        candidate.holder.evict(limit);
+        self.reclaim.evictions.fetch_add(1, Relaxed);
+        if self.may_log(&mut self.reclaim.shortage.lock().eviction_logged_from[limit as usize]) {
+            let what = "closed the connection of the client that holds the most";
+            self.log(limit, &candidate.holder, what);
+        }
+    }
+
+    fn log_refusals(&self, limit: Limit) {
+        if !self.may_log(&mut self.reclaim.shortage.lock().refusal_logged_from[limit as usize]) {
+            return;
+        }
+        let size = |holder: &Arc<Holder>| {
+            let held = holder.record.lock().held;
+            match limit {
+                Limit::Requests => held.of(Pool::Requests),
+                Limit::Watches => held.of(Pool::Watches),
+                Limit::Guests => held.total() * u64::from(holder.is_guest()),
+            }
+        };
+        if let Some(largest) = self.all_holders().into_iter().max_by_key(size) {
+            self.log(limit, &largest, "slowing or refusing the clients that hold the most");
+        }
+    }
+
+    fn may_log(&self, logged_from: &mut u64) -> bool {
+        let review = self.reclaim.reviews.load(Relaxed);
+        let is_due = review >= *logged_from;
+        if is_due {
+            *logged_from = review + LOG_REVIEWS;
+        }
+        is_due
+    }
+
+    fn log(&self, limit: Limit, holder: &Holder, what: &str) {
+        let client = holder.usage();
+        tracing::warn!(
+            limit = limit.name(),
+            limit_bytes = self.limit_bytes(limit),
+            api = client.source.api.name(),
+            client = client.source.address.map(tracing::field::display),
+            user = client.user,
+            client_bytes = client.memory_bytes,
+            "client memory is at its limit: {what}"
+        );
+    }
+}
+
+impl Holder {
+    /// Records whether the buffers have moved since the last review.
+    fn check_stall(&self) {
+        let (transferred, mut record) = (self.traffic().bytes(), self.record.lock());
+        let now = (transferred, record.held.buffers);
+        let before = std::mem::replace(&mut record.reviewed, now);
+        let moved = now.0.saturating_sub(before.0) + now.1.abs_diff(before.1) as u64;
+        let is_stalled = moved < now.1 as u64 / STALL_DIVISOR;
+        record.stalls = if is_stalled { record.stalls.saturating_add(1) } else { 0 };
+    }
+}
