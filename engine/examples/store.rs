@@ -59,12 +59,10 @@ impl Map {
         if let Some(why) = why {
             println!("not io_uring: {why}");
         }
-        // The random IDs are used only when the directory is created. The seed must differ on every
-        // open.
+        // The random IDs are used only when the directory is created.
         let id = || u128::from(random()) << 64 | u128::from(random());
         let identity = Identity { node: 1, incarnation: id(), log_id: id() };
-        let seed = [random(), random()];
-        let options = Options { slot_bytes: 1 << 20, slots_ready: 1, seed, ..Options::default() };
+        let options = Options { slot_bytes: 1 << 20, slots_ready: 1, ..Options::default() };
         let Opened { engine, recovered } = open(disk, dir, options, identity)?;
         println!("{}", recovered.report);
         let (state, events, last) = (BTreeMap::new(), Vec::new(), recovered.last);

@@ -29,9 +29,9 @@
 //! let dir = tempfile::tempdir()?;
 //! let dir = dir.path();
 //! let _lock = DirLock::acquire(dir)?;
-//! // The IDs are used only when the directory is created. The seed must differ on every open.
+//! // The IDs are used only when the directory is created.
 //! let identity = Identity { node: 1, incarnation: 7, log_id: 42 };
-//! let options = |seed| Options { slot_bytes: 1 << 20, seed, ..Options::default() };
+//! let options = Options { slot_bytes: 1 << 20, ..Options::default() };
 //!
 //! /// Runs the event loop until a matching event arrives. The caller's clock may be constant.
 //! fn wait_for(
@@ -50,7 +50,7 @@
 //!
 //! // Create a log and append to it. Entries are opaque and numbered from 1.
 //! let (disk, _why_not_io_uring) = open_disk(dir, Backend::Auto)?;
-//! let Opened { mut engine, recovered } = open(disk, dir, options([1, 1]), identity)?;
+//! let Opened { mut engine, recovered } = open(disk, dir, options.clone(), identity)?;
 //! assert!(recovered.created);
 //! let entry = |index, payload| Entry { index, term: 1, kind: 0, payload };
 //! let entries = vec![entry(1, Bytes::from("one")), entry(2, Bytes::from("two"))];
@@ -70,7 +70,7 @@
 //!
 //! // After a restart, load the checkpoint and read the entries after it.
 //! let (disk, _) = open_disk(dir, Backend::Auto)?;
-//! let Opened { mut engine, recovered } = open(disk, dir, options([1, 2]), identity)?;
+//! let Opened { mut engine, recovered } = open(disk, dir, options, identity)?;
 //! let checkpoint = recovered.checkpoint.expect("a checkpoint was durable");
 //! let mut state = Vec::new();
 //! engine.load_checkpoint(&checkpoint, &mut |bytes| {

@@ -103,6 +103,7 @@ pub fn open_with<D: Disk>(
     sink: &mut dyn CheckpointSink,
 ) -> Result<Opened<D>, OpenError> {
     options.validate()?;
+    let options = options.seeded();
     let mut disk = Encrypted::new(Limited::new(disk, options.space_bytes_max));
     let (loaded, created) =
         Opening::new(&mut disk, dir_for_messages).load_or_create_meta(&options, identity)?;

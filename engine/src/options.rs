@@ -1,5 +1,6 @@
 //! Engine limits and tuning options.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use crate::error::OpenError;
@@ -83,7 +84,8 @@ pub struct Options {
     /// entries of this kind in [`crate::Recovered::marked`].
     pub marked_kind: Option<u8>,
     /// The seed for salts. A salt is a random value that distinguishes a segment's data from stale
-    /// data in a reused file. The seed must be different each time the directory is opened.
+    /// data in a reused file. With the default, `[0, 0]`, each open draws a random seed. A
+    /// simulation sets another value, which must be different each time the directory is opened.
     pub seed: [u64; 2],
     /// The keys of an encrypted directory. A directory is encrypted if it was created with a
     /// keyring. Opening it wraps its data key with the first key, unless the disk is full.
@@ -141,6 +143,15 @@ impl Options {
     /// The size in bytes at which group commit stops adding entries to a log write.
     pub(crate) fn batch_limit(&self) -> usize {
         self.frame_bytes_max.clamp(BLOCK_BYTES, self.frame_limit())
+    }
+
+    /// Replaces the default seed with a random one.
+    pub(crate) fn seeded(mut self) -> Options {
+        if self.seed == [0, 0] {
+            let keys = RandomState::new();
+            self.seed = [keys.hash_one(0), keys.hash_one(1)];
+        }
+        self
     }
 
     pub(crate) fn validate(&self) -> Result<(), OpenError> {

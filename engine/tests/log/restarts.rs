@@ -1,9 +1,12 @@
 //! Tests frequent restarts: each process continues the log in the space that the previous process
 //! left unused.
 
-use engine::HardState;
-use engine::disk::simulated::{Fate, Unsynced};
-use engine::fuzzing::World;
+use std::path::Path;
+
+use engine::disk::simulated::{Fate, SimDisk, SimFaults, Unsynced};
+use engine::format::slot_path;
+use engine::fuzzing::{IDENTITY, World};
+use engine::{Append, HardState, Options};
 
 /// Writes a vote and one entry, like a node that starts and immediately becomes leader.
 fn lead_term(world: &mut World, term: u64) {
@@ -77,4 +80,24 @@ fn new_segment_begins_after_torn_write() {
     assert_eq!(world.engine().status().slots_live, 2);
     let again = world.open_and_check("after the cut");
     assert_eq!((again.report.segments, again.report.torn), (2, None));
+}
+
+/// Regression: the default seed was a constant, so a restarted engine repeated its salts, and could
+/// have taken stale frames for current ones.
+#[test]
+fn default_options_never_repeat_a_salt() {
+    let options = Options { slot_bytes: 1 << 20, ..Options::default() };
+    let first_header = || {
+        let disk = SimDisk::new(1, SimFaults::none());
+        let opened = engine::open(disk.handle(), Path::new("data"), options.clone(), IDENTITY);
+        let mut engine = opened.unwrap().engine;
+        let hard_state = Some(HardState { term: 1, vote: 1 });
+        engine.append(Append { write: 1, hard_state, ..Append::default() });
+        while !engine.is_idle() {
+            disk.advance(disk.now_us() + 1_000);
+            engine.turn(disk.now_us(), &mut Vec::new()).unwrap();
+        }
+        disk.read_file(&slot_path(0)).unwrap()[..64].to_vec()
+    };
+    assert_ne!(first_header(), first_header());
 }

@@ -55,8 +55,8 @@ impl Settings {
     pub fn open(&self, id: u64, disk: &SimDisk) -> (Opened<SimHandle>, Loader) {
         let identity = Identity { node: id, incarnation: id.into(), log_id: id.into() };
         let (path, mut loader) = (Path::new("simulated"), Loader::inline());
-        let opened =
-            engine::open_with(disk.handle(), path, self.engine.clone(), identity, &mut loader);
+        let options = Options { seed: [id, disk.counters().opens + 1], ..self.engine.clone() };
+        let opened = engine::open_with(disk.handle(), path, options, identity, &mut loader);
         (opened.expect("the directory opens"), loader)
     }
 }
