@@ -23,7 +23,7 @@ use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, Op};
 use crate::error::ReadError;
 use crate::event::Event;
-use crate::format::CHECKPOINT_BLOCK_BODY_BYTES;
+use crate::format::{BLOCK_BYTES, CHECKPOINT_BLOCK_BODY_BYTES};
 use crate::log::Log;
 use crate::log::index::{FrameRef, Stored};
 use crate::segment::frame::{
@@ -33,8 +33,8 @@ use crate::segment::slots::SlotTable;
 use crate::types::{Entry, Location, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
-/// The maximum size of one disk read of log entries. Log writes (frames) that are adjacent on disk
-/// are fetched together, up to this size.
+/// The maximum size of one disk read of log entries. The frames of a segment are fetched together
+/// up to this size, along with the NOTE frames and replaced frames between them.
 const SPAN_BYTES_MAX: usize = 1 << 20;
 /// Maximum checkpoint body bytes returned by one read.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -85,6 +85,9 @@ struct EntryRead {
     /// The log's truncation counter when the read started. If the counter changes, the read
     /// restarts.
     generation: u64,
+    /// Set after a read error. Each frame is then read alone, so that a bad sector fails only the
+    /// entries in its frame.
+    by_frames: bool,
 }
 
 #[derive(Debug)]
@@ -110,6 +113,7 @@ impl Reads {
             entries,
             bytes: 0,
             generation: 0,
+            by_frames: false,
         });
     }
 
@@ -243,9 +247,14 @@ impl Reads {
         context: &mut Context<'_>,
     ) {
         context.slots.end_read(span[0].extent.slot);
-        let taken = bytes
-            .map_err(|source| read_failed(span[0].extent.slot, source))
-            .and_then(|(buf, count)| read.take_span(span, buf, count, context.log.tag()));
+        let taken = match bytes {
+            Ok((buf, count)) => read.take_span(span, buf, count, context.log.tag()),
+            Err(_) if span.len() > 1 => {
+                read.by_frames = true;
+                Ok(())
+            }
+            Err(source) => Err(read_failed(span[0].extent.slot, source)),
+        };
         if read.generation == context.log.index().generation() {
             if let Err(error) = taken {
                 let result = read.finish(error);
@@ -266,7 +275,7 @@ impl Reads {
             }
             Progress::Span(span) => {
                 let place = span[0].extent;
-                let bytes: u64 = span.iter().map(|frame| u64::from(frame.extent.bytes)).sum();
+                let bytes = end_of(&span[span.len() - 1]) - place.offset();
                 let file = context.slots.file(place.slot);
                 let offset = place.offset();
                 context.slots.begin_read(place.slot);
@@ -295,7 +304,7 @@ enum Progress {
     /// The requested entries are still queued for writing, so the read must wait.
     Wait,
     Done(Result<Vec<Entry>, ReadError>),
-    /// These log writes (frames), which are adjacent on disk, must be read next.
+    /// These frames of one segment must be read next, in one disk read.
     Span(Vec<FrameRef>),
 }
 
@@ -339,8 +348,10 @@ impl EntryRead {
                     continue;
                 }
                 return match frame.stored {
-                    Stored::Entries => Progress::Span(span_of(frame, log, self.last)),
-                    Stored::Repairs => Progress::Span(vec![frame]),
+                    Stored::Entries if !self.by_frames => {
+                        Progress::Span(span_of(frame, log, self.last))
+                    }
+                    Stored::Entries | Stored::Repairs => Progress::Span(vec![frame]),
                     Stored::Damaged => {
                         let faulty = log.index().faulty_in(&frame);
                         Progress::Done(self.finish(ReadError::Faulty(Box::new(faulty))))
@@ -383,15 +394,16 @@ impl EntryRead {
         tag: LogTag,
     ) -> Result<(), ReadError> {
         let whole = Bytes::from_owner(buf);
-        let (before, mut start) = (self.next(), 0);
+        let before = self.next();
         for frame in span {
+            let start = frame.extent.offset() - span[0].extent.offset();
+            let start = usize::try_from(start).expect("a slot is at most 1 GiB");
             let end = start + frame.extent.bytes as usize;
             let entries = (frame.first, frame.last);
             let damaged = |check| damaged(frame, entries, check);
             let bytes = whole.get(start..end.min(count)).ok_or(damaged(Check::Unreadable))?;
             let records = verified_records(&frame.extent, bytes, tag).map_err(damaged)?;
             self.take_records(frame, &records, &whole, start)?;
-            start = end;
         }
         if self.next() == before {
             return Err(damaged(&span[0], (span[0].first, span[0].last), Check::Indices));
@@ -425,7 +437,13 @@ impl EntryRead {
             if !is_intact {
                 return Err(damaged(frame, (at.index, at.index), Check::RecordChecksum));
             }
-            let payload = whole.slice(start + payload..start + payload + bytes);
+            // A slice keeps the whole buffer alive, which is mostly padding if entries are small.
+            let range = start + payload..start + payload + bytes;
+            let payload = if bytes < BLOCK_BYTES {
+                Bytes::copy_from_slice(&whole[range])
+            } else {
+                whole.slice(range)
+            };
             self.bytes += payload.len();
             self.entries.push(Entry { index: at.index, term: at.term, kind, payload });
         }
@@ -456,27 +474,24 @@ fn is_repair(record: &Record) -> bool {
     matches!(record.kind, RecordKind::Repair(_))
 }
 
-/// Returns the frames to fetch in one disk read: `first`, and the needed frames that directly
-/// follow it on disk.
+/// Returns the frames to fetch in one disk read: `first`, and the needed frames that follow it in
+/// its segment.
 fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
-    let mut span: Vec<FrameRef> = Vec::new();
-    let mut bytes = 0;
-    for frame in std::iter::once(&first).chain(log.index().frames_from(first.last + 1)) {
-        let is_adjacent = span.last().is_none_or(|before| {
-            before.extent.slot == frame.extent.slot
-                && before.extent.salt == frame.extent.salt
-                && before.extent.offset() + u64::from(before.extent.bytes) == frame.extent.offset()
-        });
-        bytes += frame.extent.bytes as usize;
-        let is_needed = frame.first <= last
+    let limit = first.extent.offset() + SPAN_BYTES_MAX as u64;
+    let joins = |frame: &FrameRef| {
+        (frame.extent.slot, frame.extent.salt) == (first.extent.slot, first.extent.salt)
+            && end_of(frame) <= limit
+            && frame.first <= last
             && frame.stored == Stored::Entries
-            && log.recent().find(frame.extent.seq).is_none();
-        if !span.is_empty() && (!is_adjacent || !is_needed || bytes > SPAN_BYTES_MAX) {
-            break;
-        }
-        span.push(*frame);
-    }
-    span
+            && log.recent().find(frame.extent.seq).is_none()
+    };
+    let later = log.index().frames_from(first.last + 1).copied().take_while(joins);
+    std::iter::once(first).chain(later).collect()
+}
+
+/// Returns the offset just past `frame` in its slot.
+fn end_of(frame: &FrameRef) -> u64 {
+    frame.extent.offset() + u64::from(frame.extent.bytes)
 }
 
 fn verified_records(place: &FrameExtent, bytes: &[u8], tag: LogTag) -> Result<Vec<Record>, Check> {

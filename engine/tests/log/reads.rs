@@ -1,6 +1,7 @@
 //! Tests reading entries from memory and from disk.
 
 use engine::disk::simulated::SimFaults;
+use engine::format::slot_path;
 use engine::fuzzing::World;
 use engine::{Event, Position, ReadError};
 
@@ -132,4 +133,40 @@ fn slot_is_not_reused_during_read() {
             }
         }
     }
+}
+
+/// Returns a reopened log of `count` small entries, each in its own frame with a NOTE after it.
+fn slowly_written(count: u64) -> World {
+    let mut world = World::opened(54);
+    for _ in 0..count {
+        world.append_entries(1, 1, 50);
+        world.settle();
+    }
+    world.turn_until("quiet", |world| world.disk.in_flight() == 0);
+    world.try_open().unwrap();
+    world
+}
+
+/// Regression: a disk read ended at every NOTE frame, so a lightly loaded node replayed its log
+/// with one read per write.
+#[test]
+fn slowly_written_log_takes_one_read_per_segment() {
+    let mut world = slowly_written(300);
+    let before = world.disk.counters().reads;
+    let entries = world.read(1, 300, 1 << 20).unwrap();
+    assert!(entries.iter().eq(world.oracle.certain().entries.values()));
+    assert_eq!(world.disk.counters().reads - before, 3);
+}
+
+#[test]
+fn unreadable_block_fails_only_the_entries_of_its_frame() {
+    let mut world = slowly_written(10);
+    let block = |number: u64| number * 4096;
+    // Entry n is in block 2n - 1, and a NOTE in block 2n.
+    world.disk.make_page_unreadable(&slot_path(0), block(4));
+    assert_eq!(world.read(1, 10, 1 << 20).unwrap().len(), 10);
+    world.disk.make_page_unreadable(&slot_path(0), block(11));
+    assert_eq!(world.read(1, 10, 1 << 20).unwrap().len(), 5);
+    assert!(matches!(world.read(6, 10, 1 << 20), Err(ReadError::Io { .. })));
+    assert_eq!(world.read(7, 10, 1 << 20).unwrap().len(), 4);
 }
