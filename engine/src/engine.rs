@@ -451,6 +451,7 @@ impl<D: Disk> Engine<D> {
             Owner::Slot => {
                 self.slots.complete(now_us, result, self.log.is_disk_slow(), &mut self.disk)
             }
+            Owner::ZeroFill => self.slots.complete_zero_fill(result),
             Owner::Removal => self.retained.complete(now_us, result),
             Owner::Spare => self.spare.complete(now_us, result, &mut self.disk),
             Owner::Checkpoint(origin, _) => {
@@ -519,6 +520,10 @@ impl<D: Disk> Engine<D> {
         let (scrub, mut context) = self.scrub_with_context();
         scrub.advance(now_us, &mut context);
         self.reserve_space(now_us);
+        // This follows the writers, so that a writer that waits for the slot takes it first.
+        if let Some(open) = self.log.open_segment().filter(|_| !self.log.is_disk_slow()) {
+            self.slots.zero_fill(open.end, &mut self.disk);
+        }
         self.warming.advance(&mut self.slots, &mut self.disk);
         self.update_space_level(events);
         has_sent

@@ -54,6 +54,8 @@ mutants! {
     HeaderPaddingCounts,
     /// A new log file is used before its name is durable (pitfall P9).
     SlotDirNotSynced,
+    /// A segment takes a log file while a write of zeros to it is in flight (pitfall P16).
+    ZerosOverFrame,
     /// A checkpoint is reported as durable before its directory entry is durable (pitfall P9).
     CheckpointDirNotSynced,
     /// A checkpoint is renamed before its content is durable (pitfall P9).

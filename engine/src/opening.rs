@@ -127,7 +127,8 @@ pub fn open_with<D: Disk>(
     let report = opening.report;
     let recovered = recovered(created, &log, &kept, report);
     let retained = Retained::new(kept, parts);
-    let slots = SlotTable::new(files, &options);
+    let mut slots = SlotTable::new(files, &options);
+    slots.set_blank(&log.blank);
     let cleaning = Cleaning::new(meta.log_id, &options);
     let names = (log.values_number, log.epoch + 1);
     let log = Log::new(meta.log_id, options, log);

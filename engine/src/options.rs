@@ -54,7 +54,7 @@ pub struct Options {
     /// Whether to keep whole segments in memory. The caller must then call
     /// [`crate::Engine::resize_caches`] regularly.
     pub caches_segments: bool,
-    /// A new log file is zero-filled only while the mean size of recent writes is below this size.
+    /// The next log file is zero-filled only while the mean size of recent writes is below this.
     /// The first write to a block that was not zero-filled also updates file metadata, which costs
     /// about as much as zero-filling 32 KiB.
     pub zero_fill_below_bytes: u64,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! term      meaning                                            modules
-//! slot      a preallocated, reused file of fixed name and size slots, pins
+//! slot      a preallocated, reused file of fixed name and size slots, pins, zero_fill
 //! segment   one use of a slot: a header and frames             header, reader
 //! frame     one durable write: a header and records            frame, writer, recent
 //! ```
@@ -20,3 +20,4 @@ pub(crate) mod slots;
 pub(crate) mod walk;
 pub(crate) mod window;
 pub(crate) mod writer;
+mod zero_fill;

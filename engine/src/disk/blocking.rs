@@ -130,6 +130,7 @@ impl<'a> Blocking<'a> {
                 }
                 Owner::Frame(_)
                 | Owner::Slot
+                | Owner::ZeroFill
                 | Owner::Checkpoint(..)
                 | Owner::Read(_)
                 | Owner::Removal

@@ -31,6 +31,8 @@ pub(crate) enum Owner {
     Spare,
     /// A read that loads part of a segment into the segment cache.
     Warming,
+    /// A step of zero-filling a free log file.
+    ZeroFill,
 }
 
 const SHIFT: u32 = 56;
@@ -52,6 +54,7 @@ impl Owner {
             Owner::Spare => (11, 0),
             Owner::Checkpoint(CheckpointOrigin::Part, step) => (12, step),
             Owner::Warming => (13, 0),
+            Owner::ZeroFill => (20, 0),
         };
         assert!(number <= NUMBER);
         Tag(kind << SHIFT | number)
@@ -73,6 +76,7 @@ impl Owner {
             11 => Owner::Spare,
             12 => Owner::Checkpoint(CheckpointOrigin::Part, number),
             13 => Owner::Warming,
+            20 => Owner::ZeroFill,
             kind => unreachable!("no operation was submitted with kind {kind}"),
         }
     }
@@ -97,6 +101,7 @@ mod tests {
             Owner::Values,
             Owner::Cleaner(u32::MAX),
             Owner::Spare,
+            Owner::ZeroFill,
             Owner::Warming,
         ] {
             assert_eq!(Owner::of(owner.tag()), owner);

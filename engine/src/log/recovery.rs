@@ -94,6 +94,8 @@ pub(crate) struct RecoveredLog {
     /// log.
     pub(crate) values_number: u64,
     pub(crate) epoch: u64,
+    /// The slots whose first block is all zeros.
+    pub(crate) blank: Vec<u32>,
     pub(crate) frames: u64,
     pub(crate) bytes_scanned: u64,
     pub(crate) torn: Option<TornTail>,
@@ -222,11 +224,8 @@ struct Recovery<'a> {
     tag: LogTag,
     bytes: Vec<u8>,
     bytes_scanned: u64,
-    /// For each log file, whether it starts with a valid segment header and that segment's first
-    /// frame.
-    has_valid_start: Vec<bool>,
-    /// For each log file, whether its first block is neither blank nor a valid segment header.
-    has_bad_header: Vec<bool>,
+    /// What each log file starts with.
+    starts: Vec<Start>,
     /// The highest segment number among the value segments. Value segments store values outside the
     /// log.
     values_number: u64,
@@ -238,6 +237,18 @@ struct Recovery<'a> {
     suspect: Option<(u32, u64)>,
     /// The scanned entries of kind [`RecoveryInput::marked_kind`], with their payload locations.
     marked: Vec<(Location, Entry)>,
+}
+
+/// The content of a log file's first two blocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Start {
+    /// A segment header, and the header of that segment's first frame.
+    Valid,
+    /// A segment header without its first frame.
+    BadFrame,
+    /// The first block is neither blank nor a segment header.
+    BadHeader,
+    Blank,
 }
 
 /// A segment's header and scan result.
@@ -265,8 +276,7 @@ impl<'a> Recovery<'a> {
             tag,
             bytes: Vec::new(),
             bytes_scanned: 0,
-            has_valid_start: Vec::new(),
-            has_bad_header: Vec::new(),
+            starts: Vec::new(),
             values_number: 0,
             torn: None,
             unreadable: Vec::new(),
@@ -295,10 +305,14 @@ impl<'a> Recovery<'a> {
                 slot,
                 self.input.slot_bytes,
             );
-            let is_whole = matches!(&head, FirstBlock::Segment(header)
-                if has_first_frame(&self.bytes, header, self.tag));
-            self.has_valid_start.push(is_whole);
-            self.has_bad_header.push(matches!(head, FirstBlock::Bad(_)));
+            self.starts.push(match &head {
+                FirstBlock::Segment(header) if has_first_frame(&self.bytes, header, self.tag) => {
+                    Start::Valid
+                }
+                FirstBlock::Segment(_) => Start::BadFrame,
+                FirstBlock::Bad(_) => Start::BadHeader,
+                FirstBlock::Blank => Start::Blank,
+            });
             let FirstBlock::Segment(header) = head else { continue };
             if header.kind == SegmentKind::Values {
                 self.values_number = self.values_number.max(header.number);
@@ -517,7 +531,7 @@ impl<'a> Recovery<'a> {
             if newest.is_some_and(|of| of.slot == slot) || shown.is_some_and(|shown| shown < seq) {
                 continue;
             }
-            let has_valid_start = self.has_valid_start[slot as usize];
+            let has_valid_start = self.starts[slot as usize] == Start::Valid;
             if has_valid_start && self.input.held.contains(&slot) {
                 continue;
             }
@@ -529,7 +543,7 @@ impl<'a> Recovery<'a> {
                 }
             }
             let mut watermark = self.watermark_in(slot, newest)?;
-            if self.has_bad_header[slot as usize] && watermark < Some(seq) {
+            if self.starts[slot as usize] == Start::BadHeader && watermark < Some(seq) {
                 watermark = watermark.max(self.watermark_in(slot, newest)?);
             }
             witnesses.extend(watermark.map(|durable_seq| Proof::OtherSlot { slot, durable_seq }));
@@ -585,6 +599,7 @@ impl<'a> Recovery<'a> {
         segments: &VecDeque<Scanned>,
         newest: Option<SegmentHeader>,
     ) -> Result<RecoveredLog, OpenError> {
+        let blank = (0..).zip(&self.starts).filter(|(_, start)| **start == Start::Blank);
         let mut log = RecoveredLog {
             hard_state: newest.map(|header| header.hard_state).unwrap_or_default(),
             index: LogIndex::default(),
@@ -598,6 +613,7 @@ impl<'a> Recovery<'a> {
             number: newest.map_or(0, |header| header.number),
             values_number: self.values_number,
             epoch: newest.map_or(0, |header| header.epoch),
+            blank: blank.map(|(slot, _)| slot).collect(),
             frames: 0,
             bytes_scanned: self.bytes_scanned,
             torn: self.torn,

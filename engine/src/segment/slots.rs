@@ -1,11 +1,9 @@
 //! Preallocates slot files and tracks their use.
 //!
-//! A slot is created under a temporary name, allocated, zero-filled, synced and renamed, and then
-//! its directory is synced. A file with a slot's final name therefore has all its blocks.
-//!
-//! Zero-filling spares each later write a metadata update, but doubles the bytes written. It stops
-//! as soon as the log writes large frames. Only a file with a temporary name is zero-filled, so
-//! zeros never overwrite a frame.
+//! A slot is created under a temporary name, allocated, synced and renamed, and then its directory
+//! is synced. A file with a slot's final name therefore has all its blocks. If the file system does
+//! not reserve blocks on allocation, the slot is zero-filled before the sync; otherwise
+//! [`ZeroFill`] decides later.
 //!
 //! The last free slots are a reserve, so that a node with a full disk can still collect garbage and
 //! vote:
@@ -32,31 +30,24 @@
 //!  └── no reader ── Retired ◀──────────────────────────────────┘
 //! ```
 //!
-//! Invariants: slots are numbered densely from 0, and a free slot is reused only when no reader of
-//! its previous segment remains.
+//! Invariants:
+//! - Slots are numbered densely from 0.
+//! - A free slot is reused only when no reader of its previous segment remains.
+//! - A new segment takes the lowest free slot. Recovery relies on that order.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use crate::buffer::AlignedBuf;
 use crate::disk::owner::Owner;
-use crate::disk::{
-    Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, WriteBuf, WriteSync, is_full,
-};
+use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
 use crate::error::Fault;
 use crate::format::{SLOT_DIR, slot_path, slot_temporary_path};
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::segment::header::Segment;
 use crate::segment::pins::{Pins, RetiredSlots};
-
-/// The size of each write that zero-fills a new log file. Kept small, because a log write may queue
-/// behind one.
-const ZERO_BYTES: u64 = 256 << 10;
-
-/// The number of recent frames that dominate the moving average of the frame size.
-const MEAN_FRAMES: u64 = 64;
+use crate::segment::zero_fill::ZeroFill;
 
 /// The reason for requesting a free log file (slot). It determines whether the request may take one
 /// of the reserved files.
@@ -150,23 +141,18 @@ pub(crate) struct SlotTable {
     /// The number of free log files that the garbage collector must leave for log entries, so that
     /// appends need not wait for preallocation.
     kept_for_entries: usize,
-    zeros: Arc<AlignedBuf>,
+    zero_fill: ZeroFill,
     /// Backoff deadline after preallocation found the disk full.
     retry_at_us: Option<u64>,
     /// True if the disk is too full to reserve space for the next checkpoint. That reservation has
     /// priority over new log files.
     is_spare_starved: bool,
-    zeroed_bytes: u64,
-    /// The exponential moving average of the size of log and value writes.
-    frame_bytes_mean: u64,
-    zero_fill_below_bytes: u64,
 }
 
 impl SlotTable {
     /// Creates the table from the existing slot files, in slot order. All slots start out free.
     pub(crate) fn new(files: Vec<FileId>, options: &Options) -> SlotTable {
         let Options { slot_bytes, slots_ready, slots_to_free, slots_to_keep, .. } = *options;
-        let zeros = usize::try_from(ZERO_BYTES.min(slot_bytes)).expect("at most 256 KiB");
         SlotTable {
             ready: (0..).take(files.len()).collect(),
             slots: files.into_iter().map(Slot::free).collect(),
@@ -178,12 +164,9 @@ impl SlotTable {
             to_free: slots_to_free,
             to_keep: slots_to_keep,
             kept_for_entries: (slots_ready - 1).min(1),
-            zeros: Arc::new(AlignedBuf::zeroed(zeros)),
+            zero_fill: ZeroFill::new(options),
             retry_at_us: None,
             is_spare_starved: false,
-            zeroed_bytes: 0,
-            frame_bytes_mean: 0,
-            zero_fill_below_bytes: options.zero_fill_below_bytes,
         }
     }
 
@@ -196,16 +179,23 @@ impl SlotTable {
     }
 
     pub(crate) fn zeroed_bytes(&self) -> u64 {
-        self.zeroed_bytes
+        self.zero_fill.zeroed_bytes()
     }
 
     pub(crate) fn file(&self, slot: u32) -> FileId {
         self.slots[slot as usize].file
     }
 
-    /// Returns a free log file for a new segment. Returns `None` if no file is free, or if the free
-    /// ones are reserved and `purpose` may not use them.
+    /// Returns the slot that a new segment can take now. A write of zeros to that slot must
+    /// complete first.
     pub(crate) fn ready_for(&self, purpose: Purpose) -> Option<u32> {
+        let is_busy = |slot| self.zero_fill.is_writing(slot) && !mutant::is(Mutant::ZerosOverFrame);
+        self.free_for(purpose).filter(|slot| !is_busy(*slot))
+    }
+
+    /// Returns the lowest free slot, unless the free ones are reserved and `purpose` may not use
+    /// them.
+    fn free_for(&self, purpose: Purpose) -> Option<u32> {
         let is_reserved = self.ready_count() <= self.reserved_from(purpose);
         let is_free = !is_reserved || mutant::is(Mutant::ReserveTaken);
         self.ready.first().copied().filter(|_| is_free)
@@ -232,7 +222,7 @@ impl SlotTable {
     /// Returns true if the disk is full and no log file is available for new entries. Entries must
     /// then wait until a file is freed or preallocated.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.is_starved() && self.ready_for(Purpose::Entries).is_none()
+        self.is_starved() && self.free_for(Purpose::Entries).is_none()
     }
 
     pub(crate) fn ready_count(&self) -> usize {
@@ -242,6 +232,7 @@ impl SlotTable {
     /// Marks the free log file `slot` as used by a new segment. `salt` is the random value that
     /// identifies the segment.
     pub(crate) fn take(&mut self, slot: u32, salt: u64) {
+        self.zero_fill.remove(slot);
         self.change(slot, |slot| {
             assert!(slot.usage == Usage::Free);
             *slot = Slot { usage: Usage::Written, salt, sealed: None, ..*slot };
@@ -250,8 +241,26 @@ impl SlotTable {
 
     /// Records the size of a write, which determines whether new log files are zero-filled.
     pub(crate) fn record_write(&mut self, bytes: usize) {
-        self.frame_bytes_mean =
-            (self.frame_bytes_mean * (MEAN_FRAMES - 1) + bytes as u64) / MEAN_FRAMES;
+        self.zero_fill.record_frame(bytes);
+    }
+
+    /// Records the slots in which recovery found no segment, so that they can be zero-filled.
+    ///
+    /// Requires: no slot has been taken yet.
+    pub(crate) fn set_blank(&mut self, slots: &[u32]) {
+        slots.iter().for_each(|slot| self.zero_fill.add_blank(*slot));
+    }
+
+    /// Continues to zero-fill the slot that is taken next. `open_bytes` of the log's open segment
+    /// are used.
+    pub(crate) fn zero_fill(&mut self, open_bytes: u64, disk: &mut dyn Disk) {
+        if let Some(&slot) = self.ready.first().filter(|_| !self.is_starved()) {
+            self.zero_fill.advance((slot, self.file(slot)), open_bytes, disk);
+        }
+    }
+
+    pub(crate) fn complete_zero_fill(&mut self, result: io::Result<Done>) -> Result<(), Fault> {
+        self.zero_fill.complete(result)
     }
 
     /// Records that `segment` will receive no more writes.
@@ -466,10 +475,11 @@ impl SlotTable {
         }
         let next = match preallocation.step {
             Step::Creating => Step::Allocating,
-            Step::Allocating => self.zero_fill_from(0, preallocation.open_file(), disk),
+            Step::Allocating if disk.is_preallocated(preallocation.open_file()) => Step::Syncing,
+            Step::Allocating => Step::Zeroing { offset: 0 },
             Step::Zeroing { offset } => {
-                self.zeroed_bytes += ZERO_BYTES;
-                self.zero_fill_from(offset + ZERO_BYTES, preallocation.open_file(), disk)
+                let offset = offset + self.zero_fill.count_write();
+                if offset < self.slot_bytes { Step::Zeroing { offset } } else { Step::Syncing }
             }
             Step::Syncing => Step::Renaming,
             Step::Renaming if !mutant::is(Mutant::SlotDirNotSynced) => Step::SyncingDir,
@@ -478,6 +488,9 @@ impl SlotTable {
                 assert!(preallocation.slot as usize == self.slots.len(), "slot numbers are dense");
                 self.ready.insert(preallocation.slot);
                 self.slots.push(Slot::free(file));
+                if disk.is_preallocated(file) {
+                    self.zero_fill.add_blank(preallocation.slot);
+                }
                 self.retry_at_us = None;
                 return;
             }
@@ -489,15 +502,7 @@ impl SlotTable {
             Step::Allocating => {
                 Op::Allocate { file: preallocation.open_file(), bytes: self.slot_bytes }
             }
-            Step::Zeroing { offset } => {
-                let buf = WriteBuf::Owned(Arc::clone(&self.zeros));
-                Op::Write {
-                    file: preallocation.open_file(),
-                    offset,
-                    buf,
-                    sync: WriteSync::Deferred,
-                }
-            }
+            Step::Zeroing { offset } => self.zero_fill.write_op(preallocation.open_file(), offset),
             Step::Creating
             | Step::Syncing
             | Step::Renaming
@@ -515,24 +520,14 @@ impl SlotTable {
 
     /// Whether preallocation waits for a faster disk, because a slot is free for every purpose.
     fn can_postpone(&self, is_disk_slow: bool) -> bool {
-        is_disk_slow && self.retry_at_us.is_none() && self.ready_for(Purpose::Cleaning).is_some()
-    }
-
-    /// Returns the next step for a new log file that is zero-filled up to `offset`.
-    fn zero_fill_from(&self, offset: u64, file: FileId, disk: &dyn Disk) -> Step {
-        let has_large_frames = self.frame_bytes_mean >= self.zero_fill_below_bytes;
-        if offset >= self.slot_bytes || (has_large_frames && disk.is_preallocated(file)) {
-            Step::Syncing
-        } else {
-            Step::Zeroing { offset }
-        }
+        is_disk_slow && self.retry_at_us.is_none() && self.free_for(Purpose::Cleaning).is_some()
     }
 
     /// Submits one step of preallocating a log file. If no free file is available for entries,
     /// appends will stall when the open segment fills. The step then gets priority over background
     /// I/O.
     fn submit(&self, disk: &mut dyn Disk, op: Op) {
-        let is_needed = self.ready_for(Purpose::Entries).is_none();
+        let is_needed = self.free_for(Purpose::Entries).is_none();
         let class = if is_needed { Class::Growth } else { Class::Background };
         disk.submit(class, Owner::Slot.tag(), op);
     }

@@ -50,6 +50,7 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::OlderCheckpointForgotten => {
             "images::crash_images_with_cleaner_keep_all_checkpoint_values"
         }
+        Mutant::ZerosOverFrame => "slots::segment_waits_for_the_zeros_in_flight_to_its_slot",
         Mutant::PinIgnored => "values::pin_prevents_slot_reuse",
         Mutant::DamageRemoved => "checkpoints::corrupt_newest_checkpoint_falls_back_to_older",
         Mutant::ValueNotVerified => "values::mismatched_request_fails_only_that_value",

@@ -1,8 +1,9 @@
 //! Tests that slots (fixed-size log files) are preallocated and reused, and are freed only when no
 //! longer needed.
 
-use engine::fuzzing::World;
-use engine::{CheckpointOrigin, Event, HardState, Position, SpaceLevel};
+use engine::disk::simulated::SimFaults;
+use engine::fuzzing::{World, small_options};
+use engine::{CheckpointOrigin, Event, HardState, Options, Position, SpaceLevel};
 
 #[test]
 fn reused_slots_never_resurrect_old_data() {
@@ -162,4 +163,64 @@ fn new_slots_are_zero_filled_only_while_frames_are_small() {
     assert!(zeroed_during(600, 100) >= 1 << 20);
     world.disk.crash_drop_all();
     world.open_and_check("after a power loss");
+}
+
+/// Returns a new directory whose six free slots exist.
+fn with_free_slots() -> World {
+    let options = Options { slots_ready: 2, slots_to_free: 2, slots_to_keep: 2, ..small_options() };
+    let mut world = World::new(7, options, SimFaults::none());
+    world.open_and_check("first open");
+    world.vote(1, 1);
+    world.settle();
+    world.turn_until("slots", |world| world.engine().status().slots_ready == 6);
+    world
+}
+
+/// Regression: a new node zero-filled all its free slots while it was idle, which added half to the
+/// bytes that it wrote in its first 20 s under full load.
+#[test]
+fn new_directory_with_large_frames_zero_fills_only_its_first_slot() {
+    let mut world = with_free_slots();
+    let idle_bytes = world.disk.counters().bytes_written;
+    assert!(idle_bytes < (1 << 20) + (64 << 10), "{idle_bytes}");
+    // The mean frame size must rise within an eighth of a slot, so scale the threshold with the slot.
+    world.options.zero_fill_below_bytes = 2 << 10;
+    world.open_and_check("with a lower threshold");
+    for _ in 0..40 {
+        world.append_entries(1, 1, 200_000);
+        world.settle();
+    }
+    let status = world.engine().status();
+    assert_eq!(status.prewrite_bytes, 0);
+    assert!(world.disk.counters().bytes_written * 4 <= status.frame_bytes * 5);
+}
+
+#[test]
+fn small_frames_are_written_only_to_zero_filled_slots() {
+    let mut world = with_free_slots();
+    world.open_and_check("a restart forgets which slots are zero-filled");
+    for slots in 1..=3 {
+        while world.engine().status().slots_live == slots {
+            world.append_entries(1, 1, 100);
+            world.settle();
+        }
+        assert_eq!(world.engine().status().prewrite_bytes, (slots as u64) << 20);
+    }
+}
+
+#[test]
+fn segment_waits_for_the_zeros_in_flight_to_its_slot() {
+    let mut world = with_free_slots();
+    world.append_entries(1, 1, 200_000);
+    world.turn_now().unwrap();
+    world.turn_until("zeros", |world| world.engine().status().prewrite_bytes > 0);
+    // Delay one write of zeros until after the next frames would be durable.
+    world.disk.set_faults(SimFaults { write_us: 50_000..=50_000, ..SimFaults::none() });
+    world.turn_until("slow zeros", |world| world.engine().status().prewrite_bytes > 256 << 10);
+    world.disk.set_faults(SimFaults::none());
+    world.append_entries(1, 9, 200_000);
+    world.turn_now().unwrap();
+    world.settle();
+    world.turn_until("quiet", |world| world.disk.in_flight() == 0);
+    world.open_and_check("after the zeros");
 }
