@@ -74,6 +74,7 @@ fn print(counters: &Counters, begun: Instant) {
         begun.elapsed().as_secs()
     );
     println!("  {} scenarios in an encrypted directory", counters.scenarios_encrypted);
+    println!("  {} images with deferred log", counters.deferred);
     let Counters { scenarios_cleaned, slots_cleaned, cleaned_reused, values_reused, .. } = counters;
     println!(
         "  {whole} intact, {torn} with a torn tail truncated, {replaced} replaced by a snapshot; \

@@ -10,6 +10,7 @@
 //!   P4).
 //! - A background job does one small step per completion, so that `turn` stays short.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::disk::blocking::Blocking;
 use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
 use crate::disk::owner::Owner;
+use crate::disk::region::RegionWriter;
 use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync, is_full};
 use crate::error::{EngineError, Fault, OpenError};
 use crate::event::{Event, Status};
@@ -100,6 +102,8 @@ pub(crate) struct Parts {
     pub(crate) cleaning: Cleaning,
     pub(crate) retained: Retained,
     pub(crate) spare: Spare,
+    /// The segments that recovery has kept in memory, by slot.
+    pub(crate) copies: BTreeMap<u32, RegionWriter>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -119,16 +123,20 @@ impl<D: Disk> std::fmt::Debug for Engine<D> {
 
 impl<D: Disk> Engine<D> {
     pub(crate) fn new(disk: Encrypted<Limited<D>>, dir: String, parts: Parts) -> Engine<D> {
-        let Parts { meta, mut slots, log, values, cleaning, retained, spare } = parts;
+        let Parts { meta, mut slots, log, values, cleaning, retained, spare, copies } = parts;
         let needs = space::needs(&log, &values, &retained);
         needs.writers.union(&needs.checkpoints).for_each(|slot| slots.take(*slot, 0));
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
-        let warming = Warming::new(reader.shared_segments(), log.options(), log.open_segment());
+        let mut warming = Warming::new(reader.shared_segments(), log.options(), log.open_segment());
+        for (slot, copy) in copies {
+            warming.adopt(slot, copy);
+        }
         let seq = retained.newest().map_or(0, |newest| newest.durable_seq);
         let before = log.bytes_after(seq);
-        let scrub = Scrub::new(log.options().scrub_bytes_per_second);
+        let unverified = log.index().deferred_runs().map(|run| run.slot).collect();
+        let scrub = Scrub::new(log.options().scrub_bytes_per_second, unverified);
         let gauge = SpaceGauge::new(meta.slot_bytes);
         Engine {
             disk,
@@ -339,6 +347,14 @@ impl<D: Disk> Engine<D> {
         assert!(first > 0);
         assert!(first <= last);
         self.reads.begin_entries(id, first, last, bytes_max);
+    }
+
+    /// Whether log file `slot` holds log that only a fallback to the older checkpoint would replay.
+    /// One more checkpoint makes corruption there harmless for recovery.
+    pub fn holds_fallback_log(&self, slot: u32) -> bool {
+        let mut is_covered = (self.retained.infos().iter())
+            .map(|info| self.log.sealed_upto(info.at.index).any(|it| it == slot));
+        is_covered.next() == Some(true) && is_covered.next() != Some(true)
     }
 
     /// Returns the disk location of an entry's payload. Returns `None` before the entry is

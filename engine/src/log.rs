@@ -21,6 +21,7 @@ use std::sync::Arc;
 use parking_lot::{RwLock, RwLockReadGuard};
 
 use self::pace::Pace;
+use crate::damage::Damage;
 use crate::format::{
     BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_COUNT_MAX, SEGMENT_HEADER_BYTES, TERM_UNKNOWN,
 };
@@ -35,6 +36,7 @@ use crate::segment::frame::{FrameExtent, LogTag, Staged, padded_frame_bytes, rec
 use crate::segment::header::{Segment, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::recent::{RecentFrames, SharedFrames};
+use crate::segment::scan::{FrameRun, Scan};
 use crate::segment::slots::Purpose;
 use crate::segment::writer::{
     BuiltFrame, CarriedState, FrameCache, FrameContent, SegmentWriter, body_bytes,
@@ -269,6 +271,11 @@ impl Log {
 
     pub(crate) fn index(&self) -> &LogIndex {
         &self.index
+    }
+
+    /// See [`LogIndex::index_deferred`].
+    pub(crate) fn index_deferred(&mut self, run: &FrameRun, scan: &Scan) -> Vec<Damage> {
+        self.index.index_deferred(run, scan)
     }
 
     pub(crate) fn recent(&self) -> RwLockReadGuard<'_, RecentFrames> {

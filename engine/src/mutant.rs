@@ -147,6 +147,22 @@ mutants! {
     /// Recovery discards a frame, segment or checkpoint after one bad read, without rereading
     /// (pitfall P13).
     ReadOnceIsCut,
+    /// Recovery skips log that the newest checkpoint does not cover (pitfall P35).
+    DeferredPastCheckpoint,
+    /// Recovery skips frames that replace entries (pitfall P32).
+    DeferredReplacement,
+    /// Recovery skips frames in which the term changes.
+    DeferredTermChange,
+    /// Recovery skips frames although they may hold the repair of a hole (pitfall P24).
+    DeferredDespiteDamage,
+    /// Corrupt entries that recovery has skipped are reported as purged (pitfall P24).
+    DeferredDamageIsAbsence,
+    /// Recovery does not search for a newer segment after a nearly full one (pitfall P12).
+    FullSegmentIsLast,
+    /// Recovery does not search for a newer segment after a torn write (pitfall P12).
+    TornSegmentIsLast,
+    /// Recovery does not search for a newer segment after a snapshot install (pitfall P12).
+    ResetSegmentIsLast,
     /// Recent log writes are never evicted from the in-memory cache.
     TailKept,
     /// The directory lock is released while writes of a killed process are in flight (pitfall P8).

@@ -14,6 +14,7 @@ use std::collections::btree_map::OccupiedEntry;
 use std::path::Path;
 use std::sync::Arc;
 
+use self::slot_files::{Copies, SlotFiles};
 use crate::buffer::AlignedBuf;
 use crate::checkpoint::bytes::{
     CheckpointHeader, Verifier, block_body_bytes, block_count, block_file_bytes, block_offset,
@@ -34,11 +35,11 @@ use crate::format::{
     SPARE_PATH, checkpoint_path, part_path, slot_path, slot_temporary_path,
 };
 use crate::log::Log;
-use crate::log::recovery::{RecoveredLog, RecoveryInput, Slots, recover};
+use crate::log::recovery::{RecoveredLog, RecoveryInput, recover};
 use crate::meta;
 use crate::mutant::{self, Mutant};
 use crate::names::{CheckpointName, SlotName, checkpoint_name, slot_number};
-use crate::options::{OnDamage, Options};
+use crate::options::Options;
 use crate::report::{Recovered, Report};
 use crate::segment::slots::SlotTable;
 use crate::types::{CheckpointInfo, Identity, Meta, ValueSlots};
@@ -47,6 +48,7 @@ use crate::values::writer::ValueLog;
 
 pub(crate) mod inspect;
 pub(crate) mod reset;
+mod slot_files;
 pub(crate) mod unlock;
 
 /// The result of opening a directory.
@@ -114,8 +116,7 @@ pub fn open_with<D: Disk>(
     let mut files = opening.slots(&meta)?;
     let checkpoints = opening.checkpoints(&meta, sink)?;
     opening.check_referenced_slots(&files, &checkpoints)?;
-    let Options { on_damage, marked_kind, .. } = options;
-    let log = opening.recover(&meta, &files, &checkpoints, on_damage, marked_kind)?;
+    let (log, copies) = opening.recover(&meta, &files, &checkpoints, &options)?;
     let (kept, parts) = opening.clean_up(checkpoints, &log)?;
     opening.update_meta(&mut meta)?;
     if files.is_empty() {
@@ -133,7 +134,7 @@ pub fn open_with<D: Disk>(
     let names = (log.values_number, log.epoch + 1);
     let log = Log::new(meta.log_id, options, log);
     let values = ValueLog::new(meta.log_id, log.options(), names, &log.shared_frames());
-    let parts = Parts { meta, slots, log, values, cleaning, retained, spare };
+    let parts = Parts { meta, slots, log, values, cleaning, retained, spare, copies };
     Ok(Opened { engine: Engine::new(disk, dir, parts), recovered })
 }
 
@@ -156,6 +157,7 @@ fn recovered(
             segments: log.chain.len(),
             frames: log.frames,
             bytes_scanned: log.bytes_scanned,
+            bytes_deferred: log.index.deferred_runs().map(|run| run.end.end - run.offset).sum(),
             torn: log.torn,
             holes: log.holes.clone(),
             was_reset: log.was_reset,
@@ -479,14 +481,14 @@ impl Opening<'_> {
         Ok(decode_slots(&table, info.slots_count).ok_or(Check::Length)?)
     }
 
+    /// Recovers the log. Also returns the copies of segments that `options` asks for.
     fn recover(
         &mut self,
         meta: &Meta,
         files: &[FileId],
         checkpoints: &Checkpoints,
-        on_damage: OnDamage,
-        marked_kind: Option<u8>,
-    ) -> Result<RecoveredLog, OpenError> {
+        options: &Options,
+    ) -> Result<(RecoveredLog, Copies), OpenError> {
         let infos: Vec<CheckpointInfo> =
             checkpoints.good.iter().map(CheckpointFile::info).collect();
         let known = RecoveryInput {
@@ -495,10 +497,20 @@ impl Opening<'_> {
             slot_bytes: meta.slot_bytes,
             checkpoints: &infos,
             held: checkpoints.held(),
-            on_damage,
-            marked_kind,
+            on_damage: options.on_damage,
+            marked_kind: options.marked_kind,
+            defers_verification: options.defers_verification && checkpoints.bad.is_empty(),
         };
-        let log = recover(&mut SlotFiles { io: &mut self.io, files }, &known)?;
+        let cache_bytes_max = if options.caches_segments { options.cache_bytes_max } else { 0 };
+        let mut slots = SlotFiles::new(&mut self.io, files)
+            .keeping(options.replay_bytes_max.min(cache_bytes_max), meta.slot_bytes);
+        let log = recover(&mut slots, &known)?;
+        let mut copies = slots.into_copies();
+        // Drop the copies that reach past a torn write, or that stem from an earlier attempt.
+        copies.retain(|slot, copy| {
+            let end = copy.region().filled().end as u64;
+            log.chain.iter().any(|segment| (segment.slot, segment.end) == (*slot, end))
+        });
         let last = log.index.last().index;
         match checkpoints.bad.iter().find(|(index, _)| *index > last) {
             Some((index, check)) => Err(OpenError::CheckpointLost {
@@ -507,7 +519,7 @@ impl Opening<'_> {
                 check: *check,
                 last,
             }),
-            None => Ok(log),
+            None => Ok((log, copies)),
         }
     }
 
@@ -593,29 +605,4 @@ enum Extent<'a> {
     Whole(&'a mut dyn CheckpointSink),
     /// Verify only the checkpoint's header, footer and list of referenced log files.
     Ends,
-}
-
-struct SlotFiles<'a, 'b> {
-    io: &'a mut Blocking<'b>,
-    files: &'a [FileId],
-}
-
-impl Slots for SlotFiles<'_, '_> {
-    fn count(&self) -> u32 {
-        u32::try_from(self.files.len()).expect("slots are numbered in 32 bits")
-    }
-
-    fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
-        self.io.read_range(self.files[slot as usize], offset, bytes, into)
-    }
-
-    fn read_streaming(
-        &mut self,
-        slot: u32,
-        bytes: u64,
-        into: &mut Vec<u8>,
-        seen: &mut dyn FnMut(&[u8]),
-    ) -> Vec<u64> {
-        self.io.read_streaming(self.files[slot as usize], 0, bytes, into, seen)
-    }
 }

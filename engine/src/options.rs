@@ -80,6 +80,15 @@ pub struct Options {
     pub space_bytes_max: u64,
     /// How recovery handles corrupt entries.
     pub on_damage: OnDamage,
+    /// Whether opening skips the log that the newest checkpoint covers, and the free log files that
+    /// the log cannot have reached. The skipped entries count as present. They are verified when
+    /// they are read, and by the scrubber.
+    ///
+    /// Requires: terms never decrease along the log.
+    pub defers_verification: bool,
+    /// How much of the log after the newest checkpoint stays in the segment cache once recovery has
+    /// read it, so that the caller's replay need not read it again. `cache_bytes_max` also applies.
+    pub replay_bytes_max: usize,
     /// An entry kind that the caller needs to see before it replays the log. Recovery returns the
     /// entries of this kind in [`crate::Recovered::marked`].
     pub marked_kind: Option<u8>,
@@ -113,6 +122,8 @@ impl Default for Options {
             slots_to_keep: 2,
             space_bytes_max: 0,
             on_damage: OnDamage::Refuse,
+            defers_verification: false,
+            replay_bytes_max: 0,
             marked_kind: None,
             seed: [0, 0],
             keyring: None,

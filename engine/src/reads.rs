@@ -6,6 +6,8 @@
 //! - A frame from the disk or the segment cache is checked against the index entry from when it was
 //!   requested: salt, address, sequence number and all checksums.
 //! - A corrupt payload fails only its own entry.
+//! - Entries that recovery has deferred are indexed first. Corruption among them fails a read like
+//!   any other corruption.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::indexing::Indexing;
 use crate::buffer::AlignedBuf;
 use crate::checkpoint::bytes::{
     block_body_bytes, block_count, block_file_bytes, block_offset, open_block,
@@ -26,12 +29,16 @@ use crate::event::Event;
 use crate::format::{BLOCK_BYTES, CHECKPOINT_BLOCK_BODY_BYTES};
 use crate::log::Log;
 use crate::log::index::{FrameRef, Stored};
+use crate::mutant::{self, Mutant};
 use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Record, RecordKind, decode_records, trusted_records,
 };
+use crate::segment::scan::FrameRun;
 use crate::segment::slots::SlotTable;
 use crate::types::{Entry, Location, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
+
+mod indexing;
 
 /// The maximum size of one disk read of log entries. The frames of a segment are fetched together
 /// up to this size, along with the NOTE frames and replaced frames between them.
@@ -42,7 +49,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// The engine components that a read needs: the log, the value caches, the log files, the
 /// checkpoints, the disk and the event queue.
 pub(crate) struct Context<'a> {
-    pub(crate) log: &'a Log,
+    pub(crate) log: &'a mut Log,
     pub(crate) reader: &'a Reader,
     pub(crate) slots: &'a mut SlotTable,
     pub(crate) retained: &'a mut Retained,
@@ -68,6 +75,8 @@ pub(crate) struct Reads {
 #[derive(Debug)]
 enum Read {
     Entries(EntryRead, Vec<FrameRef>),
+    /// A part of the deferred frames that a request for entries has reached.
+    Indexing(EntryRead, Box<Indexing>),
     Body(BodyRead),
     /// A disk read of one contiguous range, for the value request with this number.
     Values(u64, Span),
@@ -220,20 +229,22 @@ impl Reads {
         context: &mut Context<'_>,
     ) {
         let read = self.waiting.remove(&number).expect("a read completes once");
-        let bytes = match result {
-            Ok(Done::Read { buf, read }) => Ok((buf, read)),
-            Ok(Done::Opened { .. } | Done::Nothing) => {
-                unreachable!("a read completes with Done::Read")
-            }
-            Err(error) => Err(error),
-        };
         match read {
-            Read::Entries(read, span) => self.complete_entries(read, &span, bytes, context),
-            Read::Values(number, span) => self.complete_values(number, &span, bytes, context),
+            Read::Entries(read, span) => {
+                self.complete_entries(read, &span, result.map(bytes_of), context);
+            }
+            Read::Indexing(read, mut indexing) => {
+                context.slots.end_read(indexing.run().slot);
+                indexing.take(result);
+                self.continue_indexing(read, indexing, context);
+            }
+            Read::Values(number, span) => {
+                self.complete_values(number, &span, result.map(bytes_of), context);
+            }
             Read::Body(read) => {
                 context.retained.end_read(read.index);
                 let id = read.id;
-                let result = read.finish(bytes);
+                let result = read.finish(result.map(bytes_of));
                 context.events.push(Event::CheckpointBytes { id, result });
             }
         }
@@ -267,11 +278,52 @@ impl Reads {
         self.resume(read, context);
     }
 
+    /// Submits the next disk read of `indexing`, or else indexes its frames and resumes `read`.
+    fn continue_indexing(
+        &mut self,
+        mut read: EntryRead,
+        indexing: Box<Indexing>,
+        context: &mut Context<'_>,
+    ) {
+        let (run, index) = (indexing.run(), context.log.index());
+        if read.generation != index.generation() {
+            read.restart(context.log);
+            return self.resume(read, context);
+        }
+        if index.deferred_run(run.end.last_seq) != Some(run) {
+            // The entries were purged, or another request has indexed them.
+            return self.resume(read, context);
+        }
+        if let Some((offset, bytes)) = indexing.next_read() {
+            let file = context.slots.file(run.slot);
+            context.slots.begin_read(run.slot);
+            let (read, op) = (Read::Indexing(read, indexing), |buf| Op::Read { file, offset, buf });
+            return self.submit(Class::CatchUp, read, context.disk, op, bytes as u64);
+        }
+        let next = read.next();
+        let has_next =
+            |damage: &Damage| damage.indices.is_some_and(|(a, b)| (a..=b).contains(&next));
+        let damages = context.log.index_deferred(&run, &indexing.into_scan());
+        let error = match damages.into_iter().find(has_next) {
+            None => return self.resume(read, context),
+            Some(_) if mutant::is(Mutant::DeferredDamageIsAbsence) => {
+                ReadError::Gone { log_start: context.log.index().start() }
+            }
+            Some(damage) => ReadError::Damaged(Box::new(damage)),
+        };
+        let result = read.finish(error);
+        context.events.push(Event::Entries { id: read.id, result });
+    }
+
     fn resume(&mut self, mut read: EntryRead, context: &mut Context<'_>) {
         match read.progress(context.log, context.reader) {
             Progress::Wait => self.pending.push(read),
             Progress::Done(result) => {
                 context.events.push(Event::Entries { id: read.id, result });
+            }
+            Progress::Index(run) => {
+                let indexing = Box::new(Indexing::new(run, context.log.tag()));
+                self.continue_indexing(read, indexing, context);
             }
             Progress::Span(span) => {
                 let place = span[0].extent;
@@ -306,6 +358,14 @@ enum Progress {
     Done(Result<Vec<Entry>, ReadError>),
     /// These frames of one segment must be read next, in one disk read.
     Span(Vec<FrameRef>),
+    /// The next entry is in these deferred frames, which must be indexed first.
+    Index(FrameRun),
+}
+
+/// Returns the buffer of a completed read, and the number of bytes read.
+fn bytes_of(done: Done) -> (AlignedBuf, usize) {
+    let Done::Read { buf, read } = done else { unreachable!("a read completes with Done::Read") };
+    (buf, read)
 }
 
 impl EntryRead {
@@ -344,7 +404,8 @@ impl EntryRead {
             let frame = log.index().frame_of(next);
             let cached = log.recent().find(frame.extent.seq).cloned();
             let Some(cached) = cached.filter(|_| frame.stored != Stored::Damaged) else {
-                if self.take_from_segment_cache(&frame, reader, log.tag()) {
+                let is_indexed = frame.stored != Stored::Deferred;
+                if is_indexed && self.take_from_segment_cache(&frame, reader, log.tag()) {
                     continue;
                 }
                 return match frame.stored {
@@ -352,6 +413,10 @@ impl EntryRead {
                         Progress::Span(span_of(frame, log, self.last))
                     }
                     Stored::Entries | Stored::Repairs => Progress::Span(vec![frame]),
+                    Stored::Deferred => {
+                        let run = log.index().deferred_run(frame.extent.seq);
+                        Progress::Index(run.expect("a run with live entries is tracked"))
+                    }
                     Stored::Damaged => {
                         let faulty = log.index().faulty_in(&frame);
                         Progress::Done(self.finish(ReadError::Faulty(Box::new(faulty))))
@@ -423,7 +488,7 @@ impl EntryRead {
         let records = match frame.stored {
             Stored::Entries => live_records(records),
             Stored::Repairs => records.iter().filter(|record| is_repair(record)).collect(),
-            Stored::Damaged => Vec::new(),
+            Stored::Damaged | Stored::Deferred => Vec::new(),
         };
         for record in records {
             let Record { kind, at, start: payload, bytes, is_intact } = *record;

@@ -42,6 +42,8 @@ pub struct Report {
     pub frames: u64,
     /// Bytes that recovery read from log files.
     pub bytes_scanned: u64,
+    /// Bytes of log that recovery did not read; see [`crate::Options::defers_verification`].
+    pub bytes_deferred: u64,
     /// The torn tail that was truncated, if any.
     pub torn: Option<TornTail>,
     /// Each run of corrupt frames that had been durable, in order, and whether its entries need
@@ -74,6 +76,9 @@ impl fmt::Display for Report {
         write!(f, "{frames} frame{} in {segments} segment{}", s(*frames == 1), s(*segments == 1))?;
         write!(f, " of {slots} log file{}, ", s(*slots == 1))?;
         write!(f, "{bytes_scanned} bytes read")?;
+        if self.bytes_deferred > 0 {
+            write!(f, ", {} bytes of older log left to the scrubber", self.bytes_deferred)?;
+        }
         if let Some(TornTail { slot, offset, seq, check }) = self.torn {
             write!(
                 f,

@@ -1,9 +1,10 @@
 //! The scrubber reads cold data in the background, to find bit rot while other nodes still have
 //! intact copies.
 //!
-//! A pass covers every needed sealed segment in slot order, then every retained checkpoint. It runs
-//! the checks of `wal verify`, always reads from the device, and continues after corruption. It
-//! never modifies data or halts the engine: a read error is reported as corruption.
+//! A pass covers every needed sealed segment in slot order, then every retained checkpoint. The
+//! first pass begins with the segments that recovery has not verified. A pass runs the checks of
+//! `wal verify`, always reads from the device, and continues after corruption. It never modifies
+//! data or halts the engine: a read error is reported as corruption.
 //!
 //! Invariants:
 //! - At most one read, of at most [`CHUNK_BYTES`], is in flight, and reads obey the rate limit.
@@ -17,6 +18,7 @@ pub(crate) mod segment;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::io;
 
 use checkpoint::CheckpointCheck;
@@ -25,12 +27,11 @@ use segment::SegmentCheck;
 use crate::buffer::AlignedBuf;
 use crate::checkpoint::retention::Retained;
 use crate::damage::Corruption;
-use crate::disk::blocking::UNREADABLE;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op};
 use crate::event::{Event, ScrubPlace, ScrubStatus};
-use crate::format::BLOCK_BYTES;
 use crate::mutant::{self, Mutant};
+use crate::segment::chunk::{ChunkRead, ReadBytes};
 use crate::segment::slots::SlotTable;
 use crate::types::Meta;
 
@@ -56,6 +57,8 @@ pub(crate) struct Scrub {
     /// Read rate limit; 0 disables the scrubber.
     bytes_per_second: u64,
     pass: Option<Pass>,
+    /// The log files that recovery has not verified, until the first pass takes them over.
+    unverified: BTreeSet<u32>,
     reading: Option<ChunkRead>,
     /// When the rate limit allows the next read.
     due_us: u64,
@@ -66,12 +69,11 @@ pub(crate) struct Scrub {
     status: ScrubStatus,
 }
 
-/// The remaining work of a scrub pass: the log files `next_slot..slots_end`, then the checkpoints
-/// from `next_index` on.
+/// The remaining work of a scrub pass: the log files in `slots`, then the checkpoints from
+/// `next_index` on.
 #[derive(Debug)]
 struct Pass {
-    next_slot: u32,
-    slots_end: u32,
+    slots: std::vec::IntoIter<u32>,
     next_index: u64,
     target: Option<Target>,
 }
@@ -82,29 +84,6 @@ enum Target {
     Checkpoint { index: u64, check: CheckpointCheck },
 }
 
-/// A range of up to 256 KiB (a chunk) that the scrubber is reading from a segment or checkpoint.
-#[derive(Debug)]
-struct ChunkRead {
-    offset: u64,
-    /// The chunk's length in bytes.
-    wanted: usize,
-    /// The bytes read so far.
-    data: ReadBytes,
-    /// Set after a read error. The chunk is then read block by block, so that a bad sector loses
-    /// only its block.
-    by_blocks: bool,
-    /// Whether a disk read for this range of the scrubbed file is in flight.
-    is_in_flight: bool,
-}
-
-/// The result of reading one range of a scrubbed file: its bytes and the offsets of unreadable
-/// blocks. Bytes that could not be read are set to [`UNREADABLE`].
-#[derive(Debug, Default)]
-struct ReadBytes {
-    bytes: Vec<u8>,
-    unreadable: Vec<u64>,
-}
-
 /// Whether an unreadable block starts in `offset..offset + bytes`.
 fn has_unreadable_block(unreadable: &[u64], offset: u64, bytes: usize) -> bool {
     let range = offset..offset + bytes as u64;
@@ -112,10 +91,11 @@ fn has_unreadable_block(unreadable: &[u64], offset: u64, bytes: usize) -> bool {
 }
 
 impl Scrub {
-    pub(crate) fn new(bytes_per_second: u64) -> Scrub {
+    pub(crate) fn new(bytes_per_second: u64, unverified: BTreeSet<u32>) -> Scrub {
         Scrub {
             bytes_per_second,
             pass: None,
+            unverified,
             reading: None,
             due_us: 0,
             pass_due_us: 0,
@@ -148,7 +128,7 @@ impl Scrub {
         }
         let pass = self.pass.get_or_insert_with(|| {
             self.pass_due_us = now_us.saturating_add(PASS_US_MIN);
-            Pass::new(context)
+            Pass::new(context, &std::mem::take(&mut self.unverified))
         });
         pass.drop_stale_target(context);
         let rest = self.reading.take().filter(|_| pass.target.is_some());
@@ -211,10 +191,11 @@ impl Scrub {
 }
 
 impl Pass {
-    fn new(context: &Context<'_>) -> Pass {
-        let slots_end =
-            u32::try_from(context.slots.count()).expect("slots are numbered in 32 bits");
-        Pass { next_slot: 0, slots_end, next_index: 0, target: None }
+    /// Begins a pass that takes the log files in `first` before all others.
+    fn new(context: &Context<'_>, first: &BTreeSet<u32>) -> Pass {
+        let mut slots: Vec<u32> = (0..).take(context.slots.count()).collect();
+        slots.sort_by_key(|slot| !first.contains(slot));
+        Pass { slots: slots.into_iter(), next_index: 0, target: None }
     }
 
     /// Abandons the current segment or checkpoint if it was freed, reused or deleted.
@@ -235,13 +216,10 @@ impl Pass {
 
     fn next_target(&mut self, context: &Context<'_>) -> Option<Target> {
         let Context { meta, slots, .. } = context;
-        if let Some(slot) = (self.next_slot..self.slots_end).find(|slot| slots.is_immutable(*slot))
-        {
-            self.next_slot = slot + 1;
+        if let Some(slot) = self.slots.find(|slot| slots.is_immutable(*slot)) {
             let check = SegmentCheck::new(meta, slot, slots.sealed_in(slot));
             return Some(Target::Segment { slot, salt: slots.salt(slot), check });
         }
-        self.next_slot = self.slots_end;
         let kept = context.retained.first_from(self.next_index)?;
         let index = kept.info().at.index;
         self.next_index = index + 1;
@@ -301,47 +279,5 @@ impl Target {
                 found.into_iter().map(rot).collect()
             }
         }
-    }
-}
-
-impl ChunkRead {
-    fn new(offset: u64, wanted: usize) -> ChunkRead {
-        let data = ReadBytes::default();
-        ChunkRead { offset, wanted, data, by_blocks: false, is_in_flight: false }
-    }
-
-    /// The (offset, length) of the next disk read for this range of the scrubbed file.
-    fn next_read(&self) -> (u64, usize) {
-        let data = self.data.bytes.len();
-        let bytes = if self.by_blocks { BLOCK_BYTES } else { self.wanted - data };
-        (self.offset + data as u64, bytes)
-    }
-
-    fn is_complete(&self) -> bool {
-        self.data.bytes.len() == self.wanted
-    }
-
-    /// Stores the result of a read. Returns the buffer for reuse, if the read succeeded.
-    fn take(&mut self, result: io::Result<Done>) -> Option<AlignedBuf> {
-        let (offset, bytes) = self.next_read();
-        let (buf, read) = match result {
-            Ok(Done::Read { buf, read }) => (Some(buf), read.min(bytes)),
-            Ok(Done::Opened { .. } | Done::Nothing) => {
-                unreachable!("a read completes with Done::Read")
-            }
-            Err(_) if bytes > BLOCK_BYTES && !mutant::is(Mutant::ScrubGivesPieceUp) => {
-                self.by_blocks = true;
-                return None;
-            }
-            Err(_) => (None, 0),
-        };
-        let given = buf.as_ref().map_or(&[][..], |buf| &buf.as_slice()[..read]);
-        self.data.bytes.extend_from_slice(given);
-        self.data.bytes.resize(self.data.bytes.len() + bytes - read, UNREADABLE);
-        // Blocks beyond the end of a truncated file also count as unreadable.
-        let missing = (offset..offset + bytes as u64).step_by(BLOCK_BYTES);
-        let is_missing = |at: &u64| at + BLOCK_BYTES as u64 > offset + read as u64;
-        self.data.unreadable.extend(missing.filter(is_missing));
-        buf
     }
 }

@@ -18,7 +18,7 @@ const IN_FLIGHT_MAX: usize = 8;
 /// The maximum number of cached read buffers: one per concurrent read, plus two of other sizes.
 const SPARE_MAX: usize = IN_FLIGHT_MAX + 2;
 /// The maximum size of one read.
-const PIECE_BYTES: usize = 1 << 20;
+const PIECE_BYTES: usize = 2 << 20;
 
 /// Runs disk operations, singly or concurrently, and blocks until they complete.
 pub(crate) struct Blocking<'a> {

@@ -8,6 +8,7 @@ use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, slot_path};
 use crate::log::recovery::{RecoveryInput, Slots, recover};
 use crate::options::OnDamage;
 use crate::segment::frame::LogTag;
+use crate::segment::scan::Scanner;
 use crate::types::{CheckpointInfo, Position};
 
 use super::oracle::MARKED_KIND;
@@ -21,13 +22,8 @@ const PATCH_HEAD_BYTES: usize = 6;
 
 /// Runs recovery on log files patched as `data` describes. Recovery may fail but must not panic.
 pub(super) fn recover_patched(data: &[u8]) {
-    let Some((flags, mut patches)) = data.split_first() else { return };
-    let mut slots = Patched(base(flags & 1 == 0));
-    while let Some((head, rest)) = patches.split_first_chunk::<PATCH_HEAD_BYTES>() {
-        let (bytes, rest) = rest.split_at(rest.len().min(usize::from(head[4])));
-        slots.patch(*head, bytes);
-        patches = rest;
-    }
+    let Some((flags, patches)) = data.split_first() else { return };
+    let mut slots = Patched::of(base(flags & 1 == 0), patches);
     let at = Position { index: u64::from(flags >> 2), term: 1 };
     let info = CheckpointInfo {
         at,
@@ -46,6 +42,7 @@ pub(super) fn recover_patched(data: &[u8]) {
         held: &[],
         on_damage: OnDamage::Refuse,
         marked_kind: Some(MARKED_KIND),
+        defers_verification: false,
     };
     // Recover first with `OnDamage::Refuse`, which fails on corrupt entries. `OnDamage::HandUp`,
     // which reports them for repair, must then accept the same log with the same result.
@@ -64,6 +61,49 @@ pub(super) fn recover_patched(data: &[u8]) {
         assert_eq!(log.index.last(), again.index.last());
         assert!(log.index.start().index <= log.index.last().index);
     }
+    if !checkpoints.is_empty() {
+        recover_deferring(&mut Patched::of(segmented(), patches), &known);
+    }
+}
+
+/// Recovers without reading old log, and then indexes that log. No entry may appear or vanish
+/// meanwhile, and the log must end where a complete recovery ends it.
+fn recover_deferring(slots: &mut Patched, known: &RecoveryInput<'_>) {
+    let Ok(mut log) = recover(slots, &RecoveryInput { defers_verification: true, ..*known }) else {
+        return;
+    };
+    if let Ok(whole) = recover(slots, known) {
+        assert_eq!((whole.index.last(), whole.hard_state), (log.index.last(), log.hard_state));
+    }
+    for run in log.index.deferred_runs().copied().collect::<Vec<_>>() {
+        let mut bytes = Vec::new();
+        slots.read(run.slot, 0, run.end.end, &mut bytes);
+        log.index
+            .index_deferred(&run, &Scanner::of_run(&run, LogTag::of(known.log_id)).end(&bytes));
+    }
+    let mut next = log.index.start().index + 1;
+    for frame in log.index.frames_from(0) {
+        assert_eq!(frame.first, next);
+        next = frame.last + 1;
+    }
+    assert_eq!(next, log.index.last().index + 1);
+}
+
+/// Returns log files with one segment of five entries each, all in term 1.
+fn segmented() -> Vec<Vec<u8>> {
+    static SEGMENTED: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
+    let write = || {
+        let mut world = World::opened(4);
+        for _ in 0..SLOTS {
+            for (count, bytes) in [(3, 100), (2, 3_000)] {
+                world.append_entries(1, count, bytes);
+                world.settle();
+            }
+            world.roll();
+        }
+        files_of(&world)
+    };
+    SEGMENTED.get_or_init(write).clone()
 }
 
 /// Returns the contents of the log files to patch: all zeros, or a small valid log that was written
@@ -87,6 +127,10 @@ fn intact() -> Vec<Vec<u8>> {
         world.settle();
         world.open_and_check("another open");
     }
+    files_of(&world)
+}
+
+fn files_of(world: &World) -> Vec<Vec<u8>> {
     let slot = |slot| {
         let path = slot_path(u32::try_from(slot).expect("few slots"));
         world.disk.read_file(&path).unwrap_or_else(|| vec![0; SLOT_BYTES])
@@ -97,6 +141,16 @@ fn intact() -> Vec<Vec<u8>> {
 struct Patched(Vec<Vec<u8>>);
 
 impl Patched {
+    fn of(files: Vec<Vec<u8>>, mut patches: &[u8]) -> Patched {
+        let mut slots = Patched(files);
+        while let Some((head, rest)) = patches.split_first_chunk::<PATCH_HEAD_BYTES>() {
+            let (bytes, rest) = rest.split_at(rest.len().min(usize::from(head[4])));
+            slots.patch(*head, bytes);
+            patches = rest;
+        }
+        slots
+    }
+
     fn patch(&mut self, head: [u8; PATCH_HEAD_BYTES], bytes: &[u8]) {
         let [slot, block, low, high, _, action] = head;
         let offset = usize::from(u16::from_le_bytes([low, high])) % BLOCK_BYTES;

@@ -31,7 +31,7 @@ use crate::random::Random;
 use crate::report::Recovered;
 
 use super::points::{CrashPoint, Recorder};
-use super::script::{cleaning_options, continue_run, run_steps};
+use super::script::{cleaning_options, continue_run, deferring, run_steps};
 use super::slot_stats::SlotStats;
 use super::world::World;
 
@@ -93,6 +93,8 @@ pub struct Counters {
     pub torn: u64,
     /// Number of post-crash disk states in which recovery reset the log to a peer's snapshot.
     pub replaced: u64,
+    /// Number of post-crash disk states in which recovery left old log unread.
+    pub deferred: u64,
     /// Number of post-crash disk states that were also tested with a second power loss during
     /// recovery.
     pub cut_in_open: u64,
@@ -207,9 +209,9 @@ fn world_of(scenario: u64, seed: u64) -> World {
 }
 
 /// Engine options with log files so small that a short script fills and reuses them. Three in eight
-/// scenarios enable garbage collection.
+/// scenarios enable garbage collection, and eight in eleven defer old log.
 fn options(scenario: u64) -> Options {
-    Options {
+    let options = Options {
         slot_bytes: 64 << 10,
         frame_bytes_max: 12 << 10,
         further_frame_bytes: 1 << 10,
@@ -217,7 +219,8 @@ fn options(scenario: u64) -> Options {
         clean_below_percent: if matches!(scenario % 8, 3 | 4 | 7) { 70 } else { 0 },
         zero_fill_below_bytes: if scenario.is_multiple_of(3) { 0 } else { u64::MAX },
         ..cleaning_options()
-    }
+    };
+    if scenario % 11 < 8 { deferring(options) } else { options }
 }
 
 /// Generates a random test script. In three of four scenarios, the script is biased toward one
@@ -323,6 +326,7 @@ impl Explorer {
             report.quarantined.is_empty(),
             "a power loss must not corrupt a checkpoint: {report}"
         );
+        counters.deferred += u64::from(report.bytes_deferred > 0);
         match (report.was_reset, report.torn) {
             (true, _) => counters.replaced += 1,
             (false, Some(_)) => counters.torn += 1,

@@ -56,7 +56,20 @@ pub(super) fn cleaning_options() -> Options {
     Options { clean_below_percent: 70, clean_bytes_per_second: 1 << 30, ..small_options() }
 }
 
+/// Adds the options with which a node recovers: old log is deferred, and the rest stays in memory.
+pub(super) fn deferring(options: Options) -> Options {
+    Options {
+        defers_verification: true,
+        caches_segments: true,
+        replay_bytes_max: 1 << 20,
+        ..options
+    }
+}
+
+/// Runs a script. Recovery defers old log unless bit 1 of the first step's argument is set.
 fn run(script: &[u8], options: Options) {
+    let defers = script.get(1).is_none_or(|amount| amount & 2 == 0);
+    let options = if defers { deferring(options) } else { options };
     let world = World::new(script.len() as u64, options, SimFaults::none());
     let mut world = world.encrypted_if(is_encrypted(script));
     run_steps(&mut world, script);

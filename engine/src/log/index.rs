@@ -10,13 +10,15 @@
 //! The writer and recovery apply the same records in the same order, so recovery rebuilds the
 //! writer's index.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::damage::Check;
 use crate::log::holes::Holes;
 use crate::segment::frame::FrameExtent;
+use crate::segment::scan::FrameRun;
 use crate::types::Position;
 
+mod deferred;
 mod faulty;
 
 /// How a group of live entries is stored in its frame (one log write).
@@ -29,6 +31,9 @@ pub(crate) enum Stored {
     /// The entries were first written in this frame, which is now corrupt. [`LogIndex::frame_of`]
     /// tells which of them are still readable, and where.
     Damaged,
+    /// The entries are somewhere in a run of frames that has not been verified. The extent covers
+    /// the run, and has the sequence number of its last frame.
+    Deferred,
 }
 
 /// The position and entry range of a log write (frame) that holds at least one live entry.
@@ -57,6 +62,8 @@ pub(crate) struct LogIndex {
     /// entries or reset the log.
     open_replaces: bool,
     holes: Holes,
+    /// The runs of frames whose entries are [`Stored::Deferred`], by their last sequence number.
+    deferred: BTreeMap<u64, FrameRun>,
     /// Incremented whenever the log is truncated or reset.
     generation: u64,
 }
@@ -176,6 +183,7 @@ impl LogIndex {
         }
         self.holes.purge_upto(start.index);
         self.keep_live_holes();
+        self.keep_live_deferred();
     }
 
     /// Returns the term of a live entry or of the log start. Returns [`TERM_UNKNOWN`] for a corrupt
@@ -237,6 +245,7 @@ impl LogIndex {
         self.open_first = self.open_first.filter(|first| *first < index);
         self.holes.truncate_from(index);
         self.keep_live_holes();
+        self.keep_live_deferred();
     }
 }
 

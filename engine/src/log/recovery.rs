@@ -8,6 +8,8 @@
 //! - A corrupt acknowledged frame is included if it is certain which entries it added. Those
 //!   entries are present, and faulty until a REPAIR record supplies them.
 //! - A single read never causes truncation; see [`confirm`].
+//! - Frames that recovery does not read change neither the log's end nor any term; see
+//!   [`deferral`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,12 +24,16 @@ use crate::segment::frame::{FrameExtent, FrameHeader, LogTag, Predecessor, Recor
 use crate::segment::header::{FirstBlock, Segment, SegmentHeader, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::reader::{has_first_frame, log_headers};
-use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner, StatedEnd};
+use crate::segment::scan::{
+    Failure, FrameRun, Scan, ScannedFrame, ScannedHole, Scanner, StatedEnd,
+};
 use crate::types::{CheckpointInfo, Entry, HardState, Location, Position};
 
 mod confirm;
+mod deferral;
 mod holes;
 mod marked;
+mod search;
 
 /// Read access to the slots, the preallocated files that store the log.
 pub(crate) trait Slots {
@@ -51,6 +57,9 @@ pub(crate) trait Slots {
         on_progress(into);
         unreadable
     }
+    /// Offers the bytes of a segment that the caller will read again, to replay its entries.
+    /// Segments are offered newest first.
+    fn keep(&mut self, _slot: u32, _segment: &[u8]) {}
 }
 
 /// The inputs to log recovery other than the log files themselves.
@@ -68,6 +77,9 @@ pub(crate) struct RecoveryInput<'a> {
     pub(crate) on_damage: OnDamage,
     /// Entries of this kind are returned to the caller, in [`RecoveredLog::marked`].
     pub(crate) marked_kind: Option<u8>,
+    /// See [`crate::Options::defers_verification`]. Requires: no checkpoint was found corrupt,
+    /// because the log start might then be too low, and the log might reach into reused slots.
+    pub(crate) defers_verification: bool,
 }
 
 /// The log state that recovery rebuilt from the log files.
@@ -206,6 +218,7 @@ fn recover_attempt(
         // made one of them unnecessary.
         recovery.walk_back(&headers, newest, &mut segments)?;
     }
+    recovery.scan_deferred_if_damaged(&mut segments)?;
     let log = recovery.replay(&segments, newest)?;
     match log.index.faulty().into_iter().next() {
         Some(faulty)
@@ -261,6 +274,8 @@ struct Scanned {
     /// other uses of the file. `None` if too little of the file was read to rule out that a newer
     /// segment reused it.
     newest_seq: Option<u64>,
+    /// The frames after `scan`, if they were not read.
+    deferred: Option<FrameRun>,
 }
 
 impl<'a> Recovery<'a> {
@@ -351,7 +366,10 @@ impl<'a> Recovery<'a> {
                 });
             };
             let successor = oldest.header;
-            segments.push_front(self.scan_segment(*header, Some(successor))?);
+            segments.push_front(match self.scan_start(*header, &successor) {
+                Some(scanned) => scanned,
+                None => self.scan_segment(*header, Some(successor))?,
+            });
         }
         Ok(())
     }
@@ -374,13 +392,7 @@ impl<'a> Recovery<'a> {
         header: SegmentHeader,
         successor: Option<SegmentHeader>,
     ) -> Result<Scanned, OpenError> {
-        let stated = successor.map(|successor| {
-            let ValidEnd { end, last_seq, last_crc, .. } = successor.before;
-            // Build the expected end of this segment from the header of `successor`. Any segments
-            // between the two held no records, so that header describes the log as of this
-            // segment's end.
-            StatedEnd { end, last_seq, last: Predecessor { crc: last_crc, ..successor.prev } }
-        });
+        let stated = successor.as_ref().map(stated_end);
         let read_bytes = stated.map_or(self.input.slot_bytes, |stated| stated.end);
         self.bytes_scanned += read_bytes;
         let mut scanner = Scanner::new(&header, self.tag, read_bytes, stated);
@@ -391,9 +403,14 @@ impl<'a> Recovery<'a> {
         self.copy_marked(header.slot, &scan);
         let failures = scan.holes.iter().map(|hole| hole.failure).chain(scan.failure);
         failures.into_iter().try_for_each(|failure| self.confirm_bad(&header, failure))?;
+        if stated.is_none() || scan.last.last.index > self.applied() {
+            let end = usize::try_from(scan.end).expect("a slot is at most 1 GiB");
+            self.slots.keep(header.slot, self.bytes.get(..end).unwrap_or_default());
+        }
         let Some(stated) = stated else {
             self.unreadable = unreadable;
-            return Ok(Scanned { header, scan, proofs: Vec::new(), newest_seq: None });
+            let (proofs, newest_seq) = (Vec::new(), None);
+            return Ok(Scanned { header, scan, proofs, newest_seq, deferred: None });
         };
         if let Some(failure) = scan.failure {
             return Err(self.damaged(header.slot, failure, Proof::Successor));
@@ -412,7 +429,7 @@ impl<'a> Recovery<'a> {
         let shows_all = read_bytes >= self.second_frame_bytes() && unreadable.is_empty();
         let seqs = log_headers(&self.bytes, header.slot, self.tag).map(|frame| frame.seq);
         let newest_seq = seqs.max().filter(|_| shows_all);
-        Ok(Scanned { header, scan, proofs, newest_seq })
+        Ok(Scanned { header, scan, proofs, newest_seq, deferred: None })
     }
 
     /// Classifies each invalid frame of the newest segment as corrupt or torn, in order, to find
@@ -493,92 +510,6 @@ impl<'a> Recovery<'a> {
         Ok(witnesses)
     }
 
-    /// Searches the other log files (slots) for durability watermarks, which record the frames that
-    /// were durable. Any of these files could hold a newer segment that starts at frame `seq` and
-    /// has lost its header.
-    ///
-    /// The search includes the files of the segments being recovered. The newest surviving header
-    /// and the older checkpoint determine how far back recovery goes. Without them, recovery can
-    /// reach into files that have since been reused.
-    ///
-    /// A segment's header and first frame are one write, of at most one block plus a quarter of the
-    /// slot. That bounds how much must be read:
-    ///
-    /// | first two blocks of the slot     | possible content           | read                   |
-    /// |----------------------------------|----------------------------|------------------------|
-    /// | a header and its first frame,    | that segment               | nothing more           |
-    /// | and a checkpoint needs the slot  |                            |                        |
-    /// | the same, but no checkpoint      | a newer segment whose      | up to the start of the |
-    /// | needs the slot                   | first write was lost       | second frame           |
-    /// | ... which shows a frame `>= seq` | the newer segment          | the whole slot         |
-    /// | blank                            | a segment without a header | the whole slot         |
-    /// | anything else                    | a segment without a header | the whole slot, twice  |
-    /// |                                  |                            | if no watermark there  |
-    /// |                                  |                            | covers `seq`           |
-    ///
-    /// Except in the first case, this is the second read of the slot's start. In the first case a
-    /// wrong first read is harmless, because the checkpoint's watermark covers the slot's content.
-    fn collect_slot_watermarks(
-        &mut self,
-        segments: &VecDeque<Scanned>,
-        newest: Option<SegmentHeader>,
-        seq: u64,
-        witnesses: &mut Vec<Proof>,
-    ) -> Result<(), OpenError> {
-        for slot in 0..self.slots.count() {
-            let segment = segments.iter().find(|segment| segment.header.slot == slot);
-            let shown = segment.and_then(|segment| segment.newest_seq);
-            if newest.is_some_and(|of| of.slot == slot) || shown.is_some_and(|shown| shown < seq) {
-                continue;
-            }
-            let has_valid_start = self.starts[slot as usize] == Start::Valid;
-            if has_valid_start && self.input.held.contains(&slot) {
-                continue;
-            }
-            if has_valid_start {
-                let may_hold_newer = self.may_hold_newer(slot, seq);
-                self.confirm_older(slot, newest)?;
-                if !may_hold_newer {
-                    continue;
-                }
-            }
-            let mut watermark = self.watermark_in(slot, newest)?;
-            if self.starts[slot as usize] == Start::BadHeader && watermark < Some(seq) {
-                watermark = watermark.max(self.watermark_in(slot, newest)?);
-            }
-            witnesses.extend(watermark.map(|durable_seq| Proof::OtherSlot { slot, durable_seq }));
-        }
-        Ok(())
-    }
-
-    /// Returns the highest durability watermark in log file `slot`. A frame's watermark is the last
-    /// sequence number that it records as durable. `slot` must not hold the newest segment.
-    fn watermark_in(
-        &mut self,
-        slot: u32,
-        newest: Option<SegmentHeader>,
-    ) -> Result<Option<u64>, OpenError> {
-        // Read the whole log file, and ignore its unreadable blocks: they matter only if the device
-        // also lost an acknowledged write.
-        self.read(slot, self.input.slot_bytes);
-        self.confirm_older(slot, newest)?;
-        Ok(log_headers(&self.bytes, slot, self.tag).map(|frame| frame.durable_seq).max())
-    }
-
-    /// Returns whether the start of `slot` contains a frame numbered `seq` or higher, such as the
-    /// second frame of a newer segment. Also returns true if a block there is unreadable.
-    fn may_hold_newer(&mut self, slot: u32, seq: u64) -> bool {
-        let unreadable = self.read(slot, self.second_frame_bytes());
-        let mut frames = log_headers(&self.bytes, slot, self.tag);
-        !unreadable.is_empty() || frames.any(|frame| frame.seq >= seq)
-    }
-
-    /// Returns how many bytes to read from the start of a log file in order to be sure of seeing
-    /// the header of its second frame.
-    fn second_frame_bytes(&self) -> u64 {
-        (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64 + self.input.slot_bytes / 4
-    }
-
     /// Builds the error for an unreadable block. Recovery must not treat such a block as a torn
     /// write.
     fn unreadable(&self, slot: u32, offset: u64) -> OpenError {
@@ -637,7 +568,7 @@ impl<'a> Recovery<'a> {
     }
 
     fn replay_segment(&self, segment: &Scanned, log: &mut RecoveredLog) -> Result<(), OpenError> {
-        let Scanned { header, scan, proofs, .. } = segment;
+        let Scanned { header, scan, proofs, deferred, .. } = segment;
         if header.prev.last != log.index.last() {
             // The segment header's last entry differs from that of the log replayed so far. That is
             // valid only if the header records an empty log, which happens when an earlier startup
@@ -677,15 +608,20 @@ impl<'a> Recovery<'a> {
         for (hole, proof) in holes {
             self.replay_hole(header, scan, hole, *proof, log)?;
         }
-        log.last_seq = scan.last_seq;
-        log.prev = scan.last;
+        let mut end = StatedEnd { end: scan.end, last_seq: scan.last_seq, last: scan.last };
+        if let Some(run) = deferred {
+            log.index.append_deferred(*run);
+            (end, has_records) = (run.end, true);
+        }
+        log.last_seq = end.last_seq;
+        log.prev = end.last;
         log.chain.push_back(Segment {
             number: header.number,
             slot: header.slot,
             first_seq: header.first_seq,
-            last_seq: scan.last_seq,
-            last_crc: scan.last.crc,
-            end: scan.end,
+            last_seq: end.last_seq,
+            last_crc: end.last.crc,
+            end: end.end,
             has_records,
         });
         Ok(())
@@ -770,7 +706,7 @@ fn replay_frame(
     index: &mut LogIndex,
     locations: &mut EntryLocations,
 ) -> Result<(), Check> {
-    let extent = frame_extent(frame);
+    let extent = frame.header.extent();
     records.iter().try_for_each(|record| replay_record(record, extent, index, locations))?;
     check_frame(&frame.header, index)?;
     index.end_frame(extent);
@@ -818,14 +754,11 @@ fn record_location(slot: u32, offset: u64, record: &Record) -> Location {
     Location::new(slot, offset + record.start as u64)
 }
 
-fn frame_extent(frame: &ScannedFrame) -> FrameExtent {
-    FrameExtent {
-        seq: frame.header.seq,
-        slot: frame.header.slot,
-        block: frame.header.block,
-        bytes: u32::try_from(frame.header.frame_bytes()).expect("a frame fits a slot"),
-        salt: frame.header.salt,
-    }
+/// Returns the end of the segment before `successor`. Any segments between the two held no records,
+/// so that header describes the log as of this end.
+fn stated_end(successor: &SegmentHeader) -> StatedEnd {
+    let ValidEnd { end, last_seq, last_crc, .. } = successor.before;
+    StatedEnd { end, last_seq, last: Predecessor { crc: last_crc, ..successor.prev } }
 }
 
 const BLANK_FAILURE: Failure = Failure {

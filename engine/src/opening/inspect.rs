@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use super::{Checkpoints, DiscardSink, Extent, Opening, SlotFiles, recovered};
+use super::slot_files::SlotFiles;
+use super::{Checkpoints, DiscardSink, Extent, Opening, recovered};
 use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::{Check, Damage};
 use crate::disk::encrypted::Encrypted;
@@ -15,7 +16,7 @@ use crate::format::{CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, checkpoint_
 use crate::keyring::Keyring;
 use crate::log::recovery::{RecoveredLog, Slots};
 use crate::names::{CheckpointName, checkpoint_name};
-use crate::options::OnDamage;
+use crate::options::Options;
 use crate::report::Recovered;
 use crate::scrub::segment::check_slot;
 use crate::segment::frame::{LogTag, Record, RecordKind};
@@ -90,7 +91,7 @@ pub fn verify_with<D: Disk>(
     let mut damaged = opening.damaged(&meta, &checkpoints)?;
     damaged.extend(opening.report.meta_damage.map(|check| (META_PATH.to_owned(), check)));
     opening.check_referenced_slots(&files, &checkpoints)?;
-    let log = opening.recover(&meta, &files, &checkpoints, OnDamage::Refuse, None)?;
+    let (log, _) = opening.recover(&meta, &files, &checkpoints, &Options::default())?;
     let (held, rotten) = opening.held(&meta, &files, &checkpoints, &log)?;
     let kept: Vec<CheckpointInfo> = checkpoints.good.iter().map(CheckpointFile::info).collect();
     let recovered = recovered(false, &log, &checkpoints.good, opening.report);
@@ -147,7 +148,7 @@ impl Opening<'_> {
     /// Reads and classifies the first block of a log file.
     fn head(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> FirstBlock {
         let mut block = Vec::new();
-        let mut slots = SlotFiles { io: &mut self.io, files };
+        let mut slots = SlotFiles::new(&mut self.io, files);
         slots.read(slot, 0, SEGMENT_HEADER_BYTES as u64, &mut block);
         SegmentHeader::classify(&block, meta.log_id, slot, meta.slot_bytes)
     }
@@ -160,7 +161,7 @@ impl Opening<'_> {
         slot: u32,
     ) -> (FirstBlock, Vec<u8>, Vec<u64>) {
         let mut bytes = Vec::new();
-        let mut slots = SlotFiles { io: &mut self.io, files };
+        let mut slots = SlotFiles::new(&mut self.io, files);
         let refused = slots.read(slot, 0, meta.slot_bytes, &mut bytes);
         let head = SegmentHeader::classify(&bytes, meta.log_id, slot, meta.slot_bytes);
         (head, bytes, refused)

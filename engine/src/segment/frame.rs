@@ -186,6 +186,13 @@ impl FrameHeader {
         Predecessor { crc, first_index: self.first_index, last: self.last, replaced_seq }
     }
 
+    /// Returns where the frame is stored.
+    pub(crate) fn extent(&self) -> FrameExtent {
+        let FrameHeader { seq, slot, block, salt, .. } = *self;
+        let bytes = u32::try_from(self.frame_bytes()).expect("a frame fits a slot");
+        FrameExtent { seq, slot, block, bytes, salt }
+    }
+
     /// Returns the size of the frame, including padding.
     pub(crate) fn frame_bytes(&self) -> usize {
         padded_frame_bytes(self.body_bytes as usize)

@@ -13,6 +13,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
+use std::ops::Range;
+
 use crate::damage::Check;
 use crate::format::{BLOCK_BYTES, FRAME_MAGIC, SEGMENT_HEADER_BYTES};
 use crate::segment::frame::{
@@ -97,6 +99,21 @@ impl SegmentReader {
     /// because it was part of the same write.
     pub(crate) fn without_header(tag: LogTag, first: &FrameHeader, limit: u64) -> SegmentReader {
         SegmentReader::starting_with(tag, first.slot, Chain::before(first), limit)
+    }
+
+    /// Creates a reader within a log segment. The frame at `offsets.start` follows frame `last_seq`,
+    /// which `last` describes.
+    pub(crate) fn within(
+        tag: LogTag,
+        (slot, salt): (u32, u64),
+        (last_seq, last): (u64, Predecessor),
+        offsets: Range<u64>,
+    ) -> SegmentReader {
+        let chain = Chain { segment: SegmentKind::Log, salt, last_seq, last, durable_seq_min: 0 };
+        SegmentReader {
+            offset: offsets.start,
+            ..Self::starting_with(tag, slot, chain, offsets.end)
+        }
     }
 
     fn starting_with(tag: LogTag, slot: u32, chain: Chain, limit: u64) -> SegmentReader {

@@ -1,4 +1,4 @@
-//! Scans a whole segment in memory, for recovery, `wal verify` and `wal dump`.
+//! Scans a segment or a run of its frames, for recovery, indexing, `wal verify` and `wal dump`.
 //!
 //! The scan continues after invalid frames if their effect on the log is certain; see
 //! [`ScannedHole`]. The caller decides whether the invalid frames had been durable. If they had
@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use crate::damage::Check;
-use crate::format::{BLOCK_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use crate::format::{BLOCK_BYTES, RECORD_HEADER_BYTES};
 use crate::mutant::{self, Mutant};
 use crate::segment::frame::{FrameHeader, LogTag, Predecessor, Record};
 use crate::segment::header::SegmentHeader;
@@ -62,11 +62,24 @@ pub(crate) struct ScannedHole {
 }
 
 /// A segment's valid end, as recorded in its successor's header.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StatedEnd {
     pub(crate) end: u64,
     pub(crate) last_seq: u64,
     pub(crate) last: Predecessor,
+}
+
+/// Consecutive frames of a sealed log segment, with all that is needed to verify them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FrameRun {
+    pub(crate) slot: u32,
+    pub(crate) salt: u64,
+    /// The byte offset of the first frame.
+    pub(crate) offset: u64,
+    /// The sequence number and the description of the frame before the run.
+    pub(crate) before_seq: u64,
+    pub(crate) before: Predecessor,
+    pub(crate) end: StatedEnd,
 }
 
 /// The valid frames, runs of invalid frames (holes) and records found in a segment.
@@ -91,6 +104,7 @@ pub(crate) struct Scan {
 }
 
 /// Scans a segment incrementally as its bytes arrive.
+#[derive(Debug)]
 pub(crate) struct Scanner {
     reader: SegmentReader,
     stated: Option<StatedEnd>,
@@ -106,29 +120,64 @@ impl Scanner {
         bytes: u64,
         stated: Option<StatedEnd>,
     ) -> Scanner {
+        Scanner::of(SegmentReader::new(tag, segment, bytes), stated)
+    }
+
+    /// Creates a scanner for the frames of `run`.
+    pub(crate) fn of_run(run: &FrameRun, tag: LogTag) -> Scanner {
+        let FrameRun { slot, salt, offset, before_seq, before, end } = *run;
+        let reader =
+            SegmentReader::within(tag, (slot, salt), (before_seq, before), offset..end.end);
+        Scanner::of(reader, Some(end))
+    }
+
+    fn of(reader: SegmentReader, stated: Option<StatedEnd>) -> Scanner {
+        let (last_seq, last) = reader.last();
         let scan = Scan {
             frames: Vec::new(),
             holes: Vec::new(),
             records: Vec::new(),
-            end: SEGMENT_HEADER_BYTES as u64,
-            last_seq: segment.first_seq - 1,
-            last: segment.prev,
+            end: reader.offset(),
+            last_seq,
+            last,
             watermark_seq: 0,
             failure: None,
         };
-        Scanner { reader: SegmentReader::new(tag, segment, bytes), stated, scan }
+        Scanner { reader, stated, scan }
+    }
+
+    /// Returns the offset of the first byte that the scanner has not consumed.
+    pub(crate) fn offset(&self) -> u64 {
+        self.reader.offset()
+    }
+
+    /// Returns what was found so far.
+    pub(crate) fn scan(&self) -> &Scan {
+        &self.scan
+    }
+
+    pub(crate) fn into_scan(self) -> Scan {
+        self.scan
+    }
+
+    /// Scans one frame or one run of invalid frames. `rest` is the available bytes from
+    /// [`Scanner::offset`] on. Returns false at the end, or if more bytes are needed.
+    pub(crate) fn step(&mut self, rest: &[u8]) -> bool {
+        let first = self.scan.records.len();
+        match self.reader.step(rest, &mut self.scan.records) {
+            Step::Frame(frame) => self.scan.take_frame(&frame, first),
+            Step::Bad(bad) => self.scan.take_bad(&bad, self.stated),
+            Step::Wait | Step::End => return false,
+        }
+        true
     }
 
     /// Scans as far as possible. `bytes` is the prefix of the segment that has arrived so far.
     pub(crate) fn advance(&mut self, bytes: &[u8]) {
         loop {
-            let first = self.scan.records.len();
-            let offset = usize::try_from(self.reader.offset()).expect("a slot is at most 1 GiB");
-            let rest = bytes.get(offset..).unwrap_or_default();
-            match self.reader.step(rest, &mut self.scan.records) {
-                Step::Frame(frame) => self.scan.take_frame(&frame, first),
-                Step::Bad(bad) => self.scan.take_bad(&bad, self.stated),
-                Step::Wait | Step::End => return,
+            let offset = usize::try_from(self.offset()).expect("a slot is at most 1 GiB");
+            if !self.step(bytes.get(offset..).unwrap_or_default()) {
+                return;
             }
         }
     }

@@ -248,7 +248,9 @@ impl SlotTable {
     ///
     /// Requires: no slot has been taken yet.
     pub(crate) fn set_blank(&mut self, slots: &[u32]) {
-        slots.iter().for_each(|slot| self.zero_fill.add_blank(*slot));
+        for slot in slots {
+            self.zero_fill.add_blank(*slot);
+        }
     }
 
     /// Continues to zero-fill the slot that is taken next. `open_bytes` of the log's open segment

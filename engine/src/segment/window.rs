@@ -14,6 +14,11 @@ pub(crate) struct Window {
 }
 
 impl Window {
+    /// Creates an empty window at file offset `start`.
+    pub(crate) fn starting_at(start: u64) -> Window {
+        Window { start, ..Window::default() }
+    }
+
     /// Returns the file offset just past the buffered bytes.
     pub(crate) fn end(&self) -> u64 {
         self.start + self.rest().len() as u64

@@ -69,6 +69,11 @@ impl SegmentCache {
         self.replace(slot, memory.map(|(memory, reused)| SegmentCopy { memory, reused }));
     }
 
+    /// Makes `memory` the copy of log file `slot`.
+    pub(super) fn adopt(&mut self, slot: u32, memory: RegionWriter) {
+        self.replace(slot, Some(SegmentCopy { memory, reused: 0..0 }));
+    }
+
     pub(super) fn remove(&mut self, slot: u32) -> Option<SpareMemory> {
         let copy = self.replace(slot, None)?;
         let parts = [copy.filled(), copy.reused].into_iter().filter(|part| !part.is_empty());

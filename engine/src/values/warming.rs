@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use crate::buffer::AlignedBuf;
 use crate::disk::owner::Owner;
+use crate::disk::region::RegionWriter;
 use crate::disk::{Class, Disk, Done, Op};
 use crate::options::Options;
 use crate::segment::header::Segment;
@@ -103,6 +104,12 @@ impl Warming {
             warming.admit(segment.slot, segment.end);
         }
         warming
+    }
+
+    /// Takes over the copy of log file `slot` that recovery has read, from its start to its end.
+    pub(crate) fn adopt(&mut self, slot: u32, memory: RegionWriter) {
+        self.cache.adopt(slot, memory);
+        self.queue.retain(|queued| *queued != slot);
     }
 
     pub(crate) fn cached_bytes(&self) -> u64 {

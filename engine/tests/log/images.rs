@@ -53,5 +53,6 @@ fn crash_images_with_cleaner_keep_all_checkpoint_values() {
     assert!(counters.scenarios_cleaned * 10 >= counters.scenarios * 9, "{counters:?}");
     assert!(counters.slots_cleaned > counters.scenarios * 5, "{counters:?}");
     assert!(counters.cleaned_reused > counters.scenarios, "{counters:?}");
+    assert!(counters.deferred > counters.images / 20, "{counters:?}");
     assert!(counters.values_reused > counters.scenarios / 2, "{counters:?}");
 }

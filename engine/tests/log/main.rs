@@ -8,6 +8,7 @@ mod cleaning;
 mod corpus;
 mod crashes;
 mod damage;
+mod deferral;
 mod disk;
 mod encryption;
 mod faults;

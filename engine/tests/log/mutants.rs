@@ -88,6 +88,17 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::FaultyOpened => "holes::faulty_entries_fail_open_unless_requested",
         Mutant::RepairForgotten => "holes::crash_during_repair_keeps_acknowledged_repairs",
         Mutant::ReadOnceIsCut => "silent_faults::one_bad_read_during_open_loses_nothing",
+        Mutant::DeferredPastCheckpoint => "deferral::open_reads_only_the_log_after_the_checkpoint",
+        Mutant::DeferredReplacement | Mutant::DeferredTermChange => {
+            "deferral::segment_is_read_up_to_its_last_replacement_or_term_change"
+        }
+        Mutant::DeferredDespiteDamage => "deferral::repair_in_old_log_is_found_for_its_hole",
+        Mutant::DeferredDamageIsAbsence => {
+            "deferral::corruption_in_deferred_log_fails_only_its_entries"
+        }
+        Mutant::FullSegmentIsLast | Mutant::TornSegmentIsLast | Mutant::ResetSegmentIsLast => {
+            "deferral::lost_first_write_is_detected_after_each_reason_for_a_new_segment"
+        }
         Mutant::TailKept => "reads::recent_frames_respect_memory_limit",
         Mutant::CheckpointNotEncrypted => "encryption::no_file_contains_plaintext",
         Mutant::TweakIgnoresFile => "encryption::equal_data_never_has_equal_ciphertext",

@@ -546,6 +546,8 @@ impl Node {
             let defaults = engine::Options::default();
             options = engine::Options { slot_bytes, marked_kind, on_damage, seed, ..defaults };
         }
+        options.defers_verification = !options.seed[1].is_multiple_of(4);
+        options.replay_bytes_max = options.cache_bytes_max;
         options.keyring.clone_from(&self.keyring);
         self.bounds = Bounds::of(&options);
         let identity = Identity {

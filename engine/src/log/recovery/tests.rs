@@ -83,6 +83,7 @@ fn input(held: &[u32], on_damage: OnDamage) -> RecoveryInput<'_> {
         held,
         on_damage,
         marked_kind: Some(MARKED_KIND),
+        defers_verification: false,
     }
 }
 

@@ -18,6 +18,10 @@ use crate::config::{NodeConfig, log_cache_bytes};
 /// smaller concurrent writes lower the throughput.
 const FURTHER_FRAME_BYTES: usize = 256 << 10;
 
+/// The log that waits in memory for its replay may use the memory budget divided by this number.
+/// The state that is being loaded needs the rest.
+const REPLAY_DIVISOR: u64 = 8;
+
 pub(super) fn identity(node: u64) -> io::Result<Identity> {
     let incarnation = service::CertificateRule::Unified.mark(u128::from_le_bytes(random()?));
     Ok(Identity { node, incarnation, log_id: u128::from_le_bytes(random()?) })
@@ -35,6 +39,10 @@ pub(super) fn engine_options(config: &NodeConfig) -> io::Result<engine::Options>
         clean_bytes_per_second: config.clean_bytes_per_second,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         space_bytes_max: config.space_bytes_max,
+        // Without the scrubber, only startup would verify the log before the checkpoint.
+        defers_verification: config.scrub_bytes_per_second > 0,
+        replay_bytes_max: usize::try_from(config.memory.budget_bytes / REPLAY_DIVISOR)
+            .unwrap_or(usize::MAX),
         marked_kind: Some(MEMBERSHIP_KIND),
         // Only peers can repair corrupt entries, so a node without peers refuses to open a corrupt
         // log.

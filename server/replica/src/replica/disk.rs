@@ -98,6 +98,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     Corruption::Segment(damage) => {
                         self.engine.evict_segment(damage.slot);
                         self.repair.add_corrupt_slot(damage.slot);
+                        if self.engine.holds_fallback_log(damage.slot) {
+                            self.checkpointer.request();
+                        }
                     }
                     Corruption::Checkpoint { .. } => self.checkpointer.request(),
                 }

@@ -74,3 +74,51 @@ fn follower_needed_for_quorum_catches_up_past_corruption() {
     cluster.reconnect(away);
     assert!(matches!(cluster.answer(leader, request), Answer::Outcome(Outcome::Put { .. })));
 }
+
+/// Puts keys while a follower is partitioned, until the other nodes have a checkpoint. They then
+/// restart without reading the log before it. Returns the cluster, the follower and the key count.
+fn with_deferred_log(before_restart: impl Fn(&mut Cluster, u64)) -> (Cluster, u64, usize) {
+    let (mut cluster, leader) = Cluster::led_with_interval(2 << 20);
+    let away = leader % 3 + 1;
+    cluster.isolate(away);
+    let mut keys = 0;
+    while cluster.nodes().filter(|node| !node.engine().checkpoints().is_empty()).count() < 2 {
+        assert!(put(&mut cluster, leader, keys));
+        keys += 1;
+    }
+    cluster.settings.engine.defers_verification = true;
+    cluster.settings.engine.scrub_bytes_per_second = 16 << 20;
+    cluster.settings.checkpoint_interval_bytes = 1 << 30;
+    for id in (1..=3).filter(|id| *id != away) {
+        before_restart(&mut cluster, id);
+        cluster.restart(id);
+    }
+    (cluster, away, usize::try_from(keys).expect("the number is small"))
+}
+
+#[test]
+fn follower_catches_up_from_log_that_startup_has_not_read() {
+    let (mut cluster, away, keys) = with_deferred_log(|_, _| ());
+    let leader = cluster.leader();
+    assert_eq!(cluster.node(leader).engine().status().log_start.index, 0);
+    cluster.reconnect(away);
+    check_count(&mut cluster, keys);
+    assert_eq!(cluster.node(leader).outbox().offers, 0);
+}
+
+/// Without a new checkpoint, a fallback to the previous state would need the corrupt entries.
+#[test]
+fn corruption_in_deferred_log_causes_a_checkpoint() {
+    let is_first = std::cell::Cell::new(true);
+    let (mut cluster, away, keys) = with_deferred_log(|cluster, id| {
+        if is_first.replace(false) {
+            corrupt(cluster, id, &[3; 1_000]);
+        }
+    });
+    let corrupted = if away == 1 { 2 } else { 1 };
+    assert_eq!(cluster.node(corrupted).engine().status().faulty, 0);
+    cluster
+        .run_until(|it| (it.node(corrupted).engine().status().log_start.index > 0).then_some(()));
+    cluster.reconnect(away);
+    check_count(&mut cluster, keys);
+}

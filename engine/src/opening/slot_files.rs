@@ -1,0 +1,69 @@
+//! Gives recovery access to the slot files, and keeps the segments that the caller will replay.
+
+use std::collections::BTreeMap;
+
+use crate::disk::FileId;
+use crate::disk::blocking::Blocking;
+use crate::disk::region::RegionWriter;
+use crate::log::recovery::Slots;
+
+/// In-memory copies of segments by slot, for the segment cache. Each reaches from the start of its
+/// slot to the segment's end.
+pub(super) type Copies = BTreeMap<u32, RegionWriter>;
+
+/// The open slot files of a directory.
+pub(super) struct SlotFiles<'a, 'b> {
+    io: &'a mut Blocking<'b>,
+    files: &'a [FileId],
+    slot_bytes: usize,
+    copies: Copies,
+    copies_bytes_max: usize,
+}
+
+impl<'a, 'b> SlotFiles<'a, 'b> {
+    /// Wraps `files`, and keeps no copies.
+    pub(super) fn new(io: &'a mut Blocking<'b>, files: &'a [FileId]) -> SlotFiles<'a, 'b> {
+        SlotFiles { io, files, slot_bytes: 0, copies: Copies::new(), copies_bytes_max: 0 }
+    }
+
+    /// Keeps up to `bytes_max` of the segments that recovery offers.
+    pub(super) fn keeping(self, bytes_max: usize, slot_bytes: u64) -> SlotFiles<'a, 'b> {
+        let slot_bytes = usize::try_from(slot_bytes).expect("a slot is at most 1 GiB");
+        SlotFiles { slot_bytes, copies_bytes_max: bytes_max, ..self }
+    }
+
+    pub(super) fn into_copies(self) -> Copies {
+        self.copies
+    }
+}
+
+impl Slots for SlotFiles<'_, '_> {
+    fn count(&self) -> u32 {
+        u32::try_from(self.files.len()).expect("slots are numbered in 32 bits")
+    }
+
+    fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
+        self.io.read_range(self.files[slot as usize], offset, bytes, into)
+    }
+
+    fn read_streaming(
+        &mut self,
+        slot: u32,
+        bytes: u64,
+        into: &mut Vec<u8>,
+        seen: &mut dyn FnMut(&[u8]),
+    ) -> Vec<u64> {
+        self.io.read_streaming(self.files[slot as usize], 0, bytes, into, seen)
+    }
+
+    fn keep(&mut self, slot: u32, segment: &[u8]) {
+        self.copies.remove(&slot);
+        let kept: usize = self.copies.values().map(|copy| copy.region().filled().len()).sum();
+        if kept + segment.len() <= self.copies_bytes_max
+            && let Some(mut copy) = RegionWriter::new(self.slot_bytes, 0)
+        {
+            copy.extend(0, segment.len(), |bytes| bytes.copy_from_slice(segment));
+            self.copies.insert(slot, copy);
+        }
+    }
+}
