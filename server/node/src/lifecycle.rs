@@ -11,6 +11,7 @@ pub mod preflight;
 mod replica_thread;
 mod spin;
 mod startup;
+mod worker_thread;
 
 use self::startup::ClientSide;
 use std::io;

@@ -15,15 +15,17 @@ use crate::input::{Answer, Outbox, ReplyTo};
 use crate::peer_message::{ForwardReply, PeerMessage};
 use crate::peers::Peers;
 use crate::shutdown::Stop;
+use crate::worker::Worker;
 
 /// What a replica component borrows for one call: the Raft core, the storage engine, the state, the
-/// outbox and the peer table. Also carries the current time and the shutdown phase.
+/// outbox, the peer table and the worker. Also carries the current time and the shutdown phase.
 pub(crate) struct Context<'a, D: Disk, O: Outbox> {
     pub(crate) raft: &'a mut Raft,
     pub(crate) engine: &'a mut Engine<D>,
     pub(crate) state: &'a RwLock<State>,
     pub(crate) out: &'a mut O,
     pub(crate) peers: &'a mut Peers,
+    pub(crate) worker: &'a Worker,
     /// The monotonic time of the current event-loop turn.
     pub(crate) now: Micros,
     /// The shutdown phase when the context was created.

@@ -66,6 +66,8 @@ pub enum Input {
     },
     /// A client waits for the purge of a large delete, which then ignores its rate limit.
     FinishPurge,
+    /// A background [`Job`](crate::Job) has finished, and the next turn collects its result.
+    JobFinished,
     /// Kept for source compatibility: the service layer now runs watches. The replica answers at
     /// once with [`Answer::ReadOn`].
     #[doc(hidden)]

@@ -66,6 +66,7 @@ mod testing;
 mod timing_log;
 mod values;
 mod waiters;
+mod worker;
 
 pub use applier::TOKEN_LABEL_PREFIX;
 pub use availability::{ELECTION_FLUSHES, LEADERLESS_AFTER_US};
@@ -88,3 +89,4 @@ pub use report::{
     AutomaticReport, Check, Counters, LeaseCounters, MemberReport, Obstacle, Report, ReportTo,
 };
 pub use support::availability::Availability;
+pub use worker::Job;

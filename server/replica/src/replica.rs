@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::mpsc::Receiver;
 
 use engine::disk::Disk;
 use engine::{Engine, Event, Recovered, SpaceLevel};
@@ -51,6 +52,7 @@ use crate::staleness::StalenessBound;
 use crate::timing_log::TimingLog;
 use crate::values::Values;
 use crate::waiters::Waiters;
+use crate::worker::{Job, JobQueue, Worker};
 
 /// Borrows a [`Context`] from the fields of a replica. This is a macro because a method would
 /// borrow the whole replica, including its components.
@@ -62,6 +64,7 @@ macro_rules! context {
             state: &$replica.state,
             out: &mut $replica.out,
             peers: &mut $replica.peers,
+            worker: &$replica.worker,
             now: $replica.now,
             stop: $replica.stop,
         }
@@ -89,6 +92,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     state: Arc<RwLock<State>>,
     out: O,
     peers: Peers,
+    worker: Worker,
     now: Micros,
     stop: Stop,
 
@@ -133,6 +137,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     ready: Ready,
     /// The engine's events, which the next event-loop turn handles.
     events: Vec<Event>,
+    jobs: JobQueue,
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -151,6 +156,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let raft = raft::Config { stands_from: record.admitted, ..options.raft.clone() };
         let raft = Raft::recover(raft, stored, options.seed)?;
         let entry_bytes_max = options.raft.entry_bytes_max as usize;
+        let (worker, jobs) = Worker::new();
         let mut replica = Replica {
             published: Published::new(&state),
             availability: AvailabilityMonitor::default(),
@@ -164,6 +170,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             state: Arc::new(RwLock::new(state)),
             out,
             peers: Peers::new(options.advertise),
+            worker,
             now: Micros(0),
             stop: Stop::No,
             proposer: Proposer::new(entry_bytes_max),
@@ -192,6 +199,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             counters: Counters::default(),
             ready: Ready::default(),
             events: Vec::new(),
+            jobs,
         };
         replica.publish_floors();
         replica.publish_members()?;
@@ -202,6 +210,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// self-check.
     pub fn resume(&mut self, renewals: StateReloads) {
         self.self_check.set_reloads(renewals);
+    }
+
+    /// Hands the replica's background jobs to the caller, who must run them in order. By default,
+    /// the replica runs them between turns. The channel closes when the replica is dropped.
+    ///
+    /// Must be called at most once.
+    pub fn take_jobs(&mut self) -> Receiver<Job> {
+        self.jobs.take().expect("the jobs are taken only once")
     }
 
     /// Limits the node's memory use, which is unlimited by default.

@@ -16,6 +16,7 @@ use crate::input::{Answer, ClientId, ReplyTo};
 use crate::peers::Peers;
 use crate::shutdown::Stop;
 use crate::simulated::{Recorder, Settings, charter, member};
+use crate::worker::{JobQueue, Worker};
 
 /// The link to every peer of a fixture.
 pub(crate) const LINK: Link = Link(1);
@@ -40,6 +41,8 @@ pub(crate) struct Fixture {
     pub(crate) state: RwLock<State>,
     pub(crate) out: Recorder,
     pub(crate) peers: Peers,
+    pub(crate) worker: Worker,
+    pub(crate) jobs: JobQueue,
     pub(crate) now: Micros,
 }
 
@@ -78,12 +81,13 @@ impl Fixture {
         let disk = SimDisk::new(1, SimFaults::none());
         let engine = Settings::default().open(1, &disk).0.engine;
         let (state, peers) = (RwLock::new(State::new()), Peers::default());
-        Fixture { raft, engine, state, out: Recorder::default(), peers, now: Micros(0) }
+        let (out, (worker, jobs)) = (Recorder::default(), Worker::new());
+        Fixture { raft, engine, state, out, peers, worker, jobs, now: Micros(0) }
     }
 
     pub(crate) fn cx(&mut self) -> Context<'_, SimHandle, Recorder> {
-        let Fixture { raft, engine, state, out, peers, now } = self;
-        Context { raft, engine, state, out, peers, now: *now, stop: Stop::No }
+        let Fixture { raft, engine, state, out, peers, worker, now, .. } = self;
+        Context { raft, engine, state, out, peers, worker, now: *now, stop: Stop::No }
     }
 
     /// Delivers a heartbeat from node 2. The heartbeat claims that this node has acknowledged the

@@ -35,7 +35,7 @@ use super::options::{
     replica_options,
 };
 use super::spin::Spin;
-use super::{event_loop, force_new_cluster};
+use super::{event_loop, force_new_cluster, worker_thread};
 use crate::config::NodeConfig;
 use crate::encryption::Encryption;
 use crate::notify::{self, Stage};
@@ -177,6 +177,7 @@ impl Startup {
         let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
         let outbox = outbox.waking_on(runtime.clone());
         let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
+        worker_thread::start(replica.take_jobs(), Arc::clone(&self.inbox))?;
         replica.resume(self.reloads);
         replica.limit_memory(self.config.memory);
         if let Some(policy) = member_policy(&self.config) {

@@ -36,6 +36,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Read(reply_to) => self.reads.open(reply_to.arrived(self.clock.arrived())),
             Input::Scan { revision } => self.compactor.pin(revision),
             Input::FinishPurge => self.compactor.finish_purge(),
+            Input::JobFinished => {}
             Input::Watch { reply_to, after, .. } => {
                 self.out.answer(reply_to, Answer::ReadOn { after });
             }

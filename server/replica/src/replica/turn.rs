@@ -68,7 +68,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.engine.turn(now.0, &mut self.events)?;
         // Replay the log only after `Engine::turn` has submitted its I/O. The disk then reads the
         // next entries while the current ones are being applied.
-        self.replay()
+        self.replay()?;
+        self.jobs.run_next();
+        Ok(())
     }
 
     /// Prepares the event loop to sleep; call it when no input is ready. Returns the latest time
@@ -105,6 +107,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     fn has_work(&self) -> bool {
         !self.events.is_empty()
+            || self.jobs.is_busy()
             || self.applier.is_busy()
             || self.key_expiry.is_busy(self.applier.index(), self.now)
             || self.checkpointer.is_busy(&self.engine, self.now)
