@@ -9,8 +9,11 @@ use crate::disk::blocking::Blocking;
 use crate::error::Unusable;
 use crate::format::CHECKPOINT_HEADER_BYTES;
 
-/// Number of checkpoint blocks per read or write.
+/// Number of checkpoint blocks per read or write while the node serves. A log write may wait
+/// behind one such chunk.
 pub(crate) const CHUNK_BLOCKS: u64 = 4;
+/// Number of blocks per chunk at startup, and for writing a large checkpoint.
+pub(crate) const LARGE_CHUNK_BLOCKS: u64 = 16;
 
 /// Verifies a checkpoint from header to footer and passes its body to `sink`.
 pub(crate) fn stream(
@@ -46,21 +49,22 @@ pub(crate) fn verify(
 
 /// The (offset, length) of each read needed to cover all blocks of a checkpoint.
 pub(crate) fn chunks(body_bytes: u64) -> impl Iterator<Item = (u64, usize)> {
-    let count = block_count(body_bytes).div_ceil(CHUNK_BLOCKS);
-    (0..count).map(move |number| chunk_from(number * CHUNK_BLOCKS, body_bytes))
+    let count = block_count(body_bytes).div_ceil(LARGE_CHUNK_BLOCKS);
+    (0..count)
+        .map(move |number| chunk_from(number * LARGE_CHUNK_BLOCKS, LARGE_CHUNK_BLOCKS, body_bytes))
 }
 
 /// Returns the (offset, length) of the next range of the checkpoint file to read and pass to
-/// `verifier`.
-pub(crate) fn next_chunk(verifier: &Verifier, body_bytes: u64) -> (u64, usize) {
+/// `verifier`: at most `blocks` blocks, or the footer.
+pub(crate) fn next_chunk(verifier: &Verifier, blocks: u64, body_bytes: u64) -> (u64, usize) {
     if verifier.is_at_footer() {
         return (footer_offset(body_bytes), CHECKPOINT_HEADER_BYTES);
     }
-    chunk_from(verifier.next_block(), body_bytes)
+    chunk_from(verifier.next_block(), blocks, body_bytes)
 }
 
-fn chunk_from(first: u64, body_bytes: u64) -> (u64, usize) {
-    let last = (first + CHUNK_BLOCKS).min(block_count(body_bytes)) - 1;
+fn chunk_from(first: u64, blocks: u64, body_bytes: u64) -> (u64, usize) {
+    let last = (first + blocks).min(block_count(body_bytes)) - 1;
     let end = block_offset(last) + block_file_bytes(last, body_bytes) as u64;
     (block_offset(first), usize::try_from(end - block_offset(first)).expect("at most 1 MiB"))
 }

@@ -16,7 +16,7 @@ use crate::checkpoint::bytes::{
     CheckpointHeader, Verifier, block_file_bytes, block_offset, encode_slots, file_bytes_of,
     footer_offset, seal_block,
 };
-use crate::checkpoint::reader::{CHUNK_BLOCKS, next_chunk};
+use crate::checkpoint::reader::{CHUNK_BLOCKS, LARGE_CHUNK_BLOCKS, next_chunk};
 use crate::checkpoint::reserve::SpareFile;
 use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::Check;
@@ -30,8 +30,9 @@ use crate::format::{
 use crate::mutant::{self, Mutant};
 use crate::types::{CheckpointOrigin, ValueSlots};
 
-const CHUNK_BYTES: usize = 4 * CHECKPOINT_BLOCK_BYTES;
-const _: () = assert!(CHUNK_BYTES as u64 == CHUNK_BLOCKS * CHECKPOINT_BLOCK_BYTES as u64);
+/// A checkpoint that announces this size is written and read back in large chunks. One chunk
+/// completes per event-loop turn, so with small ones a busy log would grow as fast as the file.
+const LARGE_BYTES_MIN: u64 = 512 << 20;
 /// Maximum chunk writes in flight.
 const WRITES_MAX: usize = 1;
 /// Maximum full chunks queued for the disk before the writer applies backpressure.
@@ -94,6 +95,8 @@ pub(crate) struct CheckpointWriter {
     blocks: crc32fast::Hasher,
     /// The buffer that collects checkpoint blocks for the next disk write.
     fill: AlignedBuf,
+    /// The number of blocks in a full `fill`.
+    chunk_blocks: u64,
     sealed_in_fill: u64,
     sealed: u64,
     in_block: usize,
@@ -124,6 +127,8 @@ impl CheckpointWriter {
             Some(_) => SPARE_PATH.to_owned(),
             None => format!("{CHECKPOINT_DIR}/{:016x}.{attempt}.tmp", header.info.at.index),
         };
+        let chunk_blocks =
+            if announced < LARGE_BYTES_MIN { CHUNK_BLOCKS } else { LARGE_CHUNK_BLOCKS };
         let mut writer = CheckpointWriter {
             origin,
             final_path,
@@ -137,7 +142,8 @@ impl CheckpointWriter {
             header,
             slots,
             blocks: crc32fast::Hasher::new(),
-            fill: AlignedBuf::zeroed(CHUNK_BYTES),
+            fill: AlignedBuf::zeroed(in_chunk(chunk_blocks) * CHECKPOINT_BLOCK_BYTES),
+            chunk_blocks,
             sealed_in_fill: 0,
             sealed: 0,
             in_block: 0,
@@ -188,7 +194,7 @@ impl CheckpointWriter {
         if !accepts || self.waiting.len() >= WAITING_MAX {
             return 0;
         }
-        let blocks = usize::try_from(CHUNK_BLOCKS - self.sealed_in_fill).expect("at most 4");
+        let blocks = in_chunk(self.chunk_blocks - self.sealed_in_fill);
         blocks * CHECKPOINT_BLOCK_BODY_BYTES - self.in_block
     }
 
@@ -256,7 +262,7 @@ impl CheckpointWriter {
     }
 
     fn block_start(&self) -> usize {
-        usize::try_from(self.sealed_in_fill).expect("at most 4") * CHECKPOINT_BLOCK_BYTES
+        in_chunk(self.sealed_in_fill) * CHECKPOINT_BLOCK_BYTES
     }
 
     /// Writes the header and checksum of the block that is being filled.
@@ -268,7 +274,7 @@ impl CheckpointWriter {
         self.sealed += 1;
         self.sealed_in_fill += 1;
         self.in_block = 0;
-        if self.sealed_in_fill == CHUNK_BLOCKS {
+        if self.sealed_in_fill == self.chunk_blocks {
             self.end_fill();
         }
     }
@@ -280,9 +286,9 @@ impl CheckpointWriter {
         let first = self.sealed - self.sealed_in_fill;
         let body_bytes = if self.is_finished { self.header.info.stored_bytes() } else { u64::MAX };
         let last_bytes = block_file_bytes(first + last, body_bytes);
-        let bytes = usize::try_from(last).expect("at most 4") * CHECKPOINT_BLOCK_BYTES + last_bytes;
-        let buf = if bytes == CHUNK_BYTES {
-            std::mem::replace(&mut self.fill, AlignedBuf::zeroed(CHUNK_BYTES))
+        let bytes = in_chunk(last) * CHECKPOINT_BLOCK_BYTES + last_bytes;
+        let buf = if bytes == self.fill.len() {
+            std::mem::replace(&mut self.fill, AlignedBuf::zeroed(bytes))
         } else {
             let mut buf = AlignedBuf::zeroed(bytes);
             buf.as_mut_slice().copy_from_slice(&self.fill.as_slice()[..bytes]);
@@ -533,6 +539,11 @@ impl CheckpointWriter {
                 self.verifier.insert(Verifier::new(read.0, read.1))
             }
         };
-        Ok(Some(next_chunk(verifier, body_bytes)))
+        Ok(Some(next_chunk(verifier, self.chunk_blocks, body_bytes)))
     }
+}
+
+/// Converts a number of blocks within one chunk.
+fn in_chunk(blocks: u64) -> usize {
+    usize::try_from(blocks).expect("a chunk has at most 16 blocks")
 }

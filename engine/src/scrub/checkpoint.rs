@@ -5,7 +5,7 @@
 //! it is valid in itself.
 
 use crate::checkpoint::bytes::{CheckpointHeader, Verifier, block_offset};
-use crate::checkpoint::reader::next_chunk;
+use crate::checkpoint::reader::{CHUNK_BLOCKS, next_chunk};
 use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::Check;
 use crate::format::{BLOCK_BYTES, CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEADER_BYTES};
@@ -54,7 +54,9 @@ impl CheckpointCheck {
     pub(super) fn next_chunk(&self) -> Option<(u64, usize)> {
         match &self.state {
             State::Header => Some((0, CHECKPOINT_HEADER_BYTES)),
-            State::Blocks(verifier, _) => Some(next_chunk(verifier, self.info.stored_bytes())),
+            State::Blocks(verifier, _) => {
+                Some(next_chunk(verifier, CHUNK_BLOCKS, self.info.stored_bytes()))
+            }
             State::Ended => None,
         }
     }
