@@ -33,6 +33,16 @@ mutants! {
     SnapshotWithoutAnswers,
     /// Snapshots omit the locks (P46).
     SnapshotWithoutLocks,
+    /// Checkpoints are packed one feature level too early, so that a rollback cannot read them.
+    PackedTooEarly,
+    /// Packed checkpoints omit the TTLs and sessions of keys (P46).
+    PackedWithoutLifetimes,
+    /// A block of a packed checkpoint is encoded relative to the block before it.
+    BlockContextKept,
+    /// A restored history need not end at the current keys.
+    HistoryEndUnchecked,
+    /// A checkpoint is finished although its view does not match the state hash (P52).
+    CorruptViewFinished,
     /// A snapshot's header has a different applied index than its contents (P20).
     IndexApart,
     /// A change does not increment the revision, so the next change reuses it (P50).

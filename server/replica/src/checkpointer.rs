@@ -1,8 +1,8 @@
 //! Decides when to checkpoint the state, and writes checkpoints while entries are being applied.
 //!
-//! A checkpoint starts when enough log has accumulated. It is streamed in small steps from a view:
-//! a frozen image of the state at one applied index. The file is opened only once that index is
-//! durable in the local log, so a checkpoint is never ahead of the log.
+//! A checkpoint starts when enough log has accumulated. The worker encodes it from a view, without
+//! the state lock: a frozen image of the state at one applied index. The file is opened only once
+//! that index is durable in the local log, so a checkpoint is never ahead of the log.
 //!
 //! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`]. Members take such
 //! checkpoints in turn; see [`Rotation`].
@@ -10,8 +10,9 @@
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
 use raft::{LogId, Membership, Micros, NodeId, SnapshotMeta};
-use state::{DeferredDrop, State, ViewProgress};
+use state::{DeferredDrop, State};
 
+pub(crate) use self::encoder::{Encoder, Encoding};
 use self::limiter::RateLimiter;
 use self::rotation::Rotation;
 use crate::checkpoint_body::encode_head;
@@ -19,6 +20,7 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::report::Counters;
 
+mod encoder;
 mod limiter;
 mod rotation;
 
@@ -26,8 +28,13 @@ mod rotation;
 /// fail too.
 const RETRY_US: u64 = 1_000_000;
 
-/// Checkpoint bytes streamed per event-loop turn: a few tenths of a millisecond of work.
-const TURN_BYTES_MAX: usize = 128 << 10;
+/// The interval is at least this multiple of the last checkpoint's size. A higher factor makes
+/// checkpoints cheaper per write, and the replay after a crash longer.
+const INTERVAL_FACTOR: u64 = 2;
+
+/// A checkpoint is encoded before the log has grown by this fraction (1/N) of the interval. That
+/// log adds to the replay after a crash, and its writes copy the leaves that the view shares.
+const OVERLAP_DIVISOR: u64 = 8;
 
 /// Limits how many tree nodes of an obsolete state copy are freed per event-loop turn. This takes a
 /// few tenths of a millisecond.
@@ -47,11 +54,11 @@ enum Phase {
     #[default]
     Idle,
     /// The state to checkpoint is frozen, but the log is not durable up to its index yet. The
-    /// fields are the state's log position, the log files that store its values, and an upper bound
-    /// on its size in bytes.
-    Viewing(SnapshotMeta, ValueSlots, u64),
+    /// fields are the state's log position, the log files that store its values, an upper bound on
+    /// its size in bytes, and its encoder.
+    Viewing(Position, ValueSlots, u64, Encoder),
     /// The frozen view of the state is being streamed into the checkpoint file.
-    Streaming,
+    Streaming(Encoder),
     /// The checkpoint file is complete; the engine verifies and renames it.
     Finishing,
 }
@@ -95,8 +102,7 @@ pub(crate) struct Checkpointer {
     limiter: Option<RateLimiter>,
     /// No checkpoint starts before this monotonic time.
     retry_at: Micros,
-    buffer: Vec<u8>,
-    /// Obsolete in-memory trees, left by finished checkpoints, replaced states and large deletes.
+    /// Obsolete in-memory trees, left by replaced states and large deletes.
     /// They are freed in steps, so that a large drop does not stall the event loop.
     deferred: Vec<DeferredDrop>,
 }
@@ -106,7 +112,6 @@ impl Checkpointer {
     /// the size of the last checkpoint is larger, that is the interval.
     pub(crate) fn new(interval_bytes: u64) -> Checkpointer {
         let (phase, retry_at) = (Phase::Idle, Micros(0));
-        let (buffer, deferred) = (Vec::new(), Vec::new());
         Checkpointer {
             interval_bytes,
             rotation: Rotation::default(),
@@ -116,8 +121,7 @@ impl Checkpointer {
             is_last_requested: false,
             limiter: None,
             retry_at,
-            buffer,
-            deferred,
+            deferred: Vec::new(),
         }
     }
 
@@ -151,7 +155,9 @@ impl Checkpointer {
     /// Whether the checkpointer has work to do now: checkpoint bytes to write, or obsolete
     /// in-memory trees to free.
     pub(crate) fn is_busy<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
-        self.streamable_bytes(engine, now) > 0 || !self.deferred.is_empty()
+        let may_encode = self.may_encode(engine, now);
+        matches!(&self.phase, Phase::Streaming(encoder) if encoder.is_busy(engine, may_encode))
+            || !self.deferred.is_empty()
     }
 
     /// Whether the next checkpoint should start as soon as the state allows it.
@@ -167,15 +173,16 @@ impl Checkpointer {
         self.is_requested || self.needs_space || self.is_last_requested
     }
 
-    /// The number of checkpoint bytes that may be streamed in this event-loop turn.
-    fn streamable_bytes<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> usize {
-        let is_ahead =
-            |limiter: RateLimiter| limiter.is_ahead(now, engine.log_bytes_since_checkpoint());
-        let is_throttled = || !self.is_urgent() && self.limiter.is_some_and(is_ahead);
-        if !matches!(self.phase, Phase::Streaming) || is_throttled() {
-            return 0;
-        }
-        engine.checkpoint_room(CheckpointOrigin::Local).min(TURN_BYTES_MAX)
+    /// Returns a function that decides whether the rate limit allows another piece now, given the
+    /// bytes covered so far.
+    fn may_encode<D: Disk>(
+        &self,
+        engine: &Engine<D>,
+        now: Micros,
+    ) -> impl Fn(u64) -> bool + use<D> {
+        let limiter = self.limiter.filter(|_| !self.is_urgent());
+        let log_bytes = engine.log_bytes_since_checkpoint();
+        move |covered| limiter.is_none_or(|limiter| covered <= limiter.allowance(now, log_bytes))
     }
 
     /// Returns how many bytes of log since the last checkpoint make the next checkpoint due. The
@@ -191,7 +198,7 @@ impl Checkpointer {
 
     /// Returns the bytes of log between two regular checkpoints of this node.
     fn period_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
-        self.interval_bytes.max(last_body_bytes(engine).saturating_mul(2))
+        self.interval_bytes.max(last_body_bytes(engine).saturating_mul(INTERVAL_FACTOR))
     }
 
     /// Whether a checkpoint is due by log size, on request, or to free space.
@@ -205,47 +212,43 @@ impl Checkpointer {
 
     /// Starts a checkpoint by opening a frozen view of the state. `meta` is the state's log
     /// position and membership.
-    fn begin<D: Disk>(
-        &mut self,
-        engine: &mut Engine<D>,
-        state: &mut State,
-        meta: SnapshotMeta,
-        now: Micros,
-    ) {
+    fn begin(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, meta: &SnapshotMeta) {
         assert!(matches!(self.phase, Phase::Idle));
-        assert_eq!(state.applied_index(), meta.last.index.0);
-        // Free all remaining compacted history before the checkpoint. Little is left, unless the
-        // checkpoint is overdue.
-        state.trim(u64::MAX);
-        let bytes = state.view_bytes_estimate();
-        let began = (now, engine.log_bytes_since_checkpoint());
-        let share_bytes = self.rotation.share_bytes(self.period_bytes(engine));
+        let view = {
+            let mut state = cx.state.write();
+            assert_eq!(state.applied_index(), meta.last.index.0);
+            // Free all remaining compacted history before the checkpoint. Little is left, unless
+            // the checkpoint is overdue.
+            state.trim(u64::MAX);
+            state.view()
+        };
+        let (bytes, period_bytes) = (view.bytes_max(), self.period_bytes(cx.engine));
+        let began = (cx.now, cx.engine.log_bytes_since_checkpoint());
+        let share_bytes =
+            self.rotation.share_bytes(period_bytes).min(period_bytes / OVERLAP_DIVISOR);
         self.limiter = (!self.is_urgent()).then(|| RateLimiter::new(bytes, began, share_bytes));
         self.rotation.began(self.is_urgent());
         self.is_requested = false;
         self.needs_space = false;
         self.is_last_requested = false;
-        state.view_begin();
-        let slots = engine.value_slots(state.view_slots().to_vec());
-        self.phase = Phase::Viewing(meta, slots, bytes);
+        let at = Position { index: meta.last.index.0, term: meta.last.term.0 };
+        let slots = cx.engine.value_slots(view.slots().to_vec());
+        let mut head = Vec::new();
+        encode_head(meta, &mut head);
+        let bytes = bytes + head.len() as u64;
+        let encoder = Encoder::new(cx.worker, CheckpointOrigin::Local, head, view);
+        self.phase = Phase::Viewing(at, slots, bytes, encoder);
     }
 
     /// Aborts the running checkpoint, because the state is about to be replaced or has failed
     /// verification.
-    pub(crate) fn cancel<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State) {
+    pub(crate) fn cancel<D: Disk>(&mut self, engine: &mut Engine<D>) {
         match std::mem::take(&mut self.phase) {
-            Phase::Idle => {}
-            Phase::Viewing(..) => self.end_view(state),
-            Phase::Streaming => {
+            Phase::Idle | Phase::Viewing(..) => {}
+            Phase::Streaming(_) | Phase::Finishing => {
                 engine.checkpoint_abort(CheckpointOrigin::Local);
-                self.end_view(state);
             }
-            Phase::Finishing => engine.checkpoint_abort(CheckpointOrigin::Local),
         }
-    }
-
-    fn end_view(&mut self, state: &mut State) {
-        self.deferred.extend(state.view_end());
     }
 
     /// Schedules a replaced state to be freed in steps.
@@ -267,70 +270,32 @@ impl Checkpointer {
         }
     }
 
-    /// Whether [`Checkpointer::work`] has anything to do now. If not, the caller need not lock the
-    /// state.
-    fn is_active<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
-        matches!(self.phase, Phase::Viewing(..)) || self.streamable_bytes(engine, now) > 0
-    }
-
-    /// Advances the running checkpoint by one step: opens its file if necessary, then writes a
-    /// limited number of bytes.
-    fn work<D: Disk>(
-        &mut self,
-        engine: &mut Engine<D>,
-        state: &mut State,
-        now: Micros,
-    ) -> Streamed {
-        self.open_file(engine, state, now);
-        self.stream(engine, state, now)
-    }
-
     /// Opens the checkpoint file once the log is durable up to the checkpoint's index.
-    fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State, now: Micros) {
-        let Phase::Viewing(meta, slots, bytes) = &self.phase else { return };
-        if engine.durable().0.index < meta.last.index.0 {
-            return;
-        }
-        let at = Position { index: meta.last.index.0, term: meta.last.term.0 };
-        let (announced, slots) = (*bytes, slots.clone());
-        if let Err(error) = engine.checkpoint_begin(at, CheckpointOrigin::Local, announced, slots) {
-            tracing::warn!(%error, "checkpoint postponed");
-            self.failed(state, now);
-            return;
-        }
-        tracing::info!(index = at.index, bytes = announced, "checkpoint started");
-        let mut head = Vec::new();
-        encode_head(meta, &mut head);
-        engine.checkpoint_push(CheckpointOrigin::Local, &head);
-        self.phase = Phase::Streaming;
+    fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
+        self.phase = match std::mem::take(&mut self.phase) {
+            Phase::Viewing(at, slots, bytes, encoder) if engine.durable().0.index >= at.index => {
+                let begun = engine.checkpoint_begin(at, CheckpointOrigin::Local, bytes, slots);
+                if let Err(error) = begun {
+                    tracing::warn!(%error, "checkpoint postponed");
+                    return self.failed(now);
+                }
+                tracing::info!(index = at.index, bytes, "checkpoint started");
+                Phase::Streaming(encoder)
+            }
+            phase @ (Phase::Idle | Phase::Viewing(..) | Phase::Streaming(_) | Phase::Finishing) => {
+                phase
+            }
+        };
     }
 
-    /// Streams as many bytes as the engine and the rate limiter allow.
-    fn stream<D: Disk>(
-        &mut self,
-        engine: &mut Engine<D>,
-        state: &mut State,
-        now: Micros,
-    ) -> Streamed {
-        let room = self.streamable_bytes(engine, now);
-        if room == 0 {
-            return Streamed::Valid;
-        }
-        self.buffer.clear();
-        let progress = state.view_next(room, &mut self.buffer);
-        engine.checkpoint_push(CheckpointOrigin::Local, &self.buffer);
-        self.deferred.extend(state.view_release_streamed());
-        if let Some(limiter) = &mut self.limiter {
-            limiter.streamed(self.buffer.len());
-        }
-        if progress == ViewProgress::Done {
-            if !state.view_is_valid() {
-                return Streamed::Corrupt;
-            }
-            engine.checkpoint_finish(CheckpointOrigin::Local);
-            self.end_view(state);
-            self.buffer = Vec::new();
-            self.phase = Phase::Finishing;
+    /// Streams as many bytes as the worker, the engine and the rate limiter allow.
+    fn stream<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) -> Streamed {
+        let may_encode = self.may_encode(engine, now);
+        let Phase::Streaming(encoder) = &mut self.phase else { return Streamed::Valid };
+        match encoder.advance(engine, may_encode) {
+            Encoding::More => {}
+            Encoding::Finished => self.phase = Phase::Finishing,
+            Encoding::Corrupt => return Streamed::Corrupt,
         }
         Streamed::Valid
     }
@@ -341,11 +306,8 @@ impl Checkpointer {
     }
 
     /// Records that the checkpoint failed, and starts the backoff.
-    pub(crate) fn failed(&mut self, state: &mut State, now: Micros) {
+    pub(crate) fn failed(&mut self, now: Micros) {
         self.retry_at = Micros(now.0 + RETRY_US);
-        if matches!(self.phase, Phase::Viewing(..) | Phase::Streaming) {
-            self.end_view(state);
-        }
         self.phase = Phase::Idle;
     }
 
@@ -361,15 +323,12 @@ impl Checkpointer {
             let last = conditions.applied;
             let membership = cx.raft.membership_at(last.index).cloned();
             let membership = membership.expect("the log has the membership of the applied index");
-            self.begin(cx.engine, &mut cx.state.write(), SnapshotMeta { last, membership }, cx.now);
+            self.begin(cx, &SnapshotMeta { last, membership });
             counters.checkpoint_begins(cx.now);
         }
         self.sweep();
-        if self.is_active(cx.engine, cx.now) {
-            self.work(cx.engine, &mut cx.state.write(), cx.now)
-        } else {
-            Streamed::Valid
-        }
+        self.open_file(cx.engine, cx.now);
+        self.stream(cx.engine, cx.now)
     }
 
     /// Whether a shutdown should wait, because a checkpoint is running or the final checkpoint is
@@ -420,7 +379,7 @@ pub(crate) fn newest_checkpoint(engine: &Engine<impl Disk>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Fixture;
+    use crate::testing::{Fixture, put_entry};
 
     /// Returns a leader with one applied entry, and conditions that allow a checkpoint.
     fn with_applied_entry() -> (Fixture, Conditions) {
@@ -459,11 +418,47 @@ mod tests {
         assert!(checkpointer.delays_shutdown(&node.cx(), ready));
     }
 
+    /// Returns a leader with one key, and a checkpointer that has begun to stream it.
+    fn streaming(flip: Option<state::BitFlip>) -> (Fixture, Checkpointer) {
+        let (mut node, mut checkpointer) = (Fixture::leader(), Checkpointer::new(1 << 30));
+        node.apply(&put_entry());
+        assert!(flip.is_none_or(|flip| node.state.get_mut().flip(flip, 0)));
+        // The fixture's entries never reach the log, so only an installed checkpoint can begin.
+        let (origin, at) = (CheckpointOrigin::Installed, Position { index: 1, term: 1 });
+        let (view, slots) = (node.state.read().view(), node.engine.value_slots(Vec::new()));
+        node.engine.checkpoint_begin(at, origin, view.bytes_max(), slots).unwrap();
+        checkpointer.phase = Phase::Streaming(Encoder::new(&node.worker, origin, Vec::new(), view));
+        (node, checkpointer)
+    }
+
+    #[test]
+    fn only_the_worker_encodes_and_it_needs_no_state_lock() {
+        let (mut node, mut checkpointer) = streaming(None);
+        let _locked = node.state.write();
+        for _ in 0..3 {
+            assert_eq!(checkpointer.stream(&mut node.engine, node.now), Streamed::Valid);
+            assert!(!checkpointer.is_busy(&node.engine, node.now), "the replica may sleep");
+        }
+        node.jobs.run_next();
+        assert!(checkpointer.is_busy(&node.engine, node.now));
+        assert_eq!(checkpointer.stream(&mut node.engine, node.now), Streamed::Valid);
+        assert!(matches!(checkpointer.phase, Phase::Finishing));
+    }
+
+    #[test]
+    fn checkpoint_of_a_corrupt_state_is_not_finished() {
+        let (mut node, mut checkpointer) = streaming(Some(state::BitFlip::Key));
+        assert_eq!(checkpointer.stream(&mut node.engine, node.now), Streamed::Valid);
+        node.jobs.run_next();
+        assert_eq!(checkpointer.stream(&mut node.engine, node.now), Streamed::Corrupt);
+        assert!(matches!(checkpointer.phase, Phase::Streaming(_)));
+    }
+
     #[test]
     fn failed_checkpoint_is_retried_after_a_backoff() {
         let ((mut node, ready), mut checkpointer) =
             (with_applied_entry(), Checkpointer::new(1 << 30));
-        checkpointer.failed(&mut node.state.write(), node.now);
+        checkpointer.failed(node.now);
         checkpointer.request();
         assert!(!checkpointer.should_start(&node.cx(), ready));
         node.now.0 += RETRY_US;

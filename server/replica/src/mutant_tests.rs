@@ -11,6 +11,8 @@ fn mutants_of_single_parts_are_caught() {
         .assert_caught_by("waiters::tests::replaced_entry_is_distinguished_from_an_applied_one");
     Mutant::KeptAliveWhileExpiring
         .assert_caught_by("sessions::tests::expiring_session_cannot_be_renewed");
+    Mutant::CorruptViewFinished
+        .assert_caught_by("checkpointer::tests::checkpoint_of_a_corrupt_state_is_not_finished");
     Mutant::NamesakeKept.assert_caught_by("peers::tests::link_to_a_replaced_member_is_stale");
     Mutant::RemovedNotTold
         .assert_caught_by("peers::tests::link_to_a_removed_member_closes_after_a_grace_period");

@@ -3,9 +3,10 @@
 
 use std::fmt;
 
-use engine::tree::{StoredKey, Tree};
+use engine::tree::{CompactKey, Drain, StoredKey, Tree};
 
 use crate::changes::Changes;
+use crate::item::Item;
 
 /// A closure that frees one data structure in steps. Each call frees at most the given number of
 /// nodes, and returns true once nothing is left.
@@ -29,6 +30,12 @@ impl DeferredDrop {
     {
         let mut nodes = tree.dismantle();
         self.0.push(Box::new(move |nodes_max| nodes.release_nodes(nodes_max)));
+        self
+    }
+
+    pub(crate) fn with_drain(mut self, mut keys: Drain<Item, CompactKey>) -> DeferredDrop {
+        self.0
+            .push(Box::new(move |leaves_max| !(0..leaves_max).all(|_| keys.visit_leaf(|_, _| {}))));
         self
     }
 

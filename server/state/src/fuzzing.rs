@@ -14,11 +14,11 @@ pub mod trial;
 use bytes::{Bytes, BytesMut};
 
 use self::generator::{Clients, Random, Spread};
-use self::harness::{Download, Node, checkpoint, forge_header, snapshot};
+use self::harness::{Download, Node, checkpoint, forge_header, restore, snapshot};
 use self::trial::Trial;
 use crate::{
-    EntryBuilder, EntryReader, Expander, RestoreError, Restorer, State, encode_command_ref,
-    encode_raise,
+    EntryBuilder, EntryReader, Expander, RestoreError, Restorer, SCALE_LEVEL, State,
+    encode_command_ref, encode_raise,
 };
 
 const FEW: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
@@ -28,7 +28,8 @@ const MANY: Spread = Spread { keys: 250, sessions: 40, locks: 20, tokens: 100 };
 const BYTES_MAX: usize = 4_096;
 
 /// Restores arbitrary bytes as a local checkpoint or a peer's snapshot. The result must be an
-/// error, or a state that has a correct hash and serializes to the same bytes.
+/// error, or a state that has a correct hash and serializes to the same bytes. From version 5, a
+/// state has several encodings, so it must only restore from its own bytes again.
 ///
 /// The first byte selects the source, whether the header's checksum and hash are forged to match,
 /// and the piece size.
@@ -74,7 +75,13 @@ fn read_checkpoint(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError>
     let state = restorer.finish()?;
     assert!(is_state, "a restorable checkpoint must be expandable");
     check_state(&state);
-    assert!(checkpoint(&state) == bytes);
+    let written = checkpoint(&state);
+    if written != bytes {
+        assert!(state.level() >= SCALE_LEVEL);
+        let mut restorer = Restorer::new();
+        restorer.push(&written).unwrap();
+        assert_eq!(restorer.finish().unwrap().hash_history(), state.hash_history());
+    }
     Ok(())
 }
 
@@ -85,8 +92,12 @@ fn read_peer_snapshot(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreErr
     }
     let node = download.finish()?;
     check_state(&node.state);
-    assert!(snapshot(&node) == bytes);
-    assert!(snapshot(&read_with_a_restart(bytes, piece_bytes)) == bytes);
+    let written = snapshot(&node);
+    if written != bytes {
+        assert!(node.state.level() >= SCALE_LEVEL);
+        assert!(snapshot(&restore(&written)) == written);
+    }
+    assert!(snapshot(&read_with_a_restart(bytes, piece_bytes)) == written);
     apply_more(node);
     Ok(())
 }

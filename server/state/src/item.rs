@@ -216,6 +216,12 @@ impl Item {
         version(self) == version(other)
     }
 
+    /// Hashes the key, and the fields that [`Item::is_same_version`] compares.
+    pub(crate) fn version_hash(&self, key: &[u8]) -> u128 {
+        let value = u64::from(self.value.bytes()) | u64::from(self.value.checksum()) << 32;
+        hash_key(key).words([value, self.mod_revision, self.version_word.0]).finish()
+    }
+
     /// Returns true if the item's value still has to be filled in during a restore. A snapshot's
     /// history record may omit a value, which is then copied from the key's current item.
     pub(crate) fn lacks_value(&self) -> bool {

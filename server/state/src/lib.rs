@@ -114,7 +114,7 @@ pub use restore::{ReceivedPrefix, RestoreError, Restorer};
 pub use self_check::BitFlip;
 pub use self_check::CheckStatus;
 pub use session::SessionView;
-pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, ViewProgress};
+pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, View, ViewProgress};
 pub use source::EntrySource;
 pub use store::{HISTORY_MISSING, Order, RevisionError, ScannedKey};
 pub use transaction::sequential_key;

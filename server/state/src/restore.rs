@@ -24,6 +24,7 @@ use crate::lock::Locks;
 use crate::machine::State;
 use crate::metadata::Metadata;
 use crate::session::Sessions;
+use crate::snapshot::packed::{self, Entry};
 use crate::snapshot::records::{
     Counts, Framing, Header, HeaderError, HistoryBounds, Kind, Problem, RecordExtent,
     SNAPSHOT_VERSION, SNAPSHOT_VERSION_MIN,
@@ -40,8 +41,8 @@ mod value_batcher;
 use decoders::{Bounds, Decoders, Wait};
 use history::HistoryBuilder;
 use items::{
-    Values, check_revisions, decode_consumer, decode_item, decode_metadata, decode_revision_meta,
-    decode_session,
+    Values, check_revisions, decode_consumer, decode_item, decode_keys, decode_metadata,
+    decode_revision_meta, decode_session,
 };
 pub use received::ReceivedPrefix;
 use value_batcher::{Ready, ValueBatcher};
@@ -142,8 +143,8 @@ pub struct Restorer {
     locks: Locks,
     /// The builder of the key index; `None` before the header and after the last key.
     keys: Option<KeysBuilder>,
-    /// The number of restored keys that were modified within the retained history.
-    recent: u64,
+    /// The sum of the version hashes of the restored keys that were modified within the history.
+    recent: u128,
     history: Option<HistoryBuilder>,
     input_kind: InputKind,
     /// Threads that decode the keys of a checkpoint, if enabled.
@@ -316,8 +317,14 @@ impl Restorer {
             }
         }
         let store = &mut self.store;
-        let history = self.history.map(|history| history.finish(self.recent)).transpose();
+        let history =
+            self.history.map(|history| history.finish(&store.keys, self.recent)).transpose();
         store.history = history.map_err(RestoreError::Items)?;
+        if let Some(history) =
+            store.history.as_mut().filter(|it| !it.is_complete() && it.len() == 0)
+        {
+            history.seed_meta(header.newest_meta);
+        }
         if header.hidden_below > Some(store.revision) {
             return Err(RestoreError::Counter);
         }
@@ -359,7 +366,7 @@ impl Restorer {
     fn bounds(&self) -> Bounds {
         let history_bounds = self.header.and_then(|header| header.history_bounds);
         let recent_from =
-            history_bounds.map_or(u64::MAX, |history_bounds| history_bounds.kept_from);
+            history_bounds.map_or(u64::MAX, |history_bounds| history_bounds.held_from);
         Bounds { revision: self.store.revision, recent_from }
     }
 
@@ -403,7 +410,7 @@ impl Restorer {
                 self.take_last_chunks()?;
             }
             self.take_record(record, place).map_err(refuse(place.kind))?;
-            self.left.take(place.kind);
+            self.left.take(place);
             *rest = rest.get(record.len()..).unwrap_or_default();
         }
         Ok(())
@@ -422,10 +429,11 @@ impl Restorer {
         let counters = [applied_index, time_ms, revision, grants, sessions_opened];
         let are_bounds_valid = match header.history_bounds {
             None => header.level == FIRST_LEVEL && header.counts.consumers == 0,
-            Some(HistoryBounds { floor, kept_from }) => {
+            Some(HistoryBounds { floor, kept_from, held_from }) => {
                 header.level > FIRST_LEVEL
                     && floor <= revision
                     && matches!(kept_from.checked_sub(floor), Some(0 | 1))
+                    && (kept_from..=revision.saturating_add(1)).contains(&held_from)
             }
         };
         if counters.into_iter().any(|counter| counter > COUNTER_MAX) || !are_bounds_valid {
@@ -447,7 +455,11 @@ impl Restorer {
     fn take_record(&mut self, record: &[u8], place: RecordExtent) -> Result<(), Problem> {
         let (_, body) =
             record.split_at_checked(place.prefix_bytes).expect("the record is complete");
+        let is_own = matches!(self.input_kind, InputKind::Checkpoint);
         match place.kind {
+            Kind::Key | Kind::KeyBlock if is_own => return self.take_own_keys(body, place),
+            Kind::ChangeBlock if is_own => return self.take_change_block(body),
+            Kind::KeyBlock | Kind::ChangeBlock => return Err("only a checkpoint may have blocks"),
             Kind::Metadata => {
                 let (key, value) = decode_metadata(body)?;
                 self.metadata.restore(key, value)?;
@@ -504,22 +516,46 @@ impl Restorer {
         Ok(())
     }
 
-    fn take_item(&mut self, kind: Kind, record: &[u8]) -> Result<(), Problem> {
+    /// Consumes a key or a block of keys from a checkpoint.
+    fn take_own_keys(&mut self, record: &[u8], place: RecordExtent) -> Result<(), Problem> {
         let bounds = self.bounds();
-        if let Some(decoders) = &mut self.decoders
-            && kind == Kind::Key
-        {
-            decoders.take(record, bounds);
-            return Ok(());
-        }
+        let Some(decoders) = &mut self.decoders else {
+            let add = |key: &[u8], item| self.add_key(key, item);
+            return decode_keys((place.kind, record), bounds.revision, add);
+        };
+        decoders.take(record, place, bounds);
+        Ok(())
+    }
+
+    fn take_change_block(&mut self, block: &[u8]) -> Result<(), Problem> {
+        self.end_keys();
+        let history = self.history.as_mut().ok_or(NO_HISTORY)?;
+        let Store { keys, revision, .. } = &self.store;
+        packed::decode(Kind::ChangeBlock, block, |entry| match entry {
+            Entry::Change(key, item, links) => {
+                check_revisions(item, *revision)?;
+                history.add_linked(keys, key, item.clone(), links)
+            }
+            Entry::Previous(key, item) => {
+                check_revisions(item, *revision)?;
+                history.add_previous(Key::new(key), item.clone())
+            }
+            Entry::RevisionMeta(meta) => {
+                history.add_revision_meta(meta);
+                Ok(())
+            }
+            Entry::Key(..) => unreachable!("a block of changes has no keys"),
+        })
+    }
+
+    fn take_item(&mut self, kind: Kind, record: &[u8]) -> Result<(), Problem> {
         let values = match &self.input_kind {
             InputKind::Peer(batcher) if !batcher.is_resuming => Values::Embedded,
             InputKind::Peer(_) | InputKind::Checkpoint => Values::Located,
         };
         let decoded = decode_item(kind, record, values)?;
-        check_revisions(&decoded.item, bounds.revision)?;
+        check_revisions(&decoded.item, self.store.revision)?;
         match &mut self.input_kind {
-            InputKind::Checkpoint if kind == Kind::Key => self.add_key(decoded.key, decoded.item),
             InputKind::Checkpoint => {
                 self.add(Ready::Item(kind, Key::new(decoded.key), decoded.item))
             }
@@ -563,7 +599,7 @@ impl Restorer {
             return self.add_key(key.as_slice(), item);
         }
         self.end_keys();
-        let history = self.history.as_mut().ok_or("the snapshot header declares no history")?;
+        let history = self.history.as_mut().ok_or(NO_HISTORY)?;
         match ready {
             Ready::Item(Kind::Previous, key, item) => history.add_previous(key, item),
             Ready::Item(_, key, item) => history.add_change(&self.store.keys, &key, item),
@@ -575,4 +611,5 @@ impl Restorer {
     }
 }
 
+const NO_HISTORY: Problem = "the snapshot header declares no history";
 const OUT_OF_ORDER: Problem = "it is out of order";

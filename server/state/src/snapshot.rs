@@ -4,9 +4,10 @@
 //! locks, keys and retained changes, each kind in order. A view consists of copy-on-write clones,
 //! which cost nothing until the state changes.
 //!
-//! The stream has two forms. A checkpoint stores each large value as a location in this node's log.
-//! A snapshot for a peer embeds every value; [`Expander`] produces it from a checkpoint, and equal
-//! states produce identical snapshots on all replicas.
+//! The stream has two forms. A checkpoint stores each large value as a location in this node's log,
+//! and from version 5 packs its keys and changes into blocks. A snapshot for a peer has plain records
+//! that embed every value; [`Expander`] produces it from a checkpoint, and equal states produce
+//! identical snapshots on all replicas.
 //!
 //! Only the header has its own checksum. Values carry theirs, the state hash covers all items, and
 //! the storage and transport layers checksum the stream in blocks.
@@ -15,27 +16,34 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::ops::ControlFlow;
 
-use engine::tree::{StoredKey, Tree};
+use engine::tree::{CompactKey, Drain, StoredKey, Tree};
 
 use mutant::Mutant;
 
 use crate::consumers::Consumers;
 use crate::deferred_drop::DeferredDrop;
-use crate::item::{ItemTree, hash_key};
+use crate::item::{Item, hash_key};
 use crate::lease::Lease;
 use crate::lock::{Lock, Locks, hash_with_claims};
 use crate::metadata::Metadata;
+use crate::record_size;
 use crate::session::{Session, Sessions};
 use crate::session_key::session_of_key;
 use crate::store::Store;
 use changes::ChangesView;
+use packed::{Entry, EntryWriter};
 use records::{Framing, Header, Kind};
 
+pub(crate) mod bitmap;
 mod changes;
 mod expand;
+pub(crate) mod packed;
 pub(crate) mod records;
 pub use expand::{Expander, Piece};
 pub use records::SNAPSHOT_VERSION;
+
+/// The first pass over a change takes about as long as encoding this many bytes.
+const MEASURED_CHANGE_BYTES: usize = 32;
 
 /// Whether the checkpoint being written has more bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,9 +55,9 @@ pub enum ViewProgress {
 }
 
 /// A point-in-time copy of the state that is being written as a checkpoint. It also tracks how much
-/// has been written.
+/// has been written. It shares no lock with the state, so any thread may encode it.
 #[derive(Clone)]
-pub(crate) struct View {
+pub struct View {
     stage: Stage,
     framing: Framing,
     consumers: Consumers,
@@ -57,8 +65,11 @@ pub(crate) struct View {
     sessions: Tree<Session>,
     leases: Tree<Lease>,
     locks: Tree<Lock>,
-    keys: ItemTree,
+    keys: Drain<Item, CompactKey>,
     changes: ChangesView,
+    entries: EntryWriter,
+    bytes_max: u64,
+    covered_bytes: u64,
     /// The log files (slots) that hold the checkpoint's large values.
     slots: Vec<u32>,
     /// The expected hash sum of the items that have not been written yet. Each written item's hash
@@ -77,6 +88,8 @@ pub(crate) struct View {
 
 #[derive(Clone, Copy)]
 enum Stage {
+    /// The header waits for the size of the history.
+    Measuring(Header),
     Header(Header),
     Sessions,
     Leases,
@@ -87,9 +100,10 @@ enum Stage {
 }
 
 impl View {
-    /// Clones the tables copy-on-write. `items_hash` is their contribution to the state hash.
+    /// Clones the tables copy-on-write. `items_hash` is their contribution to the state hash, and
+    /// `bytes_max` an upper bound on the size of the checkpoint.
     pub(crate) fn new(
-        header: Header,
+        (header, bytes_max): (Header, u64),
         items_hash: u128,
         store: &Store,
         (consumers, metadata): (&Consumers, &Metadata),
@@ -98,14 +112,17 @@ impl View {
     ) -> View {
         View {
             framing: header.framing(),
-            stage: Stage::Header(header),
+            stage: Stage::Measuring(header),
             consumers: consumers.clone(),
             metadata: metadata.clone(),
             sessions: sessions.table.clone(),
             leases: sessions.leases.table.clone(),
             locks: locks.table.clone(),
-            keys: store.keys.view(),
+            keys: store.keys.view().drain(),
             changes: ChangesView::of(store.history.as_ref()),
+            entries: EntryWriter::new(header.framing()),
+            bytes_max,
+            covered_bytes: 0,
             slots: value_slots(store),
             left: items_hash,
             is_corrupt: false,
@@ -115,32 +132,56 @@ impl View {
         }
     }
 
-    pub(crate) fn slots(&self) -> &[u32] {
+    /// Returns the log slots (log files) that store the checkpoint's large values.
+    pub fn slots(&self) -> &[u32] {
         &self.slots
     }
 
-    /// Appends up to `bytes_max` further bytes of the stream to `out`.
-    pub(crate) fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
+    /// Returns an upper bound on the size of the checkpoint.
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    /// Returns the part of [`View::bytes_max`] that is due to the items encoded so far. Unlike the
+    /// size of the output, it measures the progress however well the items compress.
+    pub fn covered_bytes(&self) -> u64 {
+        self.covered_bytes
+    }
+
+    /// Covers about `bytes_max` further bytes, and appends at most that many to `out`. Any piece may
+    /// be empty.
+    ///
+    /// Requires: `bytes_max` is not 0.
+    pub fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
         assert!(bytes_max > 0, "a piece holds at least one byte");
+        if let Stage::Measuring(header) = self.stage {
+            let measured = self.changes.measure(bytes_max.div_ceil(MEASURED_CHANGE_BYTES));
+            let Some(history_bytes) = measured else { return ViewProgress::More };
+            self.stage = Stage::Header(Header { history_bytes, ..header });
+        }
         let limit = out.len() + bytes_max;
         self.emit_spill(limit, out);
-        while out.len() < limit && !matches!(self.stage, Stage::Done) {
-            self.stage = self.step(limit, out);
+        let end = self.covered_bytes + (limit - out.len()) as u64;
+        while self.covered_bytes < end && !matches!(self.stage, Stage::Done) {
+            self.stage = self.step(end, out);
         }
         self.store_spill(limit, out);
         self.progress()
     }
 
-    /// Returns whether the keys, sessions and locks written to the checkpoint match the state hash,
-    /// and the values stored in memory match their checksums.
-    pub(crate) fn is_valid(&self) -> bool {
+    /// Returns whether the items written to the checkpoint match the state hash, and the values
+    /// stored in memory match their checksums. Memory corruption must not reach a checkpoint,
+    /// because the log before a checkpoint is discarded.
+    ///
+    /// Requires: [`View::next`] has returned all bytes.
+    pub fn is_valid(&self) -> bool {
         assert_eq!(self.progress(), ViewProgress::Done, "the view must be completely streamed");
-        self.left == 0 && !self.is_corrupt
+        self.left == 0 && !self.is_corrupt && !self.changes.is_corrupt()
     }
 
-    /// Takes the copies of the session and lock tables once they are written, so that the caller
-    /// can free them in steps.
-    pub(crate) fn release_streamed(&mut self) -> Option<DeferredDrop> {
+    /// Takes the copies of the session and lock tables once they are written. These tables change
+    /// often, so releasing the copies early avoids copy-on-write costs.
+    pub fn release_streamed(&mut self) -> Option<DeferredDrop> {
         let View { stage, sessions, locks, .. } = self;
         let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Done);
         let has_any = !sessions.is_empty() || !locks.is_empty();
@@ -150,24 +191,30 @@ impl View {
 
     pub(crate) fn into_deferred_drop(self) -> DeferredDrop {
         let View { sessions, leases, locks, keys, changes, .. } = self;
-        let trees = DeferredDrop::default().with(sessions).with(leases).with(locks).with(keys);
-        trees.with_changes(changes.into_changes())
+        let trees = DeferredDrop::default().with(sessions).with(leases).with(locks);
+        trees.with_drain(keys).with_changes(changes.into_changes())
     }
 
-    /// Encodes records of the current stage until `out` reaches `limit` or the stage ends. Returns
-    /// the stage to continue with.
-    fn step(&mut self, limit: usize, out: &mut Vec<u8>) -> Stage {
-        let (framing, next_key) = (self.framing, &mut self.next_key);
+    /// Encodes records of the current stage until `covered_bytes` reaches `end` or the stage ends.
+    /// Returns the stage to continue with.
+    fn step(&mut self, end: u64, out: &mut Vec<u8>) -> Stage {
+        let (framing, next_key, covered) =
+            (self.framing, &mut self.next_key, &mut self.covered_bytes);
+        // Appends a plain record, and returns whether the step may continue.
+        let mut put = |kind: Kind, out: &mut Vec<u8>, encode: &dyn Fn(&mut Vec<u8>)| {
+            let start = out.len();
+            framing.put(kind, out, encode);
+            *covered += (out.len() - start) as u64;
+            *covered < end
+        };
         let (flow, next) = match self.stage {
             Stage::Header(header) => {
                 header.encode(out);
                 for (key, value) in self.metadata.iter() {
-                    framing
-                        .put(Kind::Metadata, out, |out| records::encode_metadata(key, value, out));
+                    put(Kind::Metadata, out, &|out| records::encode_metadata(key, value, out));
                 }
                 for (name, revision) in self.consumers.iter() {
-                    let encode = |out: &mut Vec<u8>| records::encode_consumer(name, revision, out);
-                    framing.put(Kind::Consumer, out, encode);
+                    put(Kind::Consumer, out, &|out| records::encode_consumer(name, revision, out));
                 }
                 (ControlFlow::Continue(()), Stage::Sessions)
             }
@@ -175,9 +222,7 @@ impl View {
                 let flow = stream(&self.sessions, next_key, |key, session| {
                     let id = session_of_key(key);
                     self.left = self.left.wrapping_sub(session.hash_with_window(id));
-                    framing
-                        .put(Kind::Session, out, |out| records::encode_session(id, session, out));
-                    out.len() < limit
+                    put(Kind::Session, out, &|out| records::encode_session(id, session, out))
                 });
                 (flow, Stage::Leases)
             }
@@ -185,10 +230,7 @@ impl View {
                 let flow = stream(&self.leases, next_key, |key, lease| {
                     let session = session_of_key(key);
                     self.left = self.left.wrapping_sub(lease.hash(session));
-                    let encode =
-                        |out: &mut Vec<u8>| records::put_words(lease.to_words(session), out);
-                    framing.put(Kind::Lease, out, encode);
-                    out.len() < limit
+                    put(Kind::Lease, out, &|out| records::put_words(lease.to_words(session), out))
                 });
                 (flow, Stage::Locks)
             }
@@ -196,27 +238,37 @@ impl View {
                 let flow = stream(&self.locks, next_key, |name, lock| {
                     self.left = self.left.wrapping_sub(hash_with_claims(name, lock));
                     let encode = |out: &mut Vec<u8>| records::encode_lock(framing, name, lock, out);
-                    if !mutant::is(Mutant::SnapshotWithoutLocks) {
-                        framing.put(Kind::Lock, out, encode);
-                    }
-                    out.len() < limit
+                    mutant::is(Mutant::SnapshotWithoutLocks) || put(Kind::Lock, out, &encode)
                 });
                 (flow, Stage::Keys)
             }
-            Stage::Keys => {
-                let flow = stream(&self.keys, next_key, |key, item| {
-                    self.left = self.left.wrapping_sub(item.hash(hash_key(key)));
-                    self.is_corrupt |= !item.is_valid();
-                    self.changes.pass_key(item);
-                    framing.put(Kind::Key, out, |out| records::encode_item(key, item, out));
-                    out.len() < limit
-                });
-                (flow, Stage::Changes)
+            Stage::Keys => (self.stream_keys(end, out), Stage::Changes),
+            Stage::Changes => {
+                let budget = (&mut self.covered_bytes, end);
+                (self.changes.stream(&mut self.entries, budget, out), Stage::Done)
             }
-            Stage::Changes => (self.changes.stream(&self.keys, limit, out), Stage::Done),
-            Stage::Done => (ControlFlow::Continue(()), Stage::Done),
+            Stage::Measuring(_) | Stage::Done => unreachable!("the stage has no records"),
         };
         if flow.is_break() { self.stage } else { next }
+    }
+
+    /// Encodes whole leaves until `covered_bytes` reaches `end`. Returns `Continue` after the last.
+    fn stream_keys(&mut self, end: u64, out: &mut Vec<u8>) -> ControlFlow<()> {
+        let prefix_bytes = self.framing.prefix_bytes() as u64;
+        while self.covered_bytes < end {
+            let had_leaf = self.keys.visit_leaf(|key, item| {
+                let key = &*key.bytes();
+                self.left = self.left.wrapping_sub(item.hash(hash_key(key)));
+                self.is_corrupt |= !item.is_valid();
+                self.covered_bytes += prefix_bytes + record_size::item_bytes(key.len(), item);
+                self.entries.put(Entry::Key(key, item), out);
+            });
+            if !had_leaf {
+                self.entries.flush(Kind::KeyBlock, out);
+                return ControlFlow::Continue(());
+            }
+        }
+        ControlFlow::Break(())
     }
 
     fn emit_spill(&mut self, limit: usize, out: &mut Vec<u8>) {

@@ -1,7 +1,7 @@
 //! Rate limit for checkpoints that are not urgent.
 //!
-//! A checkpoint is written slowly enough not to delay requests, but finishes before the next
-//! member's is due. It also finishes within seconds, because data that changes during a checkpoint
+//! A checkpoint is written slowly enough not to delay requests, but finishes long before the next
+//! one is due. It also finishes within seconds, because data that changes during a checkpoint
 //! is held in memory twice.
 
 use raft::Micros;
@@ -20,9 +20,8 @@ pub(super) struct RateLimiter {
     began: Micros,
     /// The log size when the checkpoint began.
     log_bytes: u64,
-    /// The log growth after which the next member's checkpoint is due.
+    /// The log growth by which the checkpoint must be encoded.
     share_bytes: u64,
-    streamed_bytes: u64,
 }
 
 impl RateLimiter {
@@ -33,23 +32,19 @@ impl RateLimiter {
         (began, log_bytes): (Micros, u64),
         share_bytes: u64,
     ) -> RateLimiter {
-        RateLimiter { bytes, began, log_bytes, share_bytes, streamed_bytes: 0 }
+        RateLimiter { bytes, began, log_bytes, share_bytes }
     }
 
-    pub(super) fn streamed(&mut self, bytes: usize) {
-        self.streamed_bytes += bytes as u64;
-    }
-
-    /// Whether more checkpoint bytes have been written than the rate limit allows so far. Writing
-    /// must then pause until time passes or the log grows.
-    pub(super) fn is_ahead(&self, now: Micros, log_bytes: u64) -> bool {
+    /// Returns how many bytes may have been encoded by now. Beyond that, encoding must pause until
+    /// time passes or the log grows.
+    pub(super) fn allowance(&self, now: Micros, log_bytes: u64) -> u64 {
         let share = |part: u64, whole: u64| {
             u128::from(self.bytes) * u128::from(part) / u128::from(whole.max(1))
         };
         let passed_us = now.0 - self.began.0;
         let by_time = share(passed_us, STREAMING_US_MAX).max((passed_us * BYTES_PER_US_MIN).into());
         let by_log = share(log_bytes.saturating_sub(self.log_bytes), self.share_bytes);
-        u128::from(self.streamed_bytes) > by_time + by_log
+        u64::try_from(by_time + by_log).unwrap_or(u64::MAX)
     }
 }
 
@@ -61,12 +56,9 @@ mod tests {
 
     /// Returns the milliseconds needed to stream `bytes` while the log grows at the given rate.
     fn streaming_ms(bytes: u64, log_bytes_per_ms: u64) -> u64 {
-        let mut limiter = RateLimiter::new(bytes, (Micros(7), 11), SHARE_BYTES);
+        let limiter = RateLimiter::new(bytes, (Micros(7), 11), SHARE_BYTES);
         let is_done = |ms: &u64| {
-            while !limiter.is_ahead(Micros(7 + ms * 1000), 11 + ms * log_bytes_per_ms) {
-                limiter.streamed(4 << 10);
-            }
-            limiter.streamed_bytes >= bytes
+            limiter.allowance(Micros(7 + ms * 1000), 11 + ms * log_bytes_per_ms) >= bytes
         };
         (0..10_000).find(is_done).expect("streaming finishes")
     }
@@ -79,7 +71,7 @@ mod tests {
     #[test]
     fn small_checkpoint_streams_at_the_minimum_rate() {
         assert_eq!(streaming_ms(1_600_000, 0), 100);
-        assert_eq!(streaming_ms(4 << 10, 0), 0);
+        assert_eq!(streaming_ms(4 << 10, 0), 1);
     }
 
     #[test]

@@ -138,7 +138,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let state = Arc::clone(&self.state);
         let mut state = state.write();
         if last.index > self.applier.index() {
-            self.checkpointer.cancel(&mut self.engine, &mut state);
+            self.checkpointer.cancel(&mut self.engine);
             self.checkpointer.defer_drop_state(std::mem::replace(&mut *state, new_state));
             self.applier.skip_to(last);
             self.publish_permissions(&state);

@@ -70,7 +70,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Event::CheckpointFailed { error, .. } => {
                 tracing::warn!(%error, "checkpoint failed");
                 self.counters.checkpoints_failed += 1;
-                self.checkpointer.failed(&mut self.state.write(), self.now);
+                self.checkpointer.failed(self.now);
             }
             Event::CheckpointBytes { id, result } => {
                 self.snapshots.handle_checkpoint_read(

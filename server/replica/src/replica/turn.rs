@@ -232,10 +232,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if !self.self_check.quarantine(&mut context!(self), finding, self.applier.index()) {
             return;
         }
-        let mut state = self.state.write();
-        state.quarantine();
-        self.checkpointer.cancel(&mut self.engine, &mut state);
-        drop(state);
+        self.state.write().quarantine();
+        self.checkpointer.cancel(&mut self.engine);
         // Discard the outcomes that were retained for forwarded commands, because they were
         // computed from the corrupt state.
         self.forwarder.forget_outcomes();

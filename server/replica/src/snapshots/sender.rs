@@ -49,6 +49,8 @@ struct Sending {
 struct Stream {
     /// Bytes of the checkpoint that were read.
     read: u64,
+    /// Bytes of the checkpoint that precede the state.
+    head_bytes: u64,
     /// Bytes of the snapshot that were sent, including those of earlier attempts.
     sent: u64,
     /// Bytes that remain to be skipped because the receiver already has them.
@@ -282,8 +284,9 @@ impl Sending {
     }
 
     fn send_bytes(&self, send: SendId, offset: u64, bytes: Bytes, out: &mut impl Outbox) {
-        let located = self.stream.expander.located_bytes().unwrap_or(0);
-        let total = self.info.body_bytes + located;
+        let (head_bytes, expander) = (self.stream.head_bytes, &self.stream.expander);
+        let state_bytes = expander.snapshot_bytes(self.info.body_bytes - head_bytes);
+        let total = head_bytes + state_bytes.unwrap_or(0);
         let chunk = PeerMessage::SnapshotChunk { send, offset, total, bytes };
         out.send(self.peer, self.link, Lane::Bulk, chunk);
     }
@@ -305,7 +308,8 @@ impl Stream {
             let length = bytes.first_chunk::<4>().map(|length| u32::from_le_bytes(*length));
             let head = length.and_then(|length| bytes.split_at_checked(4 + length as usize));
             let (head, rest) = head.ok_or("the checkpoint's header is truncated")?;
-            self.pieces_bytes += head.len() as u64;
+            self.head_bytes = head.len() as u64;
+            self.pieces_bytes += self.head_bytes;
             self.pieces.push_back(Piece::Bytes(head.to_vec()));
             state = rest;
         }

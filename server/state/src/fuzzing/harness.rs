@@ -217,8 +217,7 @@ pub fn expand(checkpoint: &[u8], log: &FakeLog, piece_bytes: usize) -> Vec<u8> {
         }
     }
     assert_eq!(snapshot.len() as u64, bytes);
-    let located = expander.located_bytes().unwrap();
-    assert_eq!(snapshot.len() as u64, checkpoint.len() as u64 + located);
+    assert_eq!(expander.snapshot_bytes(checkpoint.len() as u64), Some(bytes));
     snapshot
 }
 
@@ -291,10 +290,10 @@ pub fn forge_header(bytes: &mut [u8], hash: u128) {
     let end = match bytes[8] {
         2 => 104,
         3 => 128,
-        _ => {
+        version => {
             // Measure the header with the checkpoint of an empty state, which contains no records.
             let mut empty = Node::new();
-            empty.raise(crate::LEASE_LEVEL);
+            empty.raise(if version == 4 { crate::LEASE_LEVEL } else { crate::SCALE_LEVEL });
             checkpoint(&empty.state).len() - 8
         }
     };

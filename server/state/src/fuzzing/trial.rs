@@ -13,7 +13,7 @@ use super::harness::{Node, checkpoint, restore, snapshot, trim};
 use super::model::{Model, ModelLease};
 use crate::{
     Applied, ChangeRef, CheckStatus, Claim, EXPIRY_BATCH_LEVEL, HISTORY_LEVEL, ItemRef,
-    LEASE_LEVEL, Order, Restorer, RevisionError, ViewProgress,
+    LEASE_LEVEL, Order, Restorer, RevisionError, SCALE_LEVEL, ViewProgress,
 };
 
 pub struct Trial {
@@ -89,8 +89,8 @@ impl Trial {
     /// high as the randomly chosen target.
     fn raise(&mut self) {
         self.model.begin_history();
-        let level =
-            [HISTORY_LEVEL, LEASE_LEVEL, EXPIRY_BATCH_LEVEL][self.clients.random.below_usize(3)];
+        let level = [HISTORY_LEVEL, LEASE_LEVEL, EXPIRY_BATCH_LEVEL, SCALE_LEVEL]
+            [self.clients.random.below_usize(4)];
         for node in [&mut self.node, &mut self.replica] {
             node.raise(level);
         }

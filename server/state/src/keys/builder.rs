@@ -14,15 +14,15 @@ pub(crate) struct KeysBuilder {
     totals: Totals,
     expiry_index: ExpiryIndex,
     count: u64,
-    /// The first revision of the retained history. `recent` counts the keys modified at or after
-    /// it, so that a restore can validate the history.
+    /// The first revision of the retained history. `recent` sums the version hashes of the keys
+    /// modified at or after it, so that a restore can validate the history.
     recent_from: u64,
-    recent: u64,
+    recent: u128,
     last: Vec<u8>,
 }
 
 impl KeysBuilder {
-    /// Creates a builder that also counts the keys modified at or after `recent_from`.
+    /// Creates a builder that also sums the keys modified at or after `recent_from`.
     pub(crate) fn new(recent_from: u64) -> KeysBuilder {
         let (tree, totals, expiry_index) = Default::default();
         KeysBuilder {
@@ -48,7 +48,9 @@ impl KeysBuilder {
         }
         self.totals.add(key, hash_key(key), &item);
         update_expiry(&mut self.expiry_index, key, 0, item.end);
-        self.recent += u64::from(item.mod_revision >= self.recent_from);
+        if item.mod_revision >= self.recent_from {
+            self.recent = self.recent.wrapping_add(item.version_hash(key));
+        }
         self.tree.push(key, item);
         self.last.clear();
         self.last.extend_from_slice(key);
@@ -70,12 +72,12 @@ impl KeysBuilder {
         self.tree.push_run(run);
         self.last = last;
         self.count += count;
-        self.recent += recent;
+        self.recent = self.recent.wrapping_add(recent);
         Ok(())
     }
 
-    /// Returns the keys, and how many of them were modified at or after `recent_from`.
-    pub(crate) fn finish(self) -> (Keys, u64) {
+    /// Returns the keys, and the hash sum of those modified at or after `recent_from`.
+    pub(crate) fn finish(self) -> (Keys, u128) {
         let KeysBuilder { tree, totals, expiry_index, recent, .. } = self;
         let (tree, pass) = (tree.finish(), Pass::default());
         (Keys { tree, totals, pass, expiry_index, deferred: None }, recent)
@@ -95,10 +97,10 @@ pub(crate) struct KeysChunk {
     /// The position of this batch's first key among all keys of the checkpoint.
     pub(crate) first_key: u64,
     pub(crate) count: u64,
-    /// The first revision of the retained history. `recent` counts the keys modified at or after
-    /// it, so that a restore can validate the history.
+    /// The first revision of the retained history. `recent` sums the version hashes of the keys
+    /// modified at or after it, so that a restore can validate the history.
     recent_from: u64,
-    recent: u64,
+    recent: u128,
     first: Vec<u8>,
     last: Vec<u8>,
 }
@@ -135,7 +137,9 @@ impl KeysChunk {
         if item.end != 0 {
             self.expiry_index.push((key.into(), item.end));
         }
-        self.recent += u64::from(item.mod_revision >= self.recent_from);
+        if item.mod_revision >= self.recent_from {
+            self.recent = self.recent.wrapping_add(item.version_hash(key));
+        }
         self.run.push(key, item);
         self.last.clear();
         self.last.extend_from_slice(key);

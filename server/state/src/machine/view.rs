@@ -5,31 +5,34 @@ use super::State;
 use mutant::Mutant;
 
 use crate::deferred_drop::DeferredDrop;
-use crate::history::History;
+use crate::history::{History, RevisionMeta};
 use crate::lock::Lock;
-use crate::snapshot::records::{Counts, Header, HistoryBounds};
-use crate::snapshot::{View, ViewProgress, records};
+use crate::snapshot::records::{Counts, Framing, Header, HistoryBounds};
+use crate::snapshot::{View, ViewProgress, packed, records};
 
 impl State {
-    /// Opens a view at the current applied index. A view is a point-in-time copy of the state, used
-    /// to write a checkpoint. It uses memory only for data that changes while it is open.
+    /// Returns a view at the current applied index. A view is a point-in-time copy of the state, used
+    /// to write a checkpoint. It uses memory only for data that changes before it is written.
     ///
-    /// Requires: no view is open, no key is [unpurged](State::unpurged), all compacted changes are
+    /// Requires: no key is [unpurged](State::unpurged), all compacted changes are
     /// [freed](State::untrimmed), and no entry is [partially applied](State::is_within_entry).
-    pub fn view_begin(&mut self) {
-        assert!(self.view.is_none(), "only one view may be open");
+    pub fn view(&self) -> View {
         assert!(!self.is_within_entry(), "a view cannot start within an entry");
         assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
-        let State { store, consumers, metadata, sessions, locks, .. } = &*self;
-        let view = View::new(
-            self.header(self.hash()),
-            self.hash_items(),
-            store,
-            (consumers, metadata),
-            sessions,
-            locks,
-        );
-        self.view = Some(view);
+        let State { store, consumers, metadata, sessions, locks, .. } = self;
+        let mut header = self.header(self.hash());
+        let plain_bytes = self.plain_bytes(&header);
+        header.state_bytes = plain_bytes + store.keys.located_bytes();
+        let header = (header, self.checkpoint_bytes_max(&header, plain_bytes));
+        View::new(header, self.hash_items(), store, (consumers, metadata), sessions, locks)
+    }
+
+    /// Opens a [view](State::view) that the state itself holds.
+    ///
+    /// Requires: no such view is open, and [`State::view`] may be called.
+    pub fn view_begin(&mut self) {
+        assert!(self.view.is_none(), "only one view may be open");
+        self.view = Some(self.view());
     }
 
     /// Returns the log slots (log files) that store the values of the checkpoint being written.
@@ -39,8 +42,7 @@ impl State {
         self.view.as_ref().expect("a view is open").slots()
     }
 
-    /// Appends the next piece of the checkpoint to `out`, at most `bytes_max` bytes. The last piece
-    /// may be empty.
+    /// Appends the next piece of the checkpoint to `out`; see [`View::next`].
     ///
     /// Requires: [`State::view_begin`] has opened a point-in-time view of the state, and
     /// `bytes_max` is not 0.
@@ -48,8 +50,7 @@ impl State {
         self.view.as_mut().expect("a view is open").next(bytes_max, out)
     }
 
-    /// Returns whether the items written to the checkpoint match the state hash. Memory corruption
-    /// must not reach a checkpoint, because the log before a checkpoint is discarded.
+    /// Returns whether the written items match the state hash; see [`View::is_valid`].
     ///
     /// Requires: a point-in-time view of the state is open, and [`State::view_next`] has returned
     /// all of its bytes.
@@ -57,9 +58,7 @@ impl State {
         self.view.as_ref().expect("a view is open").is_valid()
     }
 
-    /// Takes the checkpoint's copy of the session and lock tables once they have been written, so
-    /// that the caller can free it in steps. These tables change often, so releasing the copy early
-    /// avoids copy-on-write costs.
+    /// Takes the tables that have been written; see [`View::release_streamed`].
     pub fn view_release_streamed(&mut self) -> Option<DeferredDrop> {
         self.view.as_mut()?.release_streamed()
     }
@@ -75,19 +74,29 @@ impl State {
     /// state keeps no history. Scans the sessions, locks and change feed consumers, but not the
     /// keys or the history.
     pub fn view_bytes_estimate(&self) -> u64 {
+        // The hash does not affect the size, and computing it would visit the unpurged keys.
+        let header = self.header(0);
+        self.checkpoint_bytes_max(&header, self.plain_bytes(&header))
+    }
+
+    fn checkpoint_bytes_max(&self, header: &Header, plain_bytes: u64) -> u64 {
+        let bytes = plain_bytes + self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
+        if header.framing() == Framing::Packed { packed::bytes_max(bytes) } else { bytes }
+    }
+
+    /// Returns the size of the header and of the plain records before the history, with locations
+    /// instead of large values.
+    fn plain_bytes(&self, header: &Header) -> u64 {
         let sessions =
             self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));
         let consumers = self.consumers.iter().map(|(name, _)| records::consumer_bytes(name));
-        // The hash does not affect the size, and computing it would visit the unpurged keys.
-        let header = self.header(0);
         let lock_bytes =
             |(name, lock): (&[u8], &Lock)| records::lock_bytes(header.framing(), name, lock);
         let locks = self.locks.table.iter().map(lock_bytes);
         let heads =
             (header.counts.sum() - header.counts.changes) * header.framing().prefix_bytes() as u64;
-        let changes = self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
         let others = sessions.sum::<u64>() + locks.sum::<u64>() + consumers.sum::<u64>();
-        let others = others + heads + changes + header.counts.leases * records::LEASE_BYTES as u64;
+        let others = others + heads + header.counts.leases * records::LEASE_BYTES as u64;
         let metadata =
             self.metadata.iter().map(|(_, value)| records::METADATA_HEADER_BYTES + value.len());
         let others = others + metadata.sum::<usize>() as u64;
@@ -119,7 +128,15 @@ impl State {
             history_bounds: history.map(|history| HistoryBounds {
                 floor: history.floor(),
                 kept_from: history.kept_from(),
+                held_from: history.held_from(),
             }),
+            state_bytes: 0,
+            history_bytes: 0,
+            keys_located_bytes: self.store.keys.located_bytes(),
+            // Whether an empty, complete history still has a time differs between replicas.
+            newest_meta: history
+                .filter(|history| history.len() > 0 || !history.is_complete())
+                .map_or_else(RevisionMeta::default, History::newest_meta),
         }
     }
 }

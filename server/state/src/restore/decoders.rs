@@ -11,16 +11,16 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 
 use super::OUT_OF_ORDER;
-use super::items::{DecodedItem, Values, check_revisions, decode_item};
+use super::items::decode_keys;
 use crate::keys::KeysChunk;
-use crate::snapshot::records::{Kind, Problem};
+use crate::snapshot::records::{Kind, Problem, RecordExtent};
 use engine::bytes_reader::{Cursor, length_u32};
 
 /// The size of the chunk that a worker decodes at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// A chunk of length-prefixed key records. `first_key` is the position of its first key in the
-/// checkpoint.
+/// A chunk of key records, each after a byte that marks a block, and its length. `first_key` is the
+/// position of its first key in the checkpoint.
 struct Job {
     number: u64,
     first_key: u64,
@@ -33,7 +33,7 @@ struct Job {
 pub(super) struct Bounds {
     /// The store's revision, which no item may exceed.
     pub(super) revision: u64,
-    /// Keys modified at or after this revision are counted, to validate the history.
+    /// Keys modified at or after this revision are summed, to validate the history.
     pub(super) recent_from: u64,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Decoders {
     /// The chunk that is being filled.
     bytes: Vec<u8>,
     keys_in_bytes: u64,
-    /// The number of key records received so far.
+    /// The number of keys received so far.
     keys: u64,
     dispatched: u64,
     taken: u64,
@@ -81,13 +81,14 @@ impl Decoders {
         }
     }
 
-    /// Appends a key record to the current chunk, and dispatches the chunk when it is full.
-    pub(super) fn take(&mut self, record: &[u8], bounds: Bounds) {
+    /// Appends a key or a block to the current chunk, and dispatches the chunk when it is full.
+    pub(super) fn take(&mut self, record: &[u8], extent: RecordExtent, bounds: Bounds) {
+        self.bytes.push(extent.kind.is_block().into());
         let length = length_u32(record.len());
         self.bytes.extend_from_slice(&length.to_le_bytes());
         self.bytes.extend_from_slice(record);
-        self.keys += 1;
-        self.keys_in_bytes += 1;
+        self.keys += extent.count;
+        self.keys_in_bytes += extent.count;
         if self.bytes.len() >= CHUNK_BYTES {
             self.dispatch(bounds);
         }
@@ -160,16 +161,13 @@ fn work(waiting: &Mutex<Receiver<Job>>, done: &Sender<(u64, DecodedChunk)>) {
 fn decode(job: &Job) -> DecodedChunk {
     let mut chunk = KeysChunk::new(job.first_key, job.bounds.recent_from);
     let mut reader = Cursor::new(&job.bytes);
-    while let Some(length) = reader.u32() {
-        let number = job.first_key + chunk.count;
+    while let Some((is_block, length)) = reader.u8().zip(reader.u32()) {
+        let kind = if is_block == 0 { Kind::Key } else { Kind::KeyBlock };
         let record = reader.take(length as usize).expect("a chunk contains only complete records");
-        let decoded = decode_item(Kind::Key, record, Values::Located);
-        let DecodedItem { key, item, .. } = decoded.map_err(|problem| (number, problem))?;
-        if !chunk.accepts(key) {
-            return Err((number, OUT_OF_ORDER));
-        }
-        check_revisions(&item, job.bounds.revision).map_err(|problem| (number, problem))?;
-        chunk.push(key, item);
+        let decoded = decode_keys((kind, record), job.bounds.revision, |key, item| {
+            chunk.accepts(key).then(|| chunk.push(key, item)).ok_or(OUT_OF_ORDER)
+        });
+        decoded.map_err(|problem| (job.first_key + chunk.count, problem))?;
     }
     Ok(chunk)
 }

@@ -1,16 +1,26 @@
-//! Rebuilds the history from snapshot records. A change record omits the key's previous item, which
-//! is taken from the key's preceding change.
+//! Rebuilds the history from snapshot records. A change omits the key's previous item, which is
+//! taken from the key's preceding change. A packed change names that change; for a plain record, a
+//! hash table finds it.
+//!
+//! The changes that no later change replaces must be the current items of the recently modified
+//! keys. Comparing two sums of hashes verifies this without looking up the keys.
 #![deny(clippy::indexing_slicing)]
 
 use std::hash::{BuildHasher, RandomState};
 
 use engine::tree::{CompactKey, Key, StoredKey};
 use hashbrown::HashTable;
+use mutant::Mutant;
 
+use crate::history::backfill::follows;
 use crate::history::{History, MetaRun, RevisionMeta};
 use crate::item::Item;
 use crate::keys::Keys;
+use crate::snapshot::bitmap::Bitmap;
+use crate::snapshot::packed::Links;
 use crate::snapshot::records::{HistoryBounds, Problem};
+
+const UNMATCHED_END: Problem = "the latest changes in the history do not match the current keys";
 
 pub(super) struct HistoryBuilder {
     history: History,
@@ -21,15 +31,12 @@ pub(super) struct HistoryBuilder {
     /// The key and item from a pending "previous version" record. Such a record precedes a key's
     /// first change in the history, and holds the item that the change replaces.
     previous: Option<(Key, Item)>,
-    /// The keys for which a change has been restored so far. The table is never iterated, so its
-    /// random order cannot affect the result.
+    /// The keys of the plain records so far. The table is never iterated, so its random order
+    /// cannot affect the result.
     seen: HashTable<ChangedKey>,
     hasher: RandomState,
-    /// The number of restored changes that wrote their key's current item.
-    newest: u64,
-    /// The number of keys whose restored history does not yet end at their current item. It must be
-    /// 0 when the restore finishes.
-    open: u64,
+    /// The changes that a later change of their key follows, counted from the first change.
+    replaced: Bitmap,
 }
 
 /// Tracks one key that has at least one restored change. The key's bytes are not stored here; they
@@ -38,22 +45,18 @@ struct ChangedKey {
     hash: u64,
     /// The position in the change list of the key's latest restored change.
     last: u64,
-    /// The `mod_revision` of the key's current item, cached so that most changes need no index
-    /// lookup.
-    newest_revision: Option<u64>,
 }
 
 impl HistoryBuilder {
     pub(super) fn new(past: HistoryBounds, revision: u64) -> HistoryBuilder {
         HistoryBuilder {
-            history: History::new(past.floor, past.kept_from),
+            history: History::partial(past.floor, past.kept_from, past.held_from),
             revision,
             meta: None,
             previous: None,
             seen: HashTable::new(),
             hasher: RandomState::new(),
-            newest: 0,
-            open: 0,
+            replaced: Bitmap::default(),
         }
     }
 
@@ -62,7 +65,7 @@ impl HistoryBuilder {
     }
 
     pub(super) fn add_previous(&mut self, key: Key, item: Item) -> Result<(), Problem> {
-        if item.mod_revision >= self.history.kept_from() {
+        if item.mod_revision >= self.history.held_from() {
             return Err("its revision must be older than the retained history, but is not");
         }
         match self.previous.replace((key, item)) {
@@ -71,39 +74,73 @@ impl HistoryBuilder {
         }
     }
 
-    /// Validates and appends a change. `keys` must contain all keys of the snapshot.
+    /// Validates and appends the change of a plain record. `keys` must contain all keys of the
+    /// snapshot.
     pub(super) fn add_change(
         &mut self,
         keys: &Keys,
         key: &Key,
         mut after: Item,
     ) -> Result<(), Problem> {
-        let number = self.check_position(&after)?;
-        let (shared, last, newest_revision) = self.record_change(keys, key, number);
-        let as_newest = |item: &Item| {
-            let found = newest_revision.filter(|revision| *revision == item.mod_revision);
-            found.and_then(|_| keys.item(key.as_slice())).filter(|it| it.is_same_version(item))
-        };
-        let is_open = |item: &Item| match newest_revision {
-            Some(_) => as_newest(item).is_none(),
-            None => !item.is_absent(),
-        };
-        match as_newest(&after) {
-            Some(newest) => {
-                after.value = newest.value.clone();
-                self.newest += 1;
-            }
-            None if after.lacks_value() => {
-                return Err("it omits its value but does not match the key's current version");
-            }
-            None => self.open += u64::from(is_open(&after)),
+        let key = key.as_slice();
+        if after.lacks_value() {
+            let current = keys.item(key).filter(|current| current.is_same_version(&after));
+            let mismatch = "it omits its value but does not match the key's current version";
+            after.value = current.ok_or(mismatch)?.value.clone();
         }
-        let last = last.and_then(|last| self.history.changes().get(last)).map(|last| &last.after);
-        self.open -= u64::from(last.is_some_and(is_open));
-        let before = match (self.previous.take(), last) {
-            (None, last) => last.filter(|item| !item.is_absent()).cloned(),
-            (Some((previous, item)), None) if previous == *key => Some(item),
-            (Some(_), _) => return Err("the previous version of its key is recorded twice"),
+        let last = self.record_change(key);
+        self.append(keys, key, after, last)
+    }
+
+    /// Like [`HistoryBuilder::add_change`], for a packed change.
+    pub(super) fn add_linked(
+        &mut self,
+        keys: &Keys,
+        key: &[u8],
+        after: Item,
+        links: Links,
+    ) -> Result<(), Problem> {
+        let last = self.history.changes().end().checked_sub(links.distance);
+        let last = last.ok_or("it refers to a change before the history")?;
+        self.append(keys, key, after, Some(last).filter(|_| links.distance > 0))
+    }
+
+    /// Records the next change as the latest one of `key`, and returns the number of the key's
+    /// previous change.
+    fn record_change(&mut self, key: &[u8]) -> Option<u64> {
+        let (hash, changes) = (self.hasher.hash_one(key), self.history.changes());
+        let is_it = |seen: &ChangedKey| {
+            seen.hash == hash && changes.get(seen.last).is_some_and(|last| last.key == *key)
+        };
+        if let Some(seen) = self.seen.find_mut(hash, is_it) {
+            return Some(std::mem::replace(&mut seen.last, changes.end()));
+        }
+        self.seen.insert_unique(hash, ChangedKey { hash, last: changes.end() }, |seen| seen.hash);
+        None
+    }
+
+    /// Appends a change. `last` is the number of the key's previous change.
+    fn append(
+        &mut self,
+        keys: &Keys,
+        key: &[u8],
+        after: Item,
+        last: Option<u64>,
+    ) -> Result<(), Problem> {
+        self.check_position(&after)?;
+        let (shared, before) = match (last, self.previous.take()) {
+            (Some(number), None) => {
+                let changes = self.history.changes();
+                let last = changes.get(number).filter(|last| last.key == *key);
+                let last = last.filter(|_| self.replaced.insert(number - changes.first()));
+                let last = last.ok_or("it does not refer to the latest change of its key")?;
+                (last.key.clone(), Some(&last.after).filter(|item| !item.is_absent()).cloned())
+            }
+            (None, None) => (self.shared_key(keys, key), None),
+            (None, Some((previous, item))) if previous.as_slice() == key => {
+                (self.shared_key(keys, key), Some(item))
+            }
+            (_, Some(_)) => return Err("the previous version of its key is recorded twice"),
         };
         if !follows(before.as_ref(), &after) {
             return Err(
@@ -117,40 +154,20 @@ impl HistoryBuilder {
         Ok(())
     }
 
-    /// Records change `number` as the latest change of `key`. Returns a copy of the key that
-    /// shares memory with the index and earlier changes, the number of the key's previous change,
-    /// and the `mod_revision` of its current item ([`ChangedKey::newest_revision`]).
-    fn record_change(
-        &mut self,
-        keys: &Keys,
-        key: &[u8],
-        number: u64,
-    ) -> (CompactKey, Option<u64>, Option<u64>) {
-        let (hash, changes) = (self.hasher.hash_one(key), self.history.changes());
-        let is_it = |seen: &ChangedKey| {
-            seen.hash == hash && changes.get(seen.last).is_some_and(|last| last.key == *key)
-        };
-        if let Some(seen) = self.seen.find_mut(hash, is_it) {
-            let shared = changes.get(seen.last).expect("the lookup compared its key").key.clone();
-            return (shared, Some(std::mem::replace(&mut seen.last, number)), seen.newest_revision);
-        }
-        let (stored, newest) = keys.entry(key).unzip();
-        let newest_revision = newest.map(|item| item.mod_revision);
-        self.seen.insert_unique(hash, ChangedKey { hash, last: number, newest_revision }, |seen| {
-            seen.hash
-        });
-        // The keys of a range delete follow each other, and can share a prefix.
-        let deleted = || CompactKey::beside(key, || changes.last().map(|last| &last.key));
-        (stored.map_or_else(deleted, CompactKey::clone), None, newest_revision)
+    /// Returns a copy of `key`. A long key shares its prefix with the index or, as the keys of a
+    /// range delete do, with the change before.
+    fn shared_key(&self, keys: &Keys, key: &[u8]) -> CompactKey {
+        let copy = CompactKey::beside(key, || self.history.changes().last().map(|last| &last.key));
+        let stored = if copy.heap_bytes() == 0 { None } else { keys.entry(key) };
+        stored.map_or(copy, |(stored, _)| stored.clone())
     }
 
-    /// Checks that the next change is in order, and returns its number in the change list. `after`
-    /// is the item that the change wrote. It must follow the last restored change, both by revision
-    /// and by position within the revision.
-    fn check_position(&self, after: &Item) -> Result<u64, Problem> {
+    /// Checks that the next change is in order. `after` is the item that the change wrote. It must
+    /// follow the last restored change, both by revision and by position within the revision.
+    fn check_position(&self, after: &Item) -> Result<(), Problem> {
         let changes = self.history.changes();
-        let (number, revision) = (changes.end(), after.mod_revision);
-        if !(self.history.kept_from()..=self.revision).contains(&revision)
+        let revision = after.mod_revision;
+        if !(self.history.held_from()..=self.revision).contains(&revision)
             || changes.last().is_some_and(|last| last.revision() > revision)
         {
             return Err("its revision is out of order");
@@ -161,27 +178,35 @@ impl HistoryBuilder {
         if after.version_word.sub_revision() != sub_revision {
             return Err("its position among the changes of its revision is wrong");
         }
-        Ok(number)
+        Ok(())
     }
 
     /// Returns the history, after checking that each key's last change matches its current item.
-    /// `recent` is the number of current keys that were modified within the history.
-    pub(super) fn finish(self, recent: u64) -> Result<History, Problem> {
-        if self.previous.is_some() || self.open > 0 || self.newest != recent {
-            return Err("the latest changes in the history do not match the current keys");
+    /// `recent` is the sum of the version hashes of the keys that were modified within the history.
+    pub(super) fn finish(self, keys: &Keys, recent: u128) -> Result<History, Problem> {
+        let HistoryBuilder { mut history, previous, replaced, .. } = self;
+        let mut latest = 0_u128;
+        let (first, end) = (history.changes().first(), history.changes().end());
+        for number in (first..end).filter(|number| !replaced.contains(number - first)) {
+            let change = history.change_mut(number).expect("no change has been compacted");
+            let (key, after) = (&*change.key.bytes(), &mut change.after);
+            if after.is_absent() {
+                // The key may exist only if it was created again.
+                if keys.item(key).is_some_and(|item| item.create_revision < after.mod_revision) {
+                    return Err(UNMATCHED_END);
+                }
+                continue;
+            }
+            latest = latest.wrapping_add(after.version_hash(key));
+            // Share an inline value with the index, as the state did before the checkpoint.
+            if after.location().is_none() {
+                let current = keys.item(key).filter(|current| current.is_same_version(after));
+                after.value = current.ok_or(UNMATCHED_END)?.value.clone();
+            }
         }
-        Ok(self.history)
-    }
-}
-
-/// Returns whether one put or delete can turn `before` into `after`.
-fn follows(before: Option<&Item>, after: &Item) -> bool {
-    match before {
-        None => after.version_word.version() == 1 && after.create_revision == after.mod_revision,
-        Some(_) if after.is_absent() => true,
-        Some(before) => {
-            after.version_word.version() == before.version_word.version() + 1
-                && after.create_revision == before.create_revision
+        if previous.is_some() || latest != recent && !mutant::is(Mutant::HistoryEndUnchecked) {
+            return Err(UNMATCHED_END);
         }
+        Ok(history)
     }
 }

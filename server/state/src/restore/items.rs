@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 
-use engine::Location;
 use engine::tree::Key;
 
 use super::COUNTER_MAX;
@@ -13,22 +12,14 @@ use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
 use crate::metadata::{MetadataKey, MetadataKind};
 use crate::record_size::{ITEM_HEADER_BYTES, LOCATION_BYTES};
 use crate::session::{CachedResponse, Session, ZOOKEEPER_OWNER};
+use crate::snapshot::packed::{self, Entry, read_location};
+pub(super) use crate::snapshot::records::LENGTH_MISMATCH;
 use crate::snapshot::records::{
     Kind, Problem, RESPONSE_BYTES, SESSION_HEADER_BYTES, TOO_LONG, USER_BYTES, VALUE_EMBEDDED,
-    VALUE_LOCATED, VALUE_NEWEST,
+    VALUE_LOCATED, VALUE_NEWEST, VERSION_MAX,
 };
 use crate::value::{Digest, Stored, ValueRef};
 use engine::bytes_reader::Cursor;
-
-/// Upper limit on the key versions in a snapshot. Real keys never reach it, and a higher version
-/// could overflow its 48 bits.
-const VERSION_MAX: u64 = 1 << 47;
-
-pub(super) const LENGTH_MISMATCH: Problem = "its fields do not match its declared length";
-
-/// Upper limit on log file (slot) numbers in a checkpoint. No real data directory has this many log
-/// files.
-const SLOTS_MAX: u32 = 1 << 22;
 
 /// Checks that an item's version and revisions are possible in a store at `revision`.
 pub(super) fn check_revisions(item: &Item, revision: u64) -> Result<(), Problem> {
@@ -40,6 +31,26 @@ pub(super) fn check_revisions(item: &Item, revision: u64) -> Result<(), Problem>
         return Err("its revisions must satisfy create_revision <= mod_revision <= store revision");
     }
     Ok(())
+}
+
+/// Passes the keys of a checkpoint's plain record or block to `take`. `revision` is the store's.
+pub(super) fn decode_keys(
+    (kind, record): (Kind, &[u8]),
+    revision: u64,
+    mut take: impl FnMut(&[u8], Item) -> Result<(), Problem>,
+) -> Result<(), Problem> {
+    let mut take = |key: &[u8], item: Item| {
+        check_revisions(&item, revision)?;
+        take(key, item)
+    };
+    if kind == Kind::Key {
+        let DecodedItem { key, item, .. } = decode_item(kind, record, Values::Located)?;
+        return take(key, item);
+    }
+    packed::decode(kind, record, |entry| {
+        let Entry::Key(key, item) = entry else { unreachable!("a block of keys has only keys") };
+        take(key, item.clone())
+    })
 }
 
 pub(super) fn decode_session(record: &[u8]) -> Result<(u64, Session), Problem> {
@@ -190,9 +201,8 @@ pub(super) fn decode_item(
                 && value_bytes > INLINE_BYTES_MAX
                 && rest.len() == LOCATION_BYTES =>
         {
-            let location = Cursor::new(rest).u64().and_then(Location::from_u64);
-            let location = location.filter(|location| location.slot() < SLOTS_MAX);
-            item.value.set_storage(ValueRef::At(location.ok_or("its location is invalid")?));
+            let location = read_location(Cursor::new(rest).u64().ok_or(LENGTH_MISMATCH)?)?;
+            item.value.set_storage(ValueRef::At(location));
             Ok(DecodedItem { key, item, value: &[] })
         }
         VALUE_NEWEST

@@ -26,7 +26,7 @@ pub(super) fn decode_lock(framing: Framing, record: &[u8]) -> Result<(Key, Lock)
     let mut reader = Cursor::new(record);
     let header = match framing {
         Framing::Unprefixed => read_v2_header(&mut reader),
-        Framing::Prefixed => read_header(&mut reader),
+        Framing::Prefixed | Framing::Packed => read_header(&mut reader),
     };
     let Header { holder, mut queue, name, holders, waiters } = header.ok_or(LENGTH_MISMATCH)?;
     if name.is_empty() || name.len() > KEY_BYTES_MAX {

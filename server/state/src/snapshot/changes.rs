@@ -1,149 +1,179 @@
-//! Encodes the retained history of puts and deletes as checkpoint records.
+//! Encodes the retained history of puts and deletes.
+//!
+//! A first pass finds the changes that a later change has replaced, and the size of the history in
+//! a snapshot, which the header states. The second pass encodes. Neither pass looks up a key.
 
-use std::mem;
 use std::ops::ControlFlow;
 
-use super::records::{self, Framing, Kind};
+use super::bitmap::Bitmap;
+use super::packed::{Entry, EntryWriter, Links};
+use super::records::{self, Kind};
 use crate::changes::{Change, Changes};
-use crate::history::{History, MetaRun, MetaRuns};
-use crate::item::{Item, ItemTree};
+use crate::history::{History, MetaRuns, RevisionMeta};
+use crate::record_size::{self, ITEM_HEADER_BYTES, PREFIX_BYTES};
+
+/// An item stores the position of its change within the revision modulo this number.
+const POSITIONS: u64 = 1 << 16;
 
 /// A point-in-time copy of the history that is being written to a checkpoint. It also tracks how
 /// much has been written.
 #[derive(Clone, Default)]
 pub(super) struct ChangesView {
-    kept_from: u64,
+    held_from: u64,
     changes: Changes,
     meta_runs: MetaRuns,
-    /// The number of the next change to encode.
-    next: u64,
-    /// The index of the first element of `meta_runs` that is not yet encoded.
-    next_meta_run: usize,
-    /// The revision of the last encoded change.
-    last_revision: u64,
-    latest: LatestRevisions,
+    cursor: Cursor,
+    /// The number of the first change of each revision from `held_from` on, up to the first gap.
+    starts: Vec<u64>,
+    /// The changes whose item a later change has replaced, counted from the first change.
+    replaced: Bitmap,
+    snapshot_bytes: u64,
+    is_corrupt: bool,
 }
 
-/// A bitmap with one bit per retained revision. A bit is set if some current key was last modified
-/// at that revision.
-///
-/// The encoder must know whether each change is the latest one of its key. The bitmap avoids most
-/// key lookups, which would cost about as much as the original writes.
-#[derive(Clone, Default)]
-struct LatestRevisions(Vec<u64>);
+/// The position of a pass.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    /// The number of changes that have been passed.
+    changes: u64,
+    meta_runs: usize,
+}
 
-impl LatestRevisions {
-    /// Records that a current key was last modified at the retained revision `offset`, counted from
-    /// the first retained revision.
-    fn add(&mut self, offset: u64) {
-        let (word, bit) = LatestRevisions::place(offset);
-        if word >= self.0.len() {
-            self.0.resize(word + 1, 0);
+impl Cursor {
+    /// Passes a change. Returns its time and user if they differ from those of the change before.
+    fn pass(&mut self, change: &Change, meta_runs: &MetaRuns) -> Option<RevisionMeta> {
+        self.changes += 1;
+        let mut meta = None;
+        while let Some(run) = meta_runs.get(self.meta_runs)
+            && run.revision <= change.revision()
+        {
+            meta = Some(run.meta);
+            self.meta_runs += 1;
         }
-        self.0[word] |= bit;
-    }
-
-    fn contains(&self, offset: u64) -> bool {
-        let (word, bit) = LatestRevisions::place(offset);
-        self.0.get(word).is_some_and(|bits| bits & bit != 0)
-    }
-
-    fn place(offset: u64) -> (usize, u64) {
-        let word = usize::try_from(offset / 64).expect("there are no more revisions than changes");
-        (word, 1 << (offset % 64))
+        meta
     }
 }
 
 impl ChangesView {
     pub(super) fn of(history: Option<&History>) -> ChangesView {
         let Some(history) = history else { return ChangesView::default() };
-        let changes = history.changes().clone();
-        let next = changes.first();
-        let meta_runs = history.meta_runs().clone();
         ChangesView {
-            kept_from: history.kept_from(),
-            changes,
-            meta_runs,
-            next,
-            ..Default::default()
+            held_from: history.held_from(),
+            changes: history.changes().clone(),
+            meta_runs: history.meta_runs().clone(),
+            ..ChangesView::default()
         }
-    }
-
-    /// Records the `mod_revision` of a current key. Must be called for every key before the changes
-    /// are encoded.
-    pub(super) fn pass_key(&mut self, item: &Item) {
-        if let Some(offset) = self.bitmap_offset(item.mod_revision) {
-            self.latest.add(offset);
-        }
-    }
-
-    /// Returns the position of a retained revision in the bitmap, which has at most one bit per
-    /// change. A revision beyond that follows a gap in a corrupt history, and must not cause a large
-    /// allocation.
-    fn bitmap_offset(&self, revision: u64) -> Option<u64> {
-        let offset_max = self.changes.end() - self.changes.first();
-        revision.checked_sub(self.kept_from).filter(|offset| *offset <= offset_max)
     }
 
     pub(super) fn into_changes(self) -> Changes {
         self.changes
     }
 
-    /// Encodes changes until `out` reaches `limit`. Returns `Continue` after the last change.
+    /// Whether a change replaces an item that no earlier change wrote.
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_corrupt
+    }
+
+    /// Continues the first pass for up to `changes_max` changes. After the last change, returns the
+    /// size of the history in a snapshot.
+    pub(super) fn measure(&mut self, changes_max: usize) -> Option<u64> {
+        let first = self.changes.first();
+        let next = first + self.cursor.changes;
+        for (number, change) in (next..).zip(self.changes.from(next).take(changes_max)) {
+            if change.revision().wrapping_sub(self.held_from) == self.starts.len() as u64 {
+                self.starts.push(number);
+            }
+            if self.is_linked(change) {
+                match self.predecessor(number, change) {
+                    Some(earlier) => self.is_corrupt |= !self.replaced.insert(earlier - first),
+                    None => self.is_corrupt = true,
+                }
+            }
+            let meta = self.cursor.pass(change, &self.meta_runs);
+            self.snapshot_bytes += meta.map_or(0, records::revision_meta_bytes);
+            self.snapshot_bytes += self.snapshot_bytes_of(change);
+        }
+        if first + self.cursor.changes < self.changes.end() {
+            return None;
+        }
+        self.cursor = Cursor::default();
+        Some(self.snapshot_bytes)
+    }
+
+    /// Returns what a change adds to a snapshot. A large value is counted with the change that
+    /// replaces it, because the history omits current values.
+    fn snapshot_bytes_of(&self, change: &Change) -> u64 {
+        let Change { key, before, after } = change;
+        let record = (PREFIX_BYTES + ITEM_HEADER_BYTES + key.len()) as u64;
+        let inline = if after.location().is_none() { after.value.bytes().into() } else { 0 };
+        let replaced = match before.value.bytes().into() {
+            bytes if self.has_previous(change) => record + bytes,
+            bytes if before.location().is_some() => bytes,
+            _ => 0,
+        };
+        record + inline + replaced
+    }
+
+    /// Whether the change replaces an item that is older than the history.
+    fn has_previous(&self, change: &Change) -> bool {
+        !change.before.is_absent() && change.before.mod_revision < self.held_from
+    }
+
+    /// Whether the change replaces the item of an earlier change.
+    fn is_linked(&self, change: &Change) -> bool {
+        !change.before.is_absent() && change.before.mod_revision >= self.held_from
+    }
+
+    /// Returns the number of the change that wrote the item that change `number` replaces.
+    ///
+    /// Requires: the change [is linked](ChangesView::is_linked).
+    fn predecessor(&self, number: u64, change: &Change) -> Option<u64> {
+        let start = |revision: u64| {
+            let known = usize::try_from(revision - self.held_from).ok();
+            let known = known.and_then(|at| self.starts.get(at).copied());
+            known.unwrap_or_else(|| self.changes.first_of(revision))
+        };
+        let revision = change.before.mod_revision;
+        let first = start(revision) + change.before.version_word.sub_revision();
+        let end = if revision < change.revision() { start(revision + 1) } else { number };
+        let count = end.min(number).checked_sub(first)?.div_ceil(POSITIONS);
+        // Only a revision with very many changes has several with the same position.
+        let is_it = |earlier: &u64| {
+            count == 1 || self.changes.get(*earlier).is_some_and(|it| it.key == change.key)
+        };
+        (0..count).map(|round| first + round * POSITIONS).rfind(is_it)
+    }
+
+    /// Encodes changes, and adds their [maximum size](record_size::change_bytes_max) to `covered`,
+    /// until that reaches `end`. Returns `Continue` after the last change.
+    ///
+    /// Requires: the first pass is complete.
     pub(super) fn stream(
         &mut self,
-        keys: &ItemTree,
-        limit: usize,
+        writer: &mut EntryWriter,
+        (covered, end): (&mut u64, u64),
         out: &mut Vec<u8>,
     ) -> ControlFlow<()> {
-        let mut changes = self.changes.from(self.next).peekable();
-        while let Some(change) = changes.next() {
-            if out.len() >= limit {
+        let next = self.changes.first() + self.cursor.changes;
+        for (number, change) in (next..).zip(self.changes.from(next)) {
+            if *covered >= end {
                 return ControlFlow::Break(());
             }
-            let revision = change.revision();
-            let is_made = |run: &&MetaRun| run.revision <= revision;
-            let meta_runs = self.meta_runs.range(self.next_meta_run..).take_while(is_made);
-            let (passed, last) =
-                meta_runs.fold((0, None), |(passed, _), run| (passed + 1, Some(run.meta)));
-            if let Some(meta) = last {
-                Framing::Prefixed
-                    .put(Kind::RevisionMeta, out, |out| records::encode_revision_meta(meta, out));
+            *covered += record_size::change_bytes_max(change);
+            let is_current =
+                !change.after.is_absent() && !self.replaced.contains(self.cursor.changes);
+            if let Some(meta) = self.cursor.pass(change, &self.meta_runs) {
+                writer.put(Entry::RevisionMeta(meta), out);
             }
-            self.next_meta_run += passed;
-            let is_first = mem::replace(&mut self.last_revision, revision) != revision;
-            let is_only = is_first && changes.peek().is_none_or(|next| next.revision() != revision);
-            let is_newest = || {
-                let is_it = |item: &Item| item.is_same_version(&change.after);
-                let is_current = || keys.get(&change.key.bytes()).is_some_and(is_it);
-                match self.bitmap_offset(revision) {
-                    Some(offset) => self.latest.contains(offset) && (is_only || is_current()),
-                    None => is_current(),
-                }
-            };
-            encode_change(change, self.kept_from, is_newest, out);
-            self.next += 1;
+            let key = &*change.key.bytes();
+            if self.has_previous(change) {
+                writer.put(Entry::Previous(key, &change.before), out);
+            }
+            let earlier = self.is_linked(change).then(|| self.predecessor(number, change));
+            let distance = earlier.flatten().map_or(0, |earlier| number - earlier);
+            writer.put(Entry::Change(key, &change.after, Links { distance, is_current }), out);
         }
+        writer.flush(Kind::ChangeBlock, out);
         ControlFlow::Continue(())
     }
-}
-
-/// Encodes a change. The key's previous item is written first, unless an earlier retained change
-/// provides it.
-fn encode_change(
-    change: &Change,
-    kept_from: u64,
-    is_newest: impl FnOnce() -> bool,
-    out: &mut Vec<u8>,
-) {
-    let Change { key, before, after } = change;
-    let key = &*key.bytes();
-    if !before.is_absent() && before.mod_revision < kept_from {
-        Framing::Prefixed.put(Kind::Previous, out, |out| records::encode_item(key, before, out));
-    }
-    // Omit the value only if it is stored in the log and is the key's current value. Repeating a
-    // small in-memory value is cheaper than looking up the key.
-    let has_value = after.location().is_none() || !is_newest();
-    let encode = if has_value { records::encode_item } else { records::encode_newest };
-    Framing::Prefixed.put(Kind::Change, out, |out| encode(key, after, out));
 }

@@ -5,7 +5,8 @@
 use bytes::Bytes;
 use engine::{Location, ValueRequest};
 
-use super::records::{Counts, Framing, Header, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED};
+use super::packed;
+use super::records::{Counts, Framing, Header, Kind, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED};
 use crate::record_size::ITEM_HEADER_BYTES;
 use engine::bytes_reader::Cursor;
 
@@ -30,12 +31,9 @@ pub struct Expander {
 
 #[derive(Clone, Copy, Debug)]
 struct Remaining {
-    framing: Framing,
+    header: Header,
     /// The number of records still expected.
     counts: Counts,
-    /// How many bytes longer the snapshot is than the checkpoint, because it embeds the large
-    /// values.
-    located_bytes: u64,
 }
 
 /// The checkpoint cannot be decoded.
@@ -44,10 +42,16 @@ struct Remaining {
 pub struct InvalidCheckpoint;
 
 impl Expander {
-    /// Returns how many bytes longer the snapshot is than the checkpoint, or `None` before the
-    /// header is decoded.
+    /// Returns how many bytes the large values add to plain records with locations, or `None` before
+    /// the header is decoded.
     pub fn located_bytes(&self) -> Option<u64> {
-        self.remaining.map(|remaining| remaining.located_bytes)
+        self.remaining.map(|remaining| remaining.header.located_bytes)
+    }
+
+    /// Returns the length of the snapshot, given the length of the checkpoint's state, or `None`
+    /// before the header is decoded.
+    pub fn snapshot_bytes(&self, checkpoint_bytes: u64) -> Option<u64> {
+        self.remaining.map(|remaining| remaining.header.snapshot_bytes(checkpoint_bytes))
     }
 
     /// Consumes the next bytes of the checkpoint and appends the pieces of all complete records.
@@ -81,24 +85,41 @@ impl Expander {
             let Some(header) = Header::decode(rest).map_err(|_| InvalidCheckpoint)? else {
                 return Ok(None);
             };
-            let (framing, counts) = (header.framing(), header.counts);
-            self.remaining =
-                Some(Remaining { framing, counts, located_bytes: header.located_bytes });
+            self.remaining = Some(Remaining { header, counts: header.counts });
             let bytes = rest.get(..header.bytes()).ok_or(InvalidCheckpoint)?;
             return Ok(Some((bytes.len(), put(bytes, pieces))));
         };
-        let extent =
-            remaining.framing.find(&remaining.counts, rest).map_err(|_| InvalidCheckpoint)?;
+        let extent = remaining
+            .header
+            .framing()
+            .find(&remaining.counts, rest)
+            .map_err(|_| InvalidCheckpoint)?;
         let Some(extent) = extent else { return Ok(None) };
         let Some(record) = rest.get(..extent.prefix_bytes + extent.bytes) else { return Ok(None) };
-        remaining.counts.take(extent.kind);
-        let bytes = if extent.kind.is_item() {
-            put_item(record, extent, pieces).ok_or(InvalidCheckpoint)?
-        } else {
-            put(record, pieces)
-        };
-        Ok(Some((record.len(), bytes)))
+        remaining.counts.take(extent);
+        Ok(Some((record.len(), put_record(record, extent, pieces).ok_or(InvalidCheckpoint)?)))
     }
+}
+
+/// Appends the pieces of a record, and returns their size.
+fn put_record(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Option<u64> {
+    if extent.kind.is_item() {
+        return put_item(record, extent, pieces);
+    }
+    if !extent.kind.is_block() {
+        return Some(put(record, pieces));
+    }
+    let (mut plain, mut left, mut bytes) = (Vec::new(), Counts::default(), 0);
+    packed::unpack(extent.kind, record.get(extent.prefix_bytes..)?, &mut plain).ok()?;
+    *(if extent.kind == Kind::KeyBlock { &mut left.keys } else { &mut left.changes }) =
+        extent.count;
+    let mut rest = plain.as_slice();
+    while !rest.is_empty() {
+        let extent = Framing::Prefixed.find(&left, rest).ok()??;
+        left.take(extent);
+        bytes += put_record(rest.split_off(..extent.prefix_bytes + extent.bytes)?, extent, pieces)?;
+    }
+    Some(bytes)
 }
 
 fn put_item(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Option<u64> {

@@ -11,7 +11,7 @@ use mutant::Mutant;
 use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
 use crate::history::RevisionMeta;
 use crate::item::Item;
-use crate::level::LEASE_LEVEL;
+use crate::level::{LEASE_LEVEL, SCALE_LEVEL};
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};
 use crate::record_size::{
@@ -21,8 +21,10 @@ use crate::session::Session;
 use crate::value::ValueRef;
 use engine::bytes_reader::{Cursor, length_u32};
 
-/// The newest snapshot format version, which is written from [`LEASE_LEVEL`] on.
-pub const SNAPSHOT_VERSION: u32 = 4;
+/// The newest snapshot format version, which is written from [`SCALE_LEVEL`] on.
+pub const SNAPSHOT_VERSION: u32 = 5;
+/// The snapshot format version from [`LEASE_LEVEL`] on.
+const SNAPSHOT_VERSION_LEASES: u32 = 4;
 /// The snapshot format version at the feature levels that have history but no leases.
 const SNAPSHOT_VERSION_HISTORY: u32 = 3;
 /// The snapshot format version at the cluster's initial feature level, where no history is kept.
@@ -34,6 +36,8 @@ pub(crate) const HEADER_BYTES_MIN: usize = 112;
 const HISTORY_BOUNDS_BYTES: usize = 24;
 /// The number of words that version 4 adds to the header of version 3.
 const V4_WORDS: usize = 3;
+/// The number of words that version 5 adds to the header of version 4.
+const V5_WORDS: usize = 6;
 /// The size of the fields that end the header: its checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
@@ -47,6 +51,13 @@ pub(crate) const LOCK_HEADER_BYTES: usize = 28;
 pub(crate) const CLAIM_BYTES: usize = 40;
 pub(crate) const CONSUMER_HEADER_BYTES: usize = 8;
 pub(crate) const METADATA_HEADER_BYTES: usize = 9;
+/// A block ends with the first key or change that takes it to this size.
+pub(crate) const BLOCK_BYTES: usize = 16 << 10;
+const _: () = assert!(BLOCK_BYTES >= 3 * KEY_BYTES_MAX, "a block is at most twice its target");
+
+/// Upper limit on the key versions in a snapshot. Real keys never reach it, and a higher version
+/// could overflow its 48 bits.
+pub(crate) const VERSION_MAX: u64 = 1 << 47;
 
 /// Value encoding in an item record: the value follows the key.
 pub(crate) const VALUE_EMBEDDED: u32 = 0;
@@ -75,6 +86,10 @@ pub(crate) enum Kind {
     Lease = 8,
     /// A record of the cluster metadata.
     Metadata = 12,
+    /// Consecutive keys, [packed](super::packed).
+    KeyBlock = 13,
+    /// Consecutive changes with their previous versions, times and users, [packed](super::packed).
+    ChangeBlock = 14,
 }
 
 impl Kind {
@@ -83,9 +98,9 @@ impl Kind {
             Kind::Session => "session",
             Kind::Lease => "lease",
             Kind::Lock => "lock",
-            Kind::Key => "key",
+            Kind::Key | Kind::KeyBlock => "key",
             Kind::Previous => "previous version",
-            Kind::Change => "change",
+            Kind::Change | Kind::ChangeBlock => "change",
             Kind::RevisionMeta => "stamp",
             Kind::Consumer => "reader",
             Kind::Metadata => "metadata record",
@@ -95,6 +110,11 @@ impl Kind {
     /// Returns whether records of this kind use the item encoding.
     pub(crate) fn is_item(self) -> bool {
         matches!(self, Kind::Key | Kind::Previous | Kind::Change)
+    }
+
+    /// Returns whether records of this kind hold several packed keys or changes.
+    pub(crate) fn is_block(self) -> bool {
+        matches!(self, Kind::KeyBlock | Kind::ChangeBlock)
     }
 
     /// Returns the maximum record length, or `None` for locks, whose queues are unbounded.
@@ -112,13 +132,15 @@ impl Kind {
             Kind::RevisionMeta => Some(REVISION_META_BYTES_MAX),
             Kind::Consumer => Some(CONSUMER_HEADER_BYTES + CONSUMER_NAME_BYTES_MAX),
             Kind::Metadata => Some(METADATA_HEADER_BYTES + METADATA_BYTES_MAX),
+            Kind::KeyBlock | Kind::ChangeBlock => Some(2 * BLOCK_BYTES),
         }
     }
 
     fn from_u32(kind: u32) -> Option<Kind> {
         let items = [Kind::Key, Kind::Previous, Kind::Change, Kind::RevisionMeta];
         let others = [Kind::Session, Kind::Lease, Kind::Lock, Kind::Consumer, Kind::Metadata];
-        items.into_iter().chain(others).find(|known| *known as u32 == kind)
+        let blocks = [Kind::KeyBlock, Kind::ChangeBlock];
+        items.into_iter().chain(blocks).chain(others).find(|known| *known as u32 == kind)
     }
 }
 
@@ -132,14 +154,24 @@ pub(crate) struct Header {
     pub(crate) grants: u64,
     pub(crate) sessions_opened: u64,
     pub(crate) counts: Counts,
-    /// How many bytes longer a snapshot for a peer is than the checkpoint, because it embeds the
-    /// large values.
+    /// How many bytes longer the plain records are with their large values than with the values'
+    /// locations.
     pub(crate) located_bytes: u64,
     pub(crate) hash: u128,
     /// The bounds of the retained history; `None` if the cluster does not keep history yet.
     pub(crate) history_bounds: Option<HistoryBounds>,
     /// The revision below which the history is hidden from etcd clients, from version 4.
     pub(crate) hidden_below: Option<u64>,
+    /// The length of the snapshot up to the end of its keys, including this header. Stored from
+    /// version 5.
+    pub(crate) state_bytes: u64,
+    /// The length of the rest of the snapshot. Stored from version 5.
+    pub(crate) history_bytes: u64,
+    /// The part of `located_bytes` that is due to current values. Stored from version 5.
+    pub(crate) keys_located_bytes: u64,
+    /// The time and user of the newest revision, for a node that receives none of the changes.
+    /// Stored from version 5.
+    pub(crate) newest_meta: RevisionMeta,
 }
 
 /// The lower bounds of the retained history.
@@ -150,6 +182,9 @@ pub(crate) struct HistoryBounds {
     /// The first revision whose changes are all retained. It is the oldest readable revision or the
     /// one after it.
     pub(crate) kept_from: u64,
+    /// The first revision whose changes the stream holds. From version 5, it is above `kept_from`
+    /// if the node has not yet received the older history.
+    pub(crate) held_from: u64,
 }
 
 /// The number of records of each kind, in total or still expected. Revision metadata and previous
@@ -177,9 +212,11 @@ pub(crate) enum HeaderError {
 
 impl Header {
     fn version(&self) -> u32 {
+        let packed_level = SCALE_LEVEL - u16::from(mutant::is(Mutant::PackedTooEarly));
         match self.history_bounds {
             None => SNAPSHOT_VERSION_MIN,
             Some(_) if self.level < LEASE_LEVEL => SNAPSHOT_VERSION_HISTORY,
+            Some(_) if self.level < packed_level => SNAPSHOT_VERSION_LEASES,
             Some(_) => SNAPSHOT_VERSION,
         }
     }
@@ -196,12 +233,16 @@ impl Header {
         put_words([applied_index, time_ms, revision, grants, sessions_opened], out);
         put_words([sessions, locks, keys, self.located_bytes], out);
         out.extend_from_slice(&self.hash.to_le_bytes());
-        if let Some(HistoryBounds { floor, kept_from }) = self.history_bounds {
+        if let Some(HistoryBounds { floor, kept_from, .. }) = self.history_bounds {
             put_words([floor, kept_from, changes], out);
         }
-        if self.version() == SNAPSHOT_VERSION {
+        if self.version() >= SNAPSHOT_VERSION_LEASES {
             let hidden_below = self.hidden_below.map_or(0, |revision| revision + 1);
             put_words::<V4_WORDS>([leases, hidden_below, metadata], out);
+        }
+        if let Some(bounds) = self.history_bounds.filter(|_| self.version() == SNAPSHOT_VERSION) {
+            put_words([bounds.held_from, self.state_bytes, self.history_bytes], out);
+            put_words([self.keys_located_bytes, self.newest_meta.ms, self.newest_meta.user], out);
         }
         put_lengths([engine::crc(&out[start..]), 0], out);
         assert_eq!(out.len() - start, self.bytes());
@@ -237,16 +278,32 @@ impl Header {
 
     /// Returns the record framing of this snapshot's version.
     pub(crate) fn framing(&self) -> Framing {
-        if self.history_bounds.is_some() { Framing::Prefixed } else { Framing::Unprefixed }
+        match self.version() {
+            SNAPSHOT_VERSION_MIN => Framing::Unprefixed,
+            SNAPSHOT_VERSION => Framing::Packed,
+            _ => Framing::Prefixed,
+        }
+    }
+
+    /// Returns the length of the snapshot, given the length of the checkpoint.
+    pub(crate) fn snapshot_bytes(&self, checkpoint_bytes: u64) -> u64 {
+        match self.framing() {
+            Framing::Packed => self.state_bytes.saturating_add(self.history_bytes),
+            Framing::Unprefixed | Framing::Prefixed => {
+                checkpoint_bytes.saturating_add(self.located_bytes)
+            }
+        }
     }
 }
 
 fn header_bytes(version: u32) -> usize {
-    match version {
-        SNAPSHOT_VERSION_MIN => HEADER_BYTES_MIN,
-        SNAPSHOT_VERSION_HISTORY => HEADER_BYTES_MIN + HISTORY_BOUNDS_BYTES,
-        _ => HEADER_BYTES_MIN + HISTORY_BOUNDS_BYTES + V4_WORDS * size_of::<u64>(),
-    }
+    let words = match version {
+        SNAPSHOT_VERSION_MIN => return HEADER_BYTES_MIN,
+        SNAPSHOT_VERSION_HISTORY => 0,
+        SNAPSHOT_VERSION_LEASES => V4_WORDS,
+        _ => V4_WORDS + V5_WORDS,
+    };
+    HEADER_BYTES_MIN + HISTORY_BOUNDS_BYTES + words * size_of::<u64>()
 }
 
 fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
@@ -271,16 +328,26 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
         hash: reader.u128()?,
         history_bounds: None,
         hidden_below: None,
+        state_bytes: 0,
+        history_bytes: 0,
+        keys_located_bytes: 0,
+        newest_meta: RevisionMeta::default(),
     };
     if version >= SNAPSHOT_VERSION_HISTORY {
-        header.history_bounds =
-            Some(HistoryBounds { floor: reader.u64()?, kept_from: reader.u64()? });
+        let (floor, kept_from) = (reader.u64()?, reader.u64()?);
+        header.history_bounds = Some(HistoryBounds { floor, kept_from, held_from: kept_from });
         header.counts.changes = reader.u64()?;
     }
-    if version == SNAPSHOT_VERSION {
+    if version >= SNAPSHOT_VERSION_LEASES {
         header.counts.leases = reader.u64()?;
         header.hidden_below = reader.u64()?.checked_sub(1);
         header.counts.metadata = reader.u64()?;
+    }
+    if version == SNAPSHOT_VERSION {
+        header.history_bounds.as_mut()?.held_from = reader.u64()?;
+        (header.state_bytes, header.history_bytes) = (reader.u64()?, reader.u64()?);
+        header.keys_located_bytes = reader.u64()?;
+        header.newest_meta = RevisionMeta { ms: reader.u64()?, user: reader.u64()? };
     }
     Some(header)
 }
@@ -292,6 +359,8 @@ pub(crate) enum Framing {
     Unprefixed,
     /// From version 3: each record has a prefix with its kind and length.
     Prefixed,
+    /// From version 5: records have a prefix, and a checkpoint packs keys and changes into blocks.
+    Packed,
 }
 
 /// The kind and extent of a record.
@@ -302,6 +371,8 @@ pub(crate) struct RecordExtent {
     pub(crate) prefix_bytes: usize,
     /// The length of the record without its prefix.
     pub(crate) bytes: usize,
+    /// The number of keys or changes in a block; 1 for any other record.
+    pub(crate) count: u64,
 }
 
 impl Framing {
@@ -309,18 +380,18 @@ impl Framing {
     pub(crate) fn prefix_bytes(self) -> usize {
         match self {
             Framing::Unprefixed => 0,
-            Framing::Prefixed => PREFIX_BYTES,
+            Framing::Prefixed | Framing::Packed => PREFIX_BYTES,
         }
     }
 
     /// Appends the record that `encode` writes, with its prefix if the framing has one.
     pub(crate) fn put(self, kind: Kind, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
-        if self == Framing::Prefixed {
+        if self != Framing::Unprefixed {
             put_lengths([kind as u32, 0], out);
         }
         encode(out);
-        if self == Framing::Prefixed {
+        if self != Framing::Unprefixed {
             let bytes = length_u32(out.len() - start - PREFIX_BYTES);
             out[start + 4..start + PREFIX_BYTES].copy_from_slice(&bytes.to_le_bytes());
         }
@@ -334,12 +405,23 @@ impl Framing {
         };
         if self == Framing::Unprefixed {
             let found = unprefixed_bytes(expected, bytes)?;
-            return Ok(found.map(|bytes| RecordExtent { kind: expected, prefix_bytes: 0, bytes }));
+            return Ok(found.map(|bytes| RecordExtent {
+                kind: expected,
+                prefix_bytes: 0,
+                bytes,
+                count: 1,
+            }));
         }
         let mut reader = Cursor::new(bytes);
         let Some((kind, bytes)) = reader.u32().zip(reader.u32()) else { return Ok(None) };
         let kind = Kind::from_u32(kind).ok_or("it has an unknown kind")?;
-        let is_next = kind == expected
+        let is_block = matches!(
+            (self, expected, kind),
+            (Framing::Packed, Kind::Key, Kind::KeyBlock)
+                | (Framing::Packed, Kind::Change, Kind::ChangeBlock)
+        );
+        let is_next = is_block
+            || kind == expected
             || expected == Kind::Change && matches!(kind, Kind::Previous | Kind::RevisionMeta);
         if !is_next {
             return Err("it is out of order");
@@ -348,7 +430,11 @@ impl Framing {
         if kind.bytes_max().is_some_and(|max| bytes > max) {
             return Err(TOO_LONG);
         }
-        Ok(Some(RecordExtent { kind, prefix_bytes: PREFIX_BYTES, bytes }))
+        let Some(count) = (if is_block { reader.u32() } else { Some(1) }) else { return Ok(None) };
+        if !(1..=left.of(expected)).contains(&count.into()) {
+            return Err("its block is empty, or has more entries than the header declares");
+        }
+        Ok(Some(RecordExtent { kind, prefix_bytes: PREFIX_BYTES, bytes, count: count.into() }))
     }
 }
 
@@ -356,6 +442,7 @@ impl Framing {
 pub(crate) type Problem = &'static str;
 
 pub(crate) const TOO_LONG: Problem = "its declared length exceeds the limit";
+pub(crate) const LENGTH_MISMATCH: Problem = "its fields do not match its declared length";
 
 impl Counts {
     /// Returns the kind of the next expected record, or `None` after the last.
@@ -380,23 +467,23 @@ impl Counts {
             Kind::Session => self.sessions,
             Kind::Lease => self.leases,
             Kind::Lock => self.locks,
-            Kind::Key => self.keys,
-            Kind::Previous | Kind::Change | Kind::RevisionMeta => self.changes,
+            Kind::Key | Kind::KeyBlock => self.keys,
+            Kind::Previous | Kind::Change | Kind::RevisionMeta | Kind::ChangeBlock => self.changes,
         }
     }
 
-    /// Counts one record of this kind as received.
+    /// Counts a record as received.
     ///
-    /// Requires: a record of this kind was expected next.
-    pub(crate) fn take(&mut self, kind: Kind) {
-        match kind {
+    /// Requires: [`Framing::find`] has found the record with these counts.
+    pub(crate) fn take(&mut self, record: RecordExtent) {
+        match record.kind {
             Kind::Metadata => self.metadata -= 1,
             Kind::Consumer => self.consumers -= 1,
             Kind::Session => self.sessions -= 1,
             Kind::Lease => self.leases -= 1,
             Kind::Lock => self.locks -= 1,
-            Kind::Key => self.keys -= 1,
-            Kind::Change => self.changes -= 1,
+            Kind::Key | Kind::KeyBlock => self.keys -= record.count,
+            Kind::Change | Kind::ChangeBlock => self.changes -= record.count,
             Kind::Previous | Kind::RevisionMeta => {}
         }
     }
@@ -432,7 +519,12 @@ fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> 
             let is_located = form == VALUE_LOCATED as usize;
             Some(ITEM_HEADER_BYTES + key + if is_located { LOCATION_BYTES } else { value })
         }
-        Kind::RevisionMeta | Kind::Consumer | Kind::Lease | Kind::Metadata => {
+        Kind::RevisionMeta
+        | Kind::Consumer
+        | Kind::Lease
+        | Kind::Metadata
+        | Kind::KeyBlock
+        | Kind::ChangeBlock => {
             return Err("its kind requires a later snapshot version");
         }
     };
@@ -456,6 +548,12 @@ pub(crate) fn encode_revision_meta(RevisionMeta { ms, user }: RevisionMeta, out:
     if user != 0 {
         put_words([user], out);
     }
+}
+
+/// Returns the size of the record of a revision's time and user, including the prefix.
+pub(crate) fn revision_meta_bytes(meta: RevisionMeta) -> u64 {
+    let user = if meta.user == 0 { 0 } else { USER_BYTES };
+    (PREFIX_BYTES + size_of::<u64>() + user) as u64
 }
 
 pub(crate) fn encode_metadata(key: MetadataKey, value: &[u8], out: &mut Vec<u8>) {
@@ -555,7 +653,9 @@ pub(crate) fn lock_bytes(framing: Framing, name: &[u8], lock: &Lock) -> u64 {
     let (holders, waiters) = (lock.holders.len(), lock.queue().waiters.len());
     let others = match framing {
         Framing::Unprefixed => V2_LOCK_HEADER_BYTES + waiters * V2_WAITER_BYTES,
-        Framing::Prefixed => LOCK_HEADER_BYTES + (holders + waiters) * CLAIM_BYTES,
+        Framing::Prefixed | Framing::Packed => {
+            LOCK_HEADER_BYTES + (holders + waiters) * CLAIM_BYTES
+        }
     };
     (others + name.len()) as u64
 }

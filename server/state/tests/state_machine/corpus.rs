@@ -9,7 +9,7 @@ use state::fuzzing::generator::{Clients, Spread};
 use state::fuzzing::harness::{Node, checkpoint, entry, snapshot};
 use support::corpus as inputs;
 
-use crate::{golden, kv_operations, tree_golden};
+use crate::{golden, kv_operations, packed, tree_golden};
 
 const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 
@@ -36,10 +36,13 @@ fn snapshot_decode_corpus_gives_a_valid_state_or_an_error() {
     while some.state.waiters().count() < 2 || some.state.keys() < 4 {
         some.apply(&clients.entry(4));
     }
+    let scaled = packed::node_with_every_entry();
     let seeds = [
         ("own-empty", prefixed(0, &checkpoint(&empty.state))),
         ("own", prefixed(0, &checkpoint(&some.state))),
         ("own-in-pieces", prefixed(7 << 2, &checkpoint(&some.state))),
+        ("own-packed", prefixed(0, &checkpoint(&scaled.state))),
+        ("peers-version-5", prefixed(1, &snapshot(&scaled))),
         ("peers-empty", prefixed(1, &snapshot(&empty))),
         ("peers", prefixed(1, &snapshot(&some))),
         ("peers-with-leases", prefixed(1, &snapshot(&golden::node_with_leases()))),

@@ -99,7 +99,7 @@ fn a_snapshot_keeps_its_bytes() {
 }
 
 /// Returns the commands that were introduced with [`HISTORY_LEVEL`].
-fn history_commands() -> Vec<(Origin, Command)> {
+pub(crate) fn history_commands() -> Vec<(Origin, Command)> {
     let long = "a value that is too long to lie in the index, and so lies in the log alone";
     let compact = |revision, by_leader| Command::Compact { revision, by_leader };
     let commands = [

@@ -17,6 +17,7 @@ mod locks;
 mod memory;
 mod metadata;
 mod model_test;
+mod packed;
 mod permissions;
 mod self_check;
 mod sessions;
