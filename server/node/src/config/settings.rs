@@ -137,7 +137,7 @@ impl Default for Draft {
             zookeeper: ZooKeeperConfig::default(),
             io: IoBackend::Auto,
             value_bytes_max: 1 << 20,
-            checkpoint_interval_bytes: 1 << 30,
+            checkpoint_interval_bytes: 256 << 20,
             slot_bytes: 64 << 20,
             space_bytes_max: 0,
             history: Some(automatic_history()),
@@ -228,6 +228,9 @@ impl Draft {
             config.etcd.options.advertise = urls;
         }
         let slot_bytes = self.slot_bytes.or_else(|| slot_bytes_of(&config.data));
+        // Space is freed one log file at a time, so the default interval covers at least one.
+        config.checkpoint_interval_bytes =
+            config.checkpoint_interval_bytes.max(slot_bytes.unwrap_or(0));
         if config.space_bytes_max > 0 {
             // Limit the default log file size to 1/32 of the quota, but not below 8 MiB. Space is
             // freed one log file at a time, after a checkpoint, so the quota must cover several log
@@ -536,8 +539,8 @@ const GENERAL: &[Setting] = &[
         flag: "checkpoint-interval-bytes",
         value_name: "BYTES",
         help: "Amount of log written between checkpoints. If twice the size of the last checkpoint \
-               is larger, that is the interval [default: 1GiB, or 1/8 of --space-max if that is \
-               smaller]",
+               is larger, that is the interval [default: 256MiB, or 1/8 of --space-max if that is \
+               smaller, and at least --slot-bytes]",
         set: |draft, text| {
             size(text, 1 << 20..=1 << 40).map(|bytes| draft.checkpoint_interval_bytes = Some(bytes))
         },

@@ -45,7 +45,7 @@ fn empty_configuration_has_the_documented_defaults() {
     assert_eq!(config.peer_listen, "127.0.0.1:7410");
     assert!(config.peers.is_empty());
     assert_eq!(config.value_bytes_max, 1 << 20);
-    assert_eq!(config.checkpoint_interval_bytes, 1 << 30);
+    assert_eq!(config.checkpoint_interval_bytes, 256 << 20);
     assert_eq!(config.slot_bytes, 64 << 20);
     assert_eq!(config.inflight_frames_max, 4);
     assert_eq!((config.clean_below_percent, config.clean_bytes_per_second), (60, 8 << 20));
@@ -325,7 +325,8 @@ fn small_quota_shrinks_log_files_and_checkpoint_interval() {
     assert_eq!(sizes(&[("space-max", "256MiB")]), (8, 32));
     assert_eq!(sizes(&[("space-max", "64MiB")]), (8, 8));
     assert_eq!(sizes(&[("space-max", "512MiB"), ("slot-bytes", "64MiB")]), (64, 64));
-    assert_eq!(sizes(&[("space-max", "100GiB")]), (64, 1024));
+    assert_eq!(sizes(&[("space-max", "100GiB")]), (64, 256));
+    assert_eq!(sizes(&[("slot-bytes", "1GiB")]), (1024, 1024));
     assert_eq!(sizes(&[("space-max", "1GiB"), ("checkpoint-interval-bytes", "1GiB")]), (32, 1024));
 }
 
