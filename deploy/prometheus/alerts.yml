@@ -158,7 +158,7 @@ groups:
           severity: warning
         annotations:
           summary: "Requests and responses use {{ $value | humanizePercentage }} of the client memory limit on {{ $labels.instance }}"
-          description: "Near the limit, the node rejects large requests first. Find clients that request a lot of data and read it slowly, or raise --client-bytes-max."
+          description: "Near the limit, the node slows or disconnects the clients that hold the most, and names them in its log. Fix those clients, or raise --client-bytes-max."
 
       - alert: HoldfastRequestsTurnedAway
         expr: sum by (job, instance) (rate(holdfast_requests_total{result="too_many_requests"}[5m])) > 10

@@ -268,7 +268,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// See [`Handle::abandon`](crate::Handle::abandon).
-    pub(crate) fn abandon(&mut self, id: u64) {
+    pub fn abandon(&mut self, id: u64) {
         self.abandoned.insert(id);
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use protocol::ErrorCode;
 use service::authenticator::Caller;
-use service::budget::{BufferPeak, Pool, Reservation, SMALL_BYTES, Traffic};
+use service::budget::{BufferPeak, Reservation, SMALL_BYTES, Traffic};
 use service::clients::Closing;
 use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
 use service::{Api, ClientCertificate, ClientQueue, Service, Source, ZnodeConnection};
@@ -24,6 +24,7 @@ use self::backoff::{RETRY_MS, Reaction};
 use self::handshake::Handshake;
 use self::heartbeat::Heartbeat;
 use self::login::Authentication;
+use self::memory::Upload;
 use self::output::Output;
 use self::pipeline::{Call, Outcome, Pipeline, State};
 use self::silence::Buffers;
@@ -95,6 +96,7 @@ pub struct Connection {
     input: BytesMut,
     /// The memory of `input`.
     input_peak: BufferPeak,
+    upload: Upload,
     /// The traffic of the current [`Connection::process`].
     traffic: Traffic,
     output: Output,
@@ -173,6 +175,7 @@ impl Connection {
             handshake: None,
             input: BytesMut::new(),
             input_peak: BufferPeak::default(),
+            upload: Upload::None,
             traffic: Traffic::default(),
             output: Output::default(),
             pipeline: Pipeline::default(),
@@ -209,6 +212,7 @@ impl Connection {
         let is_partial = |length| length <= bytes_max && self.input.len() < LENGTH_BYTES + length;
         self.next_length().is_none_or(|length| usize::try_from(length).is_ok_and(is_partial))
             && !matches!(self.phase, Phase::Draining | Phase::Closed)
+            && self.upload.due_ms().is_none()
     }
 
     /// Returns whether the transport must write the remaining output and close the connection.
@@ -227,7 +231,7 @@ impl Connection {
         let retry = self.pipeline.retry_at_ms().filter(|_| self.may_start());
         let login = self.awaited_login.as_ref().and_then(Awaited::due_ms);
         let timers = [handshake, login, self.heartbeat.due_ms(), self.throttled_until_ms.or(retry)];
-        timers.into_iter().flatten().fold(self.deadline_ms, u64::min)
+        timers.into_iter().chain([self.upload.due_ms()]).flatten().fold(self.deadline_ms, u64::min)
     }
 
     /// Handles a stop or failure of the replica.
@@ -303,7 +307,7 @@ impl Connection {
     /// Handles the complete packets for which there is room. Returns whether there was one.
     fn read_packets(&mut self, now_ms: u64) -> bool {
         let mut has_read = false;
-        while let Some(packet) = self.take_packet() {
+        while let Some(packet) = self.take_packet(now_ms) {
             has_read = true;
             if matches!(self.phase, Phase::AwaitingHandshake) {
                 self.begin_handshake(packet, now_ms);
@@ -314,7 +318,7 @@ impl Connection {
         has_read
     }
 
-    fn take_packet(&mut self) -> Option<Bytes> {
+    fn take_packet(&mut self, now_ms: u64) -> Option<Bytes> {
         let bytes_max = match self.phase {
             Phase::AwaitingHandshake => CONNECT_BYTES_MAX,
             Phase::Serving | Phase::ReadOnly => self.options.packet_bytes_max,
@@ -330,10 +334,7 @@ impl Connection {
             return None;
         };
         if self.input.len() < LENGTH_BYTES + length {
-            let step = (LENGTH_BYTES + length - self.input.len()).min(SMALL_BYTES + 1);
-            if self.input.len() > SMALL_BYTES && !self.memory.has_room(Pool::Requests, step) {
-                self.close("--client-bytes-max leaves no memory for a large request");
-            }
+            self.reserve_packet(LENGTH_BYTES + length, now_ms);
             return None;
         }
         let mut header = &self.input[LENGTH_BYTES..LENGTH_BYTES + length];
@@ -351,6 +352,7 @@ impl Connection {
         if must_wait || self.awaited_login.is_some() {
             return None;
         }
+        self.upload = Upload::None;
         self.input.advance(LENGTH_BYTES);
         Some(self.input.split_to(length).freeze())
     }

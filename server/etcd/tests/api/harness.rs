@@ -117,12 +117,16 @@ impl Cluster {
     }
 
     /// Takes so much of a node's memory budget that only `bytes` remain for large requests and
-    /// replies, until the result is dropped.
-    pub(crate) fn leave_free(&self, node: u64, bytes: usize) -> Reservation {
+    /// replies, until the result is dropped. The holders are too small to yield to any client.
+    pub(crate) fn leave_free(&self, node: u64, bytes: usize) -> Vec<Reservation> {
+        const HOLDERS: usize = 4_096;
         let bytes_max = usize::try_from(self.simulated().budget(node).bytes_max()).unwrap();
-        let mut reservation = self.simulated().service(node).reservation();
-        reservation.hold(bytes_max / 8 * 7 - bytes);
-        reservation
+        let hold = |_| {
+            let mut reservation = self.simulated().service(node).reservation();
+            reservation.hold((bytes_max / 32 * 31 - bytes) / HOLDERS);
+            reservation
+        };
+        (0..HOLDERS).map(hold).collect()
     }
 
     pub(crate) fn address(&self, node: u64) -> SocketAddr {

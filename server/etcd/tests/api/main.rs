@@ -13,6 +13,7 @@ mod health;
 mod kv;
 mod lease;
 mod maintenance;
+mod memory;
 mod permissions;
 mod raw;
 mod snapshot;

@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
 use protocol::{ErrorCode, Hello, Response};
+use service::budget::Pool;
 use tokio::task::JoinSet;
 
 use crate::client::{Client, Stream};
@@ -180,7 +181,8 @@ async fn incomplete_requests_cannot_exceed_the_memory_budget() {
         incomplete.push(async move { stream.next().await });
     }
     assert_eq!(incomplete.next().await, Some(Err(errors::TOO_MANY_REQUESTS)));
-    assert!(held_bytes(&cluster) <= cluster.simulated().budget(1).bytes_max());
+    let held = cluster.simulated().budget(1).pool_bytes(Pool::Requests);
+    assert!(held <= cluster.simulated().budget(1).bytes_max());
     client.put("small", "v").await.unwrap();
     drop((incomplete, others));
     until(&cluster, || held_bytes(&cluster) < 1 << 20).await;

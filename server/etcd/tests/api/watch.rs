@@ -354,16 +354,22 @@ async fn watches_can_be_created_while_another_reads_from_disk_under_memory_press
 /// Regression: a stream that was opened or resumed while the client memory was full ended with
 /// `ResourceExhausted`, after which Go clients cancel their watches for good.
 #[tokio::test]
-async fn full_client_memory_ends_a_stream_with_a_status_that_clients_retry() {
-    let (cluster, client) = single_node().await;
-    let mut running = Watches::with(&client, key("key")).await;
-    let mut others = cluster.leave_free(1, 0);
-    others.hold(usize::MAX / 2);
-    let retried = Status::new(Code::Unavailable, errors::TOO_MANY_REQUESTS.message().to_owned());
-    assert_eq!(Watches::open(&client).await.0.next().await, Err(retried.clone()));
+async fn watch_beyond_the_share_for_watches_is_rejected_and_requests_continue() {
+    let cluster = Cluster::with_budget(4 << 20).await;
+    let client = cluster.client(1).await;
+    let mut watches = Watches::with(&client, key("key")).await;
     let long = WatchCreateRequest::new(vec![b'k'; 100_000], "");
-    running.send(long);
-    assert_eq!(running.0.next().await, Err(retried));
+    let mut accepted = 0;
+    let rejection = loop {
+        let response = watches.create(long.clone()).await;
+        if response.canceled || accepted > 10 {
+            break response.cancel_reason;
+        }
+        accepted += 1;
+    };
+    assert!(accepted > 0 && rejection.contains("--watch-bytes-max"), "{accepted}: {rejection}");
+    let revision = client.put("key", vec![7; 100_000]).await.unwrap();
+    assert_eq!(revisions(&watches.next().await.events), [revision]);
 }
 
 /// Regression: the stream ended with `Unavailable`, so the client retried the revision forever.

@@ -1,16 +1,21 @@
 //! The memory budget that all clients of a node share.
 //!
-//! Memory is charged to its [`Holder`], which is one connection, and to that connection's user.
-//! It comes from one of two [`Pool`]s, so that idle watches cannot use up what requests need. The
-//! fuller a pool, the smaller a holder must be to get more:
+//! Memory is charged to its [`Holder`], which is one connection, and to that connection's *party*:
+//! its user, or its host if it is anonymous. It comes from one of two [`Pool`]s, so that idle
+//! watches cannot use up what requests need. The fuller a pool, the smaller a holder must be to get
+//! more:
 //!
 //! | The pool fills up to | For |
 //! |---|---|
 //! | 28/32 | Anything |
 //! | 29/32 | A small request, or a connection that stays below 1/32 of the pool |
-//! | 31/32 | A user, or an anonymous connection, that stays below 1/32 of the pool |
+//! | 31/32 | A party that stays below 1/8 of the pool |
 //! | 8 MiB beyond its limit | A small request of a connection that stays below 256 KiB |
-//! | Any size | 8 KiB for such a connection, if it has no more than that in flight |
+//! | 16 MiB beyond its limit | A party that stays below 1/8 of the pool and 1/4 of the largest party |
+//! | Any size | 8 KiB for a connection below 256 KiB, if it has no more than that in flight |
+//!
+//! Watches do not drain, so for them a small connection stops at the limit or at 32 KiB, and a
+//! connection with more than a quarter of the pool yields to any that stays below half its size.
 //!
 //! Clients that have yet to log in share an eighth of the pool for requests. `reclaim` closes the
 //! connections of the largest holders, which keeps a pool within 4 MiB of its limit.
@@ -25,7 +30,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 pub use self::buffer::BufferPeak;
-use self::holder::Group;
+use self::holder::{Group, Party};
 pub use self::holder::{Held, Holder, Traffic};
 use self::reclaim::Reclaim;
 pub use self::usage::ClientUsage;
@@ -125,9 +130,11 @@ pub struct Budget {
     connections: AtomicU64,
     holders: Mutex<BTreeMap<u64, Weak<Holder>>>,
     last_holder: AtomicU64,
-    users: Mutex<BTreeMap<String, Weak<Group>>>,
+    parties: Mutex<BTreeMap<Party, Weak<Group>>>,
     guests: Arc<Group>,
-    /// The most bytes that one holder has had in [`Pool::Watches`] since the last review.
+    /// The most bytes that one party has had in each [`Pool`] since the last review.
+    largest_party: [AtomicU64; 2],
+    /// The most bytes that one connection has had in [`Pool::Watches`] since the last review.
     largest_watcher: AtomicU64,
     reclaim: Reclaim,
     /// Requests waiting for the replica, indexed by [`Work`].
@@ -152,8 +159,9 @@ impl Budget {
             connections: 0.into(),
             holders: Mutex::default(),
             last_holder: 0.into(),
-            users: Mutex::default(),
+            parties: Mutex::default(),
             guests: Arc::default(),
+            largest_party: Default::default(),
             largest_watcher: 0.into(),
             reclaim: Reclaim::default(),
             waiting: Default::default(),

@@ -2,8 +2,8 @@
 //!
 //! The ranges are stored in a sorted vector, which is searched as an implicit binary tree. Each
 //! subtree records its range with the highest end, so a search skips the subtrees that end before
-//! the key. Inserting into the vector takes linear time, so new ranges stay in an unsorted buffer
-//! until it is full or [`Ranges::compact`] runs.
+//! the key. Inserting into the vector takes linear time, so new ranges pass through an unsorted
+//! buffer and a second, smaller vector, until those are full or [`Ranges::compact`] runs.
 
 use bytes::Bytes;
 use protocol::KeyRange;
@@ -18,14 +18,21 @@ const EMPTY_MAX: usize = 1_024;
 /// A multimap from key ranges to values.
 #[derive(Debug)]
 pub(super) struct Ranges<T> {
+    /// The entries by age. Each range is in only one of the three parts.
+    old: Run<T>,
+    recent: Run<T>,
+    buffered: Vec<Entry<T>>,
+    count: usize,
+}
+
+/// A searchable part of the index.
+#[derive(Debug)]
+struct Run<T> {
     /// The entries sorted by range, without duplicates.
     sorted: Vec<Entry<T>>,
     /// The search metadata of the implicit binary tree over `sorted`. Element `i` is the index of
     /// the entry with the highest range end in the subtree rooted at `i`.
     max_ends: Vec<usize>,
-    /// Recent entries in arbitrary order. None of their ranges is in `sorted`.
-    buffered: Vec<Entry<T>>,
-    count: usize,
 }
 
 #[derive(Debug)]
@@ -39,7 +46,8 @@ struct Entry<T> {
 
 impl<T> Default for Ranges<T> {
     fn default() -> Ranges<T> {
-        Ranges { sorted: Vec::new(), max_ends: Vec::new(), buffered: Vec::new(), count: 0 }
+        let run = || Run { sorted: Vec::new(), max_ends: Vec::new() };
+        Ranges { old: run(), recent: run(), buffered: Vec::new(), count: 0 }
     }
 }
 
@@ -51,7 +59,7 @@ impl<T> Ranges<T> {
 
     /// Returns each range that has values, with the number of its values.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (&KeyRange, usize)> {
-        let entries = self.sorted.iter().chain(&self.buffered);
+        let entries = self.old.sorted.iter().chain(&self.recent.sorted).chain(&self.buffered);
         entries.map(|entry| (&entry.range, entry.values.len())).filter(|(_, count)| *count > 0)
     }
 
@@ -65,7 +73,11 @@ impl<T> Ranges<T> {
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
         self.buffered.push(Entry { range, values: vec![value], was_empty: false });
         if self.buffered.len() == BUFFERED_MAX {
-            self.merge_buffer();
+            self.recent.merge(&mut self.buffered);
+            // This size balances the cost of the two merges.
+            if self.recent.sorted.len().pow(2) > BUFFERED_MAX * self.old.sorted.len() {
+                self.merge_all();
+            }
         }
     }
 
@@ -77,10 +89,13 @@ impl<T> Ranges<T> {
         mut is_taken: impl FnMut(&T) -> bool,
         taken: &mut Vec<T>,
     ) {
-        let (before, mut found) = (taken.len(), SmallVec::new());
-        self.find((0, self.sorted.len()), key, &mut found);
-        for at in found {
-            taken.extend(self.sorted[at].values.extract_if(.., |value| is_taken(value)));
+        let before = taken.len();
+        for run in [&mut self.old, &mut self.recent] {
+            let mut found = SmallVec::new();
+            run.find((0, run.sorted.len()), key, &mut found);
+            for at in found {
+                taken.extend(run.sorted[at].values.extract_if(.., |value| is_taken(value)));
+            }
         }
         for entry in self.buffered.iter_mut().filter(|entry| entry.range.contains(key)) {
             taken.extend(entry.values.extract_if(.., |value| is_taken(value)));
@@ -102,41 +117,59 @@ impl<T> Ranges<T> {
     }
 
     fn entry(&mut self, range: &KeyRange) -> Option<&mut Entry<T>> {
-        match self.sorted.binary_search_by(|entry| compare(&entry.range, range)) {
-            Ok(at) => self.sorted.get_mut(at),
-            Err(_) => self.buffered.iter_mut().find(|entry| entry.range == *range),
+        for Run { sorted, .. } in [&mut self.old, &mut self.recent] {
+            if let Ok(at) = sorted.binary_search_by(|entry| compare(&entry.range, range)) {
+                return sorted.get_mut(at);
+            }
         }
+        self.buffered.iter_mut().find(|entry| entry.range == *range)
     }
 
     /// Moves the values that `is_taken` selects to `taken`.
     pub(super) fn take(&mut self, mut is_taken: impl FnMut(&mut T) -> bool, taken: &mut Vec<T>) {
         let before = taken.len();
-        for entry in self.sorted.iter_mut().chain(&mut self.buffered) {
+        for entry in
+            self.old.sorted.iter_mut().chain(&mut self.recent.sorted).chain(&mut self.buffered)
+        {
             taken.extend(entry.values.extract_if(.., |value| is_taken(value)));
         }
         self.count -= taken.len() - before;
     }
 
-    /// Merges the unsorted buffer, and drops the entries that were empty at both this call and the
+    /// Merges the new entries, and drops the entries that were empty at both this call and the
     /// previous one. Call this periodically.
     pub(super) fn compact(&mut self) {
-        let count_before = self.sorted.len();
-        self.sorted.retain_mut(|entry| {
+        let count_before = self.old.sorted.len();
+        self.old.sorted.retain_mut(|entry| {
             let was_empty_before = std::mem::replace(&mut entry.was_empty, entry.values.is_empty());
+            // No watch is charged for the room that canceled watches have left.
+            entry.values.shrink_to(2 * entry.values.len() + 1);
             !(was_empty_before && entry.was_empty)
         });
-        if self.sorted.len() < count_before || !self.buffered.is_empty() {
-            self.merge_buffer();
+        let has_new = !self.buffered.is_empty() || !self.recent.sorted.is_empty();
+        if self.old.sorted.len() < count_before || has_new {
+            self.merge_all();
         }
     }
 
-    fn merge_buffer(&mut self) {
-        self.sorted.append(&mut self.buffered);
+    fn merge_all(&mut self) {
+        let Ranges { old, recent, buffered, count } = self;
+        recent.sorted.append(buffered);
+        recent.max_ends.clear();
         // Drop the ranges without values once there are too many of them. Otherwise a client that
         // opens and cancels watches on new ranges would grow the index without bound.
-        if self.sorted.len() > 2 * self.count + EMPTY_MAX {
-            self.sorted.retain(|entry| !entry.values.is_empty());
+        if old.sorted.len() + recent.sorted.len() > 2 * *count + EMPTY_MAX {
+            old.sorted.retain(|entry| !entry.values.is_empty());
+            recent.sorted.retain(|entry| !entry.values.is_empty());
         }
+        old.merge(&mut recent.sorted);
+    }
+}
+
+impl<T> Run<T> {
+    /// Moves `entries` into the run.
+    fn merge(&mut self, entries: &mut Vec<Entry<T>>) {
+        self.sorted.append(entries);
         // The sort is fast, because only the appended entries are out of order.
         self.sorted.sort_by(|a, b| compare(&a.range, &b.range));
         self.max_ends.clear();
@@ -201,7 +234,7 @@ mod tests {
     proptest! {
         #[test]
         fn finds_exactly_the_ranges_that_contain_the_key(
-            ranges in vec((vec(0_u8..4, 0..4), option::of(vec(0_u8..4, 0..4))), 0..150),
+            ranges in vec((vec(0_u8..4, 0..4), option::of(vec(0_u8..4, 0..4))), 0..250),
             keys in vec(vec(0_u8..4, 1..5), 1..20),
             first in 0_usize..150,
         ) {
@@ -248,10 +281,10 @@ mod tests {
         index.take_containing(b"a", |_| true, &mut taken);
         index.compact();
         index.insert(&range, 2);
-        assert_eq!((index.sorted.len(), index.buffered.len(), &taken[..]), (1, 0, &[1][..]));
+        assert_eq!((index.old.sorted.len(), index.buffered.len(), &taken[..]), (1, 0, &[1][..]));
         index.take_containing(b"a", |_| true, &mut taken);
         (0..3).for_each(|_| index.compact());
-        assert_eq!((index.sorted.len(), index.len()), (0, 0));
+        assert_eq!((index.old.sorted.len(), index.len()), (0, 0));
     }
 
     /// Regression test: canceled watches left their ranges in the index until the second periodic
@@ -264,6 +297,6 @@ mod tests {
             all.insert(&range, number);
             assert_eq!(all.remove(&range, |_| true), Some(number));
         }
-        assert!(all.sorted.len() < 2 * EMPTY_MAX);
+        assert!(all.old.sorted.len() < 2 * EMPTY_MAX);
     }
 }

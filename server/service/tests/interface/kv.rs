@@ -5,6 +5,7 @@ use protocol::{
     Certainty, Consistency, Error, ErrorCode, KeyRange, Order, Origin, Property, Relation, Request,
     Response, Watch,
 };
+use service::budget::Pool;
 use service::kv::{Condition, Content, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range};
 use service::simulated::{Cluster, Settings};
 use service::{Op, OpResult, Output, WatchPolicy};
@@ -69,7 +70,21 @@ fn large_read_shows_one_revision_and_delays_no_other_call() {
     assert_eq!((id, items.len(), count), (large, 20_000, 20_000));
     assert!(items.iter().all(|item| item.value == [7; 100][..]));
     client.dispatcher.account(0);
-    assert_eq!(cluster.budget(1).held_bytes(), 0);
+    assert_eq!(cluster.budget(1).pool_bytes(Pool::Requests), 0);
+}
+
+/// Regression test: a canceled list kept running, and held its memory until it was complete.
+#[test]
+fn abandoned_read_stops_and_frees_its_partial_result() {
+    let (mut cluster, _) = filled(5_000);
+    let mut client = Client::of(&cluster, 1);
+    let large = client.submit(KvOp::Range(Range::new(all())));
+    assert!(client.dispatcher.poll().is_none());
+    client.dispatcher.abandon(large);
+    let (id, found) = result(client.next(&mut cluster));
+    assert_eq!((id, found.unwrap_err().code), (large, ErrorCode::Timeout));
+    client.dispatcher.account(0);
+    assert_eq!(cluster.budget(1).pool_bytes(Pool::Requests), 0);
 }
 
 /// Starts one node with distinct values of which some are in the index, the newest are in memory,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use protocol::{
     Certainty, ChangePosition, ErrorCode, Event, KeyRange, Limits, Origin, Request, Response, Watch,
 };
+use service::budget::Reservation;
 use service::clients::Closing;
 use service::simulated::Cluster;
 use service::{EventPage, Op, Output, ReplySink, WatchPolicy};
@@ -467,11 +468,14 @@ fn stream_is_served_beside_many_reads_from_disk() {
     assert_eq!(keys(&page), ["a"]);
 }
 
-/// Returns a client that holds the node's entire client memory budget.
-fn exhaust_memory(cluster: &Cluster) -> Client {
-    let mut hoarder = Client::of(cluster, 1);
-    hoarder.dispatcher.account(usize::try_from(cluster.budget(1).bytes_max()).unwrap());
-    hoarder
+/// Returns holders of the node's entire client memory budget, too small to yield to any client.
+fn exhaust_memory(cluster: &Cluster) -> Vec<Reservation> {
+    let hold = |_| {
+        let mut reservation = cluster.service(1).reservation();
+        reservation.hold(128 << 10);
+        reservation
+    };
+    (0..cluster.budget(1).bytes_max() >> 17).map(hold).collect()
 }
 
 /// Regression test: while memory was short, a watch stream with more than 64 KiB of pending events

@@ -267,3 +267,25 @@ fn client_that_does_not_read_its_events_is_closed_within_the_budget() {
     }
     panic!("the connection is still open");
 }
+
+/// Regression test: a large request closed its connection while other clients held the memory.
+#[test]
+fn large_request_waits_for_memory() {
+    let ensemble = with_small_budget();
+    let mut client = ensemble.open(1);
+    let hold = |_| {
+        let mut other = ensemble.service(1).reservation();
+        other.hold(128 << 10);
+        other
+    };
+    let others: Vec<_> = (0..BUDGET_BYTES >> 17).map(hold).collect();
+    client.raw.send(&Request::set_data("/", &vec![7; 500_000], -1));
+    for _ in 0..10 {
+        client.run();
+        ensemble.wait(50);
+    }
+    assert!(client.raw.unsent_bytes() > 0 && !client.raw.connection.is_closed());
+    drop(others);
+    assert!(client.reply().is_some());
+    assert_eq!(client.data("/").len(), 500_000);
+}

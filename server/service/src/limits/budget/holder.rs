@@ -1,8 +1,9 @@
 //! One client connection as the budget sees it: what it holds, and how much more it may take.
 
-use std::sync::Arc;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -15,8 +16,8 @@ use crate::api::source::Source;
 pub(super) const SMALL_HOLDER_BYTES: u64 = 256 << 10;
 /// A small connection with at most this much in flight gets this much more, however full the pool.
 pub(super) const GUARANTEED_BYTES: u64 = 8 << 10;
-/// A connection or user that holds at most 1/N of a pool is light.
-const LIGHT_DIVISOR: u64 = 32;
+/// Every connection may have this much in watches.
+const GUARANTEED_WATCH_BYTES: u64 = 32 << 10;
 
 /// Memory by its use, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -29,7 +30,7 @@ pub struct Held {
     pub watches: usize,
 }
 
-/// One client connection. All memory that it causes is charged to it, and to its user, through any
+/// One client connection. All memory that it causes is charged to it, and to its party, through any
 /// number of [`Reservation`](super::Reservation)s.
 #[derive(Debug)]
 pub struct Holder {
@@ -49,7 +50,7 @@ pub struct Holder {
 pub(super) struct Record {
     pub(super) source: Source,
     pub(super) held: Held,
-    /// The connection's user, or the guests. An anonymous connection stands alone.
+    /// The connections of the same party. An anonymous one without an address stands alone.
     pub(super) group: Option<Arc<Group>>,
     /// The limit at which the connection was evicted.
     eviction: Option<Limit>,
@@ -62,10 +63,21 @@ pub(super) struct Record {
     pub(super) marks: [Traffic; 2],
 }
 
-/// The connections of one user, or all guests.
+/// Who is responsible for a connection.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) enum Party {
+    /// All clients that must log in and have not yet.
+    #[default]
+    Guests,
+    User(String),
+    /// The anonymous clients with one address.
+    Host(IpAddr),
+}
+
+/// The connections of one party.
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    pub(super) user: Option<String>,
+    party: Party,
     pub(super) held: Mutex<Held>,
 }
 
@@ -109,7 +121,8 @@ impl Traffic {
 impl Budget {
     /// Registers a connection. A guest is a client that must log in and has not yet.
     pub fn holder(self: &Arc<Self>, source: Source, is_guest: bool) -> Arc<Holder> {
-        let group = is_guest.then(|| Arc::clone(&self.guests));
+        let group =
+            if is_guest { Some(Arc::clone(&self.guests)) } else { self.group_of(None, source) };
         let holder = Arc::new(Holder {
             budget: Arc::clone(self),
             id: self.last_holder.fetch_add(1, Relaxed) + 1,
@@ -126,15 +139,15 @@ impl Budget {
         holder
     }
 
-    fn group_of(&self, user: &str) -> Arc<Group> {
-        let mut users = self.users.lock();
-        if let Some(group) = users.get(user).and_then(std::sync::Weak::upgrade) {
-            return group;
-        }
-        users.retain(|_, group| group.strong_count() > 0);
-        let group = Arc::new(Group { user: Some(user.to_owned()), ..Group::default() });
-        users.insert(user.to_owned(), Arc::downgrade(&group));
-        group
+    fn group_of(&self, user: Option<&str>, source: Source) -> Option<Arc<Group>> {
+        let party = user.map(|user| Party::User(user.to_owned()));
+        let party = party.or_else(|| source.host().map(Party::Host))?;
+        let mut parties = self.parties.lock();
+        Some(parties.get(&party).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let group = Arc::new(Group { party: party.clone(), held: Mutex::default() });
+            parties.insert(party, Arc::downgrade(&group));
+            group
+        }))
     }
 }
 
@@ -150,16 +163,9 @@ impl Holder {
     pub fn admit(&self, user: Option<&str>) {
         let mut record = self.record.lock();
         let was_guest = self.is_guest.swap(false, Relaxed);
-        let current = record.group.as_ref().and_then(|group| group.user.as_deref());
-        if !was_guest && (user.is_none() || user == current) {
-            return;
-        }
-        if let Some(group) = &record.group {
-            group.held.lock().replace(record.held, Held::default());
-        }
-        record.group = user.map(|user| self.budget.group_of(user));
-        if let Some(group) = &record.group {
-            group.held.lock().replace(Held::default(), record.held);
+        if was_guest || user.is_some() && user != record.user() {
+            let group = self.budget.group_of(user, record.source);
+            record.join(group);
         }
     }
 
@@ -195,7 +201,13 @@ impl Holder {
     }
 
     pub(crate) fn set_source(&self, source: Source) {
-        self.record.lock().source = source;
+        let mut record = self.record.lock();
+        if std::mem::replace(&mut record.source, source) != source
+            && record.user().is_none()
+            && !self.is_guest()
+        {
+            record.join(self.budget.group_of(None, source));
+        }
     }
 
     /// Returns whether the connection may take `bytes` more from `pool`.
@@ -218,21 +230,31 @@ impl Holder {
         let (own, bytes_max) = (held.of(pool), budget.pool_bytes_max(pool));
         let (used, part) = (budget.pool_bytes(pool), bytes_max / 32);
         let below = |limit: u64| limit.saturating_sub(used);
-        let light = |bytes: u64| (bytes_max / LIGHT_DIVISOR).saturating_sub(bytes);
-        let small = SMALL_HOLDER_BYTES.saturating_sub(own).min(SMALL_BYTES as u64);
+        let party_below = |limit: u64| limit.min(4 * part).saturating_sub(group.of(pool));
+        let largest_party = budget.largest_party[pool as usize].load(Relaxed);
         let mut room = below(budget.common_bytes_max(pool))
-            .max(below(29 * part).min(light(own).max(SMALL_BYTES as u64)))
-            .max(below(31 * part).min(light(group.of(pool))))
-            .max(below(bytes_max + 2 * OVERSHOOT_BYTES).min(small));
-        if pool == Pool::Watches {
-            // Watches do not drain, so the largest holder must yield to a much smaller one.
-            room = room.max((budget.largest_watcher.load(Relaxed) / 2).saturating_sub(own));
-        }
+            .max(below(29 * part).min(part.saturating_sub(own).max(SMALL_BYTES as u64)))
+            .max(below(31 * part).min(party_below(u64::MAX)))
+            .max(below(bytes_max + 4 * OVERSHOOT_BYTES).min(party_below(largest_party / 4)));
+        let small = SMALL_HOLDER_BYTES.saturating_sub(own).min(SMALL_BYTES as u64);
+        let guaranteed = match pool {
+            Pool::Requests => {
+                room = room.max(below(bytes_max + 2 * OVERSHOOT_BYTES).min(small));
+                let is_idle = held.in_flight as u64 <= GUARANTEED_BYTES;
+                if is_idle { small.min(GUARANTEED_BYTES) } else { 0 }
+            }
+            Pool::Watches => {
+                let largest =
+                    Some(budget.largest_watcher.load(Relaxed)).filter(|it| *it > 8 * part);
+                let yielded = largest.map_or(0, |largest| (largest / 2).saturating_sub(own));
+                room = room.max(below(bytes_max).min(small)).max(yielded);
+                GUARANTEED_WATCH_BYTES.saturating_sub(own)
+            }
+        };
         if self.is_guest() {
             room = room.min(budget.guest_bytes_max().saturating_sub(group.total()));
         }
-        let is_guaranteed = held.in_flight as u64 <= GUARANTEED_BYTES;
-        room.max(if is_guaranteed { small.min(GUARANTEED_BYTES) } else { 0 })
+        room.max(guaranteed)
     }
 
     /// Replaces one reservation's charge, and evicts the largest holders if that exceeds a limit.
@@ -242,7 +264,7 @@ impl Holder {
         if let Some(group) = &record.group {
             group.held.lock().replace(before, after);
         }
-        let watch_bytes = record.held.of(Pool::Watches);
+        let (own, party) = record.with_group();
         drop(record);
         let budget = &*self.budget;
         for pool in Pool::ALL {
@@ -252,11 +274,12 @@ impl Holder {
                 budget.held[pool as usize].fetch_add(after.wrapping_sub(before), Relaxed);
             }
             if after > before {
+                raise(&budget.largest_party[pool as usize], party.of(pool));
                 budget.enforce(pool.into());
             }
         }
         if after.watches > before.watches {
-            budget.largest_watcher.fetch_max(watch_bytes, Relaxed);
+            raise(&budget.largest_watcher, own.of(Pool::Watches));
         }
         if self.is_guest() && after.total() > before.total() {
             budget.enforce(Limit::Guests);
@@ -311,6 +334,21 @@ impl Holder {
 }
 
 impl Record {
+    pub(super) fn user(&self) -> Option<&str> {
+        let Party::User(user) = &self.group.as_ref()?.party else { return None };
+        Some(user)
+    }
+
+    /// Moves the connection's memory to another group.
+    fn join(&mut self, group: Option<Arc<Group>>) {
+        if let Some(old) = std::mem::replace(&mut self.group, group) {
+            old.held.lock().replace(self.held, Held::default());
+        }
+        if let Some(new) = &self.group {
+            new.held.lock().replace(Held::default(), self.held);
+        }
+    }
+
     /// Returns the memory of the connection, and that of its group.
     pub(super) fn with_group(&self) -> (Held, Held) {
         (self.held, self.group.as_ref().map_or(self.held, |group| *group.held.lock()))
@@ -324,5 +362,12 @@ impl Drop for Holder {
         if self.is_evicted() {
             self.budget.rearm();
         }
+    }
+}
+
+/// Raises a maximum, without a write to the shared value unless it changes.
+fn raise(maximum: &AtomicU64, value: u64) {
+    if value > maximum.load(Relaxed) {
+        maximum.fetch_max(value, Relaxed);
     }
 }

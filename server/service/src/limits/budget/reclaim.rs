@@ -5,7 +5,7 @@
 //! | A charge takes a limit beyond its overshoot | The largest holders, until the rest fits |
 //! | A client was refused, and others' buffers have hardly moved for 1 s | Those that are at least half as large as that client would be; after 15 s, all |
 //!
-//! The largest holder is the largest connection of the largest user. Small connections come last.
+//! The largest holder is the largest connection of the largest party. Small connections come last.
 //! Requests in flight do not count, because the replica keeps them: a slow disk evicts nobody.
 
 use std::cmp::Reverse;
@@ -86,6 +86,7 @@ impl Budget {
         let number = self.reclaim.reviews.fetch_add(1, Relaxed);
         if number.is_multiple_of(LIST_REVIEWS) {
             self.begin_list_interval();
+            self.parties.lock().retain(|_, group| group.strong_count() > 0);
         }
         self.rearm();
         let mut shortage = self.reclaim.shortage.lock();
@@ -99,10 +100,7 @@ impl Budget {
             self.all_holders().iter().for_each(|holder| holder.check_stall());
             self.evict_stalled(&claims);
         }
-        if self.largest_watcher.load(Relaxed) > SMALL_HOLDER_BYTES {
-            let sizes = self.all_holders().into_iter().map(|it| it.record.lock().held.watches);
-            self.largest_watcher.store(sizes.max().unwrap_or(0) as u64, Relaxed);
-        }
+        self.measure_largest();
     }
 
     /// Evicts the largest holders if `limit` is exceeded by more than its overshoot.
@@ -137,6 +135,24 @@ impl Budget {
     pub(super) fn all_holders(&self) -> Vec<Arc<Holder>> {
         // The result outlives the lock, which dropping a holder takes.
         self.holders.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Lowers the sizes of the largest holders to their current values. They matter only in a
+    /// full pool, but must be known before it fills.
+    fn measure_largest(&self) {
+        let sizes = || self.largest_party.iter().chain([&self.largest_watcher]);
+        let bounds =
+            [Pool::Requests, Pool::Watches, Pool::Watches].map(|it| self.pool_bytes_max(it));
+        if sizes().zip(bounds).all(|(size, bytes_max)| size.load(Relaxed) < bytes_max / 32) {
+            return;
+        }
+        let mut largest = [0; 3];
+        for holder in self.all_holders() {
+            let (own, party) = holder.record.lock().with_group();
+            let own = [party.of(Pool::Requests), party.of(Pool::Watches), own.of(Pool::Watches)];
+            largest = std::array::from_fn(|at| largest[at].max(own[at]));
+        }
+        sizes().zip(largest).for_each(|(size, bytes)| size.store(bytes, Relaxed));
     }
 
     #[cold]

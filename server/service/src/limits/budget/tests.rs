@@ -73,6 +73,20 @@ fn many_medium_holders_starve_neither_a_small_client_nor_another_user() {
 }
 
 #[test]
+fn anonymous_connections_count_toward_their_host() {
+    let budget = budget();
+    let from = |host: u8| {
+        let address = Some(([127, 0, 0, host], 1).into());
+        Reservation::of(budget.holder(Source { address, ..Source::default() }, false))
+    };
+    let mut flood: Vec<_> = (0..70).map(|_| from(1)).collect();
+    for client in &mut flood {
+        client.set(Held { in_flight: MIB, ..Held::default() });
+    }
+    assert!(!from(1).has_room(Pool::Requests, MIB) && from(2).has_room(Pool::Requests, 8 * MIB));
+}
+
+#[test]
 fn excess_evicts_the_largest_connection_of_the_largest_user() {
     let budget = budget();
     let mut clients = [("a", 20), ("b", 18), ("b", 19), ("c", 1)]

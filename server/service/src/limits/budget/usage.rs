@@ -1,6 +1,7 @@
 //! Lists the heaviest clients of a node, for the operator.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Budget;
@@ -33,7 +34,7 @@ impl Budget {
     /// Returns the connections that are among the top `limit` by memory, or by requests or bytes in
     /// the last 5 to 10 s. The one with the most memory is first.
     pub fn heaviest_clients(&self, limit: usize) -> Vec<ClientUsage> {
-        let weigh = |holder: std::sync::Arc<Holder>| {
+        let weigh = |holder: Arc<Holder>| {
             let record = holder.record.lock();
             let (now, before, memory) = (holder.traffic(), record.marks[0], record.held.total());
             drop(record);
@@ -62,7 +63,7 @@ impl Holder {
         let (traffic, record) = (self.traffic(), self.record.lock());
         ClientUsage {
             id: self.id,
-            user: record.group.as_ref().and_then(|group| group.user.clone()),
+            user: record.user().map(str::to_owned),
             source: record.source,
             requests: traffic.requests,
             received_bytes: traffic.received_bytes,

@@ -1,0 +1,92 @@
+//! The memory of one client is charged to it, and costs the others nothing.
+
+use etcd::Code;
+use etcd_api::{RangeRequest, WatchCreateRequest, WatchResponse};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use service::budget::{ClientUsage, Pool};
+
+use crate::auth;
+use crate::client::HANG_TIMEOUT;
+use crate::harness::Cluster;
+
+const BUDGET_BYTES: u64 = 4 << 20;
+
+fn heaviest(cluster: &Cluster) -> ClientUsage {
+    cluster.simulated().service(1).heaviest_clients(1).remove(0)
+}
+
+/// Regression test: streams without a login or a message took the whole budget.
+#[tokio::test]
+async fn streams_without_a_login_get_a_small_share() {
+    let cluster = Cluster::with_budget(BUDGET_BYTES).await;
+    let root = auth::log_in(&auth::enable(&cluster).await, "root").await;
+    let (guest, mut streams) = (cluster.client(1).await, FuturesUnordered::new());
+    for _ in 0..200 {
+        let mut stream = guest.stream::<WatchResponse>("Watch/Watch").await;
+        streams.push(async move { stream.next().await });
+    }
+    assert_eq!(streams.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
+    assert!(heaviest(&cluster).memory_bytes <= BUDGET_BYTES / 8);
+    root.put("key", vec![7; 500_000]).await.unwrap();
+}
+
+#[tokio::test]
+async fn streams_and_calls_of_a_connection_count_as_one_client() {
+    let cluster = Cluster::start(1).await;
+    let app = auth::log_in(&auth::enable(&cluster).await, "app").await;
+    let _watches = [
+        app.watch(WatchCreateRequest::new("app/a", "")).await,
+        app.watch(WatchCreateRequest::new("app/b", "")).await,
+    ];
+    app.put("app/key", vec![7; 50_000]).await.unwrap();
+    app.get("app/key").await.unwrap();
+    app.get("app/other").await.unwrap();
+    let usage = heaviest(&cluster);
+    assert_eq!((usage.user.as_deref(), usage.watches), (Some("app"), 2));
+    assert!(
+        usage.requests >= 4 && usage.received_bytes.min(usage.sent_bytes) > 50_000,
+        "{usage:?}"
+    );
+}
+
+#[tokio::test]
+async fn client_that_does_not_read_its_list_is_disconnected_for_another() {
+    let cluster = Cluster::with_budget(BUDGET_BYTES).await;
+    let (hoarder, other) = (cluster.client(1).await, cluster.client(1).await);
+    for number in 0..20 {
+        other.put(format!("key/{number}"), vec![7; 100_000]).await.unwrap();
+    }
+    let mut unread = hoarder.server_stream::<()>("KV/Range", RangeRequest::new("k", "l")).await;
+    unread.begin().await;
+    let review = async {
+        while cluster.simulated().budget(1).evictions() == 0 {
+            // Only a refusal since the last review evicts a stalled client.
+            let waiting = cluster.simulated().service(1).reservation();
+            waiting.has_room(Pool::Requests, 2 << 20);
+            cluster.simulated().budget(1).review();
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(HANG_TIMEOUT, review).await.unwrap();
+    assert_eq!(other.range(RangeRequest::new("k", "l")).await.unwrap().count, 20);
+    let error = unread.next().await.unwrap_err();
+    assert!(error.message().contains("--client-bytes-max"), "{error:?}");
+}
+
+/// Regression test: the gateway built its JSON outside the budget.
+#[tokio::test]
+async fn json_of_a_response_must_fit_in_the_budget() {
+    let cluster = Cluster::with_budget(BUDGET_BYTES).await;
+    let client = cluster.client(1).await;
+    for number in 0..20 {
+        client.put(format!("key/{number}"), vec![7; 100_000]).await.unwrap();
+    }
+    let (status, json) = cluster
+        .http(1, "POST", "/v3/kv/range", r#"{"key":"aw==","range_end":"bA==","limit":4}"#)
+        .await;
+    let page: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!((status, page["kvs"].as_array().unwrap().len()), (200, 4));
+    let all = r#"{"key":"aw==","range_end":"bA=="}"#;
+    assert_eq!(cluster.http(1, "POST", "/v3/kv/range", all).await.0, 429);
+}
