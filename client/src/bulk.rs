@@ -3,7 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use protocol::{BulkRequest, BulkResponse, Certainty, ErrorCode, Hello, LeaseStatus};
+use protocol::{
+    BulkRequest, BulkResponse, Certainty, ClientLoad, ErrorCode, Hello, LeaseStatus, Quota,
+    QuotaScope, QuotaStatus,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::core::is_loopback_endpoint;
@@ -62,8 +65,51 @@ impl BulkClient {
                         return Ok(all);
                     }
                 }
-                other => return Err(Error::UnexpectedReply { problem: format!("{other:?}") }),
+                other => return Err(unexpected(other.as_ref())),
             }
+        }
+    }
+
+    /// Creates a quota, or replaces both limits of its scope's quota. Needs an administrator.
+    ///
+    /// ```no_run
+    /// # use holdfast_client::{BulkClient, ClientOptions, Error, Quota, QuotaScope};
+    /// # async fn example() -> Result<(), Error> {
+    /// let mut admin = BulkClient::new(&["127.0.0.1:7400".to_owned()], ClientOptions::default());
+    /// let scope = QuotaScope::Prefix("tenant/".into());
+    /// admin.set_quota(Quota { scope, keys_max: Some(10_000), bytes_max: None }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn set_quota(&mut self, quota: Quota) -> Result<(), Error> {
+        self.call_all(&[BulkRequest::SetQuota(quota)]).await.map(drop)
+    }
+
+    /// Removes the quota of `scope` if it has one. Needs an administrator.
+    pub async fn remove_quota(&mut self, scope: QuotaScope) -> Result<(), Error> {
+        self.call_all(&[BulkRequest::RemoveQuota(scope)]).await.map(drop)
+    }
+
+    /// Lists the quotas with their usage. Needs an administrator.
+    pub async fn quotas(&mut self) -> Result<Vec<QuotaStatus>, Error> {
+        match self.call_all(&[BulkRequest::Quotas]).await?.pop() {
+            Some(BulkResponse::Quotas(quotas)) => Ok(quotas),
+            other => Err(unexpected(other.as_ref())),
+        }
+    }
+
+    /// Lists the `limit` heaviest connections of one node by each of recent requests, recent bytes
+    /// and memory. Needs an administrator.
+    ///
+    /// The call makes one attempt, at the first endpoint.
+    pub async fn clients(&mut self, limit: u32) -> Result<Vec<ClientLoad>, Error> {
+        if self.attempts != 1 || self.connection.is_none() {
+            (self.attempts, self.connection) = (0, None);
+        }
+        let (requests, time) = ([BulkRequest::Clients { limit }], self.options.timeout);
+        match timeout(time, self.attempt(&requests)).await.map_err(|_| no_response())??.pop() {
+            Some(BulkResponse::Clients(clients)) => Ok(clients),
+            other => Err(unexpected(other.as_ref())),
         }
     }
 
@@ -84,10 +130,7 @@ impl BulkClient {
             let error = match attempt {
                 Ok(Ok(responses)) => return Ok(responses),
                 Ok(Err(error)) => error,
-                Err(_) => Error::Timeout {
-                    certainty: Certainty::Unknown,
-                    problem: "the node did not respond".to_owned(),
-                },
+                Err(_) => no_response(),
             };
             // Rotating a secret ends the logins that used it. A new connection uses the new secret.
             let is_logged_out = was_logged_in && error.code() == ErrorCode::Unauthenticated;
@@ -156,6 +199,16 @@ impl fmt::Debug for BulkClient {
     }
 }
 
+fn no_response() -> Error {
+    let problem = "the node did not respond".to_owned();
+    Error::Timeout { certainty: Certainty::Unknown, problem }
+}
+
+fn unexpected(response: Option<&BulkResponse>) -> Error {
+    let kind = response.map_or(0, BulkResponse::kind);
+    Error::UnexpectedReply { problem: format!("a message of type {kind:#04x}") }
+}
+
 /// Returns the error for a node whose protocol version lacks `request`.
 fn too_old_for(request: &BulkRequest) -> Error {
     let (code, message) = if matches!(request, BulkRequest::SetPriority { .. }) {
@@ -163,6 +216,13 @@ fn too_old_for(request: &BulkRequest) -> Error {
         let message =
             "a member runs a release without leader priorities; upgrade all members first";
         (ErrorCode::UpgradePending, message)
+    } else if matches!(request, BulkRequest::Clients { .. }) {
+        (ErrorCode::UnsupportedVersion, "the node runs a release that cannot list its clients")
+    } else if request.since() == BulkRequest::Quotas.since() {
+        (
+            ErrorCode::UpgradePending,
+            "a member runs a release without quotas; upgrade all members first",
+        )
     } else {
         (ErrorCode::UnsupportedVersion, "the node runs a release that cannot import znodes")
     };

@@ -98,6 +98,12 @@ impl Error {
         }
     }
 
+    /// Returns whether a quota has rejected the write. Unlike any other
+    /// [`ErrorCode::ResourceExhausted`], this does not mean that the cluster is full.
+    pub fn is_quota_exceeded(&self) -> bool {
+        matches!(self, Error::Refused(refusal) if refusal.is_quota_exceeded())
+    }
+
     /// Returns the protocol error code. Codes are stable, so scripts and metrics can rely on them.
     pub fn code(&self) -> ErrorCode {
         match self {

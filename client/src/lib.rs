@@ -102,10 +102,11 @@ pub use pipeline::{GetManyReply, Pipeline, PipelineReply};
 /// The wire protocol types, as sent and received on a [`Connection`].
 pub use protocol;
 pub use protocol::{
-    Certainty, ChangePosition, Condition, Consistency, ConsumerOffset, ErrorCode, Event, EventKind,
-    Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime, LockClaimant, LockMode,
-    LockStatus, Login, MemberChange, MemberRole, MemberStatus, Members, NodeStatus, Operation,
-    OperationResult, Order, Property, RangeItem, Relation, Scan, Wait, Watch,
+    Certainty, ChangePosition, ClientLoad, Condition, Consistency, ConsumerOffset, ErrorCode,
+    Event, EventKind, Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime, LockClaimant,
+    LockMode, LockStatus, Login, MemberChange, MemberRole, MemberStatus, Members, NodeStatus,
+    Operation, OperationResult, Order, Property, Quota, QuotaScope, QuotaStatus, RangeItem,
+    Relation, Scan, Wait, Watch,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::Session;

@@ -1,6 +1,6 @@
 //! The messages that backups and imports need, since protocol version 5: storing keys with given
-//! revisions, and access to the leases of the etcd API. Version 6 adds storing znodes, and version
-//! 7 adds leader priorities.
+//! revisions, and access to the leases of the etcd API. Version 6 adds storing znodes, version 7
+//! leader priorities, and version 8 quotas and the list of clients.
 //!
 //! These messages are separate enums, because adding a variant to [`Request`](crate::Request) or
 //! [`Response`](crate::Response) would break programs that match on them.
@@ -8,9 +8,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::client_load::ClientLoad;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::frame::{self, IfNotLeader};
 use crate::kind;
+use crate::quota::{Quota, QuotaScope, QuotaStatus};
 
 /// The maximum number of changes in an [`ImportBatch`].
 pub const IMPORT_CHANGES_MAX: usize = 10_000;
@@ -58,6 +60,19 @@ pub enum BulkRequest {
         /// Leadership moves to the healthy voter with the highest priority. The default is 0.
         priority: u32,
     },
+    /// Creates a quota, or replaces both limits of the scope's quota. Answered with
+    /// [`BulkResponse::Done`].
+    SetQuota(Quota),
+    /// Removes the scope's quota if it has one. Answered with [`BulkResponse::Done`].
+    RemoveQuota(QuotaScope),
+    /// Lists the quotas. The read is linearizable. Answered with [`BulkResponse::Quotas`].
+    Quotas,
+    /// Lists the node's heaviest clients. Answered with [`BulkResponse::Clients`].
+    Clients {
+        /// The number of clients for each of recent requests, recent bytes and memory; 0 means
+        /// [`HEAVIEST_CLIENTS_MAX`](crate::HEAVIEST_CLIENTS_MAX).
+        limit: u32,
+    },
 }
 
 /// The response to a successful [`BulkRequest`].
@@ -73,6 +88,10 @@ pub enum BulkResponse {
         /// Whether more leases follow.
         more: bool,
     },
+    /// All quotas: first those of prefixes, then those of znodes.
+    Quotas(Vec<QuotaStatus>),
+    /// The heaviest clients of the responding node.
+    Clients(Vec<ClientLoad>),
 }
 
 /// A lease of the etcd API. The native protocol shows its keys as ephemeral keys of `session`.
@@ -165,6 +184,10 @@ impl BulkRequest {
             | BulkRequest::Leases { .. } => BulkRequest::SINCE,
             BulkRequest::ImportTree { .. } => 6,
             BulkRequest::SetPriority { .. } => 7,
+            BulkRequest::SetQuota(_)
+            | BulkRequest::RemoveQuota(_)
+            | BulkRequest::Quotas
+            | BulkRequest::Clients { .. } => 8,
         }
     }
 
@@ -178,6 +201,10 @@ impl BulkRequest {
                 | kind::LEASES
                 | kind::IMPORT_TREE
                 | kind::SET_PRIORITY
+                | kind::SET_QUOTA
+                | kind::REMOVE_QUOTA
+                | kind::QUOTAS
+                | kind::CLIENTS
         )
     }
 
@@ -190,6 +217,10 @@ impl BulkRequest {
             BulkRequest::Leases { .. } => kind::LEASES,
             BulkRequest::ImportTree { .. } => kind::IMPORT_TREE,
             BulkRequest::SetPriority { .. } => kind::SET_PRIORITY,
+            BulkRequest::SetQuota(_) => kind::SET_QUOTA,
+            BulkRequest::RemoveQuota(_) => kind::REMOVE_QUOTA,
+            BulkRequest::Quotas => kind::QUOTAS,
+            BulkRequest::Clients { .. } => kind::CLIENTS,
         }
     }
 
@@ -212,6 +243,10 @@ impl BulkRequest {
                 out.put_u64_le(*node);
                 out.put_u32_le(*priority);
             }
+            BulkRequest::SetQuota(quota) => quota.encode_body(out),
+            BulkRequest::RemoveQuota(scope) => scope.encode_body(out),
+            BulkRequest::Quotas => {}
+            BulkRequest::Clients { limit } => out.put_u32_le(*limit),
         });
     }
 
@@ -231,6 +266,10 @@ impl BulkRequest {
                 node: reader.u64("node")?,
                 priority: reader.u32("priority")?,
             },
+            kind::SET_QUOTA => BulkRequest::SetQuota(Quota::read(&mut reader)?),
+            kind::REMOVE_QUOTA => BulkRequest::RemoveQuota(QuotaScope::read(&mut reader)?),
+            kind::QUOTAS => BulkRequest::Quotas,
+            kind::CLIENTS => BulkRequest::Clients { limit: reader.u32("limit")? },
             kind::LEASES => BulkRequest::Leases {
                 first_session: reader.u64("first_session")?,
                 limit: reader.u32("limit")?,
@@ -245,7 +284,7 @@ impl BulkRequest {
 impl BulkResponse {
     /// Returns whether frames of type `kind` are decoded by [`BulkResponse::decode`].
     pub const fn has_kind(kind: u8) -> bool {
-        matches!(kind, kind::BULK_DONE | kind::LEASE_LIST)
+        matches!(kind, kind::BULK_DONE | kind::LEASE_LIST | kind::QUOTA_LIST | kind::CLIENT_LIST)
     }
 
     /// Returns the response's frame type.
@@ -253,6 +292,8 @@ impl BulkResponse {
         match self {
             BulkResponse::Done => kind::BULK_DONE,
             BulkResponse::Leases { .. } => kind::LEASE_LIST,
+            BulkResponse::Quotas(_) => kind::QUOTA_LIST,
+            BulkResponse::Clients(_) => kind::CLIENT_LIST,
         }
     }
 
@@ -264,6 +305,8 @@ impl BulkResponse {
                 out.put_u8(u8::from(*more));
                 put_list(out, leases, |out, lease| lease.encode_body(out));
             }
+            BulkResponse::Quotas(quotas) => put_list(out, quotas, |out, it| it.encode_body(out)),
+            BulkResponse::Clients(clients) => put_list(out, clients, |out, it| it.encode_body(out)),
         });
     }
 
@@ -276,6 +319,8 @@ impl BulkResponse {
                 more: reader.bool("more")?,
                 leases: reader.list("leases", LeaseStatus::read)?,
             },
+            kind::QUOTA_LIST => BulkResponse::Quotas(reader.list("quotas", QuotaStatus::read)?),
+            kind::CLIENT_LIST => BulkResponse::Clients(reader.list("clients", ClientLoad::read)?),
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;

@@ -53,7 +53,8 @@ pub enum ErrorCode {
     ShuttingDown,
     /// The connection or the server has too many requests or bytes in flight.
     TooManyRequests,
-    /// There is not enough space to store the write.
+    /// There is not enough space to store the write, or it would [exceed a
+    /// quota](Error::is_quota_exceeded).
     ResourceExhausted,
     /// A member runs a release that does not support this request. Upgrade all members.
     UpgradePending,

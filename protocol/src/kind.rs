@@ -81,6 +81,14 @@ pub const LEASES: u8 = 0x53;
 pub const IMPORT_TREE: u8 = 0x54;
 /// Sets a member's leader priority.
 pub const SET_PRIORITY: u8 = 0x55;
+/// Creates or replaces a quota.
+pub const SET_QUOTA: u8 = 0x56;
+/// Removes a quota.
+pub const REMOVE_QUOTA: u8 = 0x57;
+/// Lists the quotas with their usage.
+pub const QUOTAS: u8 = 0x58;
+/// Lists the node's heaviest clients.
+pub const CLIENTS: u8 = 0x59;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -142,10 +150,15 @@ pub const LOCK_RELEASED: u8 = 0xc2;
 pub const LOCK_STATE: u8 = 0xc3;
 /// Answers [`LOCKS`] with one page of locks.
 pub const LOCK_LIST: u8 = 0xc4;
-/// Answers [`IMPORT`], [`IMPORT_TREE`], [`LEASE_GRANT`], [`LEASE_REVOKE`] and [`SET_PRIORITY`].
+/// Answers [`IMPORT`], [`IMPORT_TREE`], [`LEASE_GRANT`], [`LEASE_REVOKE`], [`SET_PRIORITY`],
+/// [`SET_QUOTA`] and [`REMOVE_QUOTA`].
 pub const BULK_DONE: u8 = 0xd0;
 /// Answers [`LEASES`] with one page of leases.
 pub const LEASE_LIST: u8 = 0xd3;
+/// Answers [`QUOTAS`].
+pub const QUOTA_LIST: u8 = 0xd8;
+/// Answers [`CLIENTS`].
+pub const CLIENT_LIST: u8 = 0xd9;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 

@@ -30,6 +30,7 @@
 #![forbid(unsafe_code)]
 
 mod bulk;
+mod client_load;
 mod codec;
 mod consistency;
 mod error;
@@ -44,6 +45,7 @@ mod lock;
 mod login;
 mod members;
 mod page;
+mod quota;
 mod range;
 mod request;
 mod response;
@@ -58,6 +60,7 @@ pub use bulk::{
     BulkRequest, BulkResponse, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep,
     LEASE_PAGE_MAX, LeaseStatus,
 };
+pub use client_load::{ClientLoad, HEAVIEST_CLIENTS_MAX};
 pub use codec::DecodeError;
 pub use consistency::Consistency;
 pub use error::{Certainty, Error, ErrorCode, LeaderHint};
@@ -80,6 +83,7 @@ pub use lock::{
 pub use login::Login;
 pub use members::{MemberChange, MemberRole, MemberStatus, Members};
 pub use page::{EventRef, EventsReply, HistoryReply, RangeReply};
+pub use quota::{QUOTA_SCOPE_BYTES_MAX, QUOTAS_MAX, Quota, QuotaScope, QuotaStatus};
 pub use range::KeyRange;
 pub use request::{Expect, Origin, Request, Wait, encode_get_request, encode_put_request};
 pub use response::{ConsumerOffset, KeyChange, LockHolder, Response, Stat, encode_get_reply};
@@ -101,7 +105,7 @@ pub use response::Stat as Figure;
 pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
-pub const PROTOCOL_VERSION: u16 = 7;
+pub const PROTOCOL_VERSION: u16 = 8;
 
 /// The oldest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;

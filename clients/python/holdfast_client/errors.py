@@ -123,6 +123,10 @@ class NotACounter(HoldfastError):
     """An `add` failed because the value is not a decimal integer or the sum overflows a signed 64-bit integer. Nothing was changed."""
 
 
+class QuotaExceeded(HoldfastError):
+    """The write would exceed a quota; the message gives its prefix, usage and limit. Nothing was changed, and deletes still work."""
+
+
 class PipelineFailed(HoldfastError):
     """At least one call of a `Pipeline` failed. The other calls are unaffected, so do not repeat the whole pipeline.
 
@@ -154,6 +158,8 @@ def error_of(answer: Error) -> HoldfastError:
     """Converts an error response to an exception."""
     unknown = answer.certainty is Certainty.UNKNOWN
     kind = OutcomeUnknown if unknown else _TYPES.get(answer.code, HoldfastError)
+    if answer.code == Code.RESOURCE_EXHAUSTED and answer.message.startswith("quota exceeded: "):
+        kind = QuotaExceeded
     code = Code(answer.code) if answer.code in _CODES else answer.code
     message = f"{answer.message} (the request may have taken effect)" if unknown else answer.message
     return kind(message, code, answer.certainty, None if answer.retry_after_ms is None else answer.retry_after_ms / 1000)

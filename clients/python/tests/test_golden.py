@@ -68,6 +68,7 @@ SAMPLES = {
     "hello_version_5": m.Hello(1, 5, None, "golden"),
     "hello_version_6": m.Hello(1, 6, None, "golden"),
     "hello_version_7": m.Hello(1, 7, None, "golden"),
+    "hello_version_8": m.Hello(1, 8, None, "golden"),
     "history": m.History(y.Consistency.LINEARIZABLE, b"city", 0, 0),
     "history_before": m.History(y.Consistency.LINEARIZABLE, b"city", 9, 10),
     "history_page": m.HistoryPage(
@@ -233,8 +234,9 @@ SAMPLES = {
     "welcome_version_5": m.Welcome(5, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
 }
 
-# Only the backup, migration and member commands use these messages, so this client does not implement them.
+# Only the administrative commands of the CLI use these messages, so this client does not implement them.
 BULK_MESSAGES = {"import", "import_tree", "lease_grant", "lease_revoke", "leases", "set_priority", "bulk_done", "lease_list"}
+BULK_MESSAGES |= {"set_quota", "remove_quota", "quotas", "clients", "quota_list", "client_list"}
 
 
 class Golden(unittest.TestCase):

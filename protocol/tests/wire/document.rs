@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 73] = [
+pub(crate) const KINDS: [(u8, &str); 79] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -94,6 +94,10 @@ pub(crate) const KINDS: [(u8, &str); 73] = [
     (kind::LEASES, "Leases"),
     (kind::IMPORT_TREE, "ImportTree"),
     (kind::SET_PRIORITY, "SetPriority"),
+    (kind::SET_QUOTA, "SetQuota"),
+    (kind::REMOVE_QUOTA, "RemoveQuota"),
+    (kind::QUOTAS, "Quotas"),
+    (kind::CLIENTS, "Clients"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),
@@ -123,6 +127,8 @@ pub(crate) const KINDS: [(u8, &str); 73] = [
     (kind::LOCK_LIST, "LockList"),
     (kind::BULK_DONE, "BulkDone"),
     (kind::LEASE_LIST, "LeaseList"),
+    (kind::QUOTA_LIST, "QuotaList"),
+    (kind::CLIENT_LIST, "ClientList"),
     (kind::ERROR, "Error"),
 ];
 

@@ -662,19 +662,19 @@ fn oversized_session_label_is_rejected() {
 #[test]
 fn hello_with_wrong_version_or_cluster_is_rejected() {
     let code = |hello: &Hello| hello.accept(7).map_err(|error| error.code);
-    assert_eq!(code(&Hello::new("c")), Ok(7));
-    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(7));
-    for version_max in 1..=7 {
+    assert_eq!(code(&Hello::new("c")), Ok(8));
+    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(8));
+    for version_max in 1..=8 {
         assert_eq!(code(&Hello { version_max, ..Hello::new("c") }), Ok(version_max));
     }
     let other = Hello { cluster_id: Some(8), ..Hello::new("c") };
     assert_eq!(code(&other), Err(ErrorCode::WrongCluster));
-    for (version_min, version_max) in [(8, 9), (0, 0), (2, 1)] {
+    for (version_min, version_max) in [(9, 10), (0, 0), (2, 1)] {
         let foreign = Hello { version_min, version_max, ..Hello::new("c") };
         assert_eq!(code(&foreign), Err(ErrorCode::UnsupportedVersion));
     }
-    let wide = Hello { version_min: 1, version_max: 8, ..Hello::new("c") };
-    assert_eq!(code(&wide), Ok(7));
+    let wide = Hello { version_min: 1, version_max: 9, ..Hello::new("c") };
+    assert_eq!(code(&wide), Ok(8));
 }
 
 #[test]

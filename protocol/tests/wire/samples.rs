@@ -2,13 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    BulkRequest, BulkResponse, Certainty, ChangePosition, Condition, Consistency, ConsumerOffset,
-    DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter, Hello, ImportBatch,
-    ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint, LeaseStatus, Lifetime, Limits,
-    LockClaimant, LockHolder, LockMode, LockStatus, MemberChange, MemberRole, MemberStatus,
-    Members, NodeStatus, Operation, OperationResult, Order, Origin, PeerState, PeerStatus,
-    Property, RangeItem, Relation, Request, Response, Role, Scan, Stat, StreamRequest,
-    StreamResponse, Wait, Watch, Welcome,
+    BulkRequest, BulkResponse, Certainty, ChangePosition, ClientLoad, Condition, Consistency,
+    ConsumerOffset, DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter, Hello,
+    ImportBatch, ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint, LeaseStatus,
+    Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, MemberChange, MemberRole,
+    MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Origin, PeerState,
+    PeerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation, Request, Response,
+    Role, Scan, Stat, StreamRequest, StreamResponse, Wait, Watch, Welcome,
 };
 
 /// A message in either direction.
@@ -102,6 +102,7 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let version_4 = Hello { version_max: 4, ..newest.clone() };
     let version_5 = Hello { version_max: 5, ..newest.clone() };
     let version_6 = Hello { version_max: 6, ..newest.clone() };
+    let version_7 = Hello { version_max: 7, ..newest.clone() };
     let any = Hello { version_max: 1, ..newest.clone() };
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
     let limits = Limits {
@@ -122,7 +123,8 @@ fn handshake() -> Vec<(&'static str, Message)> {
         ("hello_version_4", Message::Hello(version_4)),
         ("hello_version_5", Message::Hello(version_5)),
         ("hello_version_6", Message::Hello(version_6)),
-        ("hello_version_7", Message::Hello(newest)),
+        ("hello_version_7", Message::Hello(version_7)),
+        ("hello_version_8", Message::Hello(newest)),
         ("welcome", Message::Welcome(welcome)),
         ("welcome_version_2", second),
         ("welcome_version_3", third),
@@ -151,6 +153,21 @@ fn bulk() -> Vec<(&'static str, Message)> {
     let grant = BulkRequest::GrantLease { id: -2, ttl_s: 3_600, remaining_ms: 90_000 };
     let live = LeaseStatus { session: 5, id: -2, ttl_s: 3_600, remaining_ms: Some(90_000) };
     let leases = vec![live, LeaseStatus { session: 6, id: 9, ttl_s: 5, remaining_ms: None }];
+    let quota =
+        Quota { scope: QuotaScope::Prefix(bytes("app/")), keys_max: Some(100), bytes_max: None };
+    let status = QuotaStatus { quota: quota.clone(), id: 7, keys: 3, bytes: 40, is_counting: true };
+    let client = ClientLoad {
+        id: 9,
+        api: "etcd".to_owned(),
+        address: "127.0.0.1:5000".to_owned(),
+        user: "ann".to_owned(),
+        requests: 1,
+        received_bytes: 2,
+        sent_bytes: 3,
+        memory_bytes: 4,
+        watches: 5,
+    };
+    let remove = BulkRequest::RemoveQuota(QuotaScope::Znode(bytes("/app")));
     vec![
         ("import", Message::BulkRequest(BulkRequest::Import(batch))),
         ("import_tree", Message::BulkRequest(BulkRequest::ImportTree { command })),
@@ -158,6 +175,12 @@ fn bulk() -> Vec<(&'static str, Message)> {
         ("lease_revoke", Message::BulkRequest(BulkRequest::RevokeLease { id: -2 })),
         ("leases", Message::BulkRequest(BulkRequest::Leases { first_session: 5, limit: 2 })),
         ("set_priority", Message::BulkRequest(BulkRequest::SetPriority { node: 3, priority: 10 })),
+        ("set_quota", Message::BulkRequest(BulkRequest::SetQuota(quota))),
+        ("remove_quota", Message::BulkRequest(remove)),
+        ("quotas", Message::BulkRequest(BulkRequest::Quotas)),
+        ("clients", Message::BulkRequest(BulkRequest::Clients { limit: 5 })),
+        ("quota_list", Message::BulkResponse(BulkResponse::Quotas(vec![status]))),
+        ("client_list", Message::BulkResponse(BulkResponse::Clients(vec![client]))),
         ("bulk_done", Message::BulkResponse(BulkResponse::Done)),
         ("lease_list", Message::BulkResponse(BulkResponse::Leases { leases, more: true })),
     ]

@@ -115,6 +115,7 @@ impl Records {
             | Record::Grant { .. }
             | Record::AuthRevision
             | Record::Import
+            | Record::Quota { .. }
             | Record::TokenEpoch => false,
         })
     }

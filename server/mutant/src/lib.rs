@@ -178,6 +178,8 @@ mutants! {
     HeartbeatBoundsStaleness,
     /// A node counts as current once it has a read index, before that index is applied (P30).
     FreshBeforeApplied,
+    /// The leader checks a write against a quota without counting the unapplied writes.
+    QuotaIgnoresUnapplied,
 }
 
 #[cfg(feature = "mutants")]

@@ -48,6 +48,7 @@ pub mod peer_message;
 mod peers;
 mod proposer;
 mod published;
+mod quotas;
 mod reads;
 mod recovery;
 mod repair;

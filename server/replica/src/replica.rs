@@ -39,6 +39,7 @@ use crate::options::ReplicaOptions;
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::published::Published;
+use crate::quotas::QuotaGuard;
 use crate::reads::Reads;
 use crate::recovery::Recovery;
 use crate::repair::Repair;
@@ -98,6 +99,7 @@ pub struct Replica<D: Disk, O: Outbox> {
 
     // The components that handle client requests.
     proposer: Proposer,
+    quotas: QuotaGuard,
     forwarder: Forwarder,
     applier: Applier,
     waiters: Waiters,
@@ -174,6 +176,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             now: Micros(0),
             stop: Stop::No,
             proposer: Proposer::new(entry_bytes_max),
+            quotas: QuotaGuard::default(),
             forwarder: Forwarder::new(entry_bytes_max),
             applier: Applier::new(applied, last_index),
             waiters: Waiters::default(),
@@ -433,6 +436,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             lock_waiters: self.state.read().lock_waits() as u64,
             unpurged_keys: self.state.read().unpurged(),
             leases: self.state.read().leases_count() as u64,
+            quotas: self.quotas.report(&self.state.read()),
             lease_counters: self.deadlines.lease_counters(),
             checks: self.checks(),
             members: members::report(&self.raft, &self.peers, self.applier.index(), self.now),

@@ -1,6 +1,6 @@
 //! The report from which metrics and health checks are derived.
 
-use protocol::{MemberRole, NodeStatus, Stat};
+use protocol::{MemberRole, NodeStatus, QuotaStatus, Stat};
 use raft::{Micros, NodeId};
 use support::availability::Availability;
 use tokio::sync::oneshot;
@@ -44,6 +44,8 @@ pub struct Report {
     pub unpurged_keys: u64,
     /// The number of live leases.
     pub leases: u64,
+    /// Each quota with its usage, and the number of writes that this node has rejected for it.
+    pub quotas: Vec<(QuotaStatus, u64)>,
     /// The counts of lease grants, renewals and ends on this node.
     pub lease_counters: LeaseCounters,
     /// The readiness checks, in the order in which a starting node passes them.

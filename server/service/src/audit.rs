@@ -51,7 +51,7 @@ fn log_refusal(api: &str, address: Option<SocketAddr>, user: &str, what: impl Di
     tracing::warn!(target: "audit", api, client, user, left_out, "refused: {what}");
 }
 
-/// Logs a change to users or roles.
+/// Logs a change to users, roles or quotas.
 pub(crate) fn changed(source: Source, user: &str, revision: u64, what: impl Display) {
     let (api, client) = (source.api.name(), source.address.map(display));
     tracing::info!(target: "audit", api, client, user, revision, "{what}");

@@ -34,6 +34,7 @@ use crate::limits::inline_slots::Load;
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
 
+mod admin;
 mod answers;
 mod cursors;
 mod execute;

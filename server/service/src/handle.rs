@@ -18,7 +18,7 @@ use crate::authenticator::Caller;
 use crate::clients::{Closing, closed};
 use crate::cluster::Administrator;
 use crate::dispatcher::Dispatcher;
-use crate::limits::budget::{ClientUsage, Holder};
+use crate::limits::budget::Holder;
 use crate::queue::ClientQueue;
 use crate::service::Service;
 
@@ -185,12 +185,6 @@ impl Handle {
             user: state.access_control().user_name(session.user).map(str::to_owned),
         });
         Ok(sessions.collect())
-    }
-
-    /// See [`Service::heaviest_clients`]. Requires administrator permissions.
-    pub fn heaviest_clients(&mut self, limit: usize) -> Result<Vec<ClientUsage>, Error> {
-        self.dispatcher.check_admin()?;
-        Ok(self.dispatcher.service().heaviest_clients(limit))
     }
 
     /// Lists the key ranges of the waiting watches on this node, with the number of watches on each

@@ -110,6 +110,8 @@ pub enum Query {
         /// Maximum number of leases; 0 means a full page.
         limit: u32,
     },
+    /// Lists the quotas with their usage.
+    Quotas,
     /// Reads one page of locks, with their holders and waiters.
     Locks {
         /// The range of lock names.
@@ -271,6 +273,10 @@ impl View<'_> {
             }
             Query::LeasePage { first_session, limit } => {
                 Step::Done(Reply::of(OpResult::Bulk(lease_page::page(self, first_session, limit))))
+            }
+            Query::Quotas => {
+                let quotas = self.state.quotas().map(|quota| quota.to_status()).collect();
+                Step::Done(Reply::of(OpResult::Bulk(protocol::BulkResponse::Quotas(quotas))))
             }
             Query::Readers => done(self.readers()),
             Query::Lock { name } => done(locks::one(self.state, &name)),
@@ -456,6 +462,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         | Query::Kv(_)
         | Query::KvGet { .. }
         | Query::LeasePage { .. }
+        | Query::Quotas
         | Query::ReadOnly(_)
         | Query::Readers
         | Query::Lock { .. }

@@ -16,6 +16,7 @@ mod layout;
 mod reader;
 
 pub use builder::{EntryBuilder, encode_raise};
+pub(crate) use decoded::peek_command;
 pub use decoded::{DecodedCommand, NewItem, open_command};
 pub use error::EntryError;
 pub use layout::{

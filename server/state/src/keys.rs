@@ -16,6 +16,7 @@ use crate::deferred_delete::{DeferredDelete, Indexes, Unpurged, count_visits};
 use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::ExpiryIndex;
 use crate::item::{Item, ItemTree, NewValue, hash_key};
+use crate::quota::QuotaUsage;
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
 use crate::self_check::{CheckStatus, Pass};
@@ -166,6 +167,15 @@ impl Keys {
         for hint in hints {
             self.warm_value(hint);
         }
+    }
+
+    pub(crate) fn quota_usage(&self) -> &QuotaUsage {
+        &self.totals.quotas
+    }
+
+    /// Returns the usage of the quotas, and the stored items that it counts.
+    pub(crate) fn quota_usage_mut(&mut self) -> (&mut QuotaUsage, &ItemTree) {
+        (&mut self.totals.quotas, &self.tree)
     }
 
     pub(crate) fn expiry_index_mut(&mut self) -> &mut ExpiryIndex {

@@ -45,6 +45,7 @@ mod machine;
 mod metadata;
 mod operation;
 mod outcome;
+mod quota;
 mod rbac;
 mod record_size;
 mod restore;
@@ -93,7 +94,7 @@ pub use level::{
     SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
-pub use machine::{ApplyError, MemoryUsage, ReservedKeys, State};
+pub use machine::{ApplyError, MemoryUsage, QuotaCharge, QuotaCharges, ReservedKeys, State};
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,
 };
@@ -104,6 +105,7 @@ pub use operation::{
     TRANSACTION_DEPTH_MAX, encode_operations,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED, TreeOutcome};
+pub use quota::{Amount, QuotaUse, decode_quota, quota_key, quota_scope_problem, quota_value};
 pub use rbac::{
     ADMIN_ROLE, ADMINISTRATOR, ADMINISTRATOR_NAME, AccessControl, Credential, Denial, Grant,
     NAME_BYTES_MAX, Permission, RESERVED_KEYS, Record, ResourceKind, Target, UserPermissions, Verb,

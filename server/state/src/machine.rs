@@ -22,6 +22,7 @@ mod execute;
 mod import;
 mod memory;
 mod purge;
+mod quota;
 mod read;
 mod reclaim;
 mod tree;
@@ -30,6 +31,7 @@ mod view;
 
 pub use apply::ApplyError;
 pub use memory::MemoryUsage;
+pub use quota::{QuotaCharge, QuotaCharges};
 pub use verify::ReservedKeys;
 
 /// The replicated state. All reads take `&State`.

@@ -99,6 +99,7 @@ impl AccessControl {
                     | Record::Token { .. }
                     | Record::AuthRevision
                     | Record::Import
+                    | Record::Quota { .. }
                     | Record::TokenEpoch,
                 )
                 | None => {}

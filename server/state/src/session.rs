@@ -451,6 +451,17 @@ impl Sessions {
         response.is_some_and(|response| response.outcome == Outcome::Queued)
     }
 
+    /// Returns whether a command from `origin` would get a reply without being executed, because its
+    /// response is cached or already discarded.
+    pub(crate) fn is_answered(&self, origin: Origin) -> bool {
+        let session = self.table.get(&key_of(origin.session));
+        session.is_some_and(|session| match session.position(origin.sequence) {
+            WindowPosition::Below => true,
+            WindowPosition::At(position) => matches!(session.window.get(position), Some(Some(_))),
+            WindowPosition::Above => false,
+        })
+    }
+
     pub(crate) fn has_nonce(&self, nonce: u128) -> bool {
         self.nonces.contains_key(&nonce)
     }

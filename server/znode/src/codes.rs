@@ -62,6 +62,7 @@ pub enum Code {
     ReconfigDisabled = -123,
     /// The client has not authenticated, and the connection closes.
     AuthenticationRequired = -124,
+    QuotaExceeded = -125,
 }
 
 impl From<Error> for Code {

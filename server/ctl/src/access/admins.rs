@@ -54,7 +54,9 @@ impl ReservedKeys {
 
     /// Whether the cluster has no records of users, roles, permissions or tokens.
     pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|key| Record::of(key) == Some(Record::Import))
+        self.0
+            .iter()
+            .all(|key| matches!(Record::of(key), Some(Record::Import | Record::Quota { .. })))
     }
 
     /// Adds keys that are about to be written.

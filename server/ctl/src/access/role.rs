@@ -333,6 +333,7 @@ fn remove(
             | Record::Token { .. }
             | Record::AuthRevision
             | Record::Import
+            | Record::Quota { .. }
             | Record::TokenEpoch => false,
         });
         if deleted.is_empty() {

@@ -3,6 +3,7 @@
 use etcd::{Options, Status, errors};
 use etcd_api::alarm_request::AlarmAction;
 use etcd_api::{AlarmMember, AlarmRequest, AlarmType, DowngradeRequest, MoveLeaderRequest};
+use service::authenticator::Caller;
 
 use crate::auth::{enable, log_in};
 use crate::client::Client;
@@ -50,6 +51,24 @@ async fn exceeded_quota_stops_puts_until_space_is_freed_and_the_alarm_deactivate
     client.call::<()>("Maintenance/Defragment", ()).await.unwrap();
     assert_eq!(client.alarm(AlarmAction::Deactivate, AlarmType::Nospace).await.len(), 1);
     client.put("a", vec![7; 20_000]).await.unwrap();
+}
+
+#[tokio::test]
+async fn prefix_quota_rejects_puts_through_a_follower_without_an_alarm() {
+    let cluster = Cluster::start(3).await;
+    let scope = protocol::QuotaScope::Prefix("t/".into());
+    let quota = protocol::Quota { scope, keys_max: Some(1), bytes_max: None };
+    let service = cluster.simulated().service(1).clone();
+    let mut admin = service.open(Caller::Administrator, service::OutputQueue::default());
+    admin.submit(1, protocol::BulkRequest::SetQuota(quota)).unwrap();
+    cluster.simulated().run_until(|_| admin.poll());
+    let client = cluster.client(cluster.follower()).await;
+    client.put("t/a", "v").await.unwrap();
+    assert_eq!(client.put("t/b", "v").await, Err(errors::NO_SPACE));
+    assert_eq!(client.alarm(AlarmAction::Get, AlarmType::None).await, []);
+    client.put("other", "v").await.unwrap();
+    client.delete("t/a", "").await.unwrap();
+    client.put("t/b", "v").await.unwrap();
 }
 
 #[tokio::test]

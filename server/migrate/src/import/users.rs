@@ -83,9 +83,11 @@ fn collisions(imported: &[KeyRecord], existing: &ReservedKeys) -> BTreeSet<Strin
         Record::Member { user, role } => [Some(user), Some(role)],
         Record::Token { user, .. } => [Some(user), None],
         Record::Role(role) | Record::Grant { role, .. } => [None, Some(role)],
-        Record::Preparation | Record::Import | Record::AuthRevision | Record::TokenEpoch => {
-            [None, None]
-        }
+        Record::Preparation
+        | Record::Import
+        | Record::AuthRevision
+        | Record::TokenEpoch
+        | Record::Quota { .. } => [None, None],
     });
     let mut found = BTreeSet::new();
     for [user, role] in names {

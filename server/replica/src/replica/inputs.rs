@@ -127,7 +127,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return self.forwarder.forward_command(&mut context!(self), proposal);
         }
         let Proposal { reply_to, command, room, wait, level, .. } = proposal;
-        match self.rejection(command.len(), room, level) {
+        match self.rejection(&command, room, level) {
             Some(error) => self.out.answer(reply_to, Answer::Error(error)),
             None => {
                 self.add_command(&command, Some(Waiter { reply_to: Some(reply_to), wait }), None);
@@ -135,13 +135,20 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Decides whether to accept a command of `bytes` bytes. Returns the error for the client, or
-    /// `None` if the command is accepted.
-    fn rejection(&mut self, bytes: usize, need: SpaceNeed, level: u16) -> Option<protocol::Error> {
+    /// Decides whether to accept a command. Returns the error for the client, or `None` if the
+    /// command is accepted and must be added.
+    fn rejection(
+        &mut self,
+        command: &[u8],
+        need: SpaceNeed,
+        level: u16,
+    ) -> Option<protocol::Error> {
         let cx = context!(self);
         let check_level = || self.levels.rejection(&cx, level, self.applier.is_replaying());
-        let rejection = self.proposer.rejection(&cx, bytes, need, check_level);
-        rejection.or_else(|| self.memory.rejection(need))
+        let rejection = self.proposer.rejection(&cx, command.len(), need, check_level);
+        rejection
+            .or_else(|| self.memory.rejection(need))
+            .or_else(|| self.quotas.admit(&cx, command))
     }
 
     /// Adds an admitted command to the entry being built, and proposes entries as they fill up.
@@ -315,7 +322,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 return self.out.close(requester.peer, requester.link);
             }
         };
-        if let Some(error) = self.rejection(command.len(), room, decoded.command.level()) {
+        if let Some(error) = self.rejection(&command, room, decoded.command.level()) {
             return context!(self).reject(requester, error);
         }
         let wait = if let CommandRef::LockAcquire { name, .. } = decoded.command {

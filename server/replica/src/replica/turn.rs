@@ -55,6 +55,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.publish_floors();
         self.published.update_sole_voter(&self.raft, self.applier.applied());
         self.handle_ready()?;
+        self.quotas.step(&context!(self), self.applier.budget().keys_max());
         self.publish_availability();
         self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);
         self.maintain_storage();
@@ -109,6 +110,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         !self.events.is_empty()
             || self.jobs.is_busy()
             || self.applier.is_busy()
+            || self.quotas.is_busy()
             || self.key_expiry.is_busy(self.applier.index(), self.now)
             || self.checkpointer.is_busy(&self.engine, self.now)
             || self.engine.is_cleaning_busy()

@@ -170,6 +170,11 @@ impl Authorizer {
         audit::rejected(self.source, self.caller.name(), what);
     }
 
+    /// Writes an audit line about a change that the client has made at `revision`.
+    pub(crate) fn audit_change(&self, revision: u64, what: impl Display) {
+        audit::changed(self.source, self.caller.name(), revision, what);
+    }
+
     /// Returns the credential that the client's commands carry.
     pub(crate) fn credential(&self) -> Credential {
         self.credential
@@ -342,6 +347,7 @@ impl Authorizer {
                 let all = KeyRange::between(Vec::new(), RESERVED_KEYS);
                 if self.may_watch(&all) { self.check_user() } else { keys(Verb::Read, &all) }
             }
+            Query::Quotas => self.check(&Permission::ADMIN),
             Query::Readers => self.check(&Permission { verb: Verb::Tail, target: Target::Nothing }),
             Query::Lock { name } => self.check(&Permission::lock(Verb::Read, name)),
             Query::Locks { range, .. } => {

@@ -39,6 +39,14 @@ impl OpResult {
             OpResult::Bulk(BulkResponse::Leases { leases, .. }) => {
                 OVERHEAD_BYTES + size_of_val(&leases[..])
             }
+            OpResult::Bulk(BulkResponse::Quotas(quotas)) => {
+                let names = quotas.iter().map(|it| it.quota.scope.name().len());
+                OVERHEAD_BYTES + size_of_val(&quotas[..]) + names.sum::<usize>()
+            }
+            OpResult::Bulk(BulkResponse::Clients(clients)) => {
+                let texts = clients.iter().map(|it| it.address.len() + it.user.len());
+                OVERHEAD_BYTES + size_of_val(&clients[..]) + texts.sum::<usize>()
+            }
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Znode(ZnodeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
             OpResult::Bulk(_) | OpResult::WatchOpened(_) | OpResult::Znode(_) => OVERHEAD_BYTES,

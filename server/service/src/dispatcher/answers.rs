@@ -67,6 +67,9 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::Transaction { pending, operations, .. }) => {
                 self.complete_transaction(pending.since(to.since), operations, answer);
             }
+            Some(Slot::Quota { pending, change }) => {
+                self.complete_quota(pending.since(to.since), &change, answer);
+            }
             Some(Slot::Lease { pending, stage }) => {
                 self.continue_lease(pending.since(to.since), stage, answer);
             }

@@ -40,6 +40,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.count_done(pending);
                 self.finish_barriers();
             }
+            Op::Bulk(request) if self.start_admin(pending, &request) => {}
             Op::Bulk(request) => self.start_bulk(pending, if_not_leader, &request),
             Op::Lease(op) => self.start_lease(pending, op),
             Op::Progress(policy) => self.start_progress(pending, policy),
@@ -165,7 +166,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Rejects a request that failed a check against this node's state. That state may lag, so a
     /// permission error is sent only after a read-index confirmation, as for a linearizable read.
-    fn reject(&mut self, pending: PendingRequest, error: Error) {
+    pub(super) fn reject(&mut self, pending: PendingRequest, error: Error) {
         if error.code != ErrorCode::PermissionDenied || mutant::is(Mutant::DenialNotConfirmed) {
             return self.fail(pending, error);
         }
@@ -174,7 +175,12 @@ impl<S: ReplySink> Dispatcher<S> {
         self.inputs.push(Input::Read(reply_to));
     }
 
-    fn execute(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, plan: Plan) {
+    pub(super) fn execute(
+        &mut self,
+        pending: PendingRequest,
+        if_not_leader: IfNotLeader,
+        plan: Plan,
+    ) {
         match plan {
             Plan::Write { room, wait, level, operations } => {
                 let (command, level) = self.take_command(level);

@@ -75,6 +75,8 @@ pub(super) enum Slot {
         /// The version of the permissions that denied the request.
         generation: Option<u64>,
     },
+    /// A change of a quota, with its description for the audit log.
+    Quota { pending: PendingRequest, change: Box<str> },
     /// A step of a lease operation.
     Lease { pending: PendingRequest, stage: Stage },
     /// A step of an operation on the znode tree.
@@ -331,6 +333,7 @@ impl Slot {
             | Slot::Transaction { pending, .. }
             | Slot::KvWrite { pending, .. }
             | Slot::Denial { pending, .. }
+            | Slot::Quota { pending, .. }
             | Slot::Lease { pending, .. }
             | Slot::Znode { pending, .. }
             | Slot::Fetch { waiter: Waiter::Request(pending), .. } => Some(*pending),
@@ -350,6 +353,7 @@ impl Slot {
             Slot::Free { .. }
             | Slot::One(_)
             | Slot::Transaction { .. }
+            | Slot::Quota { .. }
             | Slot::Lease { .. }
             | Slot::Znode { .. }
             | Slot::KvWrite { .. }

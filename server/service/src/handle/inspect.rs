@@ -1,8 +1,8 @@
-//! Read-only views of this node's leases and ZooKeeper watches, for the web console. They are
-//! local, so they also work without a quorum, and may be stale.
+//! Read-only views of this node's leases, quotas and ZooKeeper watches, for the web console. They
+//! are local, so they also work without a quorum, and may be stale.
 
 use bytes::Bytes;
-use protocol::Error;
+use protocol::{ClientLoad, Error, QuotaStatus};
 use state::Lease;
 
 use super::Handle;
@@ -29,6 +29,19 @@ impl Handle {
     pub fn watched_paths(&mut self, limit: usize) -> Result<Vec<(Bytes, usize)>, Error> {
         self.dispatcher.check_admin()?;
         Ok(self.dispatcher.service().clients.watches.znodes.watched_paths(limit))
+    }
+
+    /// Lists this node's `limit` heaviest connections by each of recent requests, recent bytes and
+    /// memory. Requires administrator permissions.
+    pub fn heaviest_clients(&mut self, limit: usize) -> Result<Vec<ClientLoad>, Error> {
+        self.dispatcher.client_loads(limit)
+    }
+
+    /// Lists the quotas with their usage. Requires administrator permissions.
+    pub fn quotas(&mut self) -> Result<Vec<QuotaStatus>, Error> {
+        self.dispatcher.check_admin()?;
+        let state = self.dispatcher.service().replica.state.read();
+        Ok(state.quotas().map(|quota| quota.to_status()).collect())
     }
 
     /// Whether the cluster requires its clients to authenticate.

@@ -59,6 +59,12 @@ pub(crate) fn plan_bulk(
         BulkRequest::Leases { first_session, limit } => {
             Ok(Plan::Read(Query::LeasePage { first_session, limit }, Consistency::Linearizable))
         }
+        BulkRequest::SetQuota(_)
+        | BulkRequest::RemoveQuota(_)
+        | BulkRequest::Quotas
+        | BulkRequest::Clients { .. } => {
+            unreachable!("the dispatcher starts these requests itself")
+        }
         _ => unreachable!("the protocol crate of this release has no other bulk request"),
     }
 }

@@ -11,6 +11,7 @@ mod leases;
 mod local_watches;
 mod native_reads;
 mod outdated_access;
+mod quotas;
 mod restoring;
 mod sessions;
 mod staleness;

@@ -137,6 +137,11 @@ pub fn open_command(encoded: &[u8]) -> Result<DecodedCommand<'_>, EntryError> {
     }
 }
 
+/// Decodes one command that has been validated already, without checksumming its value.
+pub(crate) fn peek_command(encoded: &[u8]) -> Option<DecodedCommand<'_>> {
+    decode_command(&mut Cursor::new(encoded), 0)
+}
+
 /// Decodes and validates the next command.
 #[inline]
 pub(super) fn check_command<'a>(

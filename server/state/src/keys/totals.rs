@@ -4,6 +4,7 @@ use engine::Location;
 
 use crate::hash::ItemHash;
 use crate::item::{Item, hash_key};
+use crate::quota::QuotaUsage;
 use crate::record_size;
 
 /// Totals of the current keys. Invariant: every field is the sum over all items.
@@ -20,6 +21,8 @@ pub(super) struct Totals {
     pub(super) live: SlotBytes,
     /// The heap bytes of the inline values.
     pub(super) inline_bytes: u64,
+    /// The usage of each quota. Only [`Totals::replace`] updates it, because a new index counts it.
+    pub(super) quotas: QuotaUsage,
 }
 
 /// A byte count per log slot (log file), indexed by slot number.
@@ -91,6 +94,7 @@ impl Totals {
         before: Option<&Item>,
         after: Option<&Item>,
     ) -> u128 {
+        self.quotas.replace(key, before, after);
         let (hash, sum) = (hash_key(key), self.hash);
         if let Some(before) = before {
             self.subtract(key, hash, before);

@@ -40,6 +40,7 @@ impl Credential {
             | Record::Grant { .. }
             | Record::AuthRevision
             | Record::Import
+            | Record::Quota { .. }
             | Record::TokenEpoch => None,
         }
     }

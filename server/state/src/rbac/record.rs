@@ -23,6 +23,7 @@ const GRANT: u8 = b'g';
 const TOKEN: u8 = b't';
 const AUTH_REVISION: u8 = b'a';
 const TOKEN_EPOCH: u8 = b'e';
+const QUOTA: u8 = b'q';
 const TOKEN_HASH_BYTES: usize = 32;
 
 /// An access control record, decoded from a key in the range that is reserved for such records.
@@ -64,6 +65,13 @@ pub enum Record<'a> {
     AuthRevision,
     /// Writing this key invalidates all login tokens of the etcd API.
     TokenEpoch,
+    /// Defines a quota, whose limits are the key's value. It has no effect on access control.
+    Quota {
+        /// Whether `name` is a znode's path instead of a key prefix.
+        is_znode: bool,
+        /// The prefix or the path.
+        name: &'a [u8],
+    },
 }
 
 /// A set of actions, such as read and write, that is granted on a range of keys or locks.
@@ -144,6 +152,9 @@ impl<'a> Record<'a> {
             Record::Token { hash, user } => (TOKEN, [hash, user.as_bytes()]),
             Record::AuthRevision => (AUTH_REVISION, [&[], &[]]),
             Record::TokenEpoch => (TOKEN_EPOCH, [&[], &[]]),
+            Record::Quota { is_znode, name } => {
+                (QUOTA, [if *is_znode { b"z" } else { b"k" }, name])
+            }
         };
         let [first, second] = parts;
         let mut key = [RESERVED_KEYS, &[kind], first].concat();
@@ -176,6 +187,10 @@ impl<'a> Record<'a> {
             AUTH_REVISION if rest.is_empty() => Record::AuthRevision,
             TOKEN_EPOCH if rest.is_empty() => Record::TokenEpoch,
             IMPORT if rest.is_empty() => Record::Import,
+            QUOTA => {
+                let (scope @ (b'k' | b'z'), name) = rest.split_first()? else { return None };
+                Record::Quota { is_znode: *scope == b'z', name }
+            }
             USER => Record::User(name(rest)?),
             ROLE => Record::Role(name(rest)?),
             MEMBER => {
@@ -207,6 +222,11 @@ impl<'a> Record<'a> {
     /// Returns the common prefix of the keys that grant permissions to `role`.
     pub fn grants_of(role: &str) -> Vec<u8> {
         [RESERVED_KEYS, &[GRANT], role.as_bytes(), &[0]].concat()
+    }
+
+    /// Returns the common prefix of the keys that define quotas.
+    pub fn quotas() -> Vec<u8> {
+        [RESERVED_KEYS, &[QUOTA]].concat()
     }
 
     /// Returns the common prefix of all token keys.

@@ -135,6 +135,8 @@ fn records_round_trip_and_invalid_keys_are_rejected() {
         Record::AuthRevision,
         Record::Import,
         Record::TokenEpoch,
+        Record::Quota { is_znode: false, name: b"" },
+        Record::Quota { is_znode: true, name: b"/a" },
     ];
     for record in records {
         let key = record.to_key();

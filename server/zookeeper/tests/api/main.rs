@@ -9,6 +9,7 @@ mod harness;
 mod logins;
 mod nodes;
 mod other_apis;
+mod quotas;
 mod sessions;
 mod slow;
 mod watches;

@@ -142,7 +142,9 @@ fn streams() -> [(Need, StreamRequest); 4] {
     ]
 }
 
-fn bulk() -> [BulkRequest; 6] {
+fn bulk() -> [BulkRequest; 10] {
+    let scope = protocol::QuotaScope::Prefix("unused/".into());
+    let quota = protocol::Quota { scope: scope.clone(), keys_max: Some(1), bytes_max: None };
     let (step, changes, mut command) = (ImportStep::Continue, Vec::new(), Vec::new());
     let writes: &[znode::Write] = &[znode::Write::Remove { path: "/absent".into() }];
     znode::Command::Import(writes).encode(&mut command);
@@ -152,6 +154,10 @@ fn bulk() -> [BulkRequest; 6] {
         BulkRequest::GrantLease { id: 77, ttl_s: 60, remaining_ms: 1_000 },
         BulkRequest::RevokeLease { id: 77 },
         BulkRequest::SetPriority { node: 1, priority: 0 },
+        BulkRequest::SetQuota(quota),
+        BulkRequest::RemoveQuota(scope),
+        BulkRequest::Quotas,
+        BulkRequest::Clients { limit: 1 },
         BulkRequest::Leases { first_session: 0, limit: 1 },
     ]
 }

@@ -70,6 +70,7 @@ impl Authorizer {
             }
             // A write that was acknowledged precedes the restore, and so do its results.
             Query::Kv(query) => query.applied_revision().is_some(),
+            Query::Quotas => true,
             Query::KvGet { .. }
             | Query::Watch(_)
             | Query::Readers

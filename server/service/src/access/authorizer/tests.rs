@@ -164,7 +164,9 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         // lease.
         Query::Lease(_),
         // Omitted, because either read or watch permission on all keys allows listing leases.
-        Query::LeasePage { .. }
+        Query::LeasePage { .. },
+        // Omitted, because only an administrator may list quotas.
+        Query::Quotas
     ]);
     queries
 }

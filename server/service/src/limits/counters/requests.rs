@@ -50,7 +50,7 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 40] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 44] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -82,6 +82,10 @@ const KINDS: [(u8, &str, Option<LatencyClass>); 40] = [
     (kind::LEASE_REVOKE, "lease_revoke", None),
     (kind::LEASES, "leases", None),
     (kind::SET_PRIORITY, "set_priority", None),
+    (kind::SET_QUOTA, "set_quota", None),
+    (kind::REMOVE_QUOTA, "remove_quota", None),
+    (kind::QUOTAS, "quotas", None),
+    (kind::CLIENTS, "clients", None),
     (kind::SESSION_OPEN, "session_open", None),
     (kind::SESSION_KEEP_ALIVE, "session_keep_alive", None),
     (kind::SESSION_CLOSE, "session_close", None),

@@ -1,0 +1,294 @@
+//! Enforces quotas on the leader, before a command enters the log.
+//!
+//! The state knows the usage as of the applied index. The leader adds what it has admitted since:
+//! the growth of each unapplied write and, if space has been freed meanwhile, as much of that space
+//! as those writes could take again. Their sum is the *bound*, which the usage cannot exceed
+//! whichever of the writes take effect.
+//!
+//! | The write | Result |
+//! | --- | --- |
+//! | Does not grow the usage | Admitted |
+//! | Fits on top of the bound | Admitted |
+//! | Does not fit on top of the applied usage | Rejected with the quota error |
+//! | Fits only if unapplied writes fail, or once deleted keys are purged | Retryable error |
+//! | Grows a usage that is still being counted | Retryable error |
+//! | Follows entries that this leader did not check against the quota | Retryable error |
+
+use std::collections::{BTreeMap, VecDeque};
+
+use engine::disk::Disk;
+use protocol::{Error, ErrorCode, Quota, QuotaScope, QuotaStatus};
+use raft::{LogIndex, RoleKind, Term};
+use state::mutant::{self, Mutant};
+use state::{Amount, QuotaCharge, QuotaCharges, QuotaUse, State};
+
+use crate::context::Context;
+use crate::input::Outbox;
+
+/// The suggested delay before the retry of a write that cannot be decided yet.
+const RETRY_AFTER_MS: u32 = 10;
+
+/// The index of a reservation whose entry has not been proposed yet.
+const UNPROPOSED: LogIndex = LogIndex(u64::MAX);
+
+/// Counts the usage of quotas on every node, and checks writes against them on the leader.
+#[derive(Default)]
+pub(crate) struct QuotaGuard {
+    /// The quotas as of the last step, by ID.
+    known: BTreeMap<u64, Known>,
+    /// The unapplied writes under each quota that has any, by ID.
+    ledgers: BTreeMap<u64, Ledger>,
+    /// The term in which this node has admitted the writes in `ledgers`.
+    term: Option<Term>,
+    is_counting: bool,
+}
+
+struct Known {
+    quota: Quota,
+    /// The last entry that may hold a write that this leader has not checked against the quota.
+    unchecked_upto: LogIndex,
+    /// The number of writes that this node has rejected with the quota error.
+    rejections: u64,
+}
+
+/// The unapplied writes under one quota.
+#[derive(Default)]
+struct Ledger {
+    /// One reservation for each turn, oldest first.
+    reservations: VecDeque<Reservation>,
+    /// The sums over the reservations.
+    growth: Amount,
+    size: Amount,
+    swaps: usize,
+}
+
+struct Reservation {
+    /// An entry at or after those of the writes.
+    index: LogIndex,
+    growth: Amount,
+    size: Amount,
+    /// The number of swaps: writes that fit only because they also free space. Until a swap is
+    /// applied, a write of an existing key may create that key again.
+    swaps: usize,
+    /// [`QuotaUse::freed`] when the first of the writes was admitted.
+    freed: Amount,
+}
+
+/// Why a write is not admitted.
+enum Refusal {
+    Undecided,
+    /// The write would add this amount, which does not fit.
+    Exceeds(Amount),
+}
+
+impl QuotaGuard {
+    /// Whether the next step has keys to count.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_counting
+    }
+
+    /// Returns the error for an encoded command, or admits it and reserves its growth.
+    ///
+    /// Requires: this node leads, and proposes an admitted command before the next step.
+    #[inline]
+    pub(crate) fn admit(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        command: &[u8],
+    ) -> Option<Error> {
+        if self.known.is_empty() {
+            return None;
+        }
+        self.observe_term(cx);
+        self.check(&cx.state.read(), command).err()
+    }
+
+    /// Counts up to `keys_max` keys, and releases the reservations of applied writes. Must run in
+    /// each turn, after its commands have been proposed and before its replies are sent.
+    pub(crate) fn step(&mut self, cx: &Context<'_, impl Disk, impl Outbox>, keys_max: u64) {
+        let (has_work, applied) = {
+            let state = cx.state.read();
+            (state.has_uncounted_quotas() && !state.is_quarantined(), state.applied_index())
+        };
+        self.is_counting =
+            has_work && self.count(&mut cx.state.write(), keys_max, cx.raft.last_index());
+        if self.known.is_empty() {
+            return self.ledgers.clear();
+        }
+        self.observe_term(cx);
+        self.ledgers.retain(|_, ledger| ledger.settle(cx.raft.last_index(), LogIndex(applied)));
+    }
+
+    /// Returns each quota with its usage, and the number of writes that this node has rejected.
+    pub(crate) fn report(&self, state: &State) -> Vec<(QuotaStatus, u64)> {
+        let rejections = |id| self.known.get(&id).map_or(0, |known| known.rejections);
+        state.quotas().map(|quota| (quota.to_status(), rejections(quota.id))).collect()
+    }
+
+    /// Returns whether keys remain to be counted.
+    fn count(&mut self, state: &mut State, keys_max: u64, last_index: LogIndex) -> bool {
+        if state.count_quotas(keys_max) {
+            let mut former = std::mem::take(&mut self.known);
+            for QuotaUse { quota, id, .. } in state.quotas() {
+                let former = former.remove(&id);
+                let rejections = former.as_ref().map_or(0, |known| known.rejections);
+                let changed =
+                    || Known { quota: quota.clone(), unchecked_upto: last_index, rejections };
+                self.known
+                    .insert(id, former.filter(|it| it.quota == *quota).unwrap_or_else(changed));
+            }
+        }
+        state.has_uncounted_quotas()
+    }
+
+    /// Starts again when this node gains or loses leadership. A new leader has no reservations for
+    /// the entries that it inherits.
+    fn observe_term(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) {
+        let term = (cx.raft.role() == RoleKind::Leader).then(|| cx.raft.term());
+        if std::mem::replace(&mut self.term, term) != term {
+            self.ledgers.clear();
+            self.known.values_mut().for_each(|known| known.unchecked_upto = cx.raft.last_index());
+        }
+    }
+
+    fn check(&mut self, state: &State, command: &[u8]) -> Result<(), Error> {
+        let charges = state.quota_charges(command);
+        // A restore must not fail on data that exceeded its quota in the source cluster.
+        if charges.is_empty() || state.is_restoring() {
+            return Ok(());
+        }
+        let (mut net_charges, mut swaps, mut undecided) = (None::<QuotaCharges>, Vec::new(), None);
+        for charge in &charges {
+            let quota = state.quota(charge.quota);
+            let net_growth = || {
+                let net = net_charges.get_or_insert_with(|| state.net_quota_charges(command));
+                let position = net.binary_search_by_key(&charge.quota, |it| it.quota);
+                position.map_or(charge.growth, |position| net[position].growth)
+            };
+            match self.decide(state, (&quota, charge), net_growth) {
+                Ok(is_swap) => swaps.extend(is_swap.then_some(charge.quota)),
+                Err(Refusal::Undecided) => undecided = Some(&quota.quota.scope),
+                Err(Refusal::Exceeds(growth)) => {
+                    self.known.entry(quota.id).and_modify(|known| known.rejections += 1);
+                    return Err(exceeded(&quota, growth));
+                }
+            }
+        }
+        if let Some(scope) = undecided {
+            let message =
+                format!("the usage of the quota on {scope} is not known yet; retry later");
+            let error = Error::not_done(ErrorCode::TooManyRequests, message);
+            return Err(error.with_retry_after_ms(RETRY_AFTER_MS));
+        }
+        for charge in charges.iter().filter(|_| !mutant::is(Mutant::QuotaIgnoresUnapplied)) {
+            let (quota, is_swap) = (state.quota(charge.quota), swaps.contains(&charge.quota));
+            self.ledgers.entry(quota.id).or_default().reserve(charge, quota.freed, is_swap);
+        }
+        Ok(())
+    }
+
+    /// Checks a write against one quota. Returns whether it is admitted as a swap.
+    fn decide(
+        &self,
+        state: &State,
+        (quota, charge): (&QuotaUse<'_>, &QuotaCharge),
+        net_growth: impl FnOnce() -> Amount,
+    ) -> Result<bool, Refusal> {
+        let is_checked = |known: &Known| known.unchecked_upto.0 <= state.applied_index();
+        if !self.known.get(&quota.id).is_some_and(is_checked) {
+            return Err(Refusal::Undecided);
+        }
+        let (ledger, limit) = (self.ledgers.get(&quota.id), quota.limit());
+        let growth =
+            if ledger.is_some_and(|it| it.swaps > 0) { charge.size } else { charge.growth };
+        if quota.is_counting {
+            // Only the absence of growth is certain to fit.
+            let is_free = |growth: i64, limit: i64| growth == 0 || limit == i64::MAX;
+            let is_free = is_free(growth.keys, limit.keys) && is_free(growth.bytes, limit.bytes);
+            return if is_free { Ok(false) } else { Err(Refusal::Undecided) };
+        }
+        let bound = quota.used + ledger.map_or(Amount::ZERO, |ledger| ledger.excess(quota.freed));
+        if fits(growth, bound, limit) {
+            return Ok(false);
+        }
+        let net = net_growth();
+        if !fits(net, quota.used, limit) {
+            let may_fit = state.has_unpurged_usage(quota);
+            return Err(if may_fit { Refusal::Undecided } else { Refusal::Exceeds(net) });
+        }
+        // A swap may leave a usage above its limit, but never above its applied value.
+        let (after, max) = (bound + net, limit.max(quota.used));
+        let is_safe = |growth: i64, after: i64, max: i64| growth == 0 || after <= max;
+        if is_safe(growth.keys, after.keys, max.keys)
+            && is_safe(growth.bytes, after.bytes, max.bytes)
+        {
+            Ok(!fits(charge.growth, bound, limit))
+        } else {
+            Err(Refusal::Undecided)
+        }
+    }
+}
+
+impl Ledger {
+    /// Returns the most that the unapplied writes can add to the applied usage.
+    fn excess(&self, freed: Amount) -> Amount {
+        let freed_since = self.reservations.front().map_or(Amount::ZERO, |it| freed - it.freed);
+        (self.growth + freed_since.max(Amount::ZERO)).min(self.size)
+    }
+
+    fn reserve(
+        &mut self,
+        &QuotaCharge { growth, size, .. }: &QuotaCharge,
+        freed: Amount,
+        is_swap: bool,
+    ) {
+        let swaps = usize::from(is_swap);
+        (self.growth, self.size, self.swaps) =
+            (self.growth + growth, self.size + size, self.swaps + swaps);
+        match self.reservations.back_mut().filter(|last| last.index == UNPROPOSED) {
+            Some(last) => {
+                (last.growth, last.size) = (last.growth + growth, last.size + size);
+                last.swaps += swaps;
+            }
+            None => self.reservations.push_back(Reservation {
+                index: UNPROPOSED,
+                growth,
+                size,
+                swaps,
+                freed,
+            }),
+        }
+    }
+
+    /// Assigns this turn's writes to `last_index`, and releases the applied ones. Returns whether
+    /// any remain.
+    fn settle(&mut self, last_index: LogIndex, applied: LogIndex) -> bool {
+        if let Some(last) = self.reservations.back_mut() {
+            last.index = last.index.min(last_index);
+        }
+        while let Some(first) = self.reservations.pop_front_if(|first| first.index <= applied) {
+            (self.growth, self.size) = (self.growth - first.growth, self.size - first.size);
+            self.swaps -= first.swaps;
+        }
+        !self.reservations.is_empty()
+    }
+}
+
+/// Returns whether `growth` on top of `used` takes neither number above its limit.
+fn fits(growth: Amount, used: Amount, limit: Amount) -> bool {
+    let fits = |growth: i64, used: i64, limit: i64| growth <= 0 || used + growth <= limit;
+    fits(growth.keys, used.keys, limit.keys) && fits(growth.bytes, used.bytes, limit.bytes)
+}
+
+fn exceeded(quota: &QuotaUse<'_>, growth: Amount) -> Error {
+    let (scope, used, limit) = (&quota.quota.scope, quota.used, quota.limit());
+    let (unit, used, limit, growth) = if fits(Amount { bytes: 0, ..growth }, used, limit) {
+        ("bytes", used.bytes, limit.bytes, growth.bytes)
+    } else {
+        let unit = if let QuotaScope::Znode(_) = scope { "znodes" } else { "keys" };
+        (unit, used.keys, limit.keys, growth.keys)
+    };
+    Error::quota_exceeded(format_args!(
+        "{scope} uses {used} of {limit} {unit}, and the write would add {growth}"
+    ))
+}

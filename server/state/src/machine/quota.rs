@@ -1,0 +1,279 @@
+//! Keeps the usage of quotas current, and estimates what a command would add to it.
+//!
+//! An estimate never evaluates a condition, because earlier commands may still change its result.
+//! It assumes the branch that adds the most.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::KeyRange;
+use smallvec::SmallVec;
+use znode::Write;
+
+use super::State;
+use crate::command::CommandRef;
+use crate::entry::{DecodedCommand, peek_command};
+use crate::keys::Keys;
+use crate::operation::{Operation, Operations};
+use crate::quota::{Amount, QuotaUse, decode_quota};
+use crate::rbac::Record;
+use crate::transaction::sequential_key;
+
+/// The length of the longest 64-bit decimal integer, which is the value of a new counter.
+const NUMBER_BYTES_MAX: usize = 20;
+
+/// The maximum number of deleted keys that the net growth of one command takes into account.
+const CREDITED_KEYS_MAX: usize = 1_000;
+
+/// What a command may add to the usage of one quota.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QuotaCharge {
+    /// The quota's position in [`State::quotas`].
+    pub quota: usize,
+    /// What the command adds to the current state.
+    pub growth: Amount,
+    /// What the command adds if the keys that it writes are deleted first.
+    pub size: Amount,
+}
+
+/// The charges of a command, sorted by quota.
+pub type QuotaCharges = SmallVec<[QuotaCharge; 2]>;
+
+impl State {
+    /// Iterates over the quotas as of the last [`State::count_quotas`].
+    pub fn quotas(&self) -> impl ExactSizeIterator<Item = QuotaUse<'_>> {
+        let usage = self.store.keys.quota_usage();
+        (0..usage.len()).map(|position| usage.get(position))
+    }
+
+    /// Returns the quota at `position` in [`State::quotas`].
+    pub fn quota(&self, position: usize) -> QuotaUse<'_> {
+        self.store.keys.quota_usage().get(position)
+    }
+
+    /// Returns whether [`State::count_quotas`] has work to do.
+    pub fn has_uncounted_quotas(&self) -> bool {
+        let usage = self.store.keys.quota_usage();
+        usage.is_counting() || usage.version() != Some(self.store.access_control_version())
+    }
+
+    /// Loads the definitions of the quotas if they may have changed, and counts up to `keys_max`
+    /// keys of those whose usage is incomplete. Returns whether it loaded the definitions.
+    pub fn count_quotas(&mut self, keys_max: u64) -> bool {
+        let (version, keys) = (self.store.access_control_version(), &mut self.store.keys);
+        let is_stale = keys.quota_usage().version() != Some(version);
+        if is_stale {
+            let KeyRange { start, end } = KeyRange::prefix(Record::quotas());
+            let quotas = keys.range(&start, end.as_deref()).filter_map(|(key, item)| {
+                decode_quota(&key.bytes(), item.to_ref().to_tree_entry().value)
+            });
+            let quotas = quotas.collect();
+            keys.quota_usage_mut().0.define(quotas, version);
+        }
+        let (usage, tree) = keys.quota_usage_mut();
+        usage.count(tree, keys_max);
+        is_stale
+    }
+
+    /// Returns whether the usage of a quota includes deleted keys that are not purged yet.
+    pub fn has_unpurged_usage(&self, quota: &QuotaUse<'_>) -> bool {
+        let count = |range: &std::ops::Range<Vec<u8>>| self.count(&range.start, Some(&range.end));
+        self.unpurged() > 0
+            && quota.ranges.iter().map(count).sum::<u64>().cast_signed() < quota.used.keys
+    }
+
+    /// Returns what an [encoded command](crate::encode_command) may add to each quota under which
+    /// it writes, regardless of what it deletes. An import and the retry of an applied command have
+    /// no charges.
+    pub fn quota_charges(&self, command: &[u8]) -> QuotaCharges {
+        self.estimate(command, false)
+    }
+
+    /// Like [`State::quota_charges`], but subtracts from each growth what the command certainly
+    /// frees.
+    pub fn net_quota_charges(&self, command: &[u8]) -> QuotaCharges {
+        self.estimate(command, true)
+    }
+
+    fn estimate(&self, command: &[u8], is_net: bool) -> QuotaCharges {
+        let mut charges = QuotaCharges::new();
+        let Some(decoded) = peek_command(command) else { return charges };
+        let (keys, revision) = (&self.store.keys, self.store.revision + 1);
+        let mut estimate = Estimate { keys, revision, credits: None };
+        if is_net {
+            // The first pass only finds out how often each key is written.
+            estimate.credits = Some(Credits::default());
+            estimate.command(&decoded, &mut QuotaCharges::new());
+            estimate.credits.as_mut().expect("it was set above").is_complete = true;
+        }
+        estimate.command(&decoded, &mut charges);
+        let is_retry =
+            || decoded.command.is_deduplicated() && self.sessions.is_answered(decoded.origin);
+        if !charges.is_empty() && is_retry() {
+            charges.clear();
+        }
+        charges
+    }
+}
+
+/// The estimate of one command.
+struct Estimate<'a> {
+    keys: &'a Keys,
+    /// The earliest revision that the command can create.
+    revision: u64,
+    /// `None` if the estimate ignores what the command frees.
+    credits: Option<Credits>,
+}
+
+/// Decides which deletes and overwrites certainly free space.
+#[derive(Default)]
+struct Credits {
+    /// The number of writes to each key, in all branches.
+    writes: BTreeMap<Vec<u8>, u32>,
+    /// Whether `writes` covers the whole command.
+    is_complete: bool,
+    /// The keys whose delete has been subtracted.
+    deleted: BTreeSet<Vec<u8>>,
+    visited: usize,
+}
+
+impl Estimate<'_> {
+    fn command(&mut self, decoded: &DecodedCommand<'_>, charges: &mut QuotaCharges) {
+        if let Some((key, Some(value))) = decoded.command.change() {
+            self.write(key, |_| Amount::one(key.len() + value.len()), charges);
+        } else if let CommandRef::Transaction { .. } = decoded.command {
+            self.operations(decoded.operations(), charges);
+        } else if let Some(znode::Command::Write(_, operations)) = decoded.command.to_tree() {
+            operations.iter().for_each(|operation| self.znode(operation.write, charges));
+        }
+    }
+
+    fn operations(&mut self, operations: Operations<'_>, charges: &mut QuotaCharges) {
+        for located in operations.iter() {
+            match located.operation {
+                Operation::If { then, otherwise, .. } => {
+                    let mut branches = [QuotaCharges::new(), QuotaCharges::new()];
+                    self.operations(then, &mut branches[0]);
+                    self.operations(otherwise, &mut branches[1]);
+                    add_larger(&branches, charges);
+                }
+                Operation::Put { key, value, .. }
+                | Operation::PutWithLease { key, value: Some(value), .. } => {
+                    self.write(key, |_| Amount::one(key.len() + value.len()), charges);
+                }
+                Operation::PutSequential { prefix, value, .. } => {
+                    let key = sequential_key(prefix, self.revision);
+                    self.create(&key, Amount::one(key.len() + value.len()), charges);
+                }
+                // A full quota must stop neither fencing nor counting, so more digits are no growth.
+                Operation::Add { key, .. } | Operation::Advance { key, .. } => {
+                    let new = Amount::one(key.len() + NUMBER_BYTES_MAX);
+                    self.write(key, |old| if old.keys > 0 { old } else { new }, charges);
+                }
+                Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
+                    self.delete(start, end, charges);
+                }
+                Operation::PutWithLease { value: None, .. }
+                | Operation::Condition(_)
+                | Operation::Require { .. }
+                | Operation::LeaseCondition { .. }
+                | Operation::CheckRead { .. } => {}
+            }
+        }
+    }
+
+    fn znode(&mut self, write: Write<&[u8]>, charges: &mut QuotaCharges) {
+        let size = |data: Option<&[u8]>| Amount::one(data.map_or(0, <[u8]>::len));
+        match write {
+            Write::Create { path, data, is_sequential: true, .. } => {
+                let path = [path, &znode::sequence_suffix(0)].concat();
+                self.create(&znode::keys::node(&path), size(data), charges);
+            }
+            Write::Create { path, data, .. } => {
+                self.write(&znode::keys::node(path), |_| size(data), charges);
+            }
+            Write::SetData { path, data, .. } => {
+                let new = |old: Amount| Amount { keys: old.keys, ..size(data) };
+                self.write(&znode::keys::node(path), new, charges);
+            }
+            Write::Delete { path, .. } if self.credits.is_some() => {
+                let key = znode::keys::node(path);
+                self.delete(&key, Some(&[&key[..], &[0]].concat()), charges);
+            }
+            Write::Delete { .. }
+            | Write::SetAcl { .. }
+            | Write::Check { .. }
+            | Write::Fail
+            | Write::Put { .. }
+            | Write::Remove { .. }
+            | Write::SetMode { .. }
+            | Write::Require { .. } => {}
+        }
+    }
+
+    /// Charges a write of `key`. `new` computes its amount from the current one.
+    fn write(&mut self, key: &[u8], new: impl Fn(Amount) -> Amount, charges: &mut QuotaCharges) {
+        let keys = self.keys;
+        let mut quotas = keys.quota_usage().covering(key).peekable();
+        if quotas.peek().is_none() {
+            return;
+        }
+        let old = Amount::of_item(key, keys.item(key));
+        let size = new(old);
+        let may_shrink = self.credits.as_mut().is_some_and(|credits| credits.is_only_write(key));
+        let growth = if may_shrink { size - old } else { (size - old).max(Amount::ZERO) };
+        quotas.for_each(|quota| add(QuotaCharge { quota, growth, size }, charges));
+    }
+
+    /// Charges a new key whose name resembles `key`.
+    fn create(&self, key: &[u8], size: Amount, charges: &mut QuotaCharges) {
+        let quotas = self.keys.quota_usage().covering(key);
+        quotas.for_each(|quota| add(QuotaCharge { quota, growth: size, size }, charges));
+    }
+
+    fn delete(&mut self, start: &[u8], end: Option<&[u8]>, charges: &mut QuotaCharges) {
+        let Some(credits) = self.credits.as_mut().filter(|it| it.is_complete) else { return };
+        for (key, item) in self.keys.scan(start, end).take(CREDITED_KEYS_MAX - credits.visited) {
+            let key = key.to_vec();
+            credits.visited += 1;
+            if !credits.writes.contains_key(&key) && credits.deleted.insert(key.clone()) {
+                let (growth, size) = (Amount::ZERO - Amount::of_item(&key, item), Amount::ZERO);
+                let quotas = self.keys.quota_usage().covering(&key);
+                quotas.for_each(|quota| add(QuotaCharge { quota, growth, size }, charges));
+            }
+        }
+    }
+}
+
+impl Credits {
+    /// In the first pass, counts a write of `key`. In the second, returns whether it is the only one.
+    fn is_only_write(&mut self, key: &[u8]) -> bool {
+        if !self.is_complete {
+            *self.writes.entry(key.to_vec()).or_default() += 1;
+        }
+        self.is_complete && self.writes.get(key) == Some(&1)
+    }
+}
+
+fn add(charge: QuotaCharge, charges: &mut QuotaCharges) {
+    match charges.binary_search_by_key(&charge.quota, |it| it.quota) {
+        Ok(position) => {
+            let sum = &mut charges[position];
+            (sum.growth, sum.size) = (sum.growth + charge.growth, sum.size + charge.size);
+        }
+        Err(position) => charges.insert(position, charge),
+    }
+}
+
+/// Adds, for each quota, the larger of the charges of two branches.
+fn add_larger([then, otherwise]: &[QuotaCharges; 2], charges: &mut QuotaCharges) {
+    let find = |branch: &QuotaCharges, quota: usize| {
+        branch.binary_search_by_key(&quota, |it| it.quota).ok().map(|position| branch[position])
+    };
+    let shared = then.iter().map(|charge| (charge, find(otherwise, charge.quota)));
+    let others = otherwise.iter().filter(|charge| find(then, charge.quota).is_none());
+    for (charge, other) in shared.chain(others.map(|charge| (charge, None))) {
+        let (growth, size) = other.map_or((Amount::ZERO, Amount::ZERO), |it| (it.growth, it.size));
+        let (growth, size) = (charge.growth.max(growth), charge.size.max(size));
+        add(QuotaCharge { quota: charge.quota, growth, size }, charges);
+    }
+}
