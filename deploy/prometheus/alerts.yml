@@ -100,6 +100,23 @@ groups:
           summary: "{{ $labels.instance }} rejects new data because its disk or memory is full"
           description: "Reads and deletes still work, and the log names the cause. Free disk space on a majority of the nodes, raise the memory limit, or delete keys: their space is reclaimed automatically after two checkpoints."
 
+      - alert: HoldfastQuotaNearlyFull
+        expr: max without (instance, pod) (holdfast_quota_keys / holdfast_quota_keys_max > 0.9 or holdfast_quota_bytes / holdfast_quota_bytes_max > 0.9)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Quota {{ $labels.quota }} is {{ $value | humanizePercentage }} full"
+          description: "`holdfast quota list` shows the prefix or znode with this ID. Delete data there, or raise the limit with `holdfast quota set`."
+
+      - alert: HoldfastQuotaExceeded
+        expr: sum without (instance, pod) (increase(holdfast_quota_rejections_total[5m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Quota {{ $labels.quota }} rejects writes"
+          description: "`holdfast quota list` shows the prefix or znode with this ID. Other data is not affected. Delete data there, or raise the limit with `holdfast quota set`."
+
       - alert: HoldfastSlowDurableWrites
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(holdfast_durable_write_duration_seconds_bucket[5m]))) > 0.1
         for: 10m

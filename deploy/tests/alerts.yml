@@ -481,3 +481,27 @@ tests:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastMemberReplaced",alertstate="firing"})
         eval_time: 21m
         exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
+
+  - name: one quota fills with bytes and rejects writes, and another has room
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_quota_keys{job="holdfast",instance="a",quota="1"}', values: 10x20}
+      - {series: 'holdfast_quota_keys_max{job="holdfast",instance="a",quota="1"}', values: 100x20}
+      - {series: 'holdfast_quota_bytes{job="holdfast",instance="a",quota="1"}', values: 10 95x19}
+      - {series: 'holdfast_quota_bytes_max{job="holdfast",instance="a",quota="1"}', values: 100x20}
+      - {series: 'holdfast_quota_keys{job="holdfast",instance="a",quota="2"}', values: 50x20}
+      - {series: 'holdfast_quota_keys_max{job="holdfast",instance="a",quota="2"}', values: 100x20}
+      - {series: 'holdfast_quota_rejections_total{job="holdfast",instance="a",quota="1"}', values: 0x7 3x12}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastQuotaNearlyFull",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastQuotaNearlyFull",alertstate="firing"})
+        eval_time: 7m
+        exp_samples: [{labels: '{job="holdfast",quota="1",severity="warning"}', value: 1}]
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastQuotaExceeded",alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastQuotaExceeded",alertstate="firing"})
+        eval_time: 9m
+        exp_samples: [{labels: '{job="holdfast",quota="1",severity="warning"}', value: 1}]

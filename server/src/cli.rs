@@ -11,8 +11,8 @@ use ctl::access::{can_i, role, user};
 use ctl::connect::move_leading_options;
 use ctl::outcome::{Exit, Failure};
 use ctl::{
-    cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put, range,
-    session, status, tail, top, txn, watch, znodes,
+    cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put, quota,
+    range, session, status, tail, top, txn, watch, znodes,
 };
 
 use crate::commands::{config, debug, dev, doctor, member, serve, wal};
@@ -86,6 +86,7 @@ enum Command {
     Status(status::Args),
     Top(top::Args),
     Member(member::Args),
+    Quota(quota::Args),
     User(user::Args),
     Role(role::Args),
     #[command(name = "can-i")]
@@ -145,6 +146,7 @@ impl Command {
             Command::Export(args) => migrate::export::run(&args),
             Command::Status(args) => status::run(&args),
             Command::Top(args) => top::run(&args),
+            Command::Quota(args) => quota::run(&args),
             Command::Member(args) => member::run(args),
             Command::User(args) => user::run(args),
             Command::Role(args) => role::run(args),

@@ -26,6 +26,7 @@ pub mod locks;
 pub mod outcome;
 pub mod output;
 pub mod put;
+pub mod quota;
 pub mod range;
 pub mod secret;
 pub mod session;

@@ -171,6 +171,10 @@ fn hint_of(error: &Error) -> Option<&'static str> {
             "all clients of a semaphore must use the same --limit; `holdfast locks why` shows \
              the limit in use",
         ),
+        ErrorCode::ResourceExhausted if error.is_quota_exceeded() => Some(
+            "delete keys under the prefix, or ask an administrator to raise the limit with \
+             `holdfast quota set`",
+        ),
         ErrorCode::ResourceExhausted => {
             Some("free disk space or memory on the nodes; deletes still work")
         }

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::sample::{Rates, Sample};
 use self::screen::Screen;
+use self::tenants::Tenants;
 use crate::connect::{Cluster, ConnectArgs, block_on};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
@@ -17,6 +18,7 @@ use crate::status;
 mod sample;
 mod screen;
 mod tables;
+mod tenants;
 
 const LONG_ABOUT: &str = "\
 Show live throughput, p50 and p99 latency, and replication lag for each node.
@@ -27,7 +29,10 @@ each refresh is appended to the output.
 A request is counted by the node that responded to it. P50 is the median latency and P99 is the \
 99th percentile, measured from the request's arrival at the node's replica thread to the \
 response. Lock latency includes the wait for the lock. The DISK columns show durable log writes. \
-LAG is the replication lag in log entries, as reported by the leader.";
+LAG is the replication lag in log entries, as reported by the leader.
+
+An administrator also sees the three heaviest connections by each of requests, bytes and memory, \
+and the five fullest quotas.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -86,19 +91,26 @@ async fn watch(
     let mut timeout = INTERVAL;
     let mut before = sample(args, cluster, &mut timeout).await;
     status::require_any_response(&before.nodes)?;
+    let (target, mut tenants) = (args.connect.target()?, Tenants::default());
+    tenants.sample(target, &before.nodes, timeout).await;
     loop {
         sleep_until(before.at + INTERVAL).await;
         let now = sample(args, cluster, &mut timeout).await;
         let rates: Vec<Rates> = now.since(&before);
+        tenants.sample(target, &now.nodes, timeout).await;
+        let text = || tables::text(&rates) + &tenants.text();
+        let json = |rates: &Rates| {
+            let mut object = rates.json();
+            tenants.annotate(&rates.node.address, &mut object);
+            object
+        };
         let is_read = match (&mut screen, args.output.format) {
             (Some(screen), _) => {
-                screen.show(&tables::text(&rates));
+                screen.show(&text());
                 true
             }
-            (None, Format::Plain) => output.write(tables::text(&rates).as_bytes())?,
-            (None, Format::Json) => {
-                output.json(&rates.iter().map(Rates::json).collect::<Value>())?
-            }
+            (None, Format::Plain) => output.write(text().as_bytes())?,
+            (None, Format::Json) => output.json(&rates.iter().map(json).collect::<Value>())?,
         };
         if args.once || !is_read {
             return Ok(Exit::Done);

@@ -136,7 +136,8 @@ const ZKCLI: &[Rule] = &[
     (ZNODES, &["addauth", "whoami"],
      "log in with --user or --token-file; `holdfast can-i` checks your permissions"),
     (ZNODES, &["reconfig"], "`holdfast member list` shows the members; see `holdfast help member`"),
-    (ZNODES, &["setquota", "listquota", "delquota"], "znodes have no quotas"),
+    (ZNODES, &["setquota", "listquota", "delquota"],
+     "`holdfast quota set --znode PATH` limits a znode; see `holdfast help quota`"),
 ];
 
 /// `etcdctl lock NAME COMMAND` passes the flags after the command on to it.

@@ -13,7 +13,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Locks, sessions and elections", &["lock", "locks", "session", "elect"]),
     ("ZooKeeper API", &["znode"]),
-    ("Nodes and cluster", &["dev", "serve", "config", "status", "top", "member"]),
+    ("Nodes and cluster", &["dev", "serve", "config", "status", "top", "member", "quota"]),
     ("Security", &["user", "role", "can-i", "cert"]),
     ("Backup and diagnostics", &["backup", "import", "export", "doctor", "wal", "debug"]),
     ("Shell", &["completions"]),

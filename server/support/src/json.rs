@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use protocol::{
-    Expiry, Item, LockClaimant, LockMode, LockStatus, NodeStatus, PeerState, PeerStatus, Role,
+    ClientLoad, Expiry, Item, LockClaimant, LockMode, LockStatus, NodeStatus, PeerState,
+    PeerStatus, QuotaStatus, Role,
 };
 use serde_json::{Map, Value, json};
 
@@ -185,6 +186,39 @@ fn peer(peer: &PeerStatus) -> Value {
         "lag": peer.lag_entries,
         "state": state,
         "connected": peer.connected,
+    })
+}
+
+/// Describes a quota and its usage. The field `prefix` or `znode` names its scope.
+pub fn quota_json(status: &QuotaStatus) -> Value {
+    let (quota, mut object) = (&status.quota, Map::new());
+    insert_bytes(&mut object, quota.scope.kind(), quota.scope.name());
+    let fields: [(&str, Value); 7] = [
+        ("id", status.label().into()),
+        ("keys", status.keys.into()),
+        ("keys_max", quota.keys_max.into()),
+        ("bytes", status.bytes.into()),
+        ("bytes_max", quota.bytes_max.into()),
+        ("percent_used", status.percent_used().into()),
+        ("counting", status.is_counting.into()),
+    ];
+    object.extend(fields.map(|(name, value)| (name.to_owned(), value)));
+    object.into()
+}
+
+/// Describes a client connection and its load.
+pub fn client_json(load: &ClientLoad) -> Value {
+    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    json!({
+        "id": load.id,
+        "api": load.api,
+        "address": text(&load.address),
+        "user": text(&load.user),
+        "requests": load.requests,
+        "received_bytes": load.received_bytes,
+        "sent_bytes": load.sent_bytes,
+        "memory_bytes": load.memory_bytes,
+        "watches": load.watches,
     })
 }
 

@@ -66,6 +66,18 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     u64::try_from(bytes).map_err(|_| because("the value is too large"))
 }
 
+/// Formats a size for a table, rounded down to a tenth of its unit.
+pub fn format_bytes(bytes: u64) -> String {
+    let units = (1..).zip(SIZE_PREFIXES).map(|(power, prefix)| (1_024_u64.pow(power), prefix));
+    let Some((unit, prefix)) = units.take_while(|(unit, _)| *unit <= bytes).last() else {
+        return format!("{bytes} B");
+    };
+    match (bytes / unit, bytes % unit * 10 / unit) {
+        (whole, 0) => format!("{whole} {prefix}iB"),
+        (whole, tenths) => format!("{whole}.{tenths} {prefix}iB"),
+    }
+}
+
 /// Parses a duration of whole milliseconds: `0`, or numbers with units in descending order, such as
 /// `90s`, `1.5h`, `1h30m` or `15 minutes`. Java's spelling of times, `PT1H30M`, is accepted too.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {

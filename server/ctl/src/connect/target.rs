@@ -117,6 +117,11 @@ impl Target {
         BulkClient::new(&self.endpoints, self.options(name, timeout))
     }
 
+    /// Like [`Target::bulk_client`], but for the node at `address`.
+    pub(crate) fn bulk_client_at(&self, address: &str, timeout: Duration) -> BulkClient {
+        BulkClient::new(&[address.to_owned()], self.options("holdfast", timeout))
+    }
+
     fn options(&self, name: &str, timeout: Duration) -> ClientOptions {
         let mut options = ClientOptions::default();
         name.clone_into(&mut options.name);

@@ -1,9 +1,9 @@
 //! The web console: its static files, and the JSON endpoints that its script calls.
 //!
 //! Keys and locks are subject to the permissions of the user, who authenticates with a client
-//! certificate or an `Authorization` header. Sessions, leases and watches require an administrator,
-//! and znodes the `backup` permission. All reads are local and may be stale, so that an operator can
-//! also inspect a partitioned node.
+//! certificate or an `Authorization` header. Sessions, leases, watches, clients and quotas require an
+//! administrator, and znodes the `backup` permission. All reads are local and may be stale, so that
+//! an operator can also inspect a partitioned node.
 
 use std::net::SocketAddr;
 
@@ -16,10 +16,7 @@ use protocol::{
 };
 use serde_json::{Map, Value, json};
 use service::{Api, ClientCertificate, Credentials, Handle, Source};
-use support::json::Values;
-use support::json::insert_bytes;
-use support::json::item_json;
-use support::json::lock_json;
+use support::json::{Values, client_json, insert_bytes, item_json, lock_json, quota_json};
 use tls::Stream;
 
 use super::Admin;
@@ -126,7 +123,8 @@ impl Admin {
                 return Some(Page::json(StatusCode::OK, &history));
             }
             "members" => return Some(self.members().await),
-            "keys" | "key" | "leases" | "locks" | "sessions" | "watches" | "znodes" => {}
+            "clients" | "keys" | "key" | "leases" | "locks" | "quotas" | "sessions" | "watches"
+            | "znodes" => {}
             _ => return None,
         }
         Some(match self.look_up(what, &Parameters::parse(query), http_client).await {
@@ -168,6 +166,16 @@ impl Admin {
             "locks" => locks(&mut handle, range).await,
             "leases" => leases(&mut handle, parameters.number("after")?),
             "watches" => watches(&mut handle),
+            "clients" => {
+                let clients: Value =
+                    handle.heaviest_clients(ROWS_MAX)?.iter().map(client_json).collect();
+                Ok(
+                    json!({ "clients": clients, "limit": ROWS_MAX, "clock_ms": self.clock.now().0 / 1_000 }),
+                )
+            }
+            "quotas" => {
+                Ok(json!({ "quotas": handle.quotas()?.iter().map(quota_json).collect::<Value>() }))
+            }
             "znodes" => {
                 let path = parameters.bytes("path").unwrap_or(Bytes::from_static(b"/"));
                 znodes::page(&mut handle, &path, after.as_deref()).await

@@ -1,7 +1,7 @@
 //! The list of all metrics: each one's name, help text and source.
 
 use engine::Latencies;
-use protocol::Role;
+use protocol::{QuotaStatus, Role};
 use replica::Availability;
 use replica::{Counters, Report};
 use service::counters::LatencyClass;
@@ -102,6 +102,15 @@ pub(super) fn from_report<V: Into<Value>>(
     value: fn(&Report) -> V,
 ) -> Vec<Sample> {
     samples(&snapshot.report, |report| Sample::from(value(report).into()))
+}
+
+/// One sample for each quota for which `value`, given its status and rejections, returns one.
+fn per_quota(snapshot: &Snapshot, value: fn(&QuotaStatus, u64) -> Option<u64>) -> Vec<Sample> {
+    let quotas = snapshot.report.iter().flat_map(|report| &report.quotas);
+    let sample = |(status, rejections): &(QuotaStatus, u64)| {
+        Some(Sample::labelled([&status.label()], value(status, *rejections)?))
+    };
+    quotas.filter_map(sample).collect()
 }
 
 /// A sample from the named statistic in the replica's report.
@@ -551,6 +560,41 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &[],
         help: "Keys of a large delete that this node has yet to purge. A write to one of them waits",
         read: |snapshot| from_report(snapshot, |report| report.unpurged_keys),
+    },
+    Metric {
+        name: "holdfast_quota_keys",
+        kind: Kind::Gauge,
+        labels: &["quota"],
+        help: "Keys or znodes under each quota. The label is the ID in `holdfast quota list`",
+        read: |snapshot| per_quota(snapshot, |status, _| Some(status.keys)),
+    },
+    Metric {
+        name: "holdfast_quota_keys_max",
+        kind: Kind::Gauge,
+        labels: &["quota"],
+        help: "Limit on keys or znodes, for each quota that has one",
+        read: |snapshot| per_quota(snapshot, |status, _| status.quota.keys_max),
+    },
+    Metric {
+        name: "holdfast_quota_bytes",
+        kind: Kind::Gauge,
+        labels: &["quota"],
+        help: "Size of the data under each quota",
+        read: |snapshot| per_quota(snapshot, |status, _| Some(status.bytes)),
+    },
+    Metric {
+        name: "holdfast_quota_bytes_max",
+        kind: Kind::Gauge,
+        labels: &["quota"],
+        help: "Limit on the size, for each quota that has one",
+        read: |snapshot| per_quota(snapshot, |status, _| status.quota.bytes_max),
+    },
+    Metric {
+        name: "holdfast_quota_rejections_total",
+        kind: Kind::Counter,
+        labels: &["quota"],
+        help: "Writes that this node has rejected as leader because they would exceed the quota",
+        read: |snapshot| per_quota(snapshot, |_, rejections| Some(rejections)),
     },
     Metric {
         name: "holdfast_locks",

@@ -407,6 +407,48 @@ const watches = new List('#watches', '/console/watches', 'watches', undefined, (
   $('#more-znode-watches').hidden = !answer.more_znodes
 })
 
+function byte_size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10))
+  return `${Math.floor((bytes / 1024 ** power) * 10) / 10} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`
+}
+
+// The previous list of clients, from which the rates follow.
+let last_clients
+
+async function show_clients() {
+  const [answer, before] = [await request('/console/clients'), last_clients]
+  last_clients = answer
+  const seconds = (answer.clock_ms - before?.clock_ms) / 1000
+  const rated = answer.clients.map((client) => {
+    // A client that a complete list lacked has connected since.
+    const is_new = before?.clients.length < answer.limit
+    const earlier = before?.clients.find((it) => it.id === client.id)
+    const rate = (count) => {
+      const added = count(client) - (earlier ? count(earlier) : is_new ? 0 : NaN)
+      return seconds > 0 && added >= 0 ? Math.round(added / seconds) : null
+    }
+    return { ...client, request_rate: rate((it) => it.requests), byte_rate: rate((it) => it.received_bytes + it.sent_bytes) }
+  })
+  const order = $('#clients select').value
+  const row = (it) => [
+    named(it.address ?? ''), it.api, it.user, it.request_rate ?? '–', it.byte_rate === null ? '–' : byte_size(it.byte_rate), byte_size(it.memory_bytes), it.watches,
+  ]
+  const rows = rated.sort((one, other) => other[order] - one[order]).slice(0, 20).map(row)
+  table('#client-rows', ['Client', 'API', 'User', 'Requests/s', 'Bytes/s', 'Memory', 'Watches'], rows, 'No clients on this node.')
+}
+
+async function show_quotas() {
+  const { quotas } = await request('/console/quotas')
+  const of = (used, max, format) => (max === null ? format(used) : `${format(used)} of ${format(max)}`)
+  const row = (it) => [
+    it.znode ? 'znode' : 'prefix', named(it.znode ?? (shown(it, 'prefix') || '(all keys)')),
+    of(it.keys, it.keys_max, (count) => count.toLocaleString('en')), of(it.bytes, it.bytes_max, byte_size),
+    element('span', { text: it.counting ? 'counting' : `${it.percent_used} %`, className: it.percent_used >= 90 ? 'bad' : '' }), it.id,
+  ]
+  const rows = quotas.sort((one, other) => other.percent_used - one.percent_used).map(row)
+  table('#quota-rows', ['Scope', 'Name', 'Keys', 'Bytes', 'Used', 'ID'], rows, 'No quotas.')
+}
+
 // Navigation and error display.
 
 const PARTS = {
@@ -417,6 +459,8 @@ const PARTS = {
   znodes: { show: () => znodes.begin(), is_live: () => !znodes.is_paged },
   sessions: { show: () => sessions.begin().then(() => leases.begin()), is_live: () => false },
   watches: { show: () => watches.begin(), is_live: () => true },
+  clients: { show: show_clients, is_live: () => true },
+  quotas: { show: show_quotas, is_live: () => true },
 }
 
 const current = () => (location.hash.slice(1) in PARTS ? location.hash.slice(1) : 'overview')
@@ -425,7 +469,7 @@ let problem
 
 function show_error() {
   // Most users may read only some prefixes, so suggest entering one.
-  const is_named = problem instanceof AccessDenied && $('form', $(`#${current()}`))
+  const is_named = problem instanceof AccessDenied && $('input', $(`#${current()}`))
   const text = connection_error || (is_named ? `${problem.message}. Enter a prefix that you have permission to read.` : problem?.message)
   $('#problem').hidden = !text
   $('#problem').textContent = text ?? ''
