@@ -18,6 +18,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::notice;
 use protocol::{
     BulkRequest, ErrorCode, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep, LeaseStatus,
+    Quota,
 };
 use state::{ImportMarker, RESERVED_KEYS};
 
@@ -38,6 +39,8 @@ mod tree;
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of leases that are granted or revoked concurrently.
 const LEASES_PER_CALL: usize = 256;
+/// The number of quotas that are set concurrently.
+const QUOTAS_PER_CALL: usize = 256;
 /// The bit of an import ID that is set for [`ImportScope::Tree`].
 const TREE_BIT: u64 = 1 << 63;
 
@@ -264,6 +267,22 @@ impl Importer {
         self.flush().await
     }
 
+    /// Sets quotas. Only warns if the cluster's release has none, because the data is complete.
+    pub async fn set_quotas(&mut self, quotas: &[Quota]) -> Result<(), Failure> {
+        self.flush().await?;
+        for chunk in quotas.chunks(QUOTAS_PER_CALL) {
+            let requests: Vec<_> = chunk.iter().cloned().map(BulkRequest::SetQuota).collect();
+            match self.target.bulk.call_all(&requests).await {
+                Err(error) if error.code() == ErrorCode::UpgradePending => {
+                    warn_of_omitted_quotas(quotas);
+                    break;
+                }
+                set => drop(set?),
+            }
+        }
+        Ok(())
+    }
+
     /// Writes the reserved keys that store users and roles, marks the import as finished, and
     /// returns the cluster's revision. This may enable authentication, which locks the client out.
     pub async fn finish(mut self, reserved_keys: &[KeyRecord]) -> Result<u64, Failure> {
@@ -305,6 +324,15 @@ impl Importer {
 /// Creates a client that the nodes let through while an import is unfinished.
 pub(crate) fn importer_client(connect: &ConnectArgs) -> Result<Client, Failure> {
     Ok(connect.target()?.connect_as(ImportMarker::IMPORTER_NAME, connect.timeout)?.client)
+}
+
+/// Lists the quotas that a cluster could not store.
+pub(crate) fn warn_of_omitted_quotas(quotas: &[Quota]) {
+    for Quota { scope, .. } in quotas {
+        notice(&format!(
+            "warning: omitting the quota on {scope}; upgrade all nodes, and run `holdfast quota set`"
+        ));
+    }
 }
 
 fn application_keys() -> KeyRange {

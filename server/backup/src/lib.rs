@@ -166,7 +166,7 @@ fn summary_json(header: &Header, totals: Totals) -> Value {
 fn format_counts(totals: Totals, reserved_keys: u64) -> String {
     let mut text = counted(totals.keys - reserved_keys, "key");
     if reserved_keys > 0 {
-        text = format!("{text} (plus {reserved_keys} for users and roles)");
+        text = format!("{text} (plus {reserved_keys} for users, roles and quotas)");
     }
     if totals.znodes == 0 {
         text

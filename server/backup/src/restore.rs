@@ -12,7 +12,7 @@ use ctl::connect::{ConnectArgs, block_on, escaped, needs_upgrade};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use ctl::tree::count_znodes;
-use protocol::{ErrorCode, Tally};
+use protocol::{ErrorCode, Quota, Tally};
 use serde_json::json;
 use state::{CounterSource, RESERVED_KEYS};
 use support::text::counted;
@@ -354,7 +354,7 @@ async fn put_all(
     progress: &Progress,
 ) -> Result<(), Failure> {
     let mut tree = TreeRestorer::default();
-    let (mut blocks, mut reserved) = (read_ahead(reader), Vec::new());
+    let (mut blocks, mut reserved, mut quotas) = (read_ahead(reader), Vec::new(), Vec::new());
     while let Some(block) = blocks.recv().await {
         let block = match block {
             Ok(block) => block,
@@ -373,8 +373,11 @@ async fn put_all(
                 Record::Key(record) if record.key == marker_key() => {
                     notice(INCOMPLETE_BACKUP_WARNING);
                 }
-                Record::Key(_) if puts.skip_reserved => {}
-                Record::Key(record) => reserved.push(record),
+                Record::Key(record) => match state::decode_quota(&record.key, &record.value) {
+                    Some(quota) => quotas.push((record, quota)),
+                    None if puts.skip_reserved => {}
+                    None => reserved.push(record),
+                },
                 Record::Acl(acl) => tree.add_acl(&acl),
                 Record::Znode(znode) => {
                     puts.flush().await?;
@@ -390,6 +393,7 @@ async fn put_all(
         tree.finish(importer).await?;
     }
     puts.grant_leases().await?;
+    puts.set_quotas(quotas).await?;
     puts.put_reserved(&reserved).await
 }
 
@@ -438,7 +442,7 @@ struct PutDone {
 
 struct Restored {
     totals: Totals,
-    /// How many of the restored keys are reserved keys for users and roles.
+    /// How many of the restored keys are reserved keys for users, roles and quotas.
     reserved_keys: u64,
     users_note: Option<String>,
     revision: u64,
@@ -559,11 +563,26 @@ impl Restorer {
         Ok(())
     }
 
+    /// Restores the quotas, each with the reserved key that defines it. They precede the users,
+    /// which may lock this client out.
+    async fn set_quotas(&mut self, quotas: Vec<(KeyRecord, Quota)>) -> Result<(), Failure> {
+        let (records, quotas): (Vec<_>, Vec<_>) = quotas.into_iter().unzip();
+        match &mut self.importer {
+            Some(importer) => importer.set_quotas(&quotas).await?,
+            None => crate::import::warn_of_omitted_quotas(&quotas),
+        }
+        self.reserved_keys += records.len() as u64;
+        for record in &records {
+            self.done.add_key(record);
+        }
+        Ok(())
+    }
+
     /// Restores the reserved keys, which store users, roles and tokens. Existing users remain, but
     /// the backup overwrites users of the same name. If there is an import, the transaction that
     /// writes the users also finishes it, so that an interrupted restore never looks complete.
     async fn put_reserved(&mut self, records: &[KeyRecord]) -> Result<(), Failure> {
-        self.reserved_keys = records.len() as u64;
+        self.reserved_keys += records.len() as u64;
         if !records.is_empty() {
             // Read the existing users first: the restore may enable authentication or replace this
             // client's password.

@@ -23,6 +23,7 @@ mod lock;
 mod locks;
 mod migrate;
 mod offline;
+mod quota;
 mod recovery;
 mod rejections;
 mod released_paths;

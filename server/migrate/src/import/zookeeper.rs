@@ -19,6 +19,7 @@ use support::text::counted;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::mirror::{Depth, Mirror};
+use self::quotas::Quotas;
 use self::walk::{Survey, Walk};
 use super::limits::Limits;
 use super::revisions::{RevisionArgs, Rule, Start};
@@ -27,6 +28,7 @@ use crate::zookeeper_client::{ZooKeeperArgs, ZooKeeperClient};
 
 mod mirror;
 mod needs;
+mod quotas;
 mod walk;
 
 /// How far the cluster's revision starts above ZooKeeper's zxid under [`Rule::Source`]. A client
@@ -57,9 +59,9 @@ The command copies the tree, and then follows its changes. To switch, stop the c
 to ZooKeeper, then press Ctrl-C or send SIGUSR1. The command follows until ZooKeeper has had no \
 writes for 3 s, compares the metadata of both trees and exits. Start the clients on holdfast after that.
 
-Sessions, ephemeral znodes and quotas do not move. Containers and TTL znodes become persistent, \
-because ZooKeeper does not reveal these modes to a client. If ACLs restrict reading, authenticate \
-as ZooKeeper's superuser.
+Hard quotas move, but sessions, ephemeral znodes and soft quotas do not. Containers and TTL \
+znodes become persistent, because ZooKeeper does not reveal these modes to a client. If ACLs \
+restrict reading, authenticate as ZooKeeper's superuser.
 
 The cluster serves no data until the command has succeeded. After an interruption, run it again \
 with --restart.";
@@ -130,7 +132,8 @@ async fn import(
     warn(&survey);
     let start = args.revisions.start(Rule::clock_if_above(source.zxid()), source.zxid())?;
     if args.dry_run {
-        return report(&survey, source.zxid(), None, args.output.format);
+        let quotas = Quotas::read(source).await?;
+        return report((&survey, &quotas), source.zxid(), None, args.output.format);
     }
     if !args.once {
         interrupts.allow_switch();
@@ -141,12 +144,12 @@ async fn import(
     } else {
         target.begin(scope, interrupts).await?
     };
-    let (last, revision) =
+    let (last, quotas, revision) =
         copy(args, source, importer, start, interrupts).await.map_err(with_restart_hint)?;
     // A znode may have grown or stopped fitting since the first survey.
     last.report_problems();
     warn(&last);
-    report(&last, source.zxid(), Some(revision), args.output.format)
+    report((&last, &quotas), source.zxid(), Some(revision), args.output.format)
 }
 
 /// Fails unless the cluster is empty, or holds an unfinished import of znodes and `may_restart` is
@@ -172,15 +175,15 @@ async fn check_tree_target(target: &mut ImportTarget, may_restart: bool) -> Resu
     }
 }
 
-/// Copies the tree and follows it until the switchover. Returns the survey of the last walk, and
-/// the cluster's revision.
+/// Copies the tree and follows it until the switchover. Returns the survey of the last walk, the
+/// quotas, and the cluster's revision.
 async fn copy(
     args: &Args,
     source: &mut ZooKeeperClient,
     mut importer: Importer,
     start: Start,
     interrupts: &Interrupts,
-) -> Result<(Survey, u64), Failure> {
+) -> Result<(Survey, Quotas, u64), Failure> {
     let is_switching = || args.once || interrupts.is_switching();
     importer.clear_tree().await?;
     start.apply(&mut importer).await?;
@@ -218,7 +221,9 @@ async fn copy(
     let survey = wait_until_quiet(&mut mirror, args.once).await?;
     drop(mirror);
     importer.advance(source.zxid().saturating_add(gap)).await?;
-    Ok((survey, importer.finish(&[]).await?))
+    let quotas = Quotas::read(source).await?;
+    importer.set_quotas(&quotas.hard).await?;
+    Ok((survey, quotas, importer.finish(&[]).await?))
 }
 
 /// Follows the source until it has had no writes for [`QUIET`], nor during a walk of its tree.
@@ -257,12 +262,13 @@ async fn wait_until_quiet(mirror: &mut Mirror<'_>, is_once: bool) -> Result<Surv
 
 /// Reports the result of an import, or of a dry run if there is no `revision`.
 fn report(
-    survey: &Survey,
+    (survey, quotas): (&Survey, &Quotas),
     zxid: u64,
     revision: Option<u64>,
     format: Format,
 ) -> Result<(), Failure> {
     survey.report_omissions();
+    quotas.report();
     let (znodes, mut output) = (counted(survey.znodes, "znode"), Output::stdout());
     match (format, revision) {
         (Format::Plain, None) => {
@@ -278,6 +284,7 @@ fn report(
             "znodes": survey.znodes,
             "ephemeral_znodes": survey.ephemerals,
             "skipped_znodes": survey.misfits,
+            "quotas": quotas.hard.len(),
         }))?,
     };
     Ok(())

@@ -59,6 +59,23 @@ fn zxid_continues_from_the_clock_or_above_the_source() {
     }
 }
 
+#[test]
+fn import_brings_hard_quotas_and_reports_soft_ones() {
+    let ((_source, from), target) = (start(&[]), Node::start());
+    let mut session = Session::open(&from, 0);
+    for (name, limits) in
+        [("hard", "count=-1,bytes=-1=;countHardLimit=5"), ("soft", "count=-1,bytes=9")]
+    {
+        session.create(&format!("/{name}"), Some(b"abc"), PERSISTENT);
+        session.create(&format!("/zookeeper/quota/{name}"), None, PERSISTENT);
+        let path = format!("/zookeeper/quota/{name}/zookeeper_limits");
+        session.create(&path, Some(limits.as_bytes()), PERSISTENT);
+    }
+    let import = ["import", "zookeeper", "--from", &from, "--once"];
+    target.run(&import).expect(0, &["1 hard quota", "soft limit on znode `/soft`", "--bytes 9"]);
+    assert_eq!(crate::quota::quotas(&target), [serde_json::json!([null, "/hard", 5, null, 1, 3])]);
+}
+
 /// What a proxy does with a request for a recursive watch.
 #[derive(Clone, Copy, PartialEq)]
 enum Watches {

@@ -23,7 +23,7 @@ const SMALL_BYTES: usize = 8 << 10;
 /// The number of problems that are listed individually.
 const PROBLEMS_MAX: usize = 100;
 
-const QUOTA_PATH: &[u8] = b"/zookeeper/quota";
+pub(super) const QUOTA_PATH: &[u8] = b"/zookeeper/quota";
 /// The znodes that describe the ensemble itself. The cluster has its own.
 const ENSEMBLE_PATHS: [&[u8]; 2] = [QUOTA_PATH, b"/zookeeper/config"];
 
@@ -54,7 +54,6 @@ pub(super) struct Survey {
     pub(super) acls: Acls,
     /// The sessions that own the ephemeral znodes.
     sessions: BTreeSet<u64>,
-    has_quotas: bool,
     /// The descriptions of the first znodes that do not fit.
     problems: Vec<String>,
 }
@@ -179,9 +178,6 @@ impl Walk {
     fn screen(&mut self, path: &[u8], listing: Reply<Children>) -> Option<Children> {
         let survey = &mut self.survey;
         match listing {
-            Reply::Found(Children { names, .. }) if path == QUOTA_PATH => {
-                survey.has_quotas = !names.is_empty();
-            }
             _ if ENSEMBLE_PATHS.contains(&path) => {}
             Reply::Missing => {}
             Reply::Denied => survey.reject(path, DENIED),
@@ -260,11 +256,6 @@ impl Survey {
                 "warning: omitting {} and any descendants, which do not fit",
                 counted(misfits, "znode")
             ));
-        }
-        if self.has_quotas {
-            notice(
-                "warning: omitting the quotas in /zookeeper/quota, which holdfast does not enforce",
-            );
         }
         notice(&format!(
             "note: sessions and ephemeral znodes do not move ({} of {}); each \
