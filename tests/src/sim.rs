@@ -14,6 +14,7 @@
 //! - [`watch_checker`]: checks watch events against the applied changes;
 //! - [`access`]: the credential rotation workload of the `access` profile;
 //! - [`outsiders`]: clients that must never get a value, in the `outsider` profile;
+//! - [`quotas`]: writes under quotas, in the `quota` profile;
 //! - [`sites`]: the staleness bound and leader priorities, in the `sites` profile;
 //! - [`degraded`]: lasting faults and bounds on the service during them;
 //! - [`old_terms`], [`elections`]: messages from earlier terms, and the check of election quorums;
@@ -64,6 +65,7 @@ pub mod oracle;
 pub mod outsiders;
 pub mod power;
 pub mod profile;
+pub mod quotas;
 pub mod random;
 pub mod recorder;
 pub mod report;

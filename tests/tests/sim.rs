@@ -139,6 +139,15 @@ fn stale_reads_stay_within_their_bound_across_partitioned_sites() {
 }
 
 #[test]
+fn usage_stays_within_quotas_and_equals_the_data() {
+    let summary = run_seeds(Profile::Quota, 1);
+    assert!(summary.requests("quota", "changed") > 0, "{summary}");
+    for outcome in ["applied", "rejected"] {
+        assert!(summary.requests("quota-write", outcome) > 0, "none was {outcome}: {summary}");
+    }
+}
+
+#[test]
 fn trace_is_determined_by_the_seed() {
     let trace = |seed| run_seed(Profile::Chaos, seed).trace_hash;
     let first = trace(100);

@@ -38,8 +38,9 @@ struct Args {
     /// (mixed, with more request types), access (chaos, with users and revoked credentials),
     /// import (chaos, during an import), heal (chaos, with lost disks and automatic replacement),
     /// terms (messages from earlier terms), degraded (bounds on the service during lasting faults),
-    /// outsider (clients without permissions, with crashes and lost disks), or sites (partitions
-    /// and crashes across three sites, with bounded stale reads).
+    /// outsider (clients without permissions, with crashes and lost disks), sites (partitions
+    /// and crashes across three sites, with bounded stale reads), or quota (chaos with writers at
+    /// their quotas).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.

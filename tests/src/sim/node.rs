@@ -45,6 +45,7 @@ use super::oracle::NodeView;
 use super::outsiders::Outsiders;
 use super::power::{Fuse, Power};
 use super::profile::Plan;
+use super::quotas::QuotaClient;
 use super::random::Random;
 use super::sites::StaleReader;
 use super::znodes::ZnodeClient;
@@ -180,6 +181,7 @@ struct Process {
     local_watch_client: Option<LocalWatchClient>,
     znode_client: Option<ZnodeClient>,
     outsiders: Option<Outsiders>,
+    quota_client: Option<QuotaClient>,
     stale_reader: Option<StaleReader>,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
@@ -500,6 +502,7 @@ impl Node {
             stale_reader: None,
             znode_client: None,
             outsiders: None,
+            quota_client: None,
             links,
             connections: Connections::new(host, self.plan.has_users),
             lease_client: None,
@@ -869,6 +872,7 @@ impl Node {
         self.observe(ctx);
         self.run_lease_workload(ctx);
         self.run_kv_workload(ctx);
+        self.run_quota_workload(ctx);
         self.run_import_workload(ctx);
         self.check_memory(ctx);
         self.run_local_watch_workload(ctx);

@@ -71,11 +71,13 @@ pub enum Profile {
     /// The faults of `Partition`, and crashes, across [three sites](super::sites) with leader
     /// priorities and a bound on stale reads.
     Sites,
+    /// The faults of `Chaos`, with writers at their [quotas](super::quotas).
+    Quota,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 18] = [
+    pub const ALL: [(&'static str, Profile); 19] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -94,6 +96,7 @@ impl Profile {
         ("degraded", Profile::Degraded),
         ("outsider", Profile::Outsider),
         ("sites", Profile::Sites),
+        ("quota", Profile::Quota),
     ];
 
     /// Looks up a profile by name.
@@ -125,6 +128,7 @@ impl Profile {
             | Profile::State
             | Profile::Access
             | Profile::Import
+            | Profile::Quota
             | Profile::Heal => [CRASH_FAULTS, PARTITION_FAULTS, DISK_FAULTS].concat(),
         }
     }
@@ -350,6 +354,8 @@ pub struct Plan {
     pub scenario: Option<Scenario>,
     /// Whether the nodes run the [import workload](super::import).
     pub has_import: bool,
+    /// Whether the nodes run the [quota workload](super::quotas).
+    pub has_quotas: bool,
     /// The bound on the staleness of reads, in microseconds, if the run has one.
     pub stale_reads_us_max: Option<u64>,
 }
@@ -362,6 +368,9 @@ impl Plan {
         }
         if profile == Profile::Access {
             return Plan { has_users: true, ..Plan::new(Profile::Chaos, seed) };
+        }
+        if profile == Profile::Quota {
+            return Plan { has_quotas: true, ..Plan::new(Profile::Chaos, seed) };
         }
         if profile == Profile::Import {
             return Plan::new(Profile::Chaos, seed).with_import();
@@ -426,6 +435,7 @@ impl Plan {
             has_outsiders: false,
             scenario: None,
             has_import: false,
+            has_quotas: false,
             stale_reads_us_max: None,
             has_local_watch_workload: seed % 3 == 1,
             has_znode_workload: seed % 3 == 2,
@@ -635,6 +645,7 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Terms
         | Profile::Degraded
         | Profile::Outsider
+        | Profile::Quota
         | Profile::Sites => 0,
     }
 }

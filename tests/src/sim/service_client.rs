@@ -47,17 +47,17 @@ impl<S> ServiceClient<S> {
 
     /// Returns the next operation that has succeeded, with its result. Discards failed operations.
     pub fn poll(&mut self) -> Option<(S, OpResult)> {
-        loop {
-            #[expect(clippy::wildcard_enum_match_arm, reason = "the client opens no stream")]
-            let (id, result) = match self.dispatcher.poll()? {
-                Output::Value { id, value, .. } => (id, Ok(value)),
-                Output::Reply { id, result, .. } => (id, result.map(OpResult::Response)),
-                _ => return None,
-            };
-            let submitted = self.pending.remove(&id).expect("an operation has one reply");
-            if let Ok(value) = result {
-                return Some((submitted, value));
-            }
-        }
+        std::iter::from_fn(|| self.poll_result()).find_map(|(it, result)| Some((it, result.ok()?)))
+    }
+
+    /// Returns the next operation that has ended, with its result or its error.
+    pub fn poll_result(&mut self) -> Option<(S, Result<OpResult, protocol::Error>)> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the client opens no stream")]
+        let (id, result) = match self.dispatcher.poll()? {
+            Output::Value { id, value, .. } => (id, Ok(value)),
+            Output::Reply { id, result, .. } => (id, result.map(OpResult::Response)),
+            _ => return None,
+        };
+        Some((self.pending.remove(&id).expect("an operation has one reply"), result))
     }
 }

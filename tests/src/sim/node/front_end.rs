@@ -8,6 +8,7 @@ use service::Service;
 use super::{Node, Phase, Process};
 use crate::sim::context::Context;
 use crate::sim::outsiders::Outsiders;
+use crate::sim::quotas::QuotaClient;
 
 impl Node {
     /// The service of the node's process, once the process accepts clients.
@@ -37,6 +38,19 @@ impl Node {
             process.read_stale(self.id, ctx);
             self.take_requests(ctx.now_us());
         }
+    }
+
+    /// Runs the [workload of the `quota` profile](crate::sim::quotas).
+    pub(super) fn run_quota_workload(&mut self, ctx: &mut Context) {
+        let Some(process) = self.process.as_mut().filter(|_| self.plan.has_quotas) else { return };
+        let Phase::Serving { serving, .. } = &process.phase else { return };
+        let client = process
+            .quota_client
+            .get_or_insert_with(|| QuotaClient::new(serving, self.random.split()));
+        if let Err(reason) = client.run(ctx) {
+            ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
+        }
+        self.take_requests(ctx.now_us());
     }
 
     /// Runs the [clients without permissions](crate::sim::outsiders) of this process.
