@@ -45,13 +45,19 @@ pub struct FusedDisk {
     disk: SimHandle,
     fuse: Fuse,
     recorder: Option<Recorder>,
+    preallocates: bool,
 }
 
 impl FusedDisk {
     /// Opens `device` for a new simulated process.
-    pub(super) fn new(device: &SimDisk, fuse: &Fuse, recorder: Option<Recorder>) -> FusedDisk {
+    pub(super) fn new(
+        device: &SimDisk,
+        fuse: &Fuse,
+        recorder: Option<Recorder>,
+        preallocates: bool,
+    ) -> FusedDisk {
         let (disk, device) = (device.handle(), device.clone());
-        FusedDisk { device, disk, fuse: fuse.clone(), recorder }
+        FusedDisk { device, disk, fuse: fuse.clone(), recorder, preallocates }
     }
 }
 
@@ -94,6 +100,6 @@ impl Disk for FusedDisk {
     }
 
     fn is_preallocated(&self, file: FileId) -> bool {
-        self.disk.is_preallocated(file)
+        self.preallocates && self.disk.is_preallocated(file)
     }
 }

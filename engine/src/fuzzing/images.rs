@@ -205,7 +205,9 @@ fn is_encrypted(scenario: u64) -> bool {
 }
 
 fn world_of(scenario: u64, seed: u64) -> World {
-    World::new(seed, options(scenario), SimFaults::none()).encrypted_if(is_encrypted(scenario))
+    let mut world = World::new(seed, options(scenario), SimFaults::none());
+    world.preallocates = scenario % 3 != 1;
+    world.encrypted_if(is_encrypted(scenario))
 }
 
 /// Engine options with log files so small that a short script fills and reuses them. Three in eight

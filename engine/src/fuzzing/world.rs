@@ -66,6 +66,9 @@ pub struct World {
     pub oracle: Oracle,
     /// The options with which the engine is next opened.
     pub options: Options,
+    /// Whether the file system reserves blocks on allocation. If not, each new log file is
+    /// zero-filled before it gets its name.
+    pub preallocates: bool,
     /// The newest checkpoint that was reported durable.
     pub checkpoint: Option<CheckpointInfo>,
     /// The log files that the next checkpoint declares as storing its values.
@@ -97,6 +100,7 @@ impl World {
             engine: None,
             oracle: Oracle::default(),
             options,
+            preallocates: true,
             checkpoint: None,
             slots: Vec::new(),
             events: Vec::new(),
@@ -161,7 +165,7 @@ impl World {
         }
         let options = Options { seed: [self.seed, self.opens], ..self.options.clone() };
         self.update_recorder(true);
-        let disk = FusedDisk::new(&self.disk, &self.fuse, self.recorder.clone());
+        let disk = FusedDisk::new(&self.disk, &self.fuse, self.recorder.clone(), self.preallocates);
         let opened = open(disk, Path::new("data"), options, IDENTITY);
         self.update_recorder(false);
         let Opened { engine, recovered } = opened?;

@@ -1,7 +1,9 @@
 //! Tests that slots (fixed-size log files) are preallocated and reused, and are freed only when no
 //! longer needed.
 
-use engine::disk::simulated::SimFaults;
+use std::io::ErrorKind;
+
+use engine::disk::simulated::{OpKind, SimFaults};
 use engine::fuzzing::{World, small_options};
 use engine::{CheckpointOrigin, Event, HardState, Options, Position, SpaceLevel};
 
@@ -223,4 +225,26 @@ fn segment_waits_for_the_zeros_in_flight_to_its_slot() {
     world.settle();
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
     world.open_and_check("after the zeros");
+}
+
+#[test]
+fn only_a_full_disk_ends_zero_filling_without_halting() {
+    for (kind, error, halts) in [
+        (OpKind::Write, ErrorKind::StorageFull, false),
+        (OpKind::Write, ErrorKind::Other, true),
+        (OpKind::Sync, ErrorKind::StorageFull, true),
+    ] {
+        let mut world = with_free_slots();
+        world.options.note_after_us = u64::MAX;
+        world.open_and_check("without notes");
+        world.append_entries(1, 1, 200_000);
+        world.turn_until("zeros", |world| {
+            world.oracle.is_settled() && world.engine().status().prewrite_bytes > 0
+        });
+        world.disk.fail_next(kind, error);
+        while world.disk.in_flight() > 0 && world.turn().is_ok() {}
+        assert!(!world.disk.is_fault_waiting(kind));
+        assert_eq!(world.turn_now().is_err(), halts, "{kind:?} {error}");
+        world.open_and_check("after the error");
+    }
 }

@@ -360,6 +360,7 @@ fn slot_creation_is_retried_after_full_disk_at_any_step() {
     for (kind, count) in STEPS {
         for skip in 0..count {
             let mut world = World::new(skip, options(), SimFaults::none());
+            world.preallocates = kind != OpKind::Write;
             world.try_open().unwrap();
             world.disk.fail_after(kind, skip, ErrorKind::StorageFull);
             world.turn_until("low space", |world| world.engine().space_level() == SpaceLevel::Low);
