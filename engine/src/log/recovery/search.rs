@@ -1,5 +1,5 @@
 //! Searches the other slots for durability watermarks. Any of them could hold a newer segment that
-//! has lost its header, and whose frames prove that the log goes on.
+//! has lost its header, and whose frames prove that the log continues.
 //!
 //! A segment's header and first frame are one write, of at most one block plus a quarter of the
 //! slot. That bounds how much must be read:

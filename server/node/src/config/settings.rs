@@ -745,7 +745,8 @@ const GENERAL: &[Setting] = &[
         flag: "scrub-bytes-per-second",
         value_name: "SIZE",
         help: "Rate at which the scrubber checks sealed log files and checkpoints for corruption, \
-               in at most one pass per hour; 0 disables the scrubber [default: 4MiB]",
+               in at most one pass per hour; 0 disables the scrubber, and each start then verifies \
+               all retained log [default: 4MiB]",
         set: |draft, text| {
             size(text, 0..=1 << 40).map(|bytes| draft.config.scrub_bytes_per_second = bytes)
         },
