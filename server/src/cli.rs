@@ -15,7 +15,7 @@ use ctl::{
     range, session, status, tail, top, txn, watch, znodes,
 };
 
-use crate::commands::{config, debug, dev, doctor, member, serve, wal};
+use crate::commands::{config, debug, dev, doctor, man, member, serve, wal};
 pub use crate::version::version;
 
 mod equivalents;
@@ -94,6 +94,7 @@ enum Command {
     Cert(cert::Args),
     Wal(wal::Args),
     Completions(completions::Args),
+    Man(man::Args),
     #[command(name = exec::NAME, hide = true)]
     Exec(exec::Args),
 }
@@ -153,6 +154,7 @@ impl Command {
             Command::CanI(args) => can_i::run(&args),
             Command::Cert(args) => cert::run(args),
             Command::Wal(args) => wal::run(args),
+            Command::Man(args) => man::run(&args, Cli::command()),
             Command::Completions(args) => completions::run(&args, &Cli::command()),
             Command::Exec(args) => exec::run(&args),
         }

@@ -16,7 +16,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Nodes and cluster", &["dev", "serve", "config", "status", "top", "member", "quota"]),
     ("Security", &["user", "role", "can-i", "cert"]),
     ("Backup and diagnostics", &["backup", "import", "export", "doctor", "wal", "debug"]),
-    ("Shell", &["completions"]),
+    ("Shell", &["completions", "man"]),
 ];
 
 /// Replaces the flat list of commands in the help of `root` with [`GROUPS`].

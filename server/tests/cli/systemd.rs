@@ -70,6 +70,7 @@ fn debian_package_builds_with_all_its_files() {
     let listed = run(Command::new("dpkg-deb").arg("--contents").arg(&package)).expect(0, &[]);
     for file in [
         "./usr/bin/holdfast",
+        "./usr/share/man/man1/holdfast-backup-restore.1.gz",
         "./etc/holdfast.toml",
         "./usr/lib/systemd/system/holdfast.service",
         "./usr/lib/systemd/system/holdfast-backup.service",

@@ -1,0 +1,30 @@
+//! `holdfast man`: generates manual pages.
+
+use std::fs;
+use std::path::PathBuf;
+
+use ctl::outcome::{Exit, Failure};
+
+const AFTER_HELP: &str = "\
+Example:
+  holdfast man ~/.local/share/man/man1      then read, for example, `man holdfast-serve`";
+
+/// Generate a manual page for each command
+#[derive(Debug, clap::Args)]
+#[command(after_help = AFTER_HELP)]
+pub struct Args {
+    /// The directory for the pages; it is created if it does not exist
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+}
+
+/// Writes the pages for the command line that `root` defines.
+pub fn run(args: &Args, root: clap::Command) -> Result<Exit, Failure> {
+    let Args { dir } = args;
+    // The full version names the commit and the formats, which do not fit in a page's footer.
+    let root = root.version(env!("CARGO_PKG_VERSION"));
+    fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(root, dir)).map_err(
+        |error| Failure::failed(format!("cannot write manual pages to {}: {error}", dir.display())),
+    )?;
+    Ok(Exit::Done)
+}
