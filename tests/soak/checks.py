@@ -19,6 +19,7 @@ MUTANT_PARTS = 12
 # The Debian package of each tool.
 PACKAGES = {
     "/usr/share/zookeeper/bin/zkServer.sh": "zookeeper",
+    "dpkg-deb": "dpkg",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "faketime": "faketime",
@@ -78,6 +79,7 @@ def project_checks() -> Iterator[Check]:
     yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
     yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90)
     yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90)
+    yield Check("release-files", 'scripts/release --holdfast "$HOLDFAST"', 60, ["dpkg-deb"])
     yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl"])
     for part in ("alerts", "unit", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
