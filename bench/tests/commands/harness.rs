@@ -224,6 +224,18 @@ fn external_client_loads_the_etcd_port_and_the_baseline_is_native() {
 }
 
 #[test]
+fn restart_reports_the_reads_of_a_start_after_slow_puts() {
+    let report =
+        Workdir::new().report("restart --rounds 1 --stop crash --puts 10 --work put:1x1@50");
+    let row = &report["rows"][0];
+    assert!(
+        row["seconds"][0].is_number() && row["resident_mib_max"][0].as_f64() > Some(0.0),
+        "{row}"
+    );
+    assert_eq!(row["read_mb"][0].is_number(), fs::exists("/proc/self/io").unwrap(), "{row}");
+}
+
+#[test]
 fn wrapped_node_is_restarted_after_each_way_to_stop() {
     let workdir = Workdir::new();
     workdir.script("wrapper", r#"echo >>starts; exec "$@" --checkpoint-interval-bytes=8MiB"#);
