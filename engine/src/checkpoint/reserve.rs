@@ -10,7 +10,8 @@
 //! verifies it. Startup finds the file by name.
 //!
 //! Invariant: no slot is created while the spare file is too small, because the slot would take the
-//! space that the next checkpoint needs.
+//! space that the next checkpoint needs. On a full disk, the same holds while the file is lent: the
+//! writer truncates it, and the next spare file needs the freed space.
 //!
 //! On a copy-on-write file system, overwriting a slot also takes space, so free space is part of
 //! the reserve. Free space is polled once a second, and a shortage is treated like a failure to
@@ -65,6 +66,8 @@ pub(crate) struct Spare {
     state: State,
     /// File size that the next checkpoint may need; 0 if no spare file is needed.
     needed_bytes: u64,
+    /// Whether the disk had no space for the last slot, and more slots are wanted.
+    are_slots_starved: bool,
     retry_at_us: Option<u64>,
     poll: FreeSpacePoll,
     /// Whether a copy-on-write file system has too little free space for overwrites.
@@ -79,6 +82,7 @@ impl Spare {
         Spare {
             state,
             needed_bytes: 0,
+            are_slots_starved: false,
             retry_at_us: None,
             poll: FreeSpacePoll::First,
             is_low_for_overwrites: false,
@@ -88,6 +92,11 @@ impl Spare {
     /// Sets the file size to reserve for the next checkpoint.
     pub(crate) fn set_needed_bytes(&mut self, bytes: u64) {
         self.needed_bytes = bytes;
+    }
+
+    /// Records whether a slot would take any space that becomes free.
+    pub(crate) fn set_slots_starved(&mut self, are_starved: bool) {
+        self.are_slots_starved = are_starved;
     }
 
     /// Hands the preallocated spare file to a checkpoint writer, if the file is ready.
@@ -123,6 +132,11 @@ impl Spare {
         }
     }
 
+    /// Whether free space may be the unused part of the spare file.
+    fn is_exposed(&self) -> bool {
+        self.state == State::Lent && self.are_slots_starved
+    }
+
     /// Returns true if the disk is too full to reserve space for the next checkpoint. Either the
     /// last allocation of the reserve file failed, or a copy-on-write file system is low on space
     /// for overwrites.
@@ -132,7 +146,8 @@ impl Spare {
 
     /// Whether new slot files may be created without taking disk space from the next checkpoint.
     pub(crate) fn allows_new_slots(&self) -> bool {
-        !self.is_low_for_overwrites && !self.is_too_small() || mutant::is(Mutant::SlotsBeforeSpare)
+        !self.is_low_for_overwrites && !self.is_too_small() && !self.is_exposed()
+            || mutant::is(Mutant::SlotsBeforeSpare)
     }
 
     /// When the next allocation retry or free-space poll is due, if any.

@@ -98,6 +98,7 @@ impl<D: Disk> Engine<D> {
     /// Preallocates space for the next checkpoint first, then new log files.
     pub(super) fn reserve_space(&mut self, now_us: u64) {
         self.spare.set_needed_bytes(self.spare_bytes_needed());
+        self.spare.set_slots_starved(self.slots.is_nearly_starved());
         if !self.retained.is_removing() {
             // Deleting an old checkpoint frees about as much space as the next one needs, so
             // reserve that space only after the deletion.

@@ -246,6 +246,53 @@ fn checkpoint_succeeds_on_full_disk_after_restart() {
     }
 }
 
+/// Returns a full disk with two checkpoints, and a spare file of 5 MiB.
+fn full_with_large_spare(seed: u64) -> World {
+    let mut world = with_reserve(seed);
+    for _ in 0..2 {
+        world.append_entries(1, 1, 100);
+        world.checkpoint_here();
+    }
+    world.engine().expect_checkpoint(4 << 20);
+    world.turn_until("spare", |world| world.engine().status().spare_bytes > 5 << 20);
+    world.turn_until("quiet", |world| world.disk.in_flight() == 0);
+    full(&world);
+    world
+}
+
+/// Regression test: a checkpoint that was smaller than its spare file freed the rest, new slots
+/// took that space, and the next spare file never fit again.
+#[test]
+fn slots_do_not_take_the_unused_part_of_the_spare_file() {
+    let mut world = full_with_large_spare(90);
+    fill(&mut world);
+    let (at, used) = (world.oracle.certain().last(), world.disk.used_bytes());
+    world.checkpoint_begin(at, LOCAL).unwrap();
+    assert!(world.checkpoint_push(at, LOCAL, &mut 0, 5_000));
+    world.turn_until("truncation", |world| world.disk.used_bytes() + (4 << 20) < used);
+    // The next attempt to create a slot falls due while the checkpoint is being verified.
+    let slots = world.engine().status().slots;
+    world.disk.stall(2_000_000);
+    world.turn_until("spare", |world| world.engine().status().spare_bytes > 5 << 20);
+    assert_eq!(world.engine().status().slots, slots);
+}
+
+#[test]
+fn checkpoint_that_announces_a_large_size_uses_large_chunks_and_fits_in_the_spare_file() {
+    let mut world = full_with_large_spare(91);
+    world.append_entries(1, 1, 100);
+    world.settle();
+    let (at, slots) = (world.oracle.certain().last(), world.engine().value_slots(Vec::new()));
+    world.engine().checkpoint_begin(at, LOCAL, 1 << 30, slots).unwrap();
+    assert!(world.engine().checkpoint_room(LOCAL) > 1_000_000);
+    let mut pushed = 0;
+    while !world.checkpoint_push(at, LOCAL, &mut pushed, 2_200_000) {
+        world.turn_until("room", |world| world.engine().checkpoint_room(LOCAL) > 0);
+    }
+    world.turn_until("durable", |world| world.checkpoint.is_some_and(|info| info.at == at));
+    world.open_and_check("large chunks");
+}
+
 #[test]
 fn checkpoint_space_is_reserved_before_slots() {
     let mut world = with_reserve(67);
