@@ -12,8 +12,8 @@ use super::generator::{Clients, Random};
 use super::harness::{Node, checkpoint, restore, snapshot, trim};
 use super::model::{Model, ModelLease};
 use crate::{
-    Applied, ChangeRef, CheckStatus, Claim, EXPIRY_BATCH_LEVEL, HISTORY_LEVEL, ItemRef,
-    LEASE_LEVEL, Order, Restorer, RevisionError, SCALE_LEVEL, ViewProgress,
+    Applied, ChangeRef, CheckStatus, Claim, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order, Restorer,
+    RevisionError, SCALE_LEVEL, ViewProgress,
 };
 
 pub struct Trial {
@@ -89,8 +89,7 @@ impl Trial {
     /// high as the randomly chosen target.
     fn raise(&mut self) {
         self.model.begin_history();
-        let level = [HISTORY_LEVEL, LEASE_LEVEL, EXPIRY_BATCH_LEVEL, SCALE_LEVEL]
-            [self.clients.random.below_usize(4)];
+        let level = [HISTORY_LEVEL, LEASE_LEVEL, SCALE_LEVEL][self.clients.random.below_usize(3)];
         for node in [&mut self.node, &mut self.replica] {
             node.raise(level);
         }

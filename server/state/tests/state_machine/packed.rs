@@ -14,11 +14,9 @@ use crate::shorthands::{execute, node_at, transact};
 pub(crate) fn node_with_every_entry() -> Node {
     let (mut node, large) = (node_at(SCALE_LEVEL), "large".repeat(20));
     execute(&mut node, put("old", &large));
-    let revision = node.state.revision() + 1;
     node.apply(&every_command());
     node.apply(&history_commands());
     node.apply(&lease_commands());
-    execute(&mut node, Command::Compact { revision, by_leader: false });
     for command in [put("old", "small"), delete("old"), put("old", &large), put("old", &large)] {
         node.apply_at(node.state.time_ms() + 60, &[(Origin::NONE, command)]);
     }
@@ -38,7 +36,8 @@ fn written(level: u16, keys: usize, puts: usize) -> Node {
 
 fn without_history(mut node: Node) -> Node {
     let revision = node.state.revision() + 1;
-    execute(&mut node, Command::Compact { revision, by_leader: false });
+    execute(&mut node, Command::Compact { revision, by_leader: true });
+    trim(&mut node.state);
     node
 }
 
