@@ -65,6 +65,8 @@ pub struct Engine<D: Disk> {
     spare_lent_to: Option<CheckpointOrigin>,
     /// Body size that the caller expects for the next checkpoint.
     expected_bytes: u64,
+    /// The log is not purged beyond this index, although no checkpoint needs it.
+    keeps_log_after: Option<u64>,
     reader: Reader,
     warming: Warming,
     reads: Reads,
@@ -151,6 +153,7 @@ impl<D: Disk> Engine<D> {
             spare,
             spare_lent_to: None,
             expected_bytes: 0,
+            keeps_log_after: None,
             reader,
             warming,
             reads: Reads::default(),
@@ -523,8 +526,7 @@ impl<D: Disk> Engine<D> {
     fn send(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
         // Purge the log entries that no retained checkpoint needs. More entries can be purged after
         // a checkpoint becomes durable or an old one loses its last reader.
-        if self.retained.purgeable_upto().is_some_and(|covered| self.log.maybe_purge_upto(covered))
-        {
+        if self.purgeable_upto().is_some_and(|covered| self.log.maybe_purge_upto(covered)) {
             events.push(Event::LogStart { log_start: self.log.index().start() });
         }
         self.free_slots();

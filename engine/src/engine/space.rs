@@ -6,10 +6,11 @@ use crate::checkpoint::bytes::file_bytes_of;
 use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
 use crate::disk::Disk;
 use crate::event::Event;
+use crate::format::TERM_UNKNOWN;
 use crate::log::Log;
 use crate::segment::slots::Needs;
 use crate::space_level::SpaceInputs;
-use crate::types::SpaceLevel;
+use crate::types::{Position, SpaceLevel};
 use crate::values::writer::ValueLog;
 
 impl<D: Disk> Engine<D> {
@@ -69,6 +70,23 @@ impl<D: Disk> Engine<D> {
     /// Returns about how many bytes of log files hold the entries after `index`.
     pub fn log_bytes_after(&self, index: u64) -> u64 {
         self.log.bytes_after_entry(index)
+    }
+
+    /// Keeps the entries after `index` until the next call, if the log still has them. The request is
+    /// ignored while space is short, and does not survive a restart.
+    pub fn keep_log_after(&mut self, index: Option<u64>) {
+        self.keeps_log_after = index;
+    }
+
+    /// Returns the position up to which neither a checkpoint nor the caller needs the log.
+    pub(super) fn purgeable_upto(&self) -> Option<Position> {
+        let covered = self.retained.purgeable_upto()?;
+        let is_kept = |index: &u64| *index < covered.index && !self.is_short_of_slots();
+        let kept = self.keeps_log_after.filter(is_kept).and_then(|index| {
+            let term = self.log.index().term_at(index).filter(|term| *term != TERM_UNKNOWN)?;
+            Some(Position { index, term })
+        });
+        kept.or(Some(covered))
     }
 
     /// Sets the expected body size of the next checkpoint, so that the engine reserves space for

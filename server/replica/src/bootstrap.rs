@@ -524,6 +524,7 @@ impl MembershipGate {
                     admitted,
                     doubt,
                     is_guarded: true,
+                    is_discarding: false,
                 }))
             }
             Err(_) if self.local.joins => Ok(HelloOutcome::Later),

@@ -89,6 +89,10 @@ impl BodyReader {
         self.restorer.set_resuming(is_resuming);
     }
 
+    pub(crate) fn restorer(&mut self) -> &mut Restorer {
+        &mut self.restorer
+    }
+
     /// The state's log position and membership, once the header is decoded.
     pub fn meta(&self) -> Option<&SnapshotMeta> {
         self.meta.as_ref()

@@ -130,6 +130,11 @@ impl Checkpointer {
         self.is_requested = true;
     }
 
+    /// Whether no checkpoint is being written.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.phase, Phase::Idle)
+    }
+
     /// Sets whether a checkpoint is needed to free disk space.
     pub(crate) fn set_needs_space(&mut self, needs_space: bool) {
         self.needs_space = needs_space;

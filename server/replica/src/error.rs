@@ -72,6 +72,10 @@ pub enum ReplicaError {
         /// replica.
         renewals: StateReloads,
     },
+    /// The node's data leaves no room for a snapshot. The caller should call
+    /// [`finish_discard`](crate::finish_discard) and start a new replica.
+    #[error("this node is discarding its data to make room for a snapshot")]
+    Discarding,
     /// This node's state differs from that of a majority of the members, even after a reload from
     /// disk.
     #[error(

@@ -85,6 +85,7 @@ pub use membership::KnownNodes;
 pub use memory::MemoryLimits;
 pub use options::ReplicaOptions;
 pub use peer_message::SpaceNeed;
+pub use recovery::finish_discard;
 pub use replica::Replica;
 pub use report::{
     AutomaticReport, Check, Counters, LeaseCounters, MemberReport, Obstacle, Report, ReportTo,

@@ -120,6 +120,8 @@ pub struct LocalMembership {
     /// `false` if the directory predates TLS support, or if the node joined a cluster without TLS.
     /// It becomes `true` once the node requires TLS.
     pub is_guarded: bool,
+    /// Whether the log must be deleted before it is opened. Stored only together with `doubt`.
+    pub is_discarding: bool,
 }
 
 impl LocalMembership {
@@ -131,17 +133,24 @@ impl LocalMembership {
 
     /// The record of an initial member.
     pub fn initial(founding: InitialMembership) -> LocalMembership {
-        LocalMembership { founding, admitted: LogIndex(0), doubt: None, is_guarded: true }
+        LocalMembership {
+            founding,
+            admitted: LogIndex(0),
+            doubt: None,
+            is_guarded: true,
+            is_discarding: false,
+        }
     }
 
     /// Encodes version (u32), admission index (u64), recovery ID (u64, 0 if the node is not
-    /// recovering) and the initial membership.
+    /// recovering), the initial membership, and the byte 1 while the node is discarding its data.
     pub fn encode(&self) -> Vec<u8> {
         let version = if self.is_guarded { Self::VERSION } else { Self::UNGUARDED_VERSION };
         let mut out = version.to_le_bytes().to_vec();
         out.extend_from_slice(&self.admitted.0.to_le_bytes());
         out.extend_from_slice(&self.doubt.map_or(0, |doubt| doubt.0).to_le_bytes());
         self.founding.encode_into(&mut out);
+        out.extend((self.is_discarding && self.doubt.is_some()).then_some(1));
         out
     }
 
@@ -161,8 +170,12 @@ impl LocalMembership {
         let admitted = LogIndex(reader.u64(WHAT)?);
         let doubt = Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(RecoveryId);
         let founding = InitialMembership::decode(&mut reader)?;
+        let is_discarding = doubt.is_some() && reader.remaining() == 1;
+        if is_discarding && reader.u8(WHAT)? != 1 {
+            return Err(Malformed { what: WHAT });
+        }
         reader.finish(WHAT)?;
-        Ok(LocalMembership { founding, admitted, doubt, is_guarded })
+        Ok(LocalMembership { founding, admitted, doubt, is_guarded, is_discarding })
     }
 }
 
@@ -358,7 +371,8 @@ mod tests {
         let founding = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let admitted = LogIndex(7);
         let doubt = Some(RecoveryId(9));
-        let record = LocalMembership { founding, admitted, doubt, is_guarded: true };
+        let record =
+            LocalMembership { founding, admitted, doubt, is_guarded: true, is_discarding: false };
         let bytes = record.encode();
         assert_eq!(LocalMembership::decode(&bytes), Ok(record.clone()));
         for end in 0..bytes.len() {
@@ -379,7 +393,8 @@ mod tests {
     fn local_membership_has_fixed_bytes() {
         let founding = InitialMembership::new(vec![member(3, 0x0102)]).unwrap();
         let (admitted, doubt) = (LogIndex(7), Some(RecoveryId(9)));
-        let record = LocalMembership { founding, admitted, doubt, is_guarded: true };
+        let record =
+            LocalMembership { founding, admitted, doubt, is_guarded: true, is_discarding: false };
         let mut expected = vec![0, 0, 3, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
         expected.extend([1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
         expected.extend([0; 14]);

@@ -40,14 +40,48 @@ pub enum PeerMessage {
     },
     /// A Raft message.
     Raft(Message),
-    /// Requests the next chunk of an offered snapshot.
+    /// Requests the next chunk of an offered snapshot from a sender of protocol version 5.
     SnapshotPull {
         /// The ID of the snapshot transfer.
         send: SendId,
         /// Byte offset of the requested chunk.
         offset: u64,
     },
-    /// A chunk of a snapshot, in response to `SnapshotPull`.
+    /// Starts a stream of snapshot chunks, or acknowledges its chunks. Since version 6.
+    SnapshotAck {
+        /// The ID of the snapshot transfer.
+        send: SendId,
+        /// The offset up to which the receiver has the snapshot.
+        offset: u64,
+        /// The receiver's revision. The sender may omit the current values written up to it.
+        reuse_upto: u64,
+    },
+    /// Starts a stream of history pages, or acknowledges its pages. Since version 6.
+    HistoryPull {
+        /// The ID of the stream, chosen by the requester.
+        id: u64,
+        /// The stream has the revisions below this one, newest first.
+        before: u64,
+        /// The bytes of the stream that the requester has processed.
+        received: u64,
+    },
+    /// A page of history. Since version 6.
+    HistoryPage {
+        /// The ID of the stream.
+        id: u64,
+        /// Whether the sender has the whole retained history.
+        is_complete: bool,
+        /// The changes; empty at the end of the stream.
+        bytes: Bytes,
+    },
+    /// Asks the leader whether the sender may discard its data for a snapshot. Since version 6.
+    DiscardRequest,
+    /// Grants a `DiscardRequest`; a refusal is not sent. Since version 6.
+    DiscardPermit {
+        /// About how much space the snapshot needs.
+        snapshot_bytes: u64,
+    },
+    /// A chunk of a snapshot, in response to `SnapshotPull` or `SnapshotAck`.
     SnapshotChunk {
         /// The ID of the snapshot transfer.
         send: SendId,

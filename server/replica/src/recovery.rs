@@ -4,10 +4,17 @@
 //! the leader shows that the node has lost acknowledged entries. The Raft core decides when
 //! recovery may end. The end is persisted before the node counts toward quorums again, because
 //! peers rely on it even after a crash.
+//!
+//! A node that discards its data to make room for a snapshot first persists its recovery, together
+//! with a flag. Every start with that flag deletes the log before it opens it, so a crash at any
+//! point leaves an empty node that does not vote.
 
-use engine::EngineError;
+use std::path::Path;
+
 use engine::disk::Disk;
-use raft::{LogIndex, Micros};
+use engine::{EngineError, Meta, OpenError};
+use raft::{LogIndex, Micros, RecoveryId};
+use state::mutant::{self, Mutant};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -25,16 +32,52 @@ pub(crate) struct Recovery {
     record: LocalMembership,
     /// Retry time after the disk was too full to record the end of recovery.
     retry_at: Option<Micros>,
+    /// Whether the next call of [`Recovery::persist`] records that the node discards its data.
+    is_discard_requested: bool,
+}
+
+/// Deletes the log and the checkpoints of a directory whose node has decided to discard them, and
+/// gives the empty log the new, random `log_id`. Must be called before the directory is opened, with
+/// its lock held. `open_disk` is called once for each step.
+pub fn finish_discard<D: Disk, E: From<OpenError>>(
+    mut open_disk: impl FnMut() -> Result<D, E>,
+    dir: &Path,
+    log_id: u128,
+) -> Result<(), E> {
+    // A missing or invalid `META` is reported when the log is opened.
+    let meta = engine::read_meta(open_disk()?, dir).ok();
+    let record = meta.and_then(|meta| LocalMembership::decode(&meta.application).ok());
+    let Some(mut record) = record.filter(|record| record.is_discarding) else { return Ok(()) };
+    engine::change_meta(open_disk()?, dir, |meta| meta.log_id = log_id)?;
+    record.is_discarding = false;
+    record.doubt.take_if(|_| mutant::is(Mutant::DiscardWithoutDoubt));
+    Ok(engine::change_meta(open_disk()?, dir, |meta| meta.application = record.encode())?)
+}
+
+/// Returns an ID for the recovery from the loss of this log. No log is lost twice.
+fn recovery_id_of(meta: &Meta) -> RecoveryId {
+    let folded = (meta.log_id ^ meta.log_id >> 64) & u128::from(u64::MAX);
+    RecoveryId(u64::try_from(folded).expect("the mask leaves 64 bits").max(1))
 }
 
 impl Recovery {
     pub(crate) fn new(record: LocalMembership) -> Recovery {
-        Recovery { record, retry_at: None }
+        Recovery { record, retry_at: None, is_discard_requested: false }
     }
 
     /// Index of the membership entry that admitted this node; 0 for initial members.
     pub(crate) fn admitted(&self) -> LogIndex {
         self.record.admitted
+    }
+
+    /// Decides to discard this node's data.
+    pub(crate) fn request_discard(&mut self) {
+        self.is_discard_requested = true;
+    }
+
+    /// Whether the next start will find an empty log. The replica must then stop.
+    pub(crate) fn is_discarding(&self) -> bool {
+        self.record.is_discarding
     }
 
     /// Persists changes of the Raft core's recovery state. Must run before anything more is
@@ -43,8 +86,41 @@ impl Recovery {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
     ) -> Result<(), ReplicaError> {
+        if std::mem::take(&mut self.is_discard_requested) {
+            self.persist_discard(cx)?;
+        }
+        if self.record.is_discarding {
+            return Ok(());
+        }
         self.persist_start(cx)?;
         self.persist_end(cx)
+    }
+
+    fn persist_discard(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+    ) -> Result<(), ReplicaError> {
+        let record = LocalMembership {
+            doubt: Some(recovery_id_of(cx.engine.meta())),
+            // An empty log implies the initial membership, in which this node must not campaign.
+            admitted: self.record.admitted.max(LogIndex(1)),
+            is_discarding: true,
+            ..self.record.clone()
+        };
+        match cx.engine.set_application_meta(record.encode()) {
+            Err(EngineError::NoSpace) => tracing::warn!(
+                "no disk space even to record that this node discards its data; free some space"
+            ),
+            stored => {
+                stored?;
+                self.record = record;
+                tracing::warn!(
+                    "discarding this node's outdated data to make room for a snapshot; the node \
+                     cannot vote until it has caught up; more disk space avoids this"
+                );
+            }
+        }
+        Ok(())
     }
 
     fn persist_start(

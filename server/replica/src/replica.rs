@@ -257,6 +257,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.applier.set_turn_keys(keys);
     }
 
+    /// Sets the lag from which a peer may get a snapshot although the log has its entries, for tests.
+    pub fn prefer_snapshots_from(&mut self, lag_bytes: u64) {
+        self.snapshots.set_lag_bytes_min(lag_bytes);
+    }
+
+    /// Keeps this node from discarding its data to make room for a snapshot, for tests that destroy
+    /// other nodes' data without regard to it.
+    pub fn never_discard(&mut self) {
+        self.snapshots.disable_discard();
+    }
+
     /// The state that connections read.
     pub fn state(&self) -> Arc<RwLock<State>> {
         Arc::clone(&self.state)
@@ -343,11 +354,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.stop == Stop::Settling && is_settled && !self.values.has_fetches()
     }
 
-    /// Returns an error if the replica stopped because its state failed verification.
-    /// [`ReplicaError::Quarantined`] means that the caller should start a new replica.
+    /// Returns an error if the replica stopped because of its state or data.
+    /// [`ReplicaError::Quarantined`] or [`ReplicaError::Discarding`] means that the caller should start a new replica.
     ///
     /// The replica must be [stopped](Replica::is_stopped).
     pub fn ended(&self) -> Result<(), ReplicaError> {
+        if self.recovery.is_discarding() {
+            return Err(ReplicaError::Discarding);
+        }
         self.self_check.result()
     }
 
@@ -400,7 +414,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 ("history_changes", retained.changes),
             ]
         });
+        let missing = self.state.read().missing_history();
         let figures = history
+            .chain(missing.map(|missing| ("history_missing_below", missing.end)))
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])

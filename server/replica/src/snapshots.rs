@@ -1,54 +1,81 @@
-//! Snapshot transfer between peers. The receiver pulls the snapshot chunk by chunk.
+//! Snapshot transfer between peers: the current state first, and then the history.
 //!
-//! The sender pins its newest checkpoint until the Raft core ends the attempt. The checkpoint holds
-//! only the disk locations of large values, so the sender inserts those values as it streams. The
+//! The sender pins a checkpoint until the Raft core ends the attempt. The checkpoint holds only the
+//! disk locations of large values, so the sender inserts the values that the receiver lacks. The
 //! receiver writes the values to its own disk, rebuilds the state, and writes it as a checkpoint.
 //! No old data is touched before that file is durable and verified (pitfall P18). If the disk fills
-//! up, the receiver discards everything it has written and retries after a backoff (P17).
+//! up, the receiver drops everything it has written and retries after a backoff (P17).
 //!
 //! An interrupted transfer resumes at its offset: the sender keeps the checkpoint pinned for a
 //! while, and the receiver keeps what it has received, even across a restart.
+//!
+//! From `SCALE_LEVEL` on, a snapshot has no history. The receiver replicates at once, and fetches
+//! the history from any peer.
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Engine, ReadError};
+use engine::{Engine, Location, ReadError};
 use raft::{Lane, Link, LogIndex, Micros, NodeId, SendId, SnapshotMeta, SnapshotOrder};
 
 use self::backoff::Backoff;
+use self::choice::Choice;
+use self::discard::Discard;
+use self::history_receiver::HistoryReceiver;
+use self::history_sender::HistorySenders;
+use self::pacer::Pacer;
 use self::receiver::{Attempt, Receiver};
-use self::sender::{SendContext, Senders};
+use self::sender::{Order, Senders};
 use crate::checkpointer::Checkpointer;
-use crate::context::Context;
+use crate::context::{Context, Requester};
 use crate::input::Outbox;
 use crate::log_store::log_id_of;
 use crate::peer_message::PeerMessage;
 use crate::values::Values;
 
 mod backoff;
+mod choice;
+mod chunk;
+mod discard;
+mod history_receiver;
+mod history_sender;
 mod install;
+mod outgoing;
+mod pacer;
 mod receiver;
 mod resume;
 mod sender;
+mod stream;
+mod window;
 
+pub(crate) use self::discard::answer as answer_discard_request;
 pub(crate) use self::install::Installed;
+pub(crate) use self::outgoing::Request as ChunkRequest;
 
 /// How long the sender and the receiver keep an interrupted snapshot transfer, so that it can
 /// resume.
 const RESUME_TIMEOUT_US: u64 = 60_000_000;
 
-/// The size of a snapshot chunk, the unit in which a snapshot is transferred. A chunk is larger if
-/// a single value needs more space.
+/// The largest size of a snapshot chunk, the unit in which a snapshot is transferred. A chunk is
+/// larger if a single value needs more space.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The outgoing snapshots, and the incoming one if there is any.
+/// The outgoing snapshots and history, and the incoming ones if there are any.
 pub(crate) struct SnapshotTransfer {
+    choice: Choice,
     senders: Senders,
+    history_senders: HistorySenders,
+    pacer: Pacer,
     receiver: Option<Receiver>,
+    history: HistoryReceiver,
     /// The deadline for resuming a partially received snapshot, after which the snapshot is
     /// discarded. The first tick after an interruption sets the deadline.
     resume_until: Option<Micros>,
     /// Backoff after a snapshot install ran out of space.
     backoff: Backoff,
+    /// Cleared until the next install once a snapshot has omitted a value that this node lacks. An
+    /// import causes that, because it writes keys with old revisions.
+    may_reuse: bool,
+    discard: Discard,
     /// The largest batch of received values, in bytes, that the local log accepts as one record.
     value_bytes_max: usize,
 }
@@ -58,16 +85,31 @@ impl SnapshotTransfer {
     /// restart. Blocks on disk I/O.
     pub(crate) fn new(engine: &mut Engine<impl Disk>, value_bytes_max: usize) -> SnapshotTransfer {
         SnapshotTransfer {
+            choice: Choice::default(),
             senders: Senders::default(),
+            history_senders: HistorySenders::default(),
+            pacer: Pacer::default(),
             receiver: Receiver::of_parts(engine, value_bytes_max),
+            history: HistoryReceiver::new(value_bytes_max),
             resume_until: None,
             backoff: Backoff::default(),
+            may_reuse: true,
+            discard: Discard::default(),
             value_bytes_max,
         }
     }
 
-    /// Executes the Raft core's order to start or stop sending or installing a snapshot. If there
-    /// is no checkpoint to send as a snapshot, requests one.
+    /// Sets the lag below which a peer that has data always gets the log.
+    pub(crate) fn set_lag_bytes_min(&mut self, bytes: u64) {
+        self.choice.lag_bytes_min = bytes;
+    }
+
+    /// Keeps this node from ever discarding its data for a snapshot.
+    pub(crate) fn disable_discard(&mut self) {
+        self.discard.is_disabled = true;
+    }
+
+    /// Executes the Raft core's order to start or stop sending or installing a snapshot.
     pub(crate) fn handle_order(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -76,15 +118,10 @@ impl SnapshotTransfer {
     ) {
         match order {
             SnapshotOrder::Send { id, peer, link } => {
-                match self.senders.begin(cx.engine, (id, peer, link)) {
-                    Some(info) => {
-                        let last = log_id_of(info.at);
-                        let membership = cx.raft.membership_at(last.index).cloned();
-                        let membership =
-                            membership.expect("the log has the checkpoint's membership");
-                        cx.raft.snapshot_offered(id, SnapshotMeta { last, membership });
-                    }
-                    None => checkpointer.request(),
+                let index_min = self.choice.checkpoint_index_min(cx.engine, &cx.state.read());
+                let order = Order { send: id, peer, link, index_min, since: cx.now };
+                if !self.offer(cx, order) {
+                    checkpointer.request();
                 }
             }
             SnapshotOrder::StopSending { id } => {
@@ -97,43 +134,83 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Retries the outgoing snapshots that could not start because no usable checkpoint existed.
-    pub(crate) fn offer_waiting(
+    /// Offers a snapshot. Returns `false` if the order has to wait for a checkpoint.
+    fn offer(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, order: Order) -> bool {
+        let Some(info) = self.senders.begin(cx.engine, order, cx.now) else { return false };
+        let last = log_id_of(info.at);
+        let membership = cx.raft.membership_at(last.index).cloned();
+        let membership = membership.expect("the log has the checkpoint's membership");
+        cx.raft.snapshot_offered(order.send, SnapshotMeta { last, membership });
+        true
+    }
+
+    /// Retries the outgoing snapshots that wait for a checkpoint, and returns whether any still does.
+    fn offer_waiting(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) -> bool {
+        let orders = self.senders.take_waiting().into_iter();
+        orders.filter(|order| !self.offer(cx, *order)).count() > 0
+    }
+
+    /// Handles a local checkpoint that has become durable.
+    pub(crate) fn handle_checkpoint(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         checkpointer: &mut Checkpointer,
     ) {
-        for (id, peer, link) in self.senders.take_waiting() {
-            self.handle_order(cx, SnapshotOrder::Send { id, peer, link }, checkpointer);
+        self.drop_outdated_reuse(cx.engine);
+        if self.offer_waiting(cx) {
+            checkpointer.request();
         }
     }
 
-    /// Discards interrupted snapshot transfers that were not resumed in time. Also retries outgoing
-    /// snapshots once the backoff after an unreadable checkpoint has ended.
+    /// Runs the timers of all transfers.
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         applied: LogIndex,
         checkpointer: &mut Checkpointer,
     ) {
+        self.choice.tick(cx, applied);
         self.expire_partial(cx, applied);
         self.senders.tick(cx.engine, cx.now);
-        if self.senders.may_try_again() {
-            self.offer_waiting(cx, checkpointer);
+        if self.offer_waiting(cx) && checkpointer.is_idle() {
+            // The requested checkpoint has failed.
+            checkpointer.request();
+        }
+        if !self.is_receiving() && cx.is_running() {
+            self.history.tick(cx, checkpointer);
         }
     }
 
-    /// Serves a peer's request for the chunk at `offset`, or tells the peer that the transfer is
-    /// gone.
-    pub(crate) fn handle_pull(
+    /// Advances the outgoing streams and the incoming history. Called once per turn.
+    pub(crate) fn advance_streams(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        values: &mut Values,
+    ) {
+        let log = (cx.raft.commit_index(), cx.raft.last_index());
+        self.pacer.observe(cx.now, log, |index| cx.engine.log_bytes_after(index.0));
+        if !cx.is_running() {
+            return self.history.abandon(cx.engine);
+        }
+        self.senders.advance(cx, &mut self.pacer, values);
+        self.history_senders.advance(cx, &mut self.pacer, values);
+        self.history.advance(cx);
+    }
+
+    /// When the pacing of the outgoing streams allows the next chunk, if one is waiting.
+    pub(crate) fn next_due(&self) -> Option<Micros> {
+        self.pacer.next_due()
+    }
+
+    /// Serves a peer's request for chunks, or tells the peer that the transfer is gone.
+    pub(crate) fn handle_request(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         (from, link): (NodeId, Link),
-        (send, offset): (SendId, u64),
-        values: &mut Values,
+        send: SendId,
+        request: ChunkRequest,
     ) {
-        let sender = &mut SendContext { engine: cx.engine, values, out: cx.out };
-        if !self.senders.pull(sender, (from, send), offset) {
+        if !self.senders.request(cx, (from, send), request) {
             cx.out.send(from, link, Lane::Bulk, PeerMessage::SnapshotGone { send });
         }
     }
@@ -144,23 +221,70 @@ impl SnapshotTransfer {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         id: u64,
         result: Result<Bytes, ReadError>,
-        values: &mut Values,
     ) {
-        self.senders.body_arrived(
-            &mut SendContext { engine: cx.engine, values, out: cx.out },
-            id,
-            result,
-        );
+        self.senders.body_arrived(cx, id, result);
     }
 
     /// Handles a completed read of values for an outgoing snapshot.
     pub(crate) fn handle_values_read(
         &mut self,
-        out: &mut impl Outbox,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
         send: SendId,
         results: Vec<Result<Bytes, ReadError>>,
     ) {
-        self.senders.values_arrived(send, results, out);
+        self.senders.values_arrived(cx, send, results);
+    }
+
+    /// Handles a peer's request for the history below a revision, of which it has some bytes.
+    pub(crate) fn handle_history_pull(&mut self, from: Requester, pull: (u64, u64), now: Micros) {
+        self.history_senders.request(from, pull, now);
+    }
+
+    /// Handles a completed read of values for an outgoing page of history.
+    pub(crate) fn handle_history_read(
+        &mut self,
+        read: u64,
+        results: Vec<Result<Bytes, ReadError>>,
+    ) {
+        self.history_senders.values_arrived(read, results);
+    }
+
+    /// Handles a received page of history.
+    pub(crate) fn handle_history_page(
+        &mut self,
+        sender: (NodeId, u64),
+        page: (bool, Bytes),
+        now: Micros,
+    ) {
+        self.history.page_arrived(sender, page, now);
+    }
+
+    /// Records that a batch of received values is durable.
+    pub(crate) fn handle_placed(
+        &mut self,
+        engine: &mut Engine<impl Disk>,
+        id: u64,
+        location: Location,
+    ) {
+        self.history.placed(engine, id, location);
+        if let Some(receiver) = &mut self.receiver {
+            receiver.placed(id, location);
+        }
+    }
+
+    /// Records that the state has switched to a batch of repaired values.
+    pub(crate) fn handle_repaired(&mut self, engine: &mut Engine<impl Disk>) {
+        self.history.repair_committed(engine);
+    }
+
+    /// Handles the leader's permit, and returns whether this node should now discard its data.
+    pub(crate) fn handle_discard_permit(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        from: NodeId,
+        snapshot_bytes: u64,
+    ) -> bool {
+        cx.is_running() && self.discard.is_permitted(cx, from, snapshot_bytes)
     }
 }
 
@@ -241,12 +365,8 @@ mod tests {
     #[test]
     fn pull_for_an_unknown_transfer_is_answered_with_gone() {
         let (mut node, mut snapshots) = follower();
-        snapshots.handle_pull(
-            &mut node.cx(),
-            (NodeId(3), LINK),
-            (SendId(4), 0),
-            &mut Values::default(),
-        );
+        let pull = ChunkRequest::Pull { offset: 0 };
+        snapshots.handle_request(&mut node.cx(), (NodeId(3), LINK), SendId(4), pull);
         assert_eq!(node.out.messages, [(NodeId(3), PeerMessage::SnapshotGone { send: SendId(4) })]);
     }
 }

@@ -48,6 +48,8 @@ pub(crate) enum Purpose {
     Fetch(ReplyTo, Vec<ReplyTo>),
     /// An outgoing snapshot includes the values.
     Snapshot(SendId),
+    /// An outgoing page of history includes the values. The field is the number of the read.
+    History(u64),
     /// The values are in a corrupt log file and are being checked for repair.
     Repair,
     /// A peer has requested the value, because its own copy is unreadable. The fields are the peer,
@@ -66,6 +68,7 @@ impl Purpose {
             Purpose::Fetch(..)
             | Purpose::Compare(_)
             | Purpose::Snapshot(_)
+            | Purpose::History(_)
             | Purpose::Repair
             | Purpose::Peer(..) => CachePolicy::Once,
         }

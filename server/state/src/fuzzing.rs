@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests match what they expect")]
 
+pub mod backfill;
 pub mod budgets;
 pub mod generator;
 pub mod harness;
@@ -130,13 +131,14 @@ fn apply_more(mut node: Node) {
 }
 
 /// Uses the bytes either to choose commands for a node, a replica and the model, which must agree,
-/// or as a raw entry.
+/// or as a raw entry, or as noise in a peer's history.
 pub fn state_machine(data: &[u8]) {
     let Some((mode, bytes)) = data.split_first() else { return };
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
     let spread = match mode % 3 {
         0 => FEW,
         1 => MANY,
+        _ if mode & 0x80 != 0 => return backfill::receive_corrupt(bytes, FEW),
         _ => return apply_any(bytes),
     };
     let mut trial = Trial::new(Clients::choosing(Random::of_bytes(bytes), spread));

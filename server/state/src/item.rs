@@ -82,6 +82,10 @@ pub(crate) struct VersionWord(pub(super) u64);
 
 const VERSION_BITS: u32 = 48;
 
+/// Upper limit on the key versions that a file or a peer supplies. Real keys never reach it, and a
+/// higher version could overflow its 48 bits.
+pub(crate) const VERSION_MAX: u64 = 1 << 47;
+
 impl VersionWord {
     pub(crate) fn new(version: u64, sub_revision: u64) -> VersionWord {
         debug_assert!(version >> VERSION_BITS == 0 && sub_revision >> (64 - VERSION_BITS) == 0);

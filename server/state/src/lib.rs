@@ -111,7 +111,7 @@ pub use rbac::{
     NAME_BYTES_MAX, Permission, RESERVED_KEYS, Record, ResourceKind, Target, UserPermissions, Verb,
     Verbs, is_valid_name,
 };
-pub use restore::{ReceivedPrefix, RestoreError, Restorer};
+pub use restore::{NOT_REUSABLE, ReceivedPrefix, RestoreError, Restorer, ReusableValues};
 #[cfg(any(test, feature = "simulated"))]
 pub use self_check::BitFlip;
 pub use self_check::CheckStatus;

@@ -37,6 +37,7 @@ mod items;
 mod leases;
 mod locks;
 mod received;
+mod reuse;
 mod value_batcher;
 use decoders::{Bounds, Decoders, Wait};
 use history::HistoryBuilder;
@@ -45,6 +46,7 @@ use items::{
     decode_revision_meta, decode_session,
 };
 pub use received::ReceivedPrefix;
+pub use reuse::{NOT_REUSABLE, ReusableValues};
 use value_batcher::{Ready, ValueBatcher};
 
 /// A snapshot is invalid or corrupt. The caller should fetch it again or use another one.
@@ -560,7 +562,7 @@ impl Restorer {
                 self.add(Ready::Item(kind, Key::new(decoded.key), decoded.item))
             }
             InputKind::Peer(batcher) => {
-                batcher.add(kind, decoded);
+                batcher.add(kind, decoded)?;
                 self.add_ready()
             }
         }

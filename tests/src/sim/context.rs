@@ -207,6 +207,11 @@ impl Context {
             PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
             | PeerMessage::SnapshotPull { .. }
+            | PeerMessage::SnapshotAck { .. }
+            | PeerMessage::HistoryPull { .. }
+            | PeerMessage::DiscardRequest
+            | PeerMessage::DiscardPermit { .. }
+            | PeerMessage::HistoryPage { .. }
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::Value { .. }

@@ -20,6 +20,10 @@ pub struct Counters {
     pub snapshots_offered: u64,
     /// Number of snapshot chunks that nodes sent to their peers.
     pub snapshot_chunks: u64,
+    /// Pages of history that nodes sent to peers after a snapshot.
+    pub history_pages: u64,
+    /// Nodes that discarded their data to make room for a snapshot.
+    pub discards: u64,
     /// Append requests that a follower rejected.
     pub appends_rejected: u64,
     /// Processes that exited after an injected disk error.
@@ -86,6 +90,9 @@ impl Counters {
     pub fn count_message(&mut self, message: &PeerMessage) {
         match message {
             PeerMessage::Raft(Message::Snapshot { .. }) => self.snapshots_offered += 1,
+            PeerMessage::HistoryPage { bytes, .. } => {
+                self.history_pages += u64::from(!bytes.is_empty())
+            }
             PeerMessage::SnapshotChunk { .. } => self.snapshot_chunks += 1,
             PeerMessage::Raft(Message::AppendReply {
                 outcome: raft::AppendOutcome::Rejected { .. },
@@ -101,6 +108,10 @@ impl Counters {
             | PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
             | PeerMessage::SnapshotPull { .. }
+            | PeerMessage::SnapshotAck { .. }
+            | PeerMessage::HistoryPull { .. }
+            | PeerMessage::DiscardRequest
+            | PeerMessage::DiscardPermit { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::ValuePull { .. }
             | PeerMessage::Value { value: None, .. }

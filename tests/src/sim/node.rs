@@ -50,6 +50,7 @@ use super::random::Random;
 use super::sites::StaleReader;
 use super::znodes::ZnodeClient;
 
+mod catch_up;
 mod front_end;
 mod healing;
 mod import;
@@ -235,6 +236,8 @@ pub enum Exit {
     /// The replica found its in-memory state machine corrupt and stopped. The node must reload the
     /// state machine from disk.
     Reloaded(Finding),
+    /// The node discards its data to make room for a snapshot, and must start again.
+    Discarded,
     /// The process hit a fatal error.
     Failed(String),
 }
@@ -475,6 +478,7 @@ impl Node {
         let operations = crashes.then(|| self.random.skewed(&(1..=400)));
         let fuse = Fuse::new(operations);
         let mut loader = Loader::inline();
+        self.finish_discard(&fuse, ctx)?;
         let opened = self.open(&fuse, &mut loader);
         let opened = opened.map_err(|error| exit_of(&fuse, &error))?;
         let report = &opened.recovered.report;
@@ -640,6 +644,7 @@ impl Node {
         let mut replica = replica.map_err(|error| exit_of(&fuse, &error))?;
         replica.resume(std::mem::take(&mut self.renewals));
         replica.remove_in_portions_of(self.plan.turn_keys);
+        catch_up::configure(&mut replica, &self.plan, self.id.0 + self.start);
         if let Some(healing) = &self.plan.healing_plan {
             replica.manage_members(healing.policy.clone());
         }
@@ -857,6 +862,7 @@ impl Node {
                     self.renewals = renewals;
                     return Err(Exit::Reloaded(finding));
                 }
+                Err(ReplicaError::Discarding) => return Err(Exit::Discarded),
                 Err(error) if !is_stop_requested => {
                     ctx.oracle.fail(|| format!("node {}: {error}", self.id));
                 }

@@ -182,6 +182,8 @@ impl Summary {
             ("checkpoints discarded", counters.checkpoints_discarded),
             ("snapshots offered", counters.snapshots_offered),
             ("snapshot chunks", counters.snapshot_chunks),
+            ("history pages", counters.history_pages),
+            ("nodes that discarded their data", counters.discards),
             ("appends rejected", counters.appends_rejected),
             ("lease operations", counters.lease_results),
             ("key-value operations", counters.kv_results),

@@ -406,6 +406,7 @@ impl World {
                 let soon_us = self.random.below(100_000);
                 self.down(id, (false, false), soon_us);
             }
+            Exit::Discarded => self.ended_down(id, false, false),
             Exit::Failed(reason) if self.ctx.fault_budget.is_victim(id) => {
                 self.ctx.counters.refusals += 1;
                 self.ctx.note(&[], || format!("node {id} cannot continue: {reason}"));

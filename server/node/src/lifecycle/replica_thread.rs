@@ -139,6 +139,9 @@ impl RunResult {
             Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
                 (!self.was_requested).then_some(*renewals)
             }
+            Err(NodeError::Replica(ReplicaError::Discarding)) => {
+                (!self.was_requested).then(StateReloads::default)
+            }
             _ => None,
         }
     }
@@ -148,7 +151,9 @@ impl RunResult {
     /// reloads the state from disk.
     pub(super) fn close(self, runtime: &Runtime) -> Result<(), NodeError> {
         let result = match self.result {
-            Err(NodeError::Replica(ReplicaError::Quarantined { .. })) => Ok(()),
+            Err(NodeError::Replica(
+                ReplicaError::Quarantined { .. } | ReplicaError::Discarding,
+            )) => Ok(()),
             result => result,
         };
         let closing = if result.is_ok() { Closing::Stopped } else { Closing::Failed };

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use engine::disk::open::{AnyDisk, durability_warning, open_disk};
+use engine::disk::open::{AnyDisk, Backend, durability_warning, open_disk};
 use engine::disk::signal::Signal;
 use engine::{DirLock, Engine, Recovered};
 use parking_lot::{Mutex, RwLock};
@@ -115,6 +115,8 @@ impl Startup {
         if let Some(warning) = durability_warning(&path) {
             tracing::warn!(path = %path.display(), "{warning}");
         }
+        let blocking_disk = || Ok::<_, NodeError>(open_disk(&path, Backend::Syscall)?.0);
+        replica::finish_discard(blocking_disk, &path, identity(self.config.id)?.log_id)?;
         let (mut disk, fallback) = open_disk(&path, self.config.io.backend())?;
         if let Some(reason) = fallback {
             tracing::warn!(reason, "io_uring is not available; using system calls");

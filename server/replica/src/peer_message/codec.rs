@@ -49,8 +49,14 @@ pub(super) enum FrameKind {
     Relay = 42,
     Relayed = 43,
     Readiness = 44,
+    SnapshotAck = 45,
+    HistoryPull = 46,
+    HistoryPage = 47,
+    DiscardRequest = 48,
+    DiscardPermit = 49,
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm per message")]
 pub(super) fn encode_body(
     message: &PeerMessage,
     body: &mut Vec<u8>,
@@ -89,6 +95,29 @@ pub(super) fn encode_body(
             put_u64(body, *total);
             tail.push(bytes.clone());
             FrameKind::SnapshotChunk
+        }
+        PeerMessage::SnapshotAck { send, offset, reuse_upto } => {
+            for number in [send.0, *offset, *reuse_upto] {
+                put_u64(body, number);
+            }
+            FrameKind::SnapshotAck
+        }
+        PeerMessage::HistoryPull { id, before, received } => {
+            for number in [*id, *before, *received] {
+                put_u64(body, number);
+            }
+            FrameKind::HistoryPull
+        }
+        PeerMessage::HistoryPage { id, is_complete, bytes } => {
+            put_u64(body, *id);
+            body.push(u8::from(*is_complete));
+            tail.push(bytes.clone());
+            FrameKind::HistoryPage
+        }
+        PeerMessage::DiscardRequest => FrameKind::DiscardRequest,
+        PeerMessage::DiscardPermit { snapshot_bytes } => {
+            put_u64(body, *snapshot_bytes);
+            FrameKind::DiscardPermit
         }
         PeerMessage::SnapshotGone { send } => {
             put_u64(body, send.0);
@@ -267,6 +296,12 @@ pub(super) fn decode_body(kind: u8, frame: &Bytes) -> Result<PeerMessage, Malfor
     if kind == FrameKind::SnapshotChunk as u8 {
         return decode_chunk(frame);
     }
+    if kind == FrameKind::HistoryPage as u8 {
+        let mut reader = Reader::new(frame);
+        let (id, is_complete) = (reader.u64("history page")?, reader.bool("history page")?);
+        let bytes = frame.slice(frame.len() - reader.remaining()..);
+        return Ok(PeerMessage::HistoryPage { id, is_complete, bytes });
+    }
     if kind == FrameKind::Entries as u8 {
         let mut reader = Reader::new(frame);
         let id = reader.u64("entries")?;
@@ -297,6 +332,20 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
             send: SendId(reader.u64(WHAT)?),
             offset: reader.u64(WHAT)?,
         });
+    }
+    if is(FrameKind::SnapshotAck) {
+        let (send, offset) = (SendId(reader.u64(WHAT)?), reader.u64(WHAT)?);
+        return Ok(PeerMessage::SnapshotAck { send, offset, reuse_upto: reader.u64(WHAT)? });
+    }
+    if is(FrameKind::HistoryPull) {
+        let (id, before) = (reader.u64(WHAT)?, reader.u64(WHAT)?);
+        return Ok(PeerMessage::HistoryPull { id, before, received: reader.u64(WHAT)? });
+    }
+    if is(FrameKind::DiscardRequest) {
+        return Ok(PeerMessage::DiscardRequest);
+    }
+    if is(FrameKind::DiscardPermit) {
+        return Ok(PeerMessage::DiscardPermit { snapshot_bytes: reader.u64(WHAT)? });
     }
     if is(FrameKind::SnapshotGone) {
         return Ok(PeerMessage::SnapshotGone { send: SendId(reader.u64(WHAT)?) });

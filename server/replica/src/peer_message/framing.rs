@@ -5,7 +5,7 @@
 //! - the body length (u32)
 //! - a CRC-32 of the rest of the header and the body (u32)
 //! - the frame kind (u8)
-//! - the protocol version (u8)
+//! - the protocol version that introduced the frame kind (u8)
 //! - the sender's oldest and newest version (two u8) in a hello, a [`Probe`] (six bytes) in a
 //!   keep-alive, otherwise zeros
 //! - zero padding
@@ -18,7 +18,8 @@
 //!
 //! A link starts with a hello in each direction, which lists the [`Versions`] that its sender
 //! supports. The layouts of hello and refusal never change, so that any two releases can report why
-//! they are incompatible.
+//! they are incompatible. Version 6 adds frame kinds. A node sends those only to peers that have
+//! announced feature level 7, all of which support that version.
 
 use std::fmt;
 use std::time::Duration;
@@ -32,7 +33,7 @@ use super::codec::{FrameKind, decode_body, encode_body};
 use super::fields::put_string;
 use super::probe::Probe;
 
-/// The peer protocol version that this release sends.
+/// The newest peer protocol version that this release supports.
 pub const PEER_VERSION: u8 = Versions::SUPPORTED.newest;
 /// The protocol version in the header of the handshake messages `Hello` and `Refused`. It never
 /// changes, so that any later release can decode these messages.
@@ -60,7 +61,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 5 };
+    pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 6 };
 
     /// Returns the newest protocol version that is in both ranges, or `None` if they do not
     /// overlap. Two peers use this version on their link.
@@ -148,7 +149,8 @@ pub fn keep_alive() -> Parts {
 
 /// Encodes a keep-alive frame that carries `probe`.
 pub fn encode_probe(probe: Probe) -> Parts {
-    let mut fields = [FrameKind::KeepAlive as u8, PEER_VERSION, 0, 0, 0, 0, 0, 0];
+    let kind = FrameKind::KeepAlive as u8;
+    let mut fields = [kind, version_of(kind), 0, 0, 0, 0, 0, 0];
     fields[2..].copy_from_slice(&probe.encode());
     encode_frame_as(fields, &[], Vec::new())
 }
@@ -159,11 +161,9 @@ pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
     encode_frame_as([kind, version_of(kind), versions[0], versions[1], 0, 0, 0, 0], body, tail)
 }
 
-/// Returns the protocol version to write in the header of a frame of this `kind`. Handshake frames
-/// always use `GREETING_VERSION`. All other frames use [`PEER_VERSION`].
+/// Returns the protocol version to write in the header of a frame of this `kind`.
 fn version_of(kind: u8) -> u8 {
-    let is_greeting = kind == FrameKind::Hello as u8 || kind == FrameKind::Refused as u8;
-    if is_greeting { GREETING_VERSION } else { PEER_VERSION }
+    if kind < FrameKind::SnapshotAck as u8 { GREETING_VERSION } else { PEER_VERSION }
 }
 
 /// Encodes a frame whose header has `fields` after the length and the checksum.
@@ -246,7 +246,7 @@ fn decode_frame(
     } else {
         Versions::SUPPORTED
     };
-    if theirs.common(Versions::SUPPORTED).is_none() {
+    if theirs.common(Versions::SUPPORTED).is_none() || version != version_of(kind) {
         return Err(PeerFrameError::Version { theirs });
     }
     Ok(Some((kind, frame)))

@@ -111,7 +111,43 @@ fn samples() -> Vec<PeerMessage> {
             PeerMessage::Readiness { can_lead: true },
             PeerMessage::StateHash { index: LogIndex(64), hash: 1 << 100 | 7 },
         ])
+        .chain(version_6_samples().map(|(message, _)| message))
         .collect()
+}
+
+/// Returns the messages that version 6 has added, each with its kind, version and body in hex.
+fn version_6_samples() -> [(PeerMessage, &'static str); 5] {
+    [
+        (
+            PeerMessage::SnapshotAck { send: SendId(6), offset: 4096, reuse_upto: 9 },
+            "2d06 060000000000000000100000000000000900000000000000",
+        ),
+        (
+            PeerMessage::HistoryPull { id: 1, before: 2, received: 3 },
+            "2e06 010000000000000002000000000000000300000000000000",
+        ),
+        (
+            PeerMessage::HistoryPage { id: 1, is_complete: true, bytes: Bytes::from_static(b"ab") },
+            "2f06 0100000000000000016162",
+        ),
+        (PeerMessage::DiscardRequest, "3006 "),
+        (PeerMessage::DiscardPermit { snapshot_bytes: 258 }, "3106 0201000000000000"),
+    ]
+}
+
+#[test]
+fn only_the_messages_of_version_6_have_that_version() {
+    let hex =
+        |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat();
+    for message in samples() {
+        let wire = joined(&message);
+        match version_6_samples().into_iter().find(|(sample, _)| *sample == message) {
+            Some((_, golden)) => {
+                assert_eq!(format!("{} {}", hex(&wire[8..10]), hex(&wire[HEADER_BYTES..])), golden);
+            }
+            None => assert_eq!(wire[9], 5, "{message:?}"),
+        }
+    }
 }
 
 #[test]
@@ -159,6 +195,7 @@ fn truncated_bodies_with_valid_checksums_are_rejected() {
             let is_open = matches!(
                 message,
                 PeerMessage::SnapshotChunk { .. }
+                    | PeerMessage::HistoryPage { .. }
                     | PeerMessage::Relay { relay: Forward::Command { .. }, .. }
             );
             assert!(decoded.is_err() || is_open, "{bytes} bytes of {message:?}");
@@ -272,7 +309,7 @@ fn unsupported_version_is_reported() {
     let hello = with(&joined(&hello()), 10, newer);
     let refused = decode(&mut with(&hello, 11, newer + 2), 4096).unwrap_err();
     assert_eq!(refused, PeerFrameError::Version { theirs: versions(newer, newer + 2) });
-    assert!(refused.to_string().contains("supports peer protocol version 6 to 8"), "{refused}");
+    assert!(refused.to_string().contains("supports peer protocol version 7 to 9"), "{refused}");
 }
 
 /// The peer supports the current protocol version and the next one.

@@ -96,6 +96,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.availability.current() == Availability::Serving
             && !self.applier.is_replaying()
             && !self.memory.is_full()
+            && self.state.read().missing_history().is_none()
             && !self.stop_request.is_set()
             && !self.self_check.is_quarantined()
     }

@@ -43,8 +43,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Event::Values { id, results } => self.handle_values(id, results),
             Event::ValuesPlaced { id, location } => {
-                if !self.repair.handle_placed(&mut context!(self), id, location) {
-                    self.snapshots.handle_placed(id, location);
+                if self.repair.handle_placed(&mut context!(self), id, location) {
+                    self.snapshots.handle_repaired(&mut self.engine);
+                } else {
+                    self.snapshots.handle_placed(&mut self.engine, id, location);
                 }
             }
             Event::CheckpointDurable { origin, info } => match origin {
@@ -73,12 +75,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.checkpointer.failed(self.now);
             }
             Event::CheckpointBytes { id, result } => {
-                self.snapshots.handle_checkpoint_read(
-                    &mut context!(self),
-                    id,
-                    result,
-                    &mut self.values,
-                );
+                self.snapshots.handle_checkpoint_read(&mut context!(self), id, result);
             }
             Event::LogStart { log_start } => self.raft.purged(log_id_of(log_start)),
             Event::Repaired { faulty } => {
@@ -122,7 +119,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.checkpointer.done();
         self.counters.checkpoint_is_durable(self.now);
-        self.snapshots.offer_waiting(&mut context!(self), &mut self.checkpointer);
+        self.snapshots.handle_checkpoint(&mut context!(self), &mut self.checkpointer);
     }
 
     /// Handles a completed disk read of values. If some values are unreadable, tries to fetch them
@@ -147,8 +144,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.out.answer(first, Answer::Values(results));
             }
             Purpose::Snapshot(send) => {
-                self.snapshots.handle_values_read(&mut self.out, send, results);
+                self.snapshots.handle_values_read(&mut context!(self), send, results);
             }
+            Purpose::History(read) => self.snapshots.handle_history_read(read, results),
             Purpose::Repair => {
                 self.repair.scan_completed(results.iter().filter(|read| read.is_err()).count());
             }

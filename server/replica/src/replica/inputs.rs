@@ -16,6 +16,7 @@ use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
 use crate::repair::FetchReply;
 use crate::shutdown::Stop;
+use crate::snapshots::{ChunkRequest, answer_discard_request};
 use crate::waiters::Waiter;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -208,19 +209,31 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 }
             }
             PeerMessage::SnapshotPull { send, offset } => {
-                self.snapshots.handle_pull(
-                    &mut context!(self),
-                    (from, link),
-                    (send, offset),
-                    &mut self.values,
-                );
+                let request = ChunkRequest::Pull { offset };
+                self.snapshots.handle_request(&mut context!(self), (from, link), send, request);
+            }
+            PeerMessage::SnapshotAck { send, offset, reuse_upto } => {
+                let request = ChunkRequest::Ack { offset, reuse_upto };
+                self.snapshots.handle_request(&mut context!(self), (from, link), send, request);
             }
             PeerMessage::SnapshotChunk { send, offset, total, bytes } => {
-                self.snapshots.handle_chunk(
-                    &mut context!(self),
-                    (from, send),
-                    (offset, total, bytes),
-                );
+                // On a slow link, heartbeats wait behind the chunks.
+                self.raft.partial_message_received(from, link);
+                let chunk = (offset, total, bytes);
+                self.snapshots.handle_chunk(&mut context!(self), (from, send), chunk);
+            }
+            PeerMessage::HistoryPull { id, before, received } => {
+                self.snapshots.handle_history_pull(requester(id), (before, received), self.now);
+            }
+            PeerMessage::HistoryPage { id, is_complete, bytes } => {
+                self.raft.partial_message_received(from, link);
+                self.snapshots.handle_history_page((from, id), (is_complete, bytes), self.now);
+            }
+            PeerMessage::DiscardRequest => answer_discard_request(&mut context!(self), from, link),
+            PeerMessage::DiscardPermit { snapshot_bytes } => {
+                if self.snapshots.handle_discard_permit(&context!(self), from, snapshot_bytes) {
+                    self.recovery.request_discard();
+                }
             }
             PeerMessage::SnapshotGone { send } => {
                 self.snapshots.handle_gone(&mut context!(self), (from, send));

@@ -56,6 +56,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.published.update_sole_voter(&self.raft, self.applier.applied());
         self.handle_ready()?;
         self.quotas.step(&context!(self), self.applier.budget().keys_max());
+        if self.recovery.is_discarding() && self.stop == Stop::No {
+            self.begin_shutdown();
+        }
+        self.snapshots.advance_streams(&mut context!(self), &mut self.values);
         self.publish_availability();
         self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);
         self.maintain_storage();
@@ -91,6 +95,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let timers = [
             self.engine.next_due_us().map(Micros),
             self.compactor.next_due(),
+            self.snapshots.next_due(),
             self.key_expiry.next_due(),
         ];
         timers.into_iter().flatten().fold(self.clock.next_tick(), Micros::min)

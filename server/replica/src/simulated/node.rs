@@ -55,6 +55,9 @@ impl Settings {
     pub fn open(&self, id: u64, disk: &SimDisk) -> (Opened<SimHandle>, Loader) {
         let identity = Identity { node: id, incarnation: id.into(), log_id: id.into() };
         let (path, mut loader) = (Path::new("simulated"), Loader::inline());
+        let log_id = identity.log_id | u128::from(disk.counters().opens) << 32;
+        crate::finish_discard(|| Ok::<_, engine::OpenError>(disk.handle()), path, log_id)
+            .expect("the data can be discarded");
         let options = Options { seed: [id, disk.counters().opens + 1], ..self.engine.clone() };
         let opened = engine::open_with(disk.handle(), path, options, identity, &mut loader);
         (opened.expect("the directory opens"), loader)

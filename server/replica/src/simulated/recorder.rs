@@ -25,6 +25,8 @@ pub struct Recorder {
     pub pulls: Vec<u64>,
     /// How many snapshots the replica offered.
     pub offers: usize,
+    /// The bytes of the snapshot chunks that the replica sent.
+    pub chunk_bytes: usize,
 }
 
 impl Recorder {
@@ -42,8 +44,13 @@ impl PeerQueue for Recorder {
 
 impl Outbox for Recorder {
     fn send(&mut self, to: NodeId, _: Link, _: Lane, message: PeerMessage) {
-        if let PeerMessage::SnapshotPull { offset, .. } = message {
+        if let PeerMessage::SnapshotPull { offset, .. } | PeerMessage::SnapshotAck { offset, .. } =
+            message
+        {
             self.pulls.push(offset);
+        }
+        if let PeerMessage::SnapshotChunk { bytes, .. } = &message {
+            self.chunk_bytes += bytes.len();
         }
         self.offers += usize::from(matches!(message, PeerMessage::Raft(Message::Snapshot { .. })));
         self.messages.push((to, message));

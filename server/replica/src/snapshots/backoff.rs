@@ -16,6 +16,8 @@ pub(crate) struct Backoff {
     until: Micros,
     /// The previous delay; 0 if there was none.
     delay_us: u64,
+    /// The number of failures in the current series.
+    failures: u32,
 }
 
 impl Backoff {
@@ -33,9 +35,15 @@ impl Backoff {
     /// series.
     pub(crate) fn begin(&mut self, now: Micros) -> bool {
         let is_first = self.delay_us == 0;
+        self.failures = if is_first { 1 } else { self.failures.saturating_add(1) };
         self.delay_us = (self.delay_us * 2).clamp(DELAY_US_MIN, DELAY_US_MAX);
         self.until = Micros(now.0 + self.delay_us);
         is_first
+    }
+
+    /// The number of consecutive failures, as of the last one.
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
     }
 
     /// Resets the backoff after a successful install.

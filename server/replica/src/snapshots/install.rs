@@ -5,12 +5,13 @@
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{CheckpointError, Engine, Location};
+use engine::{CheckpointError, Engine};
 use raft::{InstallId, LogId, LogIndex, Micros, NodeId, SendId, SnapshotMeta};
-use state::State;
+use state::{ReusableValues, SCALE_LEVEL, State};
 
 use super::receiver::{Attempt, Progress, Receiver, lack_of_room};
 use super::{RESUME_TIMEOUT_US, SnapshotTransfer};
+use crate::checkpointer::newest_checkpoint;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
@@ -30,15 +31,16 @@ impl SnapshotTransfer {
         self.receiver.as_ref().is_some_and(|receiver| receiver.attempt.is_some())
     }
 
-    /// Whether an incoming snapshot has work to do now, such as requesting a chunk or writing to
-    /// disk.
+    /// Whether an incoming snapshot or history has work to do now, such as writing to disk.
     pub(crate) fn is_busy(&self, engine: &Engine<impl Disk>) -> bool {
         self.receiver.as_ref().is_some_and(|receiver| receiver.is_busy(engine))
+            || self.history.is_busy(engine)
     }
 
     /// Advances the incoming snapshot as far as the disk allows.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        let progress = self.receiver.as_mut().map(|receiver| receiver.advance(cx.engine));
+        let progress =
+            self.receiver.as_mut().map(|receiver| receiver.advance(cx.engine, cx.worker));
         self.handle_progress(cx, progress);
     }
 
@@ -50,7 +52,9 @@ impl SnapshotTransfer {
         sender: (NodeId, SendId),
         chunk: (u64, u64, Bytes),
     ) {
-        let progress = self.receiver_from(sender).map(|receiver| receiver.chunk(cx.engine, chunk));
+        let progress = self
+            .receiver_from(sender)
+            .map(|receiver| receiver.chunk((cx.engine, cx.worker), chunk));
         self.handle_progress(cx, progress);
     }
 
@@ -63,13 +67,6 @@ impl SnapshotTransfer {
         if self.receiver_from(sender).is_some() {
             let reason = "the sender discarded the snapshot".to_owned();
             self.handle_progress(cx, Some(Progress::Failed(reason)));
-        }
-    }
-
-    /// Records that a batch of received values is durable.
-    pub(crate) fn handle_placed(&mut self, id: u64, location: Location) {
-        if let Some(receiver) = &mut self.receiver {
-            receiver.placed(id, location);
         }
     }
 
@@ -106,6 +103,7 @@ impl SnapshotTransfer {
         engine.drop_parts();
         let (meta, state) = receiver.finish();
         self.backoff.end();
+        self.may_reuse = true;
         Some(Installed { id: attempt.id, last: meta.last, state })
     }
 
@@ -134,14 +132,22 @@ impl SnapshotTransfer {
         if self.receiver.as_ref().is_some_and(|receiver| receiver.meta != meta) {
             self.drop_receiver(cx.engine);
         }
+        self.discard.withdraw();
+        self.history.abandon(cx.engine);
         let value_bytes_max = self.value_bytes_max;
         let (from, index) = (attempt.from, meta.last.index);
         let receiver = self.receiver.get_or_insert_with(|| Receiver::new(meta, value_bytes_max));
         tracing::info!(%from, %index, there = receiver.offset(), "receiving a snapshot");
         receiver.attempt = Some(attempt);
+        let state = cx.state.read();
+        // The installed checkpoint may reference only values that survive a crash.
+        let is_durable = cx.engine.durable().0.index >= state.applied_index();
+        let base = ReusableValues::of(&state).filter(|_| is_durable && self.may_reuse);
+        receiver.reuse(base, newest_checkpoint(cx.engine));
+        drop(state);
         let progress = match lack_of_room(cx.engine) {
             Some(reason) => Progress::NoRoom(reason),
-            None => receiver.resume(cx.engine),
+            None => receiver.resume(cx.engine, cx.worker),
         };
         self.handle_progress(cx, Some(progress));
     }
@@ -155,7 +161,21 @@ impl SnapshotTransfer {
         }
         receiver.attempt = None;
         self.resume_until = None;
-        if !receiver.can_wait() {
+        if receiver.can_wait() {
+            receiver.stop_reusing();
+            self.drop_outdated_reuse(engine);
+        } else {
+            self.drop_receiver(engine);
+        }
+    }
+
+    /// Drops an interrupted download that reuses local values, if a checkpoint was written since it
+    /// looked them up. The checkpoint after that one could free their log files. No checkpoint starts
+    /// during an attempt.
+    pub(super) fn drop_outdated_reuse(&mut self, engine: &mut Engine<impl Disk>) {
+        let paused = self.receiver.as_ref().filter(|receiver| receiver.attempt.is_none());
+        if paused.and_then(Receiver::reuses_since).is_some_and(|it| it != newest_checkpoint(engine))
+        {
             self.drop_receiver(engine);
         }
     }
@@ -194,7 +214,11 @@ impl SnapshotTransfer {
         match progress {
             None | Some(Progress::Wait) => {}
             Some(Progress::Pull(offset)) => {
-                if let Some(link) = cx.peers.link(from) {
+                if let Some(link) = cx.peers.link_supporting(from, SCALE_LEVEL) {
+                    let reuse_upto = self.receiver.as_ref().map_or(0, Receiver::reuse_upto);
+                    let ack = PeerMessage::SnapshotAck { send, offset, reuse_upto };
+                    cx.out.send(from, link, raft::Lane::Bulk, ack);
+                } else if let Some(link) = cx.peers.link(from) {
                     let pull = PeerMessage::SnapshotPull { send, offset };
                     cx.out.send(from, link, raft::Lane::Bulk, pull);
                 }
@@ -204,16 +228,20 @@ impl SnapshotTransfer {
                     tracing::warn!(
                         %from,
                         reason,
-                        "no disk space for a required snapshot; this node will lag until space is \
-                         freed"
+                        "no disk space for a required snapshot, so this node lags; free disk space \
+                         or raise --space-max; if the snapshot would fit without this node's old \
+                         data, the node discards that data once all members are upgraded and the \
+                         other voters form a quorum"
                     );
                 } else {
                     tracing::debug!(%from, reason, "still no disk space for a snapshot");
                 }
+                self.discard.ask(cx, from, self.backoff.failures());
                 self.fail_install(cx);
             }
             Some(Progress::Failed(reason)) => {
                 tracing::warn!(%from, reason, "snapshot rejected");
+                self.may_reuse &= !reason.contains(state::NOT_REUSABLE);
                 self.fail_install(cx);
             }
         }

@@ -16,25 +16,24 @@ use engine::{
     CheckpointError, CheckpointOrigin, Engine, Location, Position, SpaceLevel, ValueSlots,
 };
 use raft::{InstallId, LogId, NodeId, SendId, SnapshotMeta};
-use state::{State, ViewProgress};
+use state::{ReusableValues, State};
 
 use super::CHUNK_BYTES;
 use super::resume::ResumeWriter;
 use crate::checkpoint_body::{BodyReader, encode_head};
+use crate::checkpointer::{Encoder, Encoding};
+use crate::worker::Worker;
 
-/// Backpressure for a snapshot download. The receiver requests no further chunk while more than
+/// Backpressure for a snapshot download. The receiver acknowledges no further chunk while more than
 /// this many batches of values are waiting for the disk.
 const BATCHES_MAX: usize = 4;
-
-/// Maximum bytes written per event-loop turn when a received snapshot is saved as a checkpoint.
-const TURN_BYTES_MAX: usize = 256 << 10;
 
 /// The next step of a snapshot download.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Wait for a chunk or for the disk.
     Wait,
-    /// Request the chunk at this offset.
+    /// Request the snapshot from this offset on, which acknowledges everything before it.
     Pull(u64),
     /// The disk is too full for the snapshot.
     NoRoom(String),
@@ -43,17 +42,17 @@ pub(crate) enum Progress {
 }
 
 enum Phase {
-    /// Chunks are arriving. `is_requested` is set while a chunk request is outstanding.
+    /// Chunks are arriving. `is_requested` is set once the sender knows the current offset.
     Receiving {
         is_requested: bool,
     },
     /// All chunks have arrived, but the last values are not durable yet.
     Placing,
     /// The received state is complete, but its checkpoint cannot start yet. The engine is still
-    /// aborting the checkpoint of an earlier attempt.
-    Beginning(State, ValueSlots),
+    /// aborting the checkpoint of an earlier attempt. The number bounds the checkpoint's size.
+    Beginning(State, Encoder, ValueSlots, u64),
     /// The state is being written to the checkpoint.
-    Writing(State),
+    Writing(State, Encoder),
     /// The engine is verifying and renaming the checkpoint.
     Finishing(State),
     Over,
@@ -84,6 +83,11 @@ pub(crate) struct Receiver {
     body: BodyReader,
     /// The engine's IDs of the value batches that are not durable yet.
     batches: VecDeque<u64>,
+    /// The revision up to which the sender may omit current values in this attempt.
+    reuse_upto: u64,
+    /// The index of the newest checkpoint when local values were first looked up.
+    reuse_checkpoint: u64,
+    has_reused: bool,
     resume: ResumeWriter,
     phase: Phase,
 }
@@ -100,6 +104,9 @@ impl Receiver {
             value_bytes_max,
             body: BodyReader::of_peer(CHUNK_BYTES.min(value_bytes_max)),
             batches: VecDeque::new(),
+            reuse_upto: 0,
+            reuse_checkpoint: 0,
+            has_reused: false,
             resume: ResumeWriter::new(0),
             phase: Phase::Receiving { is_requested: false },
         }
@@ -135,12 +142,34 @@ impl Receiver {
         Some(Receiver { offset, body, resume, ..Receiver::new(meta, value_bytes_max) })
     }
 
+    /// Sets the local values that a new attempt may reuse. `checkpoint` is the index of the newest
+    /// checkpoint, which keeps their log files allocated.
+    pub(crate) fn reuse(&mut self, values: Option<ReusableValues>, checkpoint: u64) {
+        self.reuse_checkpoint = self.reuses_since().unwrap_or(checkpoint);
+        self.reuse_upto = values.as_ref().map_or(0, ReusableValues::revision);
+        self.body.restorer().set_reusable(values);
+    }
+
+    /// Releases the copy of the key index that an attempt looks up values in.
+    pub(crate) fn stop_reusing(&mut self) {
+        self.body.restorer().set_reusable(None);
+    }
+
+    pub(crate) fn reuse_upto(&self) -> u64 {
+        self.reuse_upto
+    }
+
+    /// If the download has reused a value, returns the checkpoint that was then the newest.
+    pub(crate) fn reuses_since(&self) -> Option<u64> {
+        self.has_reused.then_some(self.reuse_checkpoint)
+    }
+
     /// Resumes the download for a new attempt.
-    pub(crate) fn resume<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
+    pub(crate) fn resume<D: Disk>(&mut self, engine: &mut Engine<D>, worker: &Worker) -> Progress {
         if let Phase::Receiving { is_requested } = &mut self.phase {
             *is_requested = false;
         }
-        self.advance(engine)
+        self.advance(engine, worker)
     }
 
     /// The number of bytes received.
@@ -177,10 +206,10 @@ impl Receiver {
     /// Handles a received chunk.
     pub(crate) fn chunk<D: Disk>(
         &mut self,
-        engine: &mut Engine<D>,
+        (engine, worker): (&mut Engine<D>, &Worker),
         (offset, total, bytes): (u64, u64, Bytes),
     ) -> Progress {
-        if offset != self.offset || !matches!(self.phase, Phase::Receiving { is_requested: true }) {
+        if offset != self.offset || !matches!(self.phase, Phase::Receiving { .. }) {
             return Progress::Wait; // Ignore a duplicate response.
         }
         let end = offset.saturating_add(bytes.len() as u64);
@@ -190,12 +219,16 @@ impl Receiver {
         if let Some(reason) = lack_of_room(engine) {
             return Progress::NoRoom(reason);
         }
-        (self.total, self.offset) = (Some(total), end);
         if let Err(error) = self.body.push(&bytes) {
             return Progress::Failed(error.to_string());
         }
+        // Offsets include the values that the sender has omitted.
+        let reused_bytes = self.body.restorer().take_reused_bytes();
+        let end = end.saturating_add(reused_bytes);
+        self.has_reused |= reused_bytes > 0;
+        (self.total, self.offset) = (Some(total), end);
         self.phase = Phase::Receiving { is_requested: false };
-        if end == total {
+        if end >= total {
             self.body.seal();
             self.phase = Phase::Placing;
         }
@@ -205,7 +238,7 @@ impl Receiver {
             }
             self.batches.push_back(engine.append_values(batch));
         }
-        self.advance(engine)
+        self.advance(engine, worker)
     }
 
     /// Records that a batch of received values is durable at `location`. Batches from an earlier
@@ -218,7 +251,7 @@ impl Receiver {
     }
 
     /// Advances the install as far as the disk allows.
-    pub(crate) fn advance<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
+    pub(crate) fn advance<D: Disk>(&mut self, engine: &mut Engine<D>, worker: &Worker) -> Progress {
         self.persist_progress(engine);
         if self.attempt.is_none() {
             return Progress::Wait;
@@ -233,13 +266,19 @@ impl Receiver {
             }
             Phase::Placing if self.batches.is_empty() => match self.restore() {
                 Ok(state) => {
-                    let slots = engine.value_slots(state.view_slots().to_vec());
-                    return self.begin(engine, state, slots);
+                    let (view, mut head) = (state.view(), Vec::new());
+                    let (slots, bytes) =
+                        (engine.value_slots(view.slots().to_vec()), view.bytes_max());
+                    encode_head(&self.meta, &mut head);
+                    let encoder = Encoder::new(worker, CheckpointOrigin::Installed, head, view);
+                    return self.begin(engine, (state, encoder), slots, bytes);
                 }
                 Err(reason) => return Progress::Failed(reason),
             },
-            Phase::Beginning(state, slots) => return self.begin(engine, state, slots),
-            Phase::Writing(state) => return self.write(engine, state),
+            Phase::Beginning(state, encoder, slots, bytes) => {
+                return self.begin(engine, (state, encoder), slots, bytes);
+            }
+            Phase::Writing(state, encoder) => return self.write(engine, state, encoder),
             phase @ (Phase::Receiving { .. }
             | Phase::Placing
             | Phase::Finishing(_)
@@ -251,55 +290,45 @@ impl Receiver {
     fn restore(&mut self) -> Result<State, String> {
         assert!(self.batches.is_empty(), "every value is durable before the state is assembled");
         let body = std::mem::take(&mut self.body);
-        let (meta, mut state) =
+        let (meta, state) =
             body.finish(self.meta.last.index.0).map_err(|error| error.to_string())?;
         if meta != self.meta {
             return Err("the received snapshot does not match the one offered".to_owned());
         }
-        state.view_begin();
         Ok(state)
     }
 
     fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
-        state: State,
+        (state, encoder): (State, Encoder),
         slots: ValueSlots,
+        bytes: u64,
     ) -> Progress {
         let at = Position { index: self.meta.last.index.0, term: self.meta.last.term.0 };
-        let (bytes, origin) = (state.view_bytes_estimate(), CheckpointOrigin::Installed);
-        match engine.checkpoint_begin(at, origin, bytes, slots.clone()) {
-            Err(CheckpointError::InProgress) => self.phase = Phase::Beginning(state, slots),
-            Err(error) => return Progress::Failed(error.to_string()),
-            Ok(()) => {
-                let mut head = Vec::new();
-                encode_head(&self.meta, &mut head);
-                engine.checkpoint_push(CheckpointOrigin::Installed, &head);
-                self.phase = Phase::Writing(state);
-            }
-        }
+        self.phase =
+            match engine.checkpoint_begin(at, CheckpointOrigin::Installed, bytes, slots.clone()) {
+                Err(CheckpointError::InProgress) => Phase::Beginning(state, encoder, slots, bytes),
+                Err(error) => return Progress::Failed(error.to_string()),
+                Ok(()) => Phase::Writing(state, encoder),
+            };
         Progress::Wait
     }
 
-    fn write<D: Disk>(&mut self, engine: &mut Engine<D>, mut state: State) -> Progress {
-        let origin = CheckpointOrigin::Installed;
-        let room = engine.checkpoint_room(origin).min(TURN_BYTES_MAX);
-        let mut bytes = Vec::new();
-        if room > 0 && state.view_next(room, &mut bytes) == ViewProgress::Done {
-            if !state.view_is_valid() {
-                self.phase = Phase::Writing(state);
-                return Progress::Failed("the snapshot was corrupted in memory".to_owned());
-            }
-            engine.checkpoint_push(origin, &bytes);
-            engine.checkpoint_finish(origin);
-            // Release the frozen copy of the state that the checkpoint was written from. This is
-            // cheap, because the copy shares all of its tree nodes with the state.
-            state.view_end();
-            self.phase = Phase::Finishing(state);
-            return Progress::Wait;
+    fn write<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: State,
+        mut encoder: Encoder,
+    ) -> Progress {
+        let encoding = encoder.advance(engine, |_| true);
+        self.phase = match encoding {
+            Encoding::Finished => Phase::Finishing(state),
+            Encoding::More | Encoding::Corrupt => Phase::Writing(state, encoder),
+        };
+        if encoding == Encoding::Corrupt {
+            return Progress::Failed("the snapshot was corrupted in memory".to_owned());
         }
-        engine.checkpoint_push(origin, &bytes);
-        self.phase = Phase::Writing(state);
         Progress::Wait
     }
 
@@ -312,7 +341,7 @@ impl Receiver {
                 !is_requested && self.batches.len() <= BATCHES_MAX || is_persisting
             }
             Phase::Placing => self.batches.is_empty() || is_persisting,
-            Phase::Writing(_) => engine.checkpoint_room(CheckpointOrigin::Installed) > 0,
+            Phase::Writing(_, encoder) => encoder.is_busy(engine, |_| true),
             // These phases wait for an engine event, which wakes the loop.
             Phase::Beginning(..) | Phase::Finishing(_) | Phase::Over => false,
         }
@@ -320,7 +349,7 @@ impl Receiver {
 
     /// Discards the files and values written so far.
     pub(crate) fn abort<D: Disk>(&self, engine: &mut Engine<D>) {
-        if matches!(self.phase, Phase::Writing(_) | Phase::Finishing(_)) {
+        if matches!(self.phase, Phase::Writing(..) | Phase::Finishing(_)) {
             engine.checkpoint_abort(CheckpointOrigin::Installed);
         }
         engine.drop_parts();
@@ -360,9 +389,9 @@ mod tests {
         body.extend(snapshot(&sender));
         let mut receiver = Receiver::new(meta, 1_500);
         receiver.attempt = Some(Attempt { id: InstallId(1), from: NodeId(2), send: SendId(1) });
-        assert_eq!(receiver.resume(&mut node.engine), Progress::Pull(0));
+        assert_eq!(receiver.resume(&mut node.engine, &node.worker), Progress::Pull(0));
         let chunk = (0, body.len() as u64, body.into());
-        assert_eq!(receiver.chunk(&mut node.engine, chunk), Progress::Wait);
+        assert_eq!(receiver.chunk((&mut node.engine, &node.worker), chunk), Progress::Wait);
         assert_eq!(receiver.batches.len(), 3);
         receiver
     }
@@ -383,7 +412,7 @@ mod tests {
             for (id, slot) in completions {
                 receiver.placed(id, Location::new(slot, 4096));
             }
-            assert_eq!(receiver.restore().unwrap().view_slots().to_vec(), [1, 2, 3], "{completed}");
+            assert_eq!(receiver.restore().unwrap().view().slots(), [1, 2, 3], "{completed}");
         }
     }
 }

@@ -237,13 +237,17 @@ impl Cluster {
         self.run_until(|cluster| cluster.read(id, &condition).then_some(()));
     }
 
-    /// Runs until all running nodes have applied the longest log among them, and asserts that their
+    /// Runs until all running nodes have applied the longest log and have all history. Asserts that their
     /// states are equal and intact.
     pub(crate) fn assert_converges(&mut self) {
         self.leader();
         self.run_until(|cluster| {
             let last = cluster.nodes().map(|node| node.raft().last_index()).max();
-            cluster.nodes().all(|node| Some(node.raft().applied_index()) == last).then_some(())
+            let is_done = |node: &Replica<_, _>| {
+                Some(node.raft().applied_index()) == last
+                    && node.state().read().missing_history().is_none()
+            };
+            cluster.nodes().all(is_done).then_some(())
         });
         let mut hashes = Vec::new();
         for state in self.nodes().map(Replica::state) {

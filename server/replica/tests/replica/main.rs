@@ -1,9 +1,11 @@
 //! Tests of the replica's event loop. This file covers replies during leader changes and shutdown.
 
+mod catch_up;
 mod checkpoints;
 mod cluster;
 mod compares;
 mod corruption;
+mod discard;
 mod expiry;
 mod forwarding;
 mod golden;

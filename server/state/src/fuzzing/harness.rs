@@ -214,6 +214,7 @@ pub fn expand(checkpoint: &[u8], log: &FakeLog, piece_bytes: usize) -> Vec<u8> {
         match piece {
             Piece::Bytes(bytes) => snapshot.extend_from_slice(&bytes),
             Piece::Value(wanted) => snapshot.extend_from_slice(&log.read(&wanted)),
+            Piece::Reused { .. } => unreachable!("the default expander omits nothing"),
         }
     }
     assert_eq!(snapshot.len() as u64, bytes);

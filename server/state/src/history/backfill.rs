@@ -6,7 +6,7 @@
 //! - A revision is added only when its values are durable.
 //! - Each added change leads to the item that this node already has for its key.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::bytes_reader::Cursor;
 use engine::tree::Key;
@@ -41,6 +41,8 @@ pub struct Backfill {
     locations: Vec<Location>,
     /// The number of the oldest change of each key that has many versions.
     oldest: BTreeMap<Key, u64>,
+    /// The revisions and sub-revisions of the received items whose own changes must still arrive.
+    expected: BTreeSet<(u64, u64)>,
 }
 
 #[derive(Debug)]
@@ -77,6 +79,7 @@ impl Backfill {
             batches: 0,
             locations: Vec::new(),
             oldest: BTreeMap::new(),
+            expected: BTreeSet::new(),
         }
     }
 
@@ -180,6 +183,12 @@ impl Backfill {
             {
                 return Err(InvalidHistory("a change does not lead to the key's next version"));
             }
+            if same.is_some() || next.is_some() {
+                self.expected.remove(&(revision, sub_revision));
+            }
+            let before = staged.before.as_ref().filter(|it| it.mod_revision >= history.kept_from);
+            self.expected
+                .extend(before.map(|it| (it.mod_revision, it.version_word.sub_revision())));
             if let Some(same) = same.filter(|_| after.is_absent()) {
                 linked[same].0.before = after.clone();
             }
@@ -191,7 +200,7 @@ impl Backfill {
             within.insert(staged.key, linked.len());
             linked.push((change, next));
         }
-        if within.values().any(|oldest| linked[*oldest].0.before.mod_revision == revision) {
+        if self.expected.last().is_some_and(|(expected, _)| *expected >= revision) {
             return Err(InvalidHistory("a revision lacks a change"));
         }
         Ok(linked)

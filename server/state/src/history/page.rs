@@ -11,7 +11,7 @@ use protocol::ChangePosition;
 use super::{History, MetaRun, RevisionMeta};
 use crate::changes::{Change, SharedChanges};
 use crate::command::KEY_BYTES_MAX;
-use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
+use crate::item::{INLINE_BYTES_MAX, Item, VERSION_MAX, VersionWord};
 use crate::value::{Digest, Stored, ValueRef};
 
 /// Record flag: the change is the first of its revision, whose time and user follow.
@@ -149,7 +149,7 @@ impl<'a> Record<'a> {
             return Err(InvalidHistory("a value does not match its checksum"));
         }
         let revisions = [1, before.create_revision, before.mod_revision, record.revision];
-        if before.is_absent() || !revisions.is_sorted() {
+        if !(1..=VERSION_MAX).contains(&before.version_word.version()) || !revisions.is_sorted() {
             return Err(InvalidHistory("an item has an impossible version or revision"));
         }
         Ok(record)

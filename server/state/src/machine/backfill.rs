@@ -8,6 +8,7 @@ use protocol::ChangePosition;
 use super::State;
 use crate::history::backfill::Backfill;
 use crate::history::page::{InvalidHistory, NextPage};
+use crate::keys::Keys;
 use crate::store::RevisionError;
 
 impl State {
@@ -16,6 +17,11 @@ impl State {
     pub fn missing_history(&self) -> Option<Range<u64>> {
         let history = self.store.history.as_ref().filter(|history| !history.is_complete())?;
         Some(history.kept_from()..history.held_from())
+    }
+
+    /// Returns a copy-on-write clone of the key index.
+    pub(crate) fn clone_keys(&self) -> Keys {
+        self.store.keys.clone()
     }
 
     /// Fails unless this node has the whole retained history.

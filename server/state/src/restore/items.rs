@@ -8,7 +8,7 @@ use engine::tree::Key;
 use super::COUNTER_MAX;
 use crate::command::{KEY_BYTES_MAX, SESSION_WINDOW};
 use crate::history::RevisionMeta;
-use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
+use crate::item::{INLINE_BYTES_MAX, Item, VERSION_MAX, VersionWord};
 use crate::metadata::{MetadataKey, MetadataKind};
 use crate::record_size::{ITEM_HEADER_BYTES, LOCATION_BYTES};
 use crate::session::{CachedResponse, Session, ZOOKEEPER_OWNER};
@@ -16,7 +16,7 @@ use crate::snapshot::packed::{self, Entry, read_location};
 pub(super) use crate::snapshot::records::LENGTH_MISMATCH;
 use crate::snapshot::records::{
     Kind, Problem, RESPONSE_BYTES, SESSION_HEADER_BYTES, TOO_LONG, USER_BYTES, VALUE_EMBEDDED,
-    VALUE_LOCATED, VALUE_NEWEST, VERSION_MAX,
+    VALUE_LOCATED, VALUE_NEWEST,
 };
 use crate::value::{Digest, Stored, ValueRef};
 use engine::bytes_reader::Cursor;
@@ -206,7 +206,9 @@ pub(super) fn decode_item(
             Ok(DecodedItem { key, item, value: &[] })
         }
         VALUE_NEWEST
-            if kind == Kind::Change && value_bytes > INLINE_BYTES_MAX && rest.is_empty() =>
+            if (kind == Kind::Change || kind == Kind::Key && values == Values::Embedded)
+                && value_bytes > INLINE_BYTES_MAX
+                && rest.is_empty() =>
         {
             Ok(DecodedItem { key, item, value: &[] })
         }

@@ -11,9 +11,10 @@ use engine::{Location, ValueBatch, value_footprint};
 
 use super::items::DecodedItem;
 use super::received::ReceivedPrefix;
+use super::reuse::{NOT_REUSABLE, ReusableValues};
 use crate::history::RevisionMeta;
 use crate::item::{INLINE_BYTES_MAX, Item};
-use crate::snapshot::records::{Framing, Kind};
+use crate::snapshot::records::{Framing, Kind, Problem};
 use crate::value::ValueRef;
 
 pub(super) struct ValueBatcher {
@@ -31,6 +32,9 @@ pub(super) struct ValueBatcher {
     pub(super) received: ReceivedPrefix,
     /// Whether the current input replays records that were received before a restart.
     pub(super) is_resuming: bool,
+    pub(super) reusable: Option<Box<ReusableValues>>,
+    /// The total length of the reused values that the caller has not counted yet.
+    pub(super) reused_bytes: u64,
 }
 
 /// A decoded snapshot record. It is added to the state once its value and all earlier values have
@@ -59,6 +63,8 @@ impl ValueBatcher {
             waiting: VecDeque::new(),
             received: ReceivedPrefix::default(),
             is_resuming: false,
+            reusable: None,
+            reused_bytes: 0,
         }
     }
 
@@ -67,12 +73,18 @@ impl ValueBatcher {
     }
 
     /// Queues an item, and appends its value to the current batch if it is large.
-    pub(super) fn add(&mut self, kind: Kind, decoded: DecodedItem<'_>) {
-        let DecodedItem { key, item, value } = decoded;
+    pub(super) fn add(&mut self, kind: Kind, decoded: DecodedItem<'_>) -> Result<(), Problem> {
+        let DecodedItem { key, mut item, value } = decoded;
+        if kind == Kind::Key && item.lacks_value() && value.is_empty() {
+            let location = self.reusable.as_ref().and_then(|own| own.locate(key, &item));
+            item.value.set_storage(ValueRef::At(location.ok_or(NOT_REUSABLE)?));
+            self.reused_bytes += u64::from(item.value.bytes());
+        }
         let checksum = item.value.checksum();
         let is_long = value.len() > INLINE_BYTES_MAX;
         let value = is_long.then(|| self.add_value(key, value, checksum));
         self.waiting.push_back(Waiting { ready: Ready::Item(kind, Key::new(key), item), value });
+        Ok(())
     }
 
     pub(super) fn add_revision_meta(&mut self, meta: RevisionMeta) {

@@ -1,12 +1,14 @@
 //! Expands a local checkpoint into a snapshot for a peer by replacing value locations with the
-//! values.
+//! values. It can leave out the history, and the values that the peer already has.
 #![deny(clippy::indexing_slicing)]
 
 use bytes::Bytes;
 use engine::{Location, ValueRequest};
 
 use super::packed;
-use super::records::{Counts, Framing, Header, Kind, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED};
+use super::records::{
+    Counts, Framing, Header, Kind, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED, VALUE_NEWEST,
+};
 use crate::record_size::ITEM_HEADER_BYTES;
 use engine::bytes_reader::Cursor;
 
@@ -17,6 +19,23 @@ pub enum Piece {
     Bytes(Vec<u8>),
     /// A value that the caller must read from the log and send.
     Value(ValueRequest),
+    /// A key whose value the peer already has. The record must not be split between chunks.
+    Reused {
+        /// The key's record, without the value.
+        record: Vec<u8>,
+        /// The length of the omitted value, which still counts in the snapshot's offsets.
+        value_bytes: u32,
+    },
+}
+
+impl Piece {
+    /// The number of bytes to send.
+    pub fn sent_bytes(&self) -> usize {
+        match self {
+            Piece::Bytes(bytes) | Piece::Reused { record: bytes, .. } => bytes.len(),
+            Piece::Value(value) => value.value_bytes as usize,
+        }
+    }
 }
 
 /// Incrementally turns a checkpoint into the pieces of a snapshot. The caller has verified the
@@ -27,6 +46,19 @@ pub struct Expander {
     /// The record format and the records still expected; `None` until the checkpoint's header is
     /// decoded.
     remaining: Option<Remaining>,
+    /// Whether a snapshot ends after its keys if its version allows that.
+    omits_history: bool,
+    output: Output,
+}
+
+/// The position in the snapshot, and which values are omitted.
+#[derive(Debug, Default)]
+struct Output {
+    offset: u64,
+    /// A record that starts below this offset is never shortened, because the peer may have a part of
+    /// it.
+    resume_offset: u64,
+    reuse_upto: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +74,23 @@ struct Remaining {
 pub struct InvalidCheckpoint;
 
 impl Expander {
+    /// Creates an expander that omits the history where the format allows it, and the large current
+    /// values that were written up to revision `reuse_upto`. The default expander omits nothing.
+    pub fn for_peer(reuse_upto: u64) -> Expander {
+        let output = Output { reuse_upto, ..Output::default() };
+        Expander { omits_history: true, output, ..Expander::default() }
+    }
+
+    /// Sets the snapshot offset up to which the caller skips the pieces.
+    pub fn resume_at(&mut self, offset: u64) {
+        self.output.resume_offset = offset;
+    }
+
+    /// Whether the snapshot is complete, so that the rest of the checkpoint need not be read.
+    pub fn is_done(&self) -> bool {
+        self.remaining.is_some_and(|remaining| remaining.counts.sum() == 0)
+    }
+
     /// Returns how many bytes the large values add to plain records with locations, or `None` before
     /// the header is decoded.
     pub fn located_bytes(&self) -> Option<u64> {
@@ -64,30 +113,34 @@ impl Expander {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
-        let mut added = 0;
-        while !rest.is_empty() {
-            let Some((taken, bytes)) = self.take_next(rest, pieces)? else { break };
+        let start = self.output.offset;
+        while !(rest.is_empty() || self.omits_history && self.is_done()) {
+            let Some(taken) = self.take_next(rest, pieces)? else { break };
             rest = rest.get(taken..).ok_or(InvalidCheckpoint)?;
-            added += bytes;
         }
         self.buffer = rest.to_vec();
-        Ok(added)
+        Ok(self.output.offset - start)
     }
 
-    /// Expands the header or record at the start of `rest`. Returns its sizes before and after
-    /// expansion, or `None` if it is incomplete.
+    /// Expands the header or record at the start of `rest`. Returns its size in the checkpoint, or
+    /// `None` if it is incomplete.
     fn take_next(
         &mut self,
         rest: &[u8],
         pieces: &mut Vec<Piece>,
-    ) -> Result<Option<(usize, u64)>, InvalidCheckpoint> {
+    ) -> Result<Option<usize>, InvalidCheckpoint> {
         let Some(remaining) = &mut self.remaining else {
-            let Some(header) = Header::decode(rest).map_err(|_| InvalidCheckpoint)? else {
+            let Some(mut header) = Header::decode(rest).map_err(|_| InvalidCheckpoint)? else {
                 return Ok(None);
             };
+            if self.omits_history {
+                omit_history(&mut header);
+            }
             self.remaining = Some(Remaining { header, counts: header.counts });
-            let bytes = rest.get(..header.bytes()).ok_or(InvalidCheckpoint)?;
-            return Ok(Some((bytes.len(), put(bytes, pieces))));
+            let mut bytes = Vec::new();
+            header.encode(&mut bytes);
+            self.output.put(&bytes, pieces);
+            return Ok(Some(bytes.len()));
         };
         let extent = remaining
             .header
@@ -97,62 +150,104 @@ impl Expander {
         let Some(extent) = extent else { return Ok(None) };
         let Some(record) = rest.get(..extent.prefix_bytes + extent.bytes) else { return Ok(None) };
         remaining.counts.take(extent);
-        Ok(Some((record.len(), put_record(record, extent, pieces).ok_or(InvalidCheckpoint)?)))
+        self.output.put_record(record, extent, pieces).ok_or(InvalidCheckpoint)?;
+        Ok(Some(record.len()))
     }
 }
 
-/// Appends the pieces of a record, and returns their size.
-fn put_record(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Option<u64> {
-    if extent.kind.is_item() {
-        return put_item(record, extent, pieces);
+/// Turns the header into that of the same state with all its changes missing, if the version has a
+/// mark for that.
+fn omit_history(header: &mut Header) {
+    if header.framing() == Framing::Packed
+        && header.counts.changes > 0
+        && let Some(bounds) = &mut header.history_bounds
+    {
+        bounds.held_from = header.revision + 1;
+        (header.counts.changes, header.history_bytes) = (0, 0);
+        header.located_bytes = header.keys_located_bytes;
     }
-    if !extent.kind.is_block() {
-        return Some(put(record, pieces));
-    }
-    let (mut plain, mut left, mut bytes) = (Vec::new(), Counts::default(), 0);
-    packed::unpack(extent.kind, record.get(extent.prefix_bytes..)?, &mut plain).ok()?;
-    *(if extent.kind == Kind::KeyBlock { &mut left.keys } else { &mut left.changes }) =
-        extent.count;
-    let mut rest = plain.as_slice();
-    while !rest.is_empty() {
-        let extent = Framing::Prefixed.find(&left, rest).ok()??;
-        left.take(extent);
-        bytes += put_record(rest.split_off(..extent.prefix_bytes + extent.bytes)?, extent, pieces)?;
-    }
-    Some(bytes)
 }
 
-fn put_item(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Option<u64> {
-    let (prefix, item) = record.split_at_checked(extent.prefix_bytes)?;
-    let mut reader = Cursor::new(item);
-    let key_bytes = reader.u32()? as usize;
-    let (value_bytes, checksum, form) = (reader.u32()?, reader.u32()?, reader.u32()?);
-    if form != VALUE_LOCATED {
-        return Some(put(record, pieces));
+impl Output {
+    /// Appends the pieces of a record.
+    fn put_record(
+        &mut self,
+        record: &[u8],
+        extent: RecordExtent,
+        pieces: &mut Vec<Piece>,
+    ) -> Option<()> {
+        if extent.kind.is_item() {
+            return self.put_item(record, extent, pieces);
+        }
+        if !extent.kind.is_block() {
+            self.put(record, pieces);
+            return Some(());
+        }
+        let (mut plain, mut left) = (Vec::new(), Counts::default());
+        packed::unpack(extent.kind, record.get(extent.prefix_bytes..)?, &mut plain).ok()?;
+        *(if extent.kind == Kind::KeyBlock { &mut left.keys } else { &mut left.changes }) =
+            extent.count;
+        let mut rest = plain.as_slice();
+        while !rest.is_empty() {
+            let extent = Framing::Prefixed.find(&left, rest).ok()??;
+            left.take(extent);
+            self.put_record(rest.split_off(..extent.prefix_bytes + extent.bytes)?, extent, pieces)?;
+        }
+        Some(())
     }
-    let (lengths, after) = item.split_at_checked(12)?;
-    let (_, after) = after.split_at_checked(4)?;
-    let (middle, location) = after.split_at_checked(ITEM_HEADER_BYTES - 16 + key_bytes)?;
-    let key = middle.get(ITEM_HEADER_BYTES - 16..)?;
-    let location = Location::from_u64(Cursor::new(location).u64()?)?;
-    let mut bytes = 0;
-    if let Some((kind, _)) = prefix.split_first_chunk::<4>() {
-        let whole = u32::try_from(ITEM_HEADER_BYTES + key_bytes).ok()?.checked_add(value_bytes)?;
-        bytes += put(kind, pieces) + put(&whole.to_le_bytes(), pieces);
-    }
-    bytes +=
-        put(lengths, pieces) + put(&VALUE_EMBEDDED.to_le_bytes(), pieces) + put(middle, pieces);
-    let key = Bytes::copy_from_slice(key);
-    pieces.push(Piece::Value(ValueRequest { location, key, value_bytes, checksum }));
-    Some(bytes + u64::from(value_bytes))
-}
 
-/// Appends bytes to the last piece, or starts a new one after a value. Returns their length.
-fn put(bytes: &[u8], pieces: &mut Vec<Piece>) -> u64 {
-    if let Some(Piece::Bytes(last)) = pieces.last_mut() {
-        last.extend_from_slice(bytes);
-    } else {
-        pieces.push(Piece::Bytes(bytes.to_vec()));
+    fn put_item(
+        &mut self,
+        record: &[u8],
+        extent: RecordExtent,
+        pieces: &mut Vec<Piece>,
+    ) -> Option<()> {
+        let (prefix, item) = record.split_at_checked(extent.prefix_bytes)?;
+        let mut reader = Cursor::new(item);
+        let key_bytes = reader.u32()? as usize;
+        let (value_bytes, checksum, form) = (reader.u32()?, reader.u32()?, reader.u32()?);
+        if form != VALUE_LOCATED {
+            self.put(record, pieces);
+            return Some(());
+        }
+        let (_, mod_revision) = (reader.u64()?, reader.u64()?);
+        let is_reused = extent.kind == Kind::Key
+            && !prefix.is_empty()
+            && mod_revision <= self.reuse_upto
+            && self.offset >= self.resume_offset;
+        let (form, sent_bytes) =
+            if is_reused { (VALUE_NEWEST, 0) } else { (VALUE_EMBEDDED, value_bytes) };
+        let (lengths, after) = item.split_at_checked(12)?;
+        let (_, after) = after.split_at_checked(4)?;
+        let (middle, location) = after.split_at_checked(ITEM_HEADER_BYTES - 16 + key_bytes)?;
+        let mut record = Vec::with_capacity(record.len());
+        if let Some((kind, _)) = prefix.split_first_chunk::<4>() {
+            let whole =
+                u32::try_from(ITEM_HEADER_BYTES + key_bytes).ok()?.checked_add(sent_bytes)?;
+            record.extend([*kind, whole.to_le_bytes()].as_flattened());
+        }
+        for part in [lengths, &form.to_le_bytes(), middle] {
+            record.extend_from_slice(part);
+        }
+        self.offset += record.len() as u64 + u64::from(value_bytes);
+        if is_reused {
+            pieces.push(Piece::Reused { record, value_bytes });
+            return Some(());
+        }
+        let key = Bytes::copy_from_slice(middle.get(ITEM_HEADER_BYTES - 16..)?);
+        let location = Location::from_u64(Cursor::new(location).u64()?)?;
+        let value = ValueRequest { location, key, value_bytes, checksum };
+        pieces.extend([Piece::Bytes(record), Piece::Value(value)]);
+        Some(())
     }
-    bytes.len() as u64
+
+    /// Appends bytes to the last piece, or starts a new one after a value.
+    fn put(&mut self, bytes: &[u8], pieces: &mut Vec<Piece>) {
+        self.offset += bytes.len() as u64;
+        if let Some(Piece::Bytes(last)) = pieces.last_mut() {
+            last.extend_from_slice(bytes);
+        } else {
+            pieces.push(Piece::Bytes(bytes.to_vec()));
+        }
+    }
 }

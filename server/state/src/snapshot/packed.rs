@@ -10,12 +10,10 @@ use engine::Location;
 use engine::bytes_reader::Cursor;
 use mutant::Mutant;
 
-use super::records::{
-    self, BLOCK_BYTES, Framing, Kind, LENGTH_MISMATCH, Problem, TOO_LONG, VERSION_MAX,
-};
+use super::records::{self, BLOCK_BYTES, Framing, Kind, LENGTH_MISMATCH, Problem, TOO_LONG};
 use crate::command::KEY_BYTES_MAX;
 use crate::history::RevisionMeta;
-use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
+use crate::item::{INLINE_BYTES_MAX, Item, VERSION_MAX, VersionWord};
 use crate::record_size::PREFIX_BYTES;
 use crate::value::{Digest, Stored, ValueRef};
 

@@ -55,10 +55,6 @@ pub(crate) const METADATA_HEADER_BYTES: usize = 9;
 pub(crate) const BLOCK_BYTES: usize = 16 << 10;
 const _: () = assert!(BLOCK_BYTES >= 3 * KEY_BYTES_MAX, "a block is at most twice its target");
 
-/// Upper limit on the key versions in a snapshot. Real keys never reach it, and a higher version
-/// could overflow its 48 bits.
-pub(crate) const VERSION_MAX: u64 = 1 << 47;
-
 /// Value encoding in an item record: the value follows the key.
 pub(crate) const VALUE_EMBEDDED: u32 = 0;
 /// Value encoding in an item record: the value's location follows the key.

@@ -40,7 +40,9 @@ impl World {
             let hashes = (state.hash(), state.hash_history());
             views.push((state.applied_index(), hashes, state.recompute_hash()));
             leaders += u64::from(replica.raft().role() == RoleKind::Leader);
-            if replica.raft().commit_index().0 != state.applied_index() {
+            if replica.raft().commit_index().0 != state.applied_index()
+                || state.missing_history().is_some()
+            {
                 return false;
             }
         }

@@ -1,0 +1,128 @@
+//! Decides whether a lagging peer catches up from the log or from a snapshot, by comparing the bytes
+//! that each must transfer before the peer replicates.
+//!
+//! A snapshot also costs both nodes a checkpoint, and interrupts the receiver's watches. It must
+//! therefore save a lot, unless the receiver is empty.
+
+use engine::disk::Disk;
+use engine::{Engine, SpaceLevel};
+use raft::{LogIndex, Micros, RoleKind};
+use state::{SCALE_LEVEL, State};
+
+use crate::context::Context;
+use crate::input::Outbox;
+
+const INTERVAL_US: u64 = 500_000;
+
+/// The default lag below which a peer always gets the log.
+const LAG_BYTES_MIN: u64 = 32 << 20;
+
+/// An empty peer gets a snapshot from this fraction (1/N) of the minimum lag on.
+const EMPTY_PEER_DIVISOR: u64 = 8;
+
+/// A checkpoint is sent as it is if the log after it is at most this fraction (1/N) of the snapshot.
+const TAIL_DIVISOR: u64 = 4;
+
+/// The typical size of a key's record in a snapshot, without its value.
+const KEY_RECORD_BYTES: u64 = 96;
+
+#[derive(Debug)]
+pub(super) struct Choice {
+    pub(super) lag_bytes_min: u64,
+    next_at: Micros,
+}
+
+impl Default for Choice {
+    fn default() -> Choice {
+        Choice { lag_bytes_min: LAG_BYTES_MIN, next_at: Micros(0) }
+    }
+}
+
+impl Choice {
+    /// Tells the Raft core from which lag on a snapshot is cheaper. Followers do so too, because a
+    /// new leader decides within its first round trip.
+    pub(super) fn tick(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, applied: LogIndex) {
+        keep_cheaper_log(cx);
+        if cx.now < self.next_at {
+            return;
+        }
+        self.next_at = Micros(cx.now.0 + INTERVAL_US);
+        // Without space, this node may be unable to write the checkpoint.
+        let has_space = cx.engine.space_level() == SpaceLevel::Plenty;
+        let cost = snapshot_bytes(&cx.state.read()) / 2 * 3;
+        let below = self.snapshot_below(cost, applied.0, |index| cx.engine.log_bytes_after(index));
+        cx.raft.prefer_snapshot_below(LogIndex(if has_space { below } else { 0 }));
+    }
+
+    /// Returns the lowest next index at which a peer gets the log.
+    fn snapshot_below(&self, cost: u64, applied: u64, bytes_after: impl Fn(u64) -> u64) -> u64 {
+        let unapplied = bytes_after(applied);
+        let lags = |last: u64, bytes_min: u64| {
+            bytes_after(last).saturating_sub(unapplied) > cost.max(bytes_min)
+        };
+        if !lags(0, self.lag_bytes_min / EMPTY_PEER_DIVISOR) {
+            return 0;
+        }
+        let (mut lagging, mut close) = (0, applied);
+        while close - lagging > 1 {
+            let middle = lagging.midpoint(close);
+            *(if lags(middle, self.lag_bytes_min) { &mut lagging } else { &mut close }) = middle;
+        }
+        close + 1
+    }
+
+    /// Returns the index of the oldest checkpoint that is worth sending: the newest one, unless so
+    /// much log follows it that writing another is cheaper.
+    pub(super) fn checkpoint_index_min(&self, engine: &Engine<impl Disk>, state: &State) -> u64 {
+        let Some(newest) = engine.checkpoints().first().map(|info| info.at.index) else { return 0 };
+        let tail_bytes_max =
+            snapshot_bytes(state).max(self.lag_bytes_min / EMPTY_PEER_DIVISOR) / TAIL_DIVISOR;
+        let is_old = engine.log_bytes_after(newest) > tail_bytes_max;
+        if is_old { state.applied_index().min(newest + 1) } else { newest }
+    }
+}
+
+/// Makes a leader keep the log that a lagging member needs, although its checkpoints no longer do,
+/// while that log is cheaper than a snapshot.
+fn keep_cheaper_log(cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    if cx.raft.role() != RoleKind::Leader {
+        return cx.engine.keep_log_after(None);
+    }
+    let state = cx.state.read();
+    // Both ways transfer the values that have changed. A snapshot adds every key and the history.
+    let added = state.keys() as u64 * KEY_RECORD_BYTES + state.data_bytes() - state.current_bytes();
+    let bytes_max = added.min(snapshot_bytes(&state) / 2 * 3);
+    let is_cheaper = |index: &LogIndex| {
+        *index >= cx.raft.log_start().index && cx.engine.log_bytes_after(index.0) <= bytes_max
+    };
+    let oldest = cx.raft.peers().map(|peer| peer.match_index).filter(is_cheaper).min();
+    cx.engine.keep_log_after(oldest.map(|index| index.0));
+}
+
+/// Returns about how many bytes a snapshot of `state` has.
+pub(super) fn snapshot_bytes(state: &State) -> u64 {
+    if state.level() >= SCALE_LEVEL { state.current_bytes() } else { state.data_bytes() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each entry has 1 MiB.
+    fn below(cost_mib: u64, applied: u64, last: u64) -> u64 {
+        Choice::default().snapshot_below(cost_mib << 20, applied, |index| (last - index) << 20)
+    }
+
+    #[test]
+    fn snapshot_is_preferred_only_where_it_saves_bytes() {
+        // A peer with 60 entries lacks 40 MiB, and gets the log from entry 61 on.
+        assert_eq!(below(40, 100, 100), 61);
+        assert_eq!(below(1, 100, 100), 69);
+        assert_eq!(below(100, 100, 100), 0);
+        // Only an empty peer gets a snapshot instead of a short log.
+        assert_eq!(below(1, 10, 10), 2);
+        assert_eq!(below(1, 4, 4), 0);
+        // No snapshot covers the entries that are not applied.
+        assert_eq!(below(1, 4, 100), 0);
+    }
+}

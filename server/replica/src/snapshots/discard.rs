@@ -1,0 +1,91 @@
+//! The last resort of a node whose old data leaves no room for the snapshot that it needs: it asks
+//! the leader for permission to discard that data.
+//!
+//! The leader permits this only while the other voters are a working quorum. The node then records
+//! that it is recovering, stops, and starts again with an empty log, as after `member rebuild`; see
+//! [`crate::recovery`].
+
+use engine::Engine;
+use engine::disk::Disk;
+use raft::{Lane, Link, Micros, NodeId};
+use state::SCALE_LEVEL;
+use state::mutant::{self, Mutant};
+
+use super::choice::snapshot_bytes;
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::peer_message::PeerMessage;
+
+/// The number of consecutive attempts that must run out of space. Between them, checkpoints and
+/// garbage collection free what they can.
+const FAILURES_MIN: u32 = 3;
+
+/// How long the leader's view of the other voters counts as current.
+const PERMIT_TIMEOUT: Micros = Micros(1_000_000);
+
+/// The log files that an empty node needs besides those for the snapshot.
+const SPARE_SLOTS: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct Discard {
+    /// Whether this node never asks.
+    pub(super) is_disabled: bool,
+    /// The leader that was asked, and when its answer is too late.
+    asked: Option<(NodeId, Micros)>,
+}
+
+impl Discard {
+    /// Asks `leader` if enough attempts have failed. Must precede the rejection of the attempt, so
+    /// that the leader still knows that this node needs a snapshot.
+    pub(super) fn ask(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        leader: NodeId,
+        failures: u32,
+    ) {
+        let has_data = cx.raft.last_index().0 > 0;
+        if failures >= FAILURES_MIN
+            && has_data
+            && !self.is_disabled
+            && let Some(link) = cx.peers.link_supporting(leader, SCALE_LEVEL)
+        {
+            self.asked = Some((leader, Micros(cx.now.0 + cx.raft.adapt(PERMIT_TIMEOUT).0)));
+            cx.out.send(leader, link, Lane::Bulk, PeerMessage::DiscardRequest);
+        }
+    }
+
+    /// Withdraws the request, because another attempt has begun.
+    pub(super) fn withdraw(&mut self) {
+        self.asked = None;
+    }
+
+    /// Handles a permit, and returns whether this node should now discard its data. It keeps the
+    /// data if a snapshot of `bytes` would not fit without it either.
+    pub(super) fn is_permitted(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        from: NodeId,
+        bytes: u64,
+    ) -> bool {
+        let is_awaited = self.asked.take().is_some_and(|(id, until)| id == from && cx.now < until);
+        is_awaited && cx.raft.leader() == Some(from) && bytes <= bytes_when_empty(cx.engine)
+    }
+}
+
+/// Permits `peer` to discard its data if the cluster can do without it.
+pub(crate) fn answer(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: Link) {
+    let state = cx.state.read();
+    let can_spare = cx.raft.can_spare(peer) || mutant::is(Mutant::DiscardWithoutQuorum);
+    if can_spare && state.level() >= SCALE_LEVEL {
+        let permit = PeerMessage::DiscardPermit { snapshot_bytes: snapshot_bytes(&state) };
+        cx.out.send(peer, link, Lane::Urgent, permit);
+    }
+}
+
+/// Returns how much of a snapshot the space that this node now occupies could hold.
+fn bytes_when_empty(engine: &Engine<impl Disk>) -> u64 {
+    let status = engine.status();
+    let checkpoints: u64 = engine.checkpoints().iter().map(|info| info.body_bytes).sum();
+    let slots = (status.slots as u64).saturating_sub(SPARE_SLOTS);
+    slots * engine.meta().slot_bytes + checkpoints + status.spare_bytes
+}

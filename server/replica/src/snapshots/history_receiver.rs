@@ -1,0 +1,335 @@
+//! Fetches the history that this node lacks after a snapshot, from one peer after another.
+//!
+//! The state records what is missing, and every checkpoint stores that. After a restart, a lost link
+//! or an error, the fetch therefore simply starts again at the state's mark.
+//!
+//! Old values are written like repaired ones. The engine retains such a batch until it is committed,
+//! and a commit covers all earlier batches.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use engine::{Engine, Location, SpaceLevel};
+use raft::{Lane, Link, Micros, NodeId};
+use state::{Backfill, SCALE_LEVEL};
+
+use crate::checkpointer::Checkpointer;
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::peer_message::PeerMessage;
+
+/// Changes added to the state per turn: about a millisecond of work.
+const TURN_CHANGES_MAX: usize = 1_024;
+
+/// No page is decoded while this many batches of values wait for the disk.
+const BATCHES_MAX: usize = 4;
+
+/// The pause before the next peer is asked.
+const RETRY_US: u64 = 100_000;
+
+/// How long a peer may stay silent. The timeout doubles each time it expires, for slow links.
+const TIMEOUT_US_MIN: u64 = 2_000_000;
+const TIMEOUT_US_MAX: u64 = 64_000_000;
+
+/// How long no peer may supply anything before the operator is warned.
+const WARN_AFTER_US: u64 = 60_000_000;
+
+/// How long a leader may lack history before it hands over, and the pause between two attempts.
+const HAND_OVER_AFTER_US: u64 = 1_000_000;
+
+/// A checkpoint stores the progress after at least this many log files of history.
+const CHECKPOINT_SLOTS: u64 = 8;
+
+#[derive(Debug)]
+pub(super) struct HistoryReceiver {
+    /// The largest batch of values that the local log accepts.
+    value_bytes_max: usize,
+    /// Whether the state lacked history at the last tick.
+    is_needed: bool,
+    fetch: Option<Fetch>,
+    last_id: u64,
+    last_peer: Option<NodeId>,
+    retry_at: Micros,
+    timeout_us: u64,
+    /// The unwritten batches of abandoned fetches, which are committed as garbage.
+    abandoned: Vec<u64>,
+    /// The bytes received since a checkpoint was last requested.
+    unsaved_bytes: u64,
+    /// When to warn unless a page arrives; `None` after the warning.
+    warn_at: Option<Micros>,
+    hand_over_at: Option<Micros>,
+}
+
+#[derive(Debug)]
+struct Fetch {
+    peer: NodeId,
+    link: Link,
+    id: u64,
+    /// The revisions below this one were requested.
+    before: u64,
+    backfill: Backfill,
+    /// The pages that are not yet decoded. The sender's window bounds them.
+    pages: VecDeque<Bytes>,
+    decoded_bytes: u64,
+    /// The engine's IDs of all value batches, and how many of them are durable and committed.
+    batches: Vec<u64>,
+    placed: usize,
+    committed: usize,
+    /// When the peer was last heard, or last had to wait for this node.
+    active_at: Micros,
+    is_ended: bool,
+    /// Whether the last turn left revisions that the state could have taken.
+    is_behind: bool,
+    /// Whether the peer has said that it lacks no history.
+    is_peer_complete: bool,
+}
+
+impl HistoryReceiver {
+    pub(super) fn new(value_bytes_max: usize) -> HistoryReceiver {
+        HistoryReceiver {
+            value_bytes_max,
+            is_needed: false,
+            fetch: None,
+            last_id: 0,
+            last_peer: None,
+            retry_at: Micros(0),
+            timeout_us: TIMEOUT_US_MIN,
+            abandoned: Vec::new(),
+            unsaved_bytes: 0,
+            warn_at: None,
+            hand_over_at: None,
+        }
+    }
+
+    /// Starts a fetch if history is missing, and ends one that is over or stuck.
+    pub(super) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        checkpointer: &mut Checkpointer,
+    ) {
+        let missing = cx.state.read().missing_history();
+        let was_needed = std::mem::replace(&mut self.is_needed, missing.is_some());
+        let Some(missing) = missing else {
+            if was_needed {
+                tracing::info!("this node has the whole history");
+                self.abandon(cx.engine);
+                self.save(checkpointer);
+            }
+            return;
+        };
+        if !was_needed {
+            let (first, last) = (missing.start, missing.end - 1);
+            tracing::info!(first, last, "fetching the history of older revisions from peers");
+            self.warn_at = Some(Micros(cx.now.0 + WARN_AFTER_US));
+        }
+        if self.warn_at.take_if(|at| cx.now >= *at).is_some() {
+            tracing::warn!(
+                "this node lacks the history below revision {0}, and reads and watches that need it \
+                 fail; it needs disk space and a peer that has this history; if no member has it \
+                 any more, run `holdfast compact {0}`",
+                missing.end
+            );
+        }
+        let body_bytes = cx.engine.checkpoints().first().map_or(0, |info| info.body_bytes);
+        if self.unsaved_bytes > (CHECKPOINT_SLOTS * cx.engine.meta().slot_bytes).max(4 * body_bytes)
+        {
+            self.save(checkpointer);
+        }
+        self.end_if_over(cx);
+        if self.fetch.is_none() && cx.now >= self.retry_at && has_space(cx.engine) {
+            self.start(cx, missing.end);
+        }
+        self.hand_over(cx);
+    }
+
+    fn save(&mut self, checkpointer: &mut Checkpointer) {
+        if std::mem::take(&mut self.unsaved_bytes) > 0 {
+            checkpointer.request();
+        }
+    }
+
+    fn end_if_over(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        let Some(fetch) = &mut self.fetch else { return };
+        if !fetch.pages.is_empty() || fetch.backfill.has_revisions() {
+            fetch.active_at = cx.now;
+            return;
+        }
+        let is_silent = cx.now.0 - fetch.active_at.0 >= self.timeout_us;
+        if is_silent {
+            self.timeout_us = TIMEOUT_US_MAX.min(2 * self.timeout_us);
+        }
+        if is_silent || fetch.is_ended || cx.peers.link(fetch.peer) != Some(fetch.link) {
+            self.abandon(cx.engine);
+            self.retry_at = Micros(cx.now.0 + RETRY_US);
+        }
+    }
+
+    /// Asks the next peer in turn. The leader is first, because it sees the commit latency.
+    fn start(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, before: u64) {
+        let linked = cx.peers.linked().into_iter();
+        let peers: Vec<_> = linked
+            .filter_map(|id| Some((id, cx.peers.link_supporting(id, SCALE_LEVEL)?)))
+            .collect();
+        let is_next = |(id, _): &&(NodeId, Link)| match self.last_peer {
+            None => cx.raft.leader() == Some(*id),
+            Some(last) => *id > last,
+        };
+        let Some(&(peer, link)) = peers.iter().find(is_next).or(peers.first()) else { return };
+        (self.last_peer, self.last_id) = (Some(peer), self.last_id + 1);
+        let fetch = self.fetch.insert(Fetch {
+            peer,
+            link,
+            id: self.last_id,
+            before,
+            backfill: Backfill::new(self.value_bytes_max),
+            pages: VecDeque::new(),
+            decoded_bytes: 0,
+            batches: Vec::new(),
+            placed: 0,
+            committed: 0,
+            active_at: cx.now,
+            is_ended: false,
+            is_behind: false,
+            is_peer_complete: false,
+        });
+        fetch.pull(cx.out);
+    }
+
+    /// Transfers leadership to a peer that has the whole history, because most clients read from the
+    /// leader.
+    fn hand_over(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        if !cx.raft.is_leader_ready() {
+            self.hand_over_at = None;
+            return;
+        }
+        let next_at = Micros(cx.now.0 + HAND_OVER_AFTER_US);
+        if cx.now >= *self.hand_over_at.get_or_insert(next_at)
+            && let Some(fetch) = self.fetch.as_ref().filter(|fetch| fetch.is_peer_complete)
+            && cx.raft.transfer(Some(fetch.peer)).is_ok()
+        {
+            self.hand_over_at = Some(Micros(next_at.0 + 4 * HAND_OVER_AFTER_US));
+            tracing::info!(to = %fetch.peer, "this node lacks history: transferring leadership");
+        }
+    }
+
+    /// Queues a page. An empty one ends the fetch.
+    pub(super) fn page_arrived(
+        &mut self,
+        sender: (NodeId, u64),
+        (is_complete, bytes): (bool, Bytes),
+        now: Micros,
+    ) {
+        let Some(fetch) = self.fetch.as_mut().filter(|it| (it.peer, it.id) == sender) else {
+            return;
+        };
+        (fetch.active_at, fetch.is_peer_complete) = (now, is_complete);
+        if bytes.is_empty() {
+            fetch.is_ended = true;
+        } else {
+            fetch.pages.push_back(bytes);
+        }
+    }
+
+    /// Records that a batch of values is durable, if it holds history.
+    pub(super) fn placed(&mut self, engine: &mut Engine<impl Disk>, id: u64, location: Location) {
+        if let Some(fetch) = self.fetch.as_mut().filter(|it| it.batches.get(it.placed) == Some(&id))
+        {
+            fetch.placed += 1;
+            fetch.backfill.set_batch_location(location);
+        } else if self.abandoned.extract_if(.., |it| *it == id).count() > 0 {
+            engine.commit_repaired_values(id);
+        }
+    }
+
+    /// Whether [`HistoryReceiver::advance`] has work now.
+    pub(super) fn is_busy(&self, engine: &Engine<impl Disk>) -> bool {
+        self.fetch.as_ref().is_some_and(|fetch| fetch.is_behind || fetch.can_decode(engine))
+    }
+
+    /// Adds durable revisions to the state, and decodes one page.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        if let Err(reason) = self.try_advance(cx) {
+            let from = self.last_peer.map(|peer| peer.0);
+            tracing::warn!(from, reason, "history rejected; asking another peer");
+            self.abandon(cx.engine);
+            self.retry_at = Micros(cx.now.0 + TIMEOUT_US_MIN);
+        }
+    }
+
+    fn try_advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) -> Result<(), String> {
+        let Some(fetch) = &mut self.fetch else { return Ok(()) };
+        let state = cx.state.read();
+        let can_add = state.can_backfill() && state.missing_history().is_some();
+        drop(state);
+        if fetch.backfill.is_ready() && can_add {
+            let added = cx.state.write().backfill(&mut fetch.backfill, TURN_CHANGES_MAX);
+            added.map_err(|error| error.to_string())?;
+            fetch.commit(cx.engine, fetch.backfill.finished_batches());
+            self.warn_at = Some(Micros(cx.now.0 + WARN_AFTER_US));
+        }
+        if fetch.can_decode(cx.engine)
+            && let Some(page) = fetch.pages.pop_front()
+        {
+            for batch in fetch.backfill.push(&page).map_err(|error| error.to_string())? {
+                if batch.len() > self.value_bytes_max {
+                    return Err("a value is too large for this node's log".to_owned());
+                }
+                fetch.batches.push(cx.engine.append_repaired_values(batch));
+            }
+            fetch.decoded_bytes += page.len() as u64;
+            self.unsaved_bytes += page.len() as u64;
+            fetch.pull(cx.out);
+        }
+        fetch.is_behind = fetch.backfill.is_ready() && can_add;
+        Ok(())
+    }
+
+    /// Drops the fetch, with everything that is not yet part of the state.
+    pub(super) fn abandon(&mut self, engine: &mut Engine<impl Disk>) {
+        if let Some(mut fetch) = self.fetch.take() {
+            fetch.commit(engine, fetch.placed);
+            self.abandoned.extend(&fetch.batches[fetch.placed..]);
+        }
+    }
+
+    /// Handles a repair's commit, which has also released the batches that the state does not
+    /// reference yet. The engine may free those.
+    pub(super) fn repair_committed(&mut self, engine: &mut Engine<impl Disk>) {
+        if self.fetch.as_ref().is_some_and(|fetch| fetch.committed < fetch.placed) {
+            self.abandon(engine);
+        }
+    }
+}
+
+impl Fetch {
+    fn pull(&self, out: &mut impl Outbox) {
+        let (id, before, received) = (self.id, self.before, self.decoded_bytes);
+        out.send(
+            self.peer,
+            self.link,
+            Lane::Bulk,
+            PeerMessage::HistoryPull { id, before, received },
+        );
+    }
+
+    fn can_decode(&self, engine: &Engine<impl Disk>) -> bool {
+        !self.pages.is_empty()
+            && !self.backfill.is_ready()
+            && self.batches.len() - self.placed < BATCHES_MAX
+            && has_space(engine)
+    }
+
+    /// Commits the first `count` batches.
+    fn commit(&mut self, engine: &mut Engine<impl Disk>, count: usize) {
+        if count > self.committed {
+            engine.commit_repaired_values(self.batches[count - 1]);
+            self.committed = count;
+        }
+    }
+}
+
+/// Whether history may use disk space. Replicating new entries has priority.
+fn has_space(engine: &Engine<impl Disk>) -> bool {
+    engine.space_level() == SpaceLevel::Plenty && !engine.is_short_of_slots()
+}

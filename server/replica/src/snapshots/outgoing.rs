@@ -1,0 +1,227 @@
+//! One attempt to send a snapshot: reads the checkpoint, has the worker thread assemble each chunk,
+//! reads the values that the chunk still lacks, and sends it.
+//!
+//! Invariant: at most one disk read or job is in flight.
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use engine::{CheckpointInfo, ReadError};
+use raft::{Lane, Link, Micros, NodeId, SendId};
+
+use super::CHUNK_BYTES;
+use super::chunk::{Chunk, chunk_bytes};
+use super::pacer::Pacer;
+use super::stream::Stream;
+use super::window::Window;
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::peer_message::PeerMessage;
+use crate::values::{Purpose, Values};
+use crate::worker::Task;
+
+/// A flag in the ID of a checkpoint read. It keeps these IDs apart from the IDs of the Raft core's
+/// log reads.
+pub(super) const READ_ID_BIT: u64 = 1 << 63;
+
+/// Checkpoint bytes per read, which the worker expands in a few milliseconds.
+const READ_BYTES: usize = 256 << 10;
+
+/// What a receiver asks of the sender.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Request {
+    /// Exactly the chunk at `offset`. Receivers of peer protocol version 5 ask in this way.
+    Pull { offset: u64 },
+    /// As many chunks after `offset` as the window allows.
+    Ack { offset: u64, reuse_upto: u64 },
+}
+
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    send: SendId,
+    pub(super) peer: NodeId,
+    pub(super) link: Link,
+    pub(super) info: CheckpointInfo,
+    /// The offset of the next chunk.
+    pub(super) offset: u64,
+    step: Step,
+    flow: Flow,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// The receiver has not asked for anything yet.
+    Offered,
+    Idle(Box<Stream>),
+    ReadingBody(Box<Stream>),
+    Expanding(Task<Result<Box<Stream>, &'static str>>),
+    Assembling(Task<(Box<Stream>, Chunk)>),
+    ReadingValues(Box<Stream>, Chunk),
+    Assembled(Box<Stream>, Chunk),
+    /// Every chunk is sent.
+    Done,
+    Failed,
+}
+
+#[derive(Debug)]
+enum Flow {
+    /// One chunk per request. `last` is the previous chunk, which may be requested again.
+    Pulled {
+        is_wanted: bool,
+        last: Option<(u64, PeerMessage)>,
+    },
+    Windowed(Window),
+}
+
+impl Outgoing {
+    pub(super) fn new(
+        (send, peer, link): (SendId, NodeId, Link),
+        info: CheckpointInfo,
+    ) -> Outgoing {
+        let flow = Flow::Pulled { is_wanted: false, last: None };
+        Outgoing { send, peer, link, info, offset: 0, step: Step::Offered, flow }
+    }
+
+    /// Handles a request, and returns whether it can be served. The first one may resume at any
+    /// offset.
+    pub(super) fn request(&mut self, request: Request, now: Micros, out: &mut impl Outbox) -> bool {
+        let (offset, reuse_upto) = match request {
+            Request::Pull { offset } => (offset, 0),
+            Request::Ack { offset, reuse_upto } => (offset, reuse_upto),
+        };
+        if matches!(self.step, Step::Offered) {
+            self.offset = offset;
+            self.step = Step::Idle(Stream::new(self.info.body_bytes, offset, reuse_upto).into());
+        }
+        if matches!(self.step, Step::Failed) || offset > self.offset {
+            return false;
+        }
+        match (request, &mut self.flow) {
+            (Request::Ack { .. }, Flow::Windowed(window)) => window.acknowledged(offset, now),
+            (Request::Ack { .. }, flow) => *flow = Flow::Windowed(Window::default()),
+            (Request::Pull { .. }, Flow::Pulled { last: Some((at, chunk)), .. })
+                if *at == offset =>
+            {
+                out.send(self.peer, self.link, Lane::Bulk, chunk.clone());
+            }
+            (Request::Pull { .. }, Flow::Pulled { is_wanted, .. }) if offset == self.offset => {
+                *is_wanted = true;
+            }
+            (Request::Pull { .. }, _) => return false,
+        }
+        true
+    }
+
+    /// Handles a completed read of checkpoint bytes.
+    pub(super) fn body_arrived(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        result: Result<Bytes, ReadError>,
+    ) -> Result<(), String> {
+        let Step::ReadingBody(mut stream) = std::mem::replace(&mut self.step, Step::Failed) else {
+            unreachable!("the attempt waits for its read")
+        };
+        let bytes = result.map_err(|error| error.to_string())?;
+        self.step = Step::Expanding(cx.worker.spawn(move || stream.push(&bytes).map(|()| stream)));
+        Ok(())
+    }
+
+    /// Handles a completed read of the values that the next chunk lacks.
+    pub(super) fn values_arrived(
+        &mut self,
+        values: Vec<Result<Bytes, ReadError>>,
+    ) -> Result<(), String> {
+        let Step::ReadingValues(stream, mut chunk) =
+            std::mem::replace(&mut self.step, Step::Failed)
+        else {
+            unreachable!("the attempt waits for its read")
+        };
+        chunk.fill(values).map_err(|error| error.to_string())?;
+        self.step = Step::Assembled(stream, chunk);
+        Ok(())
+    }
+
+    /// Does everything that needs no waiting. After an error, no more chunks are sent.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        pacer: &mut Pacer,
+        values: &mut Values,
+    ) -> Result<(), String> {
+        self.step = match std::mem::replace(&mut self.step, Step::Failed) {
+            Step::Expanding(task) => match task.take() {
+                Some(stream) => self.start_next(cx, stream?, pacer),
+                None => Step::Expanding(task),
+            },
+            Step::Assembling(task) => match task.take() {
+                Some((stream, chunk)) if chunk.holes.wanted.is_empty() => {
+                    self.send(cx, (stream, chunk), pacer)
+                }
+                Some((stream, mut chunk)) => {
+                    let wanted = std::mem::take(&mut chunk.holes.wanted);
+                    values.read(cx.engine, Purpose::Snapshot(self.send), wanted);
+                    Step::ReadingValues(stream, chunk)
+                }
+                None => Step::Assembling(task),
+            },
+            Step::Assembled(stream, chunk) => self.send(cx, (stream, chunk), pacer),
+            Step::Idle(stream) => self.start_next(cx, stream, pacer),
+            step @ (Step::Offered
+            | Step::ReadingBody(_)
+            | Step::ReadingValues(..)
+            | Step::Done
+            | Step::Failed) => step,
+        };
+        Ok(())
+    }
+
+    /// Starts the work on the next chunk, if flow control and pacing allow it.
+    fn start_next(
+        &self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        mut stream: Box<Stream>,
+        pacer: &mut Pacer,
+    ) -> Step {
+        let (is_wanted, bytes) = match &self.flow {
+            Flow::Pulled { is_wanted, .. } => (*is_wanted, CHUNK_BYTES),
+            Flow::Windowed(window) => (window.has_room(), chunk_bytes(window, pacer)),
+        };
+        if !is_wanted || !pacer.admits(cx.now) {
+            return Step::Idle(stream);
+        }
+        if let Some(offset) = stream.next_read(bytes) {
+            let id = READ_ID_BIT | self.send.0;
+            cx.engine.read_checkpoint(id, self.info.at.index, offset, READ_BYTES);
+            return Step::ReadingBody(stream);
+        }
+        let reader = cx.engine.reader();
+        Step::Assembling(cx.worker.spawn(move || {
+            let chunk = stream.next_chunk(bytes, &reader.for_batch());
+            (stream, chunk)
+        }))
+    }
+
+    fn send(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        (stream, chunk): (Box<Stream>, Chunk),
+        pacer: &mut Pacer,
+    ) -> Step {
+        let (send, offset, total) = (self.send, self.offset, stream.total());
+        let bytes = chunk.bytes.len();
+        let message = PeerMessage::SnapshotChunk { send, offset, total, bytes: chunk.bytes.into() };
+        self.offset += bytes as u64 + chunk.omitted_bytes;
+        pacer.sent(bytes, cx.now);
+        match &mut self.flow {
+            Flow::Pulled { is_wanted, last } => {
+                (*is_wanted, *last) = (false, Some((offset, message.clone())));
+            }
+            Flow::Windowed(window) => window.sent(self.offset, bytes, cx.now),
+        }
+        cx.out.send(self.peer, self.link, Lane::Bulk, message);
+        // An empty chunk tells the receiver that its offset is beyond the end.
+        if self.offset >= total || bytes == 0 {
+            return Step::Done;
+        }
+        self.start_next(cx, stream, pacer)
+    }
+}

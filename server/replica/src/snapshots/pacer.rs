@@ -1,0 +1,156 @@
+//! Limits the rate of all outgoing snapshots and history, so that they do not delay commits.
+//!
+//! The signal is the longest commit latency of each interval, compared with its average while
+//! nothing was sent. The rate halves when commits get slower, and grows otherwise. It always stays
+//! above the growth of the log, or the receiver would never catch up.
+
+use raft::{LogIndex, Micros};
+
+const INTERVAL_US: u64 = 100_000;
+
+/// The lowest rate in bytes per second, before the growth of the log is added.
+const RATE_MIN: u64 = 8 << 20;
+/// The rate at which a node that is committing entries begins to send.
+const RATE_INITIAL: u64 = 32 << 20;
+const RATE_MAX: u64 = 4 << 30;
+
+/// The time that one chunk should take at the current rate. It is also the credit that an idle
+/// sender may accumulate.
+const CHUNK_US: u64 = 4_000;
+
+#[derive(Debug)]
+pub(super) struct Pacer {
+    /// Bytes per second.
+    rate: u64,
+    /// When the next chunk may be started.
+    next_at: Micros,
+    /// Whether a sender waits for `next_at`.
+    is_awaited: bool,
+    /// The entry whose commit is being timed, and when it was first seen.
+    sample: Option<(LogIndex, Micros)>,
+    interval: Interval,
+    /// The average of [`Interval::peak_us`] without a transfer; 0 until it is known.
+    baseline_us: u64,
+}
+
+#[derive(Debug, Default)]
+struct Interval {
+    start: Micros,
+    /// The last index of the log at the start.
+    last: LogIndex,
+    /// The longest commit latency; 0 if nothing was committed.
+    peak_us: u64,
+    sent_bytes: u64,
+}
+
+impl Default for Pacer {
+    fn default() -> Pacer {
+        Pacer {
+            rate: RATE_MAX,
+            next_at: Micros(0),
+            is_awaited: false,
+            sample: None,
+            interval: Interval::default(),
+            baseline_us: 0,
+        }
+    }
+}
+
+impl Pacer {
+    /// Follows the log, and adjusts the rate at the end of an interval. Must be called at the start
+    /// of each round of [`Pacer::admits`]. `bytes_after` returns the size of the log after an index.
+    pub(super) fn observe(
+        &mut self,
+        now: Micros,
+        (commit, last): (LogIndex, LogIndex),
+        bytes_after: impl FnOnce(LogIndex) -> u64,
+    ) {
+        self.is_awaited = false;
+        if let Some((_, since)) =
+            self.sample.take_if(|(index, _)| *index <= commit || *index > last)
+        {
+            self.interval.peak_us = self.interval.peak_us.max(now.0 - since.0);
+        }
+        if self.sample.is_none() && commit < last {
+            self.sample = Some((last, now));
+        }
+        let elapsed_us = now.0 - self.interval.start.0;
+        if elapsed_us >= INTERVAL_US {
+            let next = Interval { start: now, last, ..Interval::default() };
+            let Interval { last, peak_us, sent_bytes, .. } =
+                std::mem::replace(&mut self.interval, next);
+            let per_second = |bytes: u64| bytes.saturating_mul(1_000_000) / elapsed_us;
+            self.adjust(peak_us, per_second(sent_bytes), per_second(bytes_after(last)));
+        }
+    }
+
+    fn adjust(&mut self, peak_us: u64, sent_rate: u64, log_rate: u64) {
+        if peak_us > 0 && self.baseline_us == 0 {
+            self.baseline_us = peak_us;
+        } else if peak_us > 0 && (sent_rate == 0 || peak_us < self.baseline_us) {
+            // One election must not raise the baseline for seconds.
+            self.baseline_us = (7 * self.baseline_us + peak_us.min(4 * self.baseline_us)) / 8;
+        }
+        let rate = match (peak_us, sent_rate) {
+            (0, 0) => RATE_MAX,
+            (0, _) => self.rate * 2,
+            (_, 0) => RATE_INITIAL,
+            _ if peak_us > self.baseline_us * 3 / 2 => self.rate.min(sent_rate) / 2,
+            _ => self.rate + self.rate / 4,
+        };
+        self.rate = rate.max(RATE_MIN.saturating_add(log_rate / 2 * 3)).min(RATE_MAX);
+    }
+
+    /// Whether a chunk may be started now. If not, [`Pacer::next_due`] tells when.
+    pub(super) fn admits(&mut self, now: Micros) -> bool {
+        self.is_awaited |= now < self.next_at;
+        now >= self.next_at
+    }
+
+    /// The chunk size that suits the current rate.
+    pub(super) fn chunk_bytes(&self) -> u64 {
+        self.rate * CHUNK_US / 1_000_000
+    }
+
+    pub(super) fn sent(&mut self, bytes: usize, now: Micros) {
+        self.interval.sent_bytes += bytes as u64;
+        let start = self.next_at.0.max(now.0.saturating_sub(CHUNK_US));
+        self.next_at = Micros(start + bytes as u64 * 1_000_000 / self.rate);
+    }
+
+    pub(super) fn next_due(&self) -> Option<Micros> {
+        self.is_awaited.then_some(self.next_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Commits one entry after another for a second without a transfer, and then for two seconds
+    /// with one, during which a commit takes `commit_ms`. Returns the bytes sent in the last second.
+    fn last_rate(commit_ms: u64, log_rate: u64) -> u64 {
+        let (mut pacer, mut sent, mut commit) = (Pacer::default(), 0, 0);
+        for ms in 0..3_000 {
+            let now = Micros(ms * 1_000);
+            commit += u64::from(ms % if ms < 1_000 { 2 } else { commit_ms } == 0);
+            pacer.observe(now, (LogIndex(commit), LogIndex(commit + 1)), |_| log_rate / 10);
+            while ms >= 1_000 && pacer.admits(now) {
+                pacer.sent(64 << 10, now);
+                sent += if ms >= 2_000 { 64 << 10 } else { 0 };
+            }
+        }
+        sent
+    }
+
+    #[test]
+    fn rate_grows_while_commits_stay_fast() {
+        assert!(last_rate(2, 0) > 8 * RATE_INITIAL);
+    }
+
+    #[test]
+    fn slow_commits_lower_the_rate_but_not_below_the_growth_of_the_log() {
+        assert_eq!((last_rate(10, 0) + (512 << 10)) >> 20, RATE_MIN >> 20);
+        assert!((60 << 20..70 << 20).contains(&last_rate(10, 40 << 20)));
+    }
+}

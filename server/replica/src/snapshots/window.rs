@@ -1,0 +1,113 @@
+//! Flow control of one outgoing stream: how many bytes may await the receiver's acknowledgement.
+//!
+//! The window grows while the round-trip time stays near its minimum, and shrinks once chunks queue
+//! up. It thus fills a long link, and keeps the heartbeats on a slow link from waiting behind
+//! megabytes of chunks.
+
+use std::collections::VecDeque;
+
+use raft::Micros;
+
+const BYTES_MIN: u64 = 128 << 10;
+const BYTES_INITIAL: u64 = 1 << 20;
+const BYTES_MAX: u64 = 16 << 20;
+
+/// The queueing delay that is accepted however short the round trip is.
+const DELAY_US_MIN: u64 = 25_000;
+
+/// The number of chunks that should fill a window.
+const CHUNKS: u64 = 16;
+
+#[derive(Debug)]
+pub(super) struct Window {
+    bytes_max: u64,
+    bytes: u64,
+    in_flight: VecDeque<Sent>,
+    round_trip_us_min: u64,
+}
+
+#[derive(Debug)]
+struct Sent {
+    /// The stream offset just after the chunk.
+    end: u64,
+    bytes: u64,
+    at: Micros,
+}
+
+impl Default for Window {
+    fn default() -> Window {
+        let in_flight = VecDeque::new();
+        Window { bytes_max: BYTES_INITIAL, bytes: 0, in_flight, round_trip_us_min: u64::MAX }
+    }
+}
+
+impl Window {
+    pub(super) fn has_room(&self) -> bool {
+        self.bytes < self.bytes_max
+    }
+
+    /// The chunk size that suits the current window.
+    pub(super) fn chunk_bytes(&self) -> u64 {
+        self.bytes_max / CHUNKS
+    }
+
+    /// Records a chunk of `bytes` that ends at the stream offset `end`.
+    pub(super) fn sent(&mut self, end: u64, bytes: usize, now: Micros) {
+        self.bytes += bytes as u64;
+        self.in_flight.push_back(Sent { end, bytes: bytes as u64, at: now });
+    }
+
+    /// Records that the receiver has the stream up to `offset`.
+    pub(super) fn acknowledged(&mut self, offset: u64, now: Micros) {
+        while let Some(Sent { bytes, at, .. }) = self.in_flight.pop_front_if(|it| it.end <= offset)
+        {
+            self.bytes -= bytes;
+            let round_trip_us = now.0 - at.0;
+            self.round_trip_us_min = self.round_trip_us_min.min(round_trip_us);
+            let delay_us = round_trip_us - self.round_trip_us_min;
+            self.bytes_max = if delay_us <= DELAY_US_MIN.max(self.round_trip_us_min / 2) {
+                BYTES_MAX.min(self.bytes_max + bytes)
+            } else {
+                BYTES_MIN.max(self.bytes_max.saturating_sub(bytes / 2))
+            };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends `total` bytes over a link with this rate and round-trip time. Returns the duration, and
+    /// the longest time that a chunk of the second half waited in the link's queue.
+    fn transfer(total: u64, bytes_per_us: u64, round_trip_us: u64) -> (u64, u64) {
+        let (mut window, mut acks) = (Window::default(), VecDeque::new());
+        let (mut now, mut free_at, mut sent, mut wait_us) = (0, 0, 0, 0);
+        loop {
+            while window.has_room() && sent < total {
+                let bytes = window.chunk_bytes().max(64 << 10);
+                sent += bytes;
+                window.sent(sent, usize::try_from(bytes).unwrap(), Micros(now));
+                free_at = free_at.max(now);
+                wait_us = if sent > total / 2 { wait_us.max(free_at - now) } else { 0 };
+                free_at += bytes / bytes_per_us;
+                acks.push_back((free_at + round_trip_us, sent));
+            }
+            let Some((at, offset)) = acks.pop_front() else { return (now, wait_us) };
+            now = at;
+            window.acknowledged(offset, Micros(now));
+        }
+    }
+
+    #[test]
+    fn long_link_is_filled_within_a_few_round_trips() {
+        let (us, _) = transfer(34 << 20, 1_000, 100_000);
+        assert!(us < 700_000, "{us} µs");
+    }
+
+    #[test]
+    fn slow_link_stays_busy_with_a_short_queue() {
+        let (us, wait_us) = transfer(16 << 20, 1, 20_000);
+        assert!(us < 17_500_000 && wait_us < 150_000, "{us} µs, waiting {wait_us} µs");
+    }
+}

@@ -1,0 +1,107 @@
+//! A follower that has no room for a snapshot beside its old data.
+
+use bytes::Bytes;
+use replica::ReplicaError;
+use replica::membership::LocalMembership;
+use state::mutant::Mutant;
+
+use crate::cluster::Cluster;
+use crate::space::{check_count, put};
+
+const KEYS: u64 = 300;
+
+/// Fills half of each disk, and isolates a follower while the first `changed` keys are overwritten
+/// until it needs a snapshot. Returns the cluster, the leader and the follower.
+fn with_half_full_follower(changed: u64) -> (Cluster, u64, u64) {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    let follower = leader % 3 + 1;
+    cluster.disk(follower).set_capacity(Some(24 << 20));
+    (0..KEYS).for_each(|number| assert!(put(&mut cluster, leader, number)));
+    check_count(&mut cluster, usize::try_from(KEYS).expect("the number is small"));
+    cluster.isolate(follower);
+    let needed = cluster.node(follower).raft().last_index();
+    for written in 0.. {
+        if written >= changed && cluster.node(leader).raft().log_start().index > needed {
+            break;
+        }
+        assert!(put(&mut cluster, leader, written % changed));
+    }
+    // The checkpoint that is sent must cover the changes.
+    (0..60).for_each(|_| assert!(put(&mut cluster, leader, 0)));
+    (cluster, leader, follower)
+}
+
+fn await_revision(cluster: &mut Cluster, leader: u64, follower: u64) {
+    let revision = cluster.read(leader, state::State::revision);
+    cluster.await_state(follower, |state| state.revision() == revision);
+}
+
+fn assert_values_are_readable(cluster: &mut Cluster, node: u64) {
+    let wanted = cluster.read(node, |state| {
+        state.scan(b"", None).filter_map(|(key, item)| item.value_request(&key.bytes())).collect()
+    });
+    let values = cluster.fetch(node, wanted);
+    let first_bytes = values.iter().map(|value| value.as_ref().map(|value: &Bytes| value[0]));
+    assert!(first_bytes.eq((0..KEYS).map(|number| Some(number.to_le_bytes()[0]))));
+}
+
+/// Regression: the follower received a second copy of every value, ran out of space, and started
+/// over forever. With another node down, the cluster accepted no writes.
+#[test]
+fn half_full_follower_reuses_its_unchanged_values() {
+    let (mut cluster, leader, follower) = with_half_full_follower(1);
+    cluster.isolate(follower % 3 + 1);
+    cluster.reconnect(follower);
+    await_revision(&mut cluster, leader, follower);
+    let sent = cluster.node(leader).outbox().chunk_bytes;
+    assert!((40_000..100_000).contains(&sent), "{sent} bytes");
+
+    // The old log files keep the reused values through a power failure and further checkpoints.
+    cluster.restart(follower);
+    cluster.reconnect_all();
+    let leader = cluster.leader();
+    (0..300).for_each(|_| assert!(put(&mut cluster, leader, 0)));
+    await_revision(&mut cluster, leader, follower);
+    cluster.restart(follower);
+    cluster.isolate(follower);
+    assert_values_are_readable(&mut cluster, follower);
+}
+
+#[test]
+fn follower_without_room_stops_voting_and_then_discards_its_data() {
+    let (mut cluster, leader, follower) = with_half_full_follower(KEYS);
+    cluster.reconnect(follower);
+    cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
+    assert!(matches!(cluster.node(follower).ended(), Err(ReplicaError::Discarding)));
+    let stored = LocalMembership::decode(&cluster.node(follower).engine().meta().application);
+    assert!(stored.is_ok_and(|record| record.doubt.is_some() && record.is_discarding));
+    assert_eq!(cluster.read(follower, state::State::keys) as u64, KEYS);
+
+    cluster.restart(follower);
+    let raft = cluster.node(follower).raft();
+    assert!(raft.recovery_id().is_some() && raft.last_index().0 == 0);
+    await_revision(&mut cluster, leader, follower);
+    cluster
+        .run_until(|cluster| cluster.node(follower).raft().recovery_id().is_none().then_some(()));
+    cluster.restart(follower);
+    cluster.isolate(follower);
+    assert_values_are_readable(&mut cluster, follower);
+}
+
+#[test]
+fn follower_keeps_its_data_while_the_others_are_no_quorum() {
+    let (mut cluster, _, follower) = with_half_full_follower(KEYS);
+    cluster.isolate(follower % 3 + 1);
+    cluster.reconnect(follower);
+    cluster
+        .run_until(|cluster| (cluster.node(follower).outbox().installs_begun() > 3).then_some(()));
+    assert!(cluster.node(follower).ended().is_ok());
+}
+
+#[test]
+fn mutants_of_discarding_are_caught() {
+    Mutant::DiscardWithoutQuorum
+        .assert_caught_by("discard::follower_keeps_its_data_while_the_others_are_no_quorum");
+    Mutant::DiscardWithoutDoubt
+        .assert_caught_by("discard::follower_without_room_stops_voting_and_then_discards_its_data");
+}

@@ -1,0 +1,40 @@
+//! The settings of a node's catch-up, and the start of a node that discards its data.
+
+use std::path::Path;
+
+use engine::OpenError;
+use replica::membership::LocalMembership;
+use replica::{Outbox, Replica};
+
+use super::{Exit, Node, exit_of};
+use crate::sim::context::Context;
+use crate::sim::power::{Fuse, Power, durable_copy};
+use crate::sim::profile::{Plan, Profile};
+
+/// Makes the replicas with some values of `variant` prefer snapshots to the short logs of a run.
+pub(super) fn configure(replica: &mut Replica<Power, impl Outbox>, plan: &Plan, variant: u64) {
+    if plan.scenario.is_none() && variant.is_multiple_of(3) {
+        replica.prefer_snapshots_from(16 << 10);
+    }
+    // The other runs destroy or rebuild nodes without counting one that has discarded its data.
+    if !matches!(plan.profile, Profile::Disk | Profile::Chaos) || plan.healing_plan.is_some() {
+        replica.never_discard();
+    }
+}
+
+impl Node {
+    /// Deletes the node's data if its last process has decided so. The power may fail meanwhile.
+    pub(super) fn finish_discard(&mut self, fuse: &Fuse, ctx: &mut Context) -> Result<(), Exit> {
+        let path = Path::new("simulated");
+        let meta = engine::read_meta(durable_copy(&self.disk).handle(), path).ok();
+        let record = meta.and_then(|meta| LocalMembership::decode(&meta.application).ok());
+        if !record.is_some_and(|record| record.is_discarding) {
+            return Ok(());
+        }
+        ctx.counters.discards += 1;
+        ctx.oracle.rebuilt(self.id);
+        let disk = || Ok::<_, OpenError>(Power::new(&self.disk, fuse.clone()));
+        replica::finish_discard(disk, path, self.random.next_u128())
+            .map_err(|error| exit_of(fuse, &error))
+    }
+}
