@@ -330,7 +330,11 @@ impl Forwarder {
                 let is_about_sender =
                     matches!(code, ErrorCode::NotLeader | ErrorCode::ShuttingDown);
                 let code = if is_about_sender { ErrorCode::Unavailable } else { code };
-                let mut error = protocol::Error::not_done(code, format!("node {from}: {message}"));
+                let mut error = protocol::Error::not_done(code, message);
+                // Clients recognize a quota error by the start of its message.
+                if !error.is_quota_exceeded() {
+                    error.message = format!("node {from}: {}", error.message);
+                }
                 error.retry_after_ms = Some(retry_after_ms).filter(|millis| *millis > 0);
                 self.complete(cx, id, Answer::Error(error));
             }
