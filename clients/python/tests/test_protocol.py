@@ -11,11 +11,12 @@ from support import (
     GOLDEN,
 )
 
-from holdfast_client import Code
+from holdfast_client import Code, HoldfastError, QuotaExceeded
 from holdfast_client import _messages as m
 from holdfast_client._frames import HEADER, FrameReader, encode_body, encode_frame
 from holdfast_client._protocol import DEAD_SECONDS, PING_SECONDS, ConnectionState
 from holdfast_client._types import Consistency
+from holdfast_client.errors import error_of
 
 GET = encode_body(m.Get(Consistency.LINEARIZABLE, "city"))
 GOT = m.Got(9, None)
@@ -159,3 +160,9 @@ class ConnectionStates(unittest.TestCase):
                     self.assertEqual(list(FrameReader(4096).receive(damaged)), [], f"{name}, byte {place}")
                 except ValueError:
                     pass
+
+
+class Errors(unittest.TestCase):
+    def test_only_a_quota_error_raises_quota_exceeded(self) -> None:
+        for message, kind in [("quota exceeded: prefix `t/` uses 1 of 1 keys", QuotaExceeded), ("the disk is full", HoldfastError)]:
+            self.assertIs(type(error_of(m.Error(Code.RESOURCE_EXHAUSTED, m.Certainty.NOT_DONE, message))), kind)
