@@ -1,5 +1,5 @@
-//! Benchmarks the replica's inbox: a batch that is held and released, and a backlog that spans many
-//! turns. The cost per command should not grow with the backlog.
+//! Benchmarks the replica's inbox: a batch that is held and released, and a large burst. The cost
+//! per command should not grow with the burst.
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -21,7 +21,7 @@ fn put(request: u64) -> Input {
 fn queuing(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("inbox");
     let (inbox, mut inputs) = (Inbox::default(), Vec::new());
-    for (name, commands) in [("held_batch", 64), ("backlog", 65_536)] {
+    for (name, commands) in [("held_batch", 64), ("burst", 65_536)] {
         group.throughput(Throughput::Elements(commands));
         group.bench_function(name, |bencher| {
             bencher.iter(|| {

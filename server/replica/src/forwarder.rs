@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use engine::disk::Disk;
 use protocol::{ErrorCode, Response};
-use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
+use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId, Raft};
 use state::mutant::{self, Mutant};
 use state::{
     Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, EntryResults, HISTORY_LEVEL, LEASE_LEVEL,
@@ -26,6 +26,7 @@ use crate::context::Context;
 use crate::input::{Answer, Outbox, Proposal, ReplyTo};
 use crate::latency::StageTimes;
 use crate::peer_message::{Forward, ForwardReply, LeaseTimerRequest, PeerMessage};
+use crate::scheduler::Placed;
 use crate::waiters::{Waiter, Waiters};
 
 /// Timeout for a forwarded request while the leader stays the same. It covers the leader's response
@@ -34,9 +35,11 @@ const TIMEOUT_US: u64 = 5_000_000;
 /// The timeout for a forwarded request after a leader change. It is shorter than `TIMEOUT_US`, but
 /// still lets a response from the former leader arrive.
 const LEADER_LOST_TIMEOUT_US: u64 = 1_000_000;
-/// Limit on the total size of the forwarded commands in flight. Raft append responses share the
-/// link to the leader, and would be delayed by a long queue of commands.
+/// At this total size of the forwarded commands in flight, further commands wait in the scheduler.
+/// Raft append responses share the link to the leader, and would be delayed by a long queue.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
+/// Limit on the forwarded requests in flight. Commands wait at half of it, which leaves room for
+/// keep-alives.
 const IN_FLIGHT_MAX: usize = 65_536;
 /// Maximum number of retained command outcomes. A follower retains outcomes because it may apply a
 /// forwarded command before the leader reports the command's log position.
@@ -75,6 +78,8 @@ pub(crate) struct Forwarder {
     last_id: u64,
     in_flight: BTreeMap<u64, InFlight>,
     in_flight_bytes: usize,
+    /// The part of `in_flight_bytes` whose requests have timed out.
+    late_bytes: usize,
     /// Entries with forwarded commands, in the order in which the leader reported them.
     awaited: VecDeque<Awaited>,
     /// The command outcomes of the most recently applied entries, without gaps. They are kept only
@@ -125,10 +130,19 @@ impl Forwarder {
         self.in_flight.values().any(|in_flight| in_flight.reply_to.is_some())
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        let is_within =
-            self.in_flight_bytes + bytes <= IN_FLIGHT_BYTES_MAX || self.in_flight_bytes == 0;
-        is_within && self.in_flight.len() < IN_FLIGHT_MAX
+    /// Whether further commands must wait for the leader's responses.
+    pub(crate) fn is_full(&self) -> bool {
+        self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX || self.in_flight.len() >= IN_FLIGHT_MAX / 2
+    }
+
+    /// The size of the commands whose clients wait for the leader to report a log position.
+    pub(crate) fn unplaced_bytes(&self) -> usize {
+        self.in_flight_bytes - self.late_bytes
+    }
+
+    /// The timeout of a forwarded request while the leader stays the same.
+    pub(crate) fn timeout(raft: &Raft) -> Micros {
+        raft.adapt(Micros(TIMEOUT_US))
     }
 
     fn insert(&mut self, in_flight: InFlight) -> u64 {
@@ -142,6 +156,9 @@ impl Forwarder {
     fn take(&mut self, id: u64) -> Option<InFlight> {
         let in_flight = self.in_flight.remove(&id)?;
         self.in_flight_bytes -= in_flight.bytes;
+        if in_flight.reply_to.is_none() {
+            self.late_bytes -= in_flight.bytes;
+        }
         if self.in_flight_bytes == 0 {
             self.forget_outcomes();
         }
@@ -160,7 +177,10 @@ impl Forwarder {
     /// load.
     fn late(&mut self, is_late: impl Fn(&InFlight) -> bool) -> Vec<ReplyTo> {
         let late = self.in_flight.values_mut().filter(|in_flight| is_late(in_flight));
-        late.filter_map(|in_flight| in_flight.reply_to.take()).collect()
+        let time_out = |in_flight: &mut InFlight| {
+            in_flight.reply_to.take().inspect(|_| self.late_bytes += in_flight.bytes)
+        };
+        late.filter_map(time_out).collect()
     }
 
     /// Removes all requests and returns their clients, for shutdown.
@@ -301,7 +321,8 @@ impl Forwarder {
         self.send(cx, reply_to, state::LEASE_LEVEL, change);
     }
 
-    /// Handles the leader's response to a forwarded request.
+    /// Handles the leader's response to a forwarded request. Returns the log position of a command
+    /// whose client still waits.
     pub(crate) fn handle_reply(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -310,14 +331,17 @@ impl Forwarder {
         applied: LogIndex,
         waiters: &mut Waiters,
         times: &StageTimes,
-    ) {
-        let Some(InFlight { leader, .. }) = self.in_flight.get(&id) else { return };
-        if *leader != from {
-            return;
+    ) -> Option<Placed> {
+        let &InFlight { reply_to, leader, since, bytes, .. } = self.in_flight.get(&id)?;
+        if leader != from {
+            return None;
         }
         match relayed {
             ForwardReply::Placed { entry, position } => {
                 self.handle_position(cx, id, (entry, position), applied, waiters, times);
+                let is_current = cx.raft.leader() == Some(from) && cx.raft.term() == entry.term;
+                let is_awaited = is_current && reply_to.is_some();
+                return is_awaited.then_some(Placed { index: entry.index, bytes, since });
             }
             ForwardReply::Alive { ttl_ms } => self.complete(cx, id, Answer::Alive { ttl_ms }),
             ForwardReply::LeaseTimer(lease) => self.complete(cx, id, Answer::LeaseTimer(lease)),
@@ -339,6 +363,7 @@ impl Forwarder {
                 self.complete(cx, id, Answer::Error(error));
             }
         }
+        None
     }
 
     /// Fails the requests that were forwarded over a link that has now closed. Their outcome is
@@ -365,8 +390,8 @@ impl Forwarder {
         let (now, current_leader) = (cx.now.0, cx.raft.leader());
         let committed = cx.raft.commit_index();
         let last = cx.raft.last_index();
-        let [timeout, lost_timeout] =
-            [TIMEOUT_US, LEADER_LOST_TIMEOUT_US].map(|us| cx.raft.adapt(Micros(us)));
+        let timeout = Forwarder::timeout(cx.raft);
+        let lost_timeout = cx.raft.adapt(Micros(LEADER_LOST_TIMEOUT_US));
         let is_over = |since: Micros, leader| {
             if current_leader == Some(leader) {
                 now >= since.0 + timeout.0
@@ -403,7 +428,7 @@ impl Forwarder {
     ) {
         let bytes = relay.command_bytes();
         let (leader, link) = match connected_leader(cx, level) {
-            Ok(reached) if self.has_room(bytes) => reached,
+            Ok(reached) if self.in_flight.len() < IN_FLIGHT_MAX => reached,
             Ok(_) => {
                 let message = "too many requests are being forwarded to the leader";
                 let error = protocol::Error::not_done(ErrorCode::TooManyRequests, message);

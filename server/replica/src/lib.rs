@@ -54,6 +54,7 @@ mod recovery;
 mod repair;
 mod replica;
 mod report;
+mod scheduler;
 mod self_check;
 mod sessions;
 mod shutdown;

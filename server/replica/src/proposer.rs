@@ -16,6 +16,7 @@ use crate::context::{Context, Requester};
 use crate::input::Outbox;
 use crate::latency::StageTimes;
 use crate::peer_message::{ForwardReply, SpaceNeed};
+use crate::scheduler::Placed;
 use crate::space::space_rejection;
 use crate::waiters::{Waiter, Waiters, clients};
 
@@ -121,21 +122,23 @@ impl Proposer {
     }
 
     /// Proposes the entry being built, if it has any commands. On success, the waiting clients are
-    /// registered in `pending`. If the Raft core rejects the entry, their requests fail.
+    /// registered in `pending`, and the entry's position is returned. If the Raft core rejects the
+    /// entry, their requests fail.
     pub(crate) fn flush(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         budget: &ApplyBudget,
         pending: &mut Waiters,
         times: &mut StageTimes,
-    ) {
+    ) -> Option<Placed> {
         if self.waiters.is_empty() {
-            return;
+            return None;
         }
         assert_eq!(self.waiters.len(), self.entry.count() as usize, "each command has a waiter");
         let waiters = std::mem::take(&mut self.waiters);
         let requesters = std::mem::take(&mut self.requesters);
         let payload = self.entry.finish();
+        let bytes = payload.len();
         let is_long = cx.state.read().exceeds_budget(&payload, budget);
         let proposed =
             if is_long { cx.raft.propose_long(payload) } else { cx.raft.propose(payload) };
@@ -146,6 +149,7 @@ impl Proposer {
                 for (position, requester) in requesters {
                     cx.respond(requester, ForwardReply::Placed { entry, position });
                 }
+                Some(Placed { index: entry.index, bytes, since: cx.now })
             }
             Err(error) => {
                 let error = why_not_proposed(cx, &error);
@@ -155,6 +159,7 @@ impl Proposer {
                 for (_, requester) in requesters {
                     cx.reject(requester, error.clone());
                 }
+                None
             }
         }
     }

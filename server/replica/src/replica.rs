@@ -44,6 +44,7 @@ use crate::reads::Reads;
 use crate::recovery::Recovery;
 use crate::repair::Repair;
 use crate::report::{Check, Counters, Report};
+use crate::scheduler::Scheduler;
 use crate::self_check::SelfCheck;
 use crate::sessions::Deadlines;
 use crate::shutdown::{Stop, StopRequest};
@@ -77,6 +78,7 @@ mod availability;
 mod disk;
 mod inputs;
 mod ready;
+mod schedule;
 mod turn;
 
 /// One node's replica. The crate documentation describes its event loop.
@@ -98,6 +100,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     stop: Stop,
 
     // The components that handle client requests.
+    scheduler: Scheduler,
     proposer: Proposer,
     quotas: QuotaGuard,
     forwarder: Forwarder,
@@ -175,6 +178,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             worker,
             now: Micros(0),
             stop: Stop::No,
+            scheduler: Scheduler::new(),
             proposer: Proposer::new(entry_bytes_max),
             quotas: QuotaGuard::default(),
             forwarder: Forwarder::new(entry_bytes_max),

@@ -2,21 +2,15 @@
 //!
 //! Invariants:
 //! - Commands leave the queue in the order of their arrival.
-//! - Commands never delay other inputs.
+//! - Commands never delay other inputs. The replica's scheduler queues those that exceed a turn.
 //! - Nothing is [held](Inbox::hold) while an input other than a command, a read or a Raft message is
 //!   queued.
-
-use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use replica::Input;
 use replica::peer_message::PeerMessage;
 use tokio::sync::Notify;
 
-/// Approximate limit on the command bytes that the replica takes in one turn (event-loop
-/// iteration). The disk and the followers work on one turn's commands during the next turn. A much
-/// longer turn could also delay the leader's heartbeats enough to start an election.
-const TURN_BYTES: usize = 256 << 10;
 /// Commands of this total size are not held, because a larger batch would save little.
 const BATCH_BYTES: usize = 64 << 10;
 
@@ -39,8 +33,6 @@ pub struct Kinds {
 
 #[derive(Default)]
 struct Queue {
-    /// The commands that earlier turns have left. They precede the commands in `inputs`.
-    backlog: VecDeque<Input>,
     inputs: Vec<Input>,
     totals: Totals,
     hold: Kinds,
@@ -84,7 +76,7 @@ impl Inbox {
     }
 
     /// Moves the inputs for the replica's next event-loop iteration to `into`, which must be empty.
-    /// Held requests and commands beyond about 256 KiB stay queued.
+    /// Held requests stay queued.
     pub fn take(&self, into: &mut Vec<Input>) {
         assert!(into.is_empty());
         self.queue.lock().take(into);
@@ -135,33 +127,21 @@ impl Queue {
             || (totals.has_reads && !held.reads)
     }
 
-    /// Takes commands up to about [`TURN_BYTES`], and all other inputs, unless they are held.
+    /// Takes all inputs that are not held.
     fn take(&mut self, into: &mut Vec<Input>) {
         if !self.is_ready() {
             return;
         }
-        let (held, queued_bytes) = (self.held(), self.totals.command_bytes);
-        if held == Kinds::default() && queued_bytes <= TURN_BYTES && self.backlog.is_empty() {
-            self.totals = Totals::default();
-            return std::mem::swap(&mut self.inputs, into);
+        let held = self.held();
+        if held == Kinds::default() {
+            std::mem::swap(&mut self.inputs, into);
+        } else {
+            let is_held = |input: &Input| {
+                held.commands && command_bytes(input) > 0 || held.reads && is_read(input)
+            };
+            into.extend(self.inputs.extract_if(.., |input| !is_held(input)));
         }
-        let (bytes_max, mut taken_bytes) = (if held.commands { 0 } else { TURN_BYTES }, 0);
-        while taken_bytes < bytes_max
-            && let Some(command) = self.backlog.pop_front()
-        {
-            taken_bytes += command_bytes(&command);
-            into.push(command);
-        }
-        for input in self.inputs.extract_if(.., |input| !(held.reads && is_read(input))) {
-            let bytes = command_bytes(&input);
-            if bytes > 0 && taken_bytes >= bytes_max {
-                self.backlog.push_back(input);
-            } else {
-                taken_bytes += bytes;
-                into.push(input);
-            }
-        }
-        let command_bytes = queued_bytes - taken_bytes;
+        let command_bytes = if held.commands { self.totals.command_bytes } else { 0 };
         self.totals = Totals { command_bytes, has_reads: held.reads, ..Totals::default() };
     }
 }
@@ -255,16 +235,6 @@ mod tests {
             }
             turns.push(inputs.iter().map(name).collect::<Vec<_>>().join(" "));
         }
-    }
-
-    /// Regression test: the replica took a burst of 200 MiB of values in one event-loop iteration.
-    /// The leader sent no heartbeats during that iteration, and the followers elected a new leader.
-    #[test]
-    fn command_burst_spans_several_turns_and_does_not_delay_peer_messages() {
-        let inbox = Inbox::default();
-        (0..5).for_each(|request| inbox.push(command(request, TURN_BYTES / 2)));
-        inbox.push(Input::PeerLost { peer: NodeId(2), link: Link(1) });
-        assert_eq!(turns(&inbox), ["0 1 other", "2 3", "4"]);
     }
 
     #[test]

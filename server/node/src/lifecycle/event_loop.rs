@@ -79,6 +79,7 @@ async fn run_loop(
     mut waiter: Waiter,
     clock: Clock,
 ) -> Result<(), NodeError> {
+    replica.limit_queued_bytes(usize::try_from(budget.bytes_max()).unwrap_or(usize::MAX));
     let (mut batching, mut inputs, mut next_warning) = (Batching::default(), Vec::new(), Micros(0));
     loop {
         inbox.take(&mut inputs);
@@ -88,7 +89,7 @@ async fn run_loop(
             waiter.record_input(began);
         }
         replica.process(began, clock.wall_ms(), &mut inputs)?;
-        if taken.commands {
+        if replica.take_has_dequeued() || taken.commands {
             // Send a new entry before writing it, because a follower's copy takes longer.
             run_woken_tasks().await;
         }

@@ -24,7 +24,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         match input {
             Input::Propose(mut proposal) => {
                 proposal.reply_to = proposal.reply_to.arrived(self.clock.arrived());
-                self.handle_proposal(proposal);
+                self.schedule_local(proposal);
             }
             Input::Read(reply_to)
             | Input::KeepAlive { reply_to, .. }
@@ -113,13 +113,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Whether this node should forward the request to the leader.
-    fn should_forward(&self, if_not_leader: protocol::IfNotLeader) -> bool {
+    pub(super) fn should_forward(&self, if_not_leader: protocol::IfNotLeader) -> bool {
         if_not_leader == protocol::IfNotLeader::Relay
             && self.stop == Stop::No
             && self.raft.role() != RoleKind::Leader
     }
 
-    fn handle_proposal(&mut self, proposal: Proposal) {
+    pub(super) fn handle_proposal(&mut self, proposal: Proposal) {
         if self.should_forward(proposal.if_not_leader) {
             let waits = proposal.wait.as_ref().is_some_and(|wait| wait.wait_ms != Some(0));
             if self.is_too_far_behind(waits) {
@@ -264,15 +264,20 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             PeerMessage::Readiness { can_lead } => {
                 self.placement.handle_readiness(from, can_lead, self.now);
             }
-            PeerMessage::Relay { id, relay } => self.handle_forward(requester(id), relay),
-            PeerMessage::Relayed { id, relayed } => self.forwarder.handle_reply(
-                &mut context!(self),
-                (from, id),
-                relayed,
-                self.applier.index(),
-                &mut self.waiters,
-                &self.stage_times,
-            ),
+            PeerMessage::Relay { id, relay } => self.schedule_forwarded(requester(id), relay),
+            PeerMessage::Relayed { id, relayed } => {
+                let placed = self.forwarder.handle_reply(
+                    &mut context!(self),
+                    (from, id),
+                    relayed,
+                    self.applier.index(),
+                    &mut self.waiters,
+                    &self.stage_times,
+                );
+                if let Some(placed) = placed {
+                    self.scheduler.place(placed);
+                }
+            }
             PeerMessage::Hello(_) | PeerMessage::Refused { .. } => {
                 tracing::warn!(
                     %from,
@@ -303,7 +308,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Handles a request that a peer forwarded to this node.
-    fn handle_forward(&mut self, requester: Requester, relay: Forward) {
+    pub(super) fn handle_forward(&mut self, requester: Requester, relay: Forward) {
         let (room, wait_ms, command) = match relay {
             Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
             Forward::KeepAlive { .. } | Forward::LeaseTimer(_) if self.stop != Stop::No => {

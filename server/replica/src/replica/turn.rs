@@ -42,6 +42,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.handle_input(input);
         }
         self.begin_requested_shutdown();
+        self.dequeue_commands();
         if self.clock.take_tick() && self.takes_part() {
             self.tick();
         }
@@ -61,6 +62,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.snapshots.advance_streams(&mut context!(self), &mut self.values);
         self.publish_availability();
+        self.update_scheduler();
         self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);
         self.maintain_storage();
         self.finish_drain();
@@ -114,6 +116,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn has_work(&self) -> bool {
         !self.events.is_empty()
             || self.jobs.is_busy()
+            || self.scheduler.has_work()
             || self.applier.is_busy()
             || self.quotas.is_busy()
             || self.key_expiry.is_busy(self.applier.index(), self.now)
@@ -155,6 +158,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.tick_availability();
         self.forwarder.tick(&mut context!(self), applied, &mut self.waiters);
+        self.expire_queued_commands();
         if let Some(finding) = self.self_check.tick(&mut context!(self), applied) {
             self.quarantine(finding);
         }
@@ -196,12 +200,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Proposes the commands that have been accepted so far as one entry. Does nothing if there are
     /// none.
     pub(super) fn propose_entry(&mut self) {
-        self.proposer.flush(
+        let placed = self.proposer.flush(
             &mut context!(self),
             self.applier.budget(),
             &mut self.waiters,
             &mut self.stage_times,
         );
+        if let Some(placed) = placed {
+            self.scheduler.place(placed);
+        }
     }
 
     /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing and

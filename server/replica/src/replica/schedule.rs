@@ -1,0 +1,109 @@
+//! Passes commands through the [scheduler](crate::scheduler) on their way to the proposer or the
+//! forwarder.
+
+use engine::disk::Disk;
+use protocol::ErrorCode;
+use raft::RoleKind;
+
+use super::Replica;
+use crate::context::Requester;
+use crate::forwarder::Forwarder;
+use crate::input::{Outbox, Proposal};
+use crate::peer_message::Forward;
+use crate::scheduler::{Progress, Queued, Sender};
+use crate::shutdown::Stop;
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Limits the memory of the commands that wait for their turn, which is unlimited by default.
+    pub fn limit_queued_bytes(&mut self, bytes: usize) {
+        self.scheduler.limit_queue(bytes);
+    }
+
+    /// Limits the command bytes per turn, and the unapplied bytes while clients compete, for tests.
+    pub fn schedule_in_portions_of(&mut self, bytes: usize) {
+        self.scheduler.limit_window(bytes);
+    }
+
+    /// Returns whether commands of earlier turns were proposed or forwarded since the last call.
+    pub fn take_has_dequeued(&mut self) -> bool {
+        self.scheduler.take_has_dequeued()
+    }
+
+    /// Handles or queues a client's command. A command that this node must reject does not wait.
+    pub(super) fn schedule_local(&mut self, proposal: Proposal) {
+        let (reply_to, bytes) = (proposal.reply_to, proposal.command.len());
+        let has_route = self.is_leading() || self.should_forward(proposal.if_not_leader);
+        if !has_route || self.scheduler.passes(self.now, Sender::Client(reply_to.client), bytes) {
+            self.handle_proposal(proposal);
+        } else if let Err(error) = self.scheduler.push_local(proposal) {
+            context!(self).fail(reply_to, error);
+        }
+    }
+
+    /// Handles or queues a request that a peer forwarded. Only commands wait.
+    pub(super) fn schedule_forwarded(&mut self, requester: Requester, relay: Forward) {
+        let (sender, bytes) = (Sender::Peer(requester.peer), relay.command_bytes());
+        if bytes == 0 || !self.is_leading() || self.scheduler.passes(self.now, sender, bytes) {
+            self.handle_forward(requester, relay);
+        } else {
+            self.scheduler.push_forwarded(requester, relay);
+        }
+    }
+
+    /// Handles the queued commands whose turn has come, or all of them if this node rejects them.
+    pub(super) fn dequeue_commands(&mut self) {
+        if self.scheduler.is_empty() {
+            return;
+        }
+        let rejects_all = self.stop != Stop::No || self.is_too_far_behind(false);
+        let mut run = Vec::new();
+        while self.scheduler.has_work() || rejects_all && !self.scheduler.is_empty() {
+            self.scheduler.pop_run(self.now, &mut run);
+            for queued in run.drain(..) {
+                match queued {
+                    Queued::Local(proposal) => self.handle_proposal(proposal),
+                    Queued::Forwarded(requester, relay) => self.handle_forward(requester, relay),
+                }
+            }
+        }
+    }
+
+    /// Decides whether the next turn takes commands. Runs after this turn's entries are applied.
+    pub(super) fn update_scheduler(&mut self) {
+        let is_leader = self.is_leading();
+        let progress = Progress {
+            leadership: (self.raft.term(), self.raft.leader()),
+            applied: self.applier.index(),
+            unplaced_bytes: if is_leader { 0 } else { self.forwarder.unplaced_bytes() },
+        };
+        let unapplied_bytes = self.scheduler.observe(self.now, progress);
+        let is_blocked = !is_leader && self.forwarder.is_full();
+        self.scheduler.plan_turn(self.now, unapplied_bytes, is_blocked);
+    }
+
+    /// Fails the queued commands of a follower that has been unable to forward any for the timeout of
+    /// a forwarded request. A leader needs no timeout, because it steps down if it cannot commit.
+    pub(super) fn expire_queued_commands(&mut self) {
+        let Some(since) = self.scheduler.waiting_since() else { return };
+        if self.is_leading() || self.now.0 < since.0 + Forwarder::timeout(&self.raft).0 {
+            return;
+        }
+        let message = "the writes that this node has forwarded to the leader are not completing";
+        let error = protocol::Error::not_done(ErrorCode::Unavailable, message);
+        let mut run = Vec::new();
+        while !self.scheduler.is_empty() {
+            self.scheduler.pop_run(self.now, &mut run);
+            for queued in run.drain(..) {
+                let mut cx = context!(self);
+                match queued {
+                    Queued::Local(proposal) => cx.fail(proposal.reply_to, error.clone()),
+                    Queued::Forwarded(requester, _) => cx.reject(requester, error.clone()),
+                }
+            }
+        }
+    }
+
+    fn is_leading(&self) -> bool {
+        self.raft.role() == RoleKind::Leader
+    }
+}

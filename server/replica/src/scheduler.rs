@@ -1,0 +1,319 @@
+//! Decides in which order, and when, commands are proposed or forwarded; see decision 0052.
+//!
+//! A command passes straight through unless the turn or the [window](self::window) is full. It then
+//! waits in a [fair queue](self::round_robin) with three levels: the node that received it, its user
+//! and its connection. The anonymous connections count as one user. The commands that one peer has
+//! forwarded form one flow, because that peer has already scheduled them.
+//!
+//! Invariants:
+//! - The commands of one connection, or of one peer, leave in the order of their arrival.
+//! - A queued command has had no effect.
+
+use std::collections::BTreeMap;
+
+use protocol::ErrorCode;
+use raft::{LogIndex, Micros, NodeId, Term};
+
+use self::round_robin::{Flow, NEW_QUANTUM};
+pub(crate) use self::window::Placed;
+use self::window::Window;
+use crate::context::Requester;
+use crate::input::{ClientId, Proposal};
+use crate::peer_message::{Forward, SpaceNeed};
+
+mod round_robin;
+mod window;
+
+/// Approximate limit on the command bytes of one turn. The disk and the followers work on one turn's
+/// commands during the next turn. A much longer turn could also delay the leader's heartbeats enough
+/// to start an election.
+const TURN_BYTES: usize = 256 << 10;
+/// The cost of a command in addition to its bytes, for the work that does not depend on its size.
+const COMMAND_COST: usize = 256;
+/// Flows count as competing for this long after commands of two of them have followed each other.
+const COMPETITION_US: u64 = 60_000_000;
+/// The key of this node among the flows of its peers. No node has this ID.
+const LOCAL: u64 = 0;
+/// The retry delay suggested to a client when the queue is full.
+const RETRY_AFTER_MS: u32 = 100;
+
+/// Where a command comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Sender {
+    Client(ClientId),
+    Peer(NodeId),
+}
+
+/// A command that waits for its turn.
+#[derive(Debug)]
+pub(crate) enum Queued {
+    Local(Proposal),
+    Forwarded(Requester, Forward),
+}
+
+/// The state of the commands that have left the scheduler, at the end of a turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    pub(crate) leadership: (Term, Option<NodeId>),
+    pub(crate) applied: LogIndex,
+    /// The size of the forwarded commands that have no log position yet.
+    pub(crate) unplaced_bytes: usize,
+}
+
+/// The commands that wait to be proposed or forwarded.
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    queue: Flow<Queued>,
+    /// The connections that have queued commands.
+    backlogs: BTreeMap<ClientId, Backlog>,
+    /// The cost at which the queue rejects commands. The client memory budget usually keeps the queue
+    /// smaller, but no longer counts the commands of a closed connection.
+    cost_max: usize,
+    /// Since when no command has left the queue.
+    waiting_since: Micros,
+    has_dequeued: bool,
+    turn_bytes: usize,
+    /// How many more command bytes may leave in this turn.
+    allowance: usize,
+    window: Window,
+    leadership: (Term, Option<NodeId>),
+    last_sender: Option<Sender>,
+    competing_until: Micros,
+}
+
+/// The queued commands of one connection.
+#[derive(Clone, Copy, Debug)]
+struct Backlog {
+    /// The user of the first command. Later ones share its flow, so that they stay in order.
+    user: u64,
+    cost: usize,
+}
+
+impl Scheduler {
+    pub(crate) fn new() -> Scheduler {
+        Scheduler {
+            queue: Flow::new(),
+            backlogs: BTreeMap::new(),
+            cost_max: usize::MAX,
+            waiting_since: Micros(0),
+            has_dequeued: false,
+            turn_bytes: TURN_BYTES,
+            allowance: TURN_BYTES,
+            window: Window::new(),
+            leadership: (Term(0), None),
+            last_sender: None,
+            competing_until: Micros(0),
+        }
+    }
+
+    /// Limits the memory of the queued commands.
+    pub(crate) fn limit_queue(&mut self, bytes: usize) {
+        self.cost_max = bytes;
+    }
+
+    /// Limits both a turn and the window to `bytes`, so that small workloads are queued too.
+    pub(crate) fn limit_window(&mut self, bytes: usize) {
+        (self.turn_bytes, self.allowance) = (bytes, bytes);
+        self.window.set_bytes_max(bytes);
+    }
+
+    /// Returns whether a command of `bytes` may go ahead at once. If not, it must be queued.
+    #[inline]
+    pub(crate) fn passes(&mut self, now: Micros, sender: Sender, bytes: usize) -> bool {
+        if self.last_sender.replace(sender).is_some_and(|last| last != sender) {
+            self.competing_until = Micros(now.0 + COMPETITION_US);
+        }
+        if !self.queue.is_empty() {
+            return false;
+        }
+        self.waiting_since = now;
+        let passes = self.allowance > 0;
+        self.allowance = self.allowance.saturating_sub(bytes);
+        passes
+    }
+
+    /// Queues a client's command, unless the queue is full. A further quarter of the limit is
+    /// reserved for light connections and for commands that free space.
+    pub(crate) fn push_local(&mut self, proposal: Proposal) -> Result<(), protocol::Error> {
+        let (client, cost) = (proposal.reply_to.client, proposal.command.len() + COMMAND_COST);
+        if let Some(excess) = self.queue.cost().checked_sub(self.cost_max) {
+            let own = self.backlogs.get(&client).map_or(0, |backlog| backlog.cost) + cost;
+            let is_exempt = own <= NEW_QUANTUM || proposal.room == SpaceNeed::Frees;
+            if !is_exempt || excess >= self.cost_max / 4 {
+                return Err(queue_full(self.cost_max));
+            }
+        }
+        let first = || Backlog { user: state::user_of(&proposal.command), cost: 0 };
+        let backlog = self.backlogs.entry(client).or_insert_with(first);
+        backlog.cost += cost;
+        self.queue.push(&[LOCAL, backlog.user, client.0], cost, Queued::Local(proposal));
+        Ok(())
+    }
+
+    /// Queues a forwarded command. The peer limits how many it has in flight.
+    pub(crate) fn push_forwarded(&mut self, requester: Requester, relay: Forward) {
+        let cost = relay.command_bytes() + COMMAND_COST;
+        self.queue.push(&[requester.peer.0], cost, Queued::Forwarded(requester, relay));
+    }
+
+    /// Whether queued commands may leave in this turn.
+    pub(crate) fn has_work(&self) -> bool {
+        self.allowance > 0 && !self.queue.is_empty()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Since when commands have been queued without any of them leaving.
+    pub(crate) fn waiting_since(&self) -> Option<Micros> {
+        (!self.queue.is_empty()).then_some(self.waiting_since)
+    }
+
+    /// Moves the next commands of one flow to `run`, which must be empty.
+    pub(crate) fn pop_run(&mut self, now: Micros, run: &mut Vec<Queued>) {
+        assert!(run.is_empty());
+        let cost = self.queue.pop_run(run);
+        self.allowance = self.allowance.saturating_sub(cost - run.len() * COMMAND_COST);
+        (self.waiting_since, self.has_dequeued) = (now, true);
+        if let Some(Queued::Local(proposal)) = run.first() {
+            let client = proposal.reply_to.client;
+            let backlog = self.backlogs.get_mut(&client).expect("the connection had commands");
+            backlog.cost -= cost;
+            if backlog.cost == 0 {
+                self.backlogs.remove(&client);
+            }
+        }
+    }
+
+    /// Returns whether queued commands have left since the last call.
+    pub(crate) fn take_has_dequeued(&mut self) -> bool {
+        std::mem::take(&mut self.has_dequeued)
+    }
+
+    /// Records commands that have received their position in the log.
+    pub(crate) fn place(&mut self, placed: Placed) {
+        self.window.place(placed);
+    }
+
+    /// Records the progress of a turn, and returns the bytes that this node has proposed or forwarded
+    /// and has not applied yet.
+    pub(crate) fn observe(&mut self, now: Micros, progress: Progress) -> usize {
+        if std::mem::replace(&mut self.leadership, progress.leadership) != progress.leadership {
+            self.window.clear();
+        }
+        self.window.advance(now, progress.applied, progress.unplaced_bytes)
+    }
+
+    /// Decides whether commands may leave in the next turn. None do if `is_blocked`. The window
+    /// applies only while flows compete.
+    pub(crate) fn plan_turn(&mut self, now: Micros, unapplied_bytes: usize, is_blocked: bool) {
+        let has_room = now >= self.competing_until || self.window.admits(now, unapplied_bytes);
+        self.allowance = if has_room && !is_blocked { self.turn_bytes } else { 0 };
+    }
+}
+
+fn queue_full(bytes_max: usize) -> protocol::Error {
+    let message = format!(
+        "node is overloaded: its queued writes have reached {bytes_max} bytes \
+         (--client-bytes-max); retry later"
+    );
+    protocol::Error::not_done(ErrorCode::TooManyRequests, message)
+        .with_retry_after_ms(RETRY_AFTER_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use protocol::IfNotLeader;
+    use state::{Command, Credential, Origin, encode_command, set_principal};
+
+    use super::*;
+    use crate::input::ReplyTo;
+
+    fn put(client: u64, user: u64, request: u64, bytes: usize) -> Proposal {
+        let (put, mut command) =
+            (Command::Put { key: "k".into(), value: vec![7; bytes].into() }, BytesMut::new());
+        encode_command(Origin::NONE, &put, &mut command);
+        if user != 0 {
+            set_principal(user, Credential::NONE, &mut command);
+        }
+        Proposal {
+            reply_to: ReplyTo::new(ClientId(client), request),
+            if_not_leader: IfNotLeader::Refuse,
+            command: command.freeze(),
+            room: SpaceNeed::Needs,
+            wait: None,
+            level: 0,
+        }
+    }
+
+    /// Returns the connection and request of each command that leaves in one turn.
+    fn turn(scheduler: &mut Scheduler) -> Vec<(u64, u64)> {
+        let (mut run, mut left) = (Vec::new(), Vec::new());
+        scheduler.plan_turn(Micros(0), 0, false);
+        while scheduler.has_work() {
+            scheduler.pop_run(Micros(0), &mut run);
+            left.extend(run.drain(..).map(|queued| match queued {
+                Queued::Local(Proposal { reply_to, .. }) => (reply_to.client.0, reply_to.request),
+                Queued::Forwarded(..) => unreachable!("no peer forwards commands"),
+            }));
+        }
+        left
+    }
+
+    /// Regression test: the replica took a burst of 200 MiB of values in one turn. The leader sent no
+    /// heartbeats during that turn, and the followers elected a new leader.
+    #[test]
+    fn command_burst_spans_several_turns() {
+        let (mut scheduler, sender) = (Scheduler::new(), Sender::Client(ClientId(1)));
+        for request in 0..5 {
+            let passes = scheduler.passes(Micros(0), sender, TURN_BYTES / 2);
+            assert_eq!(passes, request < 2);
+            if !passes {
+                scheduler.push_local(put(1, 0, request, TURN_BYTES / 2)).unwrap();
+            }
+        }
+        assert!(!scheduler.has_work());
+        assert_eq!(turn(&mut scheduler), [(1, 2), (1, 3)]);
+        scheduler.plan_turn(Micros(0), 0, false);
+        assert!(!scheduler.passes(Micros(0), sender, 1), "a command must not pass a queued one");
+        assert_eq!(turn(&mut scheduler), [(1, 4)]);
+    }
+
+    #[test]
+    fn user_with_many_connections_gets_no_more_than_a_user_with_one() {
+        let mut scheduler = Scheduler::new();
+        for request in 0..200 {
+            scheduler.push_local(put(1 + request % 10, 7, request, 8 << 10)).unwrap();
+            scheduler.push_local(put(0, 8, request, 8 << 10)).unwrap();
+        }
+        let left: Vec<_> = (0..6).flat_map(|_| turn(&mut scheduler)).collect();
+        let single = left.iter().filter(|(client, _)| *client == 0).count();
+        assert!(single.abs_diff(left.len() - single) <= 8, "{single} of {}", left.len());
+    }
+
+    #[test]
+    fn commands_of_a_connection_keep_their_order_when_its_user_changes() {
+        let mut scheduler = Scheduler::new();
+        for (request, user) in (0..).zip([7, 7, 7, 0, 8]) {
+            let bytes = if user == 7 { 60 << 10 } else { 1 };
+            scheduler.push_local(put(1, user, request, bytes)).unwrap();
+        }
+        assert_eq!(turn(&mut scheduler), [(1, 0), (1, 1), (1, 2), (1, 3), (1, 4)]);
+        assert!(scheduler.backlogs.is_empty());
+    }
+
+    #[test]
+    fn commands_of_closed_connections_are_bounded_and_leave_room_for_light_ones() {
+        let mut scheduler = Scheduler::new();
+        scheduler.limit_queue(1 << 20);
+        let heavy = (0..100).filter(|it| scheduler.push_local(put(*it, 0, 0, 64 << 10)).is_ok());
+        assert_eq!(heavy.count(), 16);
+        let release = Proposal { room: SpaceNeed::Frees, ..put(0, 0, 1, 1) };
+        assert!(scheduler.push_local(release).is_ok());
+        let light =
+            (1_000..1_100).filter(|it| scheduler.push_local(put(*it, 0, 0, 8 << 10)).is_ok());
+        assert_eq!(light.count(), 31);
+    }
+}

@@ -1,0 +1,303 @@
+//! Bounds the bytes that this node has proposed or forwarded, and has not applied yet.
+//!
+//! The order of those commands is final, so a new command waits for all of them. The bound is the
+//! measured throughput times a target latency. The target is a multiple of the *base latency*, which
+//! an entry has in an empty pipeline, so a slow disk or a long link gets a larger window.
+//!
+//! | Observation | Reaction |
+//! | --- | --- |
+//! | A round's throughput exceeds the estimate | The estimate takes that value |
+//! | A loaded round's latency exceeds the target | The estimate moves halfway to the throughput |
+//! | An entry is faster than the base latency | The base latency takes that value |
+//! | Two successive entries into an empty pipeline are slower | The base latency rises |
+//! | The window is full, and the base latency is old or far exceeded | The pipeline drains once |
+//!
+//! Without the drain, a slower disk could not be told from a longer queue.
+
+use std::collections::VecDeque;
+
+use raft::{LogIndex, Micros};
+
+/// The lowest target latency. A lower value favors light clients, and a higher one throughput.
+const TARGET_US_MIN: u64 = 12_000;
+/// The target latency in percent of the base latency. With group commit, an entry waits for up to
+/// two flushes, so a window below 200 could not grow.
+const TARGET_PERCENT: u64 = 250;
+/// The smallest window: two full entries.
+const BYTES_MIN: usize = 512 << 10;
+/// The largest window. It stays below Raft's limit on uncommitted bytes, at which the leader rejects
+/// the commands of every client.
+const BYTES_MAX: usize = 48 << 20;
+/// The assumed throughput until a measurement replaces it. It errs on the side of a large window.
+const BYTES_PER_SECOND_INITIAL: u64 = 128 << 20;
+/// The shortest interval over which the throughput is measured.
+const ROUND_US_MIN: u64 = 25_000;
+/// The interval between two drains, at least, and in target latencies. A drain idles the pipeline
+/// for about one base latency.
+const PROBE_INTERVAL_US_MIN: u64 = 1_000_000;
+const PROBE_INTERVAL_TARGETS: u64 = 20;
+/// An entry that takes this many target latencies makes the next drain due at once.
+const SUSPECT_TARGETS: u64 = 4;
+
+/// Commands of this node that have a position in the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Placed {
+    pub(crate) index: LogIndex,
+    pub(crate) bytes: usize,
+    /// When this node proposed or forwarded the commands.
+    pub(crate) since: Micros,
+}
+
+/// The limit on unapplied bytes, and the measurements behind it.
+#[derive(Debug)]
+pub(super) struct Window {
+    /// The unapplied entries, each with whether it entered an empty pipeline.
+    entries: VecDeque<(Placed, bool)>,
+    placed_bytes: usize,
+    /// The lowest latency since each of the last two entries into an empty pipeline.
+    base_us: [u64; 2],
+    bytes_per_second: u64,
+    round: Round,
+    /// Whether the pipeline has been empty since the last entry was placed.
+    was_empty: bool,
+    probe_at: Micros,
+    is_draining: bool,
+    bytes_max: usize,
+}
+
+/// The entries that were applied during one measurement.
+#[derive(Debug, Default)]
+struct Round {
+    began: Micros,
+    bytes: u64,
+    entries: u64,
+    latency_sum_us: u64,
+    /// Whether the pipeline held enough for its throughput to show its capacity.
+    is_loaded: bool,
+}
+
+impl Window {
+    pub(super) fn new() -> Window {
+        Window {
+            entries: VecDeque::new(),
+            placed_bytes: 0,
+            base_us: [0; 2],
+            bytes_per_second: BYTES_PER_SECOND_INITIAL,
+            round: Round::default(),
+            was_empty: true,
+            probe_at: Micros(0),
+            is_draining: false,
+            bytes_max: BYTES_MAX,
+        }
+    }
+
+    /// Caps the window, also below its usual minimum.
+    pub(super) fn set_bytes_max(&mut self, bytes: usize) {
+        self.bytes_max = bytes;
+    }
+
+    /// Records commands that have received their position in the log.
+    pub(super) fn place(&mut self, placed: Placed) {
+        self.placed_bytes += placed.bytes;
+        if let Some((last, _)) = self.entries.back_mut()
+            && last.index == placed.index
+        {
+            last.bytes += placed.bytes;
+            return;
+        }
+        let is_probe = std::mem::take(&mut self.was_empty);
+        if is_probe && self.is_round_over(placed.since) {
+            // Idle time must not count against the throughput.
+            self.round = Round { began: placed.since, ..Round::default() };
+        }
+        self.entries.push_back((placed, is_probe));
+    }
+
+    /// Forgets the placed commands after a leader change, because they may never be applied.
+    pub(super) fn clear(&mut self) {
+        self.entries.clear();
+        self.placed_bytes = 0;
+    }
+
+    /// Measures the entries up to `applied`, and returns the unapplied bytes. They include
+    /// `unplaced_bytes`, which are forwarded and have no position yet.
+    pub(super) fn advance(
+        &mut self,
+        now: Micros,
+        applied: LogIndex,
+        unplaced_bytes: usize,
+    ) -> usize {
+        let before = self.placed_bytes;
+        self.round.is_loaded |= before + unplaced_bytes >= BYTES_MIN;
+        while let Some(&(placed, is_probe)) = self.entries.front()
+            && placed.index <= applied
+        {
+            self.entries.pop_front();
+            self.placed_bytes -= placed.bytes;
+            self.measure(now, placed, is_probe);
+        }
+        if self.placed_bytes < before && self.is_round_over(now) {
+            self.end_round(now);
+        }
+        let unapplied_bytes = self.placed_bytes + unplaced_bytes;
+        if unapplied_bytes == 0 {
+            (self.was_empty, self.is_draining) = (true, false);
+        }
+        unapplied_bytes
+    }
+
+    /// Returns whether more commands may follow the unapplied ones. Starts a drain if one is due.
+    pub(super) fn admits(&mut self, now: Micros, unapplied_bytes: usize) -> bool {
+        let is_full = unapplied_bytes >= self.bytes();
+        self.is_draining |= is_full && now >= self.probe_at;
+        !is_full && !self.is_draining
+    }
+
+    fn bytes(&self) -> usize {
+        let bytes = self.bytes_per_second.saturating_mul(self.target_us()) / 1_000_000;
+        usize::try_from(bytes).unwrap_or(usize::MAX).max(BYTES_MIN).min(self.bytes_max)
+    }
+
+    fn target_us(&self) -> u64 {
+        let [previous, current] = self.base_us;
+        (previous.min(current) * TARGET_PERCENT / 100).max(TARGET_US_MIN)
+    }
+
+    fn is_round_over(&self, now: Micros) -> bool {
+        now.0 >= self.round.began.0 + self.target_us().max(ROUND_US_MIN)
+    }
+
+    fn measure(&mut self, now: Micros, placed: Placed, is_probe: bool) {
+        let (latency_us, [previous, current]) = (now.0 - placed.since.0, self.base_us);
+        if is_probe {
+            self.base_us = [current, latency_us];
+            let interval_us = PROBE_INTERVAL_US_MIN.max(PROBE_INTERVAL_TARGETS * self.target_us());
+            self.probe_at = Micros(now.0 + interval_us);
+        } else {
+            self.base_us = [previous, current.min(latency_us)];
+        }
+        if latency_us > SUSPECT_TARGETS * self.target_us() {
+            self.probe_at = now;
+        }
+        self.round.bytes += placed.bytes as u64;
+        self.round.entries += 1;
+        self.round.latency_sum_us += latency_us;
+    }
+
+    fn end_round(&mut self, now: Micros) {
+        let round = std::mem::replace(&mut self.round, Round { began: now, ..Round::default() });
+        let measured = round.bytes * 1_000_000 / (now.0 - round.began.0);
+        if measured > self.bytes_per_second {
+            self.bytes_per_second = measured;
+        } else if round.is_loaded && round.latency_sum_us > round.entries * self.target_us() {
+            self.bytes_per_second = self.bytes_per_second.midpoint(measured);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP_US: u64 = 250;
+
+    /// A model of the log: one flush at a time takes `flush_us`, plus the time to transfer its
+    /// bytes. It holds at most `flush_bytes`, or one entry, and commits `delay_us` after it ends.
+    #[derive(Clone, Copy, Debug)]
+    struct Device {
+        flush_us: u64,
+        flush_bytes: usize,
+        bytes_per_ms: u64,
+        delay_us: u64,
+    }
+
+    const FAST: Device =
+        Device { flush_us: 500, flush_bytes: 1 << 20, bytes_per_ms: 400_000, delay_us: 250 };
+    const SLOW_DISK: Device = Device { flush_us: 300_000, flush_bytes: 4 << 20, ..FAST };
+
+    /// A writer that always has another entry of `entry_bytes`.
+    struct Pipeline {
+        window: Window,
+        entry_bytes: usize,
+        now_us: u64,
+        last: u64,
+        flushed: u64,
+        flush_ends_us: u64,
+        /// When each flush commits, and its last entry.
+        commits: VecDeque<(u64, u64)>,
+        applied: u64,
+    }
+
+    impl Pipeline {
+        fn new(entry_bytes: usize) -> Pipeline {
+            let (window, commits) = (Window::new(), VecDeque::new());
+            let (now_us, last, flushed, flush_ends_us, applied) = Default::default();
+            Pipeline { window, entry_bytes, now_us, last, flushed, flush_ends_us, commits, applied }
+        }
+
+        /// Runs for `seconds`, and returns the applied entries and the mean of the unapplied ones.
+        fn run(&mut self, device: Device, seconds: u64, is_bounded: bool) -> (u64, u64) {
+            let (first, steps, mut waiting) = (self.applied, seconds * 1_000_000 / STEP_US, 0);
+            for _ in 0..steps {
+                self.now_us += STEP_US;
+                let now = Micros(self.now_us);
+                if self.commits.front().is_some_and(|(at_us, _)| *at_us <= now.0) {
+                    self.applied = self.commits.pop_front().unwrap().1;
+                }
+                let bytes = self.window.advance(now, LogIndex(self.applied), 0);
+                if if is_bounded { self.window.admits(now, bytes) } else { bytes < 64 << 20 } {
+                    self.last += 1;
+                    let (index, bytes) = (LogIndex(self.last), self.entry_bytes);
+                    self.window.place(Placed { index, bytes, since: now });
+                }
+                if now.0 >= self.flush_ends_us && self.flushed < self.last {
+                    let fitting = (device.flush_bytes / self.entry_bytes).max(1) as u64;
+                    let entries = fitting.min(self.last - self.flushed);
+                    let transfer_us =
+                        entries * self.entry_bytes as u64 * 1_000 / device.bytes_per_ms;
+                    self.flushed += entries;
+                    self.flush_ends_us = now.0 + device.flush_us + transfer_us;
+                    self.commits.push_back((self.flush_ends_us + device.delay_us, self.flushed));
+                }
+                waiting += self.last - self.applied;
+            }
+            (self.applied - first, waiting / steps)
+        }
+    }
+
+    #[test]
+    fn window_keeps_the_throughput_of_any_device_with_a_short_queue() {
+        let devices = [
+            (FAST, 20),
+            (Device { flush_us: 5_000, ..FAST }, 40),
+            (SLOW_DISK, 1_200),
+            (Device { delay_us: 50_000, ..FAST }, 180),
+            (Device { bytes_per_ms: 12_000, ..FAST }, 350),
+        ];
+        for (device, latency_ms_max) in devices {
+            for entry_bytes in [256 << 10, 1 << 20] {
+                let [(unbounded, _), (applied, waiting)] = [false, true].map(|is_bounded| {
+                    let mut pipeline = Pipeline::new(entry_bytes);
+                    pipeline.run(device, 8, is_bounded);
+                    pipeline.run(device, 20, is_bounded)
+                });
+                let latency_ms = waiting * 20_000 / applied;
+                let case = format!("{device:?}, {entry_bytes}: {applied} of {unbounded}");
+                assert!(100 * applied >= 95 * unbounded, "{case}");
+                assert!(latency_ms <= latency_ms_max, "{case}, {latency_ms} ms");
+            }
+        }
+    }
+
+    #[test]
+    fn window_follows_a_disk_that_slows_down_and_recovers() {
+        let mut pipeline = Pipeline::new(256 << 10);
+        let (fast, short) = pipeline.run(FAST, 2, true);
+        pipeline.run(SLOW_DISK, 6, true);
+        let (slow, _) = pipeline.run(SLOW_DISK, 10, true);
+        assert!(slow >= 460, "{slow} of 516 entries");
+        pipeline.run(FAST, 1, true);
+        let (applied, waiting) = pipeline.run(FAST, 2, true);
+        assert!(applied >= fast * 97 / 100 && waiting <= 2 * short, "{applied}, {waiting}");
+    }
+}
