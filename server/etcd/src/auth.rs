@@ -53,6 +53,7 @@ pub(crate) async fn authenticate(
     let ttl = call.options().token_ttl;
     let log_in = || auth::log_in(call.service(), call.address(), &name, &password, ttl);
     let token = call.retry_auth(log_in).await?;
+    call.adopt_token(&token).await;
     Ok(AuthenticateResponse { header: call.current_header(), token })
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use etcd_api::ResponseHeader;
 use protocol::Error;
 use service::auth::{AuthError, Identity};
+use service::listener::InUse;
 use service::{Handle, Op, Retry, Service};
 
 use crate::connection::Connection;
@@ -36,6 +37,7 @@ pub(crate) struct Call {
     /// The login token, without a `Bearer` prefix.
     token: Option<Bytes>,
     requires_leader: bool,
+    _in_use: Option<InUse>,
 }
 
 impl<'a> Metadata<'a> {
@@ -70,7 +72,8 @@ impl Call {
             let claims = connection.identities.claims(token.as_deref());
             Identity::admit_to_budget(&connection.service, claims, holder);
         }
-        Call { connection, token, requires_leader: metadata.requires_leader }
+        let requires_leader = metadata.requires_leader;
+        Call { _in_use: connection.begin_use(), connection, token, requires_leader }
     }
 
     pub(crate) fn service(&self) -> &Arc<Service> {
@@ -147,6 +150,12 @@ impl Call {
     pub(crate) async fn identity(&self) -> Result<Identity, AuthError> {
         let token = self.token.as_deref();
         self.connection.identities.identify(self.service(), token).await
+    }
+
+    /// Identifies the client by the token that it has just received, which upgrades its connection.
+    pub(crate) async fn adopt_token(&self, token: &str) {
+        // A failure is reported by the first call that carries the token.
+        self.connection.identities.identify(self.service(), Some(token.as_bytes())).await.ok();
     }
 
     /// Returns the client's identity if the connection has verified it, and it is still current.

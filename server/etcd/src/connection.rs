@@ -8,6 +8,7 @@ use etcd_api::ResponseHeader;
 use parking_lot::Mutex;
 use protocol::Error;
 use service::auth::Identity;
+use service::listener::{InUse, SlotHandle};
 use service::{Api, Handle, Op, Service, Source};
 use tls::CertificateDer;
 
@@ -39,20 +40,33 @@ impl Connection {
         service: Arc<Service>,
         options: Arc<Options>,
         metrics: Option<MetricsPage>,
-        address: Option<SocketAddr>,
+        client: Option<(SocketAddr, SlotHandle)>,
         certificate: Option<&CertificateDer<'_>>,
     ) -> Arc<Connection> {
-        let view = service.view();
+        let (view, address) = (service.view(), client.as_ref().map(|(address, _)| *address));
         Arc::new(Connection {
             memory: Memory::new(service.holder(Source { api: Api::Etcd, address })),
             service,
             options,
             metrics,
-            identities: Identities::new(address, certificate),
+            identities: Identities::new(client, certificate),
             cluster_id: short_cluster_id(view.cluster_id),
             member_id: view.node,
             multiplexers: Mutex::default(),
         })
+    }
+
+    /// Marks the connection as in use, so that it does not count as idle.
+    pub(crate) fn begin_use(&self) -> Option<InUse> {
+        self.identities.slot.as_ref().map(SlotHandle::begin_use)
+    }
+
+    /// Completes when the connection must close because its client has not logged in.
+    pub(crate) async fn login_overdue(&self) {
+        match &self.identities.slot {
+            Some(slot) => slot.login_overdue(|| self.service.requires_login()).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// The header of a response at `revision`.

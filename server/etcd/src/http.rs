@@ -79,6 +79,7 @@ pub(crate) async fn handle(
     connection: Arc<Connection>,
     request: Request<Requests<Bytes>>,
 ) -> Response<Body> {
+    let _in_use = connection.begin_use();
     // As in etcd, `OPTIONS` succeeds on every path. It is the default method of HAProxy's checks.
     // The response has no CORS headers, so it grants nothing to a web page.
     if request.method() == Method::OPTIONS {

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use service::auth::{AuthError, Claims, Identity};
+use service::listener::SlotHandle;
 use service::{ClientCertificate, Service};
 use tls::CertificateDer;
 
@@ -22,6 +23,8 @@ const TOKEN_BYTES_MAX: usize = 64;
 /// A cache of the verified identities of one connection's calls.
 pub(crate) struct Identities {
     pub(crate) address: Option<SocketAddr>,
+    /// The slot that a login upgrades; `None` for a connection without a socket.
+    pub(crate) slot: Option<SlotHandle>,
     certificate: Option<ClientCertificate>,
     /// The identity for each token, oldest first.
     verified: Mutex<VecDeque<(Option<Bytes>, Identity)>>,
@@ -30,11 +33,12 @@ pub(crate) struct Identities {
 impl Identities {
     /// Creates the cache of a connection. The TLS handshake must have verified `certificate`.
     pub(crate) fn new(
-        address: Option<SocketAddr>,
+        client: Option<(SocketAddr, SlotHandle)>,
         certificate: Option<&CertificateDer<'_>>,
     ) -> Identities {
         let certificate = certificate.and_then(ClientCertificate::parse);
-        Identities { address, certificate, verified: Mutex::default() }
+        let (address, slot) = client.unzip();
+        Identities { address, slot, certificate, verified: Mutex::default() }
     }
 
     /// Returns the token in a call's `token` or `authorization` header. A cached token is shared
@@ -64,6 +68,9 @@ impl Identities {
         let claims = self.claims(token);
         // Box the future, so that this rare step does not enlarge the future of every call.
         let identity = Box::pin(Identity::verify(service, claims)).await?;
+        if let Some(slot) = &self.slot {
+            identity.upgrade_connection(service, slot)?;
+        }
         if token.is_none_or(|token| token.len() <= TOKEN_BYTES_MAX) {
             self.insert(token, identity.clone());
         }

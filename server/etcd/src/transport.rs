@@ -97,7 +97,7 @@ impl Server {
         incoming: Incoming,
         mut slot: ConnectionSlot,
     ) -> io::Result<()> {
-        let address = Some(incoming.remote_address());
+        let address = incoming.remote_address();
         let (mut stream, lacks_tls) = match incoming.handshake().await? {
             Arrival::Taken(stream) => (stream, false),
             Arrival::Bare(stream) => (Stream::Plain(stream), true),
@@ -115,29 +115,34 @@ impl Server {
             .await;
         }
         let certificate = stream.certificate().cloned();
+        let service = if protocol == Protocol::Http1 {
+            self.phase.read().service()
+        } else {
+            // Delay the HTTP/2 handshake, so that a gRPC client sends its calls to other nodes
+            // instead of having them fail on this node.
+            Ok(timeout(STARTUP_TIMEOUT, started(&self.phase)).await?)
+        };
         let class =
             if certificate.is_some() { EvictionClass::Known } else { EvictionClass::Nobody };
-        slot.admit(class).map_err(io::Error::other)?;
-        slot.count_accepted();
-        let connect = |service| {
-            Connection::new(
-                service,
-                Arc::clone(&self.options),
-                self.metrics.clone(),
-                address,
-                certificate.as_ref(),
-            )
-        };
-        if protocol == Protocol::Http1 {
-            let (service, _open) = (self.phase.read().service(), self.connections.subscribe());
-            let socket = Socket::new(stream, input.freeze());
-            return Box::pin(http1::serve(socket, service.map(connect))).await;
+        if certificate.is_some() || service.as_ref().is_ok_and(|it| it.requires_login()) {
+            // Only the client's first call shows who it is.
+            slot.admit_before_login(class);
+        } else {
+            slot.admit(class).map_err(io::Error::other)?;
         }
-        // Delay the HTTP/2 handshake, so that a gRPC client sends its calls to other nodes instead
-        // of having them fail on this node.
-        let service = timeout(STARTUP_TIMEOUT, started(&self.phase)).await?;
+        slot.count_accepted();
+        let connection = service.map(|service| {
+            let (options, metrics) = (Arc::clone(&self.options), self.metrics.clone());
+            let client = Some((address, slot.handle().clone()));
+            Connection::new(service, options, metrics, client, certificate.as_ref())
+        });
         let _open = self.connections.subscribe();
-        Box::pin(http2::serve(stream, input, connect(service))).await
+        match connection {
+            Ok(connection) if protocol == Protocol::Http2 => {
+                Box::pin(http2::serve(stream, input, connection)).await
+            }
+            _ => Box::pin(http1::serve(Socket::new(stream, input.freeze()), connection)).await,
+        }
     }
 }
 

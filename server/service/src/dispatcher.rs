@@ -29,7 +29,7 @@ use crate::api::sink::ReplySink;
 use crate::api::source::Source;
 use crate::authenticator::Caller;
 use crate::clients::{ClientRegistration, Closing};
-use crate::limits::budget::{BudgetShare, Held, Holder, Pool, SMALL_BYTES, Traffic, Work};
+use crate::limits::budget::{BudgetShare, Held, Holder, Pool, SMALL_BYTES, Traffic};
 use crate::limits::inline_slots::Load;
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
@@ -501,16 +501,6 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn unwritten_bytes_max(&self) -> usize {
         if self.share.is_nearly_full() { SMALL_BYTES } else { UNWRITTEN_BYTES_MAX }
-    }
-
-    /// Returns true if the node's queue is full, so that another request would wait too long.
-    /// `work` selects the read queue or the write queue.
-    pub(crate) fn is_overloaded(&self, work: Work) -> bool {
-        let waiting = match work {
-            Work::Read => self.inflight.reads + self.unconfirmed.len(),
-            Work::Write => self.inflight.requests - self.inflight.reads,
-        };
-        self.share.is_queue_full(work, waiting)
     }
 
     /// Fails if the connection has reached its limit on blocking lock acquisitions and waiting

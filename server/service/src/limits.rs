@@ -10,3 +10,4 @@ pub mod budget;
 pub mod connection_slots;
 pub mod counters;
 pub mod inline_slots;
+pub mod pacing;

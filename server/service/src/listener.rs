@@ -18,7 +18,7 @@ use crate::native;
 use crate::service::Service;
 
 use crate::limits::connection_slots::ConnectionSlots;
-pub use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
+pub use crate::limits::connection_slots::{ConnectionSlot, EvictionClass, InUse, SlotHandle};
 
 /// The interval at which [`started`] checks the phase.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -108,8 +108,8 @@ impl Acceptor {
         loop {
             let (incoming, serve) = (listener.accept().await, serve.clone());
             let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
-            self.slots.serve(id, move |slot| async move {
-                let from = incoming.remote_address();
+            let from = incoming.remote_address();
+            self.slots.serve((id, from.ip()), move |slot| async move {
                 if let Err(error) = serve(incoming, slot).await {
                     tracing::debug!(%error, %from, client = id.0, "client connection closed");
                 }

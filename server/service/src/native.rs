@@ -17,7 +17,7 @@ use self::task::Task;
 use crate::access::login::Credentials;
 use crate::api::source::{Api, Source};
 use crate::authenticator::{Caller, ClientCertificate};
-use crate::limits::connection_slots::{ConnectionSlot, EvictionClass};
+use crate::limits::connection_slots::ConnectionSlot;
 use crate::service::Service;
 
 mod connection;
@@ -37,6 +37,9 @@ pub(crate) use self::connection::STALLS_MAX;
 pub use self::frames::Frames;
 pub use self::handshake::{accept_tls, answer_hello, reject};
 
+/// The name in the handshake of the `holdfast` command.
+const CLI_NAME: &str = "holdfast";
+
 /// Serves a native-protocol connection, from the client's hello frame until either side closes it.
 /// The caller only needs to log a returned error.
 pub async fn serve(
@@ -53,13 +56,14 @@ pub async fn serve(
     if probe::is_probe(&stream, &first) {
         return Box::pin(probe::serve((stream, input), first, slot, &service)).await;
     }
-    let caller = match &first {
-        // Boxed, so that the task does not keep the login's memory for the whole connection.
-        Ok(frame) => Box::pin(log_in(&service, &stream, frame.body.clone(), &mut slot)).await,
-        Err(_) => Ok(Caller::Nobody),
-    };
     let hello =
         first.as_ref().ok().and_then(|it| Hello::decode(it.header.kind, it.body.clone()).ok());
+    let name = hello.map(|hello| hello.client).unwrap_or_default();
+    let caller = match &first {
+        // Boxed, so that the task does not keep the login's memory for the whole connection.
+        Ok(frame) => Box::pin(log_in(&service, &stream, frame.body.clone(), &name, &slot)).await,
+        Err(_) => Ok(Caller::Nobody),
+    };
     let welcome = |hello: &_| match &caller {
         Ok(_) => service.welcome(hello),
         Err(error) => Err(error.clone()),
@@ -68,9 +72,9 @@ pub async fn serve(
         return Ok(());
     }
     let mut connection = Connection::new(&service, caller.unwrap_or_default(), input);
-    connection.set_client_name(&hello.map(|hello| hello.client).unwrap_or_default());
+    connection.set_client_name(&name);
     connection.dispatcher.set_source(source_of(&stream));
-    Box::new(Task { connection, stream }).run().await
+    Box::new(Task { connection, stream, slot: slot.handle().clone() }).run().await
 }
 
 /// Authenticates the sender of `hello`, and admits the connection under the node's connection
@@ -79,7 +83,8 @@ async fn log_in(
     service: &Service,
     stream: &Stream,
     hello: Bytes,
-    slot: &mut ConnectionSlot,
+    client_name: &str,
+    slot: &ConnectionSlot,
 ) -> Result<Caller, Error> {
     let credentials = Credentials {
         login: Login::of_hello(hello)?,
@@ -88,8 +93,12 @@ async fn log_in(
         is_tls: matches!(stream, Stream::Tls(_)),
     };
     let caller = service.authenticate(credentials).await?;
-    let is_anonymous = caller == Caller::Nobody;
-    slot.admit(if is_anonymous { EvictionClass::Nobody } else { EvictionClass::Known })?;
+    if client_name == CLI_NAME && !service.requires_login() {
+        // Without authentication, only its name tells an operator's command from an application.
+        slot.handle().admit(caller.eviction_class(), true)?;
+    } else {
+        service.admit_connection(slot.handle(), &caller)?;
+    }
     slot.count_accepted();
     Ok(caller)
 }

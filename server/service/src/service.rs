@@ -22,6 +22,7 @@ use crate::api::source::Source;
 use crate::authenticator::Authenticator;
 use crate::clients::{Clients, Closing, closed};
 use crate::inbox::Inbox;
+use crate::limits::admission::Shares;
 use crate::limits::budget::{Budget, ClientUsage, Holder, Reservation};
 use crate::limits::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
@@ -119,6 +120,8 @@ pub struct Service {
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) budget: Arc<Budget>,
+    /// The connections that compete for the read queue and for the write queue.
+    pub(crate) shares: [Arc<Shares>; 2],
     pub(crate) gate: Arc<Mutex<MembershipGate>>,
     pub(crate) inline_slots: InlineSlots,
     pub(crate) authenticator: Authenticator,
@@ -146,6 +149,7 @@ impl Service {
             inbox,
             clients,
             budget,
+            shares: Default::default(),
             gate,
             inline_slots,
             authenticator: Authenticator::default(),

@@ -20,7 +20,8 @@ pub(crate) use decoded::peek_command;
 pub use decoded::{DecodedCommand, NewItem, open_command};
 pub use error::EntryError;
 pub use layout::{
-    encode_command, encode_command_ref, encode_transaction, set_principal, strip_credential, user_of,
+    encode_command, encode_command_ref, encode_transaction, set_principal, strip_credential,
+    user_of,
 };
 pub use reader::{Compaction, EntryReader, time_of};
 

@@ -11,9 +11,11 @@ use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use protocol::frame;
 use service::Service;
+use service::authenticator::Caller;
 use service::clients::closed;
 use service::incoming::{Incoming, Listener};
-use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, wrong_port};
+use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, SlotHandle, wrong_port};
+use service::pacing::Pacer;
 use service::socket::{finish, limit_unsent_bytes};
 use tls::{Arrival, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -84,14 +86,22 @@ impl Server {
         let mut random = [0; 32];
         getrandom::fill(&mut random).map_err(|_| io::Error::other("no random bytes"))?;
         let peer = Peer::new(&service, address, stream.certificate(), random);
-        let class =
-            if peer.subject.is_some() { EvictionClass::Known } else { EvictionClass::Nobody };
-        slot.admit(class).map_err(io::Error::other)?;
+        let must_log_in = self.options.requires_sasl
+            || peer.caller == Caller::Nobody
+                && !self.options.admits_anonymous
+                && service.requires_login();
+        if must_log_in {
+            // The connection closes by itself unless the client logs in within 10 s.
+            slot.admit_before_login(peer.caller.eviction_class());
+        } else {
+            service.admit_connection(slot.handle(), &peer.caller).map_err(io::Error::other)?;
+        }
+        let _in_use = slot.handle().begin_use();
         slot.count_accepted();
         let shared = (Arc::clone(&self.options), Arc::clone(&self.counters));
         let mut connection = Connection::new(&service, shared, &peer, self.now_ms());
         connection.buffers().0.extend_from_slice(&first);
-        let client = (&mut connection, &mut slot);
+        let client = (&mut connection, slot.handle());
         match &mut stream {
             Stream::Plain(stream) => self.run(&service, client, stream.split()).await?,
             Stream::Tls(stream) => self.run(&service, client, tokio::io::split(stream)).await?,
@@ -118,21 +128,28 @@ impl Server {
     async fn run(
         &self,
         service: &Service,
-        (connection, slot): (&mut Connection, &mut ConnectionSlot),
+        (connection, slot): (&mut Connection, &SlotHandle),
         (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
         let (queue, mut closing) = (connection.queue(), service.closing());
         let (mut ended, mut timer) = (pin!(closed(&mut closing)), pin!(sleep_until(self.started)));
         let (mut read_bytes, mut is_unflushed) = (0, false);
+        let (mut pacer, mut has_sasl_login) = (Pacer::default(), false);
         loop {
             connection.process(self.now_ms());
             if connection.is_closed() {
                 return Ok(());
             }
+            // SASL counts only once the client is admitted, because a cluster may need a user too.
+            if !has_sasl_login && connection.is_admitted() && connection.has_sasl_login() {
+                has_sasl_login = true;
+                slot.admit(EvictionClass::Known, false).map_err(io::Error::other)?;
+            }
+            slot.set_has_session(connection.is_admitted());
             if let Some(credentials) = connection.take_login() {
                 let caller = Box::pin(service.authenticate(credentials)).await;
-                if caller.is_ok() {
-                    slot.admit(EvictionClass::Known).map_err(io::Error::other)?;
+                if let Ok(caller) = &caller {
+                    service.admit_connection(slot, caller).map_err(io::Error::other)?;
                 }
                 connection.logged_in(caller);
                 continue;
@@ -156,12 +173,15 @@ impl Server {
                     connection.process(self.now_ms());
                     return Ok(());
                 }
-                written = write_some(&mut write, output, &mut is_unflushed), if has_output => written?,
+                written = write_some(&mut write, output, &mut is_unflushed), if has_output => {
+                    pacer.advance(written?).await;
+                }
                 read = read.read_buf(input), if wants_input => {
                     read_bytes = read?;
                     if read_bytes == 0 {
                         return Ok(());
                     }
+                    pacer.advance(read_bytes).await;
                 }
                 () = queue.ready() => {}
                 () = &mut timer => {}
@@ -174,21 +194,23 @@ impl Server {
     }
 }
 
-/// Writes some of the output, and flushes the TLS layer. This function is cancel safe.
+/// Writes some of the output, and flushes the TLS layer. Returns the number of bytes. This function
+/// is cancel safe.
 async fn write_some(
     write: &mut (impl AsyncWrite + Unpin),
     output: &mut BytesMut,
     is_unflushed: &mut bool,
-) -> io::Result<()> {
+) -> io::Result<usize> {
+    let mut bytes = 0;
     if output.has_remaining() {
         let is_large = output.capacity() > OUTPUT_BYTES_KEPT;
         *is_unflushed = true;
-        write.write_buf(output).await?;
+        bytes = write.write_buf(output).await?;
         if is_large && output.is_empty() {
             *output = BytesMut::new();
         }
     }
     write.flush().await?;
     *is_unflushed = false;
-    Ok(())
+    Ok(bytes)
 }

@@ -1,14 +1,17 @@
 //! Many or greedy clients cannot exhaust a node's file descriptors, memory or time.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddrV4, TcpStream};
+use std::process::Command;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use kit::cluster::Cluster;
+use kit::cluster::{Cluster, Port};
 use protocol::{Consistency, Hello, Request, frame};
-use tests::cluster::{Observe, WAIT_TIMEOUT};
+use tests::cluster::{Observe, WAIT_TIMEOUT, until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpSocket;
 
 use super::{STABLE, Shell, check_history, loaded, nodes, run};
 
@@ -32,6 +35,50 @@ fn log_grows_while_more_clients_connect_than_there_are_descriptors() {
         let warning = "--connections-max 10000 is too high for the limit of 320 open files";
         assert!(log.contains(warning) && log.contains("at most 64 clients"), "{log}");
         assert!(cluster.stop(1).success());
+    });
+}
+
+/// Opens a ZooKeeper session from the loopback address `127.0.0.HOST`, unless the node refuses it.
+async fn zookeeper_session(node: SocketAddrV4, host: u8) -> std::io::Result<tokio::net::TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(([127, 0, 0, host], 0).into())?;
+    let mut stream = socket.connect(node.into()).await?;
+    // The length, the protocol version and the last zxid; a timeout of 40 s; no session or password.
+    let handshake: [&[u8]; 6] =
+        [&[0, 0, 0, 44], &[0; 12], &[0, 0, 0x9c, 0x40], &[0; 8], &[0, 0, 0, 16], &[0; 16]];
+    stream.write_all(&handshake.concat()).await?;
+    stream.read_exact(&mut [0; 40]).await?;
+    Ok(stream)
+}
+
+/// Regression test: one host that leaked sessions took every connection. It locked out the other
+/// hosts on all ports, and `holdfast status`.
+#[test]
+fn host_that_leaks_sessions_locks_out_neither_other_hosts_nor_the_operator() {
+    run(async {
+        let layout = nodes(1).listen(Port::Zookeeper).flags(["--connections-max", "8"]);
+        let port = layout.address(1, Port::Zookeeper);
+        let mut cluster = Cluster::start(layout);
+        cluster.wait_until_ready(1);
+        let mut leaked = Vec::new();
+        until("the sessions fill the node", async || {
+            leaked.extend(zookeeper_session(port, 1).await);
+            leaked.len() == 8
+        })
+        .await;
+        assert!(zookeeper_session(port, 1).await.is_err());
+        let mut status = Command::new(kit::server_binary());
+        let status = status.args(["status", "--endpoints", &cluster.endpoint(1)]).output().unwrap();
+        assert!(status.status.success(), "{status:?}");
+        let is_open = |it: &&tokio::net::TcpStream| {
+            it.try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        };
+        assert_eq!(leaked.iter().filter(is_open).count(), 8);
+        let _other = zookeeper_session(port, 2).await.unwrap();
+        until("one leaked session yields", async || leaked.iter().filter(is_open).count() == 7)
+            .await;
+        assert!(cluster.stop(1).success());
+        assert!(cluster.log(1).contains("limit of 8 connections (--connections-max)"));
     });
 }
 

@@ -71,6 +71,7 @@ pub(super) async fn serve(
         result = served.as_mut() => return result.map_err(io::Error::other),
         error = connection.memory.eviction() => return Err(error),
         _ = closed(&mut closing) => served.as_mut().graceful_shutdown(),
+        () = connection.login_overdue() => served.as_mut().graceful_shutdown(),
     }
     timeout(DRAIN_TIMEOUT, served).await?.map_err(io::Error::other)
 }

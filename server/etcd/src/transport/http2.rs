@@ -69,8 +69,8 @@ enum Turn {
     Move(Move),
 }
 
-/// Serves a connection until the client closes it or the replica begins to stop. `input` holds the
-/// bytes that were already read.
+/// Serves a connection until the client closes it, its login is overdue, or the replica begins to
+/// stop. `input` holds the bytes that were already read.
 pub(super) async fn serve(
     stream: Stream,
     input: BytesMut,
@@ -79,12 +79,14 @@ pub(super) async fn serve(
     let memory = Arc::clone(&connection.memory);
     let (mut stopping, mut eviction) =
         (pin!(connection.service.stopping()), pin!(memory.eviction()));
-    let mut task = Box::new(Task::new(Wire::new(stream, input), connection));
+    let mut overdue = pin!(connection.login_overdue());
+    let mut task = Box::new(Task::new(Wire::new(stream, input), Arc::clone(&connection)));
     loop {
         let next = tokio::select! {
             biased;
             () = &mut stopping => break,
             error = &mut eviction => return task.abort(error),
+            () = &mut overdue => break,
             next = task.run() => next?,
         };
         let Move::Inline(slot) = next else { return task.close().await };

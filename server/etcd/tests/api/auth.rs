@@ -97,6 +97,26 @@ pub(crate) async fn enable(cluster: &Cluster) -> Client {
     client
 }
 
+/// Regression test: connections without a login locked out the clients that log in with a password,
+/// and a logged-in client's watch was evicted like an anonymous connection.
+#[tokio::test]
+async fn login_gains_a_slot_at_the_connection_limit_and_an_administrator_needs_none() {
+    let cluster = Cluster::with_connections_max(2).await;
+    let watcher = log_in(&enable(&cluster).await, "app").await;
+    let (mut stream, _) = watch(&watcher, "app/".into(), "app0").await;
+    let anonymous = cluster.client(1).await;
+    status(&anonymous).await;
+    let writer = log_in(&cluster.client(1).await, "app").await;
+    writer.put("app/key", "").await.unwrap();
+    assert_eq!(stream.next().await.unwrap().unwrap().events.len(), 1);
+
+    let surplus = log_in(&cluster.client(1).await, "app").await;
+    assert_eq!(keys(&surplus, "app/key".into(), "").await, Err(errors::TOO_MANY_REQUESTS));
+    let root = log_in(&cluster.client(1).await, "root").await;
+    root.put("app/key", "").await.unwrap();
+    assert_eq!(stream.next().await.unwrap().unwrap().events.len(), 1);
+}
+
 #[tokio::test]
 async fn users_are_enforced_only_between_enable_and_disable() {
     let (cluster, client) = single_node().await;

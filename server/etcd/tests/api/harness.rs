@@ -62,7 +62,21 @@ impl Cluster {
         Cluster::serve(simulated, nodes, Options::default()).await
     }
 
+    /// Starts one node that admits `max` connections.
+    pub(crate) async fn with_connections_max(max: usize) -> Cluster {
+        Cluster::serve_upto(simulated::Cluster::start(1), 1, Options::default(), max).await
+    }
+
     async fn serve(simulated: simulated::Cluster, nodes: u64, options: Options) -> Cluster {
+        Cluster::serve_upto(simulated, nodes, options, 1_000).await
+    }
+
+    async fn serve_upto(
+        simulated: simulated::Cluster,
+        nodes: u64,
+        options: Options,
+        connections_max: usize,
+    ) -> Cluster {
         let (mut addresses, mut phases, mut tasks) = (Vec::new(), Vec::new(), JoinSet::new());
         for id in 1..=nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -79,7 +93,7 @@ impl Cluster {
             tasks.spawn(Upkeep::new(Arc::clone(simulated.service(id)), Some(attributes)).run());
             let server = Server::new(options, phase, None);
             let listener = Listener::new("etcd", vec![(listener, Port::default())]);
-            tasks.spawn(server.accept(listener, Acceptor::new(1_000, Arc::default())));
+            tasks.spawn(server.accept(listener, Acceptor::new(connections_max, Arc::default())));
             addresses.push(address);
         }
         let simulated = Arc::new(Mutex::new(simulated));

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::{Error, ErrorCode, Login};
-use state::State;
+use state::{Permission, State};
 use tokio::time::sleep;
 
 use crate::api::source::Source;
@@ -13,6 +13,7 @@ use crate::authenticator::{
     Caller, CertificateRule, ClientCertificate, Disclosure, REJECTION_DELAY, permissions_changed,
     users_not_loaded,
 };
+use crate::limits::connection_slots::{EvictionClass, SlotHandle};
 use crate::service::Service;
 
 /// How long the node tries to catch up with the leader before it rejects a login, before
@@ -36,6 +37,13 @@ pub struct Credentials {
     pub source: Source,
 }
 
+impl Caller {
+    /// The class of this caller's connections.
+    pub fn eviction_class(&self) -> EvictionClass {
+        if *self == Caller::Nobody { EvictionClass::Nobody } else { EvictionClass::Known }
+    }
+}
+
 impl Service {
     /// While authentication is disabled, admits only the certificates of the user `name` and of the
     /// built-in administrator. Requires: no client has connected, and this is the first call.
@@ -54,6 +62,22 @@ impl Service {
     pub fn identify_certificate(&self, source: Source, certificate: &ClientCertificate) -> Caller {
         let access_control = self.replica.state.read().access_control().clone();
         self.authenticator.identify(source, certificate, &access_control)
+    }
+
+    /// Returns whether authentication is enabled, as far as this node knows.
+    pub fn requires_login(&self) -> bool {
+        self.replica.state.read().access_control().is_enforced()
+    }
+
+    /// Gives a connection the slot that `caller` is entitled to, after its handshake or a login. Fails
+    /// if the node has reached its connection limit, and no other connection must yield.
+    pub fn admit_connection(&self, slot: &SlotHandle, caller: &Caller) -> Result<(), Error> {
+        let state = self.replica.state.read();
+        let (user, access_control) = (caller.clone().user_id(&state), state.access_control());
+        let is_administrator = *caller == Caller::Administrator
+            || user != 0 && access_control.permits(user, &Permission::ADMIN);
+        drop(state);
+        slot.admit(caller.eviction_class(), is_administrator)
     }
 
     /// Decides when a front end may tell a client the result of a SASL exchange, which the front

@@ -15,6 +15,7 @@ use crate::audit::{self, UNKNOWN_USER};
 use crate::authenticator::{Caller, ClientCertificate};
 use crate::handle::Handle;
 use crate::limits::budget::Holder;
+use crate::limits::connection_slots::SlotHandle;
 use crate::service::Service;
 
 /// The credentials that a client presented with a call.
@@ -77,6 +78,19 @@ impl Identity {
     /// same user and credential.
     pub fn is_same_caller(&self, other: &Identity) -> bool {
         self.caller() == other.caller()
+    }
+
+    /// Upgrades the connection on which this identity has logged in; see
+    /// [`Service::admit_connection`].
+    pub fn upgrade_connection(
+        &self,
+        service: &Service,
+        slot: &SlotHandle,
+    ) -> Result<(), AuthError> {
+        if *self.caller() != Caller::Nobody {
+            service.admit_connection(slot, self.caller())?;
+        }
+        Ok(())
     }
 
     /// Opens a connection. If the user is deleted or changes its password, the connection's

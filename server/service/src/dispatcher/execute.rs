@@ -128,6 +128,29 @@ impl<S: ReplySink> Dispatcher<S> {
         Ok(())
     }
 
+    /// Returns true if the node's queue is full, and this connection has used its share of it. `work`
+    /// selects the read queue or the write queue.
+    #[inline]
+    pub(crate) fn is_overloaded(&mut self, work: Work) -> bool {
+        let waiting = match work {
+            Work::Read => self.inflight.reads + self.unconfirmed.len(),
+            Work::Write => self.inflight.requests - self.inflight.reads,
+        };
+        self.share.is_queue_full(work, waiting) && self.has_used_share(work, waiting)
+    }
+
+    #[cold]
+    fn has_used_share(&mut self, work: Work, waiting: usize) -> bool {
+        let (user, limit) = (self.authorizer.user(), self.service.budget.waiting_max(work));
+        let claim = &mut self.inflight.claims[work as usize];
+        self.service.shares[work as usize].is_exceeded(claim, user, waiting as u64, limit)
+    }
+
+    /// Whether the connection has no unanswered request and no watch.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.requests() + self.inflight.waiting_watches == 0
+    }
+
     /// Takes the command that was just encoded, and adds the client's identity to the command.
     /// `level` is the command's minimum feature level. Also returns the level that the command
     /// needs with the identity.

@@ -15,7 +15,7 @@ use state::{HISTORY_LEVEL, LoadedValues, encode_raise};
 use super::reads::LOCKED_BYTES;
 use super::*;
 use crate::api::watch_policy::WatchPolicy;
-use crate::limits::budget::Budget;
+use crate::limits::budget::{Budget, Work};
 use crate::limits::inline_slots::InlineSlots;
 use crate::native::{Connection, STALLS_MAX};
 use crate::service::{ReplicaView, ServiceOptions};

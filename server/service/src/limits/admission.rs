@@ -2,9 +2,10 @@
 //!
 //! Without a limit, an overloaded node would queue requests until all of them time out. This module
 //! measures the node's throughput while it is busy, and sets the limit so that an admitted request
-//! waits at most half a second. Requests over the limit are rejected immediately with a retryable
-//! error. Only linearizable reads and requests that store data are limited. Others, such as
-//! deletes, keep-alives, watches and cluster administration, are exempt.
+//! waits at most half a second. At the limit, the requests of a connection that has used its share
+//! are rejected immediately with a retryable error. Only linearizable reads and requests that store
+//! data are limited. Others, such as deletes, keep-alives, watches and cluster administration, are
+//! exempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +14,11 @@ use raft::Micros;
 use support::clock::Clock;
 use tokio::time::{MissedTickBehavior, interval};
 
+pub(crate) use self::shares::{Claim, Shares};
 use crate::limits::budget::{Budget, Work};
 use crate::limits::counters::ClientCounters;
+
+mod shares;
 
 /// Target for the longest queueing delay of an admitted request.
 const QUEUE_DELAY_US_MAX: u64 = 500_000;
@@ -88,7 +92,7 @@ pub async fn adjust_limits(budget: Arc<Budget>, counters: Arc<ClientCounters>, c
                 tracing::warn!(
                     waiting,
                     requests_max,
-                    "node is overloaded: rejecting some {}",
+                    "node is overloaded: rejecting some {} of the clients with the most requests",
                     work.name()
                 );
             }

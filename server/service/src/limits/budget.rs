@@ -217,6 +217,11 @@ impl Budget {
         self.waiting[work as usize].load(Ordering::Relaxed)
     }
 
+    /// Returns the limit on waiting requests of one kind.
+    pub fn waiting_max(&self, work: Work) -> u64 {
+        self.waiting_max[work as usize].load(Ordering::Relaxed)
+    }
+
     /// Sets the limit on waiting requests of one kind.
     pub fn set_waiting_max(&self, work: Work, waiting_max: u64) {
         self.waiting_max[work as usize].store(waiting_max, Ordering::Relaxed);

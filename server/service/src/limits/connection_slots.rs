@@ -1,97 +1,83 @@
-//! Enforces the connection limit, and chooses the connection to evict when the limit is reached.
+//! Enforces the connection limit of a node, which all its client ports share.
 //!
-//! Connections that have not completed the handshake are evicted first, so that idle sockets cannot
-//! lock clients out. Anonymous connections are evicted next, but only for an authenticated client.
-//! Within a class, the oldest connection is evicted first.
+//! The [table](self::table) chooses the connection that yields at the limit. A connection without a
+//! slot is a *guest*: it may complete its handshake and log in, and then gets a slot or an error. An
+//! administrator takes a reserved place instead, and so evicts no client.
 
-use std::collections::BTreeMap;
+use std::future::pending;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use protocol::{Error, ErrorCode};
+use raft::Micros;
 use replica::ClientId;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until};
 
-use crate::limits::counters::{ClientCounters, Rejection};
+use self::activity::Activity;
+pub use self::activity::InUse;
+pub use self::table::EvictionClass;
+use self::table::{Entry, Table};
+use crate::limits::counters::{ClientCounters, RateLimiter, Rejection};
 
-/// Maximum number of extra connections beyond the connection limit. They are accepted so that they
-/// can authenticate or receive an error. Beyond this number, the oldest extra connection is
-/// evicted.
+mod activity;
+mod table;
+
+/// Maximum number of connections beyond the limit: guests and administrators.
 const OVERFLOW_MAX: usize = 64;
-
-/// How far a connection has authenticated. Lower classes are evicted first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum EvictionClass {
-    /// Accepted over the connection limit, and has not completed the handshake.
-    Guest,
-    /// Within the connection limit, but has not sent its handshake.
-    Unknown,
-    /// Completed the handshake anonymously.
-    Nobody,
-    /// Authenticated, or being authenticated.
-    Known,
-}
+/// How many of the connections beyond the limit may be administrators.
+const RESERVED_MAX: usize = 16;
+/// How long a guest may take to log in.
+const GUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection that must log in may stay idle without a login.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Minimum interval between two warnings about the limit.
+const WARNING_INTERVAL_US: u64 = 10_000_000;
 
 /// Enforces a node's connection limit: each admitted connection holds one slot.
 #[derive(Debug)]
 pub struct ConnectionSlots {
     max: usize,
     counters: Arc<ClientCounters>,
-    table: Mutex<Table>,
+    table: Mutex<Table<Task>>,
+    created: Instant,
+    warnings: RateLimiter,
 }
 
-/// The connection tasks, in eviction order.
-#[derive(Debug, Default)]
-struct Table {
-    tasks: BTreeMap<(EvictionClass, ClientId), AbortHandle>,
-    overflow: usize,
+/// The task that serves a connection.
+#[derive(Debug)]
+struct Task {
+    abort: AbortHandle,
+    activity: Arc<Activity>,
 }
 
-impl Table {
-    /// Returns whether a slot is available for a connection of `class`, evicting a connection of a
-    /// lower class if necessary.
-    fn make_room(&mut self, max: usize, class: EvictionClass, counters: &ClientCounters) -> bool {
-        if self.tasks.len() - self.overflow < max {
-            return true;
-        }
-        let with_slot = (EvictionClass::Unknown, ClientId(0))..;
-        let first = self.tasks.range(with_slot).next().map(|(key, _)| *key);
-        let Some(first) = first.filter(|(other, _)| *other < class) else { return false };
-        self.evict(first, counters);
-        true
-    }
+/// A connection's place within the node's connection limit, released on drop.
+#[derive(Debug)]
+pub struct ConnectionSlot(SlotHandle);
 
-    fn make_overflow_room(&mut self, counters: &ClientCounters) {
-        if self.overflow == OVERFLOW_MAX
-            && let Some((first, _)) = self.tasks.first_key_value()
-        {
-            self.evict(*first, counters);
-            self.overflow -= 1;
-        }
-        self.overflow += 1;
-    }
-
-    fn evict(&mut self, client: (EvictionClass, ClientId), counters: &ClientCounters) {
-        if let Some(task) = self.tasks.remove(&client) {
-            task.abort();
-            counters.connections.reject(Rejection::Full);
-        }
-    }
+/// Reports a connection's logins and use to its slot. It has no effect once the slot is released.
+#[derive(Clone, Debug)]
+pub struct SlotHandle {
+    slots: Arc<ConnectionSlots>,
+    id: ClientId,
+    activity: Arc<Activity>,
 }
 
 impl ConnectionSlots {
     /// Creates `max` free slots.
     pub fn new(max: usize, counters: Arc<ClientCounters>) -> ConnectionSlots {
-        ConnectionSlots { max, counters, table: Mutex::default() }
+        let (table, warnings) = (Mutex::new(Table::new()), RateLimiter::new(WARNING_INTERVAL_US));
+        ConnectionSlots { max, counters, table, created: Instant::now(), warnings }
     }
 
-    /// Admits a new connection and runs `serve` for it in a new task. At the connection limit, the
-    /// new connection evicts one that has not sent its handshake, or else is accepted as an extra
-    /// connection.
+    /// Runs `serve` in a new task for a new connection from `address`, with a slot or as a guest. The
+    /// task is aborted if the connection is evicted.
     pub fn serve<Served>(
         self: &Arc<ConnectionSlots>,
-        id: ClientId,
+        (id, address): (ClientId, IpAddr),
         serve: impl FnOnce(ConnectionSlot) -> Served + Send + 'static,
     ) where
         Served: Future<Output = ()> + Send + 'static,
@@ -105,172 +91,187 @@ impl ConnectionSlots {
                 serve(slot).await;
             }
         });
+        let activity = Arc::new(Activity::new(Instant::now()));
         let mut table = self.table.lock();
-        // A new connection may evict an older one that has not sent its handshake.
-        let class = if table.make_room(self.max, EvictionClass::Nobody, &self.counters) {
+        let class = if self.make_room(&mut table, EvictionClass::Unknown, address) {
             EvictionClass::Unknown
         } else {
-            table.make_overflow_room(&self.counters);
+            let guests_max = OVERFLOW_MAX - table.count(EvictionClass::Reserved);
+            self.make_room_in(&mut table, EvictionClass::Guest, guests_max);
             EvictionClass::Guest
         };
-        table.tasks.insert((class, id), task.abort_handle());
+        let value = Task { abort: task.abort_handle(), activity: Arc::clone(&activity) };
+        table.insert(id, Entry { class, address, value });
         drop(table);
-        drop(sender.send(ConnectionSlot { slots: Arc::clone(self), id, class }));
+        drop(sender.send(ConnectionSlot(SlotHandle { slots: Arc::clone(self), id, activity })));
     }
-}
 
-/// A connection's place within the node's connection limit, released on drop.
-#[derive(Debug)]
-pub struct ConnectionSlot {
-    slots: Arc<ConnectionSlots>,
-    id: ClientId,
-    class: EvictionClass,
+    /// Returns whether a slot is available for a connection of `class`, after an eviction if
+    /// necessary.
+    fn make_room(&self, table: &mut Table<Task>, class: EvictionClass, address: IpAddr) -> bool {
+        if table.slots() < self.max {
+            return true;
+        }
+        let now = Instant::now();
+        let victim = table.victim_for(class, address, |task| task.activity.loss(now));
+        victim.inspect(|id| self.evict(table, *id)).is_some()
+    }
+
+    /// Evicts a connection of `class` if there are `max` of them.
+    fn make_room_in(&self, table: &mut Table<Task>, class: EvictionClass, max: usize) {
+        let now = Instant::now();
+        if table.count(class) >= max
+            && let Some(id) = table.victim_in(class, |task| task.activity.loss(now))
+        {
+            self.evict(table, id);
+        }
+    }
+
+    fn evict(&self, table: &mut Table<Task>, id: ClientId) {
+        let Entry { address, value, .. } = table.remove(id).expect("the victim is in the table");
+        value.abort.abort();
+        self.report(table, address, "closing a connection for a new client");
+    }
+
+    /// Counts and logs a connection from `address` that the limit has ended.
+    fn report(&self, table: &Table<Task>, address: IpAddr, action: &str) {
+        self.counters.connections.reject(Rejection::Full);
+        let now = Micros(u64::try_from(self.created.elapsed().as_micros()).unwrap_or(u64::MAX));
+        let Some(left_out) = self.warnings.try_acquire(now) else { return };
+        tracing::warn!(
+            %address,
+            held = table.slots_of(address),
+            left_out,
+            "this node has reached its limit of {} connections (--connections-max): {action}",
+            self.max
+        );
+    }
+
+    fn reject(&self, table: &Table<Task>, address: IpAddr) -> Error {
+        self.report(table, address, "rejecting a new client");
+        let message = format!(
+            "this node has reached its limit of {} connections (--connections-max); retry later",
+            self.max
+        );
+        Error::not_done(ErrorCode::TooManyRequests, message)
+    }
 }
 
 impl ConnectionSlot {
+    /// The handle through which a front end reports later logins, and the connection's use.
+    pub fn handle(&self) -> &SlotHandle {
+        &self.0
+    }
+
     /// Records that the handshake has arrived. The connection counts as authenticated until the
     /// login is decided, because verifying a password takes time.
     pub fn handshake_received(&mut self) {
-        if self.class == EvictionClass::Unknown {
-            let slots = Arc::clone(&self.slots);
-            self.reclassify(&mut slots.table.lock(), EvictionClass::Known);
+        let mut table = self.0.slots.table.lock();
+        if table.get(self.0.id).is_some_and(|entry| entry.class == EvictionClass::Unknown) {
+            table.reclassify(self.0.id, EvictionClass::Known);
         }
     }
 
-    /// Sets the connection's class after the handshake. Fails if the connection was accepted over
-    /// the limit and still cannot get a slot.
+    /// Sets the connection's class after the handshake. Fails if the connection is a guest and cannot
+    /// get a slot.
     pub fn admit(&mut self, class: EvictionClass) -> Result<(), Error> {
-        let slots = Arc::clone(&self.slots);
-        let ConnectionSlots { max, counters, table } = &*slots;
-        let mut table = table.lock();
-        let is_overflow = self.class == EvictionClass::Guest;
-        if is_overflow && !table.make_room(*max, class, counters) {
-            counters.connections.reject(Rejection::Full);
-            let message =
-                format!("this node has reached its limit of {max} connections; retry later");
-            return Err(Error::not_done(ErrorCode::TooManyRequests, message));
-        }
-        self.reclassify(&mut table, class);
-        Ok(())
+        self.0.admit(class, false)
+    }
+
+    /// Like [`ConnectionSlot::admit`], for a client that can only log in after the handshake. A guest
+    /// without a slot stays a guest, and the caller must await [`SlotHandle::login_overdue`].
+    pub fn admit_before_login(&mut self, class: EvictionClass) {
+        self.0.try_admit(&mut self.0.slots.table.lock(), class, false).ok();
     }
 
     /// Counts the connection as accepted in the node's metrics.
     pub fn count_accepted(&self) {
-        self.slots.counters.connections.accept();
-    }
-
-    fn reclassify(&mut self, table: &mut Table, class: EvictionClass) {
-        // If the entry is missing, the connection was evicted and its task is being aborted.
-        if let Some(task) = table.tasks.remove(&(self.class, self.id)) {
-            table.overflow -= usize::from(self.class == EvictionClass::Guest);
-            self.class = class;
-            table.tasks.insert((class, self.id), task);
-        }
+        self.0.slots.counters.connections.accept();
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
+        self.0.slots.table.lock().remove(self.0.id);
+    }
+}
+
+impl SlotHandle {
+    /// Sets the connection's class after its handshake or a login. Fails if the connection is a guest
+    /// and cannot get a slot, which never happens to an administrator.
+    pub fn admit(&self, class: EvictionClass, is_administrator: bool) -> Result<(), Error> {
         let mut table = self.slots.table.lock();
-        if table.tasks.remove(&(self.class, self.id)).is_some() {
-            table.overflow -= usize::from(self.class == EvictionClass::Guest);
+        let admitted = self.try_admit(&mut table, class, is_administrator);
+        admitted.map_err(|address| self.slots.reject(&table, address))
+    }
+
+    /// Marks the connection as in use, for a request or a stream.
+    pub fn begin_use(&self) -> InUse {
+        self.activity.begin_use()
+    }
+
+    /// Records whether a session depends on the connection.
+    pub fn set_has_session(&self, has_session: bool) {
+        self.activity.set_has_session(has_session);
+    }
+
+    /// Completes when the connection must close for lack of a login: it has been a guest for 10 s, or
+    /// it is anonymous and has been idle for 30 s while `is_required` returns true. A health probe
+    /// therefore stays connected, and an idle client only has to reconnect.
+    pub async fn login_overdue(&self, is_required: impl Fn() -> bool) {
+        let mut due = self.activity.accepted() + GUEST_TIMEOUT;
+        loop {
+            sleep_until(due).await;
+            let entry = self.slots.table.lock().get(self.id).map(|it| (it.class, it.address));
+            match entry {
+                Some((EvictionClass::Guest, address)) => {
+                    let action = "closing a connection that has not logged in";
+                    return self.slots.report(&self.slots.table.lock(), address, action);
+                }
+                Some((EvictionClass::Nobody, _)) => {}
+                _ => return pending().await,
+            }
+            let now = Instant::now();
+            due = self.activity.used_at(now) + LOGIN_TIMEOUT;
+            if due <= now {
+                if is_required() {
+                    return;
+                }
+                due = now + LOGIN_TIMEOUT;
+            }
         }
+    }
+
+    /// Like [`SlotHandle::admit`], but a failure only returns the client's address.
+    fn try_admit(
+        &self,
+        table: &mut Table<Task>,
+        mut class: EvictionClass,
+        is_administrator: bool,
+    ) -> Result<(), IpAddr> {
+        // If the entry is missing, the connection was evicted and its task is being aborted.
+        let Some(&Entry { class: current, address, .. }) = table.get(self.id) else {
+            return Ok(());
+        };
+        let slots = &*self.slots;
+        if current == EvictionClass::Reserved {
+            return Ok(());
+        }
+        if current == EvictionClass::Guest && table.slots() >= slots.max {
+            let is_reserved =
+                is_administrator && table.count(EvictionClass::Reserved) < RESERVED_MAX;
+            if is_reserved || !slots.make_room(table, class, address) {
+                if !is_administrator {
+                    return Err(address);
+                }
+                class = EvictionClass::Reserved;
+                slots.make_room_in(table, class, RESERVED_MAX);
+            }
+        }
+        table.reclassify(self.id, class);
+        Ok(())
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::future::pending;
-
-    use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-
-    use super::*;
-
-    /// A client that completes the handshake as `class_after_handshake`, if set, and stays
-    /// connected. It reports `(id, true)` once it is served and `(id, false)` when it is dropped.
-    struct Client {
-        id: u64,
-        class_after_handshake: Option<EvictionClass>,
-        events_sender: UnboundedSender<(u64, bool)>,
-    }
-
-    impl Drop for Client {
-        fn drop(&mut self) {
-            self.events_sender.send((self.id, false)).ok();
-        }
-    }
-
-    impl Client {
-        async fn run(self, mut slot: ConnectionSlot) {
-            let admitted = self.class_after_handshake.map(|class| slot.admit(class).is_ok());
-            self.events_sender.send((self.id, true)).unwrap();
-            if admitted != Some(false) {
-                pending::<()>().await;
-            }
-        }
-    }
-
-    /// Connects `clients` in order to a node with a limit of two connections, and returns the IDs
-    /// of the clients that stay connected.
-    async fn connect_all(clients: &[Option<EvictionClass>]) -> Vec<u64> {
-        let slots = Arc::new(ConnectionSlots::new(2, Arc::default()));
-        let (events_sender, mut events) = unbounded_channel();
-        let mut remaining = Vec::new();
-        for (id, &class_after_handshake) in (1..).zip(clients) {
-            let client = Client { id, class_after_handshake, events_sender: events_sender.clone() };
-            slots.serve(ClientId(id), |slot| client.run(slot));
-            remaining.push(id);
-            let mut is_served = false;
-            while !is_served || remaining.len() > 2 {
-                let (id, is_alive) = events.recv().await.unwrap();
-                is_served |= is_alive;
-                remaining.retain(|other| is_alive || *other != id);
-            }
-        }
-        remaining
-    }
-
-    /// Regression test: 10,000 connections that sent nothing locked all clients out.
-    #[tokio::test]
-    async fn connection_without_a_handshake_is_evicted_first() {
-        assert_eq!(connect_all(&[None, None, Some(EvictionClass::Nobody)]).await, [2, 3]);
-        assert_eq!(
-            connect_all(&[Some(EvictionClass::Nobody), None, Some(EvictionClass::Nobody)]).await,
-            [1, 3]
-        );
-    }
-
-    #[tokio::test]
-    async fn authenticated_client_evicts_an_anonymous_one() {
-        let (anonymous, authenticated) = (Some(EvictionClass::Nobody), Some(EvictionClass::Known));
-        assert_eq!(connect_all(&[anonymous, anonymous, authenticated]).await, [2, 3]);
-        assert_eq!(connect_all(&[anonymous, anonymous, anonymous]).await, [1, 2]);
-        assert_eq!(connect_all(&[authenticated, authenticated, authenticated]).await, [1, 2]);
-        assert_eq!(
-            connect_all(&[anonymous, authenticated, authenticated, authenticated]).await,
-            [2, 3]
-        );
-    }
-
-    #[tokio::test]
-    async fn overflow_connections_are_limited_and_the_oldest_are_evicted() {
-        let slots = Arc::new(ConnectionSlots::new(0, Arc::default()));
-        for id in 0..100 {
-            slots.serve(ClientId(id), |slot| async move {
-                let _slot = slot;
-                pending::<()>().await;
-            });
-        }
-        {
-            let table = slots.table.lock();
-            let first = table.tasks.first_key_value().map(|(key, _)| *key);
-            assert_eq!((table.overflow, table.tasks.len()), (OVERFLOW_MAX, OVERFLOW_MAX));
-            assert_eq!(first, Some((EvictionClass::Guest, ClientId(100 - OVERFLOW_MAX as u64))));
-            table.tasks.values().for_each(AbortHandle::abort);
-        }
-        while slots.table.lock().overflow > 0 {
-            tokio::task::yield_now().await;
-        }
-        assert!(slots.table.lock().tasks.is_empty());
-    }
-}
+mod tests;

@@ -52,10 +52,12 @@ pub(crate) fn is_probe(stream: &Stream, first: &FirstFrame) -> bool {
 pub(crate) async fn serve(
     (mut stream, mut input): (Stream, BytesMut),
     first: FirstFrame,
-    mut slot: ConnectionSlot,
+    slot: ConnectionSlot,
     service: &Service,
 ) -> io::Result<()> {
-    let admitted = slot.admit(EvictionClass::Nobody);
+    // A node at its connection limit must not fail its own health check.
+    let admitted = slot.handle().admit(EvictionClass::Nobody, true);
+    let _in_use = slot.handle().begin_use();
     // Omit the leader's address, so that the client stays on this node, which forwards the write.
     let welcome = |hello: &Hello| {
         admitted.clone()?;

@@ -21,7 +21,9 @@ use super::connection::{Connection, Transfer};
 use super::handshake::shut_down;
 use super::renewals;
 use crate::clients::{Closing, closed};
+use crate::limits::connection_slots::SlotHandle;
 use crate::limits::inline_slots::{INLINE_TERM, Move, Placement};
+use crate::limits::pacing::Pacer;
 use crate::service::shutting_down;
 use crate::socket::linger;
 
@@ -32,8 +34,6 @@ const STALL_CHECK: Duration = Duration::from_secs(10);
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client may take to read the last replies of a connection.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(30);
-/// After a socket read of at least this size, the connection's task yields to other tasks.
-const LARGE_READ_BYTES: usize = 32 << 10;
 
 /// The origin of the times that connections are given.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -42,6 +42,7 @@ static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 pub(super) struct Task {
     pub(super) connection: Connection,
     pub(super) stream: Stream,
+    pub(super) slot: SlotHandle,
 }
 
 impl Task {
@@ -76,7 +77,7 @@ impl Task {
     }
 
     async fn serve(&mut self, placement: Placement) -> io::Result<Move> {
-        let connection = &mut self.connection;
+        let connection = (&mut self.connection, &self.slot);
         match &mut self.stream {
             Stream::Plain(stream) => serve(connection, stream.split(), placement).await,
             Stream::Tls(stream) => serve(connection, tokio::io::split(stream), placement).await,
@@ -86,7 +87,7 @@ impl Task {
 
 /// Serves a connection until it closes or must move to another thread.
 async fn serve(
-    connection: &mut Connection,
+    (connection, slot): (&mut Connection, &SlotHandle),
     (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     mut placement: Placement,
 ) -> io::Result<Move> {
@@ -99,6 +100,7 @@ async fn serve(
     renewal_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut shrink_check = interval_at(Instant::now() + SHRINK_INTERVAL, SHRINK_INTERVAL);
     shrink_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut pacer, mut in_use) = (Pacer::default(), None);
     loop {
         if let Some(error) = connection.dispatcher.holder().eviction() {
             return abort(connection, &mut write, error).await;
@@ -125,6 +127,9 @@ async fn serve(
         let (has_output, is_awaited) =
             (connection.has_unsent_output(), connection.is_client_awaited());
         let has_spare_memory = connection.has_spare_memory();
+        slot.set_has_session(!connection.dispatcher.sink().renewals.is_empty());
+        let is_in_use = is_awaited || !connection.dispatcher.is_idle();
+        in_use = is_in_use.then(|| in_use.take().unwrap_or_else(|| slot.begin_use()));
         let Connection { dispatcher, intake, reading, is_unflushed, .. } = &mut *connection;
         let output = &mut dispatcher.sink_mut().output;
         tokio::select! {
@@ -136,16 +141,14 @@ async fn serve(
                 connection.sending.bytes += bytes;
                 connection.dispatcher.traffic.received_bytes += bytes as u64;
                 connection.intake.record_read(bytes);
-                if bytes >= LARGE_READ_BYTES {
-                    // Without this yield, other connections and their keep-alives would wait until
-                    // this client stops sending.
-                    yield_now().await;
-                }
+                pacer.advance(bytes).await;
             }
             () = queue.ready() => connection.take_answers(),
             () = yield_now(), if is_unfinished => {}
             written = write_some(&mut write, output, reading, is_unflushed), if has_output => {
-                connection.dispatcher.traffic.sent_bytes += written? as u64;
+                let bytes = written?;
+                connection.dispatcher.traffic.sent_bytes += bytes as u64;
+                pacer.advance(bytes).await;
             }
             _ = shrink_check.tick(), if has_spare_memory => connection.shrink(),
             _ = stall_check.tick(), if is_awaited => {

@@ -4,6 +4,7 @@
 
 mod availability;
 mod client;
+mod fairness;
 mod front_end;
 mod kv;
 mod kv_model;

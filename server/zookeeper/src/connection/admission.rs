@@ -61,6 +61,11 @@ impl Connection {
         self.answer_auth(header, code);
     }
 
+    /// Returns whether the client has authenticated by SASL.
+    pub(crate) fn has_sasl_login(&self) -> bool {
+        self.authentication.has(Scheme::Sasl)
+    }
+
     /// Returns whether the client has authenticated as the node and the cluster require.
     pub(super) fn qualifies(&mut self) -> bool {
         !self.lacks_sasl() && self.znodes.is_admitted()
@@ -127,7 +132,7 @@ impl Connection {
     }
 
     fn lacks_sasl(&self) -> bool {
-        self.options.requires_sasl && !self.authentication.has(Scheme::Sasl)
+        self.options.requires_sasl && !self.has_sasl_login()
     }
 
     fn handle_sasl(&mut self, header: Header, body: &mut Decoder, now_ms: u64) {

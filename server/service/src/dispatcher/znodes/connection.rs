@@ -106,8 +106,8 @@ impl ZnodeConnection {
         self.subscription().is_some_and(|it| it.is_ended())
     }
 
-    /// Returns whether another write would wait too long in the node's queue.
-    pub fn is_overloaded(&self) -> bool {
+    /// Returns whether the node's write queue is full, and this connection has used its share.
+    pub fn is_overloaded(&mut self) -> bool {
         self.dispatcher.is_overloaded(Work::Write)
     }
 
