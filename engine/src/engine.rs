@@ -131,7 +131,11 @@ impl<D: Disk> Engine<D> {
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
-        let mut warming = Warming::new(reader.shared_segments(), log.options(), log.open_segment());
+        let mut warming = Warming::new(
+            reader.shared_segments(),
+            (meta.log_id, log.options()),
+            log.open_segment(),
+        );
         for (slot, copy) in copies {
             warming.adopt(slot, copy);
         }
@@ -302,6 +306,7 @@ impl<D: Disk> Engine<D> {
             self.slots.next_due_us().filter(|_| self.spare.allows_new_slots()),
             self.spare.next_due_us(),
             self.cleaning.next_due_us(),
+            self.warming.next_due_us(),
             self.scrub.next_due_us(),
             self.retained.next_due_us(),
         ];

@@ -155,6 +155,7 @@ pub use types::{
 };
 pub use values::batch::{StoredValue, ValueBatch, value_footprint, values_in};
 pub use values::cleaner::ValueIndex;
+pub use values::packing::{CacheIndex, ValueUsage};
 pub use values::read::{CachePolicy, Reader};
 
 #[doc(hidden)]

@@ -12,6 +12,7 @@ use crate::types::{ValueRequest, ValueSlots, ValuesOwner};
 use crate::values::batch::ValueBatch;
 use crate::values::cleaner::ValueIndex;
 use crate::values::cleaner::schedule::CleanContext;
+use crate::values::packing::CacheIndex;
 use crate::values::read::{CachePolicy, Reader};
 use crate::values::writer::PlacedValues;
 
@@ -26,13 +27,27 @@ impl<D: Disk> Engine<D> {
     /// segments to keep in memory. `live_bytes` returns the bytes of current values in a log file.
     ///
     /// The value cache holds values that clients have read, so it has priority. Each call evicts a
-    /// bounded amount from it.
+    /// bounded amount from it. Call this about ten times a second.
     pub fn resize_caches(&mut self, bytes_max: u64, live_bytes: &dyn Fn(u32) -> u64) {
         let bytes_max = bytes_max.min(self.log.options().cache_bytes_max as u64);
         let live_total = (0..).take(self.slots.count()).map(live_bytes).sum();
         self.reader.resize_value_cache(bytes_max, live_total);
         let left = bytes_max.saturating_sub(self.reader.cached_bytes());
-        self.warming.plan(&self.slots, left, (live_total, live_bytes));
+        let log = (&self.slots, self.log.counters().payload_bytes);
+        let planned = self.warming.plan(log, left, (live_total, live_bytes));
+        // Scans get what no segment needs, and at most half, so that new segments still find room.
+        let unplanned = left.saturating_sub(planned + bytes_max / 8);
+        self.reader.allow_scans(unplanned.min(left.saturating_sub(bytes_max / 2)));
+    }
+
+    /// Whether [`Engine::pack_cache`] has work to do.
+    pub fn is_packing_due(&self, now_us: u64) -> bool {
+        self.warming.is_packing_due(now_us)
+    }
+
+    /// Runs one bounded step of reducing a cached segment to the values that `index` still uses.
+    pub fn pack_cache(&mut self, now_us: u64, index: &dyn CacheIndex) {
+        self.warming.pack(now_us, index);
     }
 
     /// Evicts a log file from the segment cache, so that reads detect corruption in the file.

@@ -312,7 +312,16 @@ impl World {
 
     /// Reads values and waits for the results.
     pub fn read_values(&mut self, wanted: Vec<ValueRequest>) -> Vec<Result<Bytes, ReadError>> {
-        self.engine().read_values(79, wanted, CachePolicy::Again);
+        self.read_values_with(wanted, CachePolicy::Again)
+    }
+
+    /// Like [`World::read_values`], with the given cache `policy`.
+    pub fn read_values_with(
+        &mut self,
+        wanted: Vec<ValueRequest>,
+        policy: CachePolicy,
+    ) -> Vec<Result<Bytes, ReadError>> {
+        self.engine().read_values(79, wanted, policy);
         loop {
             let is_match = |event: &Event| matches!(event, Event::Values { .. });
             if let Some(at) = self.events.iter().position(is_match)

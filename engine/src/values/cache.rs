@@ -7,6 +7,7 @@
 //! [`crate::segment::recent::RecentFrames::segment_salt`].
 
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use quick_cache::unsync::{Cache, DefaultLifecycle};
@@ -96,6 +97,8 @@ pub(crate) struct ValueCache {
     cached_bytes_max: usize,
     /// The largest capacity.
     bytes_max: u64,
+    /// The bytes that scans may still add.
+    scan_bytes_left: AtomicU64,
 }
 
 impl ValueCache {
@@ -115,6 +118,7 @@ impl ValueCache {
             shards: (0..count).map(shard).collect(),
             cached_bytes_max,
             bytes_max: bytes_max as u64,
+            scan_bytes_left: AtomicU64::new(0),
         }
     }
 
@@ -165,6 +169,23 @@ impl ValueCache {
             self.shard(wanted.location)
                 .write()
                 .insert(wanted.location, CachedValue { salt, bytes });
+        }
+    }
+
+    /// Sets how many bytes [`ValueCache::put_scanned`] may add from now on.
+    pub(crate) fn allow_scans(&self, bytes: u64) {
+        self.scan_bytes_left.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Like [`ValueCache::put`], but only within the allowance for scans, and without evicting.
+    pub(crate) fn put_scanned(&self, wanted: &ValueRequest, value: &[u8], salt: u64) {
+        let bytes = (wanted.bytes() + OVERHEAD_BYTES) as u64;
+        let spend = |left: u64| left.checked_sub(bytes);
+        let has_room = |shard: &Shard| shard.weight() + bytes <= shard.capacity();
+        if self.scan_bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+            && has_room(&self.shard(wanted.location).read())
+        {
+            self.put(wanted, value, salt);
         }
     }
 

@@ -164,9 +164,17 @@ impl Reader {
     /// Caches a value that was just read from disk. The cache entry is tagged with the salt of its
     /// log file, which identifies the file's current use. The tag is correct because a file is not
     /// reused during a read.
-    fn cache_value(&self, wanted: &ValueRequest, value: &[u8]) {
-        let life = self.shared.tail.read().segment_salt(wanted.location.slot());
-        self.shared.cache.put(wanted, value, life);
+    fn cache_value(&self, wanted: &ValueRequest, value: &[u8], policy: CachePolicy) {
+        let slot = wanted.location.slot();
+        let salt = || self.shared.tail.read().segment_salt(slot);
+        match policy {
+            CachePolicy::Again => self.shared.cache.put(wanted, value, salt()),
+            // A segment that is being loaded will soon hold the value.
+            CachePolicy::Scan if !self.shared.segments.read().has_whole(slot) => {
+                self.shared.cache.put_scanned(wanted, value, salt());
+            }
+            CachePolicy::Scan | CachePolicy::Once => {}
+        }
     }
 
     fn lookup(&self, location: Location, bytes: usize) -> Found<'_> {
@@ -187,6 +195,11 @@ impl Reader {
     /// See [`ValueCache::resize`].
     pub(crate) fn resize_value_cache(&self, bytes_max: u64, live_bytes: u64) {
         self.shared.cache.resize(bytes_max, live_bytes);
+    }
+
+    /// See [`ValueCache::allow_scans`].
+    pub(crate) fn allow_scans(&self, bytes: u64) {
+        self.shared.cache.allow_scans(bytes);
     }
 
     pub(crate) fn shared_segments(&self) -> SharedSegments {
@@ -266,6 +279,8 @@ pub(crate) struct Span {
 pub enum CachePolicy {
     /// Cache the values, because they may be read again.
     Again,
+    /// Cache the values only while memory is free, because they are part of a large scan.
+    Scan,
     /// Do not cache the values, for example when sending a snapshot.
     Once,
 }
@@ -352,8 +367,8 @@ impl ValuesRead {
                         .expect("a span is small")
                         .min(whole.len());
                     let value = wanted.verify(&whole.slice(start..));
-                    if let (CachePolicy::Again, Ok(value)) = (self.reading, &value) {
-                        reader.cache_value(wanted, value);
+                    if let Ok(value) = &value {
+                        reader.cache_value(wanted, value, self.reading);
                     }
                     self.results[*at] = Some(value);
                 }

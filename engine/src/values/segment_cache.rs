@@ -1,7 +1,7 @@
-//! In-memory copies of whole segments, addressed like their log files. A lookup needs no hashing
-//! and no search, and a cached value has no overhead of its own.
+//! In-memory copies of segments, addressed like their log files. A copy is whole, or
+//! [packed](super::packed) to its useful values. A lookup needs no hashing.
 //!
-//! Each copy is a [region](crate::disk::region) of one slot's size, which returns its memory to the
+//! A whole copy is a [region](crate::disk::region) of one slot's size, which returns its memory to the
 //! operating system once it is evicted and no longer read. Frames are encoded at the end of a copy,
 //! and the disk writes them from there. [`Warming`](super::warming::Warming) loads a copy backward
 //! from the disk. Only adding or removing a whole copy takes the lock that readers use.
@@ -17,11 +17,12 @@ use parking_lot::RwLock;
 
 use crate::disk::region::{Region, RegionWriter};
 use crate::types::Location;
+use crate::values::packed::Packed;
 
 /// The engine's side of the cache.
 #[derive(Debug)]
 pub(super) struct SegmentCache {
-    /// The copies, indexed by log file number.
+    /// The whole copies, indexed by log file number. Only `published` has the packed ones.
     copies: Vec<Option<SegmentCopy>>,
     published: SharedSegments,
 }
@@ -32,7 +33,14 @@ pub(crate) type SharedSegments = Arc<RwLock<Segments>>;
 /// The table of copies, indexed by log file number. A clone is a snapshot of the table, whose
 /// copies continue to grow.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Segments(Arc<Vec<Option<Arc<Region>>>>);
+pub(crate) struct Segments(Arc<Vec<Option<SharedCopy>>>);
+
+/// The readers' side of one copy.
+#[derive(Clone, Debug)]
+pub(super) enum SharedCopy {
+    Whole(Arc<Region>),
+    Packed(Arc<Packed>),
+}
 
 #[derive(Debug)]
 struct SegmentCopy {
@@ -75,10 +83,17 @@ impl SegmentCache {
     }
 
     pub(super) fn remove(&mut self, slot: u32) -> Option<SpareMemory> {
-        let copy = self.replace(slot, None)?;
-        let parts = [copy.filled(), copy.reused].into_iter().filter(|part| !part.is_empty());
-        let resident = parts.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
-        Some(SpareMemory { memory: copy.memory, resident: resident.unwrap_or_default() })
+        self.replace(slot, None).map(SegmentCopy::into_spare)
+    }
+
+    /// Replaces the copy of log file `slot` in one step, so that no reader misses it.
+    pub(super) fn set_packed(&mut self, slot: u32, packed: Packed) -> Option<SpareMemory> {
+        self.publish(slot, Some(SharedCopy::Packed(Arc::new(packed))));
+        self.copies[slot as usize].take().map(SegmentCopy::into_spare)
+    }
+
+    pub(super) fn copy(&self, slot: u32) -> Option<SharedCopy> {
+        self.published.read().0.get(slot as usize)?.clone()
     }
 
     /// Lets `fill` write the `bytes` at `offset` of log file `slot`, if they adjoin the cached part
@@ -92,29 +107,41 @@ impl SegmentCache {
         self.copies.get_mut(slot as usize)?.as_mut()?.memory.extend(index(offset), bytes, fill)
     }
 
-    /// Returns the cached offsets of log file `slot`, or `None` if the file has no copy.
+    /// Returns the cached offsets of log file `slot`, or `None` if the file has no whole copy.
     pub(super) fn filled(&self, slot: u32) -> Option<Range<u64>> {
         let filled = self.copies.get(slot as usize)?.as_ref()?.filled();
         Some(filled.start as u64..filled.end as u64)
     }
 
+    /// The bytes of the whole copies.
     pub(super) fn filled_bytes(&self) -> u64 {
         self.copies.iter().flatten().map(|copy| copy.filled().len() as u64).sum()
     }
 
+    /// The memory of the whole copies.
     pub(super) fn resident_bytes(&self) -> u64 {
         self.copies.iter().flatten().map(|copy| copy.resident_bytes() as u64).sum()
     }
 
     /// Returns the previous copy, so that it is unmapped without blocking readers.
     fn replace(&mut self, slot: u32, copy: Option<SegmentCopy>) -> Option<SegmentCopy> {
+        self.publish(
+            slot,
+            copy.as_ref().map(|it| SharedCopy::Whole(Arc::clone(it.memory.region()))),
+        );
+        std::mem::replace(&mut self.copies[slot as usize], copy)
+    }
+
+    fn publish(&mut self, slot: u32, copy: Option<SharedCopy>) {
         let slot = slot as usize;
         self.copies.resize_with(self.copies.len().max(slot + 1), || None);
         let mut published = self.published.write();
-        let regions = Arc::make_mut(&mut published.0);
-        regions.resize(self.copies.len(), None);
-        regions[slot] = copy.as_ref().map(|copy| Arc::clone(copy.memory.region()));
-        std::mem::replace(&mut self.copies[slot], copy)
+        let copies = Arc::make_mut(&mut published.0);
+        copies.resize(self.copies.len(), None);
+        let previous = std::mem::replace(&mut copies[slot], copy);
+        // Unmap a packed copy only after the lock is released.
+        drop(published);
+        drop(previous);
     }
 }
 
@@ -122,14 +149,28 @@ impl Segments {
     /// Returns the `bytes` at `location`, if all of them are cached.
     #[inline]
     pub(crate) fn get(&self, location: Location, bytes: usize) -> Option<&[u8]> {
-        let region = self.0.get(location.slot() as usize)?.as_ref()?;
-        region.get(usize::try_from(location.offset()).ok()?, bytes)
+        let offset = usize::try_from(location.offset()).ok()?;
+        match self.0.get(location.slot() as usize)?.as_ref()? {
+            SharedCopy::Whole(region) => region.get(offset, bytes),
+            SharedCopy::Packed(packed) => packed.get(offset, bytes),
+        }
+    }
+
+    /// Whether log file `slot` has a whole copy, which may still be loading.
+    pub(super) fn has_whole(&self, slot: u32) -> bool {
+        matches!(self.0.get(slot as usize), Some(Some(SharedCopy::Whole(_))))
     }
 }
 
 impl SegmentCopy {
     fn filled(&self) -> Range<usize> {
         self.memory.region().filled()
+    }
+
+    fn into_spare(self) -> SpareMemory {
+        let parts = [self.filled(), self.reused].into_iter().filter(|part| !part.is_empty());
+        let resident = parts.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
+        SpareMemory { memory: self.memory, resident: resident.unwrap_or_default() }
     }
 
     fn resident_bytes(&self) -> usize {

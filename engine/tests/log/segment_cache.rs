@@ -1,11 +1,15 @@
 //! Tests the segment cache: which values are served from memory, and how much memory that takes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
 use bytes::Bytes;
 use engine::disk::simulated::{OpKind, SimFaults};
 use engine::fuzzing::{World, small_options};
-use engine::{Options, ValueRequest};
+use engine::{
+    CacheIndex, CachePolicy, Location, Options, StoredValue, ValueRequest, ValueUsage, crc,
+    value_footprint,
+};
 
 use crate::values::all_wanted;
 
@@ -179,4 +183,161 @@ fn segment_is_not_loaded_into_the_space_of_the_open_segment() {
     world.settle();
     resize(&mut world, PLENTY, live);
     assert_eq!(cached_count(&mut world, live), 0);
+}
+
+/// A state with `live` values, and `recent` ones that were superseded.
+struct Index {
+    key_bytes: usize,
+    live: BTreeSet<Location>,
+    recent: BTreeSet<Location>,
+    live_bytes: BTreeMap<u32, u64>,
+}
+
+impl Index {
+    fn new(live: &[(ValueRequest, Bytes)], recent: &[(ValueRequest, Bytes)]) -> Index {
+        let mut live_bytes = BTreeMap::new();
+        for (wanted, value) in live {
+            let bytes = value_footprint(wanted.key.len(), value.len()) as u64;
+            *live_bytes.entry(wanted.location.slot()).or_default() += bytes;
+        }
+        let [live_at, recent] =
+            [live, recent].map(|it| it.iter().map(|it| it.0.location).collect());
+        Index { key_bytes: live[0].0.key.len(), live: live_at, recent, live_bytes }
+    }
+
+    /// Maintains the caches as the replica does in `plans` tenths of a second. Returns the number
+    /// of packing steps.
+    fn maintain(&self, world: &mut World, bytes_max: u64, plans: usize) -> usize {
+        let live_bytes = |slot| self.live_bytes.get(&slot).copied().unwrap_or(0);
+        let mut steps = 0;
+        for _ in 0..plans {
+            world.engine().resize_caches(bytes_max, &live_bytes);
+            (0..20).for_each(|_| world.turn().unwrap());
+            while world.engine().is_packing_due(u64::MAX) {
+                world.engine().pack_cache(0, self);
+                steps += 1;
+            }
+        }
+        steps
+    }
+}
+
+impl CacheIndex for Index {
+    fn values_of<'a>(&self, _: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
+        let (key, value) = payload.split_at(self.key_bytes);
+        show(StoredValue { start: 0, key, value, checksum: crc(value) });
+    }
+
+    fn usage(&self, _: &StoredValue<'_>, at: Location) -> ValueUsage {
+        match (self.live.contains(&at), self.recent.contains(&at)) {
+            (true, _) => ValueUsage::Live,
+            (false, true) => ValueUsage::Recent,
+            (false, false) => ValueUsage::Dead,
+        }
+    }
+}
+
+/// Writes 1,000 values of 256 bytes, each in its own frame, and maintains the caches meanwhile.
+fn slowly_written() -> (World, Values) {
+    let options = Options {
+        tail_bytes_max: 0,
+        cache_bytes_max: 1 << 30,
+        caches_segments: true,
+        ..small_options()
+    };
+    let mut world = World::new(1, options, SimFaults::none());
+    world.open_and_check("first open");
+    for number in 1..=1_000 {
+        world.append_entries(1, 1, 256);
+        world.settle();
+        if number % 100 == 0 {
+            Index::new(&all_wanted(&mut world), &[]).maintain(&mut world, PLENTY, 2);
+        }
+    }
+    let values = all_wanted(&mut world);
+    (world, values)
+}
+
+/// Reads all `values` as a list does, and returns how many came from disk.
+fn scan(world: &mut World, values: &[(ValueRequest, Bytes)]) -> u64 {
+    let before = world.engine().status().values_read;
+    let wanted = values.iter().map(|(wanted, _)| wanted.clone()).collect();
+    let read = world.read_values_with(wanted, CachePolicy::Scan);
+    assert!(read.into_iter().map(Result::unwrap).eq(values.iter().map(|it| it.1.clone())));
+    world.engine().status().values_read - before
+}
+
+/// Regression: the cache held mostly padding, so each list read most values from disk.
+#[test]
+fn slowly_written_values_are_listed_from_memory_also_after_a_restart() {
+    let (mut world, values) = slowly_written();
+    let index = Index::new(&values, &[]);
+    index.maintain(&mut world, PLENTY, 25);
+    assert_eq!(scan(&mut world, &values), 0);
+    let live: u64 = index.live_bytes.values().sum();
+    let (status, open) = (world.engine().status(), SLOT_BYTES);
+    assert!(status.segment_cache_bytes <= open + 2 * live, "{}", status.segment_cache_bytes);
+    assert_eq!(status.cached_bytes, 0);
+
+    world.open_and_check("restart");
+    index.maintain(&mut world, PLENTY, 25);
+    scan(&mut world, &values);
+    assert_eq!(scan(&mut world, &values), 0);
+}
+
+#[test]
+fn scan_is_cached_only_in_free_memory() {
+    let (mut world, values) = slowly_written();
+    let index = Index::new(&values, &[]);
+    index.maintain(&mut world, 0, 25);
+    assert_eq!(world.engine().status().segment_cache_bytes, 0);
+    for (bytes_max, missed) in [(0, 1_000..=1_000), (200_000, 600..=900), (900_000, 0..=0)] {
+        index.maintain(&mut world, bytes_max, 1);
+        scan(&mut world, &values);
+        let from_disk = scan(&mut world, &values);
+        assert!(missed.contains(&from_disk), "{from_disk} with {bytes_max} bytes");
+        assert!(world.engine().status().cached_bytes <= bytes_max / 2);
+    }
+}
+
+#[test]
+fn packing_keeps_live_values_and_a_bounded_share_of_superseded_ones() {
+    let (mut world, values) = written();
+    let first: Values = values.into_iter().filter(|it| it.0.location.slot() == 0).collect();
+    let (dead, live, recent) = (&first[..10], &first[10..60], &first[60..]);
+    let steps = Index::new(live, recent).maintain(&mut world, PLENTY, 5);
+    assert!(steps >= 2, "a step is bounded");
+    let counts = [dead, live, recent].map(|values| cached_count(&mut world, values));
+    assert_eq!(counts, [0, 50, 6]);
+
+    // Most live values are superseded. They stay for a while, and are gone once the store is idle.
+    let (live, recent) = live.split_at(3);
+    let index = Index::new(live, recent);
+    let counts = [50, 60, 110].map(|plans| {
+        index.maintain(&mut world, PLENTY, plans);
+        [live, recent].map(|values| cached_count(&mut world, values))
+    });
+    assert_eq!(counts, [[3, 47], [3, 6], [3, 0]]);
+    assert_eq!(index.maintain(&mut world, PLENTY, 110), 0);
+}
+
+#[test]
+fn busy_log_spends_nothing_on_packing() {
+    let (mut world, values) = written();
+    let index = Index::new(&values.into_iter().step_by(2).collect::<Values>(), &[]);
+    for _ in 0..3 {
+        world.append_entries(1, 60, 10_000);
+        world.settle();
+        assert_eq!(index.maintain(&mut world, PLENTY, 1), 0);
+    }
+    assert!(index.maintain(&mut world, PLENTY, 1) > 0);
+}
+
+#[test]
+fn segment_that_gains_live_values_after_packing_is_loaded_again() {
+    let (mut world, values) = written();
+    Index::new(&values[..50], &[]).maintain(&mut world, PLENTY, 5);
+    assert_eq!(cached_count(&mut world, &values[..80]), 50);
+    Index::new(&values[..80], &[]).maintain(&mut world, PLENTY, 10);
+    assert_eq!(cached_count(&mut world, &values[..80]), 80);
 }

@@ -26,7 +26,7 @@ mod superseded;
 const PEER_READS_MAX: usize = 16;
 
 /// A client read of several values counts as a range scan if it has at least this many bytes. The
-/// values of a range scan are not cached.
+/// values of a range scan are cached only while memory is free.
 const SCAN_BYTES_MIN: usize = 64 << 10;
 
 /// The number of most recent disk reads in flight that a new client read may join if it needs the
@@ -59,14 +59,14 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     /// Chooses whether the values of this read are cached. Client reads are cached because they
-    /// tend to repeat, except for large range scans. No other read is cached; for example, a
+    /// tend to repeat; large scans evict nothing. No other read is cached; for example, a
     /// compare-and-set is about to overwrite the value that it reads.
     fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {
             Purpose::Fetch(..) if wanted.len() == 1 || bytes < SCAN_BYTES_MIN => CachePolicy::Again,
-            Purpose::Fetch(..)
-            | Purpose::Compare(_)
+            Purpose::Fetch(..) => CachePolicy::Scan,
+            Purpose::Compare(_)
             | Purpose::Snapshot(_)
             | Purpose::History(_)
             | Purpose::Repair

@@ -1,0 +1,152 @@
+//! Decides which cached segments are worth [packing](crate::values::packing), and paces that work.
+//!
+//! Packing costs an index lookup and a copy per value, so it runs only while the log is quiet. A
+//! busy log pays nothing, and most of its segments would be overwritten before packing paid off.
+
+use std::collections::BTreeMap;
+
+use crate::options::Options;
+use crate::values::packed::Packed;
+use crate::values::packing::{CacheIndex, Packing};
+use crate::values::segment_cache::SharedCopy;
+
+/// The log is quiet if it wrote at most this many payload bytes between two plans.
+const QUIET_BYTES_MAX: u64 = 512 << 10;
+/// The pause after a step, which leaves most of the thread's time to requests.
+const STEP_PAUSE_US: u64 = 1_000;
+/// A whole copy is packed if that saves at least this fraction (1/N) of it.
+const SAVING_DIVISOR_MIN: u64 = 8;
+/// A packed copy is packed again once half of it is dead, but at most once in this many plans.
+const REPACK_PLANS_MIN: u64 = 100;
+/// A packed copy keeps superseded values of at most this fraction (1/N) of a slot.
+const RECENT_DIVISOR: u64 = 16;
+
+/// The packed copies of the segment cache, and the packing in progress.
+#[derive(Debug)]
+pub(super) struct Packer {
+    log_id: u128,
+    slot_bytes: u64,
+    copies: BTreeMap<u32, PackedInfo>,
+    /// The packing in progress, and the description of its result, whose sizes are not known yet.
+    running: Option<(Packing, PackedInfo)>,
+    /// When the next step is due; `None` until the caller has run a step of the current packing.
+    step_at_us: Option<u64>,
+    /// The log's total of payload bytes at the last plan.
+    payload_bytes: u64,
+    is_quiet: bool,
+}
+
+/// Describes a packed copy.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct PackedInfo {
+    pub(super) resident_bytes: u64,
+    /// The size of the segment on disk.
+    pub(super) file_bytes: u64,
+    data_bytes: u64,
+    /// The segment's live bytes when packing began.
+    live_bytes: u64,
+    /// The number of the plan after which packing ended.
+    plan: u64,
+}
+
+impl Packer {
+    pub(super) fn new(log_id: u128, options: &Options) -> Packer {
+        Packer {
+            log_id,
+            slot_bytes: options.slot_bytes,
+            copies: BTreeMap::new(),
+            running: None,
+            step_at_us: None,
+            payload_bytes: 0,
+            is_quiet: false,
+        }
+    }
+
+    pub(super) fn packed(&self, slot: u32) -> Option<PackedInfo> {
+        self.copies.get(&slot).copied()
+    }
+
+    /// The memory of the complete packed copies.
+    pub(super) fn packed_bytes(&self) -> u64 {
+        self.copies.values().map(|info| info.resident_bytes).sum()
+    }
+
+    /// Like [`Packer::packed_bytes`], but includes what the packing in progress can take.
+    pub(super) fn resident_bytes(&self) -> u64 {
+        self.packed_bytes() + self.running.as_ref().map_or(0, |(packing, _)| packing.capacity())
+    }
+
+    /// Abandons the packing in progress if the log has become busy.
+    pub(super) fn observe_load(&mut self, payload_bytes: u64) {
+        let written = payload_bytes - std::mem::replace(&mut self.payload_bytes, payload_bytes);
+        self.is_quiet = written <= QUIET_BYTES_MAX;
+        self.running.take_if(|_| !self.is_quiet);
+    }
+
+    /// Returns the log files whose packed copies lack live values. A segment gains live values if it
+    /// was packed before all its entries were applied.
+    pub(super) fn incomplete(&self, live_bytes: &dyn Fn(u32) -> u64) -> Vec<u32> {
+        let copies = self.copies.iter().filter(|(slot, info)| live_bytes(**slot) > info.live_bytes);
+        copies.map(|(slot, _)| *slot).collect()
+    }
+
+    /// Whether to pack a whole copy of `bytes` now.
+    pub(super) fn wants_whole(&self, live_bytes: u64, bytes: u64) -> bool {
+        self.is_quiet && (1..=bytes - bytes / SAVING_DIVISOR_MIN).contains(&live_bytes)
+    }
+
+    /// Whether log file `slot` has a packed copy that should be packed again in this `plan`.
+    pub(super) fn wants_again(&self, slot: u32, live_bytes: u64, plan: u64) -> bool {
+        self.packed(slot).is_some_and(|info| {
+            let is_sparse = (1..info.data_bytes / 2).contains(&live_bytes);
+            self.is_quiet && is_sparse && plan - info.plan >= REPACK_PLANS_MIN
+        })
+    }
+
+    /// Starts packing a copy, unless another packing is in progress or the result may exceed `room`.
+    pub(super) fn begin(
+        &mut self,
+        (slot, copy): (u32, SharedCopy),
+        (live_bytes, file_bytes): (u64, u64),
+        room: u64,
+    ) {
+        // A second packing keeps only as much as was superseded since the first, so that an idle
+        // store ends up with only its live values.
+        let before = self.packed(slot).map_or(file_bytes, |info| info.live_bytes);
+        let recent_bytes = before.saturating_sub(live_bytes).min(self.slot_bytes / RECENT_DIVISOR);
+        if self.running.is_none() && live_bytes + recent_bytes <= room {
+            let log = (self.log_id, self.slot_bytes);
+            let packing = Packing::new((slot, copy), log, (live_bytes, recent_bytes));
+            let info = PackedInfo { file_bytes, live_bytes, ..PackedInfo::default() };
+            (self.running, self.step_at_us) = (packing.map(|packing| (packing, info)), None);
+        }
+    }
+
+    pub(super) fn forget(&mut self, slot: u32) {
+        self.copies.remove(&slot);
+        self.running.take_if(|(packing, _)| packing.slot() == slot);
+    }
+
+    pub(super) fn next_due_us(&self) -> Option<u64> {
+        self.running.as_ref().and(self.step_at_us)
+    }
+
+    pub(super) fn is_due(&self, now_us: u64) -> bool {
+        self.running.is_some() && self.step_at_us.is_none_or(|at_us| at_us <= now_us)
+    }
+
+    /// Runs one step. Returns the new copy and its log file once the copy is complete.
+    pub(super) fn step(
+        &mut self,
+        now_us: u64,
+        index: &dyn CacheIndex,
+        plan: u64,
+    ) -> Option<(u32, Packed)> {
+        self.step_at_us = Some(now_us + STEP_PAUSE_US);
+        let (packing, info) = self.running.take_if(|(packing, _)| packing.step(index))?;
+        let (slot, packed) = (packing.slot(), packing.finish());
+        let (resident_bytes, data_bytes) = (packed.resident_bytes(), packed.data_bytes());
+        self.copies.insert(slot, PackedInfo { resident_bytes, data_bytes, plan, ..info });
+        Some((slot, packed))
+    }
+}
