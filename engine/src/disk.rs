@@ -19,12 +19,16 @@ pub(crate) mod blocking;
 mod contract;
 mod data_dir;
 pub(crate) mod encrypted;
+mod expected;
 mod file_system;
+mod health;
 pub(crate) mod limited;
 pub(crate) mod lock;
 mod mapped;
+pub mod monitor;
 pub mod offline;
 pub mod open;
+mod overwrite_reserve;
 pub(crate) mod owner;
 mod path;
 pub(crate) mod region;
@@ -37,6 +41,7 @@ mod wake_flag;
 pub mod xts;
 
 pub use data_dir::PageCache;
+pub use health::{Health, Shortage};
 
 #[cfg(any(test, feature = "simulated"))]
 pub mod simulated;
@@ -133,7 +138,8 @@ pub enum Op {
         /// The new file size in bytes.
         bytes: u64,
     },
-    /// Writes the whole buffer. A short write is an error.
+    /// Writes the whole buffer. After a short write, the backend writes the remainder, which
+    /// reports the cause, such as a full disk.
     Write {
         /// The file to write to.
         file: FileId,
@@ -242,7 +248,7 @@ pub struct Completion {
     /// The tag that the operation was submitted with.
     pub tag: Tag,
     /// The operation's result. The backend has already retried EINTR and EAGAIN, except for syncs.
-    /// A short write is an error of kind `WriteZero`. The caller must not retry a failed write or
+    /// A write that makes no progress fails with `WriteZero`. The caller must not retry a failed write or
     /// sync (pitfall P4).
     pub result: io::Result<Done>,
 }
@@ -298,6 +304,11 @@ pub trait Disk {
     /// consume space. Returns `None` on other file systems.
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Returns the conditions that no completion reports. Cheap enough to call for each write.
+    fn health(&self) -> Health {
+        Health::default()
     }
 }
 

@@ -303,7 +303,7 @@ impl<D: Disk> Engine<D> {
         let has_ready_slot = self.slots.ready_for(Purpose::Entries).is_some();
         let dues = [
             self.log.next_due_us(has_ready_slot),
-            self.slots.next_due_us().filter(|_| self.spare.allows_new_slots()),
+            self.slots.next_due_us().filter(|_| self.allows_new_slots()),
             self.spare.next_due_us(),
             self.cleaning.next_due_us(),
             self.warming.next_due_us(),
@@ -324,12 +324,14 @@ impl<D: Disk> Engine<D> {
         self.log.is_settled(self.slots.ready_for(Purpose::Entries).is_some())
     }
 
-    /// Whether queued writes are waiting for a free log file on a full file system. The writes are
-    /// unacknowledged and may wait forever, so a shutdown should not wait for them.
+    /// Whether queued writes are waiting for a free log file on a full file system, or for missing
+    /// files. The writes are unacknowledged and may wait forever, so a shutdown should not wait for
+    /// them.
     pub fn is_stuck(&self) -> bool {
-        self.log.waits_for_slot()
+        let lacks_slot = self.log.waits_for_slot()
             && self.slots.is_starved()
-            && self.slots.ready_for(self.log.purpose()).is_none()
+            && self.slots.ready_for(self.log.purpose()).is_none();
+        lacks_slot || self.health().is_missing_files
     }
 
     /// Ends the current log segment early, for tests; see [`Log::end_segment`].

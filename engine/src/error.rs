@@ -276,6 +276,25 @@ fn recovery_advice(path: &str) -> &'static str {
     }
 }
 
+/// Returns the operator advice for an I/O error that has halted the engine.
+fn remedy(error: &io::Error) -> &'static str {
+    use io::ErrorKind::{
+        NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull,
+    };
+    let remedies = [
+        (
+            StorageFull,
+            "free space on the file system, for example by deleting a copy or a snapshot",
+        ),
+        (QuotaExceeded, "raise the quota, or free space within it"),
+        (ReadOnlyFilesystem, "the file system has failed or was remounted; read the kernel log"),
+        (NotFound, "restore the files of the data directory, which were deleted or moved"),
+        (PermissionDenied, "restore the owner and the permissions of the data directory"),
+    ];
+    let found = remedies.into_iter().find(|(kind, _)| *kind == error.kind());
+    found.map_or("repair or replace the disk", |(_, remedy)| remedy)
+}
+
 /// An error of the running engine. After [`EngineError::Io`] the engine has halted: pending writes
 /// have an unknown outcome, nothing more is acknowledged, and every later call returns the same
 /// error. The caller exits, and the next open recovers (pitfall P4).
@@ -284,9 +303,7 @@ fn recovery_advice(path: &str) -> &'static str {
 pub enum EngineError {
     /// A disk operation that the engine depends on has failed, such as a write, sync, rename or
     /// file removal.
-    #[error(
-        "{what}: {source}; the log has stopped: repair or replace the disk, then restart this node"
-    )]
+    #[error("{what}: {source}; the log has stopped: {}, then restart this node", remedy(.source))]
     Io {
         /// The operation and its file.
         what: String,

@@ -41,6 +41,8 @@ mutants! {
     /// An idle log does not write a NOTE frame, so its last write is never recorded as durable
     /// (pitfall P12).
     NoNote,
+    /// The engine keeps writing to files that the next start will not find (pitfall P9).
+    MissingFilesIgnored,
     /// A failed write is treated as successful (pitfall P4).
     WriteErrorIgnored,
     /// A failed sync of a log file is treated as successful (pitfall P4).

@@ -18,6 +18,7 @@ mod crashes;
 mod elections;
 mod etcd_members;
 mod expiry;
+mod file_systems;
 mod forwarding;
 mod late_writes;
 mod limits;

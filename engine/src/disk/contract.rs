@@ -106,7 +106,9 @@ const ERRORS: &[i32] = &[-EIO, -ENOSPC, -EDQUOT, -EROFS, -EINVAL];
 
 /// The outcome of each result, a byte count or a negative errno, of a request on an open file.
 const OUTCOMES: &[(&[Call], &[i32], Outcome)] = &[
-    (WRITES, &[0, 512, 4_096, 8_192, 12_287], Outcome::Fails),
+    (WRITES, &[0], Outcome::Fails),
+    // The write of the remainder reports why the first one was short.
+    (WRITES, &[512, 4_096, 8_192, 12_287], Outcome::Repeats),
     (TRANSFERS, ERRORS, Outcome::Fails),
     (TRANSFERS, &[-EOPNOTSUPP], Outcome::Fails),
     (TRANSFERS, &[-EINTR, -EAGAIN], Outcome::Repeats),

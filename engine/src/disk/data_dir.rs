@@ -1,19 +1,27 @@
 //! Code shared by the real backends: the data directory handle, open flags, and detection of direct
 //! I/O support.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{self, Mode, OFlags};
+use parking_lot::Mutex;
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
+use rustix::process::{Resource, getrlimit};
 
+use super::expected::{ExpectedFiles, inode_of};
 use super::file_system::{self, DurableBy, FileSystem};
-use super::{FileId, OpenMode, path};
+use super::health::{Health, Shortage};
+use super::overwrite_reserve::{OverwriteReserve, RESERVE_NAME};
+use super::{FileId, Op, OpenMode, path};
 use crate::buffer::AlignedBuf;
-use crate::format::BLOCK_BYTES;
+use crate::format::{BLOCK_BYTES, SLOT_DIR};
 
 /// Only the server's user may access the files.
 pub(super) const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
@@ -24,6 +32,11 @@ pub(super) const DIR_FLAGS: OFlags =
 /// The maximum number of retries after EINTR or EAGAIN, after which the error is returned. Syncs
 /// are never retried.
 pub(super) const RETRIES_MAX: u32 = 1_000;
+
+/// The log files leave an eighth of the limit on open files, within these bounds, for checkpoints,
+/// peers and clients.
+const SPARE_DESCRIPTORS_MIN: u64 = 64;
+const SPARE_DESCRIPTORS_MAX: u64 = 4_096;
 
 /// Whether a backend goes through the page cache.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -42,6 +55,16 @@ pub(super) struct DataDir {
     direct: bool,
     device: u64,
     file_system: FileSystem,
+    /// The absolute path under which the next start will look for the directory.
+    pub(super) path: PathBuf,
+    pub(super) expected: ExpectedFiles,
+    pub(super) reserve: OverwriteReserve,
+    /// The directories that have been synced. They stay open, so that a later sync cannot fail for
+    /// lack of a descriptor.
+    directories: Mutex<BTreeMap<String, Arc<OwnedFd>>>,
+    is_missing_files: AtomicBool,
+    lacks_inodes: AtomicBool,
+    lacks_descriptors: AtomicBool,
 }
 
 /// The size of a newly opened file, and how its writes are made durable.
@@ -55,12 +78,121 @@ impl DataDir {
     /// Opens an existing directory and detects whether its file system supports direct writes.
     pub(super) fn open(dir: &Path, cache: PageCache) -> io::Result<DataDir> {
         // The directory itself may be a symbolic link, but the files inside it may not.
-        let root = fs::open(dir, DIR_FLAGS.difference(OFlags::NOFOLLOW), Mode::empty())?;
+        let root = retry(|| fs::open(dir, DIR_FLAGS.difference(OFlags::NOFOLLOW), Mode::empty()))?;
         let (device, file_system) = (fs::fstat(&root)?.st_dev, FileSystem::of(&root)?);
         let direct = cache == PageCache::Avoid
             && !file_system.direct_writes_outlive_process()
             && accepts_direct_writes(&root, file_system.durable_by())?;
-        Ok(DataDir { root, direct, device, file_system })
+        Ok(DataDir {
+            root,
+            direct,
+            device,
+            file_system,
+            path: std::path::absolute(dir)?,
+            expected: ExpectedFiles::default(),
+            reserve: OverwriteReserve::new(),
+            directories: Mutex::default(),
+            is_missing_files: AtomicBool::new(false),
+            lacks_inodes: AtomicBool::new(false),
+            lacks_descriptors: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn health(&self) -> Health {
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        let inodes = is_set(&self.lacks_inodes).then_some(Shortage::Inodes);
+        Health {
+            is_missing_files: is_set(&self.is_missing_files),
+            is_low_for_overwrites: self.reserve.is_low(),
+            shortage: inodes.or(is_set(&self.lacks_descriptors).then_some(Shortage::Descriptors)),
+        }
+    }
+
+    pub(super) fn set_missing_files(&self, is_missing: bool) {
+        self.is_missing_files.store(is_missing, Ordering::Relaxed);
+    }
+
+    /// Prepares for an operation. Rejects a new log file that would leave too few descriptors.
+    pub(super) fn begin(&self, op: &Op) -> io::Result<()> {
+        match op {
+            Op::Open { path, mode: mode @ OpenMode::CreateNew }
+                if parent(path) == SLOT_DIR && self.expected.slots_count() >= slots_max() =>
+            {
+                return Err(self.open_failed(path, *mode, Errno::MFILE));
+            }
+            Op::Rename { from, to } => {
+                self.expected.begin_change(from);
+                self.expected.begin_change(to);
+            }
+            Op::Remove { path } => self.expected.begin_change(path),
+            Op::Open { .. }
+            | Op::Close { .. }
+            | Op::Allocate { .. }
+            | Op::Write { .. }
+            | Op::Read { .. }
+            | Op::Sync { .. }
+            | Op::SyncDir { .. }
+            | Op::MakeDir { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// Records that `path` is open as `fd`.
+    pub(super) fn opened(&self, path: &str, fd: &OwnedFd) -> io::Result<()> {
+        self.expected.opened(path, inode_of(&fs::fstat(fd)?));
+        self.lacks_inodes.store(false, Ordering::Relaxed);
+        self.lacks_descriptors.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Records which resource a failed open lacked, and returns its error.
+    pub(super) fn open_failed(&self, path: &str, mode: OpenMode, errno: Errno) -> io::Error {
+        let lacks_inodes = errno == Errno::NOSPC
+            && self.directory(parent(path)).is_some_and(file_system::lacks_inodes);
+        self.lacks_inodes.store(lacks_inodes, Ordering::Relaxed);
+        let lacks_descriptors = matches!(errno, Errno::MFILE | Errno::NFILE);
+        self.lacks_descriptors.store(lacks_descriptors, Ordering::Relaxed);
+        open_error(errno, mode)
+    }
+
+    /// Records that `fd` is about to be closed.
+    pub(super) fn closing(&self, fd: &OwnedFd) {
+        if let Ok(stat) = fs::fstat(fd) {
+            self.expected.closed(inode_of(&stat));
+        }
+    }
+
+    /// Returns the directory `name`, if it is open.
+    pub(super) fn directory(&self, name: &str) -> Option<Arc<OwnedFd>> {
+        self.directories.lock().get(name).cloned()
+    }
+
+    /// Keeps the directory `name` open as `fd`.
+    pub(super) fn keep_directory(&self, name: &str, fd: OwnedFd) -> io::Result<Arc<OwnedFd>> {
+        self.opened(name, &fd)?;
+        let fd = Arc::new(fd);
+        self.directories.lock().insert(name.to_owned(), Arc::clone(&fd));
+        Ok(fd)
+    }
+
+    /// Converts the errno of a failed open of the directory `name`.
+    pub(super) fn directory_error(&self, name: &str, errno: Errno) -> io::Error {
+        let is_link = |stat: fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Symlink;
+        if matches!(errno, Errno::NOTDIR | Errno::LOOP)
+            && fs::statat(&self.root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(is_link)
+        {
+            let why = "it is a symbolic link, and links inside the data directory are not \
+                       followed; mount the other disk there instead";
+            return io::Error::new(io::ErrorKind::NotADirectory, why);
+        }
+        errno.into()
+    }
+
+    /// Returns whether to repeat a durable write of `bytes` that failed with `errno`, because the
+    /// reserve for overwrites has made room for it. The repetition writes all bytes again, so unlike
+    /// a second sync, it cannot hide a loss (pitfall P4).
+    pub(super) fn makes_room_for(&self, bytes: usize, errno: Errno) -> bool {
+        matches!(errno, Errno::NOSPC | Errno::DQUOT) && self.reserve.release(&self.root, bytes)
     }
 
     /// Returns the size and sync method of an open file. `direct` is whether the file uses
@@ -94,8 +226,7 @@ impl DataDir {
         if !self.file_system.copies_on_write() {
             return None;
         }
-        let stat = fs::fstatvfs(&self.root).ok()?;
-        Some(stat.f_bavail.saturating_mul(stat.f_frsize))
+        file_system::free_bytes(&self.root).ok()
     }
 
     /// Whether files are opened with `O_DIRECT`.
@@ -103,15 +234,17 @@ impl DataDir {
         self.direct
     }
 
-    /// Lists the names in a directory, excluding "." and "..".
+    /// Lists the names in a directory, excluding ".", "..", and the files of the file system
+    /// and of the backend.
     pub(super) fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         path::check_dir(dir)?;
-        let opened = fs::openat(&self.root, dir_name(dir), DIR_FLAGS, Mode::empty())?;
+        let opened = retry(|| fs::openat(&self.root, dir_name(dir), DIR_FLAGS, Mode::empty()))
+            .map_err(|errno| self.directory_error(dir, errno))?;
         let mut names = Vec::new();
         for entry in fs::Dir::new(opened)? {
             let entry = entry?;
             let name = entry.file_name().to_bytes();
-            if name != b"." && name != b".." {
+            if ![".", "..", "lost+found", RESERVE_NAME].iter().any(|it| it.as_bytes() == name) {
                 names.push(utf8_name(name)?);
             }
         }
@@ -122,6 +255,28 @@ impl DataDir {
 /// Maps "", the data directory itself, to the "." that system calls expect.
 pub(super) fn dir_name(dir: &str) -> &str {
     if dir.is_empty() { "." } else { dir }
+}
+
+/// Returns the name of the directory that contains the file `path`.
+fn parent(path: &str) -> &str {
+    path.split_once('/').map_or(".", |(dir, _)| dir)
+}
+
+/// Returns how many log files the process's current limit on open files allows.
+pub(super) fn slots_max() -> u64 {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    limit - (limit / 8).clamp(SPARE_DESCRIPTORS_MIN, SPARE_DESCRIPTORS_MAX).min(limit / 2)
+}
+
+/// Retries `call` after EINTR or EAGAIN, which mean that it had no effect.
+pub(super) fn retry<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Result<T> {
+    for _ in 0..RETRIES_MAX {
+        match call() {
+            Err(Errno::INTR | Errno::AGAIN) => {}
+            result => return result,
+        }
+    }
+    call()
 }
 
 const OPEN_FLAGS: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
@@ -156,11 +311,8 @@ pub(super) fn file_bytes(fd: &OwnedFd) -> io::Result<u64> {
 /// Whether a file on ext4 or XFS has blocks for its whole size. A file has none if the file system
 /// cannot reserve space, as ext4 cannot for the ext2 and ext3 formats.
 pub(super) fn is_preallocated(fd: &OwnedFd, durable_by: DurableBy) -> bool {
-    /// The unit of `st_blocks`.
-    const SECTOR_BYTES: i128 = 512;
-    let has_blocks =
-        |stat: fs::Stat| i128::from(stat.st_blocks) * SECTOR_BYTES >= i128::from(stat.st_size);
-    durable_by == DurableBy::Flag && fs::fstat(fd).is_ok_and(has_blocks)
+    durable_by == DurableBy::Flag
+        && fs::fstat(fd).is_ok_and(|stat| file_system::has_all_blocks(&stat))
 }
 
 fn bytes_of(stat: &fs::Stat) -> io::Result<u64> {
@@ -172,7 +324,7 @@ fn bytes_of(stat: &fs::Stat) -> io::Result<u64> {
 /// Converts the errno of a failed open into an error. If file descriptors ran out, the message
 /// names the limit to raise. For a new file, that error has the kind `QuotaExceeded`, so that the
 /// caller retries as on a full disk.
-pub(super) fn open_error(errno: Errno, mode: OpenMode) -> io::Error {
+fn open_error(errno: Errno, mode: OpenMode) -> io::Error {
     let why = match errno {
         Errno::MFILE => {
             "the process reached its open file limit, and every log file needs a descriptor: \
@@ -193,7 +345,7 @@ pub(super) fn not_open(file: FileId) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, format!("file {} is not open", file.0))
 }
 
-/// The error for a short write. It is not retried, because the state of the device is unknown.
+/// The error for a write that makes no progress after `written` bytes.
 pub(super) fn short_write(written: usize, wanted: usize) -> io::Error {
     io::Error::new(
         io::ErrorKind::WriteZero,
@@ -219,7 +371,7 @@ fn utf8_name(name: &[u8]) -> io::Result<String> {
 /// the write. A rejection selects buffered I/O. A full disk is inconclusive, and must not prevent
 /// an existing log from being opened.
 fn accepts_direct_writes(root: &OwnedFd, durable_by: DurableBy) -> io::Result<bool> {
-    let file = match open_anonymous(root) {
+    let file = match retry(|| open_anonymous(root)) {
         Ok(file) => file,
         // A full disk says nothing about direct I/O support. Assume support: each later open falls
         // back to buffered I/O if it must.
@@ -228,7 +380,7 @@ fn accepts_direct_writes(root: &OwnedFd, durable_by: DurableBy) -> io::Result<bo
         Err(errno) => return Err(errno.into()),
     };
     let block = AlignedBuf::zeroed(BLOCK_BYTES);
-    match write_at(&file, 0, block.as_slice(), durable_by == DurableBy::Flag) {
+    match retry(|| write_at(&file, 0, block.as_slice(), durable_by == DurableBy::Flag)) {
         Ok(_) | Err(Errno::NOSPC | Errno::DQUOT) => Ok(true),
         Err(errno) if is_direct_unsupported(errno) => Ok(false),
         Err(errno) => Err(errno.into()),
@@ -244,7 +396,7 @@ fn open_anonymous(root: &OwnedFd) -> rustix::io::Result<OwnedFd> {
         opened => return opened,
     }
     let opened = fs::openat(root, PROBE, flags | OFlags::CREATE | OFlags::NOFOLLOW, FILE_MODE);
-    match fs::unlinkat(root, PROBE, fs::AtFlags::empty()) {
+    match fs::unlinkat(root, PROBE, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => opened,
         Err(errno) => Err(errno),
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::buffer::FramePool;
-use crate::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake, WriteBuf};
+use crate::disk::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake, WriteBuf};
 use crate::format::{BLOCK_BYTES, CHECKPOINT_DIR, META_PATH, META_TEMPORARY_PATH, SLOT_DIR};
 use crate::keyring::Cipher;
 use crate::mutant::{self, Mutant};
@@ -110,6 +110,10 @@ impl<D: Disk> Disk for Encrypted<D> {
 
     fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes()
+    }
+
+    fn health(&self) -> Health {
+        self.disk.health()
     }
 }
 

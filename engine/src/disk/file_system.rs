@@ -2,7 +2,8 @@
 //!
 //! | file system | `RWF_DSYNC` suffices | overwrites consume space | direct writes outlive the process | persistent |
 //! |---|---|---|---|---|
-//! | ext4, XFS | yes | no | no | yes |
+//! | ext4 | yes | no | no | yes |
+//! | XFS | yes | after a reflink copy | no | yes |
 //! | btrfs | no | after a snapshot, or with copy-on-write enabled | no | yes |
 //! | ZFS, bcachefs, NILFS | no | yes | no | yes |
 //! | NFS, SMB | no | no | yes | yes |
@@ -21,7 +22,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
-use rustix::fs::{IFlags, StatFs, fstatfs, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{IFlags, Stat, StatFs, fstatfs, fstatvfs, ioctl_getflags, ioctl_setflags};
 
 const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
@@ -42,6 +43,16 @@ pub(super) enum DurableBy {
     Flag,
     /// An `fdatasync` follows the write.
     Sync,
+}
+
+/// Whether a file can come to share blocks with another, on a file system that can reserve space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Sharing {
+    Never,
+    /// The shared blocks of a file are cheap to count.
+    Countable,
+    /// Counting the shared blocks is too slow to repeat.
+    Uncountable,
 }
 
 /// A file system type, identified by its `statfs` magic number.
@@ -67,6 +78,14 @@ impl FileSystem {
         matches!(self.0, BTRFS | ZFS | BCACHEFS | NILFS)
     }
 
+    pub(super) fn sharing(self) -> Sharing {
+        match self.0 {
+            XFS => Sharing::Countable,
+            BTRFS => Sharing::Uncountable,
+            _ => Sharing::Never,
+        }
+    }
+
     /// Returns whether a direct write can remain in flight after its process has exited, even if it
     /// was a blocking system call.
     pub(super) fn direct_writes_outlive_process(self) -> bool {
@@ -85,6 +104,28 @@ impl FileSystem {
 )]
 fn magic(stat: &StatFs) -> u32 {
     stat.f_type as u32
+}
+
+/// Returns the bytes that this user can still allocate on the file system of `file`.
+pub(super) fn free_bytes(file: impl AsFd) -> io::Result<u64> {
+    let stat = fstatvfs(file)?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+/// Whether the file system of `file` has free space but no free inode. Some file systems allocate
+/// inodes on demand, and report none once they are full.
+pub(super) fn lacks_inodes(file: impl AsFd) -> bool {
+    fstatvfs(file).is_ok_and(|stat| {
+        let has_space = stat.f_bavail.saturating_mul(stat.f_frsize) >= 1 << 20;
+        stat.f_files > 0 && stat.f_favail == 0 && has_space
+    })
+}
+
+/// Whether a file has blocks for its whole size.
+pub(super) fn has_all_blocks(stat: &Stat) -> bool {
+    /// The unit of `st_blocks`.
+    const SECTOR_BYTES: i128 = 512;
+    i128::from(stat.st_blocks) * SECTOR_BYTES >= i128::from(stat.st_size)
 }
 
 /// Disables copy-on-write for files created in `dir` from now on.

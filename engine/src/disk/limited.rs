@@ -1,8 +1,12 @@
-//! A [`Disk`] wrapper that enforces a size limit on the data directory.
+//! A [`Disk`] wrapper that enforces a size limit on the data directory, and that suspends writes
+//! while files of the directory are missing.
 //!
 //! The limit is checked where files grow: an [`Op::Allocate`] that would exceed it fails as on a
 //! full file system, and the layers above react accordingly. No other operation grows an engine
 //! file, except for the small `META`.
+//!
+//! A suspended disk looks hung to the layers above: they acknowledge nothing, but still read. The
+//! open files may be the only copy of the data, so stopping the process would destroy it.
 //!
 //! Invariant: the counted size is at least the total size of the open files. An unlinked file
 //! counts until it is closed.
@@ -12,7 +16,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake};
+use crate::disk::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake, WriteBuf};
 use crate::mutant::{self, Mutant};
 
 /// A disk whose files may total at most `bytes_max` bytes.
@@ -24,13 +28,16 @@ pub(crate) struct Limited<D> {
     /// Completions of allocations that exceeded the size limit, and so never reached the inner
     /// disk.
     rejected: Vec<Completion>,
+    /// The operations that wait for missing files to return, in the order of submission.
+    suspended: Vec<(Class, Tag, Op)>,
 }
 
 impl<D: Disk> Limited<D> {
     /// Wraps `disk`. A `bytes_max` of 0 means unlimited.
     pub(crate) fn new(disk: D, bytes_max: u64) -> Limited<D> {
         let bytes_max = if bytes_max == 0 { u128::MAX } else { u128::from(bytes_max) };
-        Limited { disk, bytes_max, bytes: BTreeMap::new(), used: 0, rejected: Vec::new() }
+        let (bytes, rejected, suspended) = Default::default();
+        Limited { disk, bytes_max, bytes, used: 0, rejected, suspended }
     }
 
     /// Accounts for resizing `file` to `bytes`, or returns false if that would exceed the limit.
@@ -57,8 +64,19 @@ impl<D: Disk> Limited<D> {
     }
 }
 
+/// Whether an operation modifies the directory, and no thread blocks on it. The operations of
+/// [`Class::Commit`] other than log writes are blocking ones.
+fn can_suspend(class: Class, op: &Op) -> bool {
+    let is_frame = matches!(op, Op::Write { buf: WriteBuf::Frame(_), .. });
+    let is_background = class != Class::Commit && !matches!(op, Op::Read { .. });
+    (is_frame || is_background) && !mutant::is(Mutant::MissingFilesIgnored)
+}
+
 impl<D: Disk> Disk for Limited<D> {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
+        if self.disk.health().is_missing_files && can_suspend(class, &op) {
+            return self.suspended.push((class, tag, op));
+        }
         if let Op::Allocate { file, bytes } = op
             && !self.try_resize(file, bytes)
         {
@@ -74,6 +92,11 @@ impl<D: Disk> Disk for Limited<D> {
     }
 
     fn poll(&mut self, out: &mut Vec<Completion>) {
+        if !self.suspended.is_empty() && !self.disk.health().is_missing_files {
+            for (class, tag, op) in std::mem::take(&mut self.suspended) {
+                self.submit(class, tag, op);
+            }
+        }
         out.append(&mut self.rejected);
         let before = out.len();
         self.disk.poll(out);
@@ -116,5 +139,9 @@ impl<D: Disk> Disk for Limited<D> {
 
     fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes()
+    }
+
+    fn health(&self) -> Health {
+        self.disk.health()
     }
 }

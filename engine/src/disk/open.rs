@@ -1,16 +1,20 @@
 //! Selects the disk backend at startup. The operator can override the choice, and a fallback always
 //! reports its reason.
 
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::data_dir::PageCache;
+use super::monitor::Monitor;
 use super::signal::Signal;
 use super::syscall::{SyscallDisk, SyscallOptions};
 use super::uring::{UringDisk, UringOptions};
-use super::{Class, Completion, Disk, FileId, Op, Tag, Wake, file_system};
+use super::{Class, Completion, Disk, FileId, Health, Op, Tag, Wake, file_system};
+use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
+use crate::options::Options;
 
 pub use super::file_system::Mount;
 
@@ -63,6 +67,14 @@ pub enum AnyDisk {
 }
 
 impl AnyDisk {
+    /// Returns the periodic checks of the directory, for an engine with `options`.
+    pub fn monitor(&self, options: &Options) -> Monitor {
+        match self {
+            AnyDisk::Uring(disk) => Monitor::new(disk.dir(), options),
+            AnyDisk::Syscall(disk) => Monitor::new(disk.dir(), options),
+        }
+    }
+
     /// Registers a signal for disk completions. This is for callers that also wait on sockets, and
     /// so cannot use [`Disk::wait`]. After a [`Disk::poll`] that returned nothing, `completed` is
     /// raised as soon as the caller should poll again. The signal may also be raised spuriously.
@@ -97,15 +109,39 @@ pub fn open_disk(dir: &Path, backend: Backend) -> Result<(AnyDisk, Option<String
     open_with(dir, backend, |dir| UringDisk::open(dir, UringOptions::default()))
 }
 
-/// Returns a warning message if the file system of `dir` can lose synced data on power loss.
-/// Returns `None` if it cannot, or if that is unknown.
+/// Like [`open_disk`] followed by [`AnyDisk::completion_signal`], but chooses io_uring only after
+/// the ring that the disk will use has completed a request.
+pub fn open_signalling_disk(
+    dir: &Path,
+    backend: Backend,
+) -> Result<(AnyDisk, Signal, Option<String>), OpenDiskError> {
+    let mut of_ring = None;
+    let (mut disk, why) = open_with(dir, backend, |dir| {
+        let (disk, completed) = UringDisk::open_signalling(dir)?;
+        of_ring = Some(completed);
+        Ok(disk)
+    })?;
+    let completed = of_ring.map_or_else(|| disk.completion_signal(), Ok);
+    Ok((disk, completed.map_err(|source| directory_error(dir, source))?, why))
+}
+
+/// Returns a warning message if the file system of `dir`, or one that is mounted for its log files
+/// or checkpoints, can lose synced data on power loss. Returns `None` if none can, or if that is
+/// unknown.
 pub fn durability_warning(dir: &Path) -> Option<String> {
-    file_system::warning(&std::fs::File::open(dir).ok()?).ok()?
+    let of = |dir: &Path| file_system::warning(&File::open(dir).ok()?).ok()?;
+    let of_part = |name| Some(format!("its subdirectory {name}: {}", of(&dir.join(name))?));
+    of(dir).or_else(|| [SLOT_DIR, CHECKPOINT_DIR].into_iter().find_map(of_part))
+}
+
+/// Whether the file system of `dir` has free space but no free inode.
+pub fn lacks_inodes(dir: &Path) -> bool {
+    File::open(dir).is_ok_and(file_system::lacks_inodes)
 }
 
 /// Returns the mount that contains `dir`, if it can be determined.
 pub fn mount(dir: &Path) -> Option<Mount> {
-    file_system::mount(&std::fs::File::open(dir).ok()?).ok()?
+    file_system::mount(&File::open(dir).ok()?).ok()?
 }
 
 fn open_with(
@@ -203,6 +239,13 @@ impl Disk for AnyDisk {
         match self {
             AnyDisk::Uring(disk) => disk.free_bytes(),
             AnyDisk::Syscall(disk) => disk.free_bytes(),
+        }
+    }
+
+    fn health(&self) -> Health {
+        match self {
+            AnyDisk::Uring(disk) => disk.health(),
+            AnyDisk::Syscall(disk) => disk.health(),
         }
     }
 }

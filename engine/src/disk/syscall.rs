@@ -16,13 +16,14 @@ use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self, AtFlags, FallocateFlags, Mode};
 use rustix::io::Errno;
 
-use super::data_dir::{self, DataDir, FileInfo, PageCache};
+use super::data_dir::{self, DataDir, FileInfo, PageCache, retry};
 use super::file_system::DurableBy;
 use super::schedule::{Limit, Limits, Permit, Schedule};
 use super::signal::Signal;
 use super::wake_flag::WakeFlag;
 use super::{
-    Class, Completion, Disk, Done, FileId, Op, OpenMode, READ_BYTES_MAX, Tag, Wake, WriteSync, path,
+    Class, Completion, Disk, Done, FileId, Health, Op, OpenMode, READ_BYTES_MAX, Tag, Wake,
+    WriteSync, path,
 };
 use crate::buffer::AlignedBuf;
 
@@ -67,7 +68,7 @@ impl SyscallDisk {
         assert!(options.commit_threads > 0);
         assert!(options.other_threads > 0);
         let shared = Arc::new(Shared {
-            dir: DataDir::open(dir, options.page_cache)?,
+            dir: Arc::new(DataDir::open(dir, options.page_cache)?),
             files: Mutex::default(),
             state: Mutex::new(State {
                 schedule: Schedule::new(limits(&options)),
@@ -92,6 +93,10 @@ impl SyscallDisk {
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
         assert!(!self.inline_commits, "inline commits require the owner to call `wait`");
         self.shared.completed.set(completed).map_err(|_| Errno::BUSY.into())
+    }
+
+    pub(super) fn dir(&self) -> &Arc<DataDir> {
+        &self.shared.dir
     }
 
     fn start(&mut self, threads: usize, lane: Lane) -> io::Result<()> {
@@ -186,6 +191,10 @@ impl Disk for SyscallDisk {
     fn free_bytes(&self) -> Option<u64> {
         self.shared.dir.free_bytes()
     }
+
+    fn health(&self) -> Health {
+        self.shared.dir.health()
+    }
 }
 
 impl Drop for SyscallDisk {
@@ -262,7 +271,7 @@ struct OpenFile {
 }
 
 struct Shared {
-    dir: DataDir,
+    dir: Arc<DataDir>,
     files: Mutex<Files>,
     state: Mutex<State>,
     commit_waits: Condvar,
@@ -327,13 +336,12 @@ impl Shared {
     }
 
     fn execute(&self, op: Op) -> io::Result<Done> {
+        self.dir.begin(&op)?;
         match op {
             Op::Open { path, mode } => self.open_file(&path, mode),
             Op::Close { file } => self.close_file(file),
             Op::Allocate { file, bytes } => allocate(&*self.file(file)?, bytes),
-            Op::Write { file, offset, buf, sync } => {
-                write(&*self.file(file)?, offset, buf.as_slice(), sync)
-            }
+            Op::Write { file, offset, buf, sync } => self.write(file, offset, buf.as_slice(), sync),
             Op::Read { file, offset, buf } => read(&*self.file(file)?, offset, buf),
             Op::Sync { file } => nothing(fs::fdatasync(&self.file(file)?.fd)),
             Op::SyncDir { path } => self.sync_dir(&path),
@@ -350,8 +358,9 @@ impl Shared {
         if !direct {
             // Drop cached pages: data that an earlier process wrote may never have reached the
             // device (pitfall P5).
-            fs::fadvise(&fd, 0, None, fs::Advice::DontNeed)?;
+            retry(|| fs::fadvise(&fd, 0, None, fs::Advice::DontNeed))?;
         }
+        self.dir.opened(path, &fd)?;
         let mut files = self.files.lock();
         let file = FileId(files.opened);
         files.opened = files.opened.checked_add(1).expect("a process opens fewer than 2^32 files");
@@ -360,20 +369,21 @@ impl Shared {
     }
 
     fn open_with_fallback(&self, path: &str, mode: OpenMode) -> io::Result<(OwnedFd, bool)> {
-        let open = |flags| fs::openat(&self.dir.root, path, flags, data_dir::FILE_MODE);
+        let open = |flags| retry(|| fs::openat(&self.dir.root, path, flags, data_dir::FILE_MODE));
         let direct = self.dir.is_direct();
-        match open(data_dir::open_flags(mode, direct)) {
-            Ok(fd) => Ok((fd, direct)),
+        let opened = match open(data_dir::open_flags(mode, direct)) {
             Err(errno) if direct && data_dir::is_direct_unsupported(errno) => {
-                Ok((open(data_dir::reopen_flags(mode))?, false))
+                open(data_dir::reopen_flags(mode)).map(|fd| (fd, false))
             }
-            Err(errno) => Err(data_dir::open_error(errno, mode)),
-        }
+            opened => opened.map(|fd| (fd, direct)),
+        };
+        opened.map_err(|errno| self.dir.open_failed(path, mode, errno))
     }
 
     fn close_file(&self, file: FileId) -> io::Result<Done> {
         let closed =
             self.files.lock().open.remove(&file).ok_or_else(|| data_dir::not_open(file))?;
+        self.dir.closing(&closed.fd);
         // Close outside the lock: the last close of a removed file frees its blocks, which is slow.
         drop(closed);
         Ok(Done::Nothing)
@@ -386,30 +396,64 @@ impl Shared {
     fn sync_dir(&self, path: &str) -> io::Result<Done> {
         path::check_dir(path)?;
         let name = data_dir::dir_name(path);
-        let dir = fs::openat(&self.dir.root, name, data_dir::DIR_FLAGS, Mode::empty())?;
+        let dir = match self.dir.directory(name) {
+            Some(dir) => dir,
+            None => self.dir.keep_directory(name, self.open_dir(name)?)?,
+        };
         nothing(fs::fsync(&dir))
+    }
+
+    fn open_dir(&self, name: &str) -> io::Result<OwnedFd> {
+        retry(|| fs::openat(&self.dir.root, name, data_dir::DIR_FLAGS, Mode::empty()))
+            .map_err(|errno| self.dir.directory_error(name, errno))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<Done> {
         path::check_file(from)?;
         path::check_file(to)?;
-        nothing(fs::renameat(&self.dir.root, from, &self.dir.root, to))
+        retry(|| fs::renameat(&self.dir.root, from, &self.dir.root, to))?;
+        self.dir.expected.renamed(from, to);
+        Ok(Done::Nothing)
     }
 
     fn remove(&self, path: &str) -> io::Result<Done> {
         path::check_file(path)?;
-        nothing(fs::unlinkat(&self.dir.root, path, AtFlags::empty()))
+        retry(|| fs::unlinkat(&self.dir.root, path, AtFlags::empty()))?;
+        self.dir.expected.removed(path);
+        Ok(Done::Nothing)
     }
 
     fn make_dir(&self, path: &str) -> io::Result<Done> {
         path::check_file(path)?;
-        match fs::mkdirat(&self.dir.root, path, data_dir::DIR_MODE) {
-            Err(Errno::EXIST) => {
-                fs::openat(&self.dir.root, path, data_dir::DIR_FLAGS, Mode::empty()).map(drop)
-            }
-            made => made,
-        }?;
+        match retry(|| fs::mkdirat(&self.dir.root, path, data_dir::DIR_MODE)) {
+            Err(Errno::EXIST) => drop(self.open_dir(path)?),
+            made => made?,
+        }
         self.dir.disable_copy_on_write(path);
+        Ok(Done::Nothing)
+    }
+
+    fn write(&self, file: FileId, offset: u64, bytes: &[u8], sync: WriteSync) -> io::Result<Done> {
+        let file = self.file(file)?;
+        let durable_by = (sync == WriteSync::Durable).then_some(file.durable_by);
+        let has_flag = durable_by == Some(DurableBy::Flag);
+        let mut written = 0;
+        while written < bytes.len() {
+            let (at, rest) = (offset + written as u64, &bytes[written..]);
+            match retry(|| data_dir::write_at(&file.fd, at, rest, has_flag)) {
+                Ok(0) => return Err(data_dir::short_write(written, bytes.len())),
+                Ok(count) => written += count,
+                Err(errno)
+                    if durable_by.is_some() && self.dir.makes_room_for(bytes.len(), errno) =>
+                {
+                    written = 0;
+                }
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        if durable_by == Some(DurableBy::Sync) {
+            fs::fdatasync(&file.fd)?;
+        }
         Ok(Done::Nothing)
     }
 }
@@ -417,17 +461,6 @@ impl Shared {
 fn nothing<T>(result: rustix::io::Result<T>) -> io::Result<Done> {
     result?;
     Ok(Done::Nothing)
-}
-
-/// Retries `call` after EINTR or EAGAIN, which mean that it had no effect.
-fn retry<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Result<T> {
-    for _ in 0..data_dir::RETRIES_MAX {
-        match call() {
-            Err(Errno::INTR | Errno::AGAIN) => {}
-            result => return result,
-        }
-    }
-    call()
 }
 
 /// Reserves `bytes` of space and sets the file size. Sets the size even if `fallocate` is
@@ -441,19 +474,6 @@ fn allocate(file: &OpenFile, bytes: u64) -> io::Result<Done> {
     }
     if data_dir::file_bytes(&file.fd)? != bytes {
         retry(|| fs::ftruncate(&file.fd, bytes))?;
-    }
-    Ok(Done::Nothing)
-}
-
-fn write(file: &OpenFile, offset: u64, bytes: &[u8], sync: WriteSync) -> io::Result<Done> {
-    let durable_by = (sync == WriteSync::Durable).then_some(file.durable_by);
-    let has_flag = durable_by == Some(DurableBy::Flag);
-    let written = retry(|| data_dir::write_at(&file.fd, offset, bytes, has_flag))?;
-    if written != bytes.len() {
-        return Err(data_dir::short_write(written, bytes.len()));
-    }
-    if durable_by == Some(DurableBy::Sync) {
-        fs::fdatasync(&file.fd)?;
     }
     Ok(Done::Nothing)
 }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
-use io_uring::squeue::Entry;
+use io_uring::squeue::{Entry, Flags};
 use io_uring::types::{Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode};
 use rustix::event::PollFlags;
@@ -39,7 +39,7 @@ use super::data_dir::{self, DataDir, FileInfo, PageCache};
 use super::schedule::{Limit, Limits, Schedule};
 use super::signal::Signal;
 use super::wake_flag::WakeFlag;
-use super::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake};
+use super::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake};
 
 mod files;
 mod in_flight;
@@ -101,7 +101,7 @@ pub struct UringDisk {
     setup_flags: SetupFlags,
     can_truncate: bool,
     owner: Option<ThreadId>,
-    dir: DataDir,
+    dir: Arc<DataDir>,
     files: Files,
     schedule: Schedule<InFlightOp>,
     table: Table,
@@ -153,6 +153,37 @@ impl UringDisk {
         UringDisk::with_ring(new_ring, DataDir::open(dir, options.page_cache)?)
     }
 
+    /// Like [`UringDisk::open`] followed by [`UringDisk::completion_signal`], but creates only one
+    /// ring, and fails unless that ring completes a request.
+    pub(super) fn open_signalling(dir: &Path) -> io::Result<(UringDisk, Signal)> {
+        let new_ring = setup::create_signalling_ring(SUBMISSION_ENTRIES)?;
+        let mut disk = UringDisk::with_ring(new_ring, DataDir::open(dir, PageCache::default())?)?;
+        disk.notification = Notification::Ring;
+        disk.try_request().map_err(|error| setup::explain(&error))?;
+        let completed = disk.ring_signal()?;
+        Ok((disk, completed))
+    }
+
+    /// Runs an empty request on a kernel worker thread, which file operations also need.
+    fn try_request(&mut self) -> io::Result<()> {
+        self.push(&opcode::Nop::new().build().flags(Flags::ASYNC));
+        loop {
+            let result = self.ring.completion().next().map(|entry| entry.result());
+            match result {
+                Some(0..) => return Ok(()),
+                Some(errno) => return Err(Errno::from_raw_os_error(-errno).into()),
+                None => match self.ring.submit_and_wait(1) {
+                    Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+                    Ok(_) | Err(_) => {}
+                },
+            }
+        }
+    }
+
+    pub(super) fn dir(&self) -> &Arc<DataDir> {
+        &self.dir
+    }
+
     fn with_ring(new_ring: NewRing, dir: DataDir) -> io::Result<UringDisk> {
         let mut files = Files::new(crate::disk::lock::held(&dir.root)?);
         files.register_with(&new_ring.ring.submitter()).map_err(|error| setup::explain(&error))?;
@@ -161,7 +192,7 @@ impl UringDisk {
             setup_flags: new_ring.setup_flags,
             can_truncate: new_ring.can_truncate,
             owner: None,
-            dir,
+            dir: Arc::new(dir),
             files,
             schedule: Schedule::new(LIMITS),
             table: Table::new(LIMITS.total()),
@@ -185,6 +216,10 @@ impl UringDisk {
     pub(super) fn completion_signal(&mut self) -> io::Result<Signal> {
         self.notification = Notification::Ring;
         self.renew()?;
+        self.ring_signal()
+    }
+
+    fn ring_signal(&self) -> io::Result<Signal> {
         // SAFETY: `self.ring` keeps its descriptor open during this borrow.
         let ring = unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) };
         Ok(Signal::of_ring(ring.try_clone_to_owned()?))
@@ -280,7 +315,7 @@ impl UringDisk {
     }
 
     fn push(&mut self, entry: &Entry) {
-        // SAFETY: the entry is either the waker's poll, which points to no memory, or belongs to an
+        // SAFETY: the entry is a poll or a no-op, which points to no memory, or belongs to an
         // `InFlightOp` in `self.table`. That `InFlightOp` owns the memory that the entry points to.
         // It is neither modified nor freed before its completion is reaped, not even by `Drop`. The
         // entry's descriptors are owned by `self.dir`, `self.waker` or the same `InFlightOp`.
@@ -464,7 +499,7 @@ impl Disk for UringDisk {
         let bytes = op.device_bytes();
         let taken = match self.broken_error() {
             Some(error) => Err(error),
-            None => InFlightOp::new(tag, op, &mut self.files),
+            None => self.dir.begin(&op).and_then(|()| InFlightOp::new(tag, op, &mut self.files)),
         };
         match taken {
             Ok(in_flight) => self.schedule.push(class, bytes, in_flight),
@@ -520,6 +555,10 @@ impl Disk for UringDisk {
     fn free_bytes(&self) -> Option<u64> {
         self.dir.free_bytes()
     }
+
+    fn health(&self) -> Health {
+        self.dir.health()
+    }
 }
 
 impl Drop for UringDisk {
@@ -527,6 +566,11 @@ impl Drop for UringDisk {
     fn drop(&mut self) {
         if self.owner == Some(thread::current().id()) {
             self.drain();
+        }
+        if self.table.is_empty() {
+            // The kernel frees a ring only after the process has exited, and its registered files
+            // would keep the volume busy until then. With nothing in flight, `LOCK` may go too.
+            drop(self.ring.submitter().unregister_files());
         }
         self.table.leak();
     }

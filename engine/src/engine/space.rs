@@ -4,7 +4,7 @@
 use super::Engine;
 use crate::checkpoint::bytes::file_bytes_of;
 use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
-use crate::disk::Disk;
+use crate::disk::{Disk, Health};
 use crate::event::Event;
 use crate::format::TERM_UNKNOWN;
 use crate::log::Log;
@@ -17,6 +17,11 @@ impl<D: Disk> Engine<D> {
     /// Returns how scarce disk space is. This level determines which entries may be appended.
     pub fn space_level(&self) -> SpaceLevel {
         self.gauge.room()
+    }
+
+    /// Returns the condition of the data directory.
+    pub fn health(&self) -> Health {
+        self.disk.health()
     }
 
     /// Returns how many payload bytes may be appended now. Appending more could deadlock on a full
@@ -122,12 +127,18 @@ impl<D: Disk> Engine<D> {
             // reserve that space only after the deletion.
             self.spare.advance(now_us, &mut self.disk);
         }
-        self.slots.set_spare_starved(self.spare.is_starved());
+        let is_low = self.health().is_low_for_overwrites;
+        self.slots.set_spare_starved(self.spare.is_starved() || is_low);
         let is_disk_slow = self.log.is_disk_slow();
         self.slots.resume(is_disk_slow, &mut self.disk);
-        if self.spare.allows_new_slots() {
+        if self.allows_new_slots() {
             self.slots.replenish(now_us, is_disk_slow, &mut self.disk);
         }
+    }
+
+    /// Whether a new slot would leave the space that checkpoints and overwrites need.
+    pub(super) fn allows_new_slots(&self) -> bool {
+        self.spare.allows_new_slots() && !self.health().is_low_for_overwrites
     }
 
     /// Returns how many bytes to reserve for the next checkpoint. This is the size of the newest

@@ -17,6 +17,7 @@ mod holes;
 mod images;
 mod inspection;
 mod marked;
+mod monitor;
 mod mutants;
 mod reads;
 mod rebuild;

@@ -16,6 +16,9 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
             "faults::failed_write_halts_engine_and_stops_acknowledgements"
         }
         Mutant::PromiseInFlight => "crashes::in_flight_frames_are_truncated_at_first_torn_frame",
+        Mutant::MissingFilesIgnored => {
+            "monitor::engine_acknowledges_nothing_until_its_files_are_back"
+        }
         Mutant::NoNote => "faults::corrupt_frame_covered_by_watermark_fails_open",
         Mutant::WriteErrorIgnored => "faults::completions_in_same_turn_as_failure_are_not_reported",
         Mutant::SyncErrorIgnored => "faults::any_io_error_halts_engine_and_loses_nothing",

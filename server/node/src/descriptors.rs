@@ -1,7 +1,9 @@
 //! Divides the limit on open files between clients and the rest of the node.
 //!
-//! A node stops if it cannot open its next log file or checkpoint, so clients must never exhaust
-//! the limit.
+//! A node rejects new data if it cannot open its next log file or checkpoint, so clients must not
+//! exhaust the limit. The engine in turn stops adding log files while descriptors remain.
+
+use std::path::Path;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use support::text::counted;
@@ -11,13 +13,17 @@ use support::text::counted;
 const RESERVE_MIN: u64 = 256;
 const RESERVE_MAX: u64 = 4096;
 
+/// The descriptors that stay reserved beside those of the existing log files.
+const BESIDE_LOG: u64 = 48;
+
 /// Returns the client connection limit: `wanted`, reduced with a warning if the limit on open files
 /// is too low.
 ///
 /// First raises the soft limit on open files, usually 1,024, to the hard limit.
-pub(crate) fn connections_max(wanted: usize) -> usize {
+pub(crate) fn connections_max(wanted: usize, data: &Path) -> usize {
     let Some(limit) = raised_limit() else { return wanted };
-    let allowed = client_share(limit).min(wanted);
+    let log_files = std::fs::read_dir(data.join("seg")).map_or(0, Iterator::count);
+    let allowed = client_share(limit, log_files as u64).min(wanted);
     if allowed < wanted {
         tracing::warn!(
             "--connections-max {wanted} is too high for the limit of {limit} open files (ulimit \
@@ -32,7 +38,7 @@ pub(crate) fn connections_max(wanted: usize) -> usize {
 /// Also returns the hard limit on open files, if there is one. Changes no limit and logs nothing.
 pub fn connections_allowed(wanted: usize) -> (usize, Option<u64>) {
     let limit = getrlimit(Resource::Nofile).maximum;
-    (limit.map_or(wanted, |limit| client_share(limit).min(wanted)), limit)
+    (limit.map_or(wanted, |limit| client_share(limit, 0).min(wanted)), limit)
 }
 
 /// Raises the soft limit on open files and returns the limit in effect. `None` means unlimited.
@@ -45,8 +51,8 @@ fn raised_limit() -> Option<u64> {
     current
 }
 
-fn client_share(limit: u64) -> usize {
-    let reserve = (limit / 4).clamp(RESERVE_MIN, RESERVE_MAX);
+fn client_share(limit: u64, log_files: u64) -> usize {
+    let reserve = (limit / 4).clamp(RESERVE_MIN, RESERVE_MAX).max(log_files + BESIDE_LOG);
     usize::try_from(limit.saturating_sub(reserve)).unwrap_or(usize::MAX).max(1)
 }
 
@@ -56,13 +62,14 @@ mod tests {
 
     #[test]
     fn descriptors_are_reserved_at_every_limit() {
-        let shares = [0, 256, 300, 1024, 4096, 20_000, 1 << 20].map(client_share);
+        let shares = [0, 256, 300, 1024, 4096, 20_000, 1 << 20].map(|limit| client_share(limit, 0));
         assert_eq!(shares, [1, 1, 44, 768, 3072, 15_904, (1 << 20) - 4096]);
+        assert_eq!([200, 896].map(|log_files| client_share(1024, log_files)), [768, 80]);
     }
 
     #[test]
     fn soft_limit_is_raised_to_the_hard_one() {
-        let allowed = connections_max(10);
+        let allowed = connections_max(10, Path::new("none"));
         let limit = getrlimit(Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);
         assert!(allowed <= 10);

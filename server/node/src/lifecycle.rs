@@ -2,6 +2,7 @@
 
 mod batching;
 mod bootstrap;
+mod directory_monitor;
 mod error;
 mod event_loop;
 pub mod force_new_cluster;
@@ -62,7 +63,7 @@ fn run_on(
     phase: &Arc<RwLock<Phase>>,
 ) -> Result<(), NodeError> {
     let encryption = Encryption::new(keyring_for(&config.data, config.data_key_file.as_deref())?);
-    let connections_max = descriptors::connections_max(config.connections_max);
+    let connections_max = descriptors::connections_max(config.connections_max, &config.data);
     let runtime = client_runtime(config)?;
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
     let (clock, counters) =

@@ -496,7 +496,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 })
             },
             Check::new("leader", is_led, || why_no_leader(&self.raft, &self.peers)),
-            if matches!(availability, Availability::Behind | Availability::Restoring) {
+            if self.engine.health().is_missing_files {
+                Check::new("state", false, || crate::space::MISSING_FILES.to_owned())
+            } else if matches!(availability, Availability::Behind | Availability::Restoring) {
                 Check::new("state", false, || availability.description().to_owned())
             } else if is_loaded {
                 // The state is loaded, so this check fails only while the node is recovering. A

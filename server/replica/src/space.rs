@@ -20,7 +20,7 @@
 //! newly applied entry. While clients cannot write, the leader therefore proposes an empty entry
 //! every second.
 
-use engine::disk::Disk;
+use engine::disk::{Disk, Health, Shortage};
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
 use raft::{LogIndex, Micros, NodeId, Raft};
@@ -52,6 +52,10 @@ const HAND_OVER_AFTER_US: u64 = 500_000;
 
 /// The interval between two attempts to hand over, each of which blocks writes briefly.
 const HAND_OVER_RETRY_US: u64 = 5_000_000;
+
+/// Why a node whose files are missing rejects writes and is not ready.
+pub(crate) const MISSING_FILES: &str = "files of this node's data directory were deleted, moved or \
+    replaced, so it accepts no writes; see its log";
 
 /// Watches the local disk, and reports its free space and its progress to the Raft core.
 #[derive(Debug, Default)]
@@ -99,7 +103,7 @@ impl DiskMonitor {
 
     /// Transfers leadership if this leader's disk is full and the other voters can do without it.
     pub(crate) fn hand_over_if_full(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        if !cx.raft.is_leader_ready() || cx.engine.space_level() == SpaceLevel::Plenty {
+        if !cx.raft.is_leader_ready() || accepts_data(cx.engine) {
             self.hand_over_at = None;
             return;
         }
@@ -109,7 +113,9 @@ impl DiskMonitor {
             && cx.raft.transfer(Some(successor)).is_ok()
         {
             *due = Micros(cx.now.0 + HAND_OVER_RETRY_US);
-            tracing::warn!(to = %successor, "the disk is full: transferring leadership");
+            let is_missing = cx.engine.health().is_missing_files;
+            let cause = if is_missing { "files are missing" } else { "the disk is full" };
+            tracing::warn!(to = %successor, "{cause}: transferring leadership");
         }
     }
 
@@ -126,8 +132,11 @@ impl DiskMonitor {
 
 /// If this leader's disk is full but a majority of other voters has space, returns one of those.
 pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> Option<NodeId> {
-    let is_full = engine.space_level() != SpaceLevel::Plenty;
-    is_full.then(|| raft.successor_with_credit(CREDIT_LOW_BYTES)).flatten()
+    (!accepts_data(engine)).then(|| raft.successor_with_credit(CREDIT_LOW_BYTES)).flatten()
+}
+
+fn accepts_data(engine: &Engine<impl Disk>) -> bool {
+    engine.space_level() == SpaceLevel::Plenty && !engine.health().is_missing_files
 }
 
 /// Whether a follower that grants `credit_bytes` has plenty of disk space.
@@ -157,6 +166,9 @@ pub(crate) fn space_rejection(
     bytes: u64,
     need: SpaceNeed,
 ) -> Option<protocol::Error> {
+    if cx.engine.health().is_missing_files {
+        return Some(protocol::Error::not_done(ErrorCode::Unavailable, MISSING_FILES));
+    }
     let room = cluster_space_level(cx.raft, cx.engine);
     if need == SpaceNeed::Needs && room != SpaceLevel::Plenty {
         return Some(protocol::Error::not_done(
@@ -176,14 +188,21 @@ pub(crate) fn space_rejection(
 }
 
 /// Logs that this node's disk has become low on space, has become full, or has enough space again.
-pub(crate) fn log_space_level(room: SpaceLevel) {
+pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
+    let cause = match health.shortage {
+        Some(Shortage::Inodes) => "the disk has no free inodes (`df -i`)",
+        Some(Shortage::Descriptors) => {
+            "the log files have reached the limit on open files (`ulimit -n`, or LimitNOFILE= in \
+             systemd)"
+        }
+        None if health.is_low_for_overwrites => {
+            "the disk is full, and the log shares blocks with a copy or a snapshot"
+        }
+        None => "the disk is full",
+    };
     match room {
-        SpaceLevel::Low => {
-            tracing::warn!("the disk is full: new data is rejected until space is freed");
-        }
-        SpaceLevel::Full => {
-            tracing::warn!("the disk is full: all writes are waiting for a checkpoint");
-        }
+        SpaceLevel::Low => tracing::warn!("{cause}: new data is rejected until space is freed"),
+        SpaceLevel::Full => tracing::warn!("{cause}: all writes are waiting for a checkpoint"),
         SpaceLevel::Plenty => tracing::info!("disk space is available again"),
     }
 }
@@ -210,6 +229,7 @@ fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bo
 /// The replication credit: how many entry bytes this node allows its leader to send.
 fn credit_bytes(engine: &Engine<impl Disk>, needs_entry: bool) -> u32 {
     match engine.space_level() {
+        _ if engine.health().is_missing_files => 0,
         SpaceLevel::Plenty => {
             let half = engine.meta().slot_bytes / 2;
             u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)

@@ -145,8 +145,10 @@ pub(super) fn fail_if_any(failures: impl Iterator<Item = Failure>) -> Result<(),
 #[expect(clippy::wildcard_enum_match_arm, reason = "most errors need no hint")]
 pub(super) fn failure(error: &NodeError) -> Failure {
     match error {
+        // The engine's own error has the advice for a file system that was writable at startup.
+        NodeError::Replica(_) if is_read_only(error) => Failure::failed(error.to_string()),
         _ if is_read_only(error) => Failure::failed(error.to_string()).hint(
-            "the data directory is on a read-only file system; the systemd unit only lets the node write to /var/lib/holdfast, so add ReadWritePaths=DIR with `systemctl edit holdfast`; in a container, mount a writable volume there",
+            "the data directory is on a read-only file system; the systemd unit only lets the node write to /var/lib/holdfast, so add ReadWritePaths=DIR with `systemctl edit holdfast`; in a container, mount a writable volume there; if the file system has failed, read the kernel log",
         ),
         NodeError::Listen { flag, source, .. } => {
             let hint = match source.kind() {

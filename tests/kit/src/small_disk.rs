@@ -17,28 +17,36 @@ use crate::tool::run;
 
 const BLOCK_BYTES: u64 = 4096;
 
-/// An ext4 image that stays loop-mounted until this value is dropped.
+/// A file system image that stays loop-mounted until this value is dropped.
 pub struct SmallDisk {
     dir: TempDir,
-    is_mounted: bool,
 }
 
 impl SmallDisk {
-    /// Creates and mounts a file system of `bytes` bytes. If this machine does not allow that,
-    /// reports the skip and returns `None`.
+    /// Creates and mounts an ext4 file system of `bytes` bytes. If this machine does not allow
+    /// that, reports the skip and returns `None`.
     pub fn mount(bytes: u64) -> Option<SmallDisk> {
-        if !(require(Capability::LoopDevices) && require(Capability::Program("mkfs.ext4"))) {
+        SmallDisk::format(bytes, ("mkfs.ext4", &["-m", "0"]), &[])
+    }
+
+    /// Like [`SmallDisk::mount`], with the given `mkfs` program, its flags, and mount `options`.
+    pub fn format(
+        bytes: u64,
+        (mkfs, flags): (&'static str, &[&str]),
+        options: &[&str],
+    ) -> Option<SmallDisk> {
+        if !(require(Capability::LoopDevices) && require(Capability::Program(mkfs))) {
             return None;
         }
         let dir = scratch::dir();
-        let mut disk = SmallDisk { dir, is_mounted: false };
+        let disk = SmallDisk { dir };
         let image = disk.dir.path().join("image");
         File::create(&image).and_then(|file| file.set_len(bytes)).expect("the disk has free space");
         fs::create_dir(disk.path()).expect("the directory is writable");
-        run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))
-            .and_then(|()| run(Command::new("mount").arg("-oloop").arg(&image).arg(disk.path())))
-            .expect("this machine can mount an ext4 image");
-        disk.is_mounted = true;
+        let options = [&["-oloop"], options].concat().join(",");
+        run(Command::new(mkfs).arg("-q").args(flags).arg(&image))
+            .and_then(|()| run(Command::new("mount").arg(options).arg(&image).arg(disk.path())))
+            .expect("this machine can mount the image");
         Some(disk)
     }
 
@@ -82,7 +90,8 @@ impl Site for SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, because a process that was just killed may still have files open.
-        if self.is_mounted
+        let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
+        if device(&self.path()) != device(self.dir.path())
             && let Err(error) = run(Command::new("umount").arg("--lazy").arg(self.path()))
         {
             eprintln!("{error}");

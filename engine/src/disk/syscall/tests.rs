@@ -160,6 +160,27 @@ fn partial_and_failed_results_have_the_outcomes_of_the_contract() {
     }
 }
 
+/// Regression: a signal during an open, rename or removal stopped the node.
+#[test]
+fn interrupted_path_operations_are_retried() {
+    use libc::{SYS_fadvise64, SYS_mkdirat, SYS_openat, SYS_renameat, SYS_unlinkat};
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
+    let numbers = [SYS_openat, SYS_renameat, SYS_unlinkat, SYS_mkdirat, SYS_fadvise64];
+    for case in CASES {
+        let Directory { dir, file } = Directory::new();
+        let (disk, id) = disk_with(case, dir.path(), file);
+        let mut is_interrupted = false;
+        let run = || disk.shared.execute((case.op)(id));
+        let result = intercept(&numbers, run, |_, _| {
+            is_interrupted = !is_interrupted;
+            is_interrupted.then_some(-libc::EINTR)
+        });
+        assert!(result.is_ok(), "{case:?}: {result:?}");
+    }
+}
+
 #[test]
 fn file_that_rejects_direct_io_is_buffered_and_synced() {
     if !kit::require(kit::Capability::SeccompNotifications) {

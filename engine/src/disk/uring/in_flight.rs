@@ -4,7 +4,7 @@
 //! An `InFlightOp` owns all memory that its entry points to. The disk's operation table ensures
 //! that an `InFlightOp` is not accessed between the submission and the completion of a step.
 
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd};
 use std::sync::Arc;
@@ -53,7 +53,8 @@ enum Work {
         offset: u64,
         buf: WriteBuf,
         sync: WriteSync,
-        is_written: bool,
+        /// Once all bytes are written, the step is the sync.
+        written: usize,
     },
     Read {
         file: Arc<OpenFile>,
@@ -66,7 +67,7 @@ enum Work {
     },
     SyncDir {
         path: CString,
-        dir: Option<OwnedFd>,
+        dir: Option<Arc<OwnedFd>>,
     },
     Rename {
         from: CString,
@@ -154,10 +155,11 @@ impl InFlightOp {
                 }
             },
             Work::Close { fd } => {
-                let fd = fd.take().expect("a close has one step").into_raw_fd();
+                let fd = fd.take().expect("a close has one step");
+                dir.closing(&fd);
                 // Close on a kernel worker: the last close of a removed file frees its blocks,
                 // which is slow.
-                opcode::Close::new(Fd(fd)).build().flags(Flags::ASYNC)
+                opcode::Close::new(Fd(fd.into_raw_fd())).build().flags(Flags::ASYNC)
             }
             Work::Allocate { file, bytes, step } => match step {
                 AllocateStep::Reserve => {
@@ -167,22 +169,22 @@ impl InFlightOp {
                     file.with_file_flags(opcode::Ftruncate::new(file.target(), *bytes).build())
                 }
             },
-            Work::Write { file, offset, buf, sync, is_written } => {
-                if *is_written {
-                    sync_entry(file)
-                } else {
-                    write(file, *offset, buf, *sync)
-                }
-            }
+            Work::Write { file, offset, buf, sync, written } => match &buf.as_slice()[*written..] {
+                [] if *written > 0 => sync_entry(file),
+                rest => write(file, *offset + *written as u64, rest, *sync),
+            },
             Work::Read { file, offset, buf, read } => {
                 let buf = buf.as_mut().expect("a running read owns its buffer");
                 read_entry(file, *offset, buf, *read)
             }
             Work::Sync { file } => sync_entry(file),
-            Work::SyncDir { path, dir } => match dir {
-                None => open(root, path, data_dir::DIR_FLAGS),
-                Some(dir) => opcode::Fsync::new(Fd(dir.as_raw_fd())).build(),
-            },
+            Work::SyncDir { path, dir: synced } => {
+                *synced = synced.take().or_else(|| dir.directory(name(path)));
+                match synced {
+                    None => open(root, path, data_dir::DIR_FLAGS),
+                    Some(synced) => opcode::Fsync::new(Fd(synced.as_raw_fd())).build(),
+                }
+            }
             Work::Rename { from, to } => {
                 opcode::RenameAt::new(root, from.as_ptr(), root, to.as_ptr()).build()
             }
@@ -224,39 +226,59 @@ impl InFlightOp {
             return Next::Submit;
         }
         match &mut self.work {
-            Work::Open { mode, step, .. } => advance_open(*mode, step, result, opened, context),
+            Work::Open { path, mode, step } => {
+                advance_open((name(path), *mode), step, result, opened, context)
+            }
             Work::Allocate { file, bytes, step } => {
                 advance_allocate(file, *bytes, step, result, context)
             }
-            Work::Write { file, buf, sync, is_written, .. } => {
-                let needs_sync = *sync == WriteSync::Durable && file.durable_by == DurableBy::Sync;
-                advance_write(buf.as_slice().len(), needs_sync, is_written, result)
+            Work::Write { file, buf, sync, written, .. } => {
+                let (bytes, is_durable) = (buf.as_slice().len(), *sync == WriteSync::Durable);
+                let makes_room = |errno| context.dir.makes_room_for(bytes, errno);
+                if is_durable && *written < bytes && result.is_err_and(makes_room) {
+                    *written = 0;
+                    return Next::Submit;
+                }
+                let needs_sync = is_durable && file.durable_by == DurableBy::Sync;
+                advance_write(bytes, needs_sync, written, result)
             }
             Work::Read { buf, read, .. } => advance_read(buf, read, result),
-            Work::SyncDir { dir, .. } => match (result, opened) {
-                (Ok(_), Some(opened)) => {
-                    *dir = Some(opened);
-                    Next::Submit
+            Work::SyncDir { path, dir } => {
+                match opened.map(|fd| context.dir.keep_directory(name(path), fd)) {
+                    Some(Ok(kept)) => {
+                        *dir = Some(kept);
+                        Next::Submit
+                    }
+                    Some(Err(error)) => Next::Completed(Err(error)),
+                    None => Next::Completed(nothing(result)),
                 }
-                (result, _) => Next::Completed(nothing(result)),
-            },
+            }
+            Work::Rename { from, to } if result.is_ok() => {
+                context.dir.expected.renamed(name(from), name(to));
+                Next::Completed(Ok(Done::Nothing))
+            }
+            Work::Remove { path } if result.is_ok() => {
+                context.dir.expected.removed(name(path));
+                Next::Completed(Ok(Done::Nothing))
+            }
             Work::MakeDir { exists: exists @ false, .. } if result == Err(Errno::EXIST) => {
                 *exists = true;
                 Next::Submit
             }
-            Work::MakeDir { path, .. } if result.is_ok() => {
+            Work::MakeDir { path, .. } => {
+                if let Err(errno) = result {
+                    return Next::Completed(Err(context.dir.directory_error(name(path), errno)));
+                }
                 // io_uring has no ioctl opcode, so this blocks. Directories are created only during
                 // startup.
-                context.dir.disable_copy_on_write(&path.to_string_lossy());
+                context.dir.disable_copy_on_write(name(path));
                 Next::Completed(Ok(Done::Nothing))
             }
             // An interrupted close still releases the descriptor.
             Work::Close { .. } if result == Err(Errno::INTR) => Next::Completed(Ok(Done::Nothing)),
-            Work::Close { .. }
-            | Work::Sync { .. }
-            | Work::Rename { .. }
-            | Work::Remove { .. }
-            | Work::MakeDir { .. } => Next::Completed(nothing(result)),
+            Work::Close { .. } | Work::Sync { .. } | Work::Rename { .. } | Work::Remove { .. } => {
+                Next::Completed(nothing(result))
+            }
         }
     }
 
@@ -276,7 +298,7 @@ impl Work {
     fn is_repeatable(&self) -> bool {
         match self {
             Work::Close { .. } | Work::Sync { .. } => false,
-            Work::Write { is_written, .. } => !is_written,
+            Work::Write { buf, written, .. } => *written < buf.as_slice().len(),
             Work::SyncDir { dir, .. } => dir.is_none(),
             Work::Open { .. }
             | Work::Allocate { .. }
@@ -296,29 +318,33 @@ fn new_write(
     sync: WriteSync,
 ) -> io::Result<Work> {
     length(buf.as_slice().len())?;
-    Ok(Work::Write { file: files.file(file)?, offset, buf, sync, is_written: false })
+    Ok(Work::Write { file: files.file(file)?, offset, buf, sync, written: 0 })
 }
 
 fn advance_open(
-    mode: OpenMode,
+    (path, mode): (&str, OpenMode),
     step: &mut OpenStep,
     result: Result<u32, Errno>,
     opened: Option<OwnedFd>,
     context: &RingContext<'_>,
 ) -> Next {
     let direct = context.dir.is_direct() && matches!(step, OpenStep::First);
+    let finish = |fd: OwnedFd, direct| match context.dir.opened(path, &fd) {
+        Ok(()) => Next::Opened { fd, direct },
+        Err(error) => Next::Completed(Err(error)),
+    };
     match (std::mem::replace(step, OpenStep::Buffered), result, opened) {
         (OpenStep::DropCache(fd), result, _) => match result {
-            Ok(_) => Next::Opened { fd, direct: false },
+            Ok(_) => finish(fd, false),
             Err(errno) => Next::Completed(Err(errno.into())),
         },
-        (_, Ok(_), Some(fd)) if direct => Next::Opened { fd, direct },
+        (_, Ok(_), Some(fd)) if direct => finish(fd, direct),
         (_, Ok(_), Some(fd)) => {
             *step = OpenStep::DropCache(fd);
             Next::Submit
         }
         (_, Err(errno), _) if direct && data_dir::is_direct_unsupported(errno) => Next::Submit,
-        (_, Err(errno), _) => Next::Completed(Err(data_dir::open_error(errno, mode))),
+        (_, Err(errno), _) => Next::Completed(Err(context.dir.open_failed(path, mode, errno))),
         (_, Ok(_), None) => unreachable!("a successful open returns a descriptor"),
     }
 }
@@ -349,24 +375,24 @@ fn advance_allocate(
     }
 }
 
+/// Continues a write of `bytes` until all are `written`, and then syncs them if it `needs_sync`.
 fn advance_write(
     bytes: usize,
     needs_sync: bool,
-    is_written: &mut bool,
+    written: &mut usize,
     result: Result<u32, Errno>,
 ) -> Next {
-    let written = match result {
-        Ok(written) => written as usize,
-        Err(errno) => return Next::Completed(Err(errno.into())),
-    };
-    if *is_written {
-        return Next::Completed(Ok(Done::Nothing));
+    match result {
+        Err(errno) => Next::Completed(Err(errno.into())),
+        Ok(_) if *written == bytes => Next::Completed(Ok(Done::Nothing)),
+        Ok(0) => Next::Completed(Err(data_dir::short_write(*written, bytes))),
+        Ok(count) => {
+            *written += count as usize;
+            assert!(*written <= bytes);
+            let has_more = *written < bytes || needs_sync;
+            if has_more { Next::Submit } else { Next::Completed(Ok(Done::Nothing)) }
+        }
     }
-    if written != bytes {
-        return Next::Completed(Err(data_dir::short_write(written, bytes)));
-    }
-    *is_written = true;
-    if needs_sync { Next::Submit } else { Next::Completed(Ok(Done::Nothing)) }
 }
 
 /// Continues a read until the buffer is full or the file ends.
@@ -397,8 +423,7 @@ fn open(root: Fd, path: &CString, flags: OFlags) -> Entry {
         .build()
 }
 
-fn write(file: &OpenFile, offset: u64, buf: &WriteBuf, sync: WriteSync) -> Entry {
-    let bytes = buf.as_slice();
+fn write(file: &OpenFile, offset: u64, bytes: &[u8], sync: WriteSync) -> Entry {
     let flags = match sync {
         WriteSync::Durable if file.durable_by == DurableBy::Flag => ReadWriteFlags::DSYNC,
         WriteSync::Durable | WriteSync::Deferred => ReadWriteFlags::empty(),
@@ -443,6 +468,10 @@ fn dir_path(path: &str) -> io::Result<CString> {
     Ok(CString::new(data_dir::dir_name(path))?)
 }
 
+fn name(path: &CStr) -> &str {
+    path.to_str().expect("the path was a string")
+}
+
 fn nothing<T>(result: Result<T, Errno>) -> io::Result<Done> {
     result?;
     Ok(Done::Nothing)
@@ -456,14 +485,12 @@ mod tests {
     use crate::disk::contract::startup::{EXT4, on_file_system};
     use crate::disk::data_dir::PageCache;
 
+    const FILE: (&str, OpenMode) = ("file", OpenMode::Existing);
+
     /// Passes the `result` of one io_uring request to a write operation. Returns `None` if another
     /// request follows, or else whether the write succeeded.
-    fn written(
-        is_written: &mut bool,
-        needs_sync: bool,
-        result: Result<u32, Errno>,
-    ) -> Option<bool> {
-        match advance_write(4_096, needs_sync, is_written, result) {
+    fn step(written: &mut usize, needs_sync: bool, result: Result<u32, Errno>) -> Option<bool> {
+        match advance_write(4_096, needs_sync, written, result) {
             Next::Submit => None,
             Next::Completed(result) => Some(result.is_ok()),
             Next::Opened { .. } => panic!("a write opens nothing"),
@@ -471,21 +498,21 @@ mod tests {
     }
 
     #[test]
-    fn short_write_fails_without_sync() {
+    fn short_write_continues_until_it_makes_no_progress() {
         for needs_sync in [false, true] {
-            for count in [0, 512, 4_095] {
-                assert_eq!(written(&mut false, needs_sync, Ok(count)), Some(false));
-            }
+            let mut written = 0;
+            let steps = [512, 3_583, 0].map(|count| step(&mut written, needs_sync, Ok(count)));
+            assert_eq!(steps, [None, None, Some(false)]);
         }
     }
 
     #[test]
     fn write_without_dsync_support_completes_after_sync() {
-        let mut is_written = false;
-        assert_eq!(written(&mut is_written, true, Ok(4_096)), None);
-        assert_eq!(written(&mut is_written, true, Ok(0)), Some(true));
-        assert_eq!(written(&mut is_written, true, Err(Errno::IO)), Some(false));
-        assert_eq!(written(&mut false, false, Ok(4_096)), Some(true));
+        let mut written = 0;
+        assert_eq!(step(&mut written, true, Ok(4_096)), None);
+        assert_eq!(step(&mut written, true, Ok(0)), Some(true));
+        assert_eq!(step(&mut written, true, Err(Errno::IO)), Some(false));
+        assert_eq!(step(&mut 0, false, Ok(4_096)), Some(true));
     }
 
     #[test]
@@ -499,7 +526,7 @@ mod tests {
         let context = RingContext { dir: &dir, can_truncate: true };
         let advance = |step: &mut OpenStep, result: Result<u32, Errno>| {
             let opened = result.ok().map(|_| OwnedFd::from(File::open(path.path()).unwrap()));
-            advance_open(OpenMode::Existing, step, result, opened, &context)
+            advance_open(FILE, step, result, opened, &context)
         };
         assert!(matches!(advance(&mut OpenStep::First, Ok(0)), Next::Opened { direct: true, .. }));
         assert!(matches!(advance(&mut OpenStep::First, Err(Errno::IO)), Next::Completed(Err(_))));
@@ -522,9 +549,9 @@ mod tests {
         let context = RingContext { dir: &dir, can_truncate: true };
         let mut step = OpenStep::First;
         let opened = Some(File::open(path.path()).unwrap().into());
-        let next = advance_open(OpenMode::Existing, &mut step, Ok(0), opened, &context);
+        let next = advance_open(FILE, &mut step, Ok(0), opened, &context);
         assert!(matches!((next, &step), (Next::Submit, OpenStep::DropCache(_))));
-        let next = advance_open(OpenMode::Existing, &mut step, Ok(0), None, &context);
+        let next = advance_open(FILE, &mut step, Ok(0), None, &context);
         assert!(matches!(next, Next::Opened { direct: false, .. }));
     }
 }

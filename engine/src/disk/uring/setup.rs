@@ -98,8 +98,10 @@ fn check(ring: &IoUring) -> io::Result<bool> {
         && params.is_feature_ext_arg()
         && params.is_feature_resource_tagging();
     let mut probe = Probe::new();
-    // Before Linux 5.6 probing fails, which leaves every opcode marked unsupported.
-    drop(ring.submitter().register_probe(&mut probe));
+    // Only kernels before Linux 5.6 cannot be probed, so otherwise the call was forbidden.
+    if features {
+        ring.submitter().register_probe(&mut probe).map_err(|error| explain(&error))?;
+    }
     let operations = [
         opcode::OpenAt::CODE,
         opcode::Close::CODE,
@@ -130,9 +132,11 @@ pub(super) fn explain(error: &io::Error) -> io::Error {
         }
         Some(Errno::NOSYS) => "; the kernel was built without it or a seccomp profile hides it",
         Some(Errno::NOMEM) => {
-            "; the cgroup memory limit is reached, or the machine is out of memory"
+            "; the limit on locked memory (ulimit -l) or the cgroup memory limit is reached, or \
+             the machine is out of memory"
         }
         Some(Errno::MFILE | Errno::NFILE) => "; the limit on open files (ulimit -n) is too low",
+        Some(Errno::AGAIN | Errno::CANCELED) => "; the limit on threads (ulimit -u) is reached",
         _ => "",
     };
     io::Error::new(error.kind(), format!("io_uring setup failed: {error}{why}"))

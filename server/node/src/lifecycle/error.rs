@@ -117,6 +117,12 @@ pub enum NodeError {
         /// The data directory.
         path: PathBuf,
     },
+    /// The node stopped while files of its data directory were missing.
+    #[error("files of {path} were deleted, moved or replaced while the node was running")]
+    MissingFiles {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The cluster rejected this node.
     #[error(transparent)]
     Refused(#[from] Refusal),

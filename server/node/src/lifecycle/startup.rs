@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use engine::disk::open::{AnyDisk, Backend, durability_warning, open_disk};
+use engine::disk::open::{AnyDisk, Backend, durability_warning, open_disk, open_signalling_disk};
 use engine::disk::signal::Signal;
 use engine::{DirLock, Engine, Recovered};
 use parking_lot::{Mutex, RwLock};
@@ -35,7 +35,7 @@ use super::options::{
     replica_options,
 };
 use super::spin::Spin;
-use super::{event_loop, force_new_cluster, worker_thread};
+use super::{directory_monitor, event_loop, force_new_cluster, worker_thread};
 use crate::config::NodeConfig;
 use crate::encryption::Encryption;
 use crate::notify::{self, Stage};
@@ -117,17 +117,18 @@ impl Startup {
         }
         let blocking_disk = || Ok::<_, NodeError>(open_disk(&path, Backend::Syscall)?.0);
         replica::finish_discard(blocking_disk, &path, identity(self.config.id)?.log_id)?;
-        let (mut disk, fallback) = open_disk(&path, self.config.io.backend())?;
+        let (disk, completed, fallback) = open_signalling_disk(&path, self.config.io.backend())?;
         if let Some(reason) = fallback {
             tracing::warn!(reason, "io_uring is not available; using system calls");
         }
-        let completed = disk.completion_signal()?;
         let identity = identity(self.config.id)?;
         let keyring = self.client_side.encryption.keyring.clone();
         let options = engine::Options { keyring, ..engine_options(&self.config)? };
         self.entry_bytes_max = entry_bytes_max(&self.config, &options)?;
         let mut loader = Loader::on_threads(recovery_threads(&self.config));
+        let monitor = disk.monitor(&options);
         let opened = engine::open_with(disk, &path, options, identity, &mut loader)?;
+        directory_monitor::start(monitor)?;
         self.client_side.encryption.opened(opened.engine.meta());
         let report = &opened.recovered.report;
         if report.has_damage() {
@@ -237,7 +238,11 @@ impl Startup {
         let (result, engine) =
             event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         monitor.abort();
+        let is_missing_files = engine.health().is_missing_files;
         directory.engine = Some(engine);
+        if is_missing_files {
+            return Err(NodeError::MissingFiles { path: self.config.data.clone() });
+        }
         result
     }
 }

@@ -82,7 +82,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 tracing::info!(faulty, "damaged entries of the log are repaired");
             }
             Event::RoomChanged(room) => {
-                log_space_level(room);
+                log_space_level(room, self.engine.health());
                 self.check_space();
             }
             Event::Damaged(rot) => {

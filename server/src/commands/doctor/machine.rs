@@ -1,11 +1,12 @@
 //! Checks of the local machine: disk writes, resource limits, free space and clock synchronization.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use engine::disk::open::{Backend, Mount, durability_warning, mount};
+use engine::disk::open::{Backend, Mount, durability_warning, lacks_inodes, mount};
 use node::config::NodeConfig;
 use node::descriptors::connections_allowed;
 use rustix::fs::statvfs;
@@ -21,7 +22,7 @@ use super::write_latency::{Measurement, measure, nearest_existing_dir};
 /// value suggests a spinning disk or network storage.
 const SLOW_US: u64 = 10_000;
 
-/// The locked-memory limit in bytes that `io_uring` needs on kernels before Linux 5.12.
+/// The locked-memory limit in bytes that `io_uring` needs on kernels that charge rings to it.
 const MEMLOCK_BYTES_MIN: u64 = 8 << 20;
 
 /// The expected maximum size of the log, in checkpoint intervals. The log is retained across two
@@ -39,8 +40,16 @@ pub(super) fn disk(config: &NodeConfig) -> Vec<Finding> {
         Ok(measured) => findings.extend([writes(config, &measured), ring(config, &measured)]),
         Err(error) => {
             let text = format!("cannot write in {}: {error}", dir.display());
-            let advice = "run this command as the node's user, and make sure that this user owns \
-                the directory";
+            let advice = if lacks_inodes(&dir) {
+                "no inodes are left (`df -i`): delete files on this file system"
+            } else if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                "free disk space, or raise the quota"
+            } else if error.kind() == ErrorKind::ReadOnlyFilesystem {
+                "mount the file system writable; if it has failed, read the kernel log"
+            } else {
+                "run this command as the node's user, and make sure that this user owns the \
+                 directory"
+            };
             findings.push(Finding::bad("writes", text, advice));
         }
     }
@@ -144,8 +153,8 @@ pub(super) fn limits(config: &NodeConfig) -> Vec<Finding> {
         Some(limit) if limit < MEMLOCK_BYTES_MIN => Finding::warning(
             "memlock",
             format!("the locked memory limit is {} KiB", limit >> 10),
-            "io_uring needs 8 MiB before Linux 5.12: raise `ulimit -Hl`, or LimitMEMLOCK in the \
-             systemd unit",
+            "some kernels charge io_uring to this limit, and the node then falls back to plain \
+             system calls: raise `ulimit -l` to 8 MiB, or LimitMEMLOCK in the systemd unit",
         ),
         Some(limit) => {
             Finding::ok("memlock", format!("the locked memory limit is {} MiB", limit >> 20))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use engine::buffer::AlignedBuf;
 use engine::disk::Class;
-use engine::disk::open::{AnyDisk, Backend, open_disk};
+use engine::disk::open::{AnyDisk, Backend, open_signalling_disk};
 use engine::disk::{Disk, Done, Op, OpenMode, Tag, WriteBuf, WriteSync};
 use raft::Micros;
 use support::clock::Clock;
@@ -46,7 +46,8 @@ pub(super) fn measure(dir: &Path, backend: Backend) -> io::Result<Measurement> {
     // Lock the directory, so that a concurrent `doctor` does not remove it as a leftover.
     let lock = File::open(own.path())?;
     lock.lock()?;
-    let (disk, fallback) = open_disk(own.path(), backend).map_err(io::Error::other)?;
+    let (disk, _, fallback) =
+        open_signalling_disk(own.path(), backend).map_err(io::Error::other)?;
     let mut device = Device { disk, next: 0 };
     let mut times = device.time_writes()?;
     times.sort_unstable();

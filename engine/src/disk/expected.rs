@@ -1,0 +1,119 @@
+//! The names that the next start must find, and the file that each name must lead to.
+//!
+//! An open descriptor keeps working after its file is deleted, renamed, replaced or hidden by a
+//! mount. The backends therefore record each name that they open, rename or remove, and the
+//! [monitor](super::monitor) compares the record with the file system.
+//!
+//! Invariant: a name is not checked while the engine itself renames or removes it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use rustix::fs::{self, Stat};
+use rustix::io::Errno;
+
+use crate::format::{CHECKPOINT_DIR, META_PATH, SLOT_DIR};
+use crate::names::{CheckpointName, SlotName, checkpoint_name, slot_number};
+
+/// The device and inode number, which identify a file or directory regardless of its path.
+pub(super) type Inode = (u64, u64);
+
+pub(super) fn inode_of(stat: &Stat) -> Inode {
+    (stat.st_dev, stat.st_ino)
+}
+
+/// The record of one data directory, by relative path.
+#[derive(Debug, Default)]
+pub(super) struct ExpectedFiles(Mutex<BTreeMap<String, Expected>>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Expected {
+    /// `None` once the file is closed, because some file systems then assign a new number.
+    inode: Option<Inode>,
+    is_changing: bool,
+}
+
+impl ExpectedFiles {
+    pub(super) fn opened(&self, path: &str, inode: Inode) {
+        self.0.lock().insert(path.to_owned(), Expected { inode: Some(inode), is_changing: false });
+    }
+
+    pub(super) fn closed(&self, inode: Inode) {
+        for expected in self.0.lock().values_mut().filter(|it| it.inode == Some(inode)) {
+            expected.inode = None;
+        }
+    }
+
+    /// Records that the engine is about to rename, replace or remove `path`.
+    pub(super) fn begin_change(&self, path: &str) {
+        if let Some(expected) = self.0.lock().get_mut(path) {
+            expected.is_changing = true;
+        }
+    }
+
+    pub(super) fn renamed(&self, from: &str, to: &str) {
+        let mut files = self.0.lock();
+        let inode = files.remove(from).and_then(|expected| expected.inode);
+        files.insert(to.to_owned(), Expected { inode, is_changing: false });
+    }
+
+    pub(super) fn removed(&self, path: &str) {
+        self.0.lock().remove(path);
+    }
+
+    pub(super) fn slots_count(&self) -> u64 {
+        self.0.lock().keys().filter(|path| is_slot(path)).count() as u64
+    }
+
+    /// Returns the first needed path below `root` that is gone or leads to another file. Blocks,
+    /// but holds no lock during a system call.
+    ///
+    /// Errors: no path is missing, but one could not be checked.
+    pub(super) fn find_missing(&self, root: &Path) -> io::Result<Option<PathBuf>> {
+        let (mut unchecked, mut previous) = (None, String::new());
+        while let Some((path, expected)) = self.after(&previous) {
+            if is_needed(&path) && !expected.is_changing {
+                let full = root.join(&path);
+                let is_found = match fs::lstat(&full) {
+                    Ok(stat) => expected.inode.is_none_or(|inode| inode == inode_of(&stat)),
+                    Err(Errno::NOENT | Errno::NOTDIR) => false,
+                    Err(errno) => {
+                        unchecked = Some(errno);
+                        true
+                    }
+                };
+                if !is_found && self.0.lock().get(&path) == Some(&expected) {
+                    return Ok(Some(full.components().collect()));
+                }
+            }
+            previous = path;
+        }
+        unchecked.map_or(Ok(None), |errno| Err(errno.into()))
+    }
+
+    fn after(&self, previous: &str) -> Option<(String, Expected)> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let files = self.0.lock();
+        let (path, expected) = files.range::<str, _>((Excluded(previous), Unbounded)).next()?;
+        Some((path.clone(), *expected))
+    }
+}
+
+fn is_slot(path: &str) -> bool {
+    let Some((SLOT_DIR, name)) = path.split_once('/') else { return false };
+    matches!(slot_number(name), Some((_, SlotName::Slot)))
+}
+
+/// Whether acknowledged data depends on `path`. An operator may delete temporary files and
+/// quarantined checkpoints.
+fn is_needed(path: &str) -> bool {
+    match path.split_once('/') {
+        None => matches!(path, "." | META_PATH | SLOT_DIR | CHECKPOINT_DIR),
+        Some((CHECKPOINT_DIR, name)) => {
+            matches!(checkpoint_name(name), Some(CheckpointName::Durable(_)))
+        }
+        Some(_) => is_slot(path),
+    }
+}

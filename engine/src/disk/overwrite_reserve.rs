@@ -1,0 +1,203 @@
+//! Reserves disk space for overwriting blocks that a log file shares with a copy or a snapshot.
+//!
+//! On XFS and btrfs, `cp -a` and snapshots share blocks at any time, and an overwrite of a shared
+//! block then needs a new one. A preallocated slot alone therefore guarantees nothing. The file
+//! `RESERVE` holds blocks that are allocated and never written, which XFS does not share. A durable
+//! write that finds the disk full shortens that file, and is repeated.
+//!
+//! The file has a base size, which covers sharing that is not detected yet, and grows by the bytes
+//! that the slots share. Its content and its existence are irrelevant to recovery.
+
+#![expect(unsafe_code, reason = "the FIEMAP ioctl has no safe interface")]
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags};
+use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+
+use super::file_system::{self, FileSystem, Sharing};
+use crate::format::{SLOT_DIR, slot_path};
+
+/// The name of the file, which lives on the file system of the slots.
+pub(super) const RESERVE_NAME: &str = "RESERVE";
+
+/// The base size, in slots: enough log for the deletes and checkpoints that free space.
+const BASE_SLOTS: u64 = 2;
+/// The base is allocated only while this many slots still fit, so that it does not fill a disk.
+const BASE_FREE_SLOTS_MIN: u64 = 8;
+/// The most shared bytes that the file covers, in slots, so that a cheap copy of a large directory
+/// stays cheap. It is more than the log reuses between two checkpoints with default settings.
+const SHARED_SLOTS_MAX: u64 = 16;
+/// Shared blocks are counted only once less than this is free.
+const ROOMY_BYTES: u64 = 16 << 30;
+/// The least that one failed write releases. The file system also needs space for its metadata.
+const RELEASE_BYTES_MIN: u64 = 1 << 20;
+
+const FLAGS: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
+
+/// The state of the reserve, shared by the backend and the monitor.
+#[derive(Debug)]
+pub(super) struct OverwriteReserve {
+    is_low: AtomicBool,
+    /// The base size, or `u64::MAX` before the first adjustment.
+    base_bytes: AtomicU64,
+}
+
+/// What determines the size of the reserve.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReserveSize {
+    pub(super) slot_bytes: u64,
+    pub(super) slots_count: u64,
+    /// Whether to allocate the base while no block is shared.
+    pub(super) has_base: bool,
+}
+
+impl OverwriteReserve {
+    pub(super) fn new() -> OverwriteReserve {
+        OverwriteReserve { is_low: AtomicBool::new(false), base_bytes: AtomicU64::new(u64::MAX) }
+    }
+
+    pub(super) fn is_low(&self) -> bool {
+        self.is_low.load(Ordering::Relaxed)
+    }
+
+    /// Frees space for a write of `bytes` that found the disk full. Returns false if none is left.
+    /// Other processes can take what the write does not, so each call frees little.
+    pub(super) fn release(&self, root: &OwnedFd, bytes: usize) -> bool {
+        let shorten = || {
+            let file = fs::openat(root, path(root)?, FLAGS, Mode::empty())?;
+            let held = u64::try_from(fs::fstat(&file)?.st_size).unwrap_or(0);
+            let left = held.saturating_sub(RELEASE_BYTES_MIN.max(bytes as u64));
+            fs::ftruncate(&file, left)?;
+            self.is_low.fetch_or(left < self.base_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+            io::Result::Ok(left < held)
+        };
+        shorten().unwrap_or(false)
+    }
+
+    /// Brings the file to the size that it should have, as far as the free space allows. Blocks.
+    pub(super) fn adjust(&self, root: &OwnedFd, size: ReserveSize) -> io::Result<()> {
+        let ReserveSize { slot_bytes, has_base, .. } = size;
+        let base = BASE_SLOTS * slot_bytes;
+        let is_first = self.base_bytes.swap(base, Ordering::Relaxed) == u64::MAX;
+        let slots = fs::openat(root, SLOT_DIR, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        let shared = match FileSystem::of(&slots)?.sharing() {
+            Sharing::Never => {
+                if is_first {
+                    // The directory may have been copied from another file system.
+                    fs::unlinkat(root, path(root)?, AtFlags::empty()).ok();
+                }
+                self.is_low.store(false, Ordering::Relaxed);
+                return Ok(());
+            }
+            Sharing::Countable if file_system::free_bytes(&slots)? >= ROOMY_BYTES => 0,
+            Sharing::Countable => shared_slot_bytes(root, size)?,
+            Sharing::Uncountable if self.is_low() => base,
+            Sharing::Uncountable => 0,
+        };
+        let wanted = if has_base || shared > 0 { base + shared } else { 0 };
+        // Leave room for a checkpoint, without which no slot is freed.
+        let free_min = if shared > 0 { slot_bytes } else { BASE_FREE_SLOTS_MIN * slot_bytes };
+        let held = resize(root, wanted, (slot_bytes / 4, free_min))?;
+        self.is_low.store(held < shared.min(base), Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+fn path(root: &OwnedFd) -> io::Result<String> {
+    let is_mount = fs::statat(root, SLOT_DIR, AtFlags::empty())?.st_dev != fs::fstat(root)?.st_dev;
+    Ok(if is_mount { format!("{SLOT_DIR}/{RESERVE_NAME}") } else { RESERVE_NAME.to_owned() })
+}
+
+/// Shortens the file to `wanted` bytes, or extends it in steps while `free_min` bytes stay free.
+/// Returns its size.
+fn resize(root: &OwnedFd, wanted: u64, (step, free_min): (u64, u64)) -> io::Result<u64> {
+    let file = match fs::openat(root, path(root)?, FLAGS | OFlags::CREATE, Mode::RUSR | Mode::WUSR)
+    {
+        Err(errno) if super::is_full(&errno.into()) => return Ok(0),
+        opened => opened?,
+    };
+    let stat = fs::fstat(&file)?;
+    let mut held = u64::try_from(stat.st_size).unwrap_or(0);
+    // A copy of the file has its size, but not its blocks.
+    let kept = if file_system::has_all_blocks(&stat) { held.min(wanted) } else { 0 };
+    if kept < held {
+        fs::ftruncate(&file, kept)?;
+        held = kept;
+    }
+    while held < wanted && file_system::free_bytes(&file)? >= free_min + step {
+        let bytes = step.min(wanted - held);
+        match fs::fallocate(&file, FallocateFlags::empty(), held, bytes) {
+            Err(errno) if super::is_full(&errno.into()) => break,
+            allocated => allocated?,
+        }
+        held += bytes;
+    }
+    Ok(held)
+}
+
+fn shared_slot_bytes(root: &OwnedFd, size: ReserveSize) -> io::Result<u64> {
+    let (mut bytes, bytes_max) = (0, SHARED_SLOTS_MAX * size.slot_bytes);
+    for slot in (0..).take_while(|slot| u64::from(*slot) < size.slots_count) {
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        bytes += shared_bytes(&fs::openat(root, slot_path(slot), flags, Mode::empty())?)?;
+        if bytes >= bytes_max {
+            return Ok(bytes_max);
+        }
+    }
+    Ok(bytes)
+}
+
+/// The kernel's `struct fiemap`, without its array of extents.
+#[repr(C)]
+#[derive(Default)]
+struct MapHeader {
+    start: u64,
+    bytes: u64,
+    _flags: u32,
+    mapped_count: u32,
+    capacity: u32,
+    _reserved: u32,
+}
+
+/// The kernel's `struct fiemap_extent`.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    offset: u64,
+    _physical: u64,
+    bytes: u64,
+    _reserved: [u64; 2],
+    flags: u32,
+    _padding: [u32; 3],
+}
+
+const EXTENTS_COUNT: u32 = 128;
+
+#[repr(C)]
+struct ExtentMap(MapHeader, [Extent; EXTENTS_COUNT as usize]);
+
+/// Returns how many bytes of `file` are in blocks that another file also uses.
+fn shared_bytes(file: &OwnedFd) -> io::Result<u64> {
+    const FIEMAP: Opcode = opcode::read_write::<MapHeader>(b'f', 11);
+    const EXTENT_SHARED: u32 = 0x2000;
+    let (mut start, mut shared) = (0, 0);
+    loop {
+        let (bytes, capacity) = (u64::MAX - start, EXTENTS_COUNT);
+        let header = MapHeader { start, bytes, capacity, ..MapHeader::default() };
+        let mut map = ExtentMap(header, [Extent::default(); EXTENTS_COUNT as usize]);
+        // SAFETY: FIEMAP takes a `struct fiemap` that `capacity` extents follow, as in `map`.
+        let request = unsafe { Updater::<FIEMAP, ExtentMap>::new(&mut map) };
+        // SAFETY: the kernel writes only within `map`, which consists of integers.
+        unsafe { ioctl(file, request) }?;
+        for extent in map.1.iter().take(map.0.mapped_count as usize) {
+            shared += if extent.flags & EXTENT_SHARED == 0 { 0 } else { extent.bytes };
+            start = extent.offset + extent.bytes;
+        }
+        if map.0.mapped_count < capacity {
+            return Ok(shared);
+        }
+    }
+}
