@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use parking_lot::Mutex;
 
-/// A few milliseconds of computation. Whoever runs it must then cause a turn of the replica, for
+/// A few milliseconds of computation. The thread that runs it must then wake the replica, for
 /// example with [`Input::JobFinished`](crate::Input::JobFinished).
 pub type Job = Box<dyn FnOnce() + Send>;
 

@@ -262,8 +262,8 @@ mod tests {
             grade_space(&config(flags), free << 20, taken << 20).grade
         };
         assert_eq!(grade(&[], 300, 0), Grade::Bad);
-        assert_eq!(grade(&[], 3000, 0), Grade::Warning);
-        assert_eq!(grade(&[], 3000, 2000), Grade::Ok);
+        assert_eq!(grade(&[], 800, 0), Grade::Warning);
+        assert_eq!(grade(&[], 800, 400), Grade::Ok);
         assert_eq!(grade(&[("space-max", "1GiB")], 1000, 0), Grade::Warning);
         assert_eq!(grade(&[("space-max", "1GiB")], 1024, 0), Grade::Ok);
     }
