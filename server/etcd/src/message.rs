@@ -91,6 +91,11 @@ impl<T> Encoded<T> {
     pub(crate) fn new(pieces: Vec<Bytes>) -> Encoded<T> {
         Encoded { pieces, message: PhantomData }
     }
+
+    /// The size of the message in bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
 }
 
 impl<T: Described + 'static> Response for Encoded<T> {

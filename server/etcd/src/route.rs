@@ -127,6 +127,11 @@ impl Route {
         matches!(self.handler, Handler::Unary(_))
     }
 
+    /// Whether a call may last indefinitely: it is a stream, or it waits for a lock or an election.
+    pub(crate) fn may_stay_open(&self) -> bool {
+        !self.is_unary() || self.path.ends_with(".Lock/Lock") || self.path.ends_with("/Campaign")
+    }
+
     /// Counts an encoded request in the metrics, checks the limits on the request, and reserves the
     /// memory that is needed to decode it.
     pub(crate) fn admit(&self, call: &Call, request: &[u8]) -> Result<Option<Charge>, Status> {

@@ -85,6 +85,8 @@ struct WatchStream {
     /// The total size of the events of incomplete revisions that the watchers hold.
     buffered_bytes: usize,
     responses: VecDeque<Encoded<WatchResponse>>,
+    /// The size of the fragments in `responses`.
+    fragment_bytes: usize,
 }
 
 /// An operation that the service has not answered yet.
@@ -108,6 +110,7 @@ impl WatchStream {
             ticker: None,
             buffered_bytes: 0,
             responses: VecDeque::new(),
+            fragment_bytes: 0,
         }
     }
 
@@ -116,6 +119,10 @@ impl WatchStream {
         let mut steps = 0_u64;
         loop {
             if let Some(response) = self.responses.pop_front() {
+                if self.fragment_bytes > 0 {
+                    self.fragment_bytes = self.fragment_bytes.saturating_sub(response.len());
+                    self.account();
+                }
                 return Ok(response);
             }
             // Yield regularly, so that requests and pages that need no response do not starve other
@@ -309,6 +316,8 @@ impl WatchStream {
         if batch.may_fragment {
             let bytes_max = self.call.options().message_bytes_max();
             self.responses.extend(events::fragments(head, batch.events, bytes_max));
+            // The transport takes one response at a time, and charges only that one.
+            self.fragment_bytes = self.responses.iter().map(Encoded::len).sum();
         } else {
             self.responses.push_back(events::response(&head, batch.events));
         }
@@ -347,9 +356,15 @@ impl WatchStream {
         let result = update(watcher);
         if watcher.buffered_bytes() != before {
             self.buffered_bytes = self.buffered_bytes - before + watcher.buffered_bytes();
-            self.handle.as_mut()?.set_buffered_bytes(self.buffered_bytes);
+            self.account();
         }
         Some(result)
+    }
+
+    fn account(&mut self) {
+        if let Some(handle) = &mut self.handle {
+            handle.set_buffered_bytes(self.buffered_bytes + self.fragment_bytes);
+        }
     }
 
     fn submit(&mut self, op: Op) {

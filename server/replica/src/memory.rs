@@ -28,6 +28,9 @@ const OVERHEAD_BYTES: u64 = 128 << 20;
 /// The caches leave this fraction (1/N) of the state's size free, for the tree nodes that are
 /// copied during a checkpoint.
 const COPY_DIVISOR: u64 = 4;
+/// Under a strict limit, the caches leave at least this much for clients, which take memory faster
+/// than the caches give it back.
+const CLIENT_BURST_BYTES: u64 = 64 << 20;
 /// The state may not use this fraction (1/N) of the memory limit.
 const RESERVE_DIVISOR: u64 = 8;
 
@@ -185,7 +188,8 @@ impl MemoryBudget {
 
     fn cache_bytes_max(&self) -> u64 {
         let state = self.state.total() + self.state.total() / COPY_DIVISOR;
-        let used = OVERHEAD_BYTES + state + self.log_bytes + self.client_bytes;
+        let clients = self.client_bytes.max(CLIENT_BURST_BYTES * u64::from(self.limits.is_strict));
+        let used = OVERHEAD_BYTES + state + self.log_bytes + clients;
         self.limits.budget_bytes.saturating_sub(used).min(self.affordable_cache_bytes)
     }
 }
@@ -210,7 +214,7 @@ mod tests {
     #[test]
     fn caches_get_what_the_state_and_the_clients_leave() {
         let mut budget = budget(300, 100);
-        assert_eq!(budget.cache_bytes_max(), 396 * MIB);
+        assert_eq!(budget.cache_bytes_max(), 396 * MIB - CLIENT_BURST_BYTES);
         budget.observe(MemorySample { client_bytes: 96 * MIB, spare_bytes: i64::MAX });
         assert_eq!(budget.cache_bytes_max(), 300 * MIB);
         budget.observe(MemorySample { client_bytes: 512 * MIB, spare_bytes: i64::MAX });

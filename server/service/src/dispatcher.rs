@@ -29,7 +29,7 @@ use crate::api::sink::ReplySink;
 use crate::api::source::Source;
 use crate::authenticator::Caller;
 use crate::clients::{ClientRegistration, Closing};
-use crate::limits::budget::{BudgetShare, Held, Holder, Pool, SMALL_BYTES, Traffic};
+use crate::limits::budget::{BudgetShare, Holder, Pool, SMALL_BYTES, Traffic};
 use crate::limits::inline_slots::Load;
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
@@ -40,6 +40,7 @@ mod cursors;
 mod execute;
 mod inflight;
 mod leases;
+mod memory;
 mod reads;
 #[cfg(test)]
 mod tests;
@@ -58,9 +59,6 @@ pub(crate) const RETRY_AFTER_MS: u32 = 100;
 const BATCH_BYTES_MIN: usize = 1 << 10;
 /// The size limit of a buffer into which several commands are encoded.
 const COMMANDS_BYTES_MAX: usize = 32 << 10;
-/// The memory of a watch or a blocking acquire in the tables of the connection, the front end and
-/// the hub, in addition to twice the size of its request.
-const WAITING_BYTES: usize = 512;
 
 /// One client connection, after authentication.
 ///
@@ -347,32 +345,6 @@ impl<S: ReplySink> Dispatcher<S> {
         self.may_answer_read() || self.may_serve_watch()
     }
 
-    /// Reports the connection's memory use and load to the node's budget. `input_bytes` is the size
-    /// of the client input that the front end has buffered but not submitted yet.
-    pub fn account(&mut self, input_bytes: usize) {
-        self.input_bytes = input_bytes;
-        let to_usize = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
-        // Partial results count against the node's budget, but not against the connection's limits,
-        // so that a large read delays no other call.
-        let results = self.inflight.result_bytes + self.confirmed.result_bytes;
-        let held = Held {
-            in_flight: to_usize(self.inflight.bytes) + self.inflight.fetch_bytes,
-            buffers: to_usize(self.confirmed.bytes) + results + self.out.held_bytes() + input_bytes,
-            watches: self.watch_bytes(),
-        };
-        self.share.memory.set(held);
-        let znode_watches = self.znodes.as_ref().map_or(0, |link| link.watches.count);
-        self.share.memory.count_watches(self.inflight.waiting_watches + znode_watches);
-        let traffic = std::mem::take(&mut self.traffic);
-        self.holder().count(traffic);
-        let reads = self.inflight.reads;
-        self.share.count(
-            [reads, self.inflight.requests - reads],
-            self.confirmed.len() + self.inflight.local,
-        );
-        self.watch_output.observe(self.out.unwritten_bytes());
-    }
-
     /// Returns the number of unanswered operations. Watch streams and long polls that wait for
     /// changes are not counted.
     pub fn requests(&self) -> usize {
@@ -520,31 +492,6 @@ impl<S: ReplySink> Dispatcher<S> {
         Err(Error::not_done(ErrorCode::TooManyRequests, message))
     }
 
-    /// Fails with `code` unless the connection has memory for another watch or blocking acquire,
-    /// whose request has `bytes`.
-    fn check_watch_memory(&self, bytes: u64, code: ErrorCode) -> Result<(), Error> {
-        // The charge may lag by the requests of the current batch.
-        let wanted = self.watch_bytes() + waiting_bytes(1, bytes);
-        let memory = &self.share.memory;
-        if memory.has_room(Pool::Watches, wanted.saturating_sub(memory.held().watches)) {
-            return Ok(());
-        }
-        let message = format!(
-            "this node has reached its limit of {} bytes for watches and pending lock acquisitions \
-             (--watch-bytes-max); cancel some, or raise the limit",
-            self.service.budget.pool_bytes_max(Pool::Watches)
-        );
-        Err(Error::not_done(code, message))
-    }
-
-    /// The memory that counts against [`Pool::Watches`].
-    fn watch_bytes(&self) -> usize {
-        let znodes = self.znodes.as_ref().map_or(0, |link| link.watches.bytes);
-        self.fixed_bytes
-            + waiting_bytes(self.inflight.waiting, self.inflight.waiting_bytes)
-            + znodes
-    }
-
     fn cluster_time_ms(&self) -> u64 {
         self.service.replica.time_ms.load(Ordering::Relaxed)
     }
@@ -586,11 +533,6 @@ impl Dispatcher<OutputQueue> {
             Closing::Failed => Some(Error::unknown(ErrorCode::Unavailable, "this node has failed")),
         }
     }
-}
-
-/// Returns the memory of `count` watches or blocking acquires whose requests total `request_bytes`.
-fn waiting_bytes(count: usize, request_bytes: u64) -> usize {
-    count * WAITING_BYTES + 2 * usize::try_from(request_bytes).expect("the requests are in memory")
 }
 
 /// The error for a request or reply for which its connection gets no memory.

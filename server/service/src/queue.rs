@@ -130,6 +130,13 @@ impl ClientQueue {
         std::mem::take(&mut self.messages.lock().wakeups)
     }
 
+    /// Frees the spare memory of the queue.
+    pub(crate) fn shrink(&self) {
+        let mut messages = self.messages.lock();
+        messages.answers.shrink_to_fit();
+        messages.wakeups.shrink_to_fit();
+    }
+
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }

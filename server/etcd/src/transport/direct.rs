@@ -117,6 +117,11 @@ impl Direct {
         self.calls.len() * CALL_BYTES
     }
 
+    /// See [`Slots::spare_bytes`].
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.calls.spare_bytes()
+    }
+
     /// Whether an operation waits for its reply.
     pub(super) fn is_waiting(&self) -> bool {
         self.users.iter().any(|user| user.inflight > 0)

@@ -74,6 +74,11 @@ impl Handlers {
         self.running.len() == 0
     }
 
+    /// See [`Slots::spare_bytes`].
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.running.spare_bytes()
+    }
+
     /// Starts the handler that `handler` builds from the request's body. Fails if the memory budget
     /// has no room for a handler that holds `request_bytes` of its request.
     pub(super) fn start(

@@ -85,7 +85,7 @@ pub(super) async fn serve(
         let next = tokio::select! {
             biased;
             () = &mut stopping => break,
-            error = &mut eviction => return task.abort(error),
+            error = &mut eviction => return task.abort(error).await,
             () = &mut overdue => break,
             next = task.run() => next?,
         };
@@ -169,12 +169,18 @@ impl Task {
     }
 
     /// Ends the connection with `error`, which the client gets only if it has read its earlier output.
-    fn abort(mut self: Box<Self>, error: io::Error) -> io::Result<()> {
-        self.responder.http2.abort(ErrorCode::ENHANCE_YOUR_CALM, &error.to_string());
-        let mut cx = Context::from_waker(Waker::noop());
-        while let Poll::Ready(1..) = self.wire.poll_write(&mut cx, self.responder.http2.output())? {
-        }
+    async fn abort(self: Box<Self>, error: io::Error) -> io::Result<()> {
+        let mut wire = self.into_aborted_wire(&error.to_string());
+        wire.finish(&mut Bytes::new()).await?;
         Err(error)
+    }
+
+    /// Writes GOAWAY as far as the socket takes it at once, and frees everything but the socket.
+    fn into_aborted_wire(mut self, reason: &str) -> Wire {
+        self.responder.http2.abort(ErrorCode::ENHANCE_YOUR_CALM, reason);
+        let (mut cx, output) = (Context::from_waker(Waker::noop()), self.responder.http2.output());
+        while let Poll::Ready(Ok(1..)) = self.wire.poll_write(&mut cx, output) {}
+        self.wire
     }
 
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Turn>> {
@@ -306,7 +312,7 @@ impl Task {
         deadline: Option<Instant>,
         received: Bytes,
     ) {
-        let usage = if head.route.is_unary() { Usage::Request } else { Usage::OpenStream };
+        let usage = if head.route.may_stay_open() { Usage::OpenStream } else { Usage::Request };
         let memory = (&self.connection.memory, usage, received.len());
         let handler =
             |rest| parts::of_call(head, Box::pin(stream::once(ready(Ok(received))).chain(rest)));
@@ -350,7 +356,10 @@ impl Task {
     fn account(&mut self) {
         self.responder.account();
         self.connection.memory.holder().count(self.wire.take_traffic());
-        let buffer_bytes = self.wire.memory_bytes() + self.responder.http2.memory_bytes();
+        let spare_bytes =
+            self.responder.spare_bytes() + self.direct.spare_bytes() + self.handlers.spare_bytes();
+        let buffer_bytes =
+            self.wire.memory_bytes() + self.responder.http2.memory_bytes() + spare_bytes;
         let excess_bytes = buffer_bytes.saturating_sub(IDLE_BUFFER_BYTES);
         let has_grown = excess_bytes + self.direct.held_bytes() > self.charge.bytes();
         self.charge.resize(excess_bytes + self.direct.held_bytes());

@@ -20,6 +20,8 @@ pub(super) struct Inbound(Arc<Mutex<Shared>>);
 struct Shared {
     /// A copy of the received bytes, because slices would keep whole read buffers alive.
     unread: BytesMut,
+    /// The memory of the chunk that the handler took last, which it keeps until it asks for more.
+    taken_bytes: usize,
     charge: Charge,
     /// The bytes that the handler has taken since the last [`Inbound::take_consumed`].
     consumed: usize,
@@ -40,6 +42,7 @@ impl Inbound {
         let shared = Arc::new(Mutex::new(Shared {
             unread: BytesMut::new(),
             charge: memory.charge(Usage::Request, 0),
+            taken_bytes: 0,
             consumed: 0,
             state: State::Open,
             reader: None,
@@ -47,10 +50,12 @@ impl Inbound {
         let inbound = Inbound(Arc::clone(&shared));
         let chunks = stream::poll_fn(move |cx| {
             let mut shared = shared.lock();
+            let capacity = shared.unread.capacity();
+            shared.taken_bytes = capacity;
+            shared.charge.resize(capacity);
             if !shared.unread.is_empty() {
                 let chunk = std::mem::take(&mut shared.unread).freeze();
                 shared.consumed += chunk.len();
-                shared.charge.resize(0);
                 connection.wake_by_ref();
                 return Poll::Ready(Some(Ok(chunk)));
             }
@@ -73,8 +78,8 @@ impl Inbound {
     pub(super) fn push(&self, bytes: &[u8], is_end: bool) {
         let mut shared = self.0.lock();
         shared.unread.extend_from_slice(bytes);
-        let capacity = shared.unread.capacity();
-        shared.charge.resize(capacity);
+        let bytes = shared.unread.capacity() + shared.taken_bytes;
+        shared.charge.resize(bytes);
         shared.advance(if is_end { State::Complete } else { State::Open });
     }
 

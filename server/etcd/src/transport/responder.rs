@@ -91,6 +91,11 @@ impl Responder {
         }
     }
 
+    /// See [`Slots::spare_bytes`].
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.responses.spare_bytes()
+    }
+
     /// Begins the response to a gRPC call, and counts the call as started.
     pub(super) fn open_call(&mut self, stream: StreamId, head: &grpc::Head, now: Instant) {
         let grpc::Head { route, is_gzip, .. } = *head;

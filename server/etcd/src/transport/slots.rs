@@ -24,6 +24,12 @@ impl<T> Slots<T> {
         self.len
     }
 
+    /// The memory of the vacant slots, which one open stream can keep allocated.
+    pub(super) fn spare_bytes(&self) -> usize {
+        let spare = self.slots.len().saturating_sub(KEPT_SLOTS_MAX.max(self.len));
+        spare * size_of::<Option<(StreamId, T)>>()
+    }
+
     /// Adds the entry of `stream`, in place of any entry of a closed stream.
     pub(super) fn insert(&mut self, stream: StreamId, entry: T) {
         if self.slots.len() <= stream.slot() {

@@ -9,6 +9,9 @@ use crate::api::event_page::EventPage;
 use crate::api::op_result::{OVERHEAD_BYTES, OpResult, reply_bytes};
 use crate::api::sink::ReplySink;
 
+/// An empty queue keeps its memory up to this many outputs.
+const KEPT_OUTPUTS_MAX: usize = 256;
+
 /// One element of a connection's ordered output.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -133,6 +136,9 @@ impl ReplySink for OutputQueue {
     }
 
     fn held_bytes(&mut self) -> usize {
+        if self.outputs.is_empty() && self.outputs.capacity() > KEPT_OUTPUTS_MAX {
+            self.outputs = VecDeque::new();
+        }
         self.bytes
     }
 }

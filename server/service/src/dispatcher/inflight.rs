@@ -139,6 +139,11 @@ impl Confirmed {
         self.reads.is_empty()
     }
 
+    /// The memory of the queue itself.
+    pub(super) fn table_bytes(&self) -> usize {
+        self.reads.capacity() * size_of::<Read>()
+    }
+
     /// For the gets among the next `reads_max` reads, looks up the keys in one batch and prefetches
     /// the values into the CPU cache.
     pub(super) fn prefetch(&mut self, state: &State, reader: &Reader, reads_max: usize) {
@@ -309,6 +314,18 @@ impl Inflight {
     /// Returns the request with this slot number. For a batch of reads, returns the first read.
     pub(super) fn pending(&self, number: u64) -> Option<PendingRequest> {
         self.slots.get(usize::try_from(number).ok()?)?.pending()
+    }
+
+    /// The memory of the table itself.
+    pub(super) fn table_bytes(&self) -> usize {
+        self.slots.capacity() * size_of::<Slot>()
+    }
+
+    /// Frees the table if no slot is in use.
+    pub(super) fn shrink(&mut self) {
+        if self.requests == 0 && self.waiting == self.waiting_watches {
+            (self.slots, self.free) = (Vec::new(), 0);
+        }
     }
 
     /// The memory that all unanswered requests hold, including those that wait indefinitely.

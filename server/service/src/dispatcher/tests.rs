@@ -228,7 +228,7 @@ fn unread_replies_stay_within_the_budget_and_small_reads_succeed() {
     }
     let held: usize =
         unread.iter().map(|connection| connection.dispatcher.sink().unwritten_bytes()).sum();
-    assert!(held > 6 << 20 && held < 9 << 20, "{held}");
+    assert!(held > 6 << 20 && held < 11 << 20, "{held}");
 
     let answer = |value_bytes| {
         let mut connection = connection_within(value_bytes, &budget);

@@ -10,12 +10,14 @@
 //! | 28/32 | Anything |
 //! | 29/32 | A small request, or a connection that stays below 1/32 of the pool |
 //! | 31/32 | A party that stays below 1/8 of the pool |
-//! | 8 MiB beyond its limit | A small request of a connection that stays below 256 KiB |
-//! | 16 MiB beyond its limit | A party that stays below 1/8 of the pool and 1/4 of the largest party |
-//! | Any size | 8 KiB for a connection below 256 KiB, if it has no more than that in flight |
+//! | 36/32 | A small request of a connection that stays below 256 KiB |
+//! | 38/32 | A party that stays below 1/8 of the pool, and below 1/4 of a dominant party |
+//! | 40/32 | A small request of a connection below 256 KiB with at most 8 KiB in flight |
+//! | Any size | 8 KiB for such a connection |
 //!
+//! Beyond the limit, 1/32 is at most 2 MiB. A holder is dominant with more than 1/4 of the pool.
 //! Watches do not drain, so for them a small connection stops at the limit or at 32 KiB, and a
-//! connection with more than a quarter of the pool yields to any that stays below half its size.
+//! dominant connection yields to any that stays below half its size.
 //!
 //! Clients that have yet to log in share an eighth of the pool for requests. `reclaim` closes the
 //! connections of the largest holders, which keeps a pool within 4 MiB of its limit.

@@ -70,6 +70,7 @@ impl Connection {
             self.input_peak.shrink(&mut self.input, kept_bytes_max);
         }
         self.output.shrink(kept_bytes_max);
+        self.pipeline.shrink(kept_bytes_max);
         let in_flight = if self.pipeline.has_in_flight() { self.pipeline.bytes() } else { 0 };
         let waiting = self.pipeline.bytes() - in_flight;
         let buffers = self.input_peak.bytes().max(reserved) + waiting + self.output.held_bytes();

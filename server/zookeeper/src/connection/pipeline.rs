@@ -22,6 +22,8 @@ use crate::request::Request;
 
 /// The maximum number of reads in one batch.
 const BATCH_READS_MAX: usize = 256;
+/// The number of calls for which even an idle connection keeps its table.
+const KEPT_CALLS: usize = 16;
 
 /// A request that has no reply yet.
 #[derive(Debug)]
@@ -132,6 +134,15 @@ impl Pipeline {
     /// Returns when interrupted requests may start again.
     pub(super) fn retry_at_ms(&self) -> Option<u64> {
         (self.is_interrupted && self.in_flight == 0).then(|| self.backoff.retry_at_ms())
+    }
+
+    /// Frees the table of calls if it is empty and exceeds `kept_bytes_max`.
+    pub(super) fn shrink(&mut self, kept_bytes_max: usize) {
+        let capacity = self.calls.capacity();
+        if self.is_empty() && capacity > KEPT_CALLS && capacity * size_of::<Call>() > kept_bytes_max
+        {
+            self.calls = VecDeque::new();
+        }
     }
 
     pub(super) fn push(&mut self, call: Call) {

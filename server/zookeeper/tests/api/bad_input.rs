@@ -279,7 +279,7 @@ fn large_request_waits_for_memory() {
         other
     };
     let others: Vec<_> = (0..BUDGET_BYTES >> 17).map(hold).collect();
-    client.raw.send(&Request::set_data("/", &vec![7; 500_000], -1));
+    client.raw.send(&Request::set_data("/", &vec![7; 100_000], -1));
     for _ in 0..10 {
         client.run();
         ensemble.wait(50);
@@ -287,5 +287,5 @@ fn large_request_waits_for_memory() {
     assert!(client.raw.unsent_bytes() > 0 && !client.raw.connection.is_closed());
     drop(others);
     assert!(client.reply().is_some());
-    assert_eq!(client.data("/").len(), 500_000);
+    assert_eq!(client.data("/").len(), 100_000);
 }

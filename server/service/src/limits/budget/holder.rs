@@ -231,22 +231,25 @@ impl Holder {
         let (used, part) = (budget.pool_bytes(pool), bytes_max / 32);
         let below = |limit: u64| limit.saturating_sub(used);
         let party_below = |limit: u64| limit.min(4 * part).saturating_sub(group.of(pool));
-        let largest_party = budget.largest_party[pool as usize].load(Relaxed);
+        let beyond = |steps: u64| below(bytes_max + steps * OVERSHOOT_BYTES.min(2 * part));
+        let if_dominant = |largest: &AtomicU64| {
+            let bytes = largest.load(Relaxed);
+            if bytes > 8 * part { bytes } else { 0 }
+        };
+        let largest_party = if_dominant(&budget.largest_party[pool as usize]);
         let mut room = below(budget.common_bytes_max(pool))
             .max(below(29 * part).min(part.saturating_sub(own).max(SMALL_BYTES as u64)))
             .max(below(31 * part).min(party_below(u64::MAX)))
-            .max(below(bytes_max + 4 * OVERSHOOT_BYTES).min(party_below(largest_party / 4)));
+            .max(beyond(3).min(party_below(largest_party / 4)));
         let small = SMALL_HOLDER_BYTES.saturating_sub(own).min(SMALL_BYTES as u64);
         let guaranteed = match pool {
             Pool::Requests => {
-                room = room.max(below(bytes_max + 2 * OVERSHOOT_BYTES).min(small));
                 let is_idle = held.in_flight as u64 <= GUARANTEED_BYTES;
+                room = room.max(beyond(if is_idle { 4 } else { 2 }).min(small));
                 if is_idle { small.min(GUARANTEED_BYTES) } else { 0 }
             }
             Pool::Watches => {
-                let largest =
-                    Some(budget.largest_watcher.load(Relaxed)).filter(|it| *it > 8 * part);
-                let yielded = largest.map_or(0, |largest| (largest / 2).saturating_sub(own));
+                let yielded = (if_dominant(&budget.largest_watcher) / 2).saturating_sub(own);
                 room = room.max(below(bytes_max).min(small)).max(yielded);
                 GUARANTEED_WATCH_BYTES.saturating_sub(own)
             }

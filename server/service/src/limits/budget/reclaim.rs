@@ -3,10 +3,10 @@
 //! | Condition | Evicted |
 //! |---|---|
 //! | A charge takes a limit beyond its overshoot | The largest holders, until the rest fits |
-//! | A client was refused, and others' buffers have hardly moved for 1 s | Those that are at least half as large as that client would be; after 15 s, all |
+//! | A client was refused, and an eighth of the pool has hardly moved for 1 s | The stalled holders that are at least half as large as that client would be; after 15 s, all |
 //!
 //! The largest holder is the largest connection of the largest party. Small connections come last.
-//! Requests in flight do not count, because the replica keeps them: a slow disk evicts nobody.
+//! Requests in flight do not count, because the replica keeps them: a slow disk evicts no client.
 
 use std::cmp::Reverse;
 use std::sync::atomic::AtomicU64;
@@ -137,13 +137,12 @@ impl Budget {
         self.holders.lock().values().filter_map(Weak::upgrade).collect()
     }
 
-    /// Lowers the sizes of the largest holders to their current values. They matter only in a
-    /// full pool, but must be known before it fills.
+    /// Lowers the sizes of the largest holders to their current values, if one was dominant.
     fn measure_largest(&self) {
         let sizes = || self.largest_party.iter().chain([&self.largest_watcher]);
         let bounds =
             [Pool::Requests, Pool::Watches, Pool::Watches].map(|it| self.pool_bytes_max(it));
-        if sizes().zip(bounds).all(|(size, bytes_max)| size.load(Relaxed) < bytes_max / 32) {
+        if sizes().zip(bounds).all(|(size, bytes_max)| size.load(Relaxed) < bytes_max / 4) {
             return;
         }
         let mut largest = [0; 3];
@@ -181,16 +180,23 @@ impl Budget {
         let _choosing = self.reclaim.choosing.lock();
         let (candidates, leaving) = self.candidates(Limit::Requests);
         let mut used = self.pool_bytes(Pool::Requests).saturating_sub(leaving);
-        for candidate in candidates.iter().filter(|it| it.bytes > SMALL_BYTES as u64) {
+        let is_stalled = |it: &&Candidate| {
+            it.bytes > SMALL_BYTES as u64 && it.holder.record.lock().stalls >= SHORT_STALL_REVIEWS
+        };
+        let stalled: Vec<_> = candidates.iter().filter(is_stalled).collect();
+        // Otherwise busy clients cause the shortage, and these evictions would not end it.
+        if stalled.iter().map(|it| it.bytes).sum::<u64>() < self.bytes_max() / 8 {
+            return;
+        }
+        for candidate in stalled {
             let claim = claims.iter().find(|(_, holder)| *holder != candidate.holder.id);
             let Some(&(wanted, _)) = claim else { continue };
             // Free more than the claim, because a result is refused before it has its full size.
             let free = wanted.saturating_mul(2).max(self.bytes_max() / 8);
             let is_short = used.saturating_add(free) > self.common_bytes_max(Pool::Requests);
             let is_large = candidate.bytes >= wanted / 2;
-            let stalls_max = if is_large { SHORT_STALL_REVIEWS } else { LONG_STALL_REVIEWS };
-            let stalls = candidate.holder.record.lock().stalls;
-            if is_short && stalls >= stalls_max {
+            let is_overdue = candidate.holder.record.lock().stalls >= LONG_STALL_REVIEWS;
+            if is_short && (is_large || is_overdue) {
                 used = used.saturating_sub(candidate.bytes);
                 self.evict(candidate, Limit::Requests);
             }
