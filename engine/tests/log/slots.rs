@@ -235,7 +235,7 @@ fn only_a_full_disk_ends_zero_filling_without_halting() {
         (OpKind::Sync, ErrorKind::StorageFull, true),
     ] {
         let mut world = with_free_slots();
-        world.options.note_after_us = u64::MAX;
+        world.options.note_after_us = 60_000_000;
         world.open_and_check("without notes");
         world.append_entries(1, 1, 200_000);
         world.turn_until("zeros", |world| {

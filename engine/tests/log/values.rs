@@ -212,6 +212,7 @@ fn missing_slot_referenced_by_checkpoint_fails_open_without_deleting() {
     let last = u32::try_from(world.engine().status().slots).unwrap() - 1;
     world.slots = vec![0, last];
     world.checkpoint_here();
+    world.turn_until("quiet", |world| world.disk.in_flight() == 0);
     world.engine = None;
     world.disk.remove_file(&slot_path(last));
     let files = world.disk.files();
