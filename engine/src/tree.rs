@@ -16,7 +16,7 @@
 //!   bytes of each key after that prefix. A node at an edge of the tree lacks a fence. It skips the
 //!   common prefix of its own keys instead, and a search compares that prefix first.
 //! - Only siblings are merged or rebalanced, so a removed separator is a fence of those two nodes
-//!   only.
+//!   only. Removing whole subtrees widens the fences along one edge of their neighbor.
 //!
 //! A search counts the heads below the search key's head, which occupy a few cache lines that load
 //! in parallel. It compares full keys only when heads are equal. In a tree much larger than the CPU
@@ -38,6 +38,7 @@ mod memory;
 mod node;
 mod prefetch;
 mod range;
+mod slice;
 #[cfg(test)]
 mod tests;
 
@@ -51,6 +52,7 @@ pub use entry::{Entry, Vacancy};
 pub use key::{Key, StoredKey};
 pub use prefetch::Hint;
 pub use range::Range;
+pub use slice::Slice;
 
 #[doc(hidden)]
 pub use crate::compat::{Remains, touch};
@@ -58,7 +60,7 @@ pub use crate::compat::{Remains, touch};
 use fences::Fences;
 use node::leaf::{Item, Leaf};
 use node::{Node, Path};
-use std::mem;
+use std::{mem, ops};
 
 /// An ordered map from byte keys to values. A clone is an O(1) view that later changes do not
 /// affect. The key type is [`Key`], or [`CompactKey`] for many long keys with common prefixes.
@@ -218,9 +220,7 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
         condition: impl FnOnce(&V) -> bool,
     ) -> Option<(K, V)> {
         let path = self.locate(key, hint).ok().filter(|it| condition(&self.root.item(it).value))?;
-        let Item { key, value } = self.root.remove(Fences::NONE, &path, 0);
-        self.root.shrink();
-        self.len -= 1;
+        let (key, value) = self.remove_at(&path);
         self.key_bytes -= key.heap_bytes();
         Some((key, value))
     }
@@ -228,8 +228,7 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
     /// Returns a double-ended iterator over the keys in `start..end`, in order. It is empty if
     /// `end <= start`.
     pub fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, V, K> {
-        let first = self.root.rank(start);
-        Range::new(&self.root, first..self.rank_of_end(end).max(first))
+        Range::new(&self.root, self.ranks(start, end))
     }
 
     /// Returns an iterator over all keys and values, in key order.
@@ -256,6 +255,21 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
             Some((path, None)) => Err(path),
             None => self.root.locate(key),
         }
+    }
+
+    #[inline]
+    fn remove_at(&mut self, path: &Path) -> (K, V) {
+        let Item { key, value } = self.root.remove(Fences::NONE, path, 0);
+        self.root.shrink();
+        self.len -= 1;
+        (key, value)
+    }
+
+    /// Returns the positions in key order of the keys in `start..end`.
+    #[inline]
+    fn ranks(&self, start: &[u8], end: Option<&[u8]>) -> ops::Range<u64> {
+        let first = self.root.rank(start);
+        first..self.rank_of_end(end).max(first)
     }
 
     fn rank_of_end(&self, end: Option<&[u8]>) -> u64 {

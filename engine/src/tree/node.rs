@@ -10,6 +10,7 @@ use super::fences::Fences;
 use super::heads::FANOUT;
 use super::key::{Key, StoredKey};
 use std::cmp::Ordering;
+use std::ops::Range;
 use triomphe::{Arc, UniqueArc};
 
 /// The minimum number of items or children in a node. If a removal leaves fewer, the node is merged
@@ -37,6 +38,13 @@ pub(super) struct Node<V, K>(Arc<Kind<V, K>>);
 pub(super) enum Kind<V, K> {
     Inner(Inner<V, K>),
     Leaf(Leaf<V, K>),
+}
+
+/// One end of a node's key range.
+#[derive(Clone, Copy)]
+pub(super) enum Edge {
+    Low,
+    High,
 }
 
 /// The child index to follow at each level, ending with the item index in the leaf.
@@ -311,6 +319,25 @@ impl<V: Clone, K: StoredKey> Node<V, K> {
         match self.kind_mut() {
             Kind::Inner(inner) => inner.remove(fences, path, level),
             Kind::Leaf(leaf) => leaf.remove(path.at(level)),
+        }
+    }
+
+    /// Removes a run of adjacent subtrees or items whose ranks within this node are all in `ranks`.
+    /// Returns the number of removed keys, which is at least 1.
+    ///
+    /// Requires: `ranks` selects some of the node's keys, but not all.
+    pub(super) fn remove_run(&mut self, fences: Fences<'_>, ranks: Range<u64>) -> u64 {
+        match self.kind_mut() {
+            Kind::Inner(inner) => inner.remove_run(fences, ranks),
+            Kind::Leaf(leaf) => leaf.remove_run(fences, ranks),
+        }
+    }
+
+    /// Rebuilds the search arrays along one edge of the subtree, whose fence has moved outward.
+    fn widen(&mut self, fences: Fences<'_>, edge: Edge) {
+        match self.kind_mut() {
+            Kind::Inner(inner) => inner.widen(fences, edge),
+            Kind::Leaf(leaf) => leaf.set_fences(fences),
         }
     }
 

@@ -36,6 +36,17 @@ impl<'a, V, K: StoredKey> Range<'a, V, K> {
         let ops::Range { start, end } = self.ranks;
         Range::new(self.root, start.saturating_add(count).min(end)..end)
     }
+
+    /// Returns the number of items that the scan has not yet returned.
+    pub fn remaining(&self) -> u64 {
+        self.ranks.end - self.ranks.start
+    }
+
+    /// Returns a new scan of the items that this one has not yet returned.
+    #[must_use]
+    pub fn rest(&self) -> Range<'a, V, K> {
+        Range::new(self.root, self.ranks.clone())
+    }
 }
 
 impl<'a, V, K: StoredKey> Iterator for Range<'a, V, K> {

@@ -50,6 +50,22 @@ impl Pair {
         }
     }
 
+    /// Detaches a range, and empties the detached part.
+    fn detach(&mut self, start: &[u8], end: Option<&[u8]>) {
+        let within = |key: &Vec<u8>| **key >= *start && end.is_none_or(|end| **key < *end);
+        let expected: Model = self.model.extract_if(.., |key, _| within(key)).collect();
+        let mut slice = self.tree.detach(start, end);
+        slice.check();
+        assert!(slice.iter().eq(expected.iter().map(|(key, value)| (&key[..], value))));
+        for (key, value) in expected {
+            let (stored, found) = slice.remove(&key).unwrap();
+            assert_eq!(found, value);
+            self.tree.release(&stored);
+        }
+        let key_bytes = self.model.keys().map(|key| Key::new(key).heap_bytes());
+        assert_eq!(self.tree.key_bytes(), key_bytes.sum::<u64>());
+    }
+
     /// Checks a range scan forward, backward, and from both ends alternately.
     fn check_range(&self, start: &[u8], end: Option<&[u8]>) {
         let within = |key: &[u8]| key >= start && end.is_none_or(|end| key < end);
@@ -188,6 +204,36 @@ fn view_is_unaffected_by_later_changes() {
     }
     view.check();
     pair.check();
+}
+
+#[test]
+fn detached_range_leaves_two_valid_trees_and_an_unchanged_view() {
+    let view = Pair::of(0..12_000);
+    // A leaf has 51 keys, and the first inner node above the leaves has 63 of them.
+    let bounds = [0, 1, 51, 3_212, 3_213, 6_500, 11_999, 12_000];
+    for (at, start) in bounds.into_iter().enumerate() {
+        for end in bounds.into_iter().skip(at) {
+            let mut tree = view.tree.clone();
+            let slice = tree.detach(&key(start), Some(&key(end)));
+            tree.check();
+            slice.check();
+            assert!(slice.iter().map(|(_, n)| *n).eq(start..end));
+            assert!(tree.iter().map(|(_, n)| *n).eq((0..start).chain(end..12_000)));
+        }
+    }
+    view.check();
+}
+
+#[test]
+fn detaching_a_range_copies_only_the_leaves_at_its_ends() {
+    let (counted, mut tree) = (std::sync::Arc::new(()), Tree::new());
+    for n in scattered(20_000) {
+        tree.insert(&key(n), std::sync::Arc::clone(&counted));
+    }
+    let view = tree.clone();
+    let slice = tree.detach(&key(77), Some(&key(19_000)));
+    assert_eq!((tree.len(), slice.len(), view.len()), (1_077, 18_923, 20_000));
+    assert!(std::sync::Arc::strong_count(&counted) < 20_000 + 12 * ITEMS_MAX);
 }
 
 #[test]
@@ -407,6 +453,7 @@ enum Op {
     View,
     Dismantle(usize),
     Range(Vec<u8>, Option<Vec<u8>>),
+    Detach(Vec<u8>, Option<Vec<u8>>),
     Rebuild(usize),
 }
 
@@ -429,6 +476,7 @@ fn ops() -> impl Strategy<Value = Op> {
         1 => Just(Op::View),
         1 => (0_usize..20).prop_map(Op::Dismantle),
         2 => (keys(), prop::option::of(keys())).prop_map(|(start, end)| Op::Range(start, end)),
+        1 => (keys(), prop::option::of(keys())).prop_map(|(start, end)| Op::Detach(start, end)),
         1 => (1_usize..200).prop_map(Op::Rebuild),
     ]
 }
@@ -461,6 +509,7 @@ fn run(ops: Vec<Op>) {
                 }
             }
             Op::Range(start, end) => pair.check_range(&start, end.as_deref()),
+            Op::Detach(start, end) => pair.detach(&start, end.as_deref()),
             Op::Rebuild(run_length) => {
                 let mut builder = Builder::new();
                 let items = pair.model.iter().collect::<Vec<_>>();

@@ -1,8 +1,11 @@
 //! Inner nodes, which hold separators, children, and the key count of each child.
 
+use std::ops::Range;
+
 use super::leaf::{ITEMS_MAX, Item};
 use super::{
-    Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_with_linear_growth, touch_ref_counts, trim,
+    Edge, Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_with_linear_growth, touch_ref_counts,
+    trim,
 };
 use crate::tree::fences::Fences;
 use crate::tree::heads::{FANOUT, Heads};
@@ -151,6 +154,57 @@ impl<V: Clone, K: StoredKey> Inner<V, K> {
             self.rebalance_child(at, fences);
         }
         item
+    }
+
+    /// See [`Node::remove_run`]. Removes all children that lie within `ranks`. If there is none,
+    /// descends into the child that holds the first rank.
+    pub(in crate::tree) fn remove_run(&mut self, fences: Fences<'_>, ranks: Range<u64>) -> u64 {
+        let (mut at, mut before) = (0, 0);
+        while before + self.counts[at] <= ranks.start {
+            before += self.counts[at];
+            at += 1;
+        }
+        let (first, mut end_rank) =
+            if before == ranks.start { (at, before) } else { (at + 1, before + self.counts[at]) };
+        let is_within = |count: &&u64| {
+            end_rank += **count;
+            end_rank <= ranks.end
+        };
+        let whole = self.counts[first..].iter().take_while(is_within).count();
+        if whole > 0 {
+            return self.remove_children(fences, first..first + whole);
+        }
+        let within = ranks.start - before..self.counts[at].min(ranks.end - before);
+        let removed = self.children[at].remove_run(fences.of_child(&self.separators, at), within);
+        self.counts[at] -= removed;
+        if self.children[at].width() < WIDTH_MIN {
+            self.rebalance_child(at, fences);
+        }
+        removed
+    }
+
+    /// See [`Node::widen`].
+    pub(super) fn widen(&mut self, fences: Fences<'_>, edge: Edge) {
+        let at = match edge {
+            Edge::Low => 0,
+            Edge::High => self.children.len() - 1,
+        };
+        self.children[at].widen(fences.of_child(&self.separators, at), edge);
+        self.heads = Heads::of(&self.separators, fences);
+    }
+
+    /// Removes some but not all children, and returns their number of keys. A neighbor takes over
+    /// their key range.
+    fn remove_children(&mut self, fences: Fences<'_>, run: Range<usize>) -> u64 {
+        let (neighbor, edge) =
+            run.start.checked_sub(1).map_or((0, Edge::Low), |left| (left, Edge::High));
+        self.separators.drain(neighbor..neighbor + run.len());
+        self.children.drain(run.clone());
+        let removed = self.counts.drain(run).sum();
+        self.trim();
+        self.children[neighbor].widen(fences.of_child(&self.separators, neighbor), edge);
+        self.heads = Heads::of(&self.separators, fences);
+        removed
     }
 
     /// Merges or rebalances with the right sibling, like [`super::leaf::Leaf::join`]. The parent's

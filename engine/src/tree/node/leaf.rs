@@ -1,5 +1,7 @@
 //! Leaf nodes, which hold the keys and values.
 
+use std::ops::Range;
+
 use super::{GROWTH, WIDTH_JOINED_MAX};
 use crate::tree::fences::Fences;
 use crate::tree::heads::{FANOUT, Heads};
@@ -99,6 +101,14 @@ impl<V, K: StoredKey> Leaf<V, K> {
             self.items.shrink_to(self.items.len() + GROWTH);
         }
         item
+    }
+
+    /// Removes the items at these indexes, and returns their number.
+    pub(in crate::tree) fn remove_run(&mut self, fences: Fences<'_>, run: Range<u64>) -> u64 {
+        let index = |rank| usize::try_from(rank).expect("within a leaf");
+        self.items.drain(index(run.start)..index(run.end));
+        self.set_fences(fences);
+        run.end - run.start
     }
 
     /// Merges the right sibling into this leaf. If the result would have more than
