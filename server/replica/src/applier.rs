@@ -185,9 +185,9 @@ impl Applier {
         self.access_change == index
     }
 
-    /// Purges deleted keys if the entry `payload` must wait for that, and returns whether it must.
-    pub(crate) fn purge_before(&mut self, state: &mut State, payload: &[u8]) -> bool {
-        state.purge_before(payload, &mut self.budget)
+    /// Applies nothing more in this event-loop turn, and has the next turn start immediately.
+    pub(crate) fn end_turn(&mut self) {
+        self.turn_bytes = TURN_APPLY_BYTES;
     }
 
     /// Records that the next entry is completely applied.

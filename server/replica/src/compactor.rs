@@ -231,7 +231,7 @@ impl Compactor {
             if is_limited { keys_max.min(unpurged) * purge_limiter::US_PER_KEY } else { 0 };
         self.next_reclaim = Some(Micros(now.0 + pause_us));
         let mut state = state.write();
-        state.purge(keys_max);
+        self.purge_limiter.purge(&mut state, keys_max, is_limited);
         state.trim((untrimmed / TURN_BACKLOG_DIVISOR).clamp(TURN_CHANGES_MIN, TURN_CHANGES_MAX));
     }
 }
@@ -281,6 +281,32 @@ mod tests {
         assert_eq!(purged_keys(&times, 4 + EXPIRY_DELAY_MS_MAX, false), 2);
         assert_eq!(purged_keys(&times, 5 + EXPIRY_DELAY_MS_MAX, false), 4);
         assert_eq!(purged_keys(&times, 0, true), 4);
+    }
+
+    /// A checkpoint starts only when the purge has ended.
+    #[test]
+    fn urgent_purge_ends_although_clients_keep_filling_and_deleting_ranges() {
+        let (mut node, budget) = (Fixture::leader(), ApplyBudget::new(PURGE_BUDGET_DIVISOR));
+        node.apply(&encode_raise(0, SUPPORTED_LEVEL));
+        let (mut compactor, clock) = (Compactor::new(None), TurnClock::new(Micros(1), 0));
+        let has_ended = (0..25).any(|round| {
+            let puts: Vec<_> =
+                (0..20).map(|at| Operation::put(format!("{round}/{at}"), "")).collect();
+            node.apply(&entry_of(
+                0,
+                &Command::Transaction { operations: encode_operations(&puts) },
+            ));
+            let payload = entry_of(0, &Command::DeleteRange { start: "0".into(), end: None });
+            let (place, loaded) = (Location::new(1, 1 << 19), LoadedValues::new());
+            let source = EntrySource { payload: &payload, place, loaded: &loaded };
+            let index = node.state.read().applied_index() + 1;
+            let applied =
+                node.state.write().apply_step(index, &source, &mut { budget }, &mut vec![]);
+            assert_eq!(applied.unwrap(), Progress::Whole);
+            compactor.reclaim(&node.state, &budget, &clock, || true);
+            node.state.read().unpurged() == 0
+        });
+        assert!(has_ended);
     }
 
     #[test]

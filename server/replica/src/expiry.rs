@@ -85,13 +85,9 @@ impl KeyExpiry {
             return None;
         }
         let state = cx.state.read();
-        // An expiry would wait for the purge of a large delete, and all later writes with it.
-        if state.unpurged() > 0 {
-            return None;
-        }
-        let ttl_keys_expected = previous.and_then(|round| round.ttl_keys_left);
         let now_ms = timestamp_ms.max(state.time_ms());
-        let wait_ms = self.next_expiry_ms(&state)?.saturating_sub(now_ms);
+        let ttl_keys_expected = previous.and_then(|round| round.ttl_keys_left);
+        let wait_ms = self.next_expiry_ms(&state, now_ms)?.saturating_sub(now_ms);
         if wait_ms > 0 {
             self.first_expiry =
                 Some(Micros(wait_ms.saturating_mul(1_000).saturating_add(cx.now.0)));
@@ -103,6 +99,9 @@ impl KeyExpiry {
         if state.level() < EXPIRY_BATCH_LEVEL
             || cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Full
         {
+            if state.expiry_waits(now_ms, u64::MAX, budget) {
+                return None;
+            }
             self.in_flight = Some(Round { index, ttl_keys_left: None });
             return Some(iter::repeat_n(Command::Expire, 1));
         }
@@ -114,6 +113,10 @@ impl KeyExpiry {
         let batches = (1 + added / keys_max).min(due.div_ceil(keys_max));
         let batches = batches.clamp(1, ROUND_BATCHES_MAX);
         let deleted = batches * keys_max;
+        // All later writes would wait with a round that waits for the purge of a large delete.
+        if state.expiry_waits(now_ms, deleted, budget) {
+            return None;
+        }
         let ttl_keys_left = (due > deleted).then(|| ttl_keys - deleted);
         if ttl_keys_left.is_some() {
             self.next_round = Micros(cx.now.0 + keys_max * BACKLOG_US_PER_KEY);
@@ -124,7 +127,11 @@ impl KeyExpiry {
     }
 
     /// Searches the expiry index only if an entry has been applied since the last search.
-    fn next_expiry_ms(&mut self, state: &State) -> Option<u64> {
+    fn next_expiry_ms(&mut self, state: &State, now_ms: u64) -> Option<u64> {
+        // During a purge, the search could skip millions of deleted keys.
+        if state.unpurged() > 0 {
+            return state.has_expiry_by(now_ms).then_some(now_ms);
+        }
         let applied = state.applied_index();
         self.searched.take_if(|(index, _)| *index != applied);
         self.searched.get_or_insert_with(|| (applied, state.next_expiry_ms())).1

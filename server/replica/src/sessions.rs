@@ -156,7 +156,8 @@ impl Deadlines {
         if self.expiring.contains(&session) && !mutant::is(Mutant::KeptAliveWhileExpiring) {
             return None;
         }
-        let deadline = self.sessions.get_mut(&session)?;
+        // A session without a lifetime is closing.
+        let deadline = self.sessions.get_mut(&session).filter(|it| it.lifetime_us > 0)?;
         if mutant::is(Mutant::KeepAliveNotCounted) {
             return Some(deadline.lifetime_us / 1000);
         }
@@ -255,6 +256,10 @@ impl Deadlines {
         }
         if let Outcome::SessionOpened { session, generation, ttl_ms } = outcome {
             self.opened(cx.now, (*session, *generation, *ttl_ms));
+        }
+        // A closing session is due at once, so the next tick deletes more of its znodes.
+        if let Outcome::SessionClosing { session, generation } = outcome {
+            self.opened(cx.now, (*session, *generation, 0));
         }
         if let Outcome::SessionClosed { session, existed: true } = outcome {
             self.ended(*session);

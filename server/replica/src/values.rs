@@ -2,7 +2,8 @@
 //!
 //! The outcome of an entry can depend on a stored value, as in a compare-and-set. This module calls
 //! it a *compared value*. An entry is applied only once all of its compared values are loaded. For
-//! commands on single keys, they are prefetched when the entry is appended.
+//! commands on single keys, they are prefetched when the entry is appended. Each is read and
+//! verified once, a few at a time, and only the prefix that decides its comparisons is kept.
 //!
 //! An unreadable value is fetched from a peer. If no member has a compared value, this node exits
 //! rather than risk a different outcome than its peers.
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{CachePolicy, Engine, Location, ReadError, ValueRequest};
 use raft::{Batch, Kind, Lane, Link, NodeId, SendId};
-use state::{ItemRef, LoadedValues, State};
+use state::{ComparedValue, ItemRef, LoadedValues, State};
 
 use self::superseded::SupersededValues;
 use crate::context::{Context, Requester};
@@ -37,6 +38,19 @@ const JOINABLE_READS: usize = 8;
 /// for a compare-and-set. Above the limit, an entry's values are loaded only when it is applied
 /// (pitfall P39).
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
+
+/// The entry that is next loads no further value once this many bytes are being read from disk, or
+/// have been verified in the caches during this event-loop turn.
+const LOADING_BYTES_MAX: u64 = 4 << 20;
+
+/// The progress of loading the values that an entry compares.
+#[derive(Debug)]
+pub(crate) enum Loading {
+    Done(LoadedValues),
+    AwaitsDisk,
+    /// This event-loop turn has verified enough cached values.
+    AwaitsTurn,
+}
 
 /// Why values are being read.
 #[derive(Debug)]
@@ -96,14 +110,24 @@ pub(crate) struct Read {
 
 /// A stored value that log entries compare against, as in a compare-and-set.
 #[derive(Debug)]
-struct ComparedValue {
-    wanted: ValueRequest,
-    /// The result of the disk read; `None` while the read is in flight. An error is reported only
-    /// when an entry that needs the value is applied, which may never happen.
+struct Load {
+    wanted: ComparedValue,
+    /// The value's prefix or the read error; `None` while the read is in flight. An error is
+    /// reported only when an entry that needs the value is applied, which may never happen.
     value: Option<Result<Bytes, ReadError>>,
     /// The highest index of an entry that is known to need this value. The value is released after
     /// that entry is applied.
     index: u64,
+}
+
+impl Load {
+    /// The memory of the prefix, or of the whole value while it is being read.
+    fn bytes(&self) -> u64 {
+        match &self.value {
+            Some(value) => value.as_ref().map_or(0, |prefix| prefix.len() as u64),
+            None => self.wanted.request.value_bytes.into(),
+        }
+    }
 }
 
 /// Whether `value` has the length and checksum of the requested value.
@@ -120,7 +144,7 @@ pub(crate) struct Values {
     /// peer.
     reads: BTreeMap<u64, (Purpose, Vec<ValueRequest>)>,
     next: u64,
-    compared: BTreeMap<Location, ComparedValue>,
+    compared: BTreeMap<Location, Load>,
     /// An upper bound on the bytes held in `compared`.
     compared_bytes: u64,
     superseded: SupersededValues,
@@ -188,49 +212,81 @@ impl Values {
         index: u64,
         payload: &[u8],
     ) {
+        let mut verified_bytes = 0;
         for wanted in state.values_to_prefetch(payload) {
-            if self.compared_bytes < COMPARED_BYTES_MAX && !engine.reader().has(&wanted) {
-                self.compare(engine, index, wanted);
+            if self.compared_bytes >= COMPARED_BYTES_MAX || verified_bytes >= LOADING_BYTES_MAX {
+                break;
+            }
+            if self.find_load(index, &wanted).is_some() {
+                continue;
+            }
+            if engine.reader().has(&wanted.request) {
+                verified_bytes += u64::from(wanted.request.value_bytes);
+            } else {
+                self.start_load(engine, index, wanted);
             }
         }
     }
 
-    /// Returns the stored values that are needed to apply the entry at `index`, such as the current
-    /// value for a compare-and-set. If some are not loaded yet, starts reading them and returns
-    /// `None`.
+    /// Continues to load the stored values that are needed to apply the entry at `index`, such as
+    /// the current value for a compare-and-set.
     pub(crate) fn loaded<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         state: &State,
         index: u64,
         payload: &[u8],
-    ) -> Result<Option<LoadedValues>, ReadError> {
+    ) -> Result<Loading, ReadError> {
+        let all = state.values_to_compare(payload);
         let mut loaded = LoadedValues::new();
-        let mut is_complete = true;
-        let all = state.values_to_load(payload);
-        for wanted in all.iter().cloned() {
-            let location = wanted.location;
-            let value = match engine.reader().recent(&wanted) {
-                Some(value) => Some(Ok(value)),
-                None => self.compare(engine, index, wanted),
-            };
-            match value {
-                Some(value) => drop(loaded.insert(location, value?)),
-                None => is_complete = false,
+        let (mut reading_bytes, mut verified_bytes) = (0, 0);
+        for wanted in &all {
+            let (request, bytes) = (&wanted.request, u64::from(wanted.request.value_bytes));
+            let load = self.find_load(index, wanted).map(|load| load.value.clone());
+            if let Some(Some(Ok(prefix))) = load {
+                loaded.insert(request.location, prefix);
+            } else if reading_bytes.max(verified_bytes) >= LOADING_BYTES_MAX {
+                break;
+            } else if let Some(value) = engine.reader().recent(request) {
+                verified_bytes += bytes;
+                loaded.insert(request.location, wanted.prefix_of(value));
+            } else if let Some(Some(Err(error))) = load {
+                return Err(error);
+            } else {
+                reading_bytes += bytes;
+                if load.is_none() {
+                    self.start_load(engine, index, wanted.clone());
+                }
             }
         }
-        if !is_complete {
-            return Ok(None);
+        // Most entries need one attempt. Any other keeps what it has taken from the caches.
+        if loaded.len() < all.len() || state.is_within_entry() {
+            for wanted in &all {
+                if let Some(value) = loaded.get(&wanted.request.location)
+                    && !self
+                        .find_load(index, wanted)
+                        .is_some_and(|it| matches!(it.value, Some(Ok(_))))
+                {
+                    self.add_load(Load {
+                        wanted: wanted.clone(),
+                        value: Some(Ok(value.clone())),
+                        index,
+                    });
+                }
+            }
+        }
+        if loaded.len() < all.len() {
+            return Ok(if reading_bytes > 0 { Loading::AwaitsDisk } else { Loading::AwaitsTurn });
         }
         // Whether this entry is already partly applied. If so, the locations of the stored values
         // that it compares against were recorded in an earlier event-loop turn, and must not be
         // recorded again.
         let is_begun = state.is_within_entry();
-        for wanted in all.iter().filter(|_| !is_begun) {
+        for wanted in all.iter().filter(|_| !is_begun).map(|wanted| &wanted.request) {
             let revision = state.get(&wanted.key).map_or(0, |item| item.mod_revision);
             self.superseded.record(index, revision, wanted);
         }
-        Ok(Some(loaded))
+        Ok(Loading::Done(loaded))
     }
 
     /// Locates the value that `revision` wrote to `key`, and returns a request to read it. The
@@ -249,40 +305,42 @@ impl Values {
         self.superseded.forget_upto(index);
     }
 
-    /// Returns the stored value `wanted`, which the entry at `index` compares against. If the value
-    /// is not loaded yet, returns `None` and ensures that a disk read is in flight.
-    fn compare<D: Disk>(
-        &mut self,
-        engine: &mut Engine<D>,
-        index: u64,
-        wanted: ValueRequest,
-    ) -> Option<Result<Bytes, ReadError>> {
-        let location = wanted.location;
-        if let Some(compared) = self.compared.get_mut(&location)
-            && compared.wanted == wanted
+    /// Returns the load that provides `wanted`, and keeps it until the entry at `index` is applied.
+    fn find_load(&mut self, index: u64, wanted: &ComparedValue) -> Option<&Load> {
+        let load = self.compared.get_mut(&wanted.request.location)?;
+        let is_cut = |value: &Bytes| {
+            value.len() < wanted.prefix_bytes.min(wanted.request.value_bytes as usize)
+        };
+        if load.wanted.request != wanted.request
+            || matches!(&load.value, Some(Ok(it)) if is_cut(it))
         {
-            compared.index = compared.index.max(index);
-            return compared.value.clone();
+            return None;
         }
-        self.compared_bytes += u64::from(wanted.value_bytes);
-        let compared = ComparedValue { wanted: wanted.clone(), value: None, index };
-        self.compared.insert(location, compared);
-        self.read(engine, Purpose::Compare(location), vec![wanted]);
-        None
+        load.wanted.prefix_bytes = load.wanted.prefix_bytes.max(wanted.prefix_bytes);
+        load.index = load.index.max(index);
+        Some(load)
+    }
+
+    /// Starts the disk read of a value that the entry at `index` compares.
+    fn start_load<D: Disk>(&mut self, engine: &mut Engine<D>, index: u64, wanted: ComparedValue) {
+        self.read(engine, Purpose::Compare(wanted.request.location), vec![wanted.request.clone()]);
+        self.add_load(Load { wanted, value: None, index });
+    }
+
+    fn add_load(&mut self, load: Load) {
+        self.compared_bytes += load.bytes();
+        self.compared.insert(load.wanted.request.location, load);
     }
 
     /// Stores the result of a disk read for an entry that compares against the value. If the
     /// location has since been reused for another value, the result is dropped. A separate read is
     /// in flight for that other value.
     pub(crate) fn compare_arrived(&mut self, location: Location, value: Result<Bytes, ReadError>) {
-        let is_it = |compared: &ComparedValue| {
-            compared.value.is_none()
-                && value.as_ref().map_or(true, |value| is_wanted(&compared.wanted, value))
-        };
-        if let Some(compared) = self.compared.get_mut(&location)
-            && is_it(compared)
+        if let Some(load) = self.compared.get_mut(&location)
+            && load.value.is_none()
+            && value.as_ref().map_or(true, |value| is_wanted(&load.wanted.request, value))
         {
-            compared.value = Some(value);
+            load.value = Some(value.map(|value| load.wanted.prefix_of(value)));
         }
     }
 
@@ -291,8 +349,7 @@ impl Values {
     pub(crate) fn applied(&mut self, index: u64) {
         if !self.compared.is_empty() {
             self.compared.retain(|_, compared| compared.index > index || compared.value.is_none());
-            let bytes = |compared: &ComparedValue| u64::from(compared.wanted.value_bytes);
-            self.compared_bytes = self.compared.values().map(bytes).sum();
+            self.compared_bytes = self.compared.values().map(Load::bytes).sum();
         }
     }
 
@@ -340,7 +397,8 @@ mod tests {
 
     use engine::disk::simulated::{SimDisk, SimFaults};
     use engine::{Identity, Options};
-    use state::{Command, Expect};
+    use protocol::{Condition, Operation, Relation};
+    use state::{Command, Expect, SUPPORTED_LEVEL, encode_operations, encode_raise};
 
     use super::*;
     use crate::testing::entry_of;
@@ -363,6 +421,42 @@ mod tests {
         assert_eq!(values.reads.len(), 2);
         let first = values.ended(1, Vec::new()).unwrap();
         assert!(matches!(first.purpose, Purpose::Fetch(_, joined) if joined.len() == 1));
+    }
+
+    /// Regression: an entry read all of its compared values at once, and kept all of them whole.
+    #[test]
+    fn large_compared_values_are_read_once_and_a_few_at_a_time() {
+        let disk = SimDisk::new(1, SimFaults::none());
+        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
+        let opened = engine::open(disk.handle(), Path::new("sim"), Options::default(), identity);
+        let (mut engine, mut state) = (opened.unwrap().engine, State::new());
+        let (mut values, value) = (Values::default(), Bytes::from(vec![7; 1 << 20]));
+        let mut apply = |payload: Bytes| {
+            let index = state.applied_index() + 1;
+            let place = Location::new(index.try_into().unwrap(), 1 << 16);
+            state.apply(index, &payload, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
+        };
+        apply(encode_raise(0, SUPPORTED_LEVEL));
+        let mut conditions = Vec::new();
+        for key in (0..12).map(|number| Bytes::from(format!("{number}"))) {
+            apply(entry_of(1, &Command::Put { key: key.clone(), value: value.clone() }));
+            let (relation, value) = (Relation::Greater, Bytes::from_static(b"a"));
+            conditions.push(Operation::Require(Condition::Value { key, relation, value }));
+        }
+        let operations = encode_operations(&conditions);
+        let (payload, mut reads) = (entry_of(1, &Command::Transaction { operations }), Vec::new());
+        let loaded = loop {
+            if let Loading::Done(loaded) = values.loaded(&mut engine, &state, 14, &payload).unwrap()
+            {
+                break loaded;
+            }
+            reads.push(values.reads.len());
+            while let Some((_, (Purpose::Compare(location), _))) = values.reads.pop_first() {
+                values.compare_arrived(location, Ok(value.clone()));
+            }
+        };
+        assert_eq!(reads, [4, 4, 4]);
+        assert!(loaded.values().map(Bytes::len).eq([2; 12]));
     }
 
     /// Regression: while a node waited for a missing value, it prefetched values for all later

@@ -49,6 +49,8 @@ pub(crate) struct Waiters {
     /// The clients whose lock acquires are waiting in a lock's queue. The key is the acquire's
     /// session and sequence number.
     queued: BTreeMap<(u64, u64), ReplyTo>,
+    /// The sessions whose znodes are still being deleted, each with the clients that closed it.
+    closing: BTreeMap<u64, Vec<ReplyTo>>,
 }
 
 impl Waiters {
@@ -123,9 +125,11 @@ impl Waiters {
         self.pending.remove(&(id.index, id.term)).into_iter().flat_map(clients).collect()
     }
 
-    /// Removes the clients of all queued acquires, which must retry with the next leader.
+    /// Removes the clients of all queued acquires and unfinished session closes, which must retry
+    /// with the next leader.
     pub(crate) fn lost_queued(&mut self) -> Vec<ReplyTo> {
-        std::mem::take(&mut self.queued).into_values().collect()
+        let closing = self.closing.values_mut().flat_map(std::mem::take);
+        std::mem::take(&mut self.queued).into_values().chain(closing).collect()
     }
 
     /// Sends the replies for an applied entry, and returns the number of commands in it. The entry
@@ -147,6 +151,7 @@ impl Waiters {
         for applied in outcomes {
             let Applied { session, sequence, position, .. } = applied;
             deadlines.observe(cx, &applied.outcome);
+            self.track_closing(cx, applied.outcome);
             if let Outcome::Revoked { session } = applied.outcome {
                 revoked.push((position, session));
             }
@@ -181,18 +186,38 @@ impl Waiters {
         commands
     }
 
+    /// Records that a session is closing, or answers its clients once its last znode is deleted.
+    #[inline]
+    fn track_closing(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, outcome: Outcome) {
+        if let Outcome::SessionClosing { session, .. } = outcome {
+            self.closing.entry(session).or_default();
+        } else if let Outcome::SessionClosed { session, existed: true } = outcome {
+            for reply_to in self.closing.remove(&session).into_iter().flatten() {
+                cx.out.answer(reply_to, Answer::Outcome(outcome));
+            }
+        }
+    }
+
     /// Replies to a client with its command's outcome. If the command is a lock acquire that was
-    /// queued, the client keeps waiting instead.
+    /// queued, or has not finished closing a session, the client keeps waiting instead.
     ///
     /// Returns `true` if the acquire was queued and the leader that proposed it is still in office.
     pub(crate) fn complete_command(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         entry: LogId,
-        (applied, results): (Applied, Option<&Arc<EntryResults>>),
+        (mut applied, results): (Applied, Option<&Arc<EntryResults>>),
         reply_to: Option<ReplyTo>,
         times: &StageTimes,
     ) -> bool {
+        if let Outcome::SessionClosing { session, .. } = applied.outcome {
+            if let Some(clients) = self.closing.get_mut(&session) {
+                clients.extend(reply_to);
+                return false;
+            }
+            // The session ended before the leader reported the position of the forwarded command.
+            applied.outcome = Outcome::SessionClosed { session, existed: true };
+        }
         let Applied { session, sequence, outcome, .. } = applied;
 
         if !matches!(outcome, Outcome::Queued) {

@@ -463,7 +463,7 @@ pub fn reply_for(outcome: Outcome) -> Response {
             Certainty::Unknown,
             "the native protocol has no reply for this command",
         ),
-        Outcome::Queued => unreachable!("a queued acquire is answered when it is granted"),
+        Outcome::Queued | Outcome::SessionClosing { .. } => unreachable!("the client still waits"),
     }
 }
 

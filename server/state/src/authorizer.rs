@@ -6,9 +6,12 @@ use mutant::Mutant;
 
 use crate::command::CommandRef;
 use crate::entry::DecodedCommand;
+use crate::keys::Keys;
 use crate::lease::LeaseCommand;
 use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, TREE_LEVEL};
-use crate::rbac::{ADMINISTRATOR, AccessControl, Denial, Permission, RESERVED_KEYS, Target, Verb};
+use crate::rbac::{
+    ADMINISTRATOR, AccessControl, Denial, Permission, RESERVED_KEYS, Target, UserPermissions, Verb,
+};
 use crate::session::Sessions;
 use crate::store::Store;
 
@@ -85,10 +88,13 @@ impl<'a> Authorizer<'a> {
     /// `None` also if there is no such lease.
     fn lease_denial(&self, access_control: &AccessControl, user: u64, id: i64) -> Option<Denial> {
         let session = self.sessions.leases.session_of(id)?;
-        let permits = |permission| access_control.permits(user, &permission);
-        let mut keys = self.store.keys.of_session(session);
-        let is_allowed = permits(Permission::keys(Verb::Write, &[0], Some(RESERVED_KEYS)))
-            || keys.all(|key| permits(Permission::key(Verb::Write, key)));
+        let keys = &self.store.keys;
+        let is_allowed = match access_control.permissions_of(user) {
+            Some(permissions) => {
+                first_denied_key(keys, session, permissions, Verb::Write).is_none()
+            }
+            None => keys.count_of_session(session, (b"", None)) == 0,
+        };
         (!is_allowed).then_some(Denial::Keys(Verb::Write))
     }
 
@@ -111,5 +117,26 @@ impl<'a> Authorizer<'a> {
     /// not exist.
     fn owner_of(&self, session: u64) -> u64 {
         self.sessions.view(session).map_or(0, |view| view.user)
+    }
+}
+
+/// Returns the first key of a session to which a user may not apply `verb`. After a permitted key,
+/// the search continues behind the grant that covers it.
+pub(crate) fn first_denied_key<'a>(
+    keys: &'a Keys,
+    session: u64,
+    permissions: &UserPermissions,
+    verb: Verb,
+) -> Option<&'a [u8]> {
+    if permissions.permits(&Permission::keys(verb, &[0], Some(RESERVED_KEYS))) {
+        return None;
+    }
+    let mut from = &[][..];
+    loop {
+        let key = keys.of_session(session, (from, None)).next()?;
+        if !permissions.permits(&Permission::key(verb, key)) {
+            return Some(key);
+        }
+        from = permissions.grant_end(verb, key)?;
     }
 }

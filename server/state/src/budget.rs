@@ -5,7 +5,8 @@
 //! session's ephemeral keys. Most large deletes are [deferred](crate::deferred_delete) instead. The
 //! others proceed, a few keys at a time, on a copy-on-write clone of the store. Readers see the
 //! store as it was before the delete until the last key is deleted; then the clone replaces the
-//! store. A transaction with a large delete and other writes runs on a clone as a whole.
+//! store. A transaction with a large delete also runs on a clone, because a deferred delete cannot
+//! be rolled back.
 
 use engine::Location;
 
@@ -13,6 +14,9 @@ use crate::history::RevisionMeta;
 use crate::keys::DeleteSet;
 use crate::outcome::Applied;
 use crate::store::{Edit, Store};
+
+/// The cost of deferring a delete of any size, in visited keys.
+pub(crate) const DEFERRED_DELETE_COST: u64 = 256;
 
 /// The work allowed in one step of applying an entry. It is counted in keys removed or visited by
 /// deletes and transactions, and in lock waiters affected by the end of a session. The other costs
@@ -47,7 +51,7 @@ impl ApplyBudget {
 
     /// Returns true if deleting `keys` keys fits in the full budget of one step of applying an
     /// entry, ignoring what is already spent.
-    pub(crate) fn covers(&self, keys: u64) -> bool {
+    pub fn covers(&self, keys: u64) -> bool {
         keys <= self.keys_max
     }
 
@@ -55,7 +59,8 @@ impl ApplyBudget {
         self.keys_max.saturating_sub(self.keys)
     }
 
-    pub(crate) fn spend(&mut self, keys: u64) {
+    /// Charges the cost of visiting `keys` keys.
+    pub fn spend(&mut self, keys: u64) {
         self.keys = self.keys.saturating_add(keys);
     }
 }
@@ -102,9 +107,10 @@ impl IncrementalDelete {
         budget: &mut ApplyBudget,
     ) {
         let step_keys = budget.left().min(keys_max - self.deleted);
-        let deleted = self.edit(meta, |edit| edit.delete_first(delete_set, step_keys));
-        self.deleted += deleted;
-        budget.spend(deleted);
+        let changes = self.changes;
+        self.deleted += self.edit(meta, |edit| edit.delete_first(delete_set, step_keys));
+        // Deleting a znode makes several changes. A key that corruption has lost makes none.
+        budget.spend(step_keys.min(1).max(self.changes - changes));
     }
 
     pub(crate) fn deleted(&self) -> u64 {

@@ -86,8 +86,8 @@ impl ChangeSlice {
             },
             None => revision.into(),
         };
-        let has_reserved =
-            keys.deferred().is_some_and(|it| it.changes.start < number && first < it.changes.end);
+        let mut reserved = keys.deferred().iter().map(|delete| &delete.changes);
+        let has_reserved = reserved.any(|numbers| numbers.start < number && first < numbers.end);
         let (changes, keys) =
             (changes.share(first, len), has_reserved.then(|| keys.clone().into()));
         ChangeSlice { changes, first, keys, start, end: end.max(start), revision }
@@ -165,11 +165,11 @@ fn resolve<'a>(
     first: u64,
     keys: Option<&'a Keys>,
 ) -> impl Iterator<Item = Resolved<'a>> {
-    let mut unpurged = keys.map(|keys| keys.unpurged_from(first));
-    changes.map(move |change| {
+    let mut unpurged = keys.map(Keys::unpurged_reader);
+    (first..).zip(changes).map(move |(number, change)| {
         let present = |item: &'a Item| (!item.is_absent()).then_some(item);
-        let deleted = unpurged.as_mut().filter(|_| change.is_reserved()).and_then(Iterator::next);
-        let (key, before) = match deleted.flatten() {
+        let unpurged = unpurged.as_mut().filter(|_| change.is_reserved());
+        let (key, before) = match unpurged.and_then(|reader| reader.get(number)) {
             Some((key, item)) => (key, Some(item)),
             None => (&change.key, present(&change.before)),
         };

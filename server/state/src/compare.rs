@@ -5,6 +5,8 @@
 //! by an earlier command of the entry is in the entry itself. A transaction that compares the
 //! values of a range is always the entry's first command.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
 use engine::{Location, ValueRequest};
 use protocol::{
@@ -92,21 +94,46 @@ pub(crate) enum Ranges {
     Without,
 }
 
-/// Returns the values that must be loaded before the entry is applied.
-pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<ValueRequest> {
-    let mut requests = Vec::new();
-    for command in EntryReader::comparing(payload) {
-        add_values_to_load(keys, || command.value_conditions(), ranges, &mut requests);
-    }
-    requests
+/// A stored value that conditions compare, and the part of it that decides them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ComparedValue {
+    /// The read of the whole value, which its checksum covers.
+    pub request: ValueRequest,
+    /// One more than the length of the longest operand. A value that is cut to this length compares
+    /// to each operand as the whole value does.
+    pub prefix_bytes: usize,
 }
 
-/// Adds the values that the conditions of one command compare to `requests`.
+impl ComparedValue {
+    /// Returns the part of `value` that decides the conditions, and frees the rest.
+    pub fn prefix_of(&self, value: Bytes) -> Bytes {
+        let prefix = value.get(..self.prefix_bytes).map(Bytes::copy_from_slice);
+        prefix.unwrap_or(value)
+    }
+}
+
+/// Returns the values that must be loaded before the entry is applied, each of them once.
+pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<ComparedValue> {
+    let mut values = Vec::new();
+    for command in EntryReader::comparing(payload) {
+        add_values_to_load(keys, || command.value_conditions(), ranges, &mut values);
+    }
+    merge_duplicates(&mut values);
+    values
+}
+
+/// Sorts the values by location, and keeps the longest prefix of each.
+pub(crate) fn merge_duplicates(values: &mut Vec<ComparedValue>) {
+    values.sort_unstable_by_key(|value| (value.request.location, Reverse(value.prefix_bytes)));
+    values.dedup_by_key(|value| value.request.location);
+}
+
+/// Adds the values that the conditions of one command compare to `values`.
 pub(crate) fn add_values_to_load<'a, C: Iterator<Item = ConditionRef<'a>>>(
     keys: &Keys,
     conditions: impl Fn() -> C,
     ranges: Ranges,
-    requests: &mut Vec<ValueRequest>,
+    values: &mut Vec<ComparedValue>,
 ) {
     // Skip a transaction whose range comparisons cover too many keys or bytes. It will be aborted,
     // so it needs no values.
@@ -114,10 +141,11 @@ pub(crate) fn add_values_to_load<'a, C: Iterator<Item = ConditionRef<'a>>>(
         return;
     }
     for condition in conditions() {
-        let mut add = |key: &[u8], item: &Item, relation, other| {
+        let mut add = |key: &[u8], item: &Item, relation, other: &[u8]| {
             let comparison = Comparison { relation, operand: Operand::Value(other) };
             if let Verdict::NeedsValue(_) = comparison.test(Some(item.to_ref()), |_| 0) {
-                requests.extend(item.to_ref().value_request(key));
+                let (request, prefix_bytes) = (item.to_ref().value_request(key), other.len() + 1);
+                values.extend(request.map(|request| ComparedValue { request, prefix_bytes }));
             }
         };
         match condition {

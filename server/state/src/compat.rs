@@ -129,7 +129,7 @@ impl State {
     }
 
     pub fn compared_later(&self, payload: &[u8]) -> Vec<ValueRequest> {
-        self.values_to_prefetch(payload)
+        self.values_to_prefetch(payload).into_iter().map(|value| value.request).collect()
     }
 
     pub fn takes_portions(&self, payload: &[u8], budget: &ApplyBudget) -> bool {

@@ -1,25 +1,34 @@
-//! A large delete that is committed at once, and whose keys are purged from the index afterwards.
+//! A large delete that is committed at once, and whose keys are purged afterwards.
 //!
-//! The commit takes a revision and reserves one position in the change list for each key. The keys
-//! stay in the index, where reads skip them. A purge then moves them to the history in key order, a
-//! few at a time, while later commands are applied. Whether and how far a node has purged is local
-//! to it, and affects neither outcomes nor reads.
+//! The commit reserves one position in the change list for each key, in key order. A range delete
+//! detaches its keys from the index. The keys of an ended session are scattered, so they stay in
+//! the index, where reads [skip](crate::layer) them. The *purge* then moves the keys to the
+//! history, a few at a time, while later commands are applied. Which keys a node has purged is
+//! local to it, and affects neither outcomes nor reads.
+//!
+//! The purge passes the keys of a delete in key order. A put to a key that it has not reached
+//! purges that key *out of order*. The key stays in its delete as a placeholder, so the position of
+//! every key follows from its rank among the keys that the purge has not passed.
 //!
 //! Invariants:
-//! - A store has at most one deferred delete, which covers none of the reserved keys.
-//! - An unpurged key has no later change, and no tombstone of this delete. A command that would
-//!   write it waits for the purge.
-//! - The unpurged keys, in key order, belong to the remaining reserved positions.
+//! - A key has at most one stored item, in the index or in one range delete.
+//! - An unpurged key has no later change, and no tombstone of its delete.
+//! - An unpurged key belongs to the earliest delete that covers it. A range delete may hold the keys
+//!   of sessions that ended before it, but has no positions for them.
 
 use std::ops;
 
-use engine::tree::CompactKey;
-use protocol::Expiry;
+use engine::tree::{CompactKey, Slice, Tree};
 
-use mutant::Mutant;
+use crate::deferred_drop::DeferredDrop;
+use crate::expiry_index::FrozenKeys;
+use crate::item::Item;
+use crate::layer::Layer;
+use crate::session_key::key_of;
 
-use crate::expiry_index::ExpiryIndex;
-use crate::item::{Item, ItemTree};
+/// The maximum number of deferred deletes, because lookups may check each of them. Tests use a low
+/// number, so that they reach it.
+pub(crate) const DEFERRED_MAX: usize = if cfg!(debug_assertions) { 4 } else { 128 };
 
 #[cfg(feature = "simulated")]
 thread_local! {
@@ -35,79 +44,152 @@ pub(crate) fn count_visits(keys: u64) {
     UNPURGED_VISITS.set(UNPURGED_VISITS.get() + keys);
 }
 
-/// The keys that a deferred delete has not purged yet.
-#[derive(Clone, Debug)]
-pub(crate) enum Unpurged {
-    /// The keys in `start..end`; an end of `None` is unbounded. The purge advances `start`.
-    Range { start: Vec<u8>, end: Option<Vec<u8>> },
-    /// The ephemeral keys of a session, or the keys of a lease.
-    Session(u64),
-}
-
-/// A committed delete with unpurged keys.
-#[derive(Clone, Debug)]
+/// A committed delete whose keys the purge has not all passed.
+#[derive(Clone)]
 pub(crate) struct DeferredDelete {
     pub(crate) revision: u64,
-    /// The number of deleted keys, including the purged ones.
-    pub(crate) count: u64,
-    pub(crate) keys: Unpurged,
-    /// The numbers of the changes that are reserved for the unpurged keys; never empty.
+    /// The number of the revision's first change, which may precede this delete.
+    pub(crate) first_change: u64,
+    /// The numbers of the changes that are reserved for the keys that the purge has not passed.
     pub(crate) changes: ops::Range<u64>,
+    pub(crate) keys: DeletedKeys,
 }
 
-/// The key index and the expiry index, both including the unpurged keys.
-pub(crate) type Indexes<'a> = (&'a ItemTree, &'a ExpiryIndex);
+/// The keys of a delete that the purge has not passed.
+#[derive(Clone)]
+pub(crate) enum DeletedKeys {
+    Range(DetachedRange),
+    /// The ephemeral keys of a session, or the keys of a lease.
+    Session(FrozenKeys),
+}
 
-impl Unpurged {
-    /// Returns whether the key, whose expiry is `expiry`, is one of these keys.
-    pub(crate) fn contains(&self, key: &[u8], expiry: Expiry) -> bool {
-        let contains = match self {
-            Unpurged::Range { start, end } => {
-                start.as_slice() <= key && end.as_deref().is_none_or(|end| key < end)
-            }
-            Unpurged::Session(session) => expiry == Expiry::Session(*session),
+/// The items that a range delete has detached from the index.
+#[derive(Clone)]
+pub(crate) struct DetachedRange {
+    pub(crate) start: Box<[u8]>,
+    /// The exclusive end; `None` is unbounded.
+    pub(crate) end: Option<Box<[u8]>>,
+    /// An [absent](Item::is_absent) item is a placeholder, and keeps only its expiry.
+    pub(crate) items: Slice<Item, CompactKey>,
+    /// The keys in `items` that belong to sessions which ended before this delete.
+    pub(crate) ended: Vec<FrozenKeys>,
+    /// The sessions whose entries for `items` have left the expiry index. For any other session,
+    /// all entries within the range are those of deleted keys.
+    pub(crate) separated: Tree<()>,
+}
+
+/// The position in the change list that is reserved for the delete of one key.
+#[derive(Clone, Copy)]
+pub(crate) struct ReservedPosition {
+    pub(crate) number: u64,
+    pub(crate) revision: u64,
+    /// The number of changes that precede it within the revision.
+    pub(crate) offset: u64,
+}
+
+impl DeferredDelete {
+    /// Returns the number of keys that the purge has not passed.
+    pub(crate) fn len(&self) -> u64 {
+        match &self.keys {
+            DeletedKeys::Range(range) => range.items.len(),
+            DeletedKeys::Session(keys) => keys.len(),
+        }
+    }
+
+    pub(crate) fn range(&self) -> Option<&DetachedRange> {
+        if let DeletedKeys::Range(range) = &self.keys { Some(range) } else { None }
+    }
+
+    pub(crate) fn range_mut(&mut self) -> Option<&mut DetachedRange> {
+        if let DeletedKeys::Range(range) = &mut self.keys { Some(range) } else { None }
+    }
+
+    pub(crate) fn session(&self) -> Option<&FrozenKeys> {
+        if let DeletedKeys::Session(keys) = &self.keys { Some(keys) } else { None }
+    }
+
+    /// Returns whether `item`, the stored item of `key`, is one of this delete's items.
+    pub(crate) fn deletes(&self, key: &[u8], item: &Item) -> bool {
+        match &self.keys {
+            DeletedKeys::Range(range) => range.entry(key).is_some() && !range.has_ended(key),
+            DeletedKeys::Session(keys) => keys.keys().end == item.end && keys.keys().contains(key),
+        }
+    }
+
+    /// Returns the position of a key that this delete [deletes](DeferredDelete::deletes).
+    pub(crate) fn position_of(&self, key: &[u8]) -> ReservedPosition {
+        let rank = match &self.keys {
+            DeletedKeys::Range(range) => range.layer().count(b"", Some(key)),
+            DeletedKeys::Session(keys) => keys.keys().count(b"", Some(key)),
         };
-        contains && !mutant::is(Mutant::DeleteSeenInPart)
+        self.position(self.changes.start + rank)
     }
 
-    /// Counts those of the keys that are in `from..to`, without visiting them.
-    pub(crate) fn count(
-        &self,
-        (tree, expiry_index): Indexes<'_>,
-        from: &[u8],
-        to: Option<&[u8]>,
-    ) -> u64 {
-        match self {
-            Unpurged::Range { start, end } => {
-                tree.count(from.max(start), to.into_iter().chain(end.as_deref()).min())
+    /// Passes the first key, and returns its position. Also returns its item if this delete stores
+    /// it. The key of a session that ended before a range delete has no position.
+    pub(crate) fn pass(
+        &mut self,
+        key: &[u8],
+    ) -> (Option<ReservedPosition>, Option<(CompactKey, Item)>) {
+        let (is_own, stored) = match &mut self.keys {
+            DeletedKeys::Range(range) => {
+                let is_own = !range.ended.iter_mut().any(|keys| keys.remove(key));
+                (is_own, range.items.remove(key).filter(|(_, item)| !item.is_absent()))
             }
-            Unpurged::Session(session) => expiry_index.count_of_session(*session, from, to),
+            DeletedKeys::Session(keys) => (keys.remove(key), None),
+        };
+        let number = if is_own { self.changes.next() } else { None };
+        (number.map(|number| self.position(number)), stored)
+    }
+
+    /// Adds the keys to `drop`, which frees them in steps.
+    pub(crate) fn dismantle_into(self, drop: DeferredDrop) -> DeferredDrop {
+        match self.keys {
+            DeletedKeys::Range(DetachedRange { items, ended, separated, .. }) => {
+                let drop = drop.with_slice(items).with(separated);
+                ended.into_iter().fold(drop, |drop, keys| keys.dismantle_into(drop))
+            }
+            DeletedKeys::Session(keys) => keys.dismantle_into(drop),
         }
     }
 
-    /// Iterates over the keys in key order, without the first `skipped` ones. Yields `None` for a key
-    /// that memory corruption has left only in the expiry index.
-    pub(crate) fn iter<'a>(
-        &self,
-        (tree, expiry_index): Indexes<'a>,
-        skipped: u64,
-    ) -> Box<dyn Iterator<Item = Option<(&'a CompactKey, &'a Item)>> + Send + 'a> {
-        match self {
-            Unpurged::Range { start, end } => {
-                let items = tree.range(start, end.as_deref()).skipping(skipped);
-                Box::new(items.map(Some))
-            }
-            Unpurged::Session(session) => {
-                let keys = expiry_index.keys_of_session(*session, skipped);
-                Box::new(keys.map(|key| tree.get_entry(key)))
-            }
-        }
+    fn position(&self, number: u64) -> ReservedPosition {
+        ReservedPosition { number, revision: self.revision, offset: number - self.first_change }
+    }
+}
+
+impl DetachedRange {
+    #[inline]
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
-    /// Records that `last` and all keys before it have been purged.
-    pub(crate) fn advance_past(&mut self, last: &[u8]) {
-        if let Unpurged::Range { start, .. } = self {
-            *start = [last, &[0]].concat();
-        }
+    /// Returns the stored key and the item, unless the key has been purged.
+    pub(crate) fn entry(&self, key: &[u8]) -> Option<(&CompactKey, &Item)> {
+        self.covers(key).then(|| self.items.get_entry(key))?.filter(|(_, item)| !item.is_absent())
+    }
+
+    /// Takes the item of a key, and leaves a placeholder.
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<(CompactKey, Item)> {
+        let stored = self.entry(key)?.0.clone();
+        let item = self.items.get_mut(key)?;
+        let placeholder = Item { end: item.end, ..Item::absent(0, 0) };
+        Some((stored, std::mem::replace(item, placeholder)))
+    }
+
+    /// Returns the items and placeholders that have positions in this delete.
+    pub(crate) fn layer(&self) -> Layer<'_> {
+        Layer { items: &self.items, ended: self.ended.iter().map(FrozenKeys::keys).collect() }
+    }
+
+    /// Returns whether the key belongs to a session that ended before this delete.
+    pub(crate) fn has_ended(&self, key: &[u8]) -> bool {
+        self.ended.iter().any(|keys| keys.keys().contains(key))
+    }
+
+    /// Returns whether the expiry index still has the entries of `items` for the session that `end`
+    /// encodes.
+    pub(crate) fn is_indexed(&self, end: u64) -> bool {
+        self.separated.get(&key_of(end)).is_none()
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use engine::tree::{CompactKey, Drain, StoredKey, Tree};
+use engine::tree::{CompactKey, Drain, Slice, StoredKey, Tree};
 
 use crate::changes::Changes;
 use crate::item::Item;
@@ -36,6 +36,16 @@ impl DeferredDrop {
     pub(crate) fn with_drain(mut self, mut keys: Drain<Item, CompactKey>) -> DeferredDrop {
         self.0
             .push(Box::new(move |leaves_max| !(0..leaves_max).all(|_| keys.visit_leaf(|_, _| {}))));
+        self
+    }
+
+    pub(crate) fn with_slice<V, K>(mut self, slice: Slice<V, K>) -> DeferredDrop
+    where
+        V: Clone + Send + Sync + 'static,
+        K: StoredKey + Send + Sync,
+    {
+        let mut nodes = slice.dismantle();
+        self.0.push(Box::new(move |nodes_max| nodes.release_nodes(nodes_max)));
         self
     }
 

@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 
 use self::generator::{Clients, Random, Spread};
 use self::harness::{Download, Node, checkpoint, forge_header, restore, snapshot};
-use self::trial::Trial;
+use self::trial::{Trial, overlapping_deletes};
 use crate::{
     EntryBuilder, EntryReader, Expander, RestoreError, Restorer, SCALE_LEVEL, State,
     encode_command_ref, encode_raise,
@@ -135,6 +135,10 @@ fn apply_more(mut node: Node) {
 pub fn state_machine(data: &[u8]) {
     let Some((mode, bytes)) = data.split_first() else { return };
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
+    if *mode == u8::MAX {
+        overlapping_deletes::run(&mut Random::of_bytes(bytes), bytes.len() / 8);
+        return;
+    }
     let spread = match mode % 3 {
         0 => FEW,
         1 => MANY,

@@ -1,21 +1,22 @@
 //! The index of current keys, with incrementally maintained totals.
 //!
-//! The index may also store the unpurged keys of a [deferred delete](crate::deferred_delete). Reads
+//! The keys of a [deferred delete](crate::deferred_delete) stay stored until they are purged. Reads
 //! skip them, except those whose name says "stored". The size totals include them, because they
 //! still take memory and log space.
 
+use std::cmp::Ordering;
 use std::mem;
-use std::ops;
 
 use engine::Location;
 use engine::tree::{CompactKey, Entry, Hint, Range};
 use protocol::Expiry;
 
 use self::totals::Totals;
-use crate::deferred_delete::{DeferredDelete, Indexes, Unpurged, count_visits};
+use crate::deferred_delete::{DeferredDelete, count_visits};
 use crate::deferred_drop::DeferredDrop;
-use crate::expiry_index::ExpiryIndex;
+use crate::expiry_index::{ExpiryIndex, SessionRange};
 use crate::item::{Item, ItemTree, NewValue, hash_key};
+use crate::layer::{KeyEntry, VisibleItems, merged};
 use crate::quota::QuotaUsage;
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
@@ -23,10 +24,12 @@ use crate::self_check::{CheckStatus, Pass};
 use crate::value::ValueRef;
 
 mod builder;
+mod deferred;
 mod delete_set;
 mod totals;
 
 pub(crate) use builder::{KeysBuilder, KeysChunk};
+pub(crate) use deferred::PurgedKey;
 pub(crate) use delete_set::{DeleteSet, SelectedKeys};
 pub(crate) use totals::SlotBytes;
 
@@ -47,7 +50,8 @@ pub(crate) struct Keys {
     totals: Totals,
     pass: Pass,
     expiry_index: ExpiryIndex,
-    deferred: Option<Box<DeferredDelete>>,
+    /// The deletes whose keys the purge has not all passed, oldest first.
+    deferred: Vec<DeferredDelete>,
 }
 
 impl Keys {
@@ -56,13 +60,12 @@ impl Keys {
     }
 
     pub(crate) fn len(&self) -> u64 {
-        self.tree.len() - self.unpurged_count()
+        self.tree.len().saturating_sub(self.layer().count_hidden(b"", None))
     }
 
     /// Returns the sum of the items' hashes. Visits the unpurged keys.
     pub(crate) fn sum(&self) -> u128 {
-        count_visits(self.unpurged_count());
-        self.unpurged_from(0).flatten().map(hash_of).fold(self.totals.hash, u128::wrapping_sub)
+        self.totals.hash.wrapping_sub(self.unpurged_sum())
     }
 
     pub(crate) fn recompute_sum(&self) -> u128 {
@@ -72,10 +75,15 @@ impl Keys {
     /// Continues the memory self-check, which recomputes the hashes of about `keys_max` more keys;
     /// see [`super::self_check`].
     pub(crate) fn check(&mut self, keys_max: usize) -> CheckStatus {
-        let weigh =
-            |key: &[u8], item: &Item| item.is_valid().then(|| (item.hash(hash_key(key)), 1));
-        let items = self.tree.range(self.pass.next(), None).map(|(key, item)| (key.bytes(), item));
-        self.pass.advance((self.totals.hash, keys_max), items, weigh)
+        let weigh = |key: &[u8], item: Option<&Item>| match item {
+            Some(item) => item.is_valid().then(|| (item.hash(hash_key(key)), 1)),
+            None => Some((0, 1)),
+        };
+        let mut pass = mem::take(&mut self.pass);
+        let items = self.stored(pass.next(), None).map(|(key, item)| (key.bytes(), item));
+        let status = pass.advance((self.totals.hash, keys_max), items, weigh);
+        self.pass = pass;
+        status
     }
 
     /// Flips one bit of one key's item, to simulate memory corruption; see [`super::State::flip`].
@@ -101,7 +109,9 @@ impl Keys {
 
     /// Estimates the heap bytes of the index, the inline values and the expiry index.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.tree.memory_bytes() + self.totals.inline_bytes + self.expiry_index.memory_bytes()
+        let detached: u64 = self.ranges().map(|range| range.items.node_bytes()).sum();
+        let indexes = self.tree.memory_bytes() + self.expiry_index.memory_bytes();
+        indexes + detached + self.totals.inline_bytes
     }
 
     pub(crate) fn encoded_bytes(&self) -> u64 {
@@ -124,7 +134,7 @@ impl Keys {
         location: Location,
         checksum: u32,
     ) -> bool {
-        self.tree.get_hinted(key, hint).is_some_and(|item| item.is_stored_at(location, checksum))
+        self.stored_item(key, hint).is_some_and(|item| item.is_stored_at(location, checksum))
     }
 
     /// Moves the key's value to `to` if it is still at `from`. Returns the item if it moved.
@@ -134,13 +144,13 @@ impl Keys {
         from: Location,
         to: Location,
         checksum: u32,
-    ) -> Option<&Item> {
+    ) -> Option<Item> {
         if !self.is_stored_at((key, Hint::NONE), from, checksum) {
             return None;
         }
-        let item = self.tree.get_mut(key).expect("the lookup above found it");
-        let bytes = item.footprint(key.len());
+        let item = self.stored_item_mut(key).expect("the lookup above found it");
         item.value.set_storage(ValueRef::At(to));
+        let (item, bytes) = (item.clone(), item.footprint(key.len()));
         self.totals.live.subtract(from, bytes);
         self.totals.live.add(to, bytes);
         Some(item)
@@ -148,7 +158,7 @@ impl Keys {
 
     /// Returns a copy-on-write clone of the index in constant time.
     pub(crate) fn view(&self) -> ItemTree {
-        assert!(self.deferred.is_none(), "a view must not contain unpurged keys");
+        assert!(self.deferred.is_empty(), "a view must not contain unpurged keys");
         self.tree.clone()
     }
 
@@ -173,9 +183,15 @@ impl Keys {
         &self.totals.quotas
     }
 
-    /// Returns the usage of the quotas, and the stored items that it counts.
-    pub(crate) fn quota_usage_mut(&mut self) -> (&mut QuotaUsage, &ItemTree) {
-        (&mut self.totals.quotas, &self.tree)
+    pub(crate) fn quota_usage_mut(&mut self) -> &mut QuotaUsage {
+        &mut self.totals.quotas
+    }
+
+    /// Continues the incomplete counts of the quotas, and visits at most `keys_max` keys.
+    pub(crate) fn count_quota_usage(&mut self, keys_max: u64) {
+        let mut usage = mem::take(&mut self.totals.quotas);
+        usage.count(|start, end| self.stored(start, Some(end)), keys_max);
+        self.totals.quotas = usage;
     }
 
     pub(crate) fn expiry_index_mut(&mut self) -> &mut ExpiryIndex {
@@ -183,11 +199,12 @@ impl Keys {
     }
 
     pub(crate) fn dismantle(self) -> DeferredDrop {
-        self.expiry_index.dismantle().with(self.tree)
+        let drop = self.expiry_index.dismantle().with(self.tree);
+        self.deferred.into_iter().fold(drop, |drop, delete| delete.dismantle_into(drop))
     }
 
     pub(crate) fn item(&self, key: &[u8]) -> Option<&Item> {
-        self.tree.get(key).filter(|item| !self.is_unpurged(key, item))
+        self.tree.get(key).filter(|item| !self.has_ended(item.end))
     }
 
     /// Returns the index position of a key, or the position at which it would be inserted.
@@ -196,22 +213,22 @@ impl Keys {
     }
 
     pub(crate) fn item_hinted(&self, key: &[u8], hint: Hint) -> Option<&Item> {
-        self.stored_item(key, hint).filter(|item| !self.is_unpurged(key, item))
+        self.tree.get_hinted(key, hint).filter(|item| !self.has_ended(item.end))
     }
 
     /// Like [`Keys::item_hinted`], but also sets `hint` to the key's position.
     #[inline]
     pub(crate) fn seek(&self, key: &[u8], hint: &mut Hint) -> Option<&Item> {
-        self.tree.seek(key, hint).filter(|item| !self.is_unpurged(key, item))
+        self.tree.seek(key, hint).filter(|item| !self.has_ended(item.end))
     }
 
     /// Returns the item of a key, with the index's own copy of the key for sharing.
     pub(crate) fn entry(&self, key: &[u8]) -> Option<(&CompactKey, &Item)> {
-        self.tree.get_entry(key).filter(|(_, item)| !self.is_unpurged(key, item))
+        self.tree.get_entry(key).filter(|(_, item)| !self.has_ended(item.end))
     }
 
     pub(crate) fn stored_item(&self, key: &[u8], hint: Hint) -> Option<&Item> {
-        self.tree.get_hinted(key, hint)
+        self.tree.get_hinted(key, hint).or_else(|| self.detached_entry(key).map(|(_, item)| item))
     }
 
     /// Returns the revision of the key's last modification, or 0 if the key does not exist.
@@ -220,39 +237,35 @@ impl Keys {
     }
 
     pub(crate) fn count(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
-        let unpurged = self.deferred().map_or(0, |it| it.keys.count(self.indexes(), start, end));
-        self.tree.count(start, end).saturating_sub(unpurged)
+        self.layer().count(start, end)
     }
 
-    pub(crate) fn range<'a>(
-        &'a self,
-        start: &[u8],
-        end: Option<&[u8]>,
-    ) -> impl DoubleEndedIterator<Item = (&'a CompactKey, &'a Item)> + use<'a> {
-        self.scan(start, end).filter_map(|(key, item)| Some((key, item?)))
+    pub(crate) fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> VisibleItems<'a> {
+        self.layer().range(start, end)
     }
 
-    /// Like [`Keys::range`], but takes constant time per step. It skips an unpurged range as a
-    /// whole, and yields the unpurged keys of a session without an item.
+    /// Like [`Keys::range`], but in both directions. It yields the unpurged keys of a session
+    /// without an item.
     pub(crate) fn scan<'a>(
         &'a self,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> impl DoubleEndedIterator<Item = (&'a CompactKey, Option<&'a Item>)> + use<'a> {
-        let (before_end, after_start, ended) = match self.deferred().map(|it| &it.keys) {
-            Some(Unpurged::Range { start: gap_start, end: gap_end }) => (
-                Some(end.map_or(&**gap_start, |end| end.min(gap_start))),
-                gap_end.as_deref().map(|gap_end| gap_end.max(start)),
-                None,
-            ),
-            Some(Unpurged::Session(id)) => (end, None, Some(Expiry::Session(*id).to_word())),
-            None => (end, None, None),
-        };
-        let after = after_start.map(|start| self.tree.range(start, end));
-        let stored = self.tree.range(start, before_end).chain(after.into_iter().flatten());
-        stored.map(move |(key, item)| (key, (Some(item.end) != ended).then_some(item)))
+    ) -> impl DoubleEndedIterator<Item = KeyEntry<'a>> + use<'a> {
+        let items = self.tree.range(start, end);
+        items.map(|(key, item)| (key, (!self.has_ended(item.end)).then_some(item)))
     }
 
+    /// Iterates over all stored items in a range. A key that was purged out of order has no item.
+    fn stored<'a>(
+        &'a self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> impl Iterator<Item = KeyEntry<'a>> + use<'a> {
+        let indexed = self.tree.range(start, end).map(|(key, item)| (key, Some(item)));
+        merged(indexed, self.detached((start, end), Ordering::Less), Ordering::Less)
+    }
+
+    /// Iterates over the stored items in a range, except the [detached](Keys::detached) ones.
     pub(crate) fn stored_range<'a>(
         &'a self,
         start: &[u8],
@@ -262,21 +275,32 @@ impl Keys {
     }
 
     /// Iterates over the keys whose expiry is in `first..=last`, ordered by expiry and then by key.
+    /// Skips the unpurged keys one by one.
     pub(crate) fn expiring(
         &self,
         first: Expiry,
         last: Expiry,
     ) -> impl Iterator<Item = (Expiry, &[u8])> {
         self.expiry_index.range(first, last).filter(|(expiry, key)| {
-            let is_unpurged = self.deferred().is_some_and(|it| it.keys.contains(key, *expiry));
+            let is_unpurged =
+                self.has_ended(expiry.to_word()) || self.detached_entry(key).is_some();
             count_visits(is_unpurged.into());
             !is_unpurged
         })
     }
 
-    /// Iterates over the ephemeral keys of a session, in key order.
-    pub(crate) fn of_session(&self, session: u64) -> impl Iterator<Item = &[u8]> {
-        self.expiring(Expiry::Session(session), Expiry::Session(session)).map(|(_, key)| key)
+    /// Iterates over the ephemeral keys of a session in a range, in key order.
+    pub(crate) fn of_session<'a>(
+        &'a self,
+        session: u64,
+        range: (&[u8], Option<&[u8]>),
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.session_parts(session, range).into_iter().flatten()
+    }
+
+    /// Counts the ephemeral keys of a session in a range, without visiting them.
+    pub(crate) fn count_of_session(&self, session: u64, range: (&[u8], Option<&[u8]>)) -> u64 {
+        self.session_parts(session, range).iter().map(SessionRange::remaining).sum()
     }
 
     /// Returns the earliest cluster time at which a key's TTL ends.
@@ -286,11 +310,12 @@ impl Keys {
         Some(ms)
     }
 
-    /// Counts the keys that `delete_set` selects. A count by expiry includes unpurged keys.
+    /// Counts the keys that `delete_set` selects. A count of expired keys includes unpurged keys.
     pub(crate) fn count_delete_set(&self, delete_set: DeleteSet<'_>) -> u64 {
         match delete_set {
             DeleteSet::Range(start, end) => self.count(start, end),
-            DeleteSet::Expiring(first, last) => self.expiry_index.count(first, last),
+            DeleteSet::Session(session) => self.count_of_session(session, (b"", None)),
+            DeleteSet::Expired(ms) => self.expiry_index.count(Expiry::Time(0), Expiry::Time(ms)),
         }
     }
 
@@ -302,19 +327,27 @@ impl Keys {
                 let keys = self.range(start, end).take(keys_max);
                 keys.map(|(key, item)| (Expiry::from_word(item.end), key.bytes())).collect()
             }
-            DeleteSet::Expiring(first, last) => self.expiring(first, last).take(keys_max).collect(),
+            DeleteSet::Session(session) => {
+                let keys = self.of_session(session, (b"", None)).take(keys_max);
+                keys.map(|key| (Expiry::Session(session), key)).collect()
+            }
+            DeleteSet::Expired(ms) => {
+                self.expiring(Expiry::Time(0), Expiry::Time(ms)).take(keys_max).collect()
+            }
         }
     }
 
     /// Sets a key. `at` is the revision and the position of this change within it. Returns the
     /// stored key, and the previous and the new item.
+    ///
+    /// Requires: the key does not wait for the purge.
     pub(crate) fn put(
         &mut self,
         (key, hint): (&[u8], Hint),
         at: (u64, u64),
         value: NewValue<'_>,
     ) -> (CompactKey, Option<Item>, Item) {
-        debug_assert!(!self.blocks_write(key), "a write must wait until its key is purged");
+        self.prepare_expiry(key, value.end.unwrap_or(Expiry::Never));
         let entry = self.tree.entry(key, hint);
         let before = if let Entry::Occupied(_, item) = &entry { Some(&**item) } else { None };
         let after = Item::set(before, at, value);
@@ -344,6 +377,7 @@ impl Keys {
             self.remove(key, Hint::NONE).expect("the key exists");
             return;
         };
+        self.prepare_expiry(key, Expiry::from_word(new.end));
         let item = self.tree.get_mut(key);
         self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&new)));
         let end = item.as_ref().map_or(0, |item| item.end);
@@ -356,99 +390,17 @@ impl Keys {
 
     /// Removes a key. Returns the stored key and its item.
     pub(crate) fn remove(&mut self, key: &[u8], hint: Hint) -> Option<(CompactKey, Item)> {
-        if self.blocks_write(key) { None } else { self.remove_stored(key, hint) }
-    }
-
-    fn remove_stored(&mut self, key: &[u8], hint: Hint) -> Option<(CompactKey, Item)> {
-        let (stored, item) = self.tree.remove_if(key, hint, |_| true)?;
-        self.pass.changed(key, self.totals.replace(key, Some(&item), None));
-        update_expiry(&mut self.expiry_index, key, item.end, 0);
+        let sessions = self.deferred.iter().filter_map(DeferredDelete::session);
+        let is_visible = |item: &Item| sessions.into_iter().all(|it| it.keys().end != item.end);
+        let (stored, item) = self.tree.remove_if(key, hint, is_visible)?;
+        self.subtract(key, &item);
         Some((stored, item))
     }
-}
 
-/// The deferred delete.
-impl Keys {
-    pub(crate) fn deferred(&self) -> Option<&DeferredDelete> {
-        self.deferred.as_deref()
-    }
-
-    /// Hides the keys of a delete until they are purged.
-    pub(crate) fn defer(&mut self, delete: DeferredDelete) {
-        assert!(self.deferred.is_none(), "the previous delete must be purged first");
-        assert!(!delete.changes.is_empty(), "an empty delete has nothing to purge");
-        self.deferred = Some(Box::new(delete));
-    }
-
-    pub(crate) fn indexes(&self) -> Indexes<'_> {
-        (&self.tree, &self.expiry_index)
-    }
-
-    pub(crate) fn unpurged_count(&self) -> u64 {
-        self.deferred().map_or(0, |deferred| deferred.changes.end - deferred.changes.start)
-    }
-
-    /// Returns whether a stored item has been deleted, and only waits for the purge.
-    #[inline]
-    pub(crate) fn is_unpurged(&self, key: &[u8], item: &Item) -> bool {
-        self.deferred().is_some_and(|it| it.keys.contains(key, Expiry::from_word(item.end)))
-    }
-
-    /// Returns whether the key must not be written before the purge has passed it.
-    #[inline]
-    pub(crate) fn blocks_write(&self, key: &[u8]) -> bool {
-        self.deferred().is_some_and(|DeferredDelete { keys, .. }| {
-            // Every put calls this before its key is prefetched, so avoid the lookup if possible.
-            let item = if let Unpurged::Session(_) = keys { self.tree.get(key) } else { None };
-            keys.contains(key, Expiry::from_word(item.map_or(0, |item| item.end)))
-        })
-    }
-
-    /// Returns whether a scan of the range would have to skip unpurged keys one by one.
-    pub(crate) fn slows_scan(&self, start: &[u8], end: Option<&[u8]>) -> bool {
-        self.deferred().is_some_and(|DeferredDelete { keys, .. }| {
-            matches!(keys, Unpurged::Session(_)) && keys.count(self.indexes(), start, end) > 0
-        })
-    }
-
-    /// Iterates over the unpurged keys whose reserved changes have at least the number `first`.
-    pub(crate) fn unpurged_from(
-        &self,
-        first: u64,
-    ) -> impl Iterator<Item = Option<(&CompactKey, &Item)>> {
-        let keys = self.deferred().map(|DeferredDelete { keys, changes, .. }| {
-            keys.iter(self.indexes(), first.saturating_sub(changes.start))
-        });
-        keys.into_iter().flatten()
-    }
-
-    /// Removes the first `keys_max` unpurged keys from the index. Passes each to `record`, after the
-    /// number of its reserved change.
-    pub(crate) fn purge(&mut self, keys_max: u64, mut record: impl FnMut(u64, CompactKey, Item)) {
-        // Take the delete out, so that its keys are visible to the selection below.
-        let Some(mut deferred) = self.deferred.take() else { return };
-        let ops::Range { start, end } = deferred.changes;
-        let numbers = start..end.min(start.saturating_add(keys_max));
-        let keys = self.delete_set(DeleteSet::of_unpurged(&deferred.keys), numbers.end - start);
-        for (number, (_, key)) in numbers.clone().zip(keys.iter()) {
-            // After memory corruption, a key of the expiry index may have a different expiry. It was
-            // never hidden, so it stays, and its reserved change remains empty.
-            if let Unpurged::Session(session) = deferred.keys
-                && let expiry = Expiry::Session(session).to_word()
-                && self.tree.get(key).is_none_or(|item| item.end != expiry)
-            {
-                self.expiry_index.remove(expiry, key);
-                continue;
-            }
-            let (key, item) =
-                self.remove_stored(key, Hint::NONE).expect("the key was selected above");
-            record(number, key, item);
-        }
-        if let Some((_, last)) = keys.iter().last() {
-            deferred.keys.advance_past(last);
-        }
-        deferred.changes.start = numbers.end;
-        self.deferred = Some(deferred).filter(|deferred| !deferred.changes.is_empty());
+    /// Removes an item that is no longer stored from the totals and the expiry index.
+    fn subtract(&mut self, key: &[u8], item: &Item) {
+        self.pass.changed(key, self.totals.replace(key, Some(item), None));
+        update_expiry(&mut self.expiry_index, key, item.end, 0);
     }
 }
 

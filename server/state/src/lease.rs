@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::tree::Tree;
 use protocol::Expiry;
 
+use crate::budget::ApplyBudget;
 use crate::hash::{Domain, ItemHash, low_word};
 use crate::heap_size::collection_bytes;
 use crate::self_check::{CheckStatus, Sum};
@@ -236,13 +237,23 @@ impl Leases {
     }
 
     /// Forgets the leases that ended before `kept_from`, the first revision with retained changes.
-    pub(crate) fn forget_ended_before(&mut self, kept_from: u64) {
+    /// Returns `None` if `budget` ran out first.
+    pub(crate) fn forget_ended_before(
+        &mut self,
+        kept_from: u64,
+        budget: &mut ApplyBudget,
+    ) -> Option<()> {
         while let Some(&(revision, session)) = self.ended.first()
             && revision < kept_from
         {
+            if budget.is_spent() {
+                return None;
+            }
+            budget.spend(1);
             self.ended.pop_first();
             self.remove(session);
         }
+        Some(())
     }
 
     /// Inserts a lease.

@@ -37,6 +37,7 @@ mod history;
 mod import;
 mod item;
 mod keys;
+mod layer;
 mod lease;
 mod level;
 mod limits;
@@ -65,7 +66,7 @@ pub use command::{
     ExpectRef, KEY_BYTES_MAX, LockTerms, NUMBER_MAX, Origin, SESSION_TTL_MS_MAX,
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait, encode_lock_names,
 };
-pub use compare::{Comparison, Operand, Verdict};
+pub use compare::{ComparedValue, Comparison, Operand, Verdict};
 pub use consumers::CONSUMERS_MAX;
 pub use counters::{
     CLOCK_TOLERANCE_MS, COUNTER_FLOOR_MAX, ClockError, CounterBound, CounterSource, bump_counter,

@@ -320,12 +320,7 @@ impl<'a> Operations<'a> {
         rest.bytes.get(OPERATION_HEADER_BYTES..)?.get(..header.key_bytes.into())
     }
 
-    /// Iterates over the conditions of all `if` and `require` operations, in encoding order.
-    pub(crate) fn conditions(self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
-        self.select_conditions(|_| true)
-    }
-
-    /// Like [`Operations::conditions`], but yields only the conditions that compare values.
+    /// Iterates over the conditions that compare values, in encoding order.
     pub(crate) fn value_conditions(self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
         self.select_conditions(|target| matches!(target, TARGET_VALUE | TARGET_VALUES))
     }

@@ -125,6 +125,14 @@ pub enum Outcome {
         /// Whether this command ended the session.
         existed: bool,
     },
+    /// A ZooKeeper session has ended for its client, but some of its znodes remain. The leader
+    /// expires it again, until the outcome is [`Outcome::SessionClosed`].
+    SessionClosing {
+        /// The session that the command named.
+        session: u64,
+        /// The session's generation.
+        generation: u64,
+    },
     /// The result of an import command.
     Imported {
         /// Whether the batch was applied, by this command or by an earlier attempt. If false, the
@@ -298,6 +306,7 @@ impl Outcome {
             | Outcome::Revoked { .. }
             | Outcome::SessionOpened { .. }
             | Outcome::SessionClosed { .. }
+            | Outcome::SessionClosing { .. }
             | Outcome::Imported { .. }
             | Outcome::Lease(_)
             | Outcome::Tree(_)

@@ -273,6 +273,17 @@ impl UserPermissions {
         all.into_iter().for_each(RangeSet::normalize);
     }
 
+    /// Returns the exclusive end of the granted range that permits `verb` on `key`, or `None` if no
+    /// bounded range does.
+    pub(crate) fn grant_end(&self, verb: Verb, key: &[u8]) -> Option<&[u8]> {
+        match verb {
+            Verb::Read => self.reads.end_of(key),
+            Verb::Write => self.writes.end_of(key),
+            Verb::Watch => self.watches.end_of(key),
+            Verb::Tail | Verb::Backup | Verb::Admin => None,
+        }
+    }
+
     /// Returns whether the user has this permission.
     #[inline]
     pub fn permits(&self, Permission { verb, target }: &Permission<'_>) -> bool {

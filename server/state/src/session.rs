@@ -32,6 +32,10 @@ use crate::session_key::{key_of, session_of_key};
 /// number of its next write.
 pub(crate) const ZOOKEEPER_OWNER: u64 = u64::MAX;
 
+/// The TTL of a ZooKeeper session that has ended, and whose znodes are still being deleted. Every
+/// other session has a longer TTL.
+const CLOSING_TTL_MS: u64 = 0;
+
 /// A borrowed view of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionView<'a> {
@@ -52,6 +56,11 @@ impl SessionView<'_> {
     /// Returns whether a ZooKeeper client opened the session.
     pub fn is_zookeeper(&self) -> bool {
         self.user == ZOOKEEPER_OWNER
+    }
+
+    /// Returns whether the session has ended for its client, and only its znodes remain.
+    pub fn is_closing(&self) -> bool {
+        self.ttl_ms == CLOSING_TTL_MS
     }
 }
 
@@ -96,6 +105,11 @@ impl Session {
     fn view(&self, id: u64) -> SessionView<'_> {
         let Session { generation, ttl_ms, ref label, user, .. } = *self;
         SessionView { session: id, generation, ttl_ms, label, user }
+    }
+
+    /// Returns whether this is a ZooKeeper session that its client can still use.
+    fn serves_zookeeper(&self) -> bool {
+        self.user == ZOOKEEPER_OWNER && self.ttl_ms != CLOSING_TTL_MS
     }
 
     /// Iterates over the cached responses, each with its sequence number.
@@ -296,7 +310,7 @@ impl Sessions {
     /// Returns whether `id` is a live ZooKeeper session with this password.
     pub(crate) fn has_password(&self, id: u64, password: u128) -> bool {
         let session = self.table.get(&key_of(id));
-        session.is_some_and(|it| it.user == ZOOKEEPER_OWNER && it.nonce == password)
+        session.is_some_and(|it| it.serves_zookeeper() && it.nonce == password)
     }
 
     /// Starts the next generation of a ZooKeeper session, if the password is right.
@@ -315,7 +329,7 @@ impl Sessions {
     /// Counts a write of a ZooKeeper session, or returns why the write must not be executed.
     pub(crate) fn redeem(&mut self, ticket: znode::Ticket) -> Result<(), Outcome> {
         let znode::Ticket { session: id, generation, sequence } = ticket;
-        let session = self.table.get_mut(&key_of(id)).filter(|it| it.user == ZOOKEEPER_OWNER);
+        let session = self.table.get_mut(&key_of(id)).filter(|it| it.serves_zookeeper());
         let session = session.ok_or(Outcome::SessionUnknown)?;
         let is_checked = !mutant::is(Mutant::TicketNotChecked);
         if is_checked && generation != session.generation {
@@ -327,6 +341,15 @@ impl Sessions {
         let origin = Origin { session: id, sequence, lowest_unanswered: session.lowest + 1 };
         self.sum.add(&key_of(id), session.advance(origin, &mut Vec::new()));
         Ok(())
+    }
+
+    /// Ends a ZooKeeper session for its client, and returns the session's generation.
+    pub(crate) fn begin_closing(&mut self, id: u64) -> u64 {
+        let session = self.table.get_mut(&key_of(id)).expect("a closing session exists");
+        self.sum.subtract(&key_of(id), session.hash(id));
+        session.ttl_ms = CLOSING_TTL_MS;
+        self.sum.add(&key_of(id), session.hash(id));
+        session.generation
     }
 
     /// Removes a session and returns whether it existed. The caller must release the session's

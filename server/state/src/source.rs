@@ -15,7 +15,7 @@ pub struct EntrySource<'a> {
     /// The location of `payload` in this node's log.
     pub place: Location,
     /// The values that [`State::values_to_load`](crate::State::values_to_load) returned for this
-    /// entry.
+    /// entry, or their [prefixes](crate::ComparedValue::prefix_of).
     pub loaded: &'a LoadedValues,
 }
 

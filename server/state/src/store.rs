@@ -1,5 +1,4 @@
-//! The versioned key-value store. [`Edit`] is the only way to modify keys, except in an import and
-//! in a [deferred delete](crate::deferred_delete).
+//! The versioned key-value store. [`Edit`] is the only way to modify keys, except in an import.
 //!
 //! Invariants:
 //! - The revision increases by one for each [`Edit`] that changes a key. Only a revision bump
@@ -11,18 +10,18 @@ use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
 
 use engine::Location;
-use engine::tree::{CompactKey, Hint, StoredKey};
+use engine::tree::{CompactKey, Hint};
 use protocol::{ChangePosition, Expiry};
 
 use mutant::Mutant;
 
 use crate::change_reader::{self, ChangeRef, ChangeSlice};
-use crate::deferred_delete::{DeferredDelete, Unpurged};
 use crate::deferred_drop::DeferredDrop;
 use crate::history::{History, MetaRun, RevisionMeta};
 use crate::import::ImportMarker;
 use crate::item::{Item, ItemRef, NewValue};
-use crate::keys::{DeleteSet, Keys};
+use crate::keys::{DeleteSet, Keys, PurgedKey};
+use crate::layer::{KeyEntry, merged};
 use crate::rbac::{AccessControl, RESERVED_KEYS, Record};
 use crate::value::ValueRef;
 
@@ -39,6 +38,8 @@ pub(crate) struct Store {
     /// [`Store::visible`].
     pub(crate) hidden_below: Option<u64>,
     access_control: AccessControlCache,
+    /// The number of keys that this node has purged out of order.
+    pub(crate) purged_out_of_order: u64,
 }
 
 /// The access control table, built on first use and invalidated when one of the reserved keys that
@@ -108,8 +109,14 @@ const FIRST_REVISION: u64 = 1;
 
 impl Store {
     pub(crate) fn new() -> Store {
-        let (keys, access_control) = (Keys::new(), AccessControlCache::default());
-        Store { revision: FIRST_REVISION, keys, history: None, hidden_below: None, access_control }
+        Store {
+            revision: FIRST_REVISION,
+            keys: Keys::new(),
+            history: None,
+            hidden_below: None,
+            access_control: AccessControlCache::default(),
+            purged_out_of_order: 0,
+        }
     }
 
     /// Returns the access control table, and rebuilds it if one of the reserved keys that store
@@ -300,8 +307,7 @@ impl Store {
         before: u64,
     ) -> impl Iterator<Item = (u64, Option<ItemRef<'a>>)> {
         let newest = self.keys.stored_item(key, Hint::NONE);
-        let is_unpurged = newest.is_some_and(|item| self.keys.is_unpurged(key, item));
-        let deleted = self.keys.deferred().filter(|_| is_unpurged).map(|it| it.revision);
+        let deleted = newest.and_then(|item| self.keys.delete_of(key, item)).map(|it| it.revision);
         let mut deleted = deleted.filter(|revision| before == 0 || *revision < before);
         let versions: Box<dyn Iterator<Item = &'a Item> + 'a> = match &self.history {
             // The stored item of an unpurged key is unreadable once the floor reaches the delete.
@@ -314,7 +320,7 @@ impl Store {
                 newest.into_iter().filter(move |item| before == 0 || item.mod_revision < before),
             ),
         };
-        let mut later = 0;
+        let mut later = deleted.unwrap_or(0);
         let versions = versions
             .filter(move |item| mem::replace(&mut later, item.mod_revision) != item.mod_revision)
             .map(|item| (item.mod_revision, (!item.is_absent()).then(|| item.to_ref())));
@@ -330,7 +336,8 @@ impl Store {
         order: Order,
         at: ChangePosition,
     ) -> Box<dyn Iterator<Item = ScannedKey<'a>> + 'a> {
-        let history = self.history.as_ref().filter(|_| at.revision < self.revision);
+        let is_past = at.revision < self.revision || mutant::is(Mutant::DeleteSeenInPart);
+        let history = self.history.as_ref().filter(|_| is_past);
         let Some(history) = history else {
             let newest = self.keys.scan(start, end).map(|(key, item)| ScannedKey {
                 key,
@@ -344,16 +351,22 @@ impl Store {
         };
         let newest = self.keys.stored_range(start, end).map(|(key, item)| (key, Some(item)));
         let tombstones = history.tombstones(start, end).map(|(key, _)| (key, None));
-        let as_of = move |(key, newest): Entry<'a>| {
+        let as_of = move |(key, newest): KeyEntry<'a>| {
             let bytes = key.bytes();
             let newest = newest.filter(|item| !self.is_deleted_at(&bytes, item, at));
             let (item, cost) = history.as_of(&bytes, newest, at);
             ScannedKey { key, item: item.map(Item::to_ref), cost }
         };
         match order {
-            Order::Ascending => Box::new(merged(newest, tombstones, Ordering::Less).map(as_of)),
+            Order::Ascending => {
+                let order = Ordering::Less;
+                let deleted = merged(self.keys.detached((start, end), order), tombstones, order);
+                Box::new(merged(newest, deleted, order).map(as_of))
+            }
             Order::Descending => {
-                Box::new(merged(newest.rev(), tombstones.rev(), Ordering::Greater).map(as_of))
+                let (order, tombstones) = (Ordering::Greater, tombstones.rev());
+                let deleted = merged(self.keys.detached((start, end), order), tombstones, order);
+                Box::new(merged(newest.rev(), deleted, order).map(as_of))
             }
         }
     }
@@ -361,53 +374,62 @@ impl Store {
     /// Returns whether `item` is unpurged, and its delete is at or before the position `at`.
     #[inline]
     fn is_deleted_at(&self, key: &[u8], item: &Item, at: ChangePosition) -> bool {
-        let Some((deferred, history)) = self.keys.deferred().zip(self.history.as_ref()) else {
-            return false;
-        };
-        let number =
-            || deferred.changes.start + deferred.keys.count(self.keys.indexes(), b"", Some(key));
-        let is_within = at.revision + 1 == deferred.revision && at.changes > 0;
-        self.keys.is_unpurged(key, item)
-            && (at.revision >= deferred.revision
-                || is_within && number() < history.changes().first_after(at))
+        let Some(delete) = self.keys.delete_of(key, item) else { return false };
+        let is_within = at.revision + 1 == delete.revision && at.changes > 0;
+        let is_deleted = at.revision >= delete.revision
+            || is_within && delete.position_of(key).offset < at.changes;
+        is_deleted && !mutant::is(Mutant::DeleteSeenInPart)
     }
 
-    /// Returns whether [`Store::defer_delete`] accepts a set of keys, once the previous deferred
-    /// delete is purged.
+    /// Returns whether a delete of this set can be [deferred](Edit::defer_delete), once there is
+    /// room for it. The delete of a znode cannot, because it changes further keys.
     pub(crate) fn can_defer(&self, delete_set: DeleteSet<'_>) -> bool {
-        let reserved = |keys: Unpurged| keys.count(self.keys.indexes(), RESERVED_KEYS, None);
-        self.history.is_some() && delete_set.to_unpurged().map(reserved) == Some(0)
+        self.history.is_some() && self.count_from(delete_set, znode::keys::PREFIX) == Some(0)
     }
 
-    /// Commits the delete of a set of keys as one revision, without visiting them. Returns their
-    /// number.
-    ///
-    /// Requires: [`Store::can_defer`], the set is not empty, and no key is unpurged.
-    pub(crate) fn defer_delete(&mut self, delete_set: DeleteSet<'_>, meta: RevisionMeta) -> u64 {
-        let (revision, count) = (self.revision + 1, self.keys.count_delete_set(delete_set));
-        let keys = delete_set.to_unpurged().expect("the set can be deferred");
+    /// Counts the keys of a range or a session from `first` on.
+    fn count_from(&self, delete_set: DeleteSet<'_>, first: &[u8]) -> Option<u64> {
+        match delete_set {
+            DeleteSet::Range(start, end) => Some(self.keys.count(start.max(first), end)),
+            DeleteSet::Session(id) => Some(self.keys.count_of_session(id, (first, None))),
+            DeleteSet::Expired(_) => None,
+        }
+    }
+
+    /// Continues the purge for up to `keys_max` keys. It starts with the oldest delete, because
+    /// that one holds back the freeing of compacted changes.
+    pub(crate) fn purge(&mut self, mut keys_max: u64) {
+        while keys_max > 0 && !self.keys.deferred().is_empty() {
+            keys_max -= self.purge_delete(0, keys_max);
+        }
+    }
+
+    /// Continues the purge of the smallest delete for up to `keys_max` keys, to make room for
+    /// another delete. Returns the number of keys that it has passed.
+    pub(crate) fn purge_smallest(&mut self, keys_max: u64) -> u64 {
+        let deletes = self.keys.deferred().iter().enumerate();
+        let smallest = deletes.min_by_key(|(_, delete)| delete.len()).map(|(at, _)| at);
+        smallest.map_or(0, |at| self.purge_delete(at, keys_max))
+    }
+
+    /// Purges a key out of order, if it waits for the purge.
+    #[inline(never)]
+    pub(crate) fn purge_key(&mut self, key: &[u8]) {
+        if let Some((purged, history)) = self.keys.purge_key(key).zip(self.history.as_mut()) {
+            record_purged(history, purged);
+            self.purged_out_of_order += 1;
+        }
+    }
+
+    fn purge_delete(&mut self, at: usize, keys_max: u64) -> u64 {
         let history = self.history.as_mut().expect("a deferred delete requires history");
-        let changes = history.reserve(revision, count);
-        self.keys.defer(DeferredDelete { revision, count, keys, changes });
-        self.resume(meta, count).finish();
-        count
+        self.keys.purge(at, keys_max, |purged| record_purged(history, purged))
     }
 
-    /// Moves up to `keys_max` keys of the deferred delete from the index to the history.
-    pub(crate) fn purge(&mut self, keys_max: u64) {
-        let Some((deferred, history)) = self.keys.deferred().zip(self.history.as_mut()) else {
-            return;
-        };
-        let (revision, first) = (deferred.revision, deferred.changes.end - deferred.count);
-        self.keys.purge(keys_max, |number, key, before| {
-            history.fill(number, key, before, Item::absent(revision, sub_revision(number - first)));
-        });
-    }
-
-    /// Frees up to `changes_max` compacted changes, but no reserved position.
+    /// Frees up to `changes_max` compacted changes, but none that the purge has not passed.
     pub(crate) fn trim(&mut self, changes_max: u64) {
         let Some(history) = &mut self.history else { return };
-        let first_reserved = self.keys.deferred().map_or(u64::MAX, |it| it.changes.start);
+        let first_reserved = self.keys.deferred().first().map_or(u64::MAX, |it| it.changes.start);
         history.trim(changes_max.min(first_reserved - history.changes().first()));
     }
 
@@ -423,7 +445,7 @@ impl Store {
     pub(crate) fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
         let item = self.keys.relocate(key, from, to, checksum);
         if let Some((history, item)) = self.history.as_mut().zip(item) {
-            history.relocated(key, item);
+            history.relocated(key, &item);
         }
     }
 }
@@ -447,6 +469,10 @@ impl Edit<'_> {
 
     #[inline]
     fn record_put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>) {
+        // The history must record a delete before the put that follows it.
+        if !self.store.keys.deferred().is_empty() {
+            self.store.purge_key(key);
+        }
         let (key, before, after) = self.store.keys.put((key, hint), self.next_position(), value);
         if let Some(history) = &mut self.store.history {
             history.add(key, before, after);
@@ -498,20 +524,43 @@ impl Edit<'_> {
     /// deleted, not counting the further keys that the delete of a znode changes.
     pub(crate) fn delete_first(&mut self, delete_set: DeleteSet<'_>, keys_max: u64) -> u64 {
         let keys = self.store.keys.delete_set(delete_set, keys_max);
-        for (end, key) in keys.iter() {
-            if tree::remove(self, key).or_else(|| self.delete_returning_expiry(key)) == Some(end) {
-                continue;
-            }
-            match delete_set {
-                DeleteSet::Range(..) => unreachable!("the lookup above found this item"),
-                // After memory corruption, the key may be missing or have a different expiry.
-                // Remove its entry from the expiry index anyway, so that the delete terminates.
-                DeleteSet::Expiring(..) => {
-                    self.store.keys.expiry_index_mut().remove(end.to_word(), key);
-                }
-            }
-        }
+        keys.iter().for_each(|(end, key)| self.delete_selected(key, end));
         keys.len()
+    }
+
+    /// Deletes keys that `delete_set` selects until the edit has at least `changes_max` changes.
+    pub(crate) fn delete_until(&mut self, delete_set: DeleteSet<'_>, changes_max: u64) {
+        for (end, key) in self.store.keys.delete_set(delete_set, changes_max).iter() {
+            if self.changes >= changes_max {
+                break;
+            }
+            self.delete_selected(key, end);
+        }
+    }
+
+    /// Deletes a key that has been selected with the expiry `end`.
+    fn delete_selected(&mut self, key: &[u8], end: Expiry) {
+        if tree::remove(self, key).or_else(|| self.delete_returning_expiry(key)) != Some(end) {
+            // After memory corruption, the key may be missing or have a different expiry. Remove
+            // its entry from the expiry index anyway, so that the delete terminates.
+            self.store.keys.expiry_index_mut().remove(end.to_word(), key);
+        }
+    }
+
+    /// Deletes a set of keys without visiting them, and returns their number. The edit can no
+    /// longer be [undone](Edit::undo).
+    ///
+    /// Requires: [`Store::can_defer`], and the set is not empty.
+    pub(crate) fn defer_delete(&mut self, delete_set: DeleteSet<'_>) -> u64 {
+        if self.store.count_from(delete_set, RESERVED_KEYS) != Some(0) {
+            self.store.invalidate_if_reserved(RESERVED_KEYS);
+        }
+        let (revision, count) = (self.revision(), self.store.keys.count_delete_set(delete_set));
+        let history = self.store.history.as_mut().expect("a deferred delete requires history");
+        let changes = history.reserve(revision, count);
+        self.store.keys.defer(delete_set, (revision, changes.start - self.changes), changes);
+        self.changes += count;
+        count
     }
 
     /// Returns the cluster time of the revision, in milliseconds.
@@ -584,24 +633,8 @@ fn sub_revision(position: u64) -> u64 {
     position & 0xFFFF
 }
 
-type Entry<'a> = (&'a CompactKey, Option<&'a Item>);
-
-/// Merges the keys of the index with the tombstones, and drops the tombstones of keys that exist.
-/// In both iterators, a key compares to its successor as `order`.
-fn merged<'a>(
-    items: impl Iterator<Item = Entry<'a>>,
-    tombstones: impl Iterator<Item = Entry<'a>>,
-    order: Ordering,
-) -> impl Iterator<Item = Entry<'a>> {
-    let (mut items, mut tombstones) = (items.peekable(), tombstones.peekable());
-    iter::from_fn(move || {
-        let (Some((item, _)), Some((tombstone, _))) = (items.peek(), tombstones.peek()) else {
-            return items.next().or_else(|| tombstones.next());
-        };
-        match tombstone.compare(&item.bytes()) {
-            Ordering::Equal => tombstones.next().and(items.next()),
-            found if found == order => tombstones.next(),
-            Ordering::Less | Ordering::Greater => items.next(),
-        }
-    })
+/// Records the delete of a purged key at its reserved position.
+fn record_purged(history: &mut History, (position, key, before): PurgedKey) {
+    let after = Item::absent(position.revision, sub_revision(position.offset));
+    history.fill(position.number, key, before, after);
 }

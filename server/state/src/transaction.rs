@@ -18,10 +18,9 @@ use smallvec::SmallVec;
 
 use mutant::Mutant;
 
-use crate::budget::{ApplyBudget, Progress};
+use crate::budget::{ApplyBudget, DEFERRED_DELETE_COST, Progress};
 use crate::command::ExpectRef;
 use crate::compare::{Comparison, Operand, Verdict, count_in_ranges};
-use crate::history::RevisionMeta;
 use crate::item::{Item, NewValue};
 use crate::keys::{DeleteSet, Keys};
 use crate::lock::Locks;
@@ -81,7 +80,7 @@ struct Execution<'s, 'e> {
     keys_left: u64,
 }
 
-impl<'s> Transaction<'s> {
+impl Transaction<'_> {
     /// Evaluates all `if` conditions, and charges the keys that they visit to `budget`.
     pub(crate) fn plan(
         self,
@@ -134,44 +133,8 @@ impl<'s> Transaction<'s> {
         outcome.unwrap_or_else(|failed| failed.outcome(store.revision))
     }
 
-    /// Returns the keys of the last operation, if it is a delete without a key limit and no other
-    /// operation writes.
-    pub(crate) fn sole_delete(self) -> Option<DeleteSet<'s>> {
-        let mut rest = self.operations.walk().map(|placed| placed.operation).skip_while(|it| {
-            matches!(
-                it,
-                Operation::If { .. }
-                    | Operation::Condition(_)
-                    | Operation::LeaseCondition { .. }
-                    | Operation::Require { .. }
-                    | Operation::CheckRead { .. }
-            )
-        });
-        let Operation::DeleteUnlimited { start, end } = rest.next()? else { return None };
-        rest.next().is_none().then_some(DeleteSet::Range(start, end))
-    }
-
-    /// Executes a transaction whose [sole delete](Transaction::sole_delete) selects `keys`, and
-    /// defers that delete.
-    pub(crate) fn defer(
-        self,
-        store: &mut Store,
-        (keys, meta): (DeleteSet<'_>, RevisionMeta),
-        mut plan: TransactionPlan,
-        budget: &mut ApplyBudget,
-    ) -> Outcome {
-        // A pass that may delete no key changes nothing, and pauses if it reaches the delete.
-        match self.run(&mut store.edit(meta), &mut plan, 0, budget) {
-            Ok(Progress::Part) => {
-                store.defer_delete(keys, meta);
-                plan.outcome(store.revision, true)
-            }
-            Ok(Progress::Whole) => plan.outcome(store.revision, false),
-            Err(failed) => failed.outcome(store.revision),
-        }
-    }
-
-    /// Continues the transaction until it ends or a delete without a key limit exhausts `budget`.
+    /// Continues the transaction until it ends, or until a delete that cannot be deferred exhausts
+    /// `budget`. If the transaction fails, the caller must discard the edited store.
     pub(crate) fn resume(
         self,
         edit: &mut Edit<'_>,
@@ -468,8 +431,14 @@ impl Execution<'_, '_> {
                 self.check_read(revision).map_err(|why| Failed { number, why })?;
             }
             Operation::DeleteUnlimited { start, end } => {
-                self.keys_left -=
-                    self.edit.delete_first(DeleteSet::Range(start, end), self.keys_left);
+                let (keys, store) = (DeleteSet::Range(start, end), self.edit.store());
+                let is_large = store.keys.count(start, end) > self.keys_left;
+                if is_large && store.keys.has_room_to_defer() && store.can_defer(keys) {
+                    self.edit.defer_delete(keys);
+                    self.keys_left = self.keys_left.saturating_sub(DEFERRED_DELETE_COST);
+                    return Ok(Progress::Whole);
+                }
+                self.keys_left -= self.edit.delete_first(keys, self.keys_left);
                 if self.keys_left == 0 && self.edit.keys().count(start, end) > 0 {
                     *self.resume_offset = placed.key_offset;
                     return Ok(Progress::Part);

@@ -275,9 +275,8 @@ pub struct Node {
     plan: Plan,
     /// The disk's count of injected errors when the current process started.
     errors_before: u64,
-    /// Totals over this node's earlier processes: values moved by the garbage collector, and bytes
-    /// read by the scrubber.
-    background_work: (u64, u64),
+    /// The [background work](Node::background_work) of this node's earlier processes.
+    background_work: (u64, u64, u64),
     /// Whether a sync failure was injected. After such a failure, data may be readable but not
     /// durable, so the machine must be power-cycled when the process fails.
     must_cycle: bool,
@@ -329,7 +328,7 @@ impl Node {
             is_paused: false,
             plan: plan.clone(),
             errors_before: 0,
-            background_work: (0, 0),
+            background_work: (0, 0, 0),
             must_cycle: false,
             mutant,
             before: None,
@@ -378,13 +377,14 @@ impl Node {
         counters.errors_injected + counters.short_writes + wrong_reads
     }
 
-    /// Background work of all the node's processes: values moved by the garbage collector, and
-    /// bytes read by the scrubber.
-    pub fn background_work(&self) -> (u64, u64) {
-        let (moved, scrubbed) = self.background_work;
-        let status = self.replica().map(|replica| replica.engine().status());
-        status.map_or(self.background_work, |status| {
-            (moved + status.values_moved, scrubbed + status.scrub.bytes)
+    /// Background work of all the node's processes: values moved by the garbage collector, bytes
+    /// read by the scrubber, and deleted keys purged out of order.
+    pub fn background_work(&self) -> (u64, u64, u64) {
+        let (moved, scrubbed, purged) = self.background_work;
+        self.replica().map_or(self.background_work, |replica| {
+            let status = replica.engine().status();
+            let purged = purged + replica.state().read().purged_out_of_order();
+            (moved + status.values_moved, scrubbed + status.scrub.bytes, purged)
         })
     }
 

@@ -83,9 +83,9 @@ impl Report {
     }
 }
 
-fn numbers_of(node: &Node) -> [(&'static str, u64); 18] {
+fn numbers_of(node: &Node) -> [(&'static str, u64); 19] {
     let counters = node.disk().counters();
-    let (moved, scrubbed) = node.background_work();
+    let (moved, scrubbed, purged) = node.background_work();
     [
         ("writes", counters.writes),
         ("bytes written", counters.bytes_written),
@@ -99,6 +99,7 @@ fn numbers_of(node: &Node) -> [(&'static str, u64); 18] {
         ("corrupt reads", counters.flipped_reads + counters.misdirected_reads),
         ("values moved by the cleaner", moved),
         ("bytes scrubbed", scrubbed),
+        ("keys purged out of order", purged),
         ("stalls", counters.stalls),
         ("crashes", counters.crashes),
         ("kills", counters.kills),

@@ -558,7 +558,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_unpurged_keys",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Keys of a large delete that this node has yet to purge. A write to one of them waits",
+        help: "Keys of a large delete that this node has yet to purge",
         read: |snapshot| from_report(snapshot, |report| report.unpurged_keys),
     },
     Metric {

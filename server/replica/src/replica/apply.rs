@@ -14,6 +14,7 @@ use crate::error::ReplicaError;
 use crate::input::{Answer, Outbox};
 use crate::members;
 use crate::snapshots::Installed;
+use crate::values::Loading;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Continues the replay of the entries that were in the log at startup.
@@ -84,13 +85,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             if index > self.raft.durable_index() && self.applier.needs_durability(state, payload) {
                 return Ok(false);
             }
-            if self.applier.purge_before(state, payload) {
-                return Ok(false);
-            }
             let Some(place) = self.engine.location(index.0) else { return Ok(false) };
             let loaded = self.values.loaded(&mut self.engine, state, index.0, payload);
             let loaded = loaded.map_err(|source| ReplicaError::Value { index: index.0, source })?;
-            let Some(loaded) = loaded else { return Ok(false) };
+            let loaded = match loaded {
+                Loading::Done(loaded) => loaded,
+                Loading::AwaitsDisk => return Ok(false),
+                Loading::AwaitsTurn => {
+                    self.applier.end_turn();
+                    return Ok(false);
+                }
+            };
             Notifier::before_apply(state, payload, &mut self.out);
             let source = EntrySource { payload, place, loaded: &loaded };
             if !self.applier.apply_commands(state, index, &source)? {

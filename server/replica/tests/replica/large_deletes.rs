@@ -1,12 +1,12 @@
 //! A large delete commits at once, and every node purges its keys between other work.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{Lifetime, Operation};
 use replica::{Answer, Input};
-use state::{Command, HISTORY_LEVEL, Origin, Outcome, encode_operations};
+use state::{Command, HISTORY_LEVEL, Origin, Outcome, SCALE_LEVEL, State, encode_operations};
+use znode::{AclEntry, Mode, Permissions, Scheme, Ticket, Write, Writer, encode_acl};
 
 use crate::cluster::Cluster;
 
@@ -90,19 +90,60 @@ fn node_rests_between_purge_steps_until_a_client_waits_for_the_purge() {
     assert_eq!(rests(&mut cluster), 0);
 }
 
-/// A read waits for the commit index that the followers know, so an early commit would block reads.
+/// Regression: a put into the deleted range, a second large delete and key expiry waited for the
+/// purge, and all later writes with them.
 #[test]
-fn put_that_waits_for_the_purge_is_announced_only_after_it_is_applied() {
+fn refill_second_delete_and_expiry_do_not_wait_for_the_purge() {
     let (mut cluster, leader) = after_delete();
-    let put = Command::Put { key: key(KEYS - 1).into(), value: Bytes::new() };
-    let request = cluster.propose(leader, Origin::NONE, &put);
-    cluster.advance(50);
-    let is_waiting = |cluster: &mut Cluster, id| {
-        let applied = cluster.node(id).state().read().applied_index();
-        cluster.node(id).raft().commit_index().0 > applied
+    let put = |at| Operation::put(key(KEYS - at), "");
+    let mut puts: Vec<_> = (1..=20).map(put).collect();
+    puts.push(Operation::put_for(Lifetime::Millis(1), "expiring", ""));
+    cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
+    let request = propose_delete(&mut cluster, leader, 0..KEYS);
+    let answer = cluster.answer(leader, request);
+    assert!(matches!(answer, Answer::Outcome(Outcome::Deleted { deleted: 20, .. })));
+    cluster.await_state(leader, |state| state.keys() == 0);
+    assert!((1..=3).all(|id| unpurged(&mut cluster, id) > KEYS / 2));
+    assert_eq!(cluster.read(leader, State::purged_out_of_order), 20);
+    cluster.run_until(|cluster| (1..=3).all(|id| unpurged(cluster, id) == 0).then_some(()));
+    cluster.assert_converges();
+}
+
+/// Regression: all writes waited until the last ephemeral znode of a session was deleted.
+#[test]
+fn close_of_a_session_with_many_znodes_is_answered_after_later_writes() {
+    let (mut cluster, leader) = Cluster::led();
+    let follower = leader % 3 + 1;
+    cluster.await_state(leader, |state| state.level() >= SCALE_LEVEL);
+    let mut execute = |command: znode::Command<'_, &[Write]>| {
+        let mut encoded = Vec::new();
+        command.encode(&mut encoded);
+        cluster.execute(leader, &Command::Tree { command: encoded.into() })
     };
-    assert!((1..=3).all(|id| is_waiting(&mut cluster, id) == (id == leader)));
-    assert!(matches!(cluster.answer(leader, request), Answer::Outcome(Outcome::Put { .. })));
+    execute(znode::Command::Open { password: 1, timeout_ms: 60_000, label: b"" });
+    // Deleting a znode also deletes the 1,500 entries of its ACL.
+    for sequence in 1..=13 {
+        let entry = |number| AclEntry {
+            permissions: Permissions::ALL,
+            scheme: Scheme::Sasl,
+            id: format!("{sequence}-{number}"),
+        };
+        let acl = encode_acl(&(0..1_500).map(entry).collect::<Vec<_>>()).unwrap();
+        let (path, mode) = (format!("/{sequence}").into(), Mode::Ephemeral);
+        let create = Write::Create { path, data: None, acl, mode, is_sequential: false };
+        let ticket = Ticket { session: 1, generation: 1, sequence };
+        let writer = Writer { ticket, identities: &[], is_anonymous: true };
+        execute(znode::Command::Write(writer, &[create]));
+    }
+    let expire = Command::SessionExpire { session: 1, generation: 1 };
+    let close = cluster.propose(leader, Origin::NONE, &expire);
+    let put = cluster.put(leader);
+    let Answer::Outcome(Outcome::Put { revision }) = cluster.answer(leader, put) else { panic!() };
+    let answer = cluster.answer(leader, close);
+    assert!(matches!(answer, Answer::Outcome(Outcome::SessionClosed { existed: true, .. })));
+    let end = |state: &State| (state.revision(), state.count_session_keys(1));
+    assert_eq!(cluster.read(leader, end), (revision + 2, 0));
+    cluster.await_state(follower, |state| state.sessions_count() == 0);
 }
 
 #[test]
@@ -113,25 +154,4 @@ fn node_that_restarts_during_the_purge_shows_none_of_the_keys() {
     cluster.restart(follower);
     cluster.assert_converges();
     assert_eq!(cluster.node(follower).state().read().keys(), 0);
-}
-
-/// Regression: each delete began in the step that ended the previous purge, so no checkpoint could
-/// start.
-#[test]
-fn state_can_be_checkpointed_between_consecutive_large_deletes() {
-    let (mut cluster, leader) = cluster();
-    for first in (0..KEYS).step_by(200) {
-        propose_delete(&mut cluster, leader, first..first + 200);
-        cluster.step();
-    }
-    let mut keys_when_settled = BTreeSet::new();
-    cluster.run_until(|cluster| {
-        let state = cluster.node(leader).state();
-        let state = state.read();
-        if state.unpurged() == 0 && !state.is_within_entry() {
-            keys_when_settled.insert(state.keys());
-        }
-        keys_when_settled.contains(&0).then_some(())
-    });
-    assert!([200, 400, 600].iter().all(|keys| keys_when_settled.contains(keys)));
 }

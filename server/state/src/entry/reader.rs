@@ -192,13 +192,13 @@ impl<'a> EntryReader<'a> {
         let now_ms = time_ms.max(time_of(payload));
         EntryReader::select(payload, removes).filter_map(move |decoded| {
             if decoded.command == CommandRef::Expire {
-                return Some(DeleteSet::expired(now_ms));
+                return Some(DeleteSet::Expired(now_ms));
             }
             if let CommandRef::DeleteRange { start, end } = decoded.command {
                 return Some(DeleteSet::Range(start, end));
             }
             if let CommandRef::Lease(LeaseCommand::Revoke { id }) = decoded.command {
-                return leases.session_of(id).map(DeleteSet::of_session);
+                return leases.session_of(id).map(DeleteSet::Session);
             }
             let (CommandRef::SessionClose { session }
             | CommandRef::SessionExpire { session, .. }
@@ -206,7 +206,7 @@ impl<'a> EntryReader<'a> {
             else {
                 return None;
             };
-            Some(DeleteSet::of_session(session))
+            Some(DeleteSet::Session(session))
         })
     }
 

@@ -26,8 +26,10 @@ pub fn apply(
     let place = node.log.put(&payload);
     let (mut out, mut last) = (Vec::new(), 0);
     loop {
-        let compared = node.state.values_to_load(&payload);
-        let loaded = compared.iter().map(|wanted| (wanted.location, node.log.read(wanted)));
+        let compared = node.state.values_to_compare(&payload);
+        let loaded = compared
+            .iter()
+            .map(|it| (it.request.location, it.prefix_of(node.log.read(&it.request))));
         let loaded: LoadedValues = loaded.collect();
         let source = EntrySource { payload: &payload, place, loaded: &loaded };
         let mut budget = ApplyBudget::new(1 + random.below(4));

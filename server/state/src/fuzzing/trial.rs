@@ -12,9 +12,11 @@ use super::generator::{Clients, Random};
 use super::harness::{Node, checkpoint, restore, snapshot, trim};
 use super::model::{Model, ModelLease};
 use crate::{
-    Applied, ChangeRef, CheckStatus, Claim, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order, Restorer,
-    RevisionError, SCALE_LEVEL, ViewProgress,
+    Applied, ChangeRef, CheckStatus, Claim, Command, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order,
+    Origin, Restorer, RevisionError, SCALE_LEVEL, ViewProgress,
 };
+
+pub mod overlapping_deletes;
 
 pub struct Trial {
     pub clients: Clients,
@@ -61,9 +63,13 @@ impl Trial {
             self.raise();
         }
         let commands = self.clients.entry(6);
+        self.apply(&commands)
+    }
+
+    fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
         self.model.time_ms = 1_001 + self.node.state.applied_index();
-        let expected = self.model.apply(&commands);
-        assert_eq!(self.node.apply(&commands), expected);
+        let expected = self.model.apply(commands);
+        assert_eq!(self.node.apply(commands), expected);
         assert_same(&self.node, &self.model);
         assert_same_leases(&self.node, &self.model);
         assert_same_past(&self.node, &self.model, &mut self.clients.random);
@@ -74,7 +80,7 @@ impl Trial {
             2 => self.replica = reopen(&self.node),
             _ => {
                 let Trial { replica, model, sizes, .. } = self;
-                assert_eq!(budgets::apply(replica, &commands, &model.steps, sizes), expected);
+                assert_eq!(budgets::apply(replica, commands, &model.steps, sizes), expected);
             }
         }
         self.check_unpurged();
@@ -109,6 +115,7 @@ impl Trial {
         assert_changes_replay(replica, model, sizes);
         assert_same_at_random_position(replica, &self.node, sizes);
         budgets::relocate_random_value(replica, sizes);
+        assert_ne!(replica.state.check(1 + sizes.below_usize(40)), CheckStatus::Rotten);
         replica.state.purge(sizes.below(3) / 2);
         replica.state.trim(sizes.below(20));
     }

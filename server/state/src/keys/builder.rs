@@ -80,7 +80,7 @@ impl KeysBuilder {
     pub(crate) fn finish(self) -> (Keys, u128) {
         let KeysBuilder { tree, totals, expiry_index, recent, .. } = self;
         let (tree, pass) = (tree.finish(), Pass::default());
-        (Keys { tree, totals, pass, expiry_index, deferred: None }, recent)
+        (Keys { tree, totals, pass, expiry_index, deferred: Vec::new() }, recent)
     }
 }
 

@@ -10,14 +10,14 @@ use znode::EntryResults;
 use znode::keys::KeyList;
 
 use super::execute::Hints;
-use super::purge::waits_for_purge;
+use super::purge::OUT_OF_ORDER_COST;
 use super::{State, tree};
 use mutant::Mutant;
 
 use crate::budget::{ApplyBudget, PartialEntry, Progress};
-use crate::command::Origin;
+use crate::command::{CommandRef, Origin};
 use crate::compare;
-use crate::compare::Ranges;
+use crate::compare::{ComparedValue, Ranges};
 use crate::entry::{DecodedCommand, EntryError, EntryReader, time_of};
 use crate::item::LoadedValues;
 use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
@@ -57,6 +57,11 @@ impl State {
     /// The caller must load them before applying the entry. Values written by the entry itself need
     /// no loading.
     pub fn values_to_load(&self, payload: &[u8]) -> Vec<ValueRequest> {
+        self.values_to_compare(payload).into_iter().map(|value| value.request).collect()
+    }
+
+    /// Like [`State::values_to_load`], with the prefix of each value that suffices for the entry.
+    pub fn values_to_compare(&self, payload: &[u8]) -> Vec<ComparedValue> {
         // Test whether the entry's first command has already been applied. Only that command may
         // compare the values of a range, so those values need no loading afterwards.
         let is_past_first =
@@ -67,14 +72,14 @@ impl State {
 
     /// Returns the values that a later entry will probably compare, for prefetching. Omits the
     /// values of conditions that compare a whole key range.
-    pub fn values_to_prefetch(&self, payload: &[u8]) -> Vec<ValueRequest> {
+    pub fn values_to_prefetch(&self, payload: &[u8]) -> Vec<ComparedValue> {
         compare::values_to_load(&self.store.keys, payload, Ranges::Without)
     }
 
     /// Returns true if the entry's range deletes, TTL expiries and session ends would delete more
     /// keys than the budget allows in one step of applying the entry. Inside transactions, only the
-    /// deletes without a key limit are counted. Also returns true if one of the entry's commands
-    /// would wait for the purge of an earlier delete.
+    /// deletes without a key limit are counted. Also returns true if an import would wait for the
+    /// purge of an earlier delete.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
         let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases)
             .chain(EntryReader::unlimited_deletes(payload));
@@ -83,23 +88,11 @@ impl State {
             0 => 0,
             keys_max => keys_max.min(self.expiring_keys(self.time_ms.max(time_of(payload)))),
         };
-        let waits =
-            |entry: EntryReader<'_>| entry.commands().any(|it| waits_for_purge(&self.store, &it));
+        let waits = |entry: EntryReader<'_>| {
+            entry.commands().any(|it| matches!(it.command, CommandRef::Import { .. }))
+        };
         !budget.covers(keys + expired)
             || !budget.covers(self.unpurged()) && EntryReader::open(payload).is_ok_and(waits)
-    }
-
-    /// Does one step of the purge if the next entry would have to wait for it, and spends `budget`.
-    /// Returns whether it did. The state then stays between two entries when the purge ends, so
-    /// that a checkpoint can start even if large deletes follow each other.
-    pub fn purge_before(&mut self, payload: &[u8], budget: &mut ApplyBudget) -> bool {
-        let waits =
-            self.unpurged() > 0 && !self.is_within_entry() && self.exceeds_budget(payload, budget);
-        if waits {
-            self.purge(budget.keys_max());
-            budget.spend(budget.keys_max());
-        }
-        waits
     }
 
     /// Applies one entry. `place` is the location of its payload in this node's log.
@@ -220,24 +213,6 @@ impl State {
         requests >= PREFETCH_REQUESTS_MIN && self.store.keys.len() >= PREFETCH_KEYS_MIN
     }
 
-    /// Does one step of the purge if `waits` holds. Returns `None` if it still holds afterwards.
-    #[inline]
-    pub(super) fn purge_while(
-        &mut self,
-        budget: &mut ApplyBudget,
-        waits: impl Fn(&State) -> bool,
-    ) -> Option<()> {
-        let must_wait = |state: &State| state.unpurged() > 0 && waits(state);
-        if !must_wait(self) {
-            return Some(());
-        }
-        // Ignore what is spent already, because planning a transaction may take a whole budget.
-        let keys = budget.keys_max().min(self.unpurged());
-        self.purge(keys);
-        budget.spend(keys);
-        (!must_wait(self)).then_some(())
-    }
-
     /// Checks that the cluster's feature level permits the entry's commands, then applies the
     /// entry's header: the cluster time and any new feature level.
     fn begin(
@@ -298,8 +273,10 @@ impl State {
                 session: if session == 0 { None } else { sessions.next() }.unwrap_or(Hint::NONE),
                 znode: znodes.next().unwrap_or(&ZnodeHints::NONE),
             };
+            let purged = self.store.purged_out_of_order;
             let outcome =
                 if budget.is_spent() { None } else { self.execute(decoded, hints, source, budget) };
+            budget.spend((self.store.purged_out_of_order - purged) * OUT_OF_ORDER_COST);
             let Some(outcome) = outcome else { return Some(position) };
             if let Outcome::Tree(_) = outcome {
                 self.tree_results.end_command(position);

@@ -7,12 +7,12 @@ use std::mem;
 use engine::tree::Hint;
 use protocol::ImportStep;
 
-use super::purge::waits_for_purge;
+use super::purge::make_room_to_defer;
 use super::{State, import, tree};
 use mutant::Mutant;
 
 use crate::authorizer::Authorizer;
-use crate::budget::{ApplyBudget, IncrementalDelete, Progress};
+use crate::budget::{ApplyBudget, DEFERRED_DELETE_COST, IncrementalDelete, Progress};
 use crate::command::{CommandRef, LockNames, Origin};
 use crate::counters::{ClockError, CounterBound, CounterSource, bump_counter};
 use crate::entry::DecodedCommand;
@@ -21,7 +21,7 @@ use crate::import::ImportMarker;
 use crate::item::NewValue;
 use crate::keys::DeleteSet;
 use crate::lease::{Lease, LeaseCommand, LeaseOutcome};
-use crate::level::FIRST_LEVEL;
+use crate::level::{FIRST_LEVEL, SCALE_LEVEL};
 use crate::lock::{Claim, EndReason, LockGrant, NotHolder};
 use crate::operation::Operations;
 use crate::outcome::{Applied, Outcome, RESOLVED};
@@ -30,6 +30,10 @@ use crate::session::{Admission, CachedResponse, Sessions};
 use crate::source::EntrySource;
 use crate::store::ZnodeHints;
 use crate::transaction::{self, Transaction};
+
+/// From `SCALE_LEVEL` on, one command that ends a ZooKeeper session deletes no further znode once
+/// it has made this many changes. The number is part of the state format.
+const SESSION_END_CHANGES_MAX: u64 = 8_192;
 
 /// Prefetched index positions of a command's keys and session.
 #[derive(Clone, Copy)]
@@ -49,7 +53,6 @@ impl State {
         source: &EntrySource<'_>,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        self.purge_while(budget, |state| waits_for_purge(&state.store, decoded))?;
         if decoded.command.is_deduplicated() {
             return self.execute_once(decoded, hints, source, budget);
         }
@@ -60,12 +63,15 @@ impl State {
         }
         let meta = self.meta(decoded);
         let outcome = match decoded.command {
-            CommandRef::Compact { revision, by_leader } => self.compact(revision, by_leader),
+            CommandRef::Compact { revision, by_leader } => {
+                self.compact(revision, by_leader, budget)?
+            }
             CommandRef::HideHistory { revision } => self.hide_history(revision),
             CommandRef::Expire => self.expire(u64::MAX, meta, budget)?,
             CommandRef::ExpireBatch { keys_max } => self.expire(keys_max, meta, budget)?,
             CommandRef::JumpAhead { number } => self.bump_if_empty(number),
             CommandRef::Import { import, sequence, step, .. } => {
+                self.purge_all(budget)?;
                 self.import(ImportMarker { import, sequence }, step, decoded, source, budget)
             }
             CommandRef::KeepPlace { reader, revision } => {
@@ -245,7 +251,8 @@ impl State {
         meta: RevisionMeta,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        let expired = DeleteSet::expired(self.time_ms);
+        self.purge_for_expiry(keys_max, budget)?;
+        let expired = DeleteSet::Expired(self.time_ms);
         let deleted = self.remove_first(expired, keys_max, meta, budget)?;
         let grants = self.locks.end_delays(self.time_ms);
         self.grant_all(grants);
@@ -276,16 +283,17 @@ impl State {
             None if budget.covers(self.store.keys.count_delete_set(delete_set).min(keys_max)) => {
                 let mut edit = self.store.edit(meta);
                 let deleted = edit.delete_first(delete_set, keys_max);
+                budget.spend(edit.changes());
                 edit.finish();
-                budget.spend(deleted);
                 return Some(deleted);
             }
-            None if self.unpurged() > 0 => {
-                self.purge_while(budget, |_| true)?;
-                return self.remove_first(delete_set, keys_max, meta, budget);
-            }
             None if keys_max == u64::MAX && self.store.can_defer(delete_set) => {
-                return Some(self.store.defer_delete(delete_set, meta));
+                make_room_to_defer(&mut self.store, budget)?;
+                let mut edit = self.store.edit(meta);
+                let deleted = edit.defer_delete(delete_set);
+                edit.finish();
+                budget.spend(DEFERRED_DELETE_COST);
+                return Some(deleted);
             }
             None => Box::new(IncrementalDelete::of(&self.store)),
         };
@@ -324,20 +332,8 @@ impl State {
                 Ok(plan) if plan.fits(budget) => {
                     return Some(transaction.execute(self.store.edit(meta), plan, budget));
                 }
-                Ok(_) if self.unpurged() > 0 => {
-                    self.purge_while(budget, |_| true)?;
-                    return self.transact((operations, hint), meta, source, budget);
-                }
                 Ok(plan) => {
-                    let deferred = transaction.sole_delete().filter(|it| self.store.can_defer(*it));
-                    if let Some(keys) = deferred {
-                        return Some(transaction.defer(
-                            &mut self.store,
-                            (keys, meta),
-                            plan,
-                            budget,
-                        ));
-                    }
+                    make_room_to_defer(&mut self.store, budget)?;
                     (plan, Box::new(IncrementalDelete::of(&self.store)))
                 }
             },
@@ -359,14 +355,24 @@ impl State {
         }
     }
 
-    fn compact(&mut self, revision: u64, by_leader: bool) -> Outcome {
+    /// Compacts the history. Returns `None` if the budget ran out before the last ended lease was
+    /// forgotten.
+    fn compact(
+        &mut self,
+        revision: u64,
+        by_leader: bool,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
         let newest = self.store.revision;
         if revision > newest + u64::from(by_leader) {
-            return Outcome::RevisionAhead { revision: newest };
+            return Some(Outcome::RevisionAhead { revision: newest });
         }
-        let oldest = self.store.history.as_mut().map(|history| history.compact(revision, newest));
-        self.forget_ended_leases();
-        Outcome::Compacted { revision: oldest.unwrap_or(newest) }
+        let Some(history) = &mut self.store.history else {
+            return Some(Outcome::Compacted { revision: newest });
+        };
+        let oldest = history.compact(revision, newest);
+        self.sessions.leases.forget_ended_before(history.kept_from(), budget)?;
+        Some(Outcome::Compacted { revision: oldest })
     }
 
     /// Hides the history below `revision` from etcd clients. Fails if `revision` is in the future,
@@ -445,7 +451,7 @@ impl State {
     }
 
     /// Ends a session: deletes its ephemeral keys in one revision, withdraws its queued acquires
-    /// and releases its locks.
+    /// and releases its locks. A ZooKeeper session with many znodes takes several commands.
     fn end_session(
         &mut self,
         session: u64,
@@ -453,9 +459,20 @@ impl State {
         meta: RevisionMeta,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        let existed = self.sessions.view(session).is_some();
+        let (view, keys) = (self.sessions.view(session), DeleteSet::Session(session));
+        let existed = view.is_some();
+        if view.is_some_and(|view| view.is_zookeeper()) && self.level >= SCALE_LEVEL {
+            let mut edit = self.store.edit(meta);
+            edit.delete_until(keys, SESSION_END_CHANGES_MAX);
+            budget.spend(edit.changes());
+            edit.finish();
+            if self.store.keys.count_delete_set(keys) > 0 {
+                let generation = self.sessions.begin_closing(session);
+                return Some(Outcome::SessionClosing { session, generation });
+            }
+        }
         if existed {
-            self.remove(DeleteSet::of_session(session), meta, budget)?;
+            self.remove(keys, meta, budget)?;
             self.sessions.end(session);
             let ended = self.locks.end_session(session, end, self.lock_ms());
             budget.spend((ended.withdrawn.len() + ended.grants.len()) as u64);
@@ -487,7 +504,7 @@ impl State {
             }
         };
         let Some(session) = ending else { return Some(LeaseOutcome::NotFound) };
-        self.remove(DeleteSet::of_session(session), meta, budget)?;
+        self.remove(DeleteSet::Session(session), meta, budget)?;
         self.sessions.leases.end(session, self.store.revision);
         self.forget_ended_leases();
         Some(LeaseOutcome::Ended { session, revision: self.store.revision })
@@ -509,7 +526,9 @@ impl State {
     /// Forgets the ended leases to which the retained history no longer refers.
     fn forget_ended_leases(&mut self) {
         if let Some(history) = &self.store.history {
-            self.sessions.leases.forget_ended_before(history.kept_from());
+            self.sessions
+                .leases
+                .forget_ended_before(history.kept_from(), &mut { ApplyBudget::ALL });
         }
     }
 
@@ -557,7 +576,7 @@ impl State {
     }
 
     fn restart_counters(&mut self, first: u64) {
-        self.purge(u64::MAX);
+        self.store.purge(u64::MAX);
         for number in self.counters() {
             *number = first;
         }

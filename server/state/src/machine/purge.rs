@@ -1,62 +1,66 @@
-//! Decides which commands must wait for the purge of a [deferred delete](crate::deferred_delete).
+//! The work that a command must do for the purge of [deferred deletes](crate::deferred_delete)
+//! before it can run.
 //!
-//! | Command, or operation in any branch of a transaction | Waits | Reason |
+//! | Command | Purges first | Reason |
 //! | --- | --- | --- |
-//! | Put | Until the purge has passed its key | The history records the delete first |
-//! | Range delete or condition | Until the range has no key of an ended session | It would skip them one by one |
-//! | Key expiry | Until the purge ends | It would skip hidden keys one by one |
-//! | Import, or another large delete | Until the purge ends | A store defers only one delete |
+//! | Put | Its own key | The history records the delete first |
+//! | Batch of key expiry | The deleted keys that expired before its last key | It would skip them one by one |
+//! | Large delete, if no more can be deferred | The smallest deferred delete | Lookups check every deferred delete |
+//! | Import, or key expiry that exceeds the budget | All keys | An import bypasses the history |
 //!
-//! The size of a session's end includes its keys that a range delete has hidden. A waiting command
-//! does the purge itself, within the budget of its step.
+//! A command purges within the budget of its step, and later commands wait meanwhile. The leader
+//! therefore [proposes no expiry](State::expiry_waits) that would purge many keys.
 
-use protocol::Condition;
-
-use crate::command::CommandRef;
-use crate::entry::DecodedCommand;
-use crate::operation::Operation;
+use super::State;
+use crate::budget::ApplyBudget;
 use crate::store::Store;
-use crate::transaction::sequential_key;
 
-/// Returns whether the command must wait for the purge. The wait of another large delete is decided
-/// during its execution, when its size is known.
-pub(super) fn waits_for_purge(store: &Store, decoded: &DecodedCommand<'_>) -> bool {
-    let (keys, command) = (&store.keys, decoded.command);
-    if let Some((key, value)) = command.change() {
-        return value.is_some() && keys.blocks_write(key);
+/// The cost of purging a key out of order, in visited keys. It includes the allocation of the
+/// change list's chunk around the key's position.
+pub(super) const OUT_OF_ORDER_COST: u64 = 4;
+
+impl State {
+    /// Returns whether deleting up to `keys_max` keys whose TTL has passed at the cluster time `ms`
+    /// would first have to purge more keys than `budget` allows in one step.
+    pub fn expiry_waits(&self, ms: u64, keys_max: u64, budget: &ApplyBudget) -> bool {
+        if keys_max == u64::MAX {
+            return !budget.covers(self.unpurged());
+        }
+        let deleted = self.store.keys.deleted_before_expired(ms, keys_max, budget.keys_max());
+        deleted.len() == budget.keys_max()
     }
-    if let CommandRef::DeleteRange { start, end } = command {
-        return keys.slows_scan(start, end);
+
+    /// Does one step of the purge. Returns `None` unless the purge has ended.
+    pub(super) fn purge_all(&mut self, budget: &mut ApplyBudget) -> Option<()> {
+        let keys = budget.keys_max().min(self.unpurged());
+        self.store.purge(keys);
+        budget.spend(keys);
+        (self.unpurged() == 0).then_some(())
     }
-    if let CommandRef::Tree { .. } = command {
-        // A range delete from before the tree existed may cover the tree's keys.
-        return keys.blocks_write(znode::keys::PREFIX);
+
+    /// Purges the deleted keys that an expiry of up to `keys_max` keys would skip. Returns `None`
+    /// if that needs another step.
+    pub(super) fn purge_for_expiry(
+        &mut self,
+        keys_max: u64,
+        budget: &mut ApplyBudget,
+    ) -> Option<()> {
+        if !budget.covers(keys_max.min(self.expiring_keys(self.time_ms))) {
+            return self.purge_all(budget);
+        }
+        let deleted_max = budget.keys_max();
+        let deleted = self.store.keys.deleted_before_expired(self.time_ms, keys_max, deleted_max);
+        deleted.iter().for_each(|(_, key)| self.store.purge_key(key));
+        budget.spend(deleted.len());
+        (deleted.len() < deleted_max).then_some(())
     }
-    matches!(
-        command,
-        CommandRef::Import { .. } | CommandRef::Expire | CommandRef::ExpireBatch { .. }
-    ) || decoded.operations().walk().any(|located| blocks(store, located.operation))
 }
 
-fn blocks(store: &Store, operation: Operation<'_>) -> bool {
-    let keys = &store.keys;
-    match operation {
-        Operation::Put { key, .. }
-        | Operation::PutWithLease { key, .. }
-        | Operation::Add { key, .. }
-        | Operation::Advance { key, .. } => keys.blocks_write(key),
-        Operation::PutSequential { prefix, .. } => {
-            keys.blocks_write(&sequential_key(prefix, store.revision + 1))
-        }
-        Operation::Delete { start, end }
-        | Operation::DeleteUnlimited { start, end }
-        | Operation::LeaseCondition { start, end, .. } => keys.slows_scan(start, end),
-        Operation::Condition(condition) | Operation::Require { condition, .. } => match condition {
-            Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
-                keys.slows_scan(start, end)
-            }
-            Condition::Value { .. } | Condition::Holds { .. } => false,
-        },
-        Operation::If { .. } | Operation::CheckRead { .. } => false,
+/// Makes room for another deferred delete. Returns `None` if that needs another step.
+pub(super) fn make_room_to_defer(store: &mut Store, budget: &mut ApplyBudget) -> Option<()> {
+    if !store.keys.has_room_to_defer() {
+        // Ignore what is spent already, because planning a transaction may take a whole budget.
+        budget.spend(store.purge_smallest(budget.keys_max()));
     }
+    store.keys.has_room_to_defer().then_some(())
 }

@@ -67,10 +67,9 @@ impl State {
                 decode_quota(&key.bytes(), item.to_ref().to_tree_entry().value)
             });
             let quotas = quotas.collect();
-            keys.quota_usage_mut().0.define(quotas, version);
+            keys.quota_usage_mut().define(quotas, version);
         }
-        let (usage, tree) = keys.quota_usage_mut();
-        usage.count(tree, keys_max);
+        keys.count_quota_usage(keys_max);
         is_stale
     }
 

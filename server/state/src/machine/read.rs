@@ -6,12 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::tree::{CompactKey, Hint};
 use engine::{Location, ValueRequest};
-use protocol::{ChangePosition, Condition, Expiry};
+use protocol::{ChangePosition, Expiry};
 
 use super::State;
+use crate::authorizer::first_denied_key;
 use crate::budget::ApplyBudget;
 use crate::change_reader::{ChangeRef, ChangeSlice};
-use crate::compare::{Ranges, add_values_to_load};
+use crate::compare::{Ranges, add_values_to_load, merge_duplicates};
 use crate::history::{History, HistoryExtent, RevisionMeta};
 use crate::import::ImportMarker;
 use crate::item::{Item, ItemRef, LoadedValues};
@@ -21,7 +22,7 @@ use crate::lock::{Lock, LockView};
 use crate::metadata::Metadata;
 use crate::operation::Operations;
 use crate::outcome::Outcome;
-use crate::rbac::AccessControl;
+use crate::rbac::{AccessControl, UserPermissions, Verb};
 use crate::session::SessionView;
 use crate::snapshot::records::HEADER_BYTES_MIN;
 use crate::source::EntrySource;
@@ -60,6 +61,16 @@ impl State {
     /// Returns the number of keys.
     pub fn keys(&self) -> usize {
         to_usize(self.store.keys.len())
+    }
+
+    /// Returns a copy-on-write state that has only the revision, the current keys and the leases by
+    /// session number, in constant time. A long read uses it after releasing the state lock.
+    #[must_use]
+    pub fn freeze_keys(&self) -> State {
+        let mut frozen = State::new();
+        (frozen.store.revision, frozen.store.keys) = (self.store.revision, self.store.keys.clone());
+        frozen.sessions.leases.table = self.sessions.leases.table.clone();
+        frozen
     }
 
     /// Returns the current item of a key.
@@ -199,8 +210,8 @@ impl State {
     /// work to `budget`. `load` supplies the compared values that are not inline. Permissions are
     /// not checked.
     ///
-    /// Returns `None` if only the log can decide: `load` lacks a value, the feature level is too
-    /// low, or a condition must wait for the purge of a deferred delete.
+    /// Returns `None` if only the log can decide: `load` lacks a value, or the feature level is too
+    /// low.
     ///
     /// Requires: `operations` are [encoded](crate::encode_operations), valid and without writes.
     pub fn evaluate(
@@ -211,21 +222,16 @@ impl State {
     ) -> Option<Outcome> {
         let (operations, keys) = (Operations::new(operations, 0), &self.store.keys);
         budget.spend(operations.walk().count() as u64);
-        let is_slow = |condition| match condition {
-            Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
-                keys.slows_scan(start, end)
-            }
-            Condition::Value { .. } | Condition::Holds { .. } => false,
-        };
-        if operations.level() > self.level || operations.conditions().any(is_slow) {
+        if operations.level() > self.level {
             return None;
         }
-        let (mut requests, mut loaded) = (Vec::new(), LoadedValues::new());
-        add_values_to_load(keys, || operations.value_conditions(), Ranges::With, &mut requests);
+        let (mut values, mut loaded) = (Vec::new(), LoadedValues::new());
+        add_values_to_load(keys, || operations.value_conditions(), Ranges::With, &mut values);
+        merge_duplicates(&mut values);
         // Copying 1 KiB of a value takes about as long as visiting a key.
-        budget.spend(requests.iter().map(|it| 1 + u64::from(it.value_bytes >> 10)).sum());
-        for request in &requests {
-            loaded.insert(request.location, load(request)?);
+        budget.spend(values.iter().map(|it| 1 + u64::from(it.request.value_bytes >> 10)).sum());
+        for value in &values {
+            loaded.insert(value.request.location, value.prefix_of(load(&value.request)?));
         }
         let source = &EntrySource { payload: &[], place: Location::new(0, 0), loaded: &loaded };
         let (locks, sessions, hint) = (&self.locks, &self.sessions, Hint::NONE);
@@ -263,7 +269,7 @@ impl State {
     /// Counts the keys whose TTL ends at or before the cluster time `ms`, without visiting them.
     /// The count includes [unpurged](State::unpurged) keys.
     pub fn expiring_keys(&self, ms: u64) -> u64 {
-        self.store.keys.count_delete_set(DeleteSet::expired(ms))
+        self.store.keys.count_delete_set(DeleteSet::Expired(ms))
     }
 
     /// Iterates over the live sessions in ID order as (ID, generation, TTL in milliseconds).
@@ -281,7 +287,7 @@ impl State {
         to_usize(self.sessions.table.len())
     }
 
-    /// Returns the live session with this ID.
+    /// Returns the session with this ID, which may be [closing](SessionView::is_closing).
     pub fn session(&self, session: u64) -> Option<SessionView<'_>> {
         self.sessions.view(session)
     }
@@ -318,6 +324,11 @@ impl State {
         self.sessions.leases.from(session)
     }
 
+    /// Returns the number of leases that [`State::leases_from`] yields from 0 on.
+    pub fn retained_leases_count(&self) -> u64 {
+        self.sessions.leases.table.len()
+    }
+
     /// Returns the number of live leases.
     pub fn leases_count(&self) -> usize {
         self.sessions.leases.live_count()
@@ -325,7 +336,32 @@ impl State {
 
     /// Iterates over the keys of the lease or other session with this number, in key order.
     pub fn lease_keys(&self, session: u64) -> impl Iterator<Item = &[u8]> {
-        self.store.keys.of_session(session)
+        self.session_keys(session, (b"", None))
+    }
+
+    /// Like [`State::lease_keys`], for the keys in a range.
+    pub fn session_keys<'a>(
+        &'a self,
+        session: u64,
+        range: (&[u8], Option<&[u8]>),
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.store.keys.of_session(session, range)
+    }
+
+    /// Counts the keys of a lease or other session without visiting them.
+    pub fn count_session_keys(&self, session: u64) -> u64 {
+        self.store.keys.count_delete_set(DeleteSet::Session(session))
+    }
+
+    /// Returns the first key of a lease to which a user may not apply `verb`. The cost depends on
+    /// the user's grants, not on the number of keys.
+    pub fn first_denied_key(
+        &self,
+        session: u64,
+        permissions: &UserPermissions,
+        verb: Verb,
+    ) -> Option<&[u8]> {
+        first_denied_key(&self.store.keys, session, permissions, verb)
     }
 
     /// Iterates over the locks from the name `start` on, with their holders and waiters.

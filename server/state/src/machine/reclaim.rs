@@ -68,8 +68,7 @@ impl State {
         self.store.trim(changes_max);
     }
 
-    /// Returns the number of keys that a large delete has hidden, and that [`State::purge`] has not
-    /// yet moved to the history.
+    /// Returns the number of keys of large deletes that [`State::purge`] has not yet passed.
     pub fn unpurged(&self) -> u64 {
         self.store.keys.unpurged_count()
     }
@@ -77,7 +76,15 @@ impl State {
     /// Moves up to `keys_max` deleted keys from the index to the history. Neither reads nor the
     /// state hash depend on how many have been moved.
     pub fn purge(&mut self, keys_max: u64) {
-        self.store.purge(keys_max);
+        // The clone of a paused delete will replace the store, and would undo the purge.
+        if self.incremental_delete.is_none() {
+            self.store.purge(keys_max);
+        }
+    }
+
+    /// Returns how many keys this state has purged out of order, for commands that needed them.
+    pub fn purged_out_of_order(&self) -> u64 {
+        self.store.purged_out_of_order
     }
 
     /// Takes the old key-value store that is left over after a large delete, so that the caller can

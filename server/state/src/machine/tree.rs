@@ -14,6 +14,9 @@ use crate::rbac::Record;
 use crate::session::Sessions;
 use crate::store::{Store, TreeEdit, ZnodeHints};
 
+/// The number of ACL entries that can be checked in the time of deleting one key.
+const ACL_ENTRIES_PER_KEY: u64 = 16;
+
 /// Executes a command that is at `place` in this node's log.
 pub(super) fn execute(
     (store, sessions, results): (&mut Store, &mut Sessions, &mut EntryResults),
@@ -40,6 +43,7 @@ pub(super) fn execute(
         let (revision, mut edit) = (store.revision, store.edit(meta));
         let mut tree = TreeEdit::new(&mut edit, place, hints);
         let result = znode::execute(&mut tree, sender, operations, results);
+        budget.spend(tree.scanned() / ACL_ENTRIES_PER_KEY);
         // One operation changes about two keys, and costs little more than a put.
         budget.spend(edit.changes().saturating_sub(2));
         Outcome::Tree(match result {

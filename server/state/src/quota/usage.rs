@@ -13,7 +13,8 @@ use std::sync::Arc;
 use protocol::{Quota, QuotaStatus};
 
 use super::{Amount, Table};
-use crate::item::{Item, ItemTree};
+use crate::item::Item;
+use crate::layer::KeyEntry;
 
 /// The quotas of a state and their usage.
 #[derive(Clone, Default)]
@@ -143,18 +144,23 @@ impl QuotaUsage {
         self.version = Some(version);
     }
 
-    /// Continues the incomplete counts, and visits at most `keys_max` keys.
-    pub(crate) fn count(&mut self, tree: &ItemTree, mut keys_max: u64) {
+    /// Continues the incomplete counts, and visits at most `keys_max` keys. `stored` iterates over
+    /// the stored items in a range.
+    pub(crate) fn count<'a, I: Iterator<Item = KeyEntry<'a>>>(
+        &mut self,
+        stored: impl Fn(&[u8], &[u8]) -> I,
+        mut keys_max: u64,
+    ) {
         let definitions = self.table.iter().flat_map(|table| &table.definitions);
         for (definition, counter) in definitions.zip(&mut self.counters) {
             let Some(next) = counter.uncounted_from.take() else { continue };
             for range in definition.ranges.iter().filter(|range| next < range.end) {
-                for (key, item) in tree.range((&range.start).max(&next), Some(&range.end)) {
+                for (key, item) in stored((&range.start).max(&next), &range.end) {
                     if keys_max == 0 {
                         counter.uncounted_from = Some(key.to_vec());
                         return;
                     }
-                    counter.used = counter.used + Amount::of_item(&key.bytes(), Some(item));
+                    counter.used = counter.used + Amount::of_item(&key.bytes(), item);
                     keys_max -= 1;
                 }
             }

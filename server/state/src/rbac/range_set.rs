@@ -56,6 +56,11 @@ impl RangeSet {
         })
     }
 
+    /// Returns the end of the bounded range that contains `name`.
+    pub(super) fn end_of(&self, name: &[u8]) -> Option<&[u8]> {
+        self.from(name)?.end.as_deref().filter(|end| name < *end)
+    }
+
     /// Returns the last range that starts at or before `name`.
     fn from(&self, name: &[u8]) -> Option<&Span> {
         let after = self.0.partition_point(|span| *span.start <= *name);

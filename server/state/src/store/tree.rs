@@ -1,7 +1,7 @@
 //! Lets the `znode` crate edit the keys of the tree. These keys are reserved, but hold no users or
 //! roles, so changing them leaves the access control table valid.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::mem;
 
 use engine::Location;
@@ -24,6 +24,8 @@ pub(crate) struct TreeEdit<'a, 'e> {
     /// The location of the encoded `znode::Command` in this node's log.
     place: Location,
     hints: RefCell<ZnodeHints>,
+    /// The number of keys that scans have visited, which are the entries of ACLs.
+    scanned: Cell<u64>,
 }
 
 /// The probable index positions of the keys that an operation uses. A prefetch or a lookup finds
@@ -57,7 +59,11 @@ impl ZnodeHints {
 
 impl<'a, 'e> TreeEdit<'a, 'e> {
     pub(crate) fn new(edit: &'a mut Edit<'e>, place: Location, hints: ZnodeHints) -> Self {
-        TreeEdit { edit, place, hints: RefCell::new(hints) }
+        TreeEdit { edit, place, hints: RefCell::new(hints), scanned: Cell::new(0) }
+    }
+
+    pub(crate) fn scanned(&self) -> u64 {
+        self.scanned.get()
     }
 
     /// Creates the tree unless it exists. Returns `false` if other keys occupy its range.
@@ -92,7 +98,10 @@ impl Tree for TreeEdit<'_, '_> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8]) -> bool) {
-        self.edit.keys().range(start, Some(end)).all(|(key, _)| visit(&key.bytes()));
+        self.edit.keys().range(start, Some(end)).all(|(key, _)| {
+            self.scanned.set(self.scanned.get() + 1);
+            visit(&key.bytes())
+        });
     }
 }
 

@@ -1,14 +1,19 @@
 //! Deletes that exceed the budget of one step: deferred ones, and those applied to a clone.
 
 use protocol::{ChangePosition, Lifetime};
+use state::fuzzing::generator::Random;
 use state::fuzzing::harness::*;
+use state::fuzzing::trial::overlapping_deletes;
 use state::{
-    ApplyBudget, Command, EntrySource, HISTORY_LEVEL, LEASE_LEVEL, LoadedValues, Operation, Order,
-    Origin, Outcome, Progress, State, encode_operations,
+    ApplyBudget, Command, EXPIRY_BATCH_LEVEL, EntrySource, HISTORY_LEVEL, LEASE_LEVEL,
+    LoadedValues, Operation, Order, Origin, Outcome, Progress, SCALE_LEVEL, State,
+    encode_operations,
 };
+use znode::{Mode, Ticket, Write};
 
 use crate::kv_operations::transaction;
 use crate::shorthands::node_at;
+use crate::tree::{open_session, tree_command, write_as};
 
 const STEP_KEYS: u64 = 30;
 
@@ -103,41 +108,102 @@ fn other_writes_do_not_wait_for_the_purge() {
     assert_eq!(node.state.unpurged(), 400);
 }
 
+/// Regression: a put into a deleted range, and all later writes, waited until the purge had passed
+/// its key.
 #[test]
-fn put_waits_until_the_purge_has_passed_its_key() {
+fn put_into_a_deleted_range_purges_only_its_own_key() {
     let mut node = filled(Some(HISTORY_LEVEL), 500);
-    let commands = [delete_from("100"), put("199", "new"), put("150", "new")];
-    assert_eq!(steps_of(&mut node, commands), [1, 4, 1]);
-    assert_eq!(node.state.unpurged(), 400 - 4 * STEP_KEYS);
+    let commands =
+        [delete_from("100"), put("499", "new"), put("150", "new"), put("150x", ""), put("050", "")];
+    assert_eq!(steps_of(&mut node, commands), [1; 5]);
+    assert_eq!((node.state.unpurged(), node.state.purged_out_of_order()), (400, 2));
 }
 
 #[test]
-fn second_large_delete_waits_for_the_first_purge() {
+fn large_deletes_overlap_until_their_number_reaches_the_limit() {
     let mut node = filled(Some(HISTORY_LEVEL), 500);
-    assert_eq!(steps_of(&mut node, [delete_from("400"), delete_from("100")]), [1, 4]);
-    assert_eq!(node.state.unpurged(), 300);
+    let deletes = ["400", "300", "260", "150"].map(delete_from);
+    assert_eq!(steps_of(&mut node, deletes), [1; 4]);
+    assert_eq!(node.state.unpurged(), 350);
+    if cfg!(debug_assertions) {
+        assert_eq!(steps_of(&mut node, [delete_from("050")]), [2]);
+        assert_eq!(node.state.unpurged(), 350 - 40 + 100, "only the smallest delete is purged");
+    }
 }
 
 #[test]
-fn transaction_defers_its_delete_only_without_other_writes() {
+fn transaction_defers_its_deletes_among_other_writes() {
     let delete = |start| Operation::DeleteUnlimited { start, end: None };
-    let node = filled(Some(LEASE_LEVEL), 500);
-    assert_eq!(steps_of(&mut node.clone(), [transaction(&[delete(b"100")])]), [1]);
-    assert_eq!(steps_of(&mut node.clone(), [transaction(&[delete(b"499"), delete(b"100")])]), [14]);
+    let put = |lease, number| Operation::PutWithLease {
+        key: b"300",
+        value: Some(b"new"),
+        lease: Some(lease),
+        number,
+    };
+    let mut node = filled(Some(LEASE_LEVEL), 500);
+    let failing = transaction(&[delete(b"100"), put(7, 1)]);
+    assert_eq!((steps_of(&mut node, [failing]), node.state.keys()), ([1], 500));
+    let operations = [put(0, 0), delete(b"499"), delete(b"200"), put(0, 3), delete(b"100")];
+    assert_eq!(steps_of(&mut node, [transaction(&operations)]), [1]);
+    assert_eq!((node.state.keys(), node.state.unpurged()), (100, 400));
 }
 
-/// Regression: a scan or a delete skipped all hidden keys of a session in one step.
+fn put_all(life: Lifetime, numbers: impl Iterator<Item = u32>) -> Command {
+    let put = |at| protocol::Operation::put_for(life, format!("{at:03}"), "");
+    Command::Transaction { operations: encode_operations(&numbers.map(put).collect::<Vec<_>>()) }
+}
+
+/// Regression: a scan skipped all hidden keys of a session in one step, and a range delete waited
+/// for their purge.
 #[test]
-fn hidden_keys_of_a_session_count_as_work() {
+fn range_delete_does_not_wait_for_the_keys_of_an_ended_session() {
+    let mut node = filled(Some(HISTORY_LEVEL), 400);
+    let session = node.open(1);
+    node.outcome(Origin::NONE, put_all(Lifetime::Session(session), (0..400).filter(|n| n % 8 > 0)));
+    assert_eq!(steps_of(&mut node, [Command::SessionClose { session }]), [1]);
+    let range = (&b"001"[..], Some(&b"008"[..]));
+    let scan = node.state.scan_at(range, Order::Ascending, node.state.revision().into());
+    assert!(scan.map(|it| (it.item, it.cost)).eq(vec![(None, 1); 7]));
+    let commands = [delete_from("390"), delete_from("050"), put("399", ""), put("200", "")];
+    assert_eq!(steps_of(&mut node, commands), [1; 4]);
+    assert_eq!((node.state.keys(), node.state.purged_out_of_order()), (9, 2));
+}
+
+#[test]
+fn end_of_a_session_does_not_wait_for_a_range_delete_of_its_keys() {
     let mut node = node_at(HISTORY_LEVEL);
     let session = node.open(1);
-    let put = |at| protocol::Operation::put_for(Lifetime::Session(session), format!("{at:03}"), "");
-    let operations = encode_operations(&(0..300).map(put).collect::<Vec<_>>());
-    node.outcome(Origin::NONE, Command::Transaction { operations });
-    assert_eq!(steps_of(&mut node, [Command::SessionClose { session }]), [1]);
-    let scan = node.state.scan_at((b"", None), Order::Ascending, node.state.revision().into());
-    assert!(scan.map(|it| (it.item, it.cost)).eq(vec![(None, 1); 300]));
-    assert_eq!(steps_of(&mut node, [delete_from("300"), delete_from("100")]), [1, 10]);
+    let life = Lifetime::Session(session);
+    node.outcome(Origin::NONE, put_all(life, 0..400));
+    let commands = [delete_from("100"), put_all(life, 350..355), Command::SessionClose { session }];
+    assert_eq!(steps_of(&mut node, commands), [1; 3]);
+    assert_eq!((node.state.keys(), node.state.unpurged()), (0, 300 + 105));
+}
+
+#[test]
+fn expiry_purges_only_the_deleted_keys_that_it_would_skip() {
+    let mut node = node_at(EXPIRY_BATCH_LEVEL);
+    node.outcome(Origin::NONE, put_all(Lifetime::Millis(1), 95..105));
+    node.outcome(Origin::NONE, put_all(Lifetime::Millis(2), 0..10));
+    node.outcome(Origin::NONE, put_all(Lifetime::Millis(60_000), 200..500));
+    assert_eq!(steps_of(&mut node, [delete_from("100")]), [1]);
+    let budget = ApplyBudget::new(STEP_KEYS);
+    assert!(!node.state.expiry_waits(2_000, 12, &budget));
+    assert!(node.state.expiry_waits(100_000, 16, &budget));
+    assert_eq!(steps_of(&mut node, [Command::ExpireBatch { keys_max: 12 }]), [1]);
+    assert_eq!((node.state.keys(), node.state.purged_out_of_order()), (3, 5));
+}
+
+#[test]
+fn random_overlapping_deletes_match_direct_deletes_at_any_purge_pace() {
+    let (mut out_of_order, mut overlapping) = (0, 0);
+    for seed in 0..12 {
+        eprintln!("seed {seed}");
+        let coverage = overlapping_deletes::run(&mut Random::new(seed), 70);
+        out_of_order += coverage.purged_out_of_order;
+        overlapping += coverage.deferred_during_a_purge;
+    }
+    assert!(out_of_order > 300 && overlapping > 30, "{out_of_order} {overlapping}");
 }
 
 /// An item stores the position of its change within the revision modulo 65,536.
@@ -167,9 +233,51 @@ fn partially_visible_delete_mutant_is_caught() {
 
 /// Regression test: the first ZooKeeper session created the tree inside the range being purged.
 #[test]
-fn tree_is_created_only_after_the_purge_of_its_range() {
+fn tree_can_be_created_in_a_deleted_range() {
     let mut node = filled(Some(state::TREE_LEVEL), 500);
-    let steps = steps_of(&mut node, [delete_from("100"), crate::tree::open_session(1)]);
-    assert!(steps[0] == 1 && steps[1] > 1, "{steps:?}");
-    assert!(node.state.unpurged() == 0 && node.state.get(znode::keys::ROOT).is_some());
+    assert_eq!(steps_of(&mut node, [delete_from("100"), open_session(1)]), [1, 1]);
+    assert!(node.state.get(znode::keys::ROOT).is_some());
+}
+
+/// Returns a node at `level` whose session 1 owns 4,200 znodes, each of which takes two changes to
+/// delete.
+fn owner_of_many_znodes(level: u16) -> Node {
+    let mut node = node_at(level);
+    node.outcome(Origin::NONE, open_session(1));
+    let create = |number| Write::Create {
+        path: format!("/{number}").into(),
+        data: None,
+        acl: bytes(""),
+        mode: Mode::Ephemeral,
+        is_sequential: false,
+    };
+    let ticket = Ticket { session: 1, generation: 1, sequence: 1 };
+    node.outcome(
+        Origin::NONE,
+        write_as("ann", ticket, &(0..4_200).map(create).collect::<Vec<_>>()),
+    );
+    node
+}
+
+/// Regression: all writes waited until the last ephemeral znode of a session was deleted.
+#[test]
+fn session_with_many_znodes_ends_at_once_and_deletes_them_in_several_commands() {
+    let expire = || Command::SessionExpire { session: 1, generation: 1 };
+    let closed = Outcome::SessionClosed { session: 1, existed: true };
+    assert_eq!(owner_of_many_znodes(SCALE_LEVEL - 1).outcome(Origin::NONE, expire()), closed);
+
+    let mut node = owner_of_many_znodes(SCALE_LEVEL);
+    let closing = Outcome::SessionClosing { session: 1, generation: 1 };
+    assert_eq!(node.outcome(Origin::NONE, expire()), closing);
+    let mut node = restore(&snapshot(&node));
+    assert_eq!(node.state.count_session_keys(1), 4_200 - 4_096);
+    assert!(node.state.session(1).unwrap().is_closing());
+    let ticket = Ticket { session: 1, generation: 1, sequence: 2 };
+    let resume = znode::Command::Resume { session: 1, password: 1, timeout_ms: 10_000 };
+    for command in [write_as("ann", ticket, &[Write::Fail]), tree_command(resume)] {
+        assert_eq!(node.outcome(Origin::NONE, command), Outcome::SessionUnknown);
+    }
+    assert_eq!(node.outcome(Origin::NONE, expire()), closed);
+    let root = node.state.get(znode::keys::ROOT).unwrap().to_tree_entry().to_node().unwrap();
+    assert_eq!((root.record.children, node.state.sessions_count()), (1, 0));
 }
