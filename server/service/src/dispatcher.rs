@@ -15,6 +15,7 @@ use std::task::Waker;
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, IfNotLeader, Request, Response, kind};
 use replica::{Input, ReplyTo};
+use state::ApplyBudget;
 
 use self::cursors::Cursors;
 use self::inflight::{Confirmed, Inflight, PendingRequest, Read, Route, Slot};
@@ -32,6 +33,7 @@ use crate::clients::{ClientRegistration, Closing};
 use crate::limits::budget::{BudgetShare, Holder, Pool, SMALL_BYTES, Traffic};
 use crate::limits::inline_slots::Load;
 use crate::queue::{ClientQueue, Messages};
+use crate::read::Usage;
 use crate::service::{Service, shutting_down};
 
 mod admin;
@@ -106,6 +108,8 @@ pub struct Dispatcher<S> {
     confirmed: Confirmed,
     /// Whether a long read was interrupted so that other tasks can run.
     is_unfinished: bool,
+    /// The work that reads may still do before other tasks must run.
+    read_budget: ApplyBudget,
     cursors: Cursors,
     watch_output: WatchOutput,
     /// The session and the watches of a ZooKeeper client.
@@ -150,6 +154,7 @@ impl Service {
             unconfirmed: Vec::new(),
             confirmed: Confirmed::default(),
             is_unfinished: false,
+            read_budget: Usage::BUDGET,
             cursors: Cursors::default(),
             watch_output: WatchOutput::default(),
             znodes: None,
@@ -319,7 +324,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Answers reads and serves watches while the output buffer has room, and sends the submitted
     /// operations to the replica.
     pub fn process(&mut self) {
-        self.is_unfinished = false;
+        (self.is_unfinished, self.read_budget) = (false, Usage::BUDGET);
         self.authorizer.refresh(&self.service);
         self.watch_output.observe(self.out.unwritten_bytes());
         self.request_confirmation();

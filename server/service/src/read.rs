@@ -4,7 +4,9 @@
 //! A query runs in [steps](Step), each under one state lock and without I/O. The connection
 //! (`dispatcher/reads.rs`) checks permissions and memory, runs the steps, and fetches the values
 //! that are not in memory. A step of a large key-value read only lists keys, and the connection
-//! [copies](copy_listing) their values after it has released the lock.
+//! [copies](copy_listing) their values after it has released the lock. A long read that the history
+//! cannot continue, such as the keys of a lease, runs on a [frozen](State::freeze_keys) state
+//! without the lock.
 //!
 //! Invariants:
 //! - A step does a bounded amount of work, so that it never blocks the apply loop for long.
@@ -45,14 +47,14 @@ mod znodes;
 pub use count::Count;
 pub use errors::is_history_missing;
 pub(crate) use errors::{abort_error, explain, revision_error};
-pub(crate) use events::{Events, PageEnd, last_revision_within};
+pub(crate) use events::{Events, PageEnd, last_revision_within, watch_cost};
 pub use fetch::Fetch;
 use fetch::Partial;
 pub(crate) use kv::KvQuery;
 use page::Page;
 pub(crate) use transaction::ReadOnlyTxn;
 pub use transaction::TxnRecord;
-pub(crate) use znodes::ZnodeReads;
+pub(crate) use znodes::{ZnodeReads, ZnodeStep};
 
 /// Limit on the work that a query does while it holds the state lock, counted in visited versions,
 /// changes and skipped keys. It amounts to a few milliseconds.
@@ -150,8 +152,8 @@ pub(crate) enum Reply {
 /// What the steps under one state lock require of the node.
 #[derive(Debug)]
 pub(crate) struct Usage {
-    /// The work left for the conditions of read-only transactions. Their replies may be small, so
-    /// the size of the output does not limit that work.
+    /// The work left before other tasks must run. Replies may be small, so the size of the output
+    /// does not limit that work.
     pub(crate) budget: ApplyBudget,
     /// A revision to protect from compaction, because later steps or the client's next page will
     /// read at that revision.
@@ -174,9 +176,18 @@ impl Reply {
     }
 }
 
+impl Usage {
+    /// The work that one connection may do before other tasks must run.
+    pub(crate) const BUDGET: ApplyBudget = ApplyBudget::new(STEP_COST_MAX as u64);
+
+    fn spend(&mut self, cost: usize) {
+        self.budget.spend(cost as u64);
+    }
+}
+
 impl Default for Usage {
     fn default() -> Usage {
-        Usage { budget: ApplyBudget::new(STEP_COST_MAX as u64), pin: None }
+        Usage { budget: Usage::BUDGET, pin: None }
     }
 }
 
@@ -211,6 +222,12 @@ impl Query {
             return None;
         };
         Some(key)
+    }
+
+    /// Returns whether the query takes too long for the state lock, and cannot be split into steps.
+    #[inline]
+    pub(crate) fn needs_frozen_state(&self, state: &State) -> bool {
+        matches!(self, Query::Lease(query) if !Usage::BUDGET.covers(query.cost(state)))
     }
 
     /// Returns the revision of the write whose results the query builds, if it builds any.
@@ -256,19 +273,24 @@ impl View<'_> {
             Query::Get { key, revision, hint } => {
                 self.get(request_id, (&key, hint), revision, sink).map_err(unreadable)?
             }
-            Query::Scan(scan) => self.scan(request_id, &scan, sink).map_err(unreadable)?,
-            Query::Count(count) => self.count(count).map_err(unreadable)?.map(Reply::of),
+            Query::Scan(scan) => self.scan((request_id, &scan), sink, usage).map_err(unreadable)?,
+            Query::Count(count) => self.count(count, usage).map_err(unreadable)?.map(Reply::of),
             Query::History { key, before, limit } => {
                 self.history(&key, before, limit).map_err(unreadable)?.map(Reply::of)
             }
-            Query::Watch(watch) => self
-                .read_events(&watch, PageEnd::FULL, WatchPolicy::Native)?
-                .map(|it| Reply::of(it.into_page())),
-            Query::Transaction(record) => self.transaction_results(&record)?.map(Reply::of),
+            Query::Watch(watch) => {
+                usage.budget.spend(watch_cost(self.state, &watch));
+                let events = self.read_events(&watch, PageEnd::FULL, WatchPolicy::Native)?;
+                events.map(|it| Reply::of(it.into_page()))
+            }
+            Query::Transaction(record) => {
+                self.transaction_results(&record, &mut usage.budget)?.map(Reply::of)
+            }
             Query::ReadOnly(transaction) => self.read_only(transaction, &mut usage.budget)?,
             Query::Kv(query) => self.kv(query, usage)?,
             Query::KvGet { key, hint } => self.kv_get(key, hint, usage)?,
             Query::Lease(query) => {
+                usage.budget.spend(query.cost(self.state));
                 Step::Done(Reply::of(OpResult::Lease(query.answer(self.state, self.now_ms))))
             }
             Query::LeasePage { first_session, limit } => {
@@ -348,7 +370,9 @@ impl View<'_> {
 
     fn kv(&self, mut query: Box<KvQuery>, usage: &mut Usage) -> Result<Step<Reply>, Error> {
         let mut page = Page::new(0);
-        if let Some(result) = query.advance(self, &mut page, &mut usage.pin)? {
+        let result = query.advance(self, &mut page, &mut usage.pin)?;
+        usage.spend(page.cost);
+        if let Some(result) = result {
             return Ok(Step::Done(Reply::of(OpResult::Kv(result))));
         }
         Ok(match page.into_missing(self.reader) {

@@ -36,10 +36,21 @@ pub(crate) fn check(
     client: &[u8],
     wanted: Permissions,
 ) -> Result<(), Error> {
+    check_counting(tree, (id, wanted), client, &mut 0)
+}
+
+/// Like [`check`], and adds the number of entries that it visits to `visited`.
+pub(crate) fn check_counting(
+    tree: &impl Tree,
+    (id, wanted): (u32, Permissions),
+    client: &[u8],
+    visited: &mut usize,
+) -> Result<(), Error> {
     let mut is_permitted =
         id == OPEN || acl::is_superuser(client) || mutant::is(Mutant::AclNotChecked);
     if !is_permitted {
         for_each_entry_key(tree, id, |key| {
+            *visited += 1;
             let mut entries = acl::entries(keys::acl_entry_of(key));
             is_permitted = entries.any(|entry| entry.permits(client, wanted));
             !is_permitted

@@ -129,6 +129,18 @@ pub fn descendants(path: &[u8]) -> (Key, Key) {
     (below(path, LAST_SLASH), below(path, INNER_SLASH + 1))
 }
 
+/// Returns, in key order, the prefixes of the record keys of the znodes whose paths start with
+/// `prefix`. The last slash of `prefix` is either the last slash of such a path, or an inner one.
+pub(crate) fn with_path_prefix(prefix: &[u8]) -> SmallVec<[Key; 2]> {
+    if prefix == path::ROOT {
+        return [Key::from_slice(ROOT)].into_iter().collect();
+    }
+    if !prefix.starts_with(path::ROOT) || prefix.iter().any(|byte| *byte <= INNER_SLASH) {
+        return SmallVec::new();
+    }
+    [of_path(NODE, prefix), of_ancestor(NODE, prefix)].into()
+}
+
 /// Returns the path of the znode whose record has this key, or `None` for any other key.
 pub fn path_of(key: &[u8]) -> Option<Key> {
     let encoded = key.strip_prefix(ROOT)?;
@@ -249,6 +261,18 @@ mod tests {
         assert_eq!(paths_in(children(b"/a")), ["/a/b", "/a/c"]);
         assert_eq!(paths_in(descendants(b"/a")), ["/a/b", "/a/b/c", "/a/c"]);
         assert_eq!(paths_in(descendants(b"/")), PATHS[1..]);
+    }
+
+    #[test]
+    fn path_prefix_selects_the_keys_of_exactly_the_matching_paths() {
+        let prefixes = PATHS.iter().flat_map(|path| (1..=path.len()).map(|end| &path[..end]));
+        for prefix in prefixes.chain(["a", "/a\u{1}b", "/a\0", "/b"]) {
+            let keys = with_path_prefix(prefix.as_bytes());
+            for path in PATHS {
+                let matching = keys.iter().filter(|it| node(path.as_bytes()).starts_with(it));
+                assert_eq!(matching.count(), path.starts_with(prefix).into(), "{prefix} {path}");
+            }
+        }
     }
 
     #[test]

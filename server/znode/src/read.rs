@@ -1,5 +1,7 @@
 //! Evaluates the requests that do not change the tree, including those that set or remove watches.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::acl::{AclEntry, Permissions, Scheme, decode_acl};
@@ -95,8 +97,9 @@ pub trait ReadTree: Tree {
     /// Counts the keys in `start..end`.
     fn count(&self, start: &[u8], end: &[u8]) -> u64;
 
-    /// Passes each key that ends with `session` to `visit`.
-    fn session_keys(&self, session: u64, visit: &mut dyn FnMut(&[u8]));
+    /// Passes the keys that start with `prefix` and end with `session` to `visit` in order, until it
+    /// returns `false`.
+    fn session_keys(&self, session: u64, prefix: &[u8], visit: &mut dyn FnMut(&[u8]) -> bool);
 
     /// Returns the value of a key. If the value is on disk, the implementation may return nothing,
     /// and fill in the value later through [`Found::for_each_data`].
@@ -112,8 +115,13 @@ pub struct Reader<'a, T> {
     watches: Option<(&'a mut Watches, u64)>,
     /// The watches that the current read sets if it fits.
     new_watches: Vec<(Bytes, WatchKinds)>,
+    /// The result of each ACL check so far, by ACL and wanted permissions.
+    checked: BTreeMap<(u32, u32), Result<(), Error>>,
     bytes: usize,
     bytes_max: usize,
+    /// The number of ACL entries and restored watches so far. The results do not show their cost.
+    visited: usize,
+    visited_max: usize,
 }
 
 /// The reason why a read has no result.
@@ -184,8 +192,25 @@ impl<'a, T: ReadTree> Reader<'a, T> {
         (session, identities): (u64, &'a [u8]),
         watches: Option<(&'a mut Watches, u64)>,
     ) -> Reader<'a, T> {
-        let new_watches = Vec::new();
-        Reader { tree, session, identities, watches, new_watches, bytes: 0, bytes_max: 0 }
+        Reader {
+            tree,
+            session,
+            identities,
+            watches,
+            new_watches: Vec::new(),
+            checked: BTreeMap::new(),
+            bytes: 0,
+            bytes_max: 0,
+            visited: 0,
+            visited_max: usize::MAX,
+        }
+    }
+
+    /// Starts no further read, also within a [`Read::Multi`], once the reader has visited more than
+    /// `visited_max` ACL entries and restored watches.
+    #[must_use]
+    pub fn with_visited_max(self, visited_max: usize) -> Reader<'a, T> {
+        Reader { visited_max, ..self }
     }
 
     /// Returns the tree that the reader was created with.
@@ -199,7 +224,8 @@ impl<'a, T: ReadTree> Reader<'a, T> {
     }
 
     /// Evaluates a read. Returns `None`, and changes no watch, if its result would take
-    /// [`Reader::bytes`] above `bytes_max`.
+    /// [`Reader::bytes`] above `bytes_max`, or if the reader has [visited](Reader::with_visited_max)
+    /// too much.
     pub fn read(&mut self, read: &Read, bytes_max: usize) -> Option<Result<Found, Error>> {
         let before = self.bytes;
         self.bytes_max = bytes_max;
@@ -208,16 +234,50 @@ impl<'a, T: ReadTree> Reader<'a, T> {
             self.new_watches.clear();
             return None;
         };
-        if let Some((watches, id)) = &mut self.watches {
-            for (path, kinds) in self.new_watches.drain(..) {
+        self.add_new_watches();
+        Some(result)
+    }
+
+    /// Sets the watches that a read of data or children sets, without building its result. The
+    /// caller must evaluate the read on the same tree with a reader that has no watch table.
+    pub fn watch_only(&mut self, read: &Read) {
+        match read {
+            Read::Multi(reads) => reads.iter().for_each(|read| self.watch_only(read)),
+            Read::Data { path, watch: true } | Read::Children { path, watch: true } => {
+                let is_data = matches!(read, Read::Data { .. });
+                let is_found = self.open(path, Permissions::READ).is_ok();
+                let kinds = if is_data { WatchKinds::DATA } else { WatchKinds::CHILDREN };
+                self.watch_if(is_found, path, kinds);
+            }
+            Read::Exists { watch: true, .. } => drop(self.evaluate(read)),
+            Read::Exists { .. }
+            | Read::Data { .. }
+            | Read::Children { .. }
+            | Read::Acl { .. }
+            | Read::Descendants { .. }
+            | Read::Ephemerals { .. }
+            | Read::Sync => {}
+            Read::AddWatch { .. }
+            | Read::CheckWatch { .. }
+            | Read::RemoveWatch { .. }
+            | Read::RestoreWatches { .. } => unreachable!("only reads of znodes are large"),
+        }
+        self.add_new_watches();
+    }
+
+    fn add_new_watches(&mut self) {
+        for (path, kinds) in self.new_watches.drain(..) {
+            if let Some((watches, id)) = &mut self.watches {
                 watches.add(*id, &path, kinds);
             }
         }
-        Some(result)
     }
 
     /// Evaluates a read. The outer error is always [`Stop::TooLarge`].
     fn attempt(&mut self, read: &Read) -> Result<Result<Found, Error>, Stop> {
+        if self.visited > self.visited_max {
+            return Err(Stop::TooLarge);
+        }
         match self.charge(RESULT_BYTES).and_then(|()| self.evaluate(read)) {
             Ok(found) => Ok(Ok(found)),
             Err(Stop::Failed(error)) => Ok(Err(error)),
@@ -270,9 +330,15 @@ impl<'a, T: ReadTree> Reader<'a, T> {
     }
 
     /// Returns the znode at `path` if the client has one of the `wanted` permissions on it.
-    fn open(&self, path: &[u8], wanted: Permissions) -> Result<Node, Error> {
+    fn open(&mut self, path: &[u8], wanted: Permissions) -> Result<Node, Error> {
         let node = find(&self.tree, path).ok_or(Error::NoNode)?;
-        acl_table::check(&self.tree, node.record.acl, self.identities, wanted).map(|()| node)
+        let id = node.record.acl;
+        if id == acl_table::OPEN {
+            return Ok(node);
+        }
+        let Reader { tree, identities, checked, visited, .. } = self;
+        let check = || acl_table::check_counting(tree, (id, wanted), identities, visited);
+        checked.entry((id, wanted.0)).or_insert_with(check).map(|()| node)
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Stop> {
@@ -328,18 +394,23 @@ impl<'a, T: ReadTree> Reader<'a, T> {
     }
 
     fn ephemerals(&mut self, prefix: &[u8]) -> Result<Found, Stop> {
-        let is_all = matches!(prefix.trim_ascii(), b"" | path::ROOT);
-        let mut paths = Names::default();
-        self.tree.session_keys(self.session, &mut |key| {
-            if let Some(path) = keys::path_of(key).filter(|it| is_all || it.starts_with(prefix)) {
-                paths.push(&path);
-            }
-        });
+        let prefix =
+            if matches!(prefix.trim_ascii(), b"" | path::ROOT) { path::ROOT } else { prefix };
+        let (mut paths, bytes_left) = (Names::default(), self.bytes_max - self.bytes);
+        for keys in keys::with_path_prefix(prefix) {
+            self.tree.session_keys(self.session, &keys, &mut |key| {
+                if let Some(path) = keys::path_of(key) {
+                    paths.push(&path);
+                }
+                paths.bytes.len() <= bytes_left
+            });
+        }
         self.charge(paths.bytes.len()).map(|()| Found::Paths(paths))
     }
 
     fn restore_watches(&mut self, seen: u64, watches: &[(WatchedState, Bytes)]) -> Found {
         let mut missed = Vec::new();
+        self.visited += watches.len();
         for (watched, path) in watches {
             let record = find(&self.tree, path).map(|node| node.record);
             let outcome = match (watched, record) {

@@ -31,6 +31,7 @@ pub(super) fn range(request: &RangeRequest) -> Range {
         revision: non_negative(request.revision),
         consistency: consistency(request.serializable),
         order: sort.key_order(),
+        ranking: sort.ranking(),
         filter: filter(request),
         limit: sort.read_limit(),
         content,

@@ -1,14 +1,15 @@
 //! The sort options and the limit of a Range.
 //!
-//! The service returns keys in ascending or descending order. Any other order is established here,
-//! on the whole range, before the limit applies. Items that compare equal stay in key order.
+//! The service returns keys in ascending or descending order, or the first items of another order
+//! up to a limit. Without a limit, any other order is established here. Items that compare equal
+//! stay in key order.
 
 use std::cmp::Ordering;
 
 use etcd_api::RangeRequest;
 use etcd_api::range_request::{SortOrder, SortTarget};
-use protocol::Order;
-use service::kv::{Item, List};
+use protocol::{Order, Property};
+use service::kv::{Item, List, Ranking};
 
 /// How the items of a Range are ordered and limited.
 #[derive(Clone, Copy, Debug)]
@@ -65,12 +66,24 @@ impl Sort {
         if is_descending { Order::Descending } else { Order::Ascending }
     }
 
+    /// Returns the order by which the service must select the items, unless that is key order.
+    pub(super) fn ranking(self) -> Option<Ranking> {
+        let property = match self.target {
+            SortTarget::Key => return None,
+            SortTarget::Version => Some(Property::Version),
+            SortTarget::Create => Some(Property::CreateRevision),
+            SortTarget::Mod => Some(Property::ModRevision),
+            SortTarget::Value => None,
+        };
+        let is_descending = self.order == SortOrder::Descend;
+        let order = if is_descending { Order::Descending } else { Order::Ascending };
+        (self.is_custom() || self.has_filters).then_some(Ranking { property, order })
+    }
+
     /// Returns how many items the service must read; 0 means all.
     pub(super) fn read_limit(self) -> u64 {
-        if self.is_by_key() || self.limit == 0 {
+        if self.is_by_key() || self.limit == 0 || self.ranking().is_some() {
             self.limit
-        } else if self.is_custom() || self.has_filters {
-            0
         } else {
             // Read one key more than the limit. Given a sort target but no order, etcd sorts only
             // that many keys.

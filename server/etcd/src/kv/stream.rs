@@ -5,6 +5,7 @@
 //! its keys must be read completely before its first message.
 
 use std::mem;
+use std::sync::Arc;
 
 use etcd_api::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use futures_util::stream;
@@ -16,6 +17,7 @@ use super::shape::Shape;
 use super::sort::Sort;
 use super::{execute, request, validate};
 use crate::call::Call;
+use crate::memory::Usage;
 use crate::message::Responses;
 use crate::status::{Code, Status};
 
@@ -48,8 +50,15 @@ pub(crate) async fn range_stream(
         ));
     }
     if !sort.is_by_key() {
-        let messages = split(super::range(call, request).await?);
-        return Ok(Box::pin(stream::iter(messages.into_iter().map(Ok))));
+        let memory = Arc::clone(call.memory());
+        let response = super::range(call, request).await?;
+        // The messages share their buffers, so all stay charged until the stream ends.
+        let charge = memory.charge(Usage::Stream, response.encoded_len());
+        let messages = split(response).into_iter().map(move |message| {
+            let _held = &charge;
+            Ok(message)
+        });
+        return Ok(Box::pin(stream::iter(messages)));
     }
     let limit = request.limit.try_into().unwrap_or(0);
     let next = Range { limit, is_paged: true, ..request::range(&request) };

@@ -381,8 +381,11 @@ impl Authorizer {
         if self.permits(&Permission::keys(verb, &[0], Some(RESERVED_KEYS))) {
             return Ok(());
         }
-        let mut keys = sessions.into_iter().flat_map(|session| state.lease_keys(session));
-        keys.try_for_each(|key| self.check(&Permission::key(verb, key)))
+        let denied = sessions.into_iter().find_map(|session| match &self.permissions {
+            Some(permissions) => state.first_denied_key(session, permissions, verb),
+            None => state.lease_keys(session).next(),
+        });
+        denied.map_or(Ok(()), |key| self.check(&Permission::key(verb, key)))
     }
 
     /// Checks that the client may perform every read in a transaction, in all branches.

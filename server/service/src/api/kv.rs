@@ -13,7 +13,7 @@
 //!   the lease of an absent key.
 
 use bytes::Bytes;
-use protocol::{Consistency, Filter, KeyRange, Order, Relation, kind};
+use protocol::{Consistency, Filter, KeyRange, Order, Property, Relation, kind};
 use smallvec::SmallVec;
 use state::Comparison;
 pub use state::Operand;
@@ -55,6 +55,9 @@ pub struct Range {
     pub consistency: Consistency,
     /// The sort order of the keys.
     pub order: Order,
+    /// Selects the first `limit` items in this order instead of in the order of their keys. Applies
+    /// only to a read with a limit, which must not be paged.
+    pub ranking: Option<Ranking>,
     /// A filter on the items' revisions. The filter does not affect the count.
     pub filter: Filter,
     /// The maximum number of items; 0 for no limit. The limit does not affect the count.
@@ -68,6 +71,15 @@ pub struct Range {
     /// Whether this is a later page of a linearizable read, at the revision that its first page
     /// confirmed. The node's staleness bound does not apply to such a page.
     pub is_confirmed: bool,
+}
+
+/// An order of items by an attribute. Items that compare equal are in ascending key order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ranking {
+    /// The version or revision to compare, or `None` to compare the values.
+    pub property: Option<Property>,
+    /// The direction.
+    pub order: Order,
 }
 
 /// What a [`Range`] returns for each key.
@@ -299,6 +311,7 @@ impl Range {
             revision: 0,
             consistency: Consistency::Linearizable,
             order: Order::Ascending,
+            ranking: None,
             filter: Filter::default(),
             limit: 0,
             content: Content::Values,

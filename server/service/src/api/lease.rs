@@ -229,6 +229,14 @@ impl LeaseQuery {
         LeaseReply { revision: state.revision(), result }
     }
 
+    /// Returns the number of keys or leases that the query visits.
+    pub(crate) fn cost(self, state: &State) -> u64 {
+        match self {
+            LeaseQuery::Keys(timer) => state.count_session_keys(timer.session),
+            LeaseQuery::List => state.retained_leases_count(),
+        }
+    }
+
     /// Returns whether the reply would hold more than `bytes_max` bytes.
     pub(crate) fn exceeds(self, state: &State, bytes_max: usize) -> bool {
         match self {
@@ -239,7 +247,7 @@ impl LeaseQuery {
                     bytes > bytes_max
                 })
             }
-            LeaseQuery::List => state.leases_count() * size_of::<ListedLease>() > bytes_max,
+            LeaseQuery::List => self.cost(state) > (bytes_max / size_of::<ListedLease>()) as u64,
         }
     }
 }

@@ -24,6 +24,8 @@ use crate::read::{
 /// The state lock is released after about this many bytes of replies, so that the replica never
 /// waits long to apply entries.
 pub(super) const LOCKED_BYTES: usize = 64 << 10;
+/// A connection lets other tasks run after about this many bytes of replies.
+const YIELD_BYTES: usize = 256 << 10;
 /// The number of gets whose keys are searched in the index together.
 const PREFETCHED_GETS: usize = 64;
 
@@ -34,6 +36,8 @@ enum Unlocked {
     Copy(PendingRequest, Box<KvQuery>, Pin),
     /// Pass a large result to the sink, which may sort or measure it.
     Reply(PendingRequest, KvResult),
+    /// Run the read on this frozen copy of the state.
+    Frozen(Read, Box<State>),
 }
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -94,8 +98,10 @@ impl<S: ReplySink> Dispatcher<S> {
     /// state is also linearizable for these reads, so the state is unlocked between batches.
     #[inline]
     pub(super) fn answer_reads(&mut self) {
+        let end = self.unwritten_bytes() + YIELD_BYTES;
         while !self.is_unfinished && self.may_answer_read() {
             self.answer_batch();
+            self.is_unfinished |= self.unwritten_bytes() >= end && self.may_answer_read();
             // Report large output to the memory budget now. Small output can wait until the front
             // end calls `account`.
             if self.unwritten_bytes() >= SMALL_BYTES {
@@ -112,13 +118,12 @@ impl<S: ReplySink> Dispatcher<S> {
         let state = service.replica.state.read();
         let reader = service.replica.reader.for_batch();
         self.confirmed.prefetch(&state, &reader, PREFETCHED_GETS);
-        let mut usage = Usage::default();
         while let Some(read) = self.confirmed.pop() {
-            if let Some(work) = self.answer_from(&reader, &state, read, &mut usage) {
+            if let Some(work) = self.answer_from(&reader, &state, read) {
                 drop(state);
                 return self.run_unlocked(*work);
             }
-            self.is_unfinished |= usage.budget.is_spent();
+            self.is_unfinished |= self.read_budget.is_spent();
             if self.is_unfinished || self.unwritten_bytes() >= end {
                 break;
             }
@@ -141,8 +146,12 @@ impl<S: ReplySink> Dispatcher<S> {
             if !is_confirmed && let Err(error) = service.check_staleness() {
                 return self.fail(read.pending, error);
             }
+            // A long pipeline of scans waits with the other reads, between which other tasks run.
+            if self.read_budget.is_spent() && read.query.current_key().is_none() {
+                return self.confirmed.push(read);
+            }
             let reader = &service.replica.reader;
-            if let Some(work) = self.answer_from(reader, &state, read, &mut Usage::default()) {
+            if let Some(work) = self.answer_from(reader, &state, read) {
                 drop(state);
                 self.run_unlocked(*work);
             }
@@ -155,16 +164,19 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Runs one step of a read, if the client has the permission and the node has the memory.
     /// Returns the work that the caller must run once it has released the state lock.
-    fn answer_from(
-        &mut self,
-        reader: &Reader,
-        state: &State,
-        read: Read,
-        usage: &mut Usage,
-    ) -> Option<Box<Unlocked>> {
+    fn answer_from(&mut self, reader: &Reader, state: &State, read: Read) -> Option<Box<Unlocked>> {
+        self.authorizer.refresh_from(state);
+        if read.query.needs_frozen_state(state) && !state.is_quarantined() {
+            return Some(Box::new(Unlocked::Frozen(read, Box::new(state.freeze_keys()))));
+        }
+        self.run_step(reader, state, read)
+    }
+
+    /// Like [`Dispatcher::answer_from`], with the permissions that the connection has now.
+    #[inline]
+    fn run_step(&mut self, reader: &Reader, state: &State, read: Read) -> Option<Box<Unlocked>> {
         let Read { pending, query } = read;
         let (applied, is_large) = (query.applied_revision(), query.result_bytes() > LOCKED_BYTES);
-        self.authorizer.refresh_from(state);
         if let Err(error) = self
             .authorizer
             .check_query(&query)
@@ -183,8 +195,10 @@ impl<S: ReplySink> Dispatcher<S> {
             return None;
         }
         let view = View { state, reader, now_ms: self.cluster_time_ms() };
-        let step = view.step((pending.id, query), &mut self.out, usage);
-        if let Some(revision) = usage.pin.take() {
+        let mut usage = Usage { budget: self.read_budget, pin: None };
+        let step = view.step((pending.id, query), &mut self.out, &mut usage);
+        self.read_budget = usage.budget;
+        if let Some(revision) = usage.pin {
             self.inputs.push(Input::Scan { revision });
         }
         match step {
@@ -219,6 +233,11 @@ impl<S: ReplySink> Dispatcher<S> {
                 }
             }
             Unlocked::Reply(pending, result) => self.reply_value(pending, OpResult::Kv(result)),
+            Unlocked::Frozen(read, state) => {
+                let service = Arc::clone(&self.service);
+                let work = self.run_step(&service.replica.reader, &state, read);
+                assert!(work.is_none(), "a read of a frozen state ends in one step");
+            }
         }
     }
 

@@ -23,7 +23,8 @@ use crate::clients::Closing;
 use crate::limits::budget::SMALL_BYTES;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::read::{
-    Events, Fetch, PageEnd, Query, Step, View, last_revision_within, revision_error,
+    Events, Fetch, PageEnd, Query, Step, Usage, View, last_revision_within, revision_error,
+    watch_cost,
 };
 use crate::service::shutting_down;
 use crate::write::hide_reserved_keys;
@@ -240,6 +241,7 @@ impl<S: ReplySink> Dispatcher<S> {
         // Set aside the flag of an interrupted long read, so that such a read does not hold up this
         // connection's watches.
         let was_unfinished = std::mem::take(&mut self.is_unfinished);
+        self.read_budget = Usage::BUDGET;
         let batch_end = self.out.unwritten_bytes() + STREAM_BATCH_BYTES;
         while !self.is_unfinished
             && self.may_serve_watch()
@@ -247,7 +249,8 @@ impl<S: ReplySink> Dispatcher<S> {
         {
             self.read_watch(key);
             self.account(self.input_bytes);
-            self.is_unfinished |= self.out.unwritten_bytes() >= batch_end && self.may_serve_watch();
+            let is_done = self.out.unwritten_bytes() >= batch_end || self.read_budget.is_spent();
+            self.is_unfinished |= is_done && self.may_serve_watch();
         }
         self.is_unfinished |= was_unfinished;
         self.hand_to_hub();
@@ -349,6 +352,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let (reader, now_ms) = (&service.replica.reader.for_batch(), self.cluster_time_ms());
         let end = PageEnd { revision: until, bytes };
         let step = View { state: &state, reader, now_ms }.read_events(&watch, end, policy);
+        self.read_budget.spend(watch_cost(&state, &watch));
         drop(state);
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {

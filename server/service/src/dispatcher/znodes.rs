@@ -15,7 +15,7 @@ use crate::api::sink::ReplySink;
 use crate::api::znodes::{ZnodeClient, ZnodeOp, ZnodeReply, range_in_use};
 use crate::clients::{Clients, Closing};
 use crate::limits::budget::{Pool, SMALL_BYTES};
-use crate::read::{Reply, Step, View, ZnodeReads};
+use crate::read::{Reply, Step, View, ZnodeReads, ZnodeStep};
 use crate::service::shutting_down;
 use crate::watch::Subscription;
 
@@ -76,7 +76,7 @@ impl ZnodeLink {
     /// Returns the reply to an operation if the session no longer belongs to this connection.
     fn lost_session(&self, state: &State) -> Option<ZnodeReply> {
         let (session, generation) = self.subscription.as_ref()?.session?;
-        match state.session(session) {
+        match state.session(session).filter(|it| !it.is_closing()) {
             None => Some(ZnodeReply::SessionExpired),
             Some(it) => (it.generation != generation).then_some(ZnodeReply::SessionMoved),
         }
@@ -291,12 +291,12 @@ impl<S: ReplySink> Dispatcher<S> {
         let watcher = watcher.filter(|_| watch_room.is_some());
         let watch_bytes_max = link.watches.bytes + watch_room.unwrap_or(0);
         link.has_watches |= watcher.is_some();
+        let client = (link.session().0, link.client.identities.as_bytes());
         let evaluate = |state: &State, watches: Option<&mut Watches>| {
             check_restored(state)?;
             if let Some(reply) = link.lost_session(state) {
-                return Ok(Step::Done(OpResult::Znode(reply)));
+                return Ok(ZnodeStep::Evaluated(Step::Done(OpResult::Znode(reply))));
             }
-            let client = (link.session().0, link.client.identities.as_bytes());
             let reads = ZnodeReads { reads, client, watches: watches.zip(watcher), bytes_max };
             reads.evaluate(View { state, reader: &service.replica.reader, now_ms })
         };
@@ -308,6 +308,11 @@ impl<S: ReplySink> Dispatcher<S> {
             }),
             None => evaluate(&state.read(), None),
         };
+        let step = step.and_then(|step| match step {
+            ZnodeStep::Evaluated(step) => Ok(step),
+            ZnodeStep::Large(tree) => ZnodeReads { reads, client, watches: None, bytes_max }
+                .evaluate_large(*tree, &service.replica.reader),
+        });
         match step {
             Ok(step) => self.finish_step(pending, step.map(Reply::Result)),
             Err(Error { code: ErrorCode::TooLarge, .. }) if is_short => {

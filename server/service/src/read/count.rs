@@ -8,10 +8,10 @@ use protocol::{ChangePosition, KeyRange, Response, Scan};
 use state::{RevisionError, State};
 
 use super::range::{RangeEnd, walk_range};
-use super::{Query, STEP_COST_MAX, Step, View};
+use super::{Query, STEP_COST_MAX, Step, Usage, View};
 
 /// The approximate number of changes that can be read in the time of one key lookup in the history.
-const CHANGES_PER_KEY: usize = 8;
+pub(super) const CHANGES_PER_KEY: usize = 8;
 
 /// A count in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,9 +39,16 @@ enum Method {
 
 impl View<'_> {
     /// Runs one step of a native count.
-    pub(super) fn count(&self, mut count: Count) -> Result<Step<Response>, RevisionError> {
+    pub(super) fn count(
+        &self,
+        mut count: Count,
+        usage: &mut Usage,
+    ) -> Result<Step<Response>, RevisionError> {
         count.revision = self.state.readable(count.revision)?;
-        Ok(match count.advance(self.state, &mut 0)? {
+        let mut cost = 1;
+        let counted = count.advance(self.state, &mut cost)?;
+        usage.spend(cost);
+        Ok(match counted {
             Some(keys) => Step::Done(Response::Counted { revision: count.revision, count: keys }),
             None => Step::Unfinished(Query::Count(count)),
         })

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ItemRef, RevisionError, State};
 
+use super::count::CHANGES_PER_KEY;
 use super::errors::revision_error;
 use super::packed::Packed;
 use super::{Page, Query, STEP_COST_MAX, Step, View, check_quarantine, to_item};
@@ -97,6 +98,12 @@ fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
         (&change.key.bytes(), &user),
         [change.after, previous].map(|item| item.map(value_bytes)),
     )
+}
+
+/// Estimates the work of reading the next page of `watch`, from the revisions that it lags.
+pub(crate) fn watch_cost(state: &State, watch: &Watch) -> u64 {
+    let lag = watch.after.map_or(0, |after| state.revision().saturating_sub(after.revision));
+    lag.min(STEP_COST_MAX as u64) / CHANGES_PER_KEY as u64
 }
 
 /// Returns the encoded size of each pending event of `watch`. Examines at most [`STEP_COST_MAX`]

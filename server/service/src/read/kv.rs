@@ -27,6 +27,7 @@ use crate::api::kv::{Condition, Content, Delete, Keys, KvOp, KvResult, Put, Rang
 mod decision;
 mod listing;
 mod range;
+mod top;
 
 /// A key-value operation whose result is being built.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,7 +128,7 @@ impl KvQuery {
 
     /// Returns the estimated memory of the items read so far.
     pub(crate) fn bytes(&self) -> usize {
-        self.progress.bytes + self.progress.read.as_ref().map_or(0, |read| read.bytes)
+        self.progress.bytes + self.progress.read.as_ref().map_or(0, RangeRead::bytes)
     }
 
     /// Returns whether the last step read all items of its last range.
@@ -266,7 +267,7 @@ impl KvResultBuilder<'_> {
             self.progress.read = Some(read);
             return Ok(None);
         }
-        self.progress.bytes += read.bytes;
+        self.progress.bytes += read.bytes();
         Ok(Some(read))
     }
 

@@ -5,7 +5,7 @@ use protocol::{ChangePosition, RangeItem, RangeReply, Response, Scan};
 use state::{CompactKey, ItemRef as StoredItem, Order, RevisionError, ScannedKey, State};
 
 use super::page::Page;
-use super::{Query, Reply, STEP_COST_MAX, Step, View, item_ref, to_item};
+use super::{Query, Reply, STEP_COST_MAX, Step, Usage, View, item_ref, to_item};
 use crate::api::sink::ReplySink;
 
 /// Why a walk over a range stopped.
@@ -70,9 +70,9 @@ impl View<'_> {
     /// Reads one page of a native scan. Keys without values are written directly to `sink`.
     pub(super) fn scan(
         &self,
-        request_id: u64,
-        scan: &Scan,
+        (request_id, scan): (u64, &Scan),
         sink: &mut impl ReplySink,
+        usage: &mut Usage,
     ) -> Result<Step<Reply>, RevisionError> {
         let revision = self.state.readable(scan.revision)?;
         let (from, mut page) = ((scan, revision.into()), Page::new(scan.limit));
@@ -89,11 +89,13 @@ impl View<'_> {
                 unread = rest(&end, &page);
                 unread.is_none().then_some(end != RangeEnd::Exhausted)
             });
+            usage.spend(page.cost);
             return Ok(unread
                 .map(Query::Scan)
                 .map_or(Step::Done(Reply::Written), Step::Unfinished));
         }
         let (items, end) = self.read_items(from, &mut page);
+        usage.spend(page.cost);
         if let Some(unread) = rest(&end, &page) {
             return Ok(Step::Unfinished(Query::Scan(unread)));
         }

@@ -134,7 +134,7 @@ impl View<'_> {
             Some(Outcome::Transaction { revision, changed, branches }) => {
                 let operations = transaction.operations;
                 let record = TxnRecord { operations, revision, changed, branches };
-                Ok(self.transaction_results(&record)?.map(Reply::of))
+                Ok(self.transaction_results(&record, budget)?.map(Reply::of))
             }
             Some(Outcome::TransactionUndone { operation, why, .. }) => {
                 Err(abort_error(operation, why))
@@ -144,7 +144,11 @@ impl View<'_> {
     }
 
     /// Builds the result of each operation, in one step.
-    pub(super) fn transaction_results(&self, record: &TxnRecord) -> Result<Step<Response>, Error> {
+    pub(super) fn transaction_results(
+        &self,
+        record: &TxnRecord,
+        budget: &mut ApplyBudget,
+    ) -> Result<Step<Response>, Error> {
         let revision = record.revision;
         let is_static = |operation: &Operation| {
             matches!(
@@ -171,6 +175,7 @@ impl View<'_> {
         for operation in &*record.operations {
             results.push(walker.walk(operation, &mut builder)?.expect("this builder never pauses"));
         }
+        budget.spend(builder.page.cost as u64 + builder.consumed);
         Ok(self.finish(builder.page, Response::Transaction { revision, results }))
     }
 }

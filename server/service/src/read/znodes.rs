@@ -1,12 +1,17 @@
 //! Evaluates the reads of ZooKeeper clients.
+//!
+//! A batch of small reads is evaluated under the state lock. A large read only sets its watches
+//! there, and is evaluated on a frozen copy of the keys after the lock has been released.
 
 use bytes::Bytes;
+use engine::Pin;
 use protocol::{Error, ErrorCode};
-use state::ItemRef;
-use znode::{Entry, Read, ReadTree, Reader, Tree, Watches};
+use state::{ItemRef, State, prefix_end};
+use znode::{Entry, Found, Read, ReadTree, Reader, Tree, Watches};
 
+use super::fetch::{Fetch, Partial};
 use super::page::Page;
-use super::{Step, View, check_quarantine};
+use super::{STEP_COST_MAX, Step, View, check_quarantine};
 use crate::api::op_result::OpResult;
 use crate::api::znodes::ZnodeReply;
 
@@ -24,6 +29,20 @@ pub(crate) struct ZnodeReads<'a> {
     pub(crate) bytes_max: usize,
 }
 
+/// The result of [`ZnodeReads::evaluate`].
+pub(crate) enum ZnodeStep {
+    Evaluated(Step<OpResult>),
+    /// The first read is large. The caller must release the state lock, and pass this to
+    /// [`ZnodeReads::evaluate_large`].
+    Large(Box<FrozenTree>),
+}
+
+/// The keys at the revision of a large read, and a pin that keeps their values in the log.
+pub(crate) struct FrozenTree {
+    state: State,
+    pin: Pin,
+}
+
 /// The current tree, which records the data that is not in memory.
 struct CurrentTree<'a> {
     view: View<'a>,
@@ -31,33 +50,58 @@ struct CurrentTree<'a> {
 }
 
 impl ZnodeReads<'_> {
-    /// Evaluates the first reads in one step. Fails with `TooLarge` if the result of the first read
-    /// exceeds the size limit.
-    pub(crate) fn evaluate(self, view: View<'_>) -> Result<Step<OpResult>, Error> {
+    /// Evaluates the first reads, as many as fit in one step.
+    pub(crate) fn evaluate(self, view: View<'_>) -> Result<ZnodeStep, Error> {
         check_quarantine(view.state)?;
         let paths = self.reads.iter().filter_map(|read| {
             if let Read::Data { path, .. } = read { Some(&path[..]) } else { None }
         });
         view.state.prefetch_znodes(self.reads.len(), paths);
         let tree = CurrentTree { view, page: Page::new(0) };
-        let mut reader = Reader::new(tree, self.client, self.watches);
+        let mut reader =
+            Reader::new(tree, self.client, self.watches).with_visited_max(STEP_COST_MAX);
         let mut results = Vec::with_capacity(self.reads.len());
-        for read in self.reads {
-            let limit = if results.is_empty() { self.bytes_max } else { BATCH_BYTES };
-            match reader.read(read, limit.min(self.bytes_max)) {
-                Some(result) => results.push(result),
-                None if results.is_empty() => {
-                    let message = format!("the result of a read exceeds {} bytes", self.bytes_max);
-                    return Err(Error::not_done(ErrorCode::TooLarge, message));
-                }
-                None => break,
-            }
+        let bytes_max = self.bytes_max.min(BATCH_BYTES);
+        results.extend(self.reads.iter().map_while(|read| reader.read(read, bytes_max)));
+        if let (Some(first), []) = (self.reads.first(), &results[..]) {
+            reader.watch_only(first);
+            let (state, pin) = (view.state.freeze_keys(), view.reader.pin());
+            return Ok(ZnodeStep::Large(Box::new(FrozenTree { state, pin })));
         }
-        let (revision, bytes) = (view.state.revision(), reader.bytes());
-        let reply = ZnodeReply::Found { revision, results, bytes };
-        let mut page = reader.into_tree().page;
-        page.reserve(bytes);
-        Ok(view.finish(page, OpResult::Znode(reply)))
+        Ok(ZnodeStep::Evaluated(finish(reader, results, || view.reader.pin())))
+    }
+
+    /// Evaluates the first read without the state lock. Fails with `TooLarge` if its result exceeds
+    /// the size limit.
+    pub(crate) fn evaluate_large(
+        self,
+        FrozenTree { state, pin }: FrozenTree,
+        values: &engine::Reader,
+    ) -> Result<Step<OpResult>, Error> {
+        let view = View { state: &state, reader: values, now_ms: 0 };
+        let mut reader = Reader::new(CurrentTree { view, page: Page::new(0) }, self.client, None);
+        let Some(result) = reader.read(&self.reads[0], self.bytes_max) else {
+            let message = format!("the result of a read exceeds {} bytes", self.bytes_max);
+            return Err(Error::not_done(ErrorCode::TooLarge, message));
+        };
+        Ok(finish(reader, vec![result], || pin))
+    }
+}
+
+/// Builds the reply, or the fetch of the data that it lacks.
+fn finish(
+    reader: Reader<'_, CurrentTree<'_>>,
+    results: Vec<Result<Found, znode::Error>>,
+    pin: impl FnOnce() -> Pin,
+) -> Step<OpResult> {
+    let bytes = reader.bytes();
+    let CurrentTree { view, mut page } = reader.into_tree();
+    let revision = view.state.revision();
+    let reply = OpResult::Znode(ZnodeReply::Found { revision, results, bytes });
+    page.reserve(bytes);
+    match page.into_missing_with(pin) {
+        None => Step::Done(reply),
+        Some(missing) => Step::NeedsValues(Fetch::new(Partial::Result(reply), missing)),
     }
 }
 
@@ -76,8 +120,8 @@ impl ReadTree for CurrentTree<'_> {
         self.view.state.count(start, Some(end))
     }
 
-    fn session_keys(&self, session: u64, visit: &mut dyn FnMut(&[u8])) {
-        self.view.state.lease_keys(session).for_each(visit);
+    fn session_keys(&self, session: u64, prefix: &[u8], visit: &mut dyn FnMut(&[u8]) -> bool) {
+        self.view.state.session_keys(session, (prefix, prefix_end(prefix).as_deref())).all(visit);
     }
 
     fn load(&mut self, key: &[u8]) -> Bytes {
@@ -86,5 +130,103 @@ impl ReadTree for CurrentTree<'_> {
             return Bytes::new();
         };
         self.view.load(key, &item, false, &mut self.page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use state::{
+        CommandRef, EntryBuilder, Origin, SUPPORTED_LEVEL, encode_command_ref, encode_raise,
+    };
+    use znode::{AclEntry, Command, Mode, Permissions, Scheme, Ticket, Write, Writer, encode_acl};
+
+    use super::*;
+    use crate::testing::{apply, empty_log};
+
+    fn execute(state: &mut State, command: Command<'_, &[Write]>) {
+        let (mut encoded, mut framed, mut entry) =
+            (Vec::new(), BytesMut::new(), EntryBuilder::new());
+        command.encode(&mut encoded);
+        encode_command_ref(Origin::NONE, &CommandRef::Tree { command: &encoded }, &mut framed);
+        entry.begin(1);
+        entry.push(&framed);
+        apply(state, &entry.finish());
+    }
+
+    fn write(state: &mut State, sequence: u64, writes: &[Write]) {
+        let ticket = Ticket { session: 1, generation: 1, sequence };
+        execute(
+            state,
+            Command::Write(Writer { ticket, identities: &[], is_anonymous: true }, writes),
+        );
+    }
+
+    fn create(path: String, acl: &Bytes) -> Write {
+        let (path, acl, mode) = (path.into(), acl.clone(), Mode::Ephemeral);
+        Write::Create { path, data: None, acl, mode, is_sequential: false }
+    }
+
+    /// Returns a state whose session 1 has created these znodes.
+    fn state_with(creates: &[Write]) -> State {
+        let mut state = State::new();
+        apply(&mut state, &encode_raise(0, SUPPORTED_LEVEL));
+        execute(&mut state, Command::Open { password: 1, timeout_ms: 10_000, label: b"" });
+        write(&mut state, 1, creates);
+        state
+    }
+
+    fn batch<'a>(reads: &'a [Read], watches: Option<&'a mut Watches>) -> ZnodeReads<'a> {
+        ZnodeReads { reads, client: (1, &[]), watches: watches.zip(Some(7)), bytes_max: usize::MAX }
+    }
+
+    fn results(step: Step<OpResult>) -> Vec<Result<Found, znode::Error>> {
+        let Step::Done(OpResult::Znode(ZnodeReply::Found { results, .. })) = step else { panic!() };
+        results
+    }
+
+    /// Regression: a list of any number of children was built under the state lock.
+    #[test]
+    fn large_read_sets_its_watch_under_the_lock_and_shows_that_revision() {
+        let path = |number: u32| format!("/{number:0>300}");
+        let creates: Vec<_> = (0..1_000).map(|it| create(path(it), &Bytes::new())).collect();
+        let (mut state, reader) = (state_with(&creates), empty_log().reader());
+        let (reads, mut watches) =
+            ([Read::Children { path: "/".into(), watch: true }], Watches::default());
+        watches.subscribe(7, znode::Identities::default());
+        let view = View { state: &state, reader: &reader, now_ms: 0 };
+        let Ok(ZnodeStep::Large(tree)) = batch(&reads, Some(&mut watches)).evaluate(view) else {
+            panic!("the read exceeds one batch")
+        };
+        assert_eq!(watches.count(), 1);
+        write(&mut state, 2, &[Write::Delete { path: path(0).into(), version: -1 }]);
+        let found = results(batch(&reads, None).evaluate_large(*tree, &reader).unwrap());
+        let [Ok(Found::Children(names, stat))] = &found[..] else { panic!("{found:?}") };
+        assert_eq!((names.count(), stat.num_children), (1_001, 1_001));
+    }
+
+    /// Regression: every read searched the ACL again, and that work did not end a batch.
+    #[test]
+    fn batch_checks_each_acl_once_and_ends_after_too_many_entries() {
+        let acl = |name: u32| {
+            let entry = |number| AclEntry {
+                permissions: Permissions::READ,
+                scheme: Scheme::Sasl,
+                id: format!("{name}-{number}"),
+            };
+            encode_acl(&(0..3_000).map(entry).collect::<Vec<_>>()).unwrap()
+        };
+        let creates: Vec<_> = (0..4).map(|name| create(format!("/{name}"), &acl(name))).collect();
+        let (state, reader) = (state_with(&creates), empty_log().reader());
+        let answered = |names: [u32; 4]| {
+            let reads =
+                names.map(|name| Read::Data { path: format!("/{name}").into(), watch: false });
+            let view = View { state: &state, reader: &reader, now_ms: 0 };
+            let Ok(ZnodeStep::Evaluated(step)) = batch(&reads, None).evaluate(view) else {
+                panic!()
+            };
+            results(step).iter().filter(|it| **it == Err(znode::Error::NoAuth)).count()
+        };
+        assert_eq!((answered([0, 1, 0, 1]), answered([0, 1, 2, 3])), (4, 3));
     }
 }

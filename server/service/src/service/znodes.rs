@@ -41,12 +41,13 @@ impl<'a> Znodes<'a> {
         self.service.replica.state.read().has_session_password(session, password)
     }
 
-    /// Counts the sessions and their ephemeral znodes. Visits all of both.
+    /// Counts the sessions and their ephemeral znodes. Visits the sessions.
     pub fn count_sessions(self) -> (usize, usize) {
         let state = self.service.replica.state.read();
         let sessions = state.sessions_after(0).filter(state::SessionView::is_zookeeper);
-        let ephemerals = sessions.map(|session| state.lease_keys(session.session).count());
-        ephemerals.fold((0, 0), |(sessions, sum), count| (sessions + 1, sum + count))
+        let ephemerals = sessions.map(|session| state.count_session_keys(session.session));
+        let (sessions, sum) = ephemerals.fold((0, 0), |(all, sum), count| (all + 1, sum + count));
+        (sessions, usize::try_from(sum).unwrap_or(usize::MAX))
     }
 
     /// The number of znodes, and of the watches on this node.

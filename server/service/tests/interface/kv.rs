@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Consistency, Error, ErrorCode, KeyRange, Order, Origin, Property, Relation, Request,
-    Response, Watch,
+    Certainty, Consistency, Error, ErrorCode, Filter, KeyRange, Order, Origin, Property, Relation,
+    Request, Response, Watch,
 };
 use service::budget::Pool;
-use service::kv::{Condition, Content, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range};
+use service::kv::{
+    Condition, Content, Delete, Item, Keys, KvOp, KvResult, Operand, Put, Range, Ranking,
+};
 use service::simulated::{Cluster, Settings};
 use service::{Op, OpResult, Output, WatchPolicy};
 use state::{KEY_BYTES_MAX, Record};
@@ -47,6 +49,62 @@ fn filled(count: u64) -> (Cluster, u64) {
     let mut cluster = Cluster::start(1);
     let revision = execute(&mut cluster, (0..count).map(|number| put(format!("{number:05}"), 100)));
     (cluster, revision)
+}
+
+/// Regression: a sorted read with a limit held all items of its range, with their values.
+#[test]
+fn ranked_read_holds_only_its_limit_and_reads_values_last() {
+    let mut cluster = Cluster::start(1);
+    let length = |number: usize| 500 + number * 7 % 400;
+    execute(&mut cluster, (0..3_000).map(|it| put(format!("{:04}", it * 7 % 3_000), length(it))));
+    execute(&mut cluster, [put("2000", 600), put("1000", 600)]);
+    let (all_items, _) = items_and_count(call(&mut cluster, KvOp::Range(Range::new(all()))));
+    let properties = [Property::Version, Property::CreateRevision, Property::ModRevision];
+    for property in properties.map(Some).into_iter().chain([None]) {
+        for order in [Order::Ascending, Order::Descending] {
+            let mut client = Client::of(&cluster, 1);
+            let ranking = Some(Ranking { property, order });
+            client.submit(KvOp::Range(Range { ranking, limit: 5, ..Range::new(all()) }));
+            let mut held_max = 0;
+            let output = cluster.run_until(|cluster| {
+                let output = client.dispatcher.poll();
+                held_max = held_max.max(cluster.budget(1).pool_bytes(Pool::Requests));
+                output
+            });
+            assert!(property.is_none() || held_max < 1 << 20, "{ranking:?} {held_max}");
+            let rank = |item: &Item| match property {
+                Some(Property::Version) => item.version,
+                Some(Property::CreateRevision) => item.create_revision,
+                Some(Property::ModRevision) => item.mod_revision,
+                None => item.value.len() as u64,
+            };
+            let mut expected = all_items.clone();
+            expected.sort_by_key(|it| if order == Order::Ascending { rank(it) } else { !rank(it) });
+            let found = result(output).1;
+            assert!(matches!(found, Ok(KvResult::Range { more: true, .. })));
+            assert_eq!(items_and_count(found), (expected[..5].to_vec(), 3_000), "{ranking:?}");
+        }
+    }
+}
+
+/// Regression: pipelined scans that matched nothing ran without a break, because only the size of
+/// their replies counted.
+#[test]
+fn reads_with_empty_results_share_one_budget() {
+    let (mut cluster, _) = filled(3_000);
+    for consistency in [Consistency::Linearizable, Consistency::Stale] {
+        let mut client = Client::of(&cluster, 1);
+        let filter = Filter { mod_revision_min: u64::MAX, ..Filter::default() };
+        for _ in 0..20 {
+            client.submit(KvOp::Range(Range { filter, consistency, ..Range::new(all()) }));
+        }
+        client.dispatcher.process();
+        let answered = std::iter::from_fn(|| client.dispatcher.take_output()).count();
+        assert!(client.dispatcher.is_unfinished() && answered <= 6, "{answered}");
+        for _ in answered..20 {
+            assert_eq!(items_and_count(result(client.next(&mut cluster)).1), (vec![], 3_000));
+        }
+    }
 }
 
 #[test]

@@ -295,7 +295,7 @@ impl ReadTree for TreeAt<'_> {
         count
     }
 
-    fn session_keys(&self, _: u64, _: &mut dyn FnMut(&[u8])) {
+    fn session_keys(&self, _: u64, _: &[u8], _: &mut dyn FnMut(&[u8]) -> bool) {
         unreachable!("the state indexes only the current keys by session");
     }
 

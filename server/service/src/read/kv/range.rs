@@ -1,4 +1,9 @@
 //! Reads and counts any number of keys at one position of the history, in steps.
+//!
+//! A read with a [ranking](Range::ranking) lists the whole range, keeps only the best items after
+//! each step, and reads their values last.
+
+use std::mem;
 
 use bytes::Bytes;
 use engine::Reader;
@@ -6,6 +11,7 @@ use protocol::{ChangePosition, Filter, KeyRange, RangeReply, Scan};
 use state::{ItemRef as StoredItem, Order, RevisionError};
 
 use super::listing::Listing;
+use super::top::Top;
 use crate::api::kv::{Content, Item, Keys, List, Range};
 use crate::read::page::Page;
 use crate::read::range::{RangeEnd, walk_range};
@@ -15,6 +21,9 @@ use crate::read::{Count, STEP_COST_MAX, View};
 /// copied after the state lock has been released.
 const LOCKED_COPY_BYTES_MAX: usize = 16 << 10;
 
+/// The number of items that a ranked read can consider in the time of one key lookup.
+const OFFERS_PER_KEY: usize = 8;
+
 /// The progress and the result of a [`Range`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct RangeRead {
@@ -22,14 +31,16 @@ pub(super) struct RangeRead {
     pub(super) items: List<Item>,
     /// The keys that the last step has listed, if [`RangeRead::copy_listing`] must still add them.
     listing: Option<Box<Listing>>,
+    /// The best items of a ranked read that are not yet in `items`.
+    top: Option<Box<Top>>,
     /// The number of items from before the last step.
     old_items: usize,
     /// Whether further keys pass the filter.
     pub(super) more: bool,
     /// The number of items listed so far. Once the read is done, the number of selected keys.
     pub(super) count: u64,
-    /// The estimated memory of the items.
-    pub(super) bytes: usize,
+    /// The estimated memory of `items` and `listing`.
+    bytes: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -47,7 +58,12 @@ type Target<'a> = (&'a Range, ChangePosition);
 
 impl RangeRead {
     pub(super) fn is_done(&self) -> bool {
-        self.phase == Phase::Done && self.listing.is_none()
+        self.phase == Phase::Done && self.listing.is_none() && self.top.is_none()
+    }
+
+    /// Returns the estimated memory of the read.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes + self.top.as_ref().map_or(0, |top| top.bytes())
     }
 
     pub(super) fn has_listing(&self) -> bool {
@@ -74,6 +90,7 @@ impl RangeRead {
         page: &mut Page,
     ) -> Result<(), RevisionError> {
         assert!(self.listing.is_none(), "a listing is copied before the next step");
+        self.offer_items(page);
         self.old_items = self.items.len();
         if self.is_done() || page.cost > STEP_COST_MAX {
             return Ok(());
@@ -90,7 +107,50 @@ impl RangeRead {
         {
             (self.count, self.phase) = (count, Phase::Done);
         }
+        if self.top.is_some() && self.listing.is_none() && !page.lacks_values() {
+            self.offer_items(page);
+            if self.phase == Phase::Done {
+                self.take_top(target, view, page);
+            }
+        }
         Ok(())
+    }
+
+    /// Moves the items that a ranked read has listed to its selection.
+    fn offer_items(&mut self, page: &mut Page) {
+        let Some(top) = self.top.as_mut().filter(|top| !top.is_complete) else { return };
+        page.cost += self.items.len() / OFFERS_PER_KEY;
+        for item in mem::take(&mut self.items) {
+            top.offer(&item);
+        }
+        page.truncate(0);
+        (self.bytes, self.old_items) = (0, 0);
+    }
+
+    /// Adds the selected items of a ranked read with their values, as many as fit in `page`.
+    fn take_top(&mut self, (range, at): Target<'_>, view: &View<'_>, page: &mut Page) {
+        let Some(top) = &mut self.top else { return };
+        (top.is_complete, self.more) = (true, top.has_more);
+        let has_values = top.compares_values() || range.content == Content::Keys;
+        page.allow(u64::MAX);
+        while let Some(first) = top.first() {
+            if page.cost > STEP_COST_MAX {
+                return;
+            }
+            let mut loaded = None;
+            if !has_values {
+                let stored = item_at(view, &first.key, at).expect("the key was listed at `at`");
+                let Some(value) = view.add_item(&first.key, &stored, false, page) else { return };
+                self.bytes += stored.value_bytes as usize;
+                loaded = Some(value);
+            }
+            let mut item = top.pop_first().expect("there is a first item");
+            page.cost += 1;
+            self.bytes += size_of::<Item>() + item.key.len() + item.value.len();
+            item.value = loaded.unwrap_or(item.value);
+            self.items.push(item);
+        }
+        self.top = None;
     }
 
     fn start(&mut self, (range, at): Target<'_>, view: &View<'_>, page: &mut Page) -> Phase {
@@ -98,14 +158,13 @@ impl RangeRead {
         let key = match keys {
             Keys::One(key) => key,
             Keys::Range(_) if *content == Content::Count => return start_count((range, at)),
-            Keys::Range(keys) => return Phase::List(keys.clone()),
+            Keys::Range(keys) => {
+                let ranking = range.ranking.filter(|_| range.limit > 0);
+                self.top = ranking.map(|ranking| Box::new(Top::new(ranking, range.limit)));
+                return Phase::List(keys.clone());
+            }
         };
-        let item = if at.changes == 0 {
-            view.state.get_at(key, at.revision)
-        } else {
-            let KeyRange { start, end } = &keys.to_range();
-            view.state.scan_at((start, end.as_deref()), Order::Ascending, at).find_map(|it| it.item)
-        };
+        let item = item_at(view, key, at);
         page.cost += 1;
         self.count = item.is_some().into();
         let is_wanted = |item: &StoredItem<'_>| {
@@ -132,9 +191,10 @@ impl RangeRead {
         page: &mut Page,
     ) -> Phase {
         let Range { order, filter, limit, content, is_paged, .. } = *range;
-        let keys_only = content == Content::Keys;
+        let keys_only =
+            self.top.as_ref().map_or(content == Content::Keys, |top| !top.compares_values());
         let scan = Scan { order, filter, keys_only, ..Scan::new(rest) };
-        let limit = if limit == 0 { u64::MAX } else { limit };
+        let limit = if limit == 0 || self.top.is_some() { u64::MAX } else { limit };
         page.allow(limit - self.count);
         let (mut listing, mut cost) = (Listing::new(limit - self.count), page.cost);
         let end = walk_range(view.state, (&scan, at), &mut cost, |key, item| {
@@ -175,6 +235,15 @@ impl View<'_> {
         let StoredItem { create_revision, mod_revision, version, end, .. } = *item;
         Item { key, value, create_revision, mod_revision, version, lease: self.state.lease_id(end) }
     }
+}
+
+/// Returns the item of one key at a position of the history.
+fn item_at<'a>(view: &View<'a>, key: &Bytes, at: ChangePosition) -> Option<StoredItem<'a>> {
+    if at.changes == 0 {
+        return view.state.get_at(key, at.revision);
+    }
+    let KeyRange { start, end } = &KeyRange::key(key.clone());
+    view.state.scan_at((start, end.as_deref()), Order::Ascending, at).find_map(|it| it.item)
 }
 
 fn start_count((range, at): Target<'_>) -> Phase {
