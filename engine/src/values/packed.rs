@@ -87,7 +87,9 @@ impl Packed {
     }
 
     pub(super) fn resident_bytes(&self) -> u64 {
-        let data = self.data.filled().len().next_multiple_of(HUGE_PAGE_BYTES).min(self.capacity);
+        let [small, huge] = [BLOCK_BYTES, HUGE_PAGE_BYTES]
+            .map(|page| self.data.filled().len().next_multiple_of(page));
+        let data = if huge <= self.capacity { huge } else { small };
         (data + size_of_val(&self.blocks[..]) + size_of_val(&self.entries[..])) as u64
     }
 
