@@ -11,6 +11,7 @@ use crate::harness::restart::RestartOptions;
 use crate::harness::scale::ScaleOptions;
 use crate::harness::strain::CasesOptions;
 use crate::harness::tail::TailOptions;
+use crate::harness::tail::catch_up::CatchUpOptions;
 use crate::load::checker::CheckOptions;
 use crate::load::options::{self, RunOptions};
 use crate::load::scenarios::bad_clients::{self, StrainOptions};
@@ -45,6 +46,8 @@ pub enum Command {
     Scale(ScaleOptions),
     /// Start holdfast and measure tail latency during background work and failures
     Tail(TailOptions),
+    /// Start holdfast and measure how a follower catches up: bytes, time and its cost to clients
+    CatchUp(CatchUpOptions),
     /// Start one node and measure its restart time after a crash and after a clean stop
     Restart(RestartOptions),
     /// Run holdfast, etcd and ZooKeeper with slow disks, bad networks and failing nodes

@@ -67,6 +67,9 @@ fn execute(command: &Command) -> Result<bool, Error> {
             print_report(&report, options.harness.json)?;
             options.svg.iter().try_for_each(|path| report.chart().save(path))?;
         }
+        Command::CatchUp(options) => {
+            print_report(&tail::catch_up::run(options)?, options.harness.json)?;
+        }
         Command::Scale(options) => {
             scale::run(options, |curve| print_report(curve, options.harness.json))?;
         }

@@ -20,6 +20,7 @@ use crate::load::workload::Workload;
 use crate::report::rounds::Sample;
 use crate::report::stats::{round_order, round_to_u64};
 
+pub mod catch_up;
 mod event;
 mod report;
 
