@@ -38,7 +38,9 @@ fn read_wire(bytes: &[u8]) {
         let mut wire = BytesMut::from(bytes);
         while let Ok(Some(message)) = decode(&mut wire, bytes_max) {
             let read = &bytes[..bytes.len() - wire.len()];
-            assert!(read.ends_with(&encode(&message).concat()), "{message:?}");
+            // The header of a hello has its sender's protocol versions, which may differ from ours.
+            let header_bytes = if matches!(message, PeerMessage::Hello(_)) { 12 } else { 0 };
+            assert!(read.ends_with(&encode(&message).concat()[header_bytes..]), "{message:?}");
         }
     }
 }

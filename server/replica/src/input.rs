@@ -72,6 +72,13 @@ pub enum Input {
     /// once with [`Answer::ReadOn`].
     #[doc(hidden)]
     Watch { reply_to: ReplyTo, watch: Box<Watch>, after: ChangePosition },
+    /// Waits briefly for history that the node is still fetching after a snapshot.
+    AwaitHistory {
+        /// The destination of the reply, which is [`Answer::ReadNow`] or an error.
+        reply_to: ReplyTo,
+        /// The first revision whose changes are needed.
+        revision: u64,
+    },
     /// Renews a session.
     KeepAlive {
         /// The destination of the reply.

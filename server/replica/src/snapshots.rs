@@ -22,12 +22,13 @@ use self::choice::Choice;
 use self::discard::Discard;
 use self::history_receiver::HistoryReceiver;
 use self::history_sender::HistorySenders;
+use self::history_waiters::HistoryWaiters;
 use self::pacer::Pacer;
 use self::receiver::{Attempt, Receiver};
 use self::sender::{Order, Senders};
 use crate::checkpointer::Checkpointer;
 use crate::context::{Context, Requester};
-use crate::input::Outbox;
+use crate::input::{Outbox, ReplyTo};
 use crate::log_store::log_id_of;
 use crate::peer_message::PeerMessage;
 use crate::values::Values;
@@ -38,6 +39,7 @@ mod chunk;
 mod discard;
 mod history_receiver;
 mod history_sender;
+mod history_waiters;
 mod install;
 mod outgoing;
 mod pacer;
@@ -67,6 +69,7 @@ pub(crate) struct SnapshotTransfer {
     pacer: Pacer,
     receiver: Option<Receiver>,
     history: HistoryReceiver,
+    history_waiters: HistoryWaiters,
     /// The deadline for resuming a partially received snapshot, after which the snapshot is
     /// discarded. The first tick after an interruption sets the deadline.
     resume_until: Option<Micros>,
@@ -91,6 +94,7 @@ impl SnapshotTransfer {
             pacer: Pacer::default(),
             receiver: Receiver::of_parts(engine, value_bytes_max),
             history: HistoryReceiver::new(value_bytes_max),
+            history_waiters: HistoryWaiters::default(),
             resume_until: None,
             backoff: Backoff::default(),
             may_reuse: true,
@@ -118,7 +122,12 @@ impl SnapshotTransfer {
     ) {
         match order {
             SnapshotOrder::Send { id, peer, link } => {
-                let index_min = self.choice.checkpoint_index_min(cx.engine, &cx.state.read());
+                // A leader that cannot commit yet must not wait for a newer checkpoint.
+                let index_min = if cx.raft.is_leader_ready() {
+                    self.choice.checkpoint_index_min(cx.engine, &cx.state.read())
+                } else {
+                    0
+                };
                 let order = Order { send: id, peer, link, index_min, since: cx.now };
                 if !self.offer(cx, order) {
                     checkpointer.request();
@@ -166,10 +175,11 @@ impl SnapshotTransfer {
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        applied: LogIndex,
+        (applied, is_replaying): (LogIndex, bool),
         checkpointer: &mut Checkpointer,
     ) {
-        self.choice.tick(cx, applied);
+        // A replay may need the lagging peer to commit its last entries, and precedes any checkpoint.
+        self.choice.tick(cx, applied, is_replaying || self.senders.is_overdue(cx.now));
         self.expire_partial(cx, applied);
         self.senders.tick(cx.engine, cx.now);
         if self.offer_waiting(cx) && checkpointer.is_idle() {
@@ -179,6 +189,7 @@ impl SnapshotTransfer {
         if !self.is_receiving() && cx.is_running() {
             self.history.tick(cx, checkpointer);
         }
+        self.history_waiters.answer(cx);
     }
 
     /// Advances the outgoing streams and the incoming history. Called once per turn.
@@ -190,6 +201,7 @@ impl SnapshotTransfer {
         let log = (cx.raft.commit_index(), cx.raft.last_index());
         self.pacer.observe(cx.now, log, |index| cx.engine.log_bytes_after(index.0));
         if !cx.is_running() {
+            self.history_waiters.answer(cx);
             return self.history.abandon(cx.engine);
         }
         self.senders.advance(cx, &mut self.pacer, values);
@@ -247,6 +259,11 @@ impl SnapshotTransfer {
         results: Vec<Result<Bytes, ReadError>>,
     ) {
         self.history_senders.values_arrived(read, results);
+    }
+
+    /// Answers `reply_to` once this node has the changes from `revision` on, or after a timeout.
+    pub(crate) fn await_history(&mut self, reply_to: ReplyTo, revision: u64, now: Micros) {
+        self.history_waiters.push(reply_to, revision, now);
     }
 
     /// Handles a received page of history.
@@ -315,10 +332,8 @@ mod tests {
         let (mut node, mut snapshots) = follower();
         install(&mut snapshots, &mut node, 1);
         assert!(snapshots.is_receiving());
-        assert_eq!(
-            node.out.messages,
-            [(NodeId(2), PeerMessage::SnapshotPull { send: SendId(6), offset: 0 })]
-        );
+        let ack = PeerMessage::SnapshotAck { send: SendId(6), offset: 0, reuse_upto: 1 };
+        assert_eq!(node.out.messages, [(NodeId(2), ack)]);
     }
 
     #[test]
@@ -334,7 +349,7 @@ mod tests {
         assert!(!snapshots.is_receiving());
         for (elapsed_us, is_kept) in [(0, true), (RESUME_TIMEOUT_US - 1, true), (1, false)] {
             node.now.0 += elapsed_us;
-            snapshots.tick(&mut node.cx(), LogIndex(0), &mut checkpointer);
+            snapshots.tick(&mut node.cx(), (LogIndex(0), false), &mut checkpointer);
             assert_eq!(snapshots.receiver.is_some(), is_kept);
         }
     }

@@ -91,7 +91,7 @@ impl Counters {
         match message {
             PeerMessage::Raft(Message::Snapshot { .. }) => self.snapshots_offered += 1,
             PeerMessage::HistoryPage { bytes, .. } => {
-                self.history_pages += u64::from(!bytes.is_empty())
+                self.history_pages += u64::from(!bytes.is_empty());
             }
             PeerMessage::SnapshotChunk { .. } => self.snapshot_chunks += 1,
             PeerMessage::Raft(Message::AppendReply {

@@ -397,7 +397,7 @@ impl World {
         let may_fail = node.may_fail();
         match end {
             Exit::Power => self.ended_down(id, true, true),
-            Exit::Stopped => self.ended_down(id, false, false),
+            Exit::Stopped | Exit::Discarded => self.ended_down(id, false, false),
             Exit::Left(reason) => self.left(id, reason)?,
             Exit::Reloaded(finding) => {
                 let start = self.node(id).start();
@@ -406,7 +406,6 @@ impl World {
                 let soon_us = self.random.below(100_000);
                 self.down(id, (false, false), soon_us);
             }
-            Exit::Discarded => self.ended_down(id, false, false),
             Exit::Failed(reason) if self.ctx.fault_budget.is_victim(id) => {
                 self.ctx.counters.refusals += 1;
                 self.ctx.note(&[], || format!("node {id} cannot continue: {reason}"));

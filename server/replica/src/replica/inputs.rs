@@ -38,6 +38,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Scan { revision } => self.compactor.pin(revision),
             Input::FinishPurge => self.compactor.finish_purge(),
             Input::JobFinished => {}
+            Input::AwaitHistory { reply_to, revision } => {
+                self.snapshots.await_history(reply_to, revision, self.now);
+            }
             Input::Watch { reply_to, after, .. } => {
                 self.out.answer(reply_to, Answer::ReadOn { after });
             }

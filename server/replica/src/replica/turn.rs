@@ -139,7 +139,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let (applied, timestamp_ms) = (self.applier.index(), self.clock.timestamp_ms());
         self.check_space();
         self.repair.check_unreadable(&mut context!(self), &mut self.checkpointer);
-        self.snapshots.tick(&mut context!(self), applied, &mut self.checkpointer);
+        let progress = (applied, self.applier.is_replaying());
+        self.snapshots.tick(&mut context!(self), progress, &mut self.checkpointer);
         self.tick_repairs();
         self.disk_monitor.check_progress(&mut context!(self));
         self.disk_monitor.hand_over_if_full(&mut context!(self));

@@ -41,17 +41,24 @@ impl Default for Choice {
 impl Choice {
     /// Tells the Raft core from which lag on a snapshot is cheaper. Followers do so too, because a
     /// new leader decides within its first round trip.
-    pub(super) fn tick(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, applied: LogIndex) {
+    /// A peer gets the log if this node `is_blocked` from writing a checkpoint.
+    pub(super) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        applied: LogIndex,
+        is_blocked: bool,
+    ) {
         keep_cheaper_log(cx);
+        if is_blocked || cx.engine.space_level() != SpaceLevel::Plenty {
+            return cx.raft.prefer_snapshot_below(LogIndex(0));
+        }
         if cx.now < self.next_at {
             return;
         }
         self.next_at = Micros(cx.now.0 + INTERVAL_US);
-        // Without space, this node may be unable to write the checkpoint.
-        let has_space = cx.engine.space_level() == SpaceLevel::Plenty;
         let cost = snapshot_bytes(&cx.state.read()) / 2 * 3;
         let below = self.snapshot_below(cost, applied.0, |index| cx.engine.log_bytes_after(index));
-        cx.raft.prefer_snapshot_below(LogIndex(if has_space { below } else { 0 }));
+        cx.raft.prefer_snapshot_below(LogIndex(below));
     }
 
     /// Returns the lowest next index at which a peer gets the log.

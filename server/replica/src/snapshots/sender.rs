@@ -80,6 +80,11 @@ impl Senders {
         Some(info)
     }
 
+    /// Whether an order has waited too long for a checkpoint.
+    pub(super) fn is_overdue(&self, now: Micros) -> bool {
+        self.waiting.iter().any(|order| now.0 - order.since.0 >= CHECKPOINT_TIMEOUT_US)
+    }
+
     /// Removes and returns the snapshot transfers that wait for a checkpoint.
     pub(super) fn take_waiting(&mut self) -> Vec<Order> {
         std::mem::take(&mut self.waiting)

@@ -1,6 +1,7 @@
 //! How a lagging follower catches up: from the log or a snapshot, and the state before the history.
 
 use bytes::Bytes;
+use protocol::ErrorCode;
 use raft::{Message, NodeId, PeerState};
 use replica::peer_message::PeerMessage;
 use replica::simulated::Recorder;
@@ -71,6 +72,17 @@ fn new_follower_votes_after_the_live_data_and_gets_the_history_later() {
     assert!((live..live * 11 / 10).contains(&sent), "{sent} bytes");
     let readable = cluster.read(follower, |state| (state.oldest_revision(), state.readable(2)));
     assert_eq!(readable, (1, Err(RevisionError::Missing { revision: 2 })));
+
+    let reply_to = cluster.reply_to();
+    cluster.push(follower, Input::AwaitHistory { reply_to, revision: 2 });
+    let is_answered =
+        |it: &mut Cluster| it.node(follower).outbox().answers.contains_key(&reply_to.request);
+    without_history(&mut cluster, follower, is_answered);
+    let answer = cluster.answer(follower, reply_to.request);
+    assert!(
+        matches!(&answer, Answer::Error(it) if it.code == ErrorCode::Unavailable),
+        "{answer:?}"
+    );
 
     // The follower completes a quorum, and its mark survives a power failure.
     cluster.isolate(follower % 3 + 1);

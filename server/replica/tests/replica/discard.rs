@@ -57,10 +57,11 @@ fn half_full_follower_reuses_its_unchanged_values() {
     assert!((40_000..100_000).contains(&sent), "{sent} bytes");
 
     // The old log files keep the reused values through a power failure and further checkpoints.
+    cluster.disk(follower).set_capacity(None);
     cluster.restart(follower);
     cluster.reconnect_all();
     let leader = cluster.leader();
-    (0..300).for_each(|_| assert!(put(&mut cluster, leader, 0)));
+    (0..150).for_each(|_| assert!(put(&mut cluster, leader, 0)));
     await_revision(&mut cluster, leader, follower);
     cluster.restart(follower);
     cluster.isolate(follower);

@@ -40,7 +40,8 @@ fn snapshot_includes_a_value_fetched_from_a_peer() {
     // Note how many snapshots the leader offered during the partition, so that only later offers
     // are counted.
     let offers = cluster.node(leader).outbox().offers;
-    cluster.reconnect(away);
+    // An empty follower cannot reuse the value.
+    cluster.rebuild(away);
     cluster.assert_converges();
     assert_eq!(cluster.node(leader).outbox().offers, offers + 1);
     cluster.run_until(|cluster| (place(cluster, leader, b"a") != before).then_some(()));
@@ -51,7 +52,8 @@ fn unreadable_snapshot_backs_off_until_the_lost_value_is_deleted() {
     let (mut cluster, leader) = stored(&["a"]);
     let away = leave_behind(&mut cluster, leader);
     (1..=3).for_each(|id| corrupt(&mut cluster, id, &value("a")));
-    cluster.reconnect(away);
+    // An empty follower cannot reuse the value.
+    cluster.rebuild(away);
     cluster.advance(9_000);
     let offers = cluster.node(leader).outbox().offers;
     assert!((2..8).contains(&offers), "{offers} within nine seconds");

@@ -23,8 +23,8 @@ use crate::clients::Closing;
 use crate::limits::budget::SMALL_BYTES;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::read::{
-    Events, Fetch, PageEnd, Query, Step, Usage, View, last_revision_within, revision_error,
-    watch_cost,
+    Events, Fetch, PageEnd, Query, Step, Usage, View, is_history_missing, last_revision_within,
+    revision_error, watch_cost,
 };
 use crate::service::shutting_down;
 use crate::write::hide_reserved_keys;
@@ -378,6 +378,11 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.is_unfinished = true;
             }
             Ok(Step::Unfinished(_)) => unreachable!("a watch continues as a watch"),
+            Err(error) if is_history_missing(&error) => {
+                let revision = watch.after.unwrap_or_default().revision + 1;
+                let reply_to = self.register(Slot::Watches(vec![key]));
+                self.inputs.push(Input::AwaitHistory { reply_to, revision });
+            }
             Err(error) => self.interrupt_watch(key, error),
         }
     }

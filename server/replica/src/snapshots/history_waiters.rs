@@ -1,0 +1,46 @@
+//! The watches that wait for history that this node is still fetching.
+//!
+//! A short wait keeps a watch alive across a snapshot. After a longer one, another node serves its
+//! client better.
+
+use engine::disk::Disk;
+use protocol::{Certainty, Error, ErrorCode};
+use raft::Micros;
+use state::RevisionError;
+
+use crate::answers::shutting_down;
+use crate::context::Context;
+use crate::input::{Answer, Outbox, ReplyTo};
+
+const TIMEOUT_US: u64 = 2_000_000;
+
+/// Each waiter has the first revision that it needs, and its deadline.
+#[derive(Debug, Default)]
+pub(super) struct HistoryWaiters(Vec<(ReplyTo, u64, Micros)>);
+
+impl HistoryWaiters {
+    pub(super) fn push(&mut self, reply_to: ReplyTo, revision: u64, now: Micros) {
+        self.0.push((reply_to, revision, Micros(now.0 + TIMEOUT_US)));
+    }
+
+    /// Answers the waiters whose history has arrived, whose time is up, or whose node is stopping.
+    pub(super) fn answer(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        if self.0.is_empty() {
+            return;
+        }
+        let held_from = cx.state.read().missing_history().map_or(0, |missing| missing.end);
+        self.0.retain(|&(reply_to, revision, deadline)| {
+            if revision >= held_from {
+                cx.out.answer(reply_to, Answer::ReadNow);
+            } else if !cx.is_running() {
+                cx.fail(reply_to, shutting_down(Certainty::NotDone));
+            } else if cx.now >= deadline {
+                let message = RevisionError::Missing { revision }.to_string();
+                cx.fail(reply_to, Error::not_done(ErrorCode::Unavailable, message));
+            } else {
+                return true;
+            }
+            false
+        });
+    }
+}
