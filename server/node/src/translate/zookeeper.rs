@@ -39,7 +39,7 @@ const ABSENT: &[(&str, &str)] = &[
     ),
     ("group. weight.", "a quorum is a majority of the voters"),
     ("localSessions", "every session belongs to the cluster"),
-    ("maxClientCnxns", "connections_max limits all clients together, not each address"),
+    ("maxClientCnxns", "at connections_max, the address with the most connections yields"),
     ("metricsProvider.", "metrics_listen serves holdfast's metrics"),
     ("reconfigEnabled standaloneEnabled", "`holdfast member` changes the members"),
     ("requireClientAuthScheme", "ZooKeeper ignores it, too; see zookeeper_require_sasl"),
