@@ -1,9 +1,9 @@
 //! Decides in which order, and when, commands are proposed or forwarded; see decision 0052.
 //!
 //! A command passes straight through unless the turn or the [window](self::window) is full. It then
-//! waits in a [fair queue](self::round_robin) with three levels: the node that received it, its user
-//! and its connection. The anonymous connections count as one user. The commands that one peer has
-//! forwarded form one flow, because that peer has already scheduled them.
+//! waits in a [fair queue](self::round_robin) with three levels: the node that received it, its
+//! user and its connection. The anonymous connections count as one user. The commands that one peer
+//! has forwarded form one flow, because that peer has already scheduled them.
 //!
 //! Invariants:
 //! - The commands of one connection, or of one peer, leave in the order of their arrival.
@@ -24,9 +24,9 @@ use crate::peer_message::{Forward, SpaceNeed};
 mod round_robin;
 mod window;
 
-/// Approximate limit on the command bytes of one turn. The disk and the followers work on one turn's
-/// commands during the next turn. A much longer turn could also delay the leader's heartbeats enough
-/// to start an election.
+/// Approximate limit on the command bytes of one turn. The disk and the followers work on one
+/// turn's commands during the next turn. A much longer turn could also delay the leader's
+/// heartbeats enough to start an election.
 const TURN_BYTES: usize = 256 << 10;
 /// The cost of a command in addition to its bytes, for the work that does not depend on its size.
 const COMMAND_COST: usize = 256;
@@ -66,8 +66,8 @@ pub(crate) struct Scheduler {
     queue: Flow<Queued>,
     /// The connections that have queued commands.
     backlogs: BTreeMap<ClientId, Backlog>,
-    /// The cost at which the queue rejects commands. The client memory budget usually keeps the queue
-    /// smaller, but no longer counts the commands of a closed connection.
+    /// The cost at which the queue rejects commands. The client memory budget usually keeps the
+    /// queue smaller, but no longer counts the commands of a closed connection.
     cost_max: usize,
     /// Since when no command has left the queue.
     waiting_since: Micros,
@@ -196,8 +196,8 @@ impl Scheduler {
         self.window.place(placed);
     }
 
-    /// Records the progress of a turn, and returns the bytes that this node has proposed or forwarded
-    /// and has not applied yet.
+    /// Records the progress of a turn, and returns the bytes that this node has proposed or
+    /// forwarded and has not applied yet.
     pub(crate) fn observe(&mut self, now: Micros, progress: Progress) -> usize {
         if std::mem::replace(&mut self.leadership, progress.leadership) != progress.leadership {
             self.window.clear();
@@ -262,8 +262,8 @@ mod tests {
         left
     }
 
-    /// Regression test: the replica took a burst of 200 MiB of values in one turn. The leader sent no
-    /// heartbeats during that turn, and the followers elected a new leader.
+    /// Regression test: the replica took a burst of 200 MiB of values in one turn. The leader sent
+    /// no heartbeats during that turn, and the followers elected a new leader.
     #[test]
     fn command_burst_spans_several_turns() {
         let (mut scheduler, sender) = (Scheduler::new(), Sender::Client(ClientId(1)));

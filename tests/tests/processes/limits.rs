@@ -43,7 +43,8 @@ async fn zookeeper_session(node: SocketAddrV4, host: u8) -> std::io::Result<toki
     let socket = TcpSocket::new_v4()?;
     socket.bind(([127, 0, 0, host], 0).into())?;
     let mut stream = socket.connect(node.into()).await?;
-    // The length, the protocol version and the last zxid; a timeout of 40 s; no session or password.
+    // The length, the protocol version and the last zxid; a timeout of 40 s; no session or
+    // password.
     let handshake: [&[u8]; 6] =
         [&[0, 0, 0, 44], &[0; 12], &[0, 0, 0x9c, 0x40], &[0; 8], &[0, 0, 0, 16], &[0; 16]];
     stream.write_all(&handshake.concat()).await?;

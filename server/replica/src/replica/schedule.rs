@@ -81,8 +81,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.scheduler.plan_turn(self.now, unapplied_bytes, is_blocked);
     }
 
-    /// Fails the queued commands of a follower that has been unable to forward any for the timeout of
-    /// a forwarded request. A leader needs no timeout, because it steps down if it cannot commit.
+    /// Fails the queued commands of a follower that has been unable to forward any for the timeout
+    /// of a forwarded request. A leader needs no timeout, because it steps down if it cannot
+    /// commit.
     pub(super) fn expire_queued_commands(&mut self) {
         let Some(since) = self.scheduler.waiting_since() else { return };
         if self.is_leading() || self.now.0 < since.0 + Forwarder::timeout(&self.raft).0 {

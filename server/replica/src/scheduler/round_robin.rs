@@ -29,7 +29,7 @@ pub(super) struct Flow<T> {
     new: VecDeque<u64>,
     /// The backlogged children, in the order of their next service.
     old: VecDeque<u64>,
-    /// How much more the new children have been served than the backlogged ones.
+    /// The cost that the new children may spend before a backlogged one is served.
     lead: usize,
     /// The cost of all queued items, including those of the children.
     cost: usize,
@@ -40,7 +40,7 @@ pub(super) struct Flow<T> {
 impl<T> Flow<T> {
     pub(super) fn new() -> Flow<T> {
         let (items, children, new, old) = Default::default();
-        Flow { items, children, new, old, lead: 0, cost: 0, deficit: NEW_QUANTUM }
+        Flow { items, children, new, old, lead: LEAD_MAX, cost: 0, deficit: NEW_QUANTUM }
     }
 
     /// The cost of all queued items.
@@ -97,9 +97,11 @@ impl<T> Flow<T> {
     fn serve_children(&mut self, allowance: usize, run: &mut Vec<T>) -> usize {
         loop {
             if self.old.is_empty() {
-                self.lead = 0;
+                self.lead = LEAD_MAX;
+            } else if self.new.is_empty() {
+                self.lead = self.lead.min(LEAD_MAX);
             }
-            let is_new = !self.new.is_empty() && self.lead < LEAD_MAX;
+            let is_new = !self.new.is_empty() && self.lead > 0;
             let order = if is_new { &mut self.new } else { &mut self.old };
             let key = *order.front().expect("every child is in one list");
             let child = self.children.get_mut(&key).expect("every listed key has a child");
@@ -111,7 +113,7 @@ impl<T> Flow<T> {
                     self.children.remove(&key);
                 }
                 self.lead =
-                    if is_new { self.lead + spent } else { self.lead.saturating_sub(spent) };
+                    if is_new { self.lead.saturating_sub(spent) } else { self.lead + spent };
                 return spent;
             }
             if child.deficit > allowance {

@@ -1,8 +1,8 @@
 //! Bounds the bytes that this node has proposed or forwarded, and has not applied yet.
 //!
 //! The order of those commands is final, so a new command waits for all of them. The bound is the
-//! measured throughput times a target latency. The target is a multiple of the *base latency*, which
-//! an entry has in an empty pipeline, so a slow disk or a long link gets a larger window.
+//! measured throughput times a target latency. The target is a multiple of the *base latency*,
+//! which an entry has in an empty pipeline, so a slow disk or a long link gets a larger window.
 //!
 //! | Observation | Reaction |
 //! | --- | --- |
@@ -25,8 +25,8 @@ const TARGET_US_MIN: u64 = 12_000;
 const TARGET_PERCENT: u64 = 250;
 /// The smallest window: two full entries.
 const BYTES_MIN: usize = 512 << 10;
-/// The largest window. It stays below Raft's limit on uncommitted bytes, at which the leader rejects
-/// the commands of every client.
+/// The largest window. It stays below Raft's limit on uncommitted bytes, at which the leader
+/// rejects the commands of every client.
 const BYTES_MAX: usize = 48 << 20;
 /// The assumed throughput until a measurement replaces it. It errs on the side of a large window.
 const BYTES_PER_SECOND_INITIAL: u64 = 128 << 20;

@@ -69,8 +69,8 @@ impl Service {
         self.replica.state.read().access_control().is_enforced()
     }
 
-    /// Gives a connection the slot that `caller` is entitled to, after its handshake or a login. Fails
-    /// if the node has reached its connection limit, and no other connection must yield.
+    /// Gives a connection the slot that `caller` is entitled to, after its handshake or a login.
+    /// Fails if the node has reached its connection limit, and no other connection must yield.
     pub fn admit_connection(&self, slot: &SlotHandle, caller: &Caller) -> Result<(), Error> {
         let state = self.replica.state.read();
         let (user, access_control) = (caller.clone().user_id(&state), state.access_control());

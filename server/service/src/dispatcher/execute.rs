@@ -128,8 +128,8 @@ impl<S: ReplySink> Dispatcher<S> {
         Ok(())
     }
 
-    /// Returns true if the node's queue is full, and this connection has used its share of it. `work`
-    /// selects the read queue or the write queue.
+    /// Returns true if the node's queue is full, and this connection has used its share of it.
+    /// `work` selects the read queue or the write queue.
     #[inline]
     pub(crate) fn is_overloaded(&mut self, work: Work) -> bool {
         let waiting = match work {

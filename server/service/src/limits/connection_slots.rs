@@ -1,8 +1,8 @@
 //! Enforces the connection limit of a node, which all its client ports share.
 //!
 //! The [table](self::table) chooses the connection that yields at the limit. A connection without a
-//! slot is a *guest*: it may complete its handshake and log in, and then gets a slot or an error. An
-//! administrator takes a reserved place instead, and so evicts no client.
+//! slot is a *guest*: it may complete its handshake and log in, and then gets a slot or an error.
+//! An administrator takes a reserved place instead, and so evicts no client.
 
 use std::future::pending;
 use std::net::IpAddr;
@@ -73,8 +73,8 @@ impl ConnectionSlots {
         ConnectionSlots { max, counters, table, created: Instant::now(), warnings }
     }
 
-    /// Runs `serve` in a new task for a new connection from `address`, with a slot or as a guest. The
-    /// task is aborted if the connection is evicted.
+    /// Runs `serve` in a new task for a new connection from `address`, with a slot or as a guest.
+    /// The task is aborted if the connection is evicted.
     pub fn serve<Served>(
         self: &Arc<ConnectionSlots>,
         (id, address): (ClientId, IpAddr),
@@ -172,14 +172,14 @@ impl ConnectionSlot {
         }
     }
 
-    /// Sets the connection's class after the handshake. Fails if the connection is a guest and cannot
-    /// get a slot.
+    /// Sets the connection's class after the handshake. Fails if the connection is a guest and
+    /// cannot get a slot.
     pub fn admit(&mut self, class: EvictionClass) -> Result<(), Error> {
         self.0.admit(class, false)
     }
 
-    /// Like [`ConnectionSlot::admit`], for a client that can only log in after the handshake. A guest
-    /// without a slot stays a guest, and the caller must await [`SlotHandle::login_overdue`].
+    /// Like [`ConnectionSlot::admit`], for a client that can only log in after the handshake. A
+    /// guest without a slot stays a guest, and the caller must await [`SlotHandle::login_overdue`].
     pub fn admit_before_login(&mut self, class: EvictionClass) {
         self.0.try_admit(&mut self.0.slots.table.lock(), class, false).ok();
     }
@@ -197,8 +197,8 @@ impl Drop for ConnectionSlot {
 }
 
 impl SlotHandle {
-    /// Sets the connection's class after its handshake or a login. Fails if the connection is a guest
-    /// and cannot get a slot, which never happens to an administrator.
+    /// Sets the connection's class after its handshake or a login. Fails if the connection is a
+    /// guest and cannot get a slot, which never happens to an administrator.
     pub fn admit(&self, class: EvictionClass, is_administrator: bool) -> Result<(), Error> {
         let mut table = self.slots.table.lock();
         let admitted = self.try_admit(&mut table, class, is_administrator);
@@ -215,9 +215,9 @@ impl SlotHandle {
         self.activity.set_has_session(has_session);
     }
 
-    /// Completes when the connection must close for lack of a login: it has been a guest for 10 s, or
-    /// it is anonymous and has been idle for 30 s while `is_required` returns true. A health probe
-    /// therefore stays connected, and an idle client only has to reconnect.
+    /// Completes when the connection must close for lack of a login: it has been a guest for 10 s,
+    /// or it is anonymous and has been idle for 30 s while `is_required` returns true. A health
+    /// probe therefore stays connected, and an idle client only has to reconnect.
     pub async fn login_overdue(&self, is_required: impl Fn() -> bool) {
         let mut due = self.activity.accepted() + GUEST_TIMEOUT;
         loop {

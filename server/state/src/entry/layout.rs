@@ -142,7 +142,8 @@ pub fn set_principal(user: u64, credential: Credential, command: &mut BytesMut) 
     *after.first_mut().expect("an encoded command has a kind byte") |= HAS_PRINCIPAL;
 }
 
-/// Returns the user ID that [`set_principal`] appended to an encoded command, or 0 if there is none.
+/// Returns the user ID that [`set_principal`] appended to an encoded command, or 0 if there is
+/// none.
 pub fn user_of(command: &[u8]) -> u64 {
     let has_principal = command.get(KIND_OFFSET).is_some_and(|kind| kind & HAS_PRINCIPAL != 0);
     let principal = command.last_chunk::<PRINCIPAL_BYTES>().filter(|_| has_principal);

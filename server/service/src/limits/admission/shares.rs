@@ -24,8 +24,8 @@ pub(crate) struct Claim {
 }
 
 impl Shares {
-    /// Returns whether a connection of `user` with `waiting` requests has used its share of `limit`.
-    /// The connection must keep `claim` until it has no waiting request.
+    /// Returns whether a connection of `user` with `waiting` requests has used its share of
+    /// `limit`. The connection must keep `claim` until it has no waiting request.
     pub(crate) fn is_exceeded(
         self: &Arc<Self>,
         claim: &mut Option<Claim>,

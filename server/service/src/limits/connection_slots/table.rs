@@ -1,8 +1,8 @@
 //! Decides which connection gets a slot, and which one loses its own. Performs no I/O and reads no
 //! clock.
 //!
-//! A *holder* is an address, with its connections of one class. While slots are free, any holder may
-//! take them. At the limit, the first matching row gives a newcomer its slot:
+//! A *holder* is an address, with its connections of one class. While slots are free, any holder
+//! may take them. At the limit, the first matching row gives a newcomer its slot:
 //!
 //! | Condition | Evicted |
 //! | --- | --- |
@@ -10,8 +10,8 @@
 //! | The largest holder of its class has two more than the newcomer's | One of that holder |
 //! | That holder, or the newcomer's own, has an idle connection | The idle connection |
 //!
-//! Within a holder, idle connections go first, and those with a session last. The first row spares a
-//! new connection from an address with fewer connections, so that it has time to log in.
+//! Within a holder, idle connections go first, and those with a session last. The first row spares
+//! a new connection from an address with fewer connections, so that it has time to log in.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,7 +163,8 @@ impl<T> Table<T> {
         self.cheapest(class, largest, loss).map(|(_, id)| id)
     }
 
-    /// Returns the examined connection of a holder that has the least to lose, or the oldest of them.
+    /// Returns the examined connection of a holder that has the least to lose, or the oldest of
+    /// them.
     fn cheapest(
         &mut self,
         class: EvictionClass,
