@@ -193,10 +193,10 @@ pub enum Op {
 
 impl Op {
     /// Returns how many bytes this operation can have in flight at the device at one time.
-    fn device_bytes(&self) -> usize {
+    fn device_bytes(&self, class: Class) -> usize {
         match self {
             Op::Write { buf, .. } => buf.as_slice().len(),
-            Op::Read { buf, .. } => buf.len().min(READ_BYTES_MAX),
+            Op::Read { buf, .. } => buf.len().min(class.read_bytes_max()),
             Op::Open { .. }
             | Op::Close { .. }
             | Op::Allocate { .. }
@@ -217,9 +217,14 @@ impl Op {
     }
 }
 
-/// The maximum size of one read request in the io_uring and system call backends. Longer reads are
-/// split, so that a large value does not put more I/O ahead of a log write.
-const READ_BYTES_MAX: usize = 256 << 10;
+impl Class {
+    /// The maximum size of one read request in the io_uring and system call backends. Longer reads
+    /// are split, so that a large value does not put more I/O ahead of a log write. Blocking reads
+    /// compete with no log write, and a network disk charges for each request.
+    fn read_bytes_max(self) -> usize {
+        if self == Class::Commit { 4 << 20 } else { 256 << 10 }
+    }
+}
 
 /// The result of a successful operation.
 #[derive(Debug)]

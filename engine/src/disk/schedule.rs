@@ -93,6 +93,13 @@ pub(super) struct Permit {
     bytes: usize,
 }
 
+impl Permit {
+    /// The maximum size of each request into which a read is split.
+    pub(super) fn read_bytes_max(self) -> usize {
+        self.class.read_bytes_max()
+    }
+}
+
 /// The in-flight operations and bytes of a class.
 #[derive(Clone, Copy, Default, Debug)]
 struct Running {

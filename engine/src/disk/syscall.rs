@@ -22,8 +22,7 @@ use super::schedule::{Limit, Limits, Permit, Schedule};
 use super::signal::Signal;
 use super::wake_flag::WakeFlag;
 use super::{
-    Class, Completion, Disk, Done, FileId, Health, Op, OpenMode, READ_BYTES_MAX, Tag, Wake,
-    WriteSync, path,
+    Class, Completion, Disk, Done, FileId, Health, Op, OpenMode, Tag, Wake, WriteSync, path,
 };
 use crate::buffer::AlignedBuf;
 
@@ -114,7 +113,7 @@ impl Disk for SyscallDisk {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
         op.assert_aligned();
         let mut state = self.shared.state.lock();
-        state.schedule.push(class, op.device_bytes(), (tag, op));
+        state.schedule.push(class, op.device_bytes(class), (tag, op));
         // With `inline_commits`, a single queued log write is left for the caller to execute in its
         // next `wait`. If a second write arrives, a worker takes the first one, and the caller
         // executes the second.
@@ -148,7 +147,7 @@ impl Disk for SyscallDisk {
             && let Some((permit, (tag, op))) = state.schedule.next_commit()
         {
             drop(state);
-            let result = shared.execute(op);
+            let result = shared.execute(op, permit.read_bytes_max());
             shared.finish(permit, Completion { tag, result });
             shared.wake_flag.disarm();
             return;
@@ -296,7 +295,7 @@ impl Shared {
     /// Runs a worker thread until the disk is dropped.
     fn work(&self, lane: Lane) {
         while let Some((permit, tag, op)) = self.next(lane) {
-            let result = self.execute(op);
+            let result = self.execute(op, permit.read_bytes_max());
             self.finish(permit, Completion { tag, result });
         }
     }
@@ -335,14 +334,14 @@ impl Shared {
         }
     }
 
-    fn execute(&self, op: Op) -> io::Result<Done> {
+    fn execute(&self, op: Op, read_bytes_max: usize) -> io::Result<Done> {
         self.dir.begin(&op)?;
         match op {
             Op::Open { path, mode } => self.open_file(&path, mode),
             Op::Close { file } => self.close_file(file),
             Op::Allocate { file, bytes } => allocate(&*self.file(file)?, bytes),
             Op::Write { file, offset, buf, sync } => self.write(file, offset, buf.as_slice(), sync),
-            Op::Read { file, offset, buf } => read(&*self.file(file)?, offset, buf),
+            Op::Read { file, offset, buf } => read(&*self.file(file)?, offset, buf, read_bytes_max),
             Op::Sync { file } => nothing(fs::fdatasync(&self.file(file)?.fd)),
             Op::SyncDir { path } => self.sync_dir(&path),
             Op::Rename { from, to } => self.rename(&from, &to),
@@ -479,10 +478,10 @@ fn allocate(file: &OpenFile, bytes: u64) -> io::Result<Done> {
 }
 
 /// Reads until the buffer is full or the file ends.
-fn read(file: &OpenFile, offset: u64, mut buf: AlignedBuf) -> io::Result<Done> {
+fn read(file: &OpenFile, offset: u64, mut buf: AlignedBuf, bytes_max: usize) -> io::Result<Done> {
     let mut read = 0;
     while read < buf.len() {
-        let end = buf.len().min(read + READ_BYTES_MAX);
+        let end = buf.len().min(read + bytes_max);
         let rest = &mut buf.as_mut_slice()[read..end];
         let count = retry(|| rustix::io::pread(&file.fd, &mut *rest, offset + read as u64))?;
         read += count;

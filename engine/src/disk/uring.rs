@@ -496,7 +496,7 @@ impl UringDisk {
 impl Disk for UringDisk {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
         op.assert_aligned();
-        let bytes = op.device_bytes();
+        let bytes = op.device_bytes(class);
         let taken = match self.broken_error() {
             Some(error) => Err(error),
             None => self.dir.begin(&op).and_then(|()| InFlightOp::new(tag, op, &mut self.files)),

@@ -85,7 +85,7 @@ fn execute_with(case: &Case, mut injected: Option<(Call, i32)>) -> (Vec<Call>, i
     let observed = [Write, WriteDsync, Read, Fdatasync, Fsync, Fallocate, Truncate];
     let numbers = observed.map(|call| pattern(call, 0, 0).0);
     let mut calls = Vec::new();
-    let run = || disk.shared.execute((case.op)(id));
+    let run = || disk.shared.execute((case.op)(id), usize::MAX);
     let result = intercept(&numbers, run, |number, args| {
         let call = observed[numbers.iter().position(|it| *it == number).unwrap()];
         if call == Fsync {
@@ -112,7 +112,7 @@ fn execute(case: &Case, failures: &[(Call, u32)]) -> io::Result<Done> {
                 SeccompFilter::new(rules, SeccompAction::Allow, action, arch.try_into().unwrap());
             seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
         }
-        shared.execute((case.op)(id))
+        shared.execute((case.op)(id), usize::MAX)
     };
     thread::scope(|scope| scope.spawn(filtered).join().unwrap())
 }
@@ -172,7 +172,7 @@ fn interrupted_path_operations_are_retried() {
         let Directory { dir, file } = Directory::new();
         let (disk, id) = disk_with(case, dir.path(), file);
         let mut is_interrupted = false;
-        let run = || disk.shared.execute((case.op)(id));
+        let run = || disk.shared.execute((case.op)(id), usize::MAX);
         let result = intercept(&numbers, run, |_, _| {
             is_interrupted = !is_interrupted;
             is_interrupted.then_some(-libc::EINTR)

@@ -20,7 +20,7 @@ use crate::buffer::AlignedBuf;
 use crate::disk::data_dir::{self, DataDir, RETRIES_MAX};
 use crate::disk::file_system::DurableBy;
 use crate::disk::schedule::Permit;
-use crate::disk::{Done, FileId, Op, OpenMode, READ_BYTES_MAX, Tag, WriteBuf, WriteSync, path};
+use crate::disk::{Done, FileId, Op, OpenMode, Tag, WriteBuf, WriteSync, path};
 use crate::format::BLOCK_BYTES;
 
 pub(super) struct InFlightOp {
@@ -175,7 +175,8 @@ impl InFlightOp {
             },
             Work::Read { file, offset, buf, read } => {
                 let buf = buf.as_mut().expect("a running read owns its buffer");
-                read_entry(file, *offset, buf, *read)
+                let permit = self.permit.expect("a started operation has a permit");
+                read_entry(file, *offset, buf, *read, permit.read_bytes_max())
             }
             Work::Sync { file } => sync_entry(file),
             Work::SyncDir { path, dir: synced } => {
@@ -435,9 +436,15 @@ fn write(file: &OpenFile, offset: u64, bytes: &[u8], sync: WriteSync) -> Entry {
     file.with_file_flags(entry.build())
 }
 
-fn read_entry(file: &OpenFile, offset: u64, buf: &mut AlignedBuf, read: usize) -> Entry {
+fn read_entry(
+    file: &OpenFile,
+    offset: u64,
+    buf: &mut AlignedBuf,
+    read: usize,
+    bytes_max: usize,
+) -> Entry {
     let rest = &mut buf.as_mut_slice()[read..];
-    let count = length(rest.len().min(READ_BYTES_MAX)).expect("a read is at most READ_BYTES_MAX");
+    let count = length(rest.len().min(bytes_max)).expect("a read request is at most 4 MiB");
     let entry =
         opcode::Read::new(file.target(), rest.as_mut_ptr(), count).offset(offset + read as u64);
     file.with_file_flags(entry.build())
