@@ -23,8 +23,8 @@ fn is_undecided(result: &Result<OpResult, Error>) -> bool {
 }
 
 /// Calls through a follower, and retries as a client library does.
-fn call(cluster: &mut Cluster, op: impl Into<Op> + Clone) -> Result<OpResult, Error> {
-    let mut client = Client::of(cluster, cluster.follower());
+fn call(cluster: &mut Cluster, op: impl Into<Op>) -> Result<OpResult, Error> {
+    let (mut client, op): (_, Op) = (Client::of(cluster, cluster.follower()), op.into());
     let mut attempts = (0..1_000).map(|_| {
         client.submit(op.clone());
         result_of(client.next(cluster))
