@@ -14,6 +14,7 @@ use crate::harness::holdfast::Api;
 use crate::harness::machine::disk_write_rate;
 use crate::harness::rivals::{Programs, Rival};
 use crate::harness::{Harness, Servers, parse_node_count, parse_output_file, parse_program};
+use crate::load::plan::{Driver, Plan};
 use crate::load::scenarios::fanout::CHANGES_DEFAULT;
 use crate::report::rounds::Sample;
 use crate::report::stats::round_order;
@@ -89,6 +90,11 @@ pub struct CompareOptions {
     #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
     yardstick: Option<PathBuf>,
 
+    /// Load the native API through the Rust client library, with one client per connection and one
+    /// task per request in flight
+    #[arg(long)]
+    library: bool,
+
     /// Load etcd's API with this program, such as tests/interop/etcd/load, instead of the built-in
     /// client
     #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
@@ -121,8 +127,13 @@ struct Participants {
 pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
     let CompareOptions { work: workloads, harness, rounds, nodes, .. } = options;
     harness.check()?;
-    if options.etcd_client.is_some() {
-        etcd_client::check(workloads)?;
+    for work in workloads {
+        if options.etcd_client.is_some() {
+            work.check_library("--etcd-client")?;
+        }
+        if options.library {
+            work.check_library("--library")?;
+        }
     }
     let Participants { systems: mut participants, mut notes } = Participants::start(options)?;
     let mut samples = vec![vec![Vec::new(); participants.len()]; workloads.len()];
@@ -154,6 +165,9 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
              watchers that received wrong events.",
             options.watch_changes
         ));
+    }
+    if options.library {
+        notes.push("The Rust client library generates the load on the native API.".to_owned());
     }
     notes.extend(options.etcd_client.as_deref().map(etcd_client::describe));
     notes.insert(0, harness.method());
@@ -266,6 +280,10 @@ impl Participant {
             (Participant::Servers(servers), Work::Requests(work)) => {
                 if let (Some(program), Target::Etcd) = (&options.etcd_client, servers.target()) {
                     return etcd_client::measure(program, &options.harness, servers, work);
+                }
+                if options.library && servers.target() == Target::Holdfast {
+                    let plan = Plan { driver: Driver::Tasks, ..servers.plan(work) };
+                    return Sample::of(servers.run(plan));
                 }
                 if round == 0 && servers.target() == Target::Zookeeper {
                     // An unmeasured first run warms up the JIT compiler of ZooKeeper's JVM.

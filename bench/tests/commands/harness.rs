@@ -107,6 +107,7 @@ fn invalid_options_are_rejected_before_servers_start() {
     for (words, why) in [
         ("compare --yardstick ./missing", "program not found"),
         ("compare --etcd-client sh --work lock:1x1", "only put:CxP and get:CxP, not lock:1x1"),
+        ("compare --library --work put:1x1@5", "only put:CxP and get:CxP, not put:1x1@5"),
         ("compare --svg missing/a.svg", "an existing directory"),
         ("clients --tasks 10 --batch 3", "not a multiple of --batch 3"),
         ("cost --seconds 0", "--seconds 0"),
@@ -204,6 +205,14 @@ fn transactions_and_watches_run_through_both_apis() {
     assert_eq!(report["names"], serde_json::json!(["holdfast-etcd", "holdfast"]));
     assert_all_worked(&report["rows"], 4);
     assert!(report["rows"].as_array().unwrap().iter().all(|row| row["errors"] == 0), "{report}");
+}
+
+#[test]
+fn library_loads_only_the_native_api() {
+    let report = Workdir::new().report(
+        "compare --rounds 1 --no-rivals --library --api native,etcd --work put:2x3,get:1x1",
+    );
+    assert_all_worked(&report["rows"], 4);
 }
 
 #[test]

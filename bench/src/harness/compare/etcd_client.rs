@@ -7,24 +7,10 @@ use std::time::Duration;
 
 use kit::sandbox::Sandbox;
 
-use super::work::Work;
-use crate::error::{Error, usage};
+use crate::error::Error;
 use crate::harness::{Harness, Servers};
-use crate::load::plan::OpKind;
 use crate::load::workload::Workload;
 use crate::report::rounds::Sample;
-
-/// Checks that the program can run all `workloads`.
-pub(super) fn check(workloads: &[Work]) -> Result<(), Error> {
-    let is_supported =
-        |work: Workload| matches!(work.op, OpKind::Put | OpKind::Get) && work.rate.is_none();
-    match workloads.iter().find(|work| !work.requests().is_some_and(is_supported)) {
-        Some(work) => {
-            Err(usage(format!("--etcd-client runs only put:CxP and get:CxP, not {work}")))
-        }
-        None => Ok(()),
-    }
-}
 
 pub(super) fn describe(program: &Path) -> String {
     format!(

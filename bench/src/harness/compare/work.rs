@@ -6,6 +6,8 @@ use std::str::FromStr;
 use serde::{Serialize, Serializer};
 
 use crate::args::parse_number;
+use crate::error::{Error, usage};
+use crate::load::plan::OpKind;
 use crate::load::scenarios::fanout::WATCHERS_MAX;
 use crate::load::workload::Workload;
 use crate::targets::Target;
@@ -25,6 +27,14 @@ impl Work {
         match self {
             Work::Requests(workload) => Some(workload),
             Work::Watch(_) => None,
+        }
+    }
+
+    /// Checks that the client library which `flag` selects can run the workload.
+    pub(super) fn check_library(self, flag: &str) -> Result<(), Error> {
+        match self.requests() {
+            Some(Workload { op: OpKind::Put | OpKind::Get, rate: None, .. }) => Ok(()),
+            _ => Err(usage(format!("{flag} runs only put:CxP and get:CxP, not {self}"))),
         }
     }
 
