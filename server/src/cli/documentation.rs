@@ -18,14 +18,25 @@ fn page(name: &str) -> String {
     fs::read_to_string(root().join("docs").join(name)).unwrap()
 }
 
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 19] = [
+    "operations/api-access.md",
+    "operations/authentication.md",
     "operations/backup.md",
     "operations/deploy.md",
+    "operations/encryption.md",
     "operations/maintenance.md",
+    "operations/membership.md",
     "operations/monitoring.md",
+    "operations/quotas.md",
     "operations/recovery.md",
+    "operations/replacement.md",
+    "operations/restore.md",
     "operations/security.md",
+    "operations/sites.md",
+    "operations/sizing.md",
+    "operations/tls.md",
     "operations/troubleshooting.md",
+    "operations/tuning.md",
     "reference/cli.md",
 ];
 
