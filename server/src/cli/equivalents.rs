@@ -137,7 +137,7 @@ const ZKCLI: &[Rule] = &[
      "log in with --user or --token-file; `holdfast can-i` checks your permissions"),
     (ZNODES, &["reconfig"], "`holdfast member list` shows the members; see `holdfast help member`"),
     (ZNODES, &["setquota", "listquota", "delquota"],
-     "`holdfast quota set --znode PATH` limits a znode; see `holdfast help quota`"),
+     "`holdfast quota set --znode PATH --keys N` limits a znode; see `holdfast help quota`"),
 ];
 
 /// `etcdctl lock NAME COMMAND` passes the flags after the command on to it.
@@ -225,7 +225,7 @@ mod tests {
         let spans = hints.flat_map(|hint| hint.split('`').skip(1).step_by(2));
         for span in spans.filter(|span| span.starts_with("holdfast ")) {
             let words = span.split(' ').map(|word| match word {
-                "ID" => "1",
+                "ID" | "N" => "1",
                 "PATH" => "/a",
                 "URL" => "http://a:1",
                 _ => word,

@@ -10,6 +10,9 @@ Example:
   holdfast man ~/.local/share/man/man1      then read, for example, `man holdfast-serve`";
 
 /// Generate a manual page for each command
+///
+/// Writes holdfast.1, and one page such as holdfast-serve.1 for each command, from the same text as
+/// --help.
 #[derive(Debug, clap::Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct Args {

@@ -59,6 +59,19 @@ fn completions_omit_hidden_commands_and_flags() {
     run(&mut holdfast(&["completions", "tcsh"])).expect(2, &["error: ", "bash, zsh, fish"]);
 }
 
+#[test]
+fn man_writes_a_page_for_each_visible_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let pages = dir.path().join("man1");
+    run(&mut holdfast(&["man", pages.to_str().unwrap()])).expect(0, &[]);
+    let page = |name: &str| std::fs::read_to_string(pages.join(name));
+    assert_contains(&page("holdfast.1").unwrap(), &["serve", "quota"]);
+    assert_contains(&page("holdfast-quota-set.1").unwrap(), &["znode"]);
+    assert!(page("holdfast-__exec.1").is_err());
+    let under_file = pages.join("holdfast.1/more");
+    run(&mut holdfast(&["man", under_file.to_str().unwrap()])).expect(1, &["cannot write"]);
+}
+
 /// Regression test: two releases that could not form a cluster together printed the same version.
 #[test]
 fn version_names_the_release_and_the_feature_level() {
