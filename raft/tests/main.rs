@@ -1,6 +1,7 @@
 //! Tests of the Raft core through its public interface, on the harness in `raft::simulated`.
 
 mod barriers;
+mod catch_up;
 mod degraded;
 mod explore;
 mod failover;

@@ -289,6 +289,9 @@ impl Model {
             Action::Credit => {
                 let bytes = self.random.one_of(&[0, 10, 100, u32::MAX]);
                 self.world.raft(id).set_credit(bytes);
+                // Half of the credits also make the node prefer snapshots to its log.
+                let below = if bytes >= 100 { self.world.raft(id).commit_index().0 } else { 0 };
+                self.world.raft(id).prefer_snapshot_below(LogIndex(below));
             }
             Action::Change => {
                 let to = self.leader_or(id);
