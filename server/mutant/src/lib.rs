@@ -136,6 +136,10 @@ mutants! {
     BackfillWithoutTombstones,
     /// A snapshot's receiver reuses a local value that has the same checksum, but another revision.
     ReusedByChecksum,
+    /// A snapshot's receiver stores a second copy of the values that it already has (P17).
+    SnapshotReusesNothing,
+    /// A leader that lacks history sends a snapshot to the last node that has it.
+    SnapshotReplacesLastHistory,
     /// A voter may discard its data although the other voters do not form a quorum (P25).
     DiscardWithoutQuorum,
     /// A node that has discarded its data votes at once (P25).

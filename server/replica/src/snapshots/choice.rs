@@ -1,12 +1,16 @@
-//! Decides whether a lagging peer catches up from the log or from a snapshot, by comparing the bytes
-//! that each must transfer before the peer replicates.
+//! Decides whether a lagging peer catches up from the log or from a snapshot, by comparing the
+//! bytes that each must transfer.
 //!
-//! A snapshot also costs both nodes a checkpoint, and interrupts the receiver's watches. It must
-//! therefore save a lot, unless the receiver is empty.
+//! A snapshot replaces the receiver's history, which must then be transferred too. It also costs
+//! both nodes a checkpoint, and interrupts the receiver's watches. It must therefore save a lot.
+//! For an empty peer, only the bytes before it replicates count.
+//!
+//! A node that lacks history avoids sending snapshots, because the receiver may have the last copy.
 
 use engine::disk::Disk;
 use engine::{Engine, SpaceLevel};
 use raft::{LogIndex, Micros, RoleKind};
+use state::mutant::{self, Mutant};
 use state::{SCALE_LEVEL, State};
 
 use crate::context::Context;
@@ -25,6 +29,9 @@ const TAIL_DIVISOR: u64 = 4;
 
 /// The typical size of a key's record in a snapshot, without its value.
 const KEY_RECORD_BYTES: u64 = 96;
+
+/// The most log that a node keeps for its peers while it lacks history.
+const KEPT_BYTES_MAX: u64 = 2 << 30;
 
 #[derive(Debug)]
 pub(super) struct Choice {
@@ -48,32 +55,42 @@ impl Choice {
         applied: LogIndex,
         is_blocked: bool,
     ) {
-        keep_cheaper_log(cx);
-        if is_blocked || cx.engine.space_level() != SpaceLevel::Plenty {
+        let lacks_history = cx.state.read().missing_history().is_some()
+            && !mutant::is(Mutant::SnapshotReplacesLastHistory);
+        let kept = if lacks_history { whole_log(cx) } else { cheaper_log(cx) };
+        cx.engine.keep_log_after(kept.map(|index| index.0));
+        if is_blocked || lacks_history || cx.engine.space_level() != SpaceLevel::Plenty {
             return cx.raft.prefer_snapshot_below(LogIndex(0));
         }
         if cx.now < self.next_at {
             return;
         }
         self.next_at = Micros(cx.now.0 + INTERVAL_US);
-        let cost = snapshot_bytes(&cx.state.read()) / 2 * 3;
-        let below = self.snapshot_below(cost, applied.0, |index| cx.engine.log_bytes_after(index));
+        let state = cx.state.read();
+        let costs = [snapshot_bytes(&state), state.data_bytes()].map(|bytes| bytes / 2 * 3);
+        drop(state);
+        let below = self.snapshot_below(costs, applied.0, |index| cx.engine.log_bytes_after(index));
         cx.raft.prefer_snapshot_below(LogIndex(below));
     }
 
-    /// Returns the lowest next index at which a peer gets the log.
-    fn snapshot_below(&self, cost: u64, applied: u64, bytes_after: impl Fn(u64) -> u64) -> u64 {
+    /// Returns the lowest next index at which a peer gets the log, given the cost of a snapshot for
+    /// an empty peer and for any other.
+    fn snapshot_below(
+        &self,
+        [empty_cost, cost]: [u64; 2],
+        applied: u64,
+        bytes_after: impl Fn(u64) -> u64,
+    ) -> u64 {
         let unapplied = bytes_after(applied);
-        let lags = |last: u64, bytes_min: u64| {
-            bytes_after(last).saturating_sub(unapplied) > cost.max(bytes_min)
-        };
-        if !lags(0, self.lag_bytes_min / EMPTY_PEER_DIVISOR) {
+        let lag_bytes = |last: u64| bytes_after(last).saturating_sub(unapplied);
+        if lag_bytes(0) <= empty_cost.max(self.lag_bytes_min / EMPTY_PEER_DIVISOR) {
             return 0;
         }
         let (mut lagging, mut close) = (0, applied);
         while close - lagging > 1 {
             let middle = lagging.midpoint(close);
-            *(if lags(middle, self.lag_bytes_min) { &mut lagging } else { &mut close }) = middle;
+            let lags = lag_bytes(middle) > cost.max(self.lag_bytes_min);
+            *(if lags { &mut lagging } else { &mut close }) = middle;
         }
         close + 1
     }
@@ -89,11 +106,18 @@ impl Choice {
     }
 }
 
-/// Makes a leader keep the log that a lagging member needs, although its checkpoints no longer do,
-/// while that log is cheaper than a snapshot.
-fn keep_cheaper_log(cx: &mut Context<'_, impl Disk, impl Outbox>) {
+/// Returns the start of the log, unless the log is too long to keep. A follower keeps it too,
+/// because it may be elected when the nodes that have the history fail.
+fn whole_log(cx: &Context<'_, impl Disk, impl Outbox>) -> Option<LogIndex> {
+    let start = cx.raft.log_start().index;
+    (cx.engine.log_bytes_after(start.0) <= KEPT_BYTES_MAX).then_some(start)
+}
+
+/// Returns the index after which a leader keeps its log for a lagging member, although its
+/// checkpoints may no longer need that log, because it is cheaper than a snapshot.
+fn cheaper_log(cx: &Context<'_, impl Disk, impl Outbox>) -> Option<LogIndex> {
     if cx.raft.role() != RoleKind::Leader {
-        return cx.engine.keep_log_after(None);
+        return None;
     }
     let state = cx.state.read();
     // Both ways transfer the values that have changed. A snapshot adds every key and the history.
@@ -102,8 +126,7 @@ fn keep_cheaper_log(cx: &mut Context<'_, impl Disk, impl Outbox>) {
     let is_cheaper = |index: &LogIndex| {
         *index >= cx.raft.log_start().index && cx.engine.log_bytes_after(index.0) <= bytes_max
     };
-    let oldest = cx.raft.peers().map(|peer| peer.match_index).filter(is_cheaper).min();
-    cx.engine.keep_log_after(oldest.map(|index| index.0));
+    cx.raft.peers().map(|peer| peer.match_index).filter(is_cheaper).min()
 }
 
 /// Returns about how many bytes a snapshot of `state` has.
@@ -117,7 +140,7 @@ mod tests {
 
     /// Each entry has 1 MiB.
     fn below(cost_mib: u64, applied: u64, last: u64) -> u64 {
-        Choice::default().snapshot_below(cost_mib << 20, applied, |index| (last - index) << 20)
+        Choice::default().snapshot_below([cost_mib << 20; 2], applied, |index| (last - index) << 20)
     }
 
     #[test]

@@ -6,6 +6,7 @@ use raft::{Message, NodeId, PeerState};
 use replica::peer_message::PeerMessage;
 use replica::simulated::Recorder;
 use replica::{Answer, Input, MembersRequest};
+use state::mutant::Mutant;
 use state::{Command, Origin, Outcome, PRIORITY_LEVEL, RevisionError, SCALE_LEVEL};
 
 use crate::cluster::Cluster;
@@ -233,4 +234,70 @@ fn leader_keeps_the_log_while_it_is_cheaper_than_a_snapshot() {
         peers.find(|peer| peer.id == NodeId(follower) && peer.state == PeerState::Snapshot)
     });
     cluster.assert_converges();
+}
+
+/// Regression: a short lag made a snapshot look cheaper than the log, although the follower then had
+/// to fetch a much longer history again.
+#[test]
+fn follower_gets_the_log_if_its_history_would_cost_more() {
+    let (mut cluster, leader) = Cluster::led();
+    let follower = leader % 3 + 1;
+    cluster.await_state(leader, |state| state.level() >= SCALE_LEVEL);
+    cluster.node(leader).prefer_snapshots_from(0);
+    overwrite(&mut cluster, leader, 30);
+    cluster.assert_converges();
+    cluster.isolate(follower);
+    overwrite(&mut cluster, leader, 10);
+    cluster.advance(500);
+    cluster.reconnect(follower);
+    cluster.assert_converges();
+    assert_eq!(cluster.snapshots_sent(), 0);
+}
+
+/// Regression: a leader without history sent a snapshot to the last node that had the history, which
+/// replaced it.
+#[test]
+fn last_copy_of_the_history_survives_an_absence_of_its_node() {
+    let (mut cluster, complete) = Cluster::led_with_short_logs();
+    cluster.await_state(complete, |state| state.level() >= SCALE_LEVEL);
+    overwrite(&mut cluster, complete, 30);
+    cluster.assert_converges();
+    let others = [complete % 3 + 1, (complete + 1) % 3 + 1];
+    for node in others {
+        cluster.rebuild(node);
+        cluster.run_until(|cluster| {
+            for other in others {
+                cluster.hold_back(other, is_page);
+            }
+            cluster.node(node).raft().recovery_id().is_none().then_some(())
+        });
+    }
+    cluster.isolate(complete);
+    let leader = cluster.leader();
+    overwrite(&mut cluster, leader, 30);
+    for node in others {
+        let readable = cluster.read(node, |state| state.readable(2));
+        assert_eq!(readable, Err(RevisionError::Missing { revision: 2 }));
+    }
+    cluster.reconnect(complete);
+    cluster.assert_converges();
+    (1..=3).for_each(|node| assert_has_first_value(&mut cluster, node));
+}
+
+#[test]
+fn compaction_ends_the_wait_for_history_that_no_node_has() {
+    let (mut cluster, leader, follower) = with_empty_follower();
+    without_history(&mut cluster, follower, |it| it.node(follower).raft().recovery_id().is_none());
+    let revision = held_from(&mut cluster, follower).expect("the follower lacks history");
+    cluster.propose(leader, Origin::NONE, &Command::Compact { revision, by_leader: true });
+    without_history(&mut cluster, follower, |it| held_from(it, follower).is_none());
+    cluster.assert_converges();
+    let readable = cluster.read(follower, |state| state.readable(2));
+    assert!(matches!(readable, Err(RevisionError::Compacted { .. })), "{readable:?}");
+}
+
+#[test]
+fn mutants_of_the_choice_are_caught() {
+    Mutant::SnapshotReplacesLastHistory
+        .assert_caught_by("catch_up::last_copy_of_the_history_survives_an_absence_of_its_node");
 }
