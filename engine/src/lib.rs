@@ -142,7 +142,7 @@ pub use opening::inspect::{
     Dumped, FrameView, HeldSegment, HoleView, Inspection, RecordView, SegmentView, dump, dump_with,
     verify, verify_with,
 };
-pub use opening::reset::{change_meta, read_meta};
+pub use opening::reset::{change_meta, read_meta, remove_log};
 pub use opening::unlock::check_keyring;
 pub use opening::{CheckpointSink, Opened, open, open_with};
 pub use options::{OnDamage, Options};

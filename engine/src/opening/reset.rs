@@ -45,6 +45,15 @@ pub fn change_meta<D: Disk>(
     opening.remove_all()
 }
 
+/// Deletes all log files and checkpoints, which needs no free space. The caller must hold the
+/// directory lock, and must [change the log ID](change_meta) before the next open, even after a
+/// crash.
+///
+/// Errors: a file cannot be deleted.
+pub fn remove_log<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<(), OpenError> {
+    Opening::new(&mut disk, dir_for_messages).remove_all()
+}
+
 impl Opening<'_> {
     /// Deletes all log files and checkpoints. Leaves unknown files, and corrupt checkpoints that
     /// recovery set aside for inspection.

@@ -48,6 +48,8 @@ pub fn finish_discard<D: Disk, E: From<OpenError>>(
     let meta = engine::read_meta(open_disk()?, dir).ok();
     let record = meta.and_then(|meta| LocalMembership::decode(&meta.application).ok());
     let Some(mut record) = record.filter(|record| record.is_discarding) else { return Ok(()) };
+    // The files go first, because a full disk may have no room for a new `META`.
+    engine::remove_log(open_disk()?, dir)?;
     engine::change_meta(open_disk()?, dir, |meta| meta.log_id = log_id)?;
     record.is_discarding = false;
     record.doubt.take_if(|_| mutant::is(Mutant::DiscardWithoutDoubt));

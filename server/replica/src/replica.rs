@@ -266,10 +266,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.snapshots.set_lag_bytes_min(lag_bytes);
     }
 
-    /// Keeps this node from discarding its data to make room for a snapshot, for tests that destroy
-    /// other nodes' data without regard to it.
-    pub fn never_discard(&mut self) {
-        self.snapshots.disable_discard();
+    /// Sets how many snapshots must run out of space before this node asks to discard its data, for
+    /// tests.
+    pub fn discard_after(&mut self, failures: u32) {
+        self.snapshots.set_discard_failures_min(failures);
     }
 
     /// The state that connections read.
@@ -359,7 +359,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Returns an error if the replica stopped because of its state or data.
-    /// [`ReplicaError::Quarantined`] or [`ReplicaError::Discarding`] means that the caller should start a new replica.
+    /// [`ReplicaError::Quarantined`] or [`ReplicaError::Discarding`] means that the caller should
+    /// start a new replica.
     ///
     /// The replica must be [stopped](Replica::is_stopped).
     pub fn ended(&self) -> Result<(), ReplicaError> {

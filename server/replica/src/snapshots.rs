@@ -108,9 +108,9 @@ impl SnapshotTransfer {
         self.choice.lag_bytes_min = bytes;
     }
 
-    /// Keeps this node from ever discarding its data for a snapshot.
-    pub(crate) fn disable_discard(&mut self) {
-        self.discard.is_disabled = true;
+    /// Sets how many snapshots must run out of space before this node asks to discard its data.
+    pub(crate) fn set_discard_failures_min(&mut self, failures: u32) {
+        self.discard.failures_min = failures;
     }
 
     /// Executes the Raft core's order to start or stop sending or installing a snapshot.

@@ -317,7 +317,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             // Do not wait for proposals if the state has failed verification. No more entries are
             // applied, so the proposals cannot complete.
             let has_proposals = self.waiters.has_pending() && !self.self_check.is_quarantined();
-            has_proposals || self.forwarder.has_pending() || self.raft.transfer_target().is_some()
+            let has_requests = has_proposals || self.forwarder.has_pending();
+            // A node that discards its data must not vote or acknowledge for another turn.
+            (has_requests || self.raft.transfer_target().is_some())
+                && !self.recovery.is_discarding()
         };
         if !self.stop.finish_drain(self.now, is_busy) {
             return;

@@ -26,12 +26,18 @@ const PERMIT_TIMEOUT: Micros = Micros(1_000_000);
 /// The log files that an empty node needs besides those for the snapshot.
 const SPARE_SLOTS: u64 = 2;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Discard {
-    /// Whether this node never asks.
-    pub(super) is_disabled: bool,
+    /// [`FAILURES_MIN`], except in tests.
+    pub(super) failures_min: u32,
     /// The leader that was asked, and when its answer is too late.
     asked: Option<(NodeId, Micros)>,
+}
+
+impl Default for Discard {
+    fn default() -> Discard {
+        Discard { failures_min: FAILURES_MIN, asked: None }
+    }
 }
 
 impl Discard {
@@ -44,9 +50,8 @@ impl Discard {
         failures: u32,
     ) {
         let has_data = cx.raft.last_index().0 > 0;
-        if failures >= FAILURES_MIN
+        if failures >= self.failures_min
             && has_data
-            && !self.is_disabled
             && let Some(link) = cx.peers.link_supporting(leader, SCALE_LEVEL)
         {
             self.asked = Some((leader, Micros(cx.now.0 + cx.raft.adapt(PERMIT_TIMEOUT).0)));
@@ -54,9 +59,14 @@ impl Discard {
         }
     }
 
-    /// Withdraws the request, because another attempt has begun.
-    pub(super) fn withdraw(&mut self) {
+    /// Withdraws the request when `leader` begins another attempt, which has not failed yet.
+    pub(super) fn begin_attempt(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        leader: NodeId,
+    ) {
         self.asked = None;
+        self.ask(cx, leader, 0);
     }
 
     /// Handles a permit, and returns whether this node should now discard its data. It keeps the

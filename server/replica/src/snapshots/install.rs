@@ -7,6 +7,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{CheckpointError, Engine};
 use raft::{InstallId, LogId, LogIndex, Micros, NodeId, SendId, SnapshotMeta};
+use state::mutant::{self, Mutant};
 use state::{ReusableValues, SCALE_LEVEL, State};
 
 use super::receiver::{Attempt, Progress, Receiver, lack_of_room};
@@ -132,7 +133,7 @@ impl SnapshotTransfer {
         if self.receiver.as_ref().is_some_and(|receiver| receiver.meta != meta) {
             self.drop_receiver(cx.engine);
         }
-        self.discard.withdraw();
+        self.discard.begin_attempt(cx, attempt.from);
         self.history.abandon(cx.engine);
         let value_bytes_max = self.value_bytes_max;
         let (from, index) = (attempt.from, meta.last.index);
@@ -142,7 +143,8 @@ impl SnapshotTransfer {
         let state = cx.state.read();
         // The installed checkpoint may reference only values that survive a crash.
         let is_durable = cx.engine.durable().0.index >= state.applied_index();
-        let base = ReusableValues::of(&state).filter(|_| is_durable && self.may_reuse);
+        let may_reuse = self.may_reuse && !mutant::is(Mutant::SnapshotReusesNothing);
+        let base = ReusableValues::of(&state).filter(|_| is_durable && may_reuse);
         receiver.reuse(base, newest_checkpoint(cx.engine));
         drop(state);
         let progress = match lack_of_room(cx.engine) {

@@ -1,12 +1,18 @@
 //! A follower that has no room for a snapshot beside its old data.
 
+use std::io::ErrorKind;
+use std::path::Path;
+
 use bytes::Bytes;
-use replica::ReplicaError;
+use engine::OpenError;
+use engine::disk::simulated::OpKind;
 use replica::membership::LocalMembership;
+use replica::simulated::Recorder;
+use replica::{ReplicaError, finish_discard};
 use state::mutant::Mutant;
 
 use crate::cluster::Cluster;
-use crate::space::{check_count, put};
+use crate::space::{check_count, delete, fill, put};
 
 const KEYS: u64 = 300;
 
@@ -89,6 +95,77 @@ fn follower_without_room_stops_voting_and_then_discards_its_data() {
     assert_values_are_readable(&mut cluster, follower);
 }
 
+/// Returns a cluster whose follower has decided to discard its data and has lost power, and that
+/// follower.
+fn with_discarding_follower() -> (Cluster, u64) {
+    let (mut cluster, _, follower) = with_half_full_follower(KEYS);
+    cluster.reconnect(follower);
+    cluster.run_until(|cluster| cluster.node(follower).ended().err());
+    assert!(!cluster.node(follower).takes_part());
+    cluster.crash(follower);
+    (cluster, follower)
+}
+
+fn assert_starts_empty_and_in_doubt(cluster: &mut Cluster, node: u64) {
+    cluster.start(node, Recorder::default());
+    let raft = cluster.node(node).raft();
+    assert!(raft.recovery_id().is_some() && raft.last_index().0 == 0);
+    cluster.crash(node);
+}
+
+#[test]
+fn power_failure_at_any_step_of_a_discard_leaves_an_empty_node_in_doubt() {
+    let (mut cluster, follower) = with_discarding_follower();
+    let disk = cluster.disk(follower).clone();
+    let (image, mut crashes) = (disk.snapshot(), 0);
+    for kind in [OpKind::Remove, OpKind::Write, OpKind::Sync, OpKind::Rename, OpKind::SyncDir] {
+        for skip in 0.. {
+            disk.restore(&image);
+            disk.fail_after(kind, skip, ErrorKind::Other);
+            let open = || Ok::<_, OpenError>(disk.handle());
+            let is_finished = finish_discard(open, Path::new("simulated"), 77).is_ok();
+            disk.clear_pending_faults();
+            disk.reseed(skip);
+            disk.crash();
+            assert_starts_empty_and_in_doubt(&mut cluster, follower);
+            if is_finished {
+                break;
+            }
+            crashes += 1;
+        }
+    }
+    assert!(crashes > 20, "{crashes} crashes");
+}
+
+/// Regression: the discard wrote `META` before it deleted anything, so a full disk prevented every
+/// start.
+#[test]
+fn discard_needs_no_free_space() {
+    let (mut cluster, follower) = with_discarding_follower();
+    cluster.disk(follower).set_capacity(Some(cluster.disk(follower).used_bytes()));
+    assert_starts_empty_and_in_doubt(&mut cluster, follower);
+}
+
+#[test]
+fn follower_installs_the_largest_state_that_equal_disks_accept() {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    (1..=3).for_each(|id| cluster.disk(id).set_capacity(Some(24 << 20)));
+    let old = fill(&mut cluster, leader, 0);
+    check_count(&mut cluster, usize::try_from(old).expect("the number is small"));
+    let follower = leader % 3 + 1;
+    cluster.isolate(follower);
+    delete(&mut cluster, leader, (0..old).collect());
+    cluster.advance(5_000);
+    let new = fill(&mut cluster, leader, 10_000);
+    assert!(new > old * 3 / 4, "{new} keys fit after {old}");
+    cluster.reconnect(follower);
+    cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
+    cluster.restart(follower);
+    await_revision(&mut cluster, leader, follower);
+    cluster
+        .run_until(|cluster| cluster.node(follower).raft().recovery_id().is_none().then_some(()));
+}
+
 #[test]
 fn follower_keeps_its_data_while_the_others_are_no_quorum() {
     let (mut cluster, _, follower) = with_half_full_follower(KEYS);
@@ -101,6 +178,8 @@ fn follower_keeps_its_data_while_the_others_are_no_quorum() {
 
 #[test]
 fn mutants_of_discarding_are_caught() {
+    Mutant::SnapshotReusesNothing
+        .assert_caught_by("discard::half_full_follower_reuses_its_unchanged_values");
     Mutant::DiscardWithoutQuorum
         .assert_caught_by("discard::follower_keeps_its_data_while_the_others_are_no_quorum");
     Mutant::DiscardWithoutDoubt

@@ -38,7 +38,7 @@ pub(crate) fn put(cluster: &mut Cluster, leader: u64, number: u64) -> bool {
 
 /// Deletes keys, in one entry if possible. One entry is too little log to trigger a regular
 /// checkpoint.
-fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
+pub(crate) fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
     while !numbers.is_empty() {
         let propose = |number| {
             let command = Command::Delete { key: key(number) };
@@ -59,7 +59,7 @@ fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
 
 /// Fills the disks with numbered keys. Retries key number `first` until it is accepted, then puts
 /// the following keys until one is rejected. Returns the number of keys stored.
-fn fill(cluster: &mut Cluster, leader: u64, first: u64) -> u64 {
+pub(crate) fn fill(cluster: &mut Cluster, leader: u64, first: u64) -> u64 {
     (0..100)
         .find(|_| put(cluster, leader, first))
         .expect("the leader learns of free space within a second");

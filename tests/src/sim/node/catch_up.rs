@@ -11,14 +11,17 @@ use crate::sim::context::Context;
 use crate::sim::power::{Fuse, Power, durable_copy};
 use crate::sim::profile::{Plan, Profile};
 
-/// Makes the replicas with some values of `variant` prefer snapshots to the short logs of a run.
+/// Makes the replicas with some values of `variant` prefer snapshots to the short logs of a run, or
+/// discard their data for every snapshot, which is rarely too large for a disk.
 pub(super) fn configure(replica: &mut Replica<Power, impl Outbox>, plan: &Plan, variant: u64) {
     if plan.scenario.is_none() && variant.is_multiple_of(3) {
         replica.prefer_snapshots_from(16 << 10);
     }
     // The other runs destroy or rebuild nodes without counting one that has discarded its data.
     if !matches!(plan.profile, Profile::Disk | Profile::Chaos) || plan.healing_plan.is_some() {
-        replica.never_discard();
+        replica.discard_after(u32::MAX);
+    } else if variant.is_multiple_of(2) {
+        replica.discard_after(0);
     }
 }
 
