@@ -271,11 +271,13 @@ impl View<'_> {
         let done = |reply: Response| Step::Done(Reply::of(reply));
         Ok(match query {
             Query::Get { key, revision, hint } => {
-                self.get(request_id, (&key, hint), revision, sink).map_err(unreadable)?
+                self.get(request_id, (&key, hint), revision, (sink, usage)).map_err(unreadable)?
             }
             Query::Scan(scan) => self.scan((request_id, &scan), sink, usage).map_err(unreadable)?,
             Query::Count(count) => self.count(count, usage).map_err(unreadable)?.map(Reply::of),
             Query::History { key, before, limit } => {
+                // The search for an old version may visit much of the history.
+                usage.spend(if before == 0 { 0 } else { STEP_COST_MAX });
                 self.history(&key, before, limit).map_err(unreadable)?.map(Reply::of)
             }
             Query::Watch(watch) => {
@@ -349,10 +351,11 @@ impl View<'_> {
         request_id: u64,
         (key, hint): (&[u8], Hint),
         revision: u64,
-        sink: &mut impl ReplySink,
+        (sink, usage): (&mut impl ReplySink, &mut Usage),
     ) -> Result<Step<Reply>, RevisionError> {
         let revision = self.state.readable(revision)?;
-        let item = self.state.get_hinted(key, hint, revision);
+        let (item, cost) = self.state.get_with_cost(key, hint, revision);
+        usage.spend(cost);
         let revision = revision + u64::from(mutant::is(Mutant::ReadPostdated));
         let Some(item) = item else {
             sink.got(request_id, revision, None);
@@ -508,9 +511,11 @@ fn item_ref<'a>(item: &StoredItem<'_>, value: &'a [u8]) -> ItemRef<'a> {
 
 #[cfg(test)]
 mod tests {
-    use protocol::{Operation, OperationResult};
+    use protocol::{Consistency, Operation, OperationResult, Property, Relation};
+    use state::{SUPPORTED_LEVEL, encode_raise};
 
     use super::*;
+    use crate::api::kv::{Condition, Operand, Transaction};
     use crate::api::output::OutputQueue;
     use crate::testing::{apply, empty_log, entry_of};
 
@@ -542,6 +547,35 @@ mod tests {
         assert!(
             matches!(&reply, Response::Range { items, more: true, .. } if items.len() == 1_024)
         );
+    }
+
+    /// Regression: these reads have small replies and were not charged for their work, so a pipeline
+    /// of them held the state lock.
+    #[test]
+    fn range_comparisons_and_reads_of_old_versions_spend_the_budget() {
+        let (mut state, reader) = (State::new(), empty_log().reader());
+        apply(&mut state, &encode_raise(0, SUPPORTED_LEVEL));
+        apply(&mut state, &entry_of(0, (0..9_000).map(|number| (format!("{number}"), ""))));
+        apply(&mut state, &entry_of(0, (0..5_000).map(|_| ("hot", ""))));
+        let (relation, operand) = (Relation::Greater, Operand::Number(Property::Version, 0));
+        let condition = Condition { keys: Keys::Range(KeyRange::all()), relation, operand };
+        let comparison = Transaction {
+            conditions: [condition].into_iter().collect(),
+            then: List::new(),
+            otherwise: List::new(),
+            consistency: Consistency::Linearizable,
+        };
+        for query in [
+            Query::kv(KvOp::Transaction(comparison.into())),
+            Query::kv(KvOp::Range(Range { revision: 2, ..Range::new(Keys::One("hot".into())) })),
+            Query::get("hot".into(), 2),
+            Query::History { key: "hot".into(), before: 3, limit: 1 },
+        ] {
+            let (view, mut usage) =
+                (View { state: &state, reader: &reader, now_ms: 0 }, Usage::default());
+            view.step((9, query.clone()), &mut OutputQueue::default(), &mut usage).unwrap();
+            assert!(usage.budget.is_spent(), "{query:?}");
+        }
     }
 
     #[test]

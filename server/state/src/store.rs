@@ -285,19 +285,25 @@ impl Store {
         self.history.as_ref().map_or(self.revision, History::floor)
     }
 
-    /// Returns the item of a key at a revision.
+    /// Returns the item of a key at a revision, and the number of versions and changes visited.
     ///
     /// Requires: the revision is readable.
-    pub(crate) fn get_at(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
+    #[inline]
+    pub(crate) fn get_at(
+        &self,
+        key: &[u8],
+        hint: Hint,
+        revision: u64,
+    ) -> (Option<ItemRef<'_>>, usize) {
         let stored = self.keys.stored_item(key, hint);
         let newest = stored.filter(|item| !self.is_deleted_at(key, item, revision.into()));
-        match &self.history {
+        let (item, cost) = match &self.history {
             Some(history) if revision < self.revision => {
-                history.as_of(key, newest, revision.into()).0
+                history.as_of(key, newest, revision.into())
             }
-            _ => newest,
-        }
-        .map(Item::to_ref)
+            _ => (newest, 0),
+        };
+        (item.map(Item::to_ref), cost)
     }
 
     /// See [`State::versions`](super::State::versions).

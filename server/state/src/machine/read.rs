@@ -157,6 +157,16 @@ impl State {
     /// Like [`State::get_at`], but starts the lookup at `hint`, the index position that
     /// [`State::prefetch`] found.
     pub fn get_hinted(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
+        self.store.get_at(key, hint, revision).0
+    }
+
+    /// Like [`State::get_hinted`], and also returns the number of versions and changes visited.
+    pub fn get_with_cost(
+        &self,
+        key: &[u8],
+        hint: Hint,
+        revision: u64,
+    ) -> (Option<ItemRef<'_>>, usize) {
         self.store.get_at(key, hint, revision)
     }
 

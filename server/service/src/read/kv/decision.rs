@@ -68,6 +68,7 @@ impl Decision {
     ) -> bool {
         let (scan, mut cost, mut holds) = (Scan::new(keys), page.cost + 1, true);
         let is_on_values = matches!(comparison.operand, Operand::Value(_));
+        let mut compared_cost = 0;
         let end = walk_range(view.state, (&scan, revision.into()), &mut cost, |key, item| {
             let value_bytes = if is_on_values { item.value_bytes as usize } else { 0 };
             if !page.try_add(RangeReply::item_bytes(key, value_bytes)) {
@@ -76,6 +77,8 @@ impl Decision {
                 return false;
             }
             self.has_keys = true;
+            // Verifying 1 KiB of a value takes about as long as visiting a key.
+            compared_cost += 1 + (value_bytes >> 10);
             let verdict = match comparison.test(Some(item), |end| view.state.lease_id(end)) {
                 Verdict::Decided(verdict) => Some(verdict),
                 Verdict::NeedsValue(_) => view.value(key, &item, |it| comparison.test_value(it)),
@@ -87,7 +90,7 @@ impl Decision {
             holds = verdict != Some(false);
             holds
         });
-        page.cost = cost;
+        page.cost = cost + compared_cost;
         self.is_walked = end == RangeEnd::Exhausted;
         if let RangeEnd::CostLimit(key) = end {
             self.rest = Some(scan.range.after(&key));

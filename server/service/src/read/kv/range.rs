@@ -7,6 +7,7 @@ use std::mem;
 
 use bytes::Bytes;
 use engine::Reader;
+use engine::tree::Hint;
 use protocol::{ChangePosition, Filter, KeyRange, RangeReply, Scan};
 use state::{ItemRef as StoredItem, Order, RevisionError};
 
@@ -139,7 +140,8 @@ impl RangeRead {
             }
             let mut loaded = None;
             if !has_values {
-                let stored = item_at(view, &first.key, at).expect("the key was listed at `at`");
+                let stored = item_at(view, &first.key, at, &mut page.cost);
+                let stored = stored.expect("the key was listed at `at`");
                 let Some(value) = view.add_item(&first.key, &stored, false, page) else { return };
                 self.bytes += stored.value_bytes as usize;
                 loaded = Some(value);
@@ -164,8 +166,7 @@ impl RangeRead {
                 return Phase::List(keys.clone());
             }
         };
-        let item = item_at(view, key, at);
-        page.cost += 1;
+        let item = item_at(view, key, at, &mut page.cost);
         self.count = item.is_some().into();
         let is_wanted = |item: &StoredItem<'_>| {
             *content != Content::Count && filter.contains(item.create_revision, item.mod_revision)
@@ -237,13 +238,22 @@ impl View<'_> {
     }
 }
 
-/// Returns the item of one key at a position of the history.
-fn item_at<'a>(view: &View<'a>, key: &Bytes, at: ChangePosition) -> Option<StoredItem<'a>> {
-    if at.changes == 0 {
-        return view.state.get_at(key, at.revision);
-    }
-    let KeyRange { start, end } = &KeyRange::key(key.clone());
-    view.state.scan_at((start, end.as_deref()), Order::Ascending, at).find_map(|it| it.item)
+/// Returns the item of one key at a position of the history, and adds the work to `cost`.
+fn item_at<'a>(
+    view: &View<'a>,
+    key: &Bytes,
+    at: ChangePosition,
+    cost: &mut usize,
+) -> Option<StoredItem<'a>> {
+    let (item, visited) = if at.changes == 0 {
+        view.state.get_with_cost(key, Hint::NONE, at.revision)
+    } else {
+        let KeyRange { start, end } = &KeyRange::key(key.clone());
+        let scanned = view.state.scan_at((start, end.as_deref()), Order::Ascending, at).next();
+        scanned.map_or((None, 0), |it| (it.item, it.cost))
+    };
+    *cost += visited.max(1);
+    item
 }
 
 fn start_count((range, at): Target<'_>) -> Phase {
