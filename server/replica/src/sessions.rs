@@ -14,7 +14,7 @@ use bytes::Bytes;
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::ErrorCode;
-use raft::{LogId, Micros, RoleKind};
+use raft::{LogId, LogIndex, Micros, RoleKind};
 use state::mutant::{self, Mutant};
 use state::{Command, LeaseOutcome, Outcome, State};
 
@@ -44,6 +44,10 @@ const RETRY_US: u64 = 1_000_000;
 /// Maximum number of sessions expired per tick.
 const TICK_EXPIRED_MAX: usize = 1_000;
 
+/// A tick expires no further session or lease once the expired ones own this many keys. Client writes
+/// wait for those deletes, so the next expiries wait until they are applied.
+const TICK_KEYS_MAX: u64 = 4_096;
+
 #[derive(Clone, Copy, Debug)]
 struct SessionDeadline {
     generation: u64,
@@ -65,6 +69,8 @@ pub(crate) struct Deadlines {
     due_sessions: BTreeSet<(u64, u64)>,
     /// Sessions whose expiry is proposed but not applied. They can no longer be renewed.
     expiring: BTreeSet<u64>,
+    /// The entry with the expiries of the last tick that reached [`TICK_KEYS_MAX`].
+    heavy_entry: Option<LogIndex>,
     leases: LeaseTimers,
     lease_counters: LeaseCounters,
     waits: BTreeMap<(u64, u64), (u64, Bytes)>,
@@ -183,20 +189,29 @@ impl Deadlines {
     }
 
     /// Advances the deadline clock to `now`. Calls `propose` with an expiry command for each
-    /// overdue session, and a cancel command for each lock acquire that has timed out.
-    fn tick(&mut self, now: Micros, is_stalled: bool, mut propose: impl FnMut(Command)) {
+    /// overdue session or lease, until `may_expire` refuses its session number, and with a cancel
+    /// command for each lock acquire that has timed out.
+    fn tick(
+        &mut self,
+        now: Micros,
+        is_stalled: bool,
+        mut may_expire: impl FnMut(u64) -> bool,
+        mut propose: impl FnMut(Command),
+    ) {
         let step_us = self.step_us(now);
         self.clock_us += step_us;
         self.stalled_us += if is_stalled { step_us } else { 0 };
         self.last_tick = Some(now);
         let ttl_clock_us = self.ttl_clock_us();
         for _ in 0..TICK_EXPIRED_MAX {
-            let due = pop_due(&mut self.due_sessions, ttl_clock_us, |key| key.0);
+            let due = pop_first_if(&mut self.due_sessions, |&(due_us, session)| {
+                due_us <= ttl_clock_us && may_expire(session)
+            });
             let Some((_, session)) = due else { break };
             self.expire(session, &mut propose);
         }
-        self.leases.tick(ttl_clock_us, &mut propose);
-        while let Some(wait) = pop_due(&mut self.due_waits, self.clock_us, |key| key.0) {
+        self.leases.tick(ttl_clock_us, may_expire, &mut propose);
+        while let Some(wait) = pop_first_if(&mut self.due_waits, |key| key.0 <= self.clock_us) {
             self.cancel((wait.1, wait.2), &mut propose);
         }
     }
@@ -228,7 +243,18 @@ impl Deadlines {
             return due;
         }
         let is_stalled = self.is_stalled(cx);
-        self.tick(cx.now, is_stalled, |command| due.push(command));
+        let last = cx.raft.last_index();
+        self.heavy_entry.take_if(|entry| last.min(*entry) <= cx.raft.applied_index());
+        let mut keys = if self.heavy_entry.is_some() { TICK_KEYS_MAX } else { 0 };
+        let may_expire = |session| {
+            let has_room = keys < TICK_KEYS_MAX;
+            keys += cx.state.read().count_session_keys(session);
+            has_room
+        };
+        self.tick(cx.now, is_stalled, may_expire, |command| due.push(command));
+        if keys >= TICK_KEYS_MAX {
+            self.heavy_entry.get_or_insert(last.next());
+        }
         if !is_stalled && self.leases.is_started() {
             let since = self.available_at.replace(cx.now).unwrap_or(cx.now);
             self.leases.resume(cx.now.0.saturating_sub(since.0) / 1_000);
@@ -325,8 +351,8 @@ impl Deadlines {
 }
 
 /// Removes and returns the first element, if it is due.
-fn pop_due<T: Ord>(set: &mut BTreeSet<T>, now_us: u64, due_us: impl Fn(&T) -> u64) -> Option<T> {
-    set.first().is_some_and(|first| due_us(first) <= now_us).then(|| set.pop_first()).flatten()
+fn pop_first_if<T: Ord>(set: &mut BTreeSet<T>, is_due: impl FnOnce(&T) -> bool) -> Option<T> {
+    set.first().is_some_and(is_due).then(|| set.pop_first()).flatten()
 }
 
 #[cfg(test)]
@@ -335,10 +361,15 @@ mod tests {
 
     fn expired(deadlines: &mut Deadlines, now_us: u64) -> Vec<u64> {
         let mut ended = Vec::new();
-        deadlines.tick(Micros(now_us), false, |command| {
-            let Command::SessionExpire { session, .. } = command else { panic!("{command:?}") };
-            ended.push(session);
-        });
+        deadlines.tick(
+            Micros(now_us),
+            false,
+            |_| true,
+            |command| {
+                let Command::SessionExpire { session, .. } = command else { panic!("{command:?}") };
+                ended.push(session);
+            },
+        );
         ended
     }
 
@@ -414,7 +445,7 @@ mod tests {
         deadlines.opened(Micros(0), (1, 1, 1000));
         run(&mut deadlines, 0, 500_000);
         for now in (510_000..=4_500_000).step_by(10_000) {
-            deadlines.tick(Micros(now), true, |command| panic!("{command:?}"));
+            deadlines.tick(Micros(now), true, |_| true, |command| panic!("{command:?}"));
         }
         assert_eq!(run(&mut deadlines, 4_510_000, 4_990_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 5_000_000, 5_100_000), [1]);
@@ -441,7 +472,7 @@ mod tests {
         deadlines.wait(4, 9, Bytes::from_static(b"lock"), 20);
         let mut cancelled = Vec::new();
         for now in [0, 10_000, 20_000, 30_000] {
-            deadlines.tick(Micros(now), true, |command| cancelled.push(command));
+            deadlines.tick(Micros(now), true, |_| true, |command| cancelled.push(command));
         }
         let cancel =
             Command::LockCancel { name: Bytes::from_static(b"lock"), session: 4, sequence: 9 };

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use state::mutant::{self, Mutant};
 use state::{Command, Lease, LeaseCommand, LeaseOutcome, State};
 
-use super::{RETRY_US, TICK_EXPIRED_MAX, pop_due};
+use super::{RETRY_US, TICK_EXPIRED_MAX, pop_first_if};
 use crate::peer_message::{LeaseTimer, LeaseTimerRequest};
 
 /// The minimum time that a new leader leaves to a lease with a TTL above 60 s, so that a holder
@@ -158,15 +158,22 @@ impl LeaseTimers {
     }
 
     /// Calls `propose` with an expiry command for each overdue lease, and with the renewals that
-    /// follow an outage, up to a limit per tick.
-    pub(super) fn tick(&mut self, clock_us: u64, mut propose: impl FnMut(Command)) {
+    /// follow an outage, up to a limit per tick. Expiry stops when `may_expire` refuses a lease.
+    pub(super) fn tick(
+        &mut self,
+        clock_us: u64,
+        mut may_expire: impl FnMut(u64) -> bool,
+        mut propose: impl FnMut(Command),
+    ) {
         assert_eq!(self.due.len(), self.timers.len(), "each timer is due once");
         assert!(self.long <= self.timers.len(), "`long` counts timers");
         for session in self.renewals.drain(self.renewals.len().saturating_sub(TICK_EXPIRED_MAX)..) {
             propose(Command::Lease(LeaseCommand::Renew { session }));
         }
         for _ in 0..TICK_EXPIRED_MAX {
-            let Some((_, session)) = pop_due(&mut self.due, clock_us, |key| key.0) else { break };
+            let is_due =
+                |&(due_us, session): &(u64, u64)| due_us <= clock_us && may_expire(session);
+            let Some((_, session)) = pop_first_if(&mut self.due, is_due) else { break };
             let timer = self.timers.get_mut(&session).expect("a due entry has a timer");
             (timer.due_us, timer.is_expiring) = (clock_us + RETRY_US, true);
             self.due.insert((timer.due_us, session));
@@ -259,7 +266,7 @@ mod tests {
 
         fn due(&mut self, seconds: u64) -> Vec<Command> {
             let mut due = Vec::new();
-            self.timers.tick(seconds * SECOND_US, |command| due.push(command));
+            self.timers.tick(seconds * SECOND_US, |_| true, |command| due.push(command));
             due
         }
     }

@@ -155,3 +155,24 @@ fn node_that_restarts_during_the_purge_shows_none_of_the_keys() {
     cluster.assert_converges();
     assert_eq!(cluster.node(follower).state().read().keys(), 0);
 }
+
+/// Regression: one entry expired up to 1,000 sessions, and later writes waited for all their keys.
+#[test]
+fn sessions_with_many_keys_expire_in_separate_entries() {
+    let (mut cluster, leader) = Cluster::led();
+    cluster.await_state(leader, |state| state.level() >= HISTORY_LEVEL);
+    for nonce in 1..=4 {
+        let open = Command::SessionOpen { ttl_ms: 3_000, nonce, label: Bytes::new() };
+        cluster.propose(leader, Origin::NONE, &open);
+    }
+    for session in 1..=4 {
+        let put =
+            |at| Operation::put_for(Lifetime::Session(session), format!("{session}/{at}"), "");
+        let puts: Vec<_> = (0..2_100).map(put).collect();
+        cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
+    }
+    let before = cluster.read(leader, State::applied_index);
+    assert_eq!(cluster.read(leader, State::keys), 4 * 2_100);
+    cluster.await_state(leader, |state| state.sessions_count() == 0);
+    assert_eq!(cluster.read(leader, State::applied_index), before + 2);
+}
