@@ -250,6 +250,22 @@ pub(super) const CASES: &[Case] = &[
         play: |scene| Box::pin(work::session_close(scene)),
     },
     Case {
+        name: "many-deletes",
+        about: "Deletes 500 ranges of 2,000 keys at once",
+        apis: KEYS,
+        setup: Setup::Default,
+        goal: Goal::Pause,
+        play: |scene| Box::pin(work::many_deletes(scene)),
+    },
+    Case {
+        name: "range-conditions",
+        about: "4 × 1,000 transactions in flight that compare 25,000 versions",
+        apis: KEYS,
+        setup: Setup::Small,
+        goal: Goal::Isolation,
+        play: |scene| Box::pin(work::range_conditions(scene)),
+    },
+    Case {
         name: "value-comparisons",
         about: "Transactions that compare 128 values of 1 MB",
         apis: KEYS,

@@ -8,7 +8,7 @@ use etcd_api::range_request::{SortOrder, SortTarget};
 use etcd_api::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, TxnRequest,
 };
-use protocol::{Condition, Filter, Operation, Origin, Relation, Request, Scan};
+use protocol::{Condition, Filter, KeyRange, Operation, Origin, Property, Relation, Request, Scan};
 use tokio::task::JoinSet;
 use znode::client as zookeeper;
 use znode::codes::op;
@@ -48,6 +48,50 @@ pub(super) async fn session_close(scene: Scene) -> io::Result<()> {
     scene.measure(Phase::Control).await;
     scene.enter(Phase::Strain);
     owner.close(&scene).await?;
+    scene.measure(Phase::Strain).await;
+    Ok(())
+}
+
+pub(super) async fn many_deletes(scene: Scene) -> io::Result<()> {
+    let (ranges, keys) = (scene.count(500), scene.count(2_000));
+    scene.fill(PARENT, ranges * keys, 0).await?;
+    scene.measure(Phase::Control).await;
+    let deletes = (0..ranges).map(|range| {
+        let (start, end) = (key(PARENT, range * keys), key(PARENT, (range + 1) * keys));
+        if scene.api == Api::Native {
+            let range = KeyRange { start, end: Some(end) };
+            Op::Native(Request::DeleteRange { origin: Origin::NONE, range })
+        } else {
+            Op::etcd(DELETE_RANGE, DeleteRangeRequest::new(start, end))
+        }
+    });
+    scene.enter(Phase::Strain);
+    scene.pipeline(&mut scene.open().await?, ranges, deletes).await?;
+    scene.measure(Phase::Strain).await;
+    Ok(())
+}
+
+pub(super) async fn range_conditions(scene: Scene) -> io::Result<()> {
+    scene.fill(PARENT, scene.count(25_000), 0).await?;
+    let op = if scene.api == Api::Native {
+        let KeyRange { start, end } = range_below(PARENT);
+        let (property, relation) = (Property::Version, Relation::Greater);
+        let exist = Condition::Number { start, end, property, relation, number: 0 };
+        let operations = vec![Operation::Require(exist), Operation::put(PARENT, "")];
+        Op::Native(Request::Transaction { origin: Origin::NONE, operations })
+    } else {
+        let (key, range_end) = below(PARENT);
+        let exist = Compare {
+            result: CompareResult::Greater as i32,
+            target: CompareTarget::Version as i32,
+            target_union: Some(TargetUnion::Version(0)),
+            key,
+            range_end,
+        };
+        let (compare, success) = (vec![exist], vec![PutRequest::new(PARENT, "").into()]);
+        Op::etcd(method::TXN, TxnRequest { compare, success, failure: Vec::new() })
+    };
+    scene.flood(4, scene.count(1_000), move |_| op.clone());
     scene.measure(Phase::Strain).await;
     Ok(())
 }
