@@ -140,8 +140,9 @@ fn stale_reads_stay_within_their_bound_across_partitioned_sites() {
 
 #[test]
 fn usage_stays_within_quotas_and_equals_the_data() {
-    let summary = run_seeds(Profile::Quota, 1);
+    let summary = run_seeds(Profile::Quota, 2);
     assert!(summary.requests("quota", "changed") > 0, "{summary}");
+    assert!(summary.number("keys purged out of order") > 0, "{summary}");
     for outcome in ["applied", "rejected"] {
         assert!(summary.requests("quota-write", outcome) > 0, "none was {outcome}: {summary}");
     }

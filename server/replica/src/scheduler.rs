@@ -5,6 +5,9 @@
 //! user and its connection. The anonymous connections count as one user. The commands that one peer
 //! has forwarded form one flow, because that peer has already scheduled them.
 //!
+//! A command counts with its bytes, and with the [weight](state::State::weigh) of the keys and values
+//! that it will visit.
+//!
 //! Invariants:
 //! - The commands of one connection, or of one peer, leave in the order of their arrival.
 //! - A queued command has had no effect.
@@ -14,7 +17,7 @@ use std::collections::BTreeMap;
 use protocol::ErrorCode;
 use raft::{LogIndex, Micros, NodeId, Term};
 
-use self::round_robin::{Flow, NEW_QUANTUM};
+use self::round_robin::{Flow, NEW_QUANTUM, Served};
 pub(crate) use self::window::Placed;
 use self::window::Window;
 use crate::context::Requester;
@@ -132,6 +135,18 @@ impl Scheduler {
         passes
     }
 
+    /// Charges the weight of a command that [passes](Scheduler::passes).
+    #[inline]
+    pub(crate) fn charge(&mut self, now: Micros, weight: usize) {
+        // Raft's limit on uncommitted bytes does not bound such work, so even a lone flow needs the
+        // window.
+        if weight > COMMAND_COST {
+            self.competing_until = Micros(now.0 + COMPETITION_US);
+        }
+        self.allowance = self.allowance.saturating_sub(weight);
+        self.window.add_weight(weight);
+    }
+
     /// Queues a client's command, unless the queue is full. A further quarter of the limit is
     /// reserved for light connections and for commands that free space.
     pub(crate) fn push_local(&mut self, proposal: Proposal) -> Result<(), protocol::Error> {
@@ -170,10 +185,20 @@ impl Scheduler {
         (!self.queue.is_empty()).then_some(self.waiting_since)
     }
 
-    /// Moves the next commands of one flow to `run`, which must be empty.
-    pub(crate) fn pop_run(&mut self, now: Micros, run: &mut Vec<Queued>) {
+    /// Moves the next commands of one flow to `run`, which must be empty. `weigh` returns the weight
+    /// of an encoded command.
+    pub(crate) fn pop_run(
+        &mut self,
+        now: Micros,
+        run: &mut Vec<Queued>,
+        weigh: impl Fn(&[u8]) -> usize,
+    ) {
         assert!(run.is_empty());
-        let cost = self.queue.pop_run(run);
+        let Served { cost, weight } = self.queue.pop_run(run, &|queued| match queued {
+            Queued::Local(proposal) => weigh(&proposal.command),
+            Queued::Forwarded(_, relay) => weigh(relay.command()),
+        });
+        self.charge(now, weight);
         self.allowance = self.allowance.saturating_sub(cost - run.len() * COMMAND_COST);
         (self.waiting_since, self.has_dequeued) = (now, true);
         if let Some(Queued::Local(proposal)) = run.first() {
@@ -206,7 +231,7 @@ impl Scheduler {
     }
 
     /// Decides whether commands may leave in the next turn. None do if `is_blocked`. The window
-    /// applies only while flows compete.
+    /// applies only while flows compete, or send commands with a weight.
     pub(crate) fn plan_turn(&mut self, now: Micros, unapplied_bytes: usize, is_blocked: bool) {
         let has_room = now >= self.competing_until || self.window.admits(now, unapplied_bytes);
         self.allowance = if has_room && !is_blocked { self.turn_bytes } else { 0 };
@@ -253,7 +278,7 @@ mod tests {
         let (mut run, mut left) = (Vec::new(), Vec::new());
         scheduler.plan_turn(Micros(0), 0, false);
         while scheduler.has_work() {
-            scheduler.pop_run(Micros(0), &mut run);
+            scheduler.pop_run(Micros(0), &mut run, |_| 0);
             left.extend(run.drain(..).map(|queued| match queued {
                 Queued::Local(Proposal { reply_to, .. }) => (reply_to.client.0, reply_to.request),
                 Queued::Forwarded(..) => unreachable!("no peer forwards commands"),

@@ -14,6 +14,7 @@ mod decoded;
 mod error;
 mod layout;
 mod reader;
+mod work;
 
 pub use builder::{EntryBuilder, encode_raise};
 pub(crate) use decoded::peek_command;
@@ -24,6 +25,7 @@ pub use layout::{
     user_of,
 };
 pub use reader::{Compaction, EntryReader, time_of};
+pub use work::CommandWork;
 
 /// The only entry format version that this release writes and reads.
 pub const ENTRY_VERSION: u16 = 1;

@@ -76,10 +76,10 @@ pub use deferred_delete::UNPURGED_VISITS;
 pub use deferred_drop::DeferredDrop;
 pub use engine::tree::CompactKey;
 pub use entry::{
-    COMMAND_HEADER_BYTES, Compaction, DecodedCommand, ENTRY_HEADER_BYTES, ENTRY_VERSION,
-    EntryBuilder, EntryError, EntryReader, NewItem, encode_command, encode_command_ref,
-    encode_raise, encode_transaction, open_command, set_principal, strip_credential, time_of,
-    user_of,
+    COMMAND_HEADER_BYTES, CommandWork, Compaction, DecodedCommand, ENTRY_HEADER_BYTES,
+    ENTRY_VERSION, EntryBuilder, EntryError, EntryReader, NewItem, encode_command,
+    encode_command_ref, encode_raise, encode_transaction, open_command, set_principal,
+    strip_credential, time_of, user_of,
 };
 pub use history::backfill::Backfill;
 pub use history::page::{HistoryPage, InvalidHistory, NextPage};

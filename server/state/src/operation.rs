@@ -309,6 +309,14 @@ impl<'a> Operations<'a> {
         self.select(|it| matches!(it.kind, IF | DELETE_UNLIMITED)).map(|placed| placed.operation)
     }
 
+    /// Iterates over the conditions, requirements and deletes of all branches, in encoding order.
+    pub(crate) fn conditions_and_deletes(self) -> impl Iterator<Item = Operation<'a>> + use<'a> {
+        let is_wanted = |it: &Header| {
+            matches!(it.kind, CONDITION | REQUIRE | LEASE_CONDITION | DELETE | DELETE_UNLIMITED)
+        };
+        self.select(is_wanted).map(|placed| placed.operation)
+    }
+
     /// Counts the `if` operations, including nested ones.
     pub(crate) fn count_branches(self) -> u32 {
         self.headers().map(|(header, _)| u32::from(header.kind == IF)).sum()

@@ -144,7 +144,12 @@ impl Forward {
 
     /// The size of the forwarded command; 0 for other requests.
     pub fn command_bytes(&self) -> usize {
-        if let Forward::Command { command, .. } = self { command.len() } else { 0 }
+        self.command().len()
+    }
+
+    /// The forwarded command; empty for other requests.
+    pub(crate) fn command(&self) -> &[u8] {
+        if let Forward::Command { command, .. } = self { command } else { &[] }
     }
 
     /// Encodes the request into `body`. If the request contains a command, the command's buffer is

@@ -1,9 +1,12 @@
 //! Passes commands through the [scheduler](crate::scheduler) on their way to the proposer or the
 //! forwarder.
 
+use engine::SpaceLevel;
 use engine::disk::Disk;
+use parking_lot::RwLock;
 use protocol::ErrorCode;
 use raft::RoleKind;
+use state::{CommandWork, State};
 
 use super::Replica;
 use crate::context::Requester;
@@ -12,6 +15,7 @@ use crate::input::{Outbox, Proposal};
 use crate::peer_message::Forward;
 use crate::scheduler::{Progress, Queued, Sender};
 use crate::shutdown::Stop;
+use crate::space::cluster_space_level;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Limits the memory of the commands that wait for their turn, which is unlimited by default.
@@ -31,9 +35,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Handles or queues a client's command. A command that this node must reject does not wait.
     pub(super) fn schedule_local(&mut self, proposal: Proposal) {
-        let (reply_to, bytes) = (proposal.reply_to, proposal.command.len());
+        let reply_to = proposal.reply_to;
         let has_route = self.is_leading() || self.should_forward(proposal.if_not_leader);
-        if !has_route || self.scheduler.passes(self.now, Sender::Client(reply_to.client), bytes) {
+        if !has_route || self.passes(Sender::Client(reply_to.client), &proposal.command) {
             self.handle_proposal(proposal);
         } else if let Err(error) = self.scheduler.push_local(proposal) {
             context!(self).fail(reply_to, error);
@@ -42,8 +46,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Handles or queues a request that a peer forwarded. Only commands wait.
     pub(super) fn schedule_forwarded(&mut self, requester: Requester, relay: Forward) {
-        let (sender, bytes) = (Sender::Peer(requester.peer), relay.command_bytes());
-        if bytes == 0 || !self.is_leading() || self.scheduler.passes(self.now, sender, bytes) {
+        let (sender, command) = (Sender::Peer(requester.peer), relay.command());
+        if command.is_empty() || !self.is_leading() || self.passes(sender, command) {
             self.handle_forward(requester, relay);
         } else {
             self.scheduler.push_forwarded(requester, relay);
@@ -55,10 +59,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.scheduler.is_empty() {
             return;
         }
+        self.hold_if_unready();
         let rejects_all = self.stop != Stop::No || self.is_too_far_behind(false);
         let mut run = Vec::new();
         while self.scheduler.has_work() || rejects_all && !self.scheduler.is_empty() {
-            self.scheduler.pop_run(self.now, &mut run);
+            self.scheduler.pop_run(self.now, &mut run, |command| weigh(&self.state, command));
             for queued in run.drain(..) {
                 match queued {
                     Queued::Local(proposal) => self.handle_proposal(proposal),
@@ -79,6 +84,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let unapplied_bytes = self.scheduler.observe(self.now, progress);
         let is_blocked = !is_leader && self.forwarder.is_full();
         self.scheduler.plan_turn(self.now, unapplied_bytes, is_blocked);
+        self.hold_if_unready();
     }
 
     /// Fails the queued commands of a follower that has been unable to forward any for the timeout
@@ -93,7 +99,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let error = protocol::Error::not_done(ErrorCode::Unavailable, message);
         let mut run = Vec::new();
         while !self.scheduler.is_empty() {
-            self.scheduler.pop_run(self.now, &mut run);
+            self.scheduler.pop_run(self.now, &mut run, |_| 0);
             for queued in run.drain(..) {
                 let mut cx = context!(self);
                 match queued {
@@ -104,7 +110,36 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
+    /// Returns whether an encoded command may go ahead at once, and charges it if so.
+    #[inline]
+    fn passes(&mut self, sender: Sender, command: &[u8]) -> bool {
+        self.hold_if_unready();
+        let passes = self.scheduler.passes(self.now, sender, command.len());
+        if passes {
+            self.scheduler.charge(self.now, weigh(&self.state, command));
+        }
+        passes
+    }
+
+    /// Keeps commands queued until a new leader has applied the entries that it inherits, because
+    /// those may define quotas. A cluster without space may never commit, and rejects writes instead.
+    #[inline]
+    fn hold_if_unready(&mut self) {
+        if self.is_leading()
+            && self.applier.applied().term != self.raft.term()
+            && cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Full
+        {
+            self.scheduler.plan_turn(self.now, 0, true);
+        }
+    }
+
     fn is_leading(&self) -> bool {
         self.raft.role() == RoleKind::Leader
     }
+}
+
+/// Returns the weight of an encoded command in addition to its bytes. Most need no state lock.
+#[inline]
+fn weigh(state: &RwLock<State>, command: &[u8]) -> usize {
+    CommandWork::of(command).map_or(0, |work| state.read().weigh(&work))
 }

@@ -4,6 +4,9 @@
 //! has just become active goes ahead of the others for one small quantum, so that a client with one
 //! small command does not wait for a round of large ones.
 //!
+//! An item has a cost when it is queued, and may get an additional *weight* when it leaves. Its flow
+//! pays for that weight in later rounds.
+//!
 //! Invariants:
 //! - The items of one flow leave in the order of their arrival.
 //! - A child exists exactly while it has an item, and its key is then in `new` or in `old`.
@@ -35,12 +38,21 @@ pub(super) struct Flow<T> {
     cost: usize,
     /// The cost that this flow may spend before its parent moves on.
     deficit: usize,
+    /// The weight that exceeded the deficit, and that later quanta must cover first.
+    debt: usize,
+}
+
+/// The totals of the items that have left in one run.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Served {
+    pub(super) cost: usize,
+    pub(super) weight: usize,
 }
 
 impl<T> Flow<T> {
     pub(super) fn new() -> Flow<T> {
         let (items, children, new, old) = Default::default();
-        Flow { items, children, new, old, lead: LEAD_MAX, cost: 0, deficit: NEW_QUANTUM }
+        Flow { items, children, new, old, lead: LEAD_MAX, cost: 0, deficit: NEW_QUANTUM, debt: 0 }
     }
 
     /// The cost of all queued items.
@@ -66,35 +78,54 @@ impl<T> Flow<T> {
         child.push(rest, cost, item);
     }
 
-    /// Appends the next items of one flow to `run`, and returns their cost. Returns 0 only if the
-    /// queue is empty.
-    pub(super) fn pop_run(&mut self, run: &mut Vec<T>) -> usize {
-        self.serve(usize::MAX, run)
+    /// Appends the next items of one flow to `run`, and returns their totals. The cost is 0 only if
+    /// the queue is empty.
+    pub(super) fn pop_run(&mut self, run: &mut Vec<T>, weigh: &impl Fn(&T) -> usize) -> Served {
+        self.serve(usize::MAX, run, weigh)
     }
 
-    /// Like [`Flow::pop_run`], but returns 0 if the next item costs more than `allowance`.
-    fn serve(&mut self, allowance: usize, run: &mut Vec<T>) -> usize {
-        let spent = if self.children.is_empty() {
-            self.serve_items(allowance, run)
+    /// Like [`Flow::pop_run`], but serves nothing if the next item costs more than `allowance`.
+    fn serve(
+        &mut self,
+        allowance: usize,
+        run: &mut Vec<T>,
+        weigh: &impl Fn(&T) -> usize,
+    ) -> Served {
+        let served = if self.children.is_empty() {
+            self.serve_items(allowance, run, weigh)
         } else {
-            self.serve_children(allowance, run)
+            self.serve_children(allowance, run, weigh)
         };
-        self.cost -= spent;
-        spent
+        self.cost -= served.cost;
+        served
     }
 
-    fn serve_items(&mut self, allowance: usize, run: &mut Vec<T>) -> usize {
-        let mut spent = 0;
-        while self.items.front().is_some_and(|(cost, _)| spent + cost <= allowance)
+    fn serve_items(
+        &mut self,
+        allowance: usize,
+        run: &mut Vec<T>,
+        weigh: &impl Fn(&T) -> usize,
+    ) -> Served {
+        let mut served = Served::default();
+        while self
+            .items
+            .front()
+            .is_some_and(|(it, _)| served.cost + served.weight + it <= allowance)
             && let Some((cost, item)) = self.items.pop_front()
         {
-            spent += cost;
+            served.cost += cost;
+            served.weight += weigh(&item);
             run.push(item);
         }
-        spent
+        served
     }
 
-    fn serve_children(&mut self, allowance: usize, run: &mut Vec<T>) -> usize {
+    fn serve_children(
+        &mut self,
+        allowance: usize,
+        run: &mut Vec<T>,
+        weigh: &impl Fn(&T) -> usize,
+    ) -> Served {
         loop {
             if self.old.is_empty() {
                 self.lead = LEAD_MAX;
@@ -105,22 +136,25 @@ impl<T> Flow<T> {
             let order = if is_new { &mut self.new } else { &mut self.old };
             let key = *order.front().expect("every child is in one list");
             let child = self.children.get_mut(&key).expect("every listed key has a child");
-            let spent = child.serve(allowance.min(child.deficit), run);
+            let served = child.serve(allowance.min(child.deficit), run, weigh);
+            let spent = served.cost + served.weight;
             if spent > 0 {
-                child.deficit -= spent;
+                child.debt += spent.saturating_sub(child.deficit);
+                child.deficit = child.deficit.saturating_sub(spent);
                 if child.is_empty() {
                     order.pop_front();
                     self.children.remove(&key);
                 }
                 self.lead =
                     if is_new { self.lead.saturating_sub(spent) } else { self.lead + spent };
-                return spent;
+                return served;
             }
             if child.deficit > allowance {
                 // This flow's own deficit is the obstacle, so the child keeps its place.
-                return 0;
+                return served;
             }
-            child.deficit += QUANTUM;
+            child.deficit += QUANTUM.saturating_sub(child.debt);
+            child.debt = child.debt.saturating_sub(QUANTUM);
             order.pop_front();
             self.old.push_back(key);
         }
@@ -138,11 +172,15 @@ mod tests {
         (0..count).for_each(|_| queue.push(&path, cost, (path, cost)));
     }
 
+    fn pop<T>(queue: &mut Flow<T>, run: &mut Vec<T>) -> usize {
+        queue.pop_run(run, &|_| 0).cost
+    }
+
     /// Serves at least `total` cost, and returns the share of the matching items in percent.
     fn share(queue: &mut Flow<Item>, total: usize, matches: fn([u64; 2]) -> bool) -> usize {
         let (mut served, mut spent) = (Vec::new(), 0);
         while spent < total {
-            spent += queue.pop_run(&mut served);
+            spent += pop(queue, &mut served);
         }
         let own = served.iter().filter(|(path, _)| matches(*path)).map(|(_, cost)| cost);
         100 * own.sum::<usize>() / spent
@@ -155,13 +193,13 @@ mod tests {
             (0..16).for_each(|connection| fill(&mut queue, [1, connection], 512, cost));
             let mut run = Vec::new();
             // The bulk flows use up their own first quantum.
-            (0..64).for_each(|_| assert!(queue.pop_run(&mut run) > 0));
+            (0..64).for_each(|_| assert!(pop(&mut queue, &mut run) > 0));
             for _ in 0..40 {
                 fill(&mut queue, [user, 99], 1, 300);
                 run.clear();
-                queue.pop_run(&mut run);
+                pop(&mut queue, &mut run);
                 assert_eq!(run, [([user, 99], 300)]);
-                queue.pop_run(&mut run);
+                pop(&mut queue, &mut run);
             }
         }
     }
@@ -174,6 +212,17 @@ mod tests {
         fill(&mut queue, [2, 17], 64, 1 << 20);
         assert!((47..=53).contains(&share(&mut queue, 32 << 20, |[user, _]| user == 2)));
         assert!((21..=29).contains(&share(&mut queue, 32 << 20, |[_, it]| it == 16)));
+    }
+
+    #[test]
+    fn flow_pays_for_the_weight_of_its_items() {
+        let (mut queue, mut served) = (Flow::new(), Vec::new());
+        fill(&mut queue, [1, 0], 64, 300);
+        fill(&mut queue, [1, 1], 8 << 10, 1 << 10);
+        while served.len() < 4 << 10 {
+            queue.pop_run(&mut served, &|([_, it], _): &Item| if *it == 0 { 1 << 20 } else { 0 });
+        }
+        assert!((4..=5).contains(&served.iter().filter(|([_, it], _)| *it == 0).count()));
     }
 
     #[test]
@@ -191,10 +240,10 @@ mod tests {
             let cost = 1 << (number * 7 % 21);
             queue.push(&[number % 3, number % 15], cost, number);
             if number % 10 == 0 {
-                queue.pop_run(&mut served);
+                pop(&mut queue, &mut served);
             }
         }
-        while queue.pop_run(&mut served) > 0 {}
+        while pop(&mut queue, &mut served) > 0 {}
         assert!(queue.is_empty() && queue.children.is_empty());
         for flow in 0..15 {
             let own = served.iter().copied().filter(|number| number % 15 == flow);

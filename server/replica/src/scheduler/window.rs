@@ -54,6 +54,12 @@ pub(super) struct Window {
     /// The unapplied entries, each with whether it entered an empty pipeline.
     entries: VecDeque<(Placed, bool)>,
     placed_bytes: usize,
+    /// The bytes of all commands that have ever been placed.
+    placed_total: u64,
+    /// The weight of this turn's commands, in addition to their bytes.
+    turn_weight: usize,
+    /// The weights of earlier turns, each with the `placed_total` at which its commands are placed.
+    unplaced_weights: VecDeque<(u64, usize)>,
     /// The lowest latency since each of the last two entries into an empty pipeline.
     base_us: [u64; 2],
     bytes_per_second: u64,
@@ -81,6 +87,9 @@ impl Window {
         Window {
             entries: VecDeque::new(),
             placed_bytes: 0,
+            placed_total: 0,
+            turn_weight: 0,
+            unplaced_weights: VecDeque::new(),
             base_us: [0; 2],
             bytes_per_second: BYTES_PER_SECOND_INITIAL,
             round: Round::default(),
@@ -96,8 +105,14 @@ impl Window {
         self.bytes_max = bytes;
     }
 
+    /// Counts `weight` as further bytes of the commands that leave in this turn.
+    pub(super) fn add_weight(&mut self, weight: usize) {
+        self.turn_weight += weight;
+    }
+
     /// Records commands that have received their position in the log.
     pub(super) fn place(&mut self, placed: Placed) {
+        self.placed_total += placed.bytes as u64;
         self.placed_bytes += placed.bytes;
         if let Some((last, _)) = self.entries.back_mut()
             && last.index == placed.index
@@ -127,6 +142,7 @@ impl Window {
         applied: LogIndex,
         unplaced_bytes: usize,
     ) -> usize {
+        let unplaced_bytes = unplaced_bytes + self.place_weights(unplaced_bytes);
         let before = self.placed_bytes;
         self.round.is_loaded |= before + unplaced_bytes >= BYTES_MIN;
         while let Some(&(placed, is_probe)) = self.entries.front()
@@ -151,6 +167,23 @@ impl Window {
         let is_full = unapplied_bytes >= self.bytes();
         self.is_draining |= is_full && now >= self.probe_at;
         !is_full && !self.is_draining
+    }
+
+    /// Adds the weights of placed commands to the newest entry, and returns the other weights.
+    fn place_weights(&mut self, unplaced_bytes: usize) -> usize {
+        if self.turn_weight > 0 {
+            let total = self.placed_total + unplaced_bytes as u64;
+            self.unplaced_weights.push_back((total, std::mem::take(&mut self.turn_weight)));
+        }
+        // A rejected command is never placed.
+        let total = if unplaced_bytes == 0 { u64::MAX } else { self.placed_total };
+        while let Some((_, weight)) = self.unplaced_weights.pop_front_if(|(at, _)| *at <= total) {
+            if let Some((last, _)) = self.entries.back_mut() {
+                last.bytes += weight;
+                self.placed_bytes += weight;
+            }
+        }
+        self.unplaced_weights.iter().map(|(_, weight)| weight).sum()
     }
 
     fn bytes(&self) -> usize {

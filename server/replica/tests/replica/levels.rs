@@ -1,7 +1,7 @@
 //! The leader rejects a command while some member's release may be too old to apply it.
 
 use bytes::{Bytes, BytesMut};
-use protocol::{ErrorCode, IfNotLeader};
+use protocol::IfNotLeader;
 use raft::RoleKind;
 use replica::{Answer, Input, Proposal, SpaceNeed};
 use state::{Command, HISTORY_LEVEL, Origin, Outcome, encode_command};
@@ -41,14 +41,8 @@ fn replaying_leader_does_not_report_a_pending_upgrade() {
     (1..=3).for_each(|id| cluster.restart(id));
     let leads = |cluster: &mut Cluster, id: u64| cluster.node(id).raft().role() == RoleKind::Leader;
     let leader = cluster.run_until(|cluster| (1..=3).find(|id| leads(cluster, *id)));
-    let mut refusals = 0;
-    let answer = loop {
-        let answer = propose(&mut cluster, leader);
-        if !matches!(&answer, Answer::Error(error) if error.code == ErrorCode::Unavailable) {
-            break answer;
-        }
-        refusals += 1;
-    };
+    let level = cluster.node(leader).state().read().level();
+    assert!(level < HISTORY_LEVEL, "the leader had applied its log before it was asked");
+    let answer = propose(&mut cluster, leader);
     assert!(matches!(answer, Answer::Outcome(Outcome::PlaceKept)), "{answer:?}");
-    assert!(refusals > 0, "the leader had applied its log before it was asked");
 }

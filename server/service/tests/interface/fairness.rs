@@ -1,11 +1,14 @@
 //! Quiet clients beside bulk writers. The tests count commands, so they do not depend on speed.
 
-use protocol::{Certainty, Error, ErrorCode, Origin, Request, Response};
+use protocol::{
+    Certainty, Condition, Error, ErrorCode, Operation, Origin, Property, Relation, Request,
+    Response,
+};
 use service::Output;
 use service::budget::Work;
 use service::simulated::{Cluster, Settings};
 
-use crate::client::{Client, get, put};
+use crate::client::{Client, catch_up, execute, get, put, transaction};
 
 const VALUE_BYTES: usize = 8 << 10;
 const CONNECTIONS: usize = 16;
@@ -148,5 +151,37 @@ fn queued_commands_fail_without_effect_when_their_node_stops_or_loses_its_leader
         let not_done =
             results.filter_map(Result::err).filter(|it| it.certainty == Certainty::NotDone);
         assert!(not_done.count() as u64 >= (CONNECTIONS * DEPTH) as u64 - AHEAD_MAX);
+    }
+}
+
+/// Regression test: small commands that visit many keys counted only with their bytes, so a quiet
+/// client's put waited for thousands of them.
+#[test]
+fn quiet_client_passes_a_backlog_of_small_expensive_commands() {
+    const EXPENSIVE: usize = 300;
+    let condition = Condition::Number {
+        start: "key".into(),
+        end: Some("kez".into()),
+        property: Property::Version,
+        relation: Relation::Greater,
+        number: 0,
+    };
+    let request = transaction([Operation::Require(condition), Operation::put("done", "")]);
+    for is_on_leader in [true, false] {
+        let mut cluster = start(3);
+        let node = if is_on_leader { cluster.leader() } else { cluster.follower() };
+        let before = execute(&mut cluster, (0..8_000).map(|it| put(format!("key{it}"), 0)));
+        catch_up(&mut cluster, node, before);
+        (1..=3).for_each(|id| cluster.disk(id).stall(100_000));
+        let mut heavy = Client::of(&cluster, node);
+        for _ in 0..EXPENSIVE {
+            heavy.submit(request.clone());
+        }
+        heavy.dispatcher.process();
+        run(&mut cluster, 50);
+        let mut quiet = pipeline(&cluster, node, 1, 100);
+        let ahead = results(&mut cluster, &mut quiet, 1).remove(0).unwrap() - before - 1;
+        assert!(ahead <= 40, "{ahead} transactions precede the put at node {node}");
+        (0..EXPENSIVE).for_each(|_| drop(heavy.reply(&mut cluster).unwrap()));
     }
 }

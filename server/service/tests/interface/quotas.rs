@@ -239,6 +239,28 @@ fn new_leader_counts_the_writes_that_it_inherits() {
     }
 }
 
+/// Regression: a new leader admitted writes before it had applied the entry that defines their quota.
+#[test]
+fn leader_enforces_a_quota_that_is_only_in_its_log() {
+    let cluster = &mut with_quota(Some(1), None);
+    call(cluster, put("t/first", 0)).unwrap();
+    (1..=3).for_each(|node| cluster.restart(node));
+    cluster.reconnect();
+    let mut clients = [1, 2, 3].map(|node| Client::of(cluster, node));
+    cluster.run_until(|_| {
+        let mut is_rejected = false;
+        for client in &mut clients {
+            while let Some(output) = client.dispatcher.poll() {
+                is_rejected |= result_of(output).unwrap_err().is_quota_exceeded();
+            }
+            client.submit(put("t/second", 0));
+            client.dispatcher.process();
+        }
+        is_rejected.then_some(())
+    });
+    assert_eq!(usage(cluster), [(1, 7)]);
+}
+
 #[test]
 fn usage_is_counted_again_after_a_snapshot_and_a_restart() {
     // More keys than one turn counts.

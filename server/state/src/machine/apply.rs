@@ -18,7 +18,7 @@ use crate::budget::{ApplyBudget, PartialEntry, Progress};
 use crate::command::{CommandRef, Origin};
 use crate::compare;
 use crate::compare::{ComparedValue, Ranges};
-use crate::entry::{DecodedCommand, EntryError, EntryReader, time_of};
+use crate::entry::{CommandWork, DecodedCommand, EntryError, EntryReader, time_of};
 use crate::item::LoadedValues;
 use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
 use crate::outcome::{Applied, Outcome};
@@ -93,6 +93,11 @@ impl State {
         };
         !budget.covers(keys + expired)
             || !budget.covers(self.unpurged()) && EntryReader::open(payload).is_ok_and(waits)
+    }
+
+    /// Returns the number of command bytes that take about as long as `work` would take now.
+    pub fn weigh(&self, work: &CommandWork<'_>) -> usize {
+        work.weigh(&self.store.keys, &self.sessions.leases)
     }
 
     /// Applies one entry. `place` is the location of its payload in this node's log.
