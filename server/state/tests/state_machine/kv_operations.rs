@@ -182,7 +182,7 @@ fn nesting_depth_is_limited() {
 }
 
 #[test]
-fn unlimited_delete_spans_steps_and_is_atomic() {
+fn unlimited_delete_between_puts_is_deferred_and_atomic() {
     let mut node = node_at(LEASE_LEVEL);
     let keys = TRANSACTION_KEYS_MAX + 1;
     let puts = (0..keys).map(|number| (Origin::NONE, put(&format!("{number:06}"), "1")));
@@ -197,17 +197,12 @@ fn unlimited_delete_spans_steps_and_is_atomic() {
         let (source, budget) =
             (EntrySource { payload: &payload, place, loaded: &loaded }, ApplyBudget::new(10_000));
         assert!(node.state.exceeds_budget(&payload, &budget));
-        let mut steps = 1;
-        while node.state.apply_step(index, &source, &mut budget.clone(), &mut out).unwrap()
-            == Progress::Part
-        {
-            assert_eq!((node.state.revision(), node.state.count(b"", None)), (revision, keys));
-            steps += 1;
-        }
-        (abort_reason(out[0].outcome), steps, node.state.count(b"", None))
+        let progress = node.state.apply_step(index, &source, &mut { budget }, &mut out).unwrap();
+        assert_eq!(progress, Progress::Whole);
+        (abort_reason(out[0].outcome), node.state.unpurged(), node.state.count(b"", None))
     };
-    assert_eq!(apply(set("b", Some("1"), Some(9))), (Some(AbortReason::LeaseNotFound), 4, keys));
-    assert_eq!(apply(set("b", Some("1"), Some(0))), (None, 4, 2));
+    assert_eq!(apply(set("b", Some("1"), Some(9))), (Some(AbortReason::LeaseNotFound), 0, keys));
+    assert_eq!(apply(set("b", Some("1"), Some(0))), (None, keys, 2));
     assert_eq!((node.state.revision(), node.state.get(b"a").unwrap().version), (revision + 1, 1));
 }
 

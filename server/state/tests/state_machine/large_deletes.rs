@@ -197,7 +197,7 @@ fn expiry_purges_only_the_deleted_keys_that_it_would_skip() {
 #[test]
 fn random_overlapping_deletes_match_direct_deletes_at_any_purge_pace() {
     let (mut out_of_order, mut overlapping) = (0, 0);
-    for seed in 0..12 {
+    for seed in 0..60 {
         eprintln!("seed {seed}");
         let coverage = overlapping_deletes::run(&mut Random::new(seed), 70);
         out_of_order += coverage.purged_out_of_order;

@@ -2,14 +2,16 @@
 //! several deferred deletes at once, and purges their keys in every order.
 
 use bytes::Bytes;
-use protocol::{Condition, KeyRange, Lifetime, Operation, Property, Relation};
+use protocol::{Condition, KeyRange, Lifetime, Operation, Property, Quota, QuotaScope, Relation};
 
 use super::Trial;
 use crate::fuzzing::generator::{Clients, Random, Spread};
 use crate::fuzzing::harness::trim;
-use crate::{Command, EXPIRY_BATCH_LEVEL, OperationWriter, Origin, State, encode_operations};
+use crate::{Command, EXPIRY_BATCH_LEVEL, OperationWriter, Origin, State, encode_operations, quota_key, quota_value};
 
 const KEYS: u64 = 48;
+/// The prefixes that have a quota.
+const PREFIXES: [&str; 2] = ["", "1"];
 
 /// How often a run has reached the cases that it exists for.
 #[derive(Default)]
@@ -26,6 +28,12 @@ pub fn run(random: &mut Random, entries: usize) -> Coverage {
     trial.model.begin_history();
     trial.node.raise(EXPIRY_BATCH_LEVEL);
     trial.replica.raise(EXPIRY_BATCH_LEVEL);
+    for prefix in PREFIXES {
+        let scope = QuotaScope::Prefix(prefix.into());
+        let quota = Quota { scope, keys_max: Some(1), bytes_max: None };
+        let (key, value) = (quota_key(&quota.scope).into(), quota_value(&quota).into());
+        trial.apply(&[(Origin::NONE, Command::Put { key, value })]);
+    }
     let mut coverage = Coverage::default();
     for _ in 0..entries {
         let counts = |state: &State| (state.purged_out_of_order(), state.unpurged());
@@ -35,6 +43,8 @@ pub fn run(random: &mut Random, entries: usize) -> Coverage {
         coverage.purged_out_of_order += purged.saturating_sub(purged_before);
         coverage.deferred_during_a_purge += u64::from((1..unpurged).contains(&unpurged_before));
         trial.replica.state.purge(random.below(4));
+        trial.replica.state.count_quotas(random.below(12));
+        check_quota_usage(trial.replica.state.clone());
     }
     // The purge must leave nothing behind, such as entries of the expiry index.
     trim(&mut trial.replica.state);
@@ -45,6 +55,19 @@ pub fn run(random: &mut Random, entries: usize) -> Coverage {
     assert_eq!(trial.replica.state.current_bytes(), trial.node.state.current_bytes());
     trial.finish();
     coverage
+}
+
+/// Checks that the usage, wherever its count and the purge stand, will end at the size of the data.
+fn check_quota_usage(mut state: State) {
+    state.count_quotas(u64::MAX);
+    state.purge(u64::MAX);
+    assert_eq!(state.quotas().len(), PREFIXES.len());
+    for status in state.quotas().map(|quota| quota.to_status()) {
+        let items = state.scan(b"0", Some(b":")).map(|(key, item)| (key.to_vec(), item.value_bytes));
+        let own = items.filter(|(key, _)| key.starts_with(status.quota.scope.name()));
+        let sizes: Vec<u64> = own.map(|(key, bytes)| key.len() as u64 + u64::from(bytes)).collect();
+        assert_eq!((status.keys, status.bytes), (sizes.len() as u64, sizes.iter().sum()));
+    }
 }
 
 fn command(random: &mut Random, state: &State) -> Command {
