@@ -21,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::tree::Tree;
 use protocol::Expiry;
 
-use crate::budget::ApplyBudget;
 use crate::hash::{Domain, ItemHash, low_word};
 use crate::heap_size::collection_bytes;
 use crate::self_check::{CheckStatus, Sum};
@@ -236,24 +235,19 @@ impl Leases {
         }
     }
 
-    /// Forgets the leases that ended before `kept_from`, the first revision with retained changes.
-    /// Returns `None` if `budget` ran out first.
-    pub(crate) fn forget_ended_before(
-        &mut self,
-        kept_from: u64,
-        budget: &mut ApplyBudget,
-    ) -> Option<()> {
+    /// Forgets up to `leases_max` leases that ended before `kept_from`, the first revision with
+    /// retained changes. Returns their number.
+    pub(crate) fn forget_ended_before(&mut self, kept_from: u64, leases_max: u64) -> u64 {
+        let mut forgotten = 0;
         while let Some(&(revision, session)) = self.ended.first()
             && revision < kept_from
+            && forgotten < leases_max
         {
-            if budget.is_spent() {
-                return None;
-            }
-            budget.spend(1);
             self.ended.pop_first();
             self.remove(session);
+            forgotten += 1;
         }
-        Some(())
+        forgotten
     }
 
     /// Inserts a lease.

@@ -17,7 +17,6 @@ use crate::store::Store;
 use crate::transaction::TransactionPlan;
 
 mod apply;
-mod backfill;
 mod execute;
 mod import;
 mod memory;

@@ -7,7 +7,7 @@ use std::mem;
 use engine::tree::Hint;
 use protocol::ImportStep;
 
-use super::purge::make_room_to_defer;
+use super::purge::{make_room_to_defer, purge_all, purge_for_expiry};
 use super::{State, import, tree};
 use mutant::Mutant;
 
@@ -71,7 +71,7 @@ impl State {
             CommandRef::ExpireBatch { keys_max } => self.expire(keys_max, meta, budget)?,
             CommandRef::JumpAhead { number } => self.bump_if_empty(number),
             CommandRef::Import { import, sequence, step, .. } => {
-                self.purge_all(budget)?;
+                purge_all(&mut self.store, budget)?;
                 self.import(ImportMarker { import, sequence }, step, decoded, source, budget)
             }
             CommandRef::KeepPlace { reader, revision } => {
@@ -251,7 +251,7 @@ impl State {
         meta: RevisionMeta,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        self.purge_for_expiry(keys_max, budget)?;
+        purge_for_expiry(&mut self.store, self.time_ms, keys_max, budget)?;
         let expired = DeleteSet::Expired(self.time_ms);
         let deleted = self.remove_first(expired, keys_max, meta, budget)?;
         let grants = self.locks.end_delays(self.time_ms);
@@ -371,8 +371,10 @@ impl State {
             return Some(Outcome::Compacted { revision: newest });
         };
         let oldest = history.compact(revision, newest);
-        self.sessions.leases.forget_ended_before(history.kept_from(), budget)?;
-        Some(Outcome::Compacted { revision: oldest })
+        let leases_max = budget.left();
+        let forgotten = self.sessions.leases.forget_ended_before(history.kept_from(), leases_max);
+        budget.spend(forgotten);
+        (forgotten < leases_max).then_some(Outcome::Compacted { revision: oldest })
     }
 
     /// Hides the history below `revision` from etcd clients. Fails if `revision` is in the future,
@@ -526,9 +528,7 @@ impl State {
     /// Forgets the ended leases to which the retained history no longer refers.
     fn forget_ended_leases(&mut self) {
         if let Some(history) = &self.store.history {
-            self.sessions
-                .leases
-                .forget_ended_before(history.kept_from(), &mut { ApplyBudget::ALL });
+            self.sessions.leases.forget_ended_before(history.kept_from(), u64::MAX);
         }
     }
 

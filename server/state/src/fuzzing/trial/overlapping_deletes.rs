@@ -7,7 +7,10 @@ use protocol::{Condition, KeyRange, Lifetime, Operation, Property, Quota, QuotaS
 use super::Trial;
 use crate::fuzzing::generator::{Clients, Random, Spread};
 use crate::fuzzing::harness::trim;
-use crate::{Command, EXPIRY_BATCH_LEVEL, OperationWriter, Origin, State, encode_operations, quota_key, quota_value};
+use crate::{
+    Command, EXPIRY_BATCH_LEVEL, OperationWriter, Origin, State, encode_operations, quota_key,
+    quota_value,
+};
 
 const KEYS: u64 = 48;
 /// The prefixes that have a quota.
@@ -63,7 +66,8 @@ fn check_quota_usage(mut state: State) {
     state.purge(u64::MAX);
     assert_eq!(state.quotas().len(), PREFIXES.len());
     for status in state.quotas().map(|quota| quota.to_status()) {
-        let items = state.scan(b"0", Some(b":")).map(|(key, item)| (key.to_vec(), item.value_bytes));
+        let items =
+            state.scan(b"0", Some(b":")).map(|(key, item)| (key.to_vec(), item.value_bytes));
         let own = items.filter(|(key, _)| key.starts_with(status.quota.scope.name()));
         let sizes: Vec<u64> = own.map(|(key, bytes)| key.len() as u64 + u64::from(bytes)).collect();
         assert_eq!((status.keys, status.bytes), (sizes.len() as u64, sizes.iter().sum()));
