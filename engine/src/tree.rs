@@ -49,7 +49,7 @@ pub use cpu_cache::{preload, preload_bytes};
 pub use deferred_drop::DeferredDrop;
 pub use drain::Drain;
 pub use entry::{Entry, Vacancy};
-pub use key::{Key, StoredKey};
+pub use key::{Key, StoredKey, common_prefix};
 pub use prefetch::Hint;
 pub use range::Range;
 pub use slice::Slice;

@@ -4,8 +4,13 @@
 //! to keys that have already been read, and frees old copies as early as possible.
 
 use super::Tree;
+use super::cpu_cache::preload;
 use super::key::{Key, StoredKey};
-use super::node::{Kind, Node};
+use super::node::{Kind, Node, touch_ref_counts};
+
+/// The number of items at the start of a leaf that are prefetched. The processor then recognizes the
+/// sequential access.
+const PREFETCHED_ITEMS: usize = 8;
 
 /// The unread part of a tree; see [`Tree::drain`].
 #[derive(Clone)]
@@ -27,8 +32,12 @@ impl<V, K: StoredKey> Drain<V, K> {
     pub fn visit_leaf(&mut self, mut visit: impl FnMut(&K::Borrowed, &V)) -> bool {
         while let Some(node) = self.nodes.pop() {
             match node.kind() {
-                Kind::Inner(inner) => self.nodes.extend(inner.children().iter().rev().cloned()),
+                Kind::Inner(inner) => {
+                    touch_ref_counts(inner.children());
+                    self.nodes.extend(inner.children().iter().rev().cloned());
+                }
                 Kind::Leaf(leaf) => {
+                    self.prefetch();
                     for item in leaf.items() {
                         visit(item.key.borrowed(), &item.value);
                     }
@@ -37,6 +46,16 @@ impl<V, K: StoredKey> Drain<V, K> {
             }
         }
         false
+    }
+
+    /// Prefetches the items of the next leaf, and the node after it. Leaves are scattered in memory.
+    fn prefetch(&self) {
+        if let [.., later, next] = self.nodes.as_slice() {
+            later.touch();
+            if let Kind::Leaf(leaf) = next.kind() {
+                preload(leaf.items().get(..PREFETCHED_ITEMS).unwrap_or_default());
+            }
+        }
     }
 }
 

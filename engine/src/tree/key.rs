@@ -246,7 +246,9 @@ impl Keyed for Key {
     }
 }
 
-pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+/// Returns the number of leading bytes that `a` and `b` share.
+#[inline]
+pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
     let bytes = 8 * words.take_while(|(a, b)| a == b).count();
     bytes + a[bytes..].iter().zip(&b[bytes..]).take_while(|(a, b)| a == b).count()

@@ -8,6 +8,7 @@
 
 use engine::Location;
 use engine::bytes_reader::Cursor;
+use engine::tree::common_prefix;
 use mutant::Mutant;
 
 use super::records::{self, BLOCK_BYTES, Framing, Kind, LENGTH_MISMATCH, Problem, TOO_LONG};
@@ -163,7 +164,7 @@ impl EntryWriter {
                 | flag(HAS_LIFETIME, has_lifetime)
                 | flag(HAS_LENGTH, has_length),
         );
-        let shared = key.iter().zip(&context.key).take_while(|(a, b)| a == b).count();
+        let shared = common_prefix(key, &context.key);
         let (_, suffix) = key.split_at(shared);
         put_varint(shared as u64, out);
         put_varint(suffix.len() as u64, out);
@@ -309,13 +310,30 @@ fn flag(flag: u8, is_set: bool) -> u8 {
 }
 
 /// Appends a number in groups of seven bits, lowest first. The top bit marks that more follow.
+///
+/// A long number is written as one word, because a loop over its bytes would be mispredicted.
 #[inline]
 fn put_varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
+    const MORE: u64 = 0x8080_8080_8080_8080;
+    if number < 0x80 {
+        return out.push(number.to_le_bytes()[0]);
     }
-    out.push(number.to_le_bytes()[0]);
+    if number >> 56 != 0 {
+        out.extend_from_slice(&(spread(number) | MORE).to_le_bytes());
+        number >>= 56;
+    }
+    let last = (number | 1).ilog2() / 7;
+    let end = out.len() + last as usize + 1;
+    out.extend_from_slice(&(spread(number) | (MORE & ((1 << (8 * last)) - 1))).to_le_bytes());
+    out.truncate(end);
+}
+
+/// Moves each group of seven bits of the low 56 bits into a byte of its own.
+#[inline]
+fn spread(number: u64) -> u64 {
+    let halves = (number & 0x0FFF_FFFF) | ((number & 0x00FF_FFFF_F000_0000) << 4);
+    let quarters = (halves & 0x0000_3FFF_0000_3FFF) | ((halves & 0x0FFF_C000_0FFF_C000) << 2);
+    (quarters & 0x007F_007F_007F_007F) | ((quarters & 0x3F80_3F80_3F80_3F80) << 1)
 }
 
 #[inline]
@@ -368,6 +386,19 @@ mod tests {
         let (mut reader, mut last) = (Cursor::new(&bytes), 0);
         assert_eq!(numbers.map(|_| delta(&mut reader, &mut last)), numbers.map(Ok));
         assert!(varint(&mut Cursor::new(&[0xFF; 11])).is_err());
+    }
+
+    #[test]
+    fn varints_of_every_width_round_trip_in_the_fewest_bytes() {
+        for bits in 1..=64_usize {
+            let top = 1 << (bits - 1);
+            for number in [top, top | (top - 1), top | (0x9E37_79B9_7F4A_7C15 & (top - 1))] {
+                let mut bytes = Vec::new();
+                put_varint(number, &mut bytes);
+                assert_eq!(bytes.len(), bits.div_ceil(7), "{number}");
+                assert_eq!(varint(&mut Cursor::new(&bytes)), Ok(number));
+            }
+        }
     }
 
     /// The space reserve for a checkpoint relies on this.
