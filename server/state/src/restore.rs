@@ -436,6 +436,8 @@ impl Restorer {
                     && floor <= revision
                     && matches!(kept_from.checked_sub(floor), Some(0 | 1))
                     && (kept_from..=revision.saturating_add(1)).contains(&held_from)
+                    // Revision 1 has no changes, so it cannot be all that is missing.
+                    && (held_from == kept_from || held_from > 2)
             }
         };
         if counters.into_iter().any(|counter| counter > COUNTER_MAX) || !are_bounds_valid {

@@ -181,6 +181,10 @@ pub(super) fn decode_item(
     if item.is_absent() && kind != Kind::Change {
         return Err("its version is invalid");
     }
+    // A packed checkpoint has no place for these fields of a tombstone.
+    if item.is_absent() && (value_bytes, item.create_revision, item.end) != (0, 0, 0) {
+        return Err("it is a delete, but has a value, a create revision or an expiry");
+    }
     let key = reader.take(key_bytes).ok_or(LENGTH_MISMATCH)?;
     let rest = reader.take(reader.remaining()).unwrap_or_default();
     match form {

@@ -213,7 +213,7 @@ impl Output {
         let (_, mod_revision) = (reader.u64()?, reader.u64()?);
         let is_reused = extent.kind == Kind::Key
             && !prefix.is_empty()
-            && mod_revision <= self.reuse_upto
+            && (1..=self.reuse_upto).contains(&mod_revision)
             && self.offset >= self.resume_offset;
         let (form, sent_bytes) =
             if is_reused { (VALUE_NEWEST, 0) } else { (VALUE_EMBEDDED, value_bytes) };

@@ -161,6 +161,45 @@ fn damaged_checkpoint_gives_an_error_or_the_same_keys() {
     }
 }
 
+/// Returns the node's snapshot, in which `words` replace the create revision, mod revision and so on
+/// of the last record of `key`.
+fn snapshot_with(node: &Node, key: &str, words: &[u64]) -> Vec<u8> {
+    let mut bytes = snapshot(node);
+    let at = bytes.windows(key.len()).rposition(|window| window == key.as_bytes()).unwrap() - 32;
+    bytes.splice(at..at + 8 * words.len(), words.iter().flat_map(|word| word.to_le_bytes()));
+    bytes
+}
+
+/// Regression: the restorer accepted fields of a delete that the next checkpoint then lost.
+#[test]
+fn delete_with_a_create_revision_is_rejected() {
+    let mut node = node_at(SCALE_LEVEL);
+    execute(&mut node, put("deleted", "1"));
+    execute(&mut node, delete("deleted"));
+    let refused = try_restore([snapshot_with(&node, "deleted", &[1]).as_slice()]).err();
+    assert!(matches!(refused, Some(RestoreError::Item { kind: "change", .. })), "{refused:?}");
+}
+
+/// Regression: a snapshot omitted a value of revision 0 for a peer that reused nothing.
+#[test]
+fn value_of_revision_0_is_sent() {
+    let mut node = node_at(SCALE_LEVEL);
+    execute(&mut node, put("ancient", &"v".repeat(100)));
+    let bytes = snapshot_with(&without_history(node), "ancient", &[0, 0]);
+    snapshot_decode(&[&[1], bytes.as_slice()].concat());
+}
+
+/// Regression: the keys were checked against the header's bound, and the history used another.
+#[test]
+fn history_cannot_lack_only_the_empty_revision() {
+    const HELD_FROM: usize = 152;
+    let state = node_at(SCALE_LEVEL).state;
+    let mut bytes = checkpoint(&state);
+    assert_eq!(std::mem::replace(&mut bytes[HELD_FROM], 2), 1);
+    forge_header(&mut bytes, state.hash());
+    assert_eq!(load(&bytes, 0).err(), Some(RestoreError::Counter));
+}
+
 #[test]
 fn mutants_of_packed_checkpoints_are_caught() {
     Mutant::PackedTooEarly.assert_caught_by("packed::version_5_requires_its_level");
