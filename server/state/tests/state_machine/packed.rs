@@ -1,6 +1,6 @@
 //! Packed checkpoints (version 5): their size, their bytes, and what the restorer rejects.
 
-use protocol::{KeyRange, Operation};
+use protocol::{KeyRange, Lifetime, Operation};
 use state::fuzzing::harness::*;
 use state::fuzzing::snapshot_decode;
 use state::fuzzing::trial::reopen;
@@ -56,6 +56,21 @@ fn checkpoint_and_snapshot_keep_their_bytes() {
     assert_eq!(snapshot(&reopen(&node)), sent);
     assert_eq!(snapshot(&restore(&sent)), sent);
     assert_eq!(expand(&local, &node.log, 1), sent);
+}
+
+#[test]
+fn keys_and_their_history_keep_their_expiry() {
+    let put_for = |ttl_ms, key| Operation::put_for(Lifetime::Millis(ttl_ms), key, "1");
+    let mut node = node_at(SCALE_LEVEL);
+    transact(&mut node, &[put_for(60_000, "a"), put_for(70_000, "b")]);
+    let mut node = without_history(node);
+    transact(&mut node, &[put_for(80_000, "a"), put_for(90_000, "c")]);
+    transact(&mut node, &[Operation::put("c", "2")]);
+    let state = load(&checkpoint(&node.state), 0).unwrap();
+    assert_eq!(state.hash_history(), node.state.hash_history());
+    for key in ["a", "b", "c"].map(str::as_bytes) {
+        assert!(state.versions(key, 0).eq(node.state.versions(key, 0)));
+    }
 }
 
 #[test]
@@ -204,7 +219,7 @@ fn history_cannot_lack_only_the_empty_revision() {
 fn mutants_of_packed_checkpoints_are_caught() {
     Mutant::PackedTooEarly.assert_caught_by("packed::version_5_requires_its_level");
     Mutant::PackedWithoutLifetimes
-        .assert_caught_by("packed::checkpoint_and_snapshot_keep_their_bytes");
+        .assert_caught_by("packed::keys_and_their_history_keep_their_expiry");
     Mutant::BlockContextKept
         .assert_caught_by("packed::checkpoint_of_many_blocks_restores_on_any_number_of_threads");
     Mutant::HistoryEndUnchecked
