@@ -70,7 +70,7 @@ pub(crate) struct Scheduler {
     /// The connections that have queued commands.
     backlogs: BTreeMap<ClientId, Backlog>,
     /// The cost at which the queue rejects commands. The client memory budget usually keeps the
-    /// queue smaller, but no longer counts the commands of a closed connection.
+    /// queue smaller, but does not count a closed connection that has left only a few commands.
     cost_max: usize,
     /// Since when no command has left the queue.
     waiting_since: Micros,

@@ -317,6 +317,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.closing != Closing::No {
             self.fail_outstanding();
         } else if !self.inputs.is_empty() {
+            if self.inflight.bytes > SMALL_BYTES as u64 {
+                self.mark_last_command();
+            }
             self.service.inbox.push_all(&mut self.inputs);
         }
     }

@@ -186,6 +186,14 @@ pub(super) const CASES: &[Case] = &[
         play: |scene| Box::pin(memory::abandoned_lists(scene)),
     },
     Case {
+        name: "abandoned-writes",
+        about: "16 clients send 4 puts of 1 MB and disconnect, in a loop",
+        apis: PIPELINED,
+        setup: Setup::Small,
+        goal: Goal::Isolation,
+        play: |scene| Box::pin(memory::abandoned_writes(scene)),
+    },
+    Case {
         name: "canceled-lists",
         about: "One client requests 20 MB and cancels, in a loop",
         apis: ETCD,

@@ -69,6 +69,14 @@ impl<S: ReplySink> Dispatcher<S> {
         Err(Error::not_done(code, message))
     }
 
+    /// Keeps the unsent commands charged until the replica drops them, even if the connection closes.
+    pub(super) fn mark_last_command(&mut self) {
+        let last = self.inputs.iter_mut().rfind(|input| matches!(input, Input::Propose(_)));
+        if let Some(Input::Propose(proposal)) = last {
+            self.share.queued.mark(&mut proposal.command);
+        }
+    }
+
     /// The memory that counts against [`Pool::Watches`].
     fn watch_bytes(&self) -> usize {
         let znodes = self.znodes.as_ref().map_or(0, |link| link.watches.bytes);

@@ -34,12 +34,14 @@ use parking_lot::Mutex;
 pub use self::buffer::BufferPeak;
 use self::holder::{Group, Party};
 pub use self::holder::{Held, Holder, Traffic};
+use self::queued::QueuedCharge;
 use self::reclaim::Reclaim;
 pub use self::usage::ClientUsage;
 use crate::api::source::Source;
 
 mod buffer;
 mod holder;
+mod queued;
 mod reclaim;
 #[cfg(test)]
 mod tests;
@@ -341,6 +343,7 @@ impl Drop for Reservation {
 pub struct BudgetShare {
     budget: Arc<Budget>,
     pub(crate) memory: Reservation,
+    pub(crate) queued: QueuedCharge,
     waiting: [u64; 2],
     deferred: u64,
 }
@@ -349,7 +352,8 @@ impl BudgetShare {
     /// Creates an empty share for `holder`.
     pub fn new(holder: Arc<Holder>) -> BudgetShare {
         let budget = Arc::clone(&holder.budget);
-        BudgetShare { budget, memory: Reservation::of(holder), waiting: [0; 2], deferred: 0 }
+        let (memory, queued) = (Reservation::of(holder), QueuedCharge::default());
+        BudgetShare { budget, memory, queued, waiting: [0; 2], deferred: 0 }
     }
 
     /// Reports this connection's request counts to the node's budget. `waiting` counts the reads
@@ -392,6 +396,7 @@ impl BudgetShare {
 impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.count([0; 2], 0);
+        self.queued.take_over(&mut self.memory);
     }
 }
 

@@ -5,7 +5,7 @@
 //! connection remains usable.
 
 use bytes::BytesMut;
-use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame};
+use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame, kind};
 
 use crate::dispatcher::no_memory;
 use crate::limits::budget::BufferPeak;
@@ -148,7 +148,8 @@ impl Intake {
             );
             return Some(Error::not_done(ErrorCode::TooLarge, message));
         }
-        (self.reserved_bytes == 0 && !has_memory_for(bytes as usize)).then(no_memory)
+        let is_refused = self.reserved_bytes == 0 && !has_memory_for(bytes as usize);
+        (is_refused && !is_exempt(header)).then(no_memory)
     }
 
     fn take(&mut self, header: Header, cap: u32) -> Result<Option<Received>, FrameError> {
@@ -170,6 +171,13 @@ impl Intake {
             header => Ok(Some(Received::Rejected { header, error: skipping.error })),
         }
     }
+}
+
+/// Whether a request is admitted without memory, so that a client's own load neither costs it a
+/// session nor keeps a lock from others. The connection's capacity still bounds such requests.
+fn is_exempt(header: Header) -> bool {
+    matches!(header.kind, kind::SESSION_KEEP_ALIVE | kind::SESSION_CLOSE | kind::LOCK_RELEASE)
+        && header.body_bytes as usize <= SMALL_READ_BYTES
 }
 
 #[cfg(test)]
@@ -226,6 +234,18 @@ mod tests {
         let received = feed(&mut intake(), &mut share, &wire);
         let too_large = Some(ErrorCode::TooLarge);
         assert_eq!(received, [(1, too_large), (2, too_large), (3, None)]);
+    }
+
+    /// Regression test: the node refused the keep-alives of the connection that held the most.
+    #[test]
+    fn largest_holder_may_renew_its_session() {
+        let mut large = Reservation::new(&Arc::new(Budget::new(16 << 20)));
+        large.hold(16 << 20);
+        let mut share = Reservation::of(Arc::clone(large.holder()));
+        let mut wire = put(1, 5);
+        Request::SessionKeepAlive { session: 1 }.encode_into(2, &mut wire);
+        let received = feed(&mut intake(), &mut share, &wire);
+        assert_eq!(received, [(1, Some(ErrorCode::TooManyRequests)), (2, None)]);
     }
 
     /// Regression test: 1,000 uploads that stalled before their last byte held 2 GB.

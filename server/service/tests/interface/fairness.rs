@@ -5,7 +5,7 @@ use protocol::{
     Response,
 };
 use service::Output;
-use service::budget::Work;
+use service::budget::{Pool, Work};
 use service::simulated::{Cluster, Settings};
 
 use crate::client::{Client, catch_up, execute, get, put, transaction};
@@ -113,6 +113,17 @@ fn full_queue_rejects_only_the_connections_that_have_used_their_share() {
         results.iter().flatten().count()
     });
     assert_eq!(accepted, [100, 50, 1]);
+}
+
+/// Regression test: a client that wrote and disconnected in a loop filled the replica's queue
+/// without a charge, and the queue then rejected the writes of other clients.
+#[test]
+fn queued_commands_stay_charged_after_their_connection_has_closed() {
+    let mut cluster = start(1);
+    drop(backlog(&mut cluster, 1, 1));
+    let queued = (CONNECTIONS * DEPTH) as u64 - AHEAD_MAX;
+    assert!(cluster.budget(1).pool_bytes(Pool::Requests) >= queued * VALUE_BYTES as u64);
+    cluster.run_until(|it| (it.budget(1).pool_bytes(Pool::Requests) == 0).then_some(()));
 }
 
 /// A client that reconnects repeats its write, while the first copy still waits in a backlog.

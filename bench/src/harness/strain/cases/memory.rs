@@ -105,6 +105,20 @@ pub(super) async fn abandoned_lists(scene: Scene) -> io::Result<()> {
     Ok(())
 }
 
+pub(super) async fn abandoned_writes(scene: Scene) -> io::Result<()> {
+    scene.fill(PARENT, 1, 0).await?;
+    let puts = vec![Op::Put(key(PARENT, 0), value(1_000_000)); 4];
+    scene.repeat(scene.count(16), async move |scene| {
+        let mut wire = scene.open().await?;
+        wire.send_only(puts.clone()).await?;
+        scene.record(Ok(Bytes::new()));
+        sleep(Duration::from_millis(5)).await;
+        Ok(())
+    });
+    scene.measure(Phase::Strain).await;
+    Ok(())
+}
+
 pub(super) async fn canceled_lists(scene: Scene) -> io::Result<()> {
     scene.fill(PARENT, scene.count(20_000), 1_000).await?;
     scene.repeat(1, async |scene| {
