@@ -174,13 +174,14 @@ async fn token_expires_unless_it_is_used() {
     let cluster = Cluster::with_options(1, options).await;
     let client = enable(&cluster).await;
     let used = authenticate(&client, "app", PASSWORD).await.unwrap();
-    let unused = log_in(&client, "app").await;
+    let unused = authenticate(&client, "app", PASSWORD).await.unwrap();
     for _ in 0..2 {
         cluster.advance(Duration::from_secs(8)).await;
         // Use a new connection, because the old connection has cached the identity, and that cache
         // expires in real time instead of simulated time.
         roles_of(&cluster.client(1).await.with("token", &used), "app").await.unwrap();
     }
+    let unused = cluster.client(1).await.with("token", &unused);
     assert_eq!(roles_of(&unused, "app").await, Err(errors::INVALID_AUTH_TOKEN));
 }
 

@@ -21,7 +21,6 @@ use crate::native::{Connection, STALLS_MAX};
 use crate::service::{ReplicaView, ServiceOptions};
 use crate::testing::{self, empty_log, entry_of};
 use protocol::{Consistency, Watch};
-use replica::Answer;
 use state::State;
 
 mod access;
@@ -198,6 +197,9 @@ fn pipelined_large_reads_are_paced_by_the_client() {
     let mut answered = Vec::new();
     while !connection.dispatcher.confirmed.is_empty() {
         connection.dispatcher.process();
+        while connection.dispatcher.is_unfinished() {
+            connection.dispatcher.process();
+        }
         assert!(connection.output().len() < UNWRITTEN_BYTES_MAX + value_bytes + 1024);
         assert!(
             connection.dispatcher.confirmed.is_empty() || !connection.dispatcher.has_capacity()

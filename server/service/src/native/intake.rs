@@ -5,7 +5,9 @@
 //! connection remains usable.
 
 use bytes::BytesMut;
-use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame, kind};
+use protocol::{
+    Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame, kind,
+};
 
 use crate::dispatcher::no_memory;
 use crate::limits::budget::BufferPeak;

@@ -78,7 +78,7 @@ fn anonymous_connections_count_toward_their_host() {
         let address = Some(([127, 0, 0, host], 1).into());
         Reservation::of(budget.holder(Source { address, ..Source::default() }, false))
     };
-    let mut flood: Vec<_> = (0..70).map(|_| from(1)).collect();
+    let mut flood: Vec<_> = (0..66).map(|_| from(1)).collect();
     for client in &mut flood {
         client.set(Held { in_flight: MIB, ..Held::default() });
     }
