@@ -515,7 +515,7 @@ fn documented_sizes_and_constants_match_code() {
     let with_commas = |number: usize| format!("{},{:03}", number / 1000, number % 1000);
     for stated in [
         format!("format version {FORMAT_VERSION}\n"),
-        format!("A *block* is {} bytes", with_commas(BLOCK_BYTES)),
+        format!("*block* is {} bytes", with_commas(BLOCK_BYTES)),
         format!("in blocks of {} bytes", with_commas(CHECKPOINT_BLOCK_BYTES)),
         format!("{} in all but the last", with_commas(CHECKPOINT_BLOCK_BODY_BYTES)),
         format!("at most {} |", with_commas(META_APPLICATION_BYTES_MAX)),

@@ -157,6 +157,8 @@ mutants! {
     DeferredTermChange,
     /// Recovery skips frames although they may hold the repair of a hole (pitfall P24).
     DeferredDespiteDamage,
+    /// Recovery skips old log although the newest checkpoint is corrupt (pitfall P12).
+    DeferredAfterFallback,
     /// Corrupt entries that recovery has skipped are reported as purged (pitfall P24).
     DeferredDamageIsAbsence,
     /// Recovery does not search for a newer segment after a nearly full one (pitfall P12).
@@ -165,6 +167,10 @@ mutants! {
     TornSegmentIsLast,
     /// Recovery does not search for a newer segment after a snapshot install (pitfall P12).
     ResetSegmentIsLast,
+    /// Each frame of a sequential read takes a disk read of its own.
+    ReadPerFrame,
+    /// The segment cache keeps padding and dead values.
+    NeverPacked,
     /// Recent log writes are never evicted from the in-memory cache.
     TailKept,
     /// The directory lock is released while writes of a killed process are in flight (pitfall P8).

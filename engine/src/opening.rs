@@ -499,7 +499,8 @@ impl Opening<'_> {
             held: checkpoints.held(),
             on_damage: options.on_damage,
             marked_kind: options.marked_kind,
-            defers_verification: options.defers_verification && checkpoints.bad.is_empty(),
+            defers_verification: options.defers_verification
+                && (checkpoints.bad.is_empty() || mutant::is(Mutant::DeferredAfterFallback)),
         };
         let cache_bytes_max = if options.caches_segments { options.cache_bytes_max } else { 0 };
         let mut slots = SlotFiles::new(&mut self.io, files)

@@ -549,6 +549,7 @@ fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
             && frame.first <= last
             && frame.stored == Stored::Entries
             && log.recent().find(frame.extent.seq).is_none()
+            && !mutant::is(Mutant::ReadPerFrame)
     };
     let later = log.index().frames_from(first.last + 1).copied().take_while(joins);
     std::iter::once(first).chain(later).collect()

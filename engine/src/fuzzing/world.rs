@@ -210,6 +210,8 @@ impl World {
     /// torn write.
     pub fn open_and_roll(&mut self, what: &str) -> Recovered {
         let recovered = self.open_and_check(what);
+        // The check's reads may have given the log time to begin a NOTE frame.
+        self.turn_until("the NOTE frame", |world| world.engine().in_flight() == 0);
         self.roll();
         recovered
     }

@@ -491,3 +491,24 @@ fn temporary_files_are_deleted_only_by_successful_open() {
     assert!(world.disk.files().iter().all(|path| path != "ckpt/0000000000000003.1.tmp"));
     assert!(world.disk.files().iter().all(|path| path != "seg/00000007.tmp"));
 }
+
+/// The stale frame has the address, sequence number, watermark and entry index that come next.
+#[test]
+fn frame_of_a_torn_segment_does_not_continue_its_successor_in_the_slot() {
+    const SECOND_FRAME_AT: u64 = 16 << 10;
+    let mut world = World::opened(25);
+    for _ in 0..2 {
+        world.append_entries(1, 1, 9_000);
+        world.turn_now().unwrap();
+    }
+    assert_eq!(world.engine().in_flight(), 2);
+    world.disk.crash_with(|unsynced| match unsynced {
+        Unsynced::Sector { offset, .. } if *offset >= SECOND_FRAME_AT => Fate::New,
+        Unsynced::Sector { .. } | Unsynced::Size { .. } | Unsynced::Entry { .. } => Fate::Old,
+    });
+    assert_eq!(world.open_and_check("without the first write").last.index, 0);
+    world.append_entries(1, 1, 9_001);
+    world.turn_until("durable", |world| world.oracle.is_settled());
+    world.disk.crash_drop_all();
+    assert_eq!(world.open_and_check("before the stale frame").last.index, 1);
+}

@@ -152,6 +152,22 @@ fn fallback_to_an_older_state_verifies_all_its_log() {
     assert!(faulty.iter().map(|range| (range.first, range.last)).eq([(60, 60)]));
 }
 
+/// Without the newest checkpoint, the log seems to start in a slot that the writer has reused.
+#[test]
+fn fallback_detects_a_lost_first_write_to_a_reused_slot() {
+    let (mut world, _) = checkpointed();
+    write(&mut world, 1, 15);
+    world.checkpoint_here();
+    world.turn_until("the purge", |world| world.engine().status().log_start.index == 130);
+    wait_for_disk(&mut world);
+    world.disk.lose_next_write();
+    world.append_entries(1, 1, 250_000);
+    world.settle();
+    assert_eq!(world.engine().location(206).unwrap().slot(), 0);
+    world.disk.flip_bit(&checkpoint_path(205), 100);
+    assert!(matches!(world.try_open(), Err(OpenError::Damaged { .. })));
+}
+
 #[test]
 fn repair_in_old_log_is_found_for_its_hole() {
     let mut world = deferring();

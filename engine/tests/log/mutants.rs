@@ -43,9 +43,10 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::BadFrameIsEnd => "faults::lost_write_is_detected_by_later_frame",
         Mutant::CheckpointProvesNothing => "faults::corrupt_frame_covered_by_checkpoint_fails_open",
         Mutant::OtherSlotProvesNothing => "faults::lost_first_write_of_segment_is_detected",
-        Mutant::EarlierLifeAccepted | Mutant::ReadOffsetIgnored => {
-            "images::crash_images_keep_acknowledged_writes"
+        Mutant::EarlierLifeAccepted => {
+            "crashes::frame_of_a_torn_segment_does_not_continue_its_successor_in_the_slot"
         }
+        Mutant::ReadOffsetIgnored => "images::crash_images_keep_acknowledged_writes",
         Mutant::SlotFreedEarly => {
             "checkpoints::two_corrupt_checkpoints_with_reused_slots_fail_open_without_deleting"
         }
@@ -96,11 +97,18 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
             "deferral::segment_is_read_up_to_its_last_replacement_or_term_change"
         }
         Mutant::DeferredDespiteDamage => "deferral::repair_in_old_log_is_found_for_its_hole",
+        Mutant::DeferredAfterFallback => {
+            "deferral::fallback_detects_a_lost_first_write_to_a_reused_slot"
+        }
         Mutant::DeferredDamageIsAbsence => {
             "deferral::corruption_in_deferred_log_fails_only_its_entries"
         }
         Mutant::FullSegmentIsLast | Mutant::TornSegmentIsLast | Mutant::ResetSegmentIsLast => {
             "deferral::lost_first_write_is_detected_after_each_reason_for_a_new_segment"
+        }
+        Mutant::ReadPerFrame => "reads::slowly_written_log_takes_one_read_per_segment",
+        Mutant::NeverPacked => {
+            "segment_cache::slowly_written_values_are_listed_from_memory_also_after_a_restart"
         }
         Mutant::TailKept => "reads::recent_frames_respect_memory_limit",
         Mutant::CheckpointNotEncrypted => "encryption::no_file_contains_plaintext",

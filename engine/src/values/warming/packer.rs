@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::values::packed::Packed;
 use crate::values::packing::{CacheIndex, Packing};
@@ -92,7 +93,9 @@ impl Packer {
 
     /// Whether to pack a whole copy of `bytes` now.
     pub(super) fn wants_whole(&self, live_bytes: u64, bytes: u64) -> bool {
-        self.is_quiet && (1..=bytes - bytes / SAVING_DIVISOR_MIN).contains(&live_bytes)
+        self.is_quiet
+            && (1..=bytes - bytes / SAVING_DIVISOR_MIN).contains(&live_bytes)
+            && !mutant::is(Mutant::NeverPacked)
     }
 
     /// Whether log file `slot` has a packed copy that should be packed again in this `plan`.
