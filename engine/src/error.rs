@@ -292,7 +292,9 @@ fn remedy(error: &io::Error) -> &'static str {
         (PermissionDenied, "restore the owner and the permissions of the data directory"),
     ];
     let found = remedies.into_iter().find(|(kind, _)| *kind == error.kind());
-    found.map_or("repair or replace the disk", |(_, remedy)| remedy)
+    found.map_or("repair or replace the disk (read the kernel log for the cause)", |(_, remedy)| {
+        remedy
+    })
 }
 
 /// An error of the running engine. After [`EngineError::Io`] the engine has halted: pending writes

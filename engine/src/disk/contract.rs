@@ -84,7 +84,8 @@ pub(super) const CASES: &[Case] = &[
     case(Flag, |_| open("new", OpenMode::CreateNew), &[Call::Create, Call::DropCache]),
     case(Flag, |_| open("file", OpenMode::Existing), &[Call::Open, Call::DropCache]),
     case(Flag, |file| allocate(file, 4), &[Call::Fallocate]),
-    case(Flag, |file| allocate(file, 1), &[Call::Fallocate, Call::Truncate]),
+    case(Flag, |file| allocate(file, 2), &[]),
+    case(Flag, |file| allocate(file, 1), &[Call::Truncate]),
     case(Flag, read, &[Call::Read]),
 ];
 

@@ -21,7 +21,7 @@ use super::health::{Health, Shortage};
 use super::overwrite_reserve::{OverwriteReserve, RESERVE_NAME};
 use super::{FileId, Op, OpenMode, path};
 use crate::buffer::AlignedBuf;
-use crate::format::{BLOCK_BYTES, SLOT_DIR};
+use crate::format::{BLOCK_BYTES, CHECKPOINT_DIR, SLOT_DIR};
 
 /// Only the server's user may access the files.
 pub(super) const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
@@ -139,7 +139,10 @@ impl DataDir {
 
     /// Records that `path` is open as `fd`.
     pub(super) fn opened(&self, path: &str, fd: &OwnedFd) -> io::Result<()> {
-        self.expected.opened(path, inode_of(&fs::fstat(fd)?));
+        let stat = fs::fstat(fd)?;
+        let file_system =
+            if stat.st_dev == self.device { self.file_system } else { FileSystem::of(fd)? };
+        self.expected.opened(path, file_system.has_stable_inodes().then(|| inode_of(&stat)));
         self.lacks_inodes.store(false, Ordering::Relaxed);
         self.lacks_descriptors.store(false, Ordering::Relaxed);
         Ok(())
@@ -193,6 +196,25 @@ impl DataDir {
     /// a second sync, it cannot hide a loss (pitfall P4).
     pub(super) fn makes_room_for(&self, bytes: usize, errno: Errno) -> bool {
         matches!(errno, Errno::NOSPC | Errno::DQUOT) && self.reserve.release(&self.root, bytes)
+    }
+
+    /// Returns whether to repeat the creation of `path`, which failed with `errno`. Only a checkpoint
+    /// may use the reserve, because no slot is freed without one.
+    pub(super) fn makes_room_to_create(&self, path: &str, errno: Errno) -> bool {
+        let lend = |dir: Arc<OwnedFd>| self.reserve.lend(&self.root, &dir, 0);
+        errno == Errno::NOSPC
+            && parent(path) == CHECKPOINT_DIR
+            && self.directory(CHECKPOINT_DIR).is_some_and(lend)
+    }
+
+    /// Like [`DataDir::makes_room_to_create`], for adding `bytes` to the file `fd`.
+    pub(super) fn makes_room_to_extend(&self, fd: &OwnedFd, bytes: u64, errno: Errno) -> bool {
+        let is_checkpoint = |stat| {
+            self.expected.path_of(inode_of(&stat)).is_some_and(|it| parent(&it) == CHECKPOINT_DIR)
+        };
+        errno == Errno::NOSPC
+            && fs::fstat(fd).is_ok_and(is_checkpoint)
+            && self.reserve.lend(&self.root, fd, bytes)
     }
 
     /// Returns the size and sync method of an open file. `direct` is whether the file uses
@@ -306,6 +328,14 @@ pub(super) fn reopen_flags(mode: OpenMode) -> OFlags {
 /// Returns the size of an open file in bytes.
 pub(super) fn file_bytes(fd: &OwnedFd) -> io::Result<u64> {
     bytes_of(&fs::fstat(fd)?)
+}
+
+/// Returns the offset from which the file may lack blocks, at most `bytes`. XFS demands free space
+/// for the whole range of an `fallocate`, even where the file already has blocks (pitfall P17).
+pub(super) fn unallocated_start(fd: &OwnedFd, bytes: u64) -> io::Result<u64> {
+    let stat = fs::fstat(fd)?;
+    let allocated = if file_system::has_all_blocks(&stat) { bytes_of(&stat)? } else { 0 };
+    Ok(allocated.min(bytes))
 }
 
 /// Whether a file on ext4 or XFS has blocks for its whole size. A file has none if the file system

@@ -30,14 +30,15 @@ pub(super) struct ExpectedFiles(Mutex<BTreeMap<String, Expected>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Expected {
-    /// `None` once the file is closed, because some file systems then assign a new number.
+    /// `None` if only the name is checked: the file system's inode numbers may change, or the file
+    /// is closed, after which some file systems assign a new number.
     inode: Option<Inode>,
     is_changing: bool,
 }
 
 impl ExpectedFiles {
-    pub(super) fn opened(&self, path: &str, inode: Inode) {
-        self.0.lock().insert(path.to_owned(), Expected { inode: Some(inode), is_changing: false });
+    pub(super) fn opened(&self, path: &str, inode: Option<Inode>) {
+        self.0.lock().insert(path.to_owned(), Expected { inode, is_changing: false });
     }
 
     pub(super) fn closed(&self, inode: Inode) {
@@ -61,6 +62,11 @@ impl ExpectedFiles {
 
     pub(super) fn removed(&self, path: &str) {
         self.0.lock().remove(path);
+    }
+
+    /// Returns the path of the open file `inode`.
+    pub(super) fn path_of(&self, inode: Inode) -> Option<String> {
+        self.0.lock().iter().find(|(_, it)| it.inode == Some(inode)).map(|(path, _)| path.clone())
     }
 
     pub(super) fn slots_count(&self) -> u64 {

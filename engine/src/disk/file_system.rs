@@ -33,6 +33,7 @@ const NILFS: u32 = 0x3434;
 const NFS: u32 = 0x6969;
 const SMB: u32 = 0xFE53_4D42;
 const CIFS: u32 = 0xFF53_4D42;
+const OVERLAY: u32 = 0x794C_7630;
 const TMPFS: u32 = 0x0102_1994;
 const RAMFS: u32 = 0x8584_58F6;
 
@@ -90,6 +91,12 @@ impl FileSystem {
     /// was a blocking system call.
     pub(super) fn direct_writes_outlive_process(self) -> bool {
         matches!(self.0, NFS | SMB | CIFS)
+    }
+
+    /// Returns whether an open file is known to keep its inode number. Some FUSE file systems derive
+    /// the number from the path, so that a rename changes it.
+    pub(super) fn has_stable_inodes(self) -> bool {
+        matches!(self.0, EXT4 | XFS | BTRFS | ZFS | BCACHEFS | NFS | OVERLAY | TMPFS)
     }
 
     fn is_memory(self) -> bool {
@@ -207,7 +214,6 @@ mod tests {
     #[test]
     fn dsync_flag_is_trusted_only_on_ext4_and_xfs() {
         const FUSE: u32 = 0x6573_5546;
-        const OVERLAY: u32 = 0x794C_7630;
         const NINE_P: u32 = 0x0102_1997;
         for proved in [EXT4, XFS] {
             assert_eq!(FileSystem(proved).durable_by(), DurableBy::Flag);

@@ -5,6 +5,9 @@
 //! `RESERVE` holds blocks that are allocated and never written, which XFS does not share. A durable
 //! write that finds the disk full shortens that file, and is repeated.
 //!
+//! Overwrites first consume the free space, which the next checkpoint needs. A checkpoint that finds
+//! the disk full therefore shortens the file too, but leaves half of the base size.
+//!
 //! The file has a base size, which covers sharing that is not detected yet, and grows by the bytes
 //! that the slots share. Its content and its existence are irrelevant to recovery.
 
@@ -18,7 +21,7 @@ use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags};
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
 use super::file_system::{self, FileSystem, Sharing};
-use crate::format::{SLOT_DIR, slot_path};
+use crate::format::{BLOCK_BYTES, SLOT_DIR, slot_path};
 
 /// The name of the file, which lives on the file system of the slots.
 pub(super) const RESERVE_NAME: &str = "RESERVE";
@@ -34,6 +37,8 @@ const SHARED_SLOTS_MAX: u64 = 16;
 const ROOMY_BYTES: u64 = 16 << 30;
 /// The least that one failed write releases. The file system also needs space for its metadata.
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
+/// The free space that XFS demands for the metadata of a new or longer file, with a margin.
+const METADATA_BYTES: u64 = 512 << 10;
 
 const FLAGS: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
@@ -73,6 +78,26 @@ impl OverwriteReserve {
             fs::ftruncate(&file, left)?;
             self.is_low.fetch_or(left < self.base_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
             io::Result::Ok(left < held)
+        };
+        shorten().unwrap_or(false)
+    }
+
+    /// Frees the space that a checkpoint lacks to add `bytes` on the file system of `target`. Frees
+    /// nothing and returns false if it lacks none, or more than the reserve can spare.
+    pub(super) fn lend(&self, root: &OwnedFd, target: &OwnedFd, bytes: u64) -> bool {
+        let shorten = || {
+            let file = fs::openat(root, path(root)?, FLAGS, Mode::empty())?;
+            let stat = fs::fstat(&file)?;
+            let wanted = bytes.saturating_add(METADATA_BYTES);
+            let lacking = wanted.saturating_sub(file_system::free_bytes(&file)?);
+            let left = u64::try_from(stat.st_size).unwrap_or(0).saturating_sub(lacking);
+            let can_help = lacking > 0
+                && left >= self.base_bytes.load(Ordering::Relaxed) / 2
+                && stat.st_dev == fs::fstat(target)?.st_dev;
+            if can_help {
+                fs::ftruncate(&file, left - left % BLOCK_BYTES as u64)?;
+            }
+            io::Result::Ok(can_help)
         };
         shorten().unwrap_or(false)
     }

@@ -339,7 +339,7 @@ impl Shared {
         match op {
             Op::Open { path, mode } => self.open_file(&path, mode),
             Op::Close { file } => self.close_file(file),
-            Op::Allocate { file, bytes } => allocate(&*self.file(file)?, bytes),
+            Op::Allocate { file, bytes } => allocate(&self.dir, &*self.file(file)?, bytes),
             Op::Write { file, offset, buf, sync } => self.write(file, offset, buf.as_slice(), sync),
             Op::Read { file, offset, buf } => read(&*self.file(file)?, offset, buf, read_bytes_max),
             Op::Sync { file } => nothing(fs::fdatasync(&self.file(file)?.fd)),
@@ -368,7 +368,12 @@ impl Shared {
     }
 
     fn open_with_fallback(&self, path: &str, mode: OpenMode) -> io::Result<(OwnedFd, bool)> {
-        let open = |flags| retry(|| fs::openat(&self.dir.root, path, flags, data_dir::FILE_MODE));
+        let open = |flags| loop {
+            match retry(|| fs::openat(&self.dir.root, path, flags, data_dir::FILE_MODE)) {
+                Err(errno) if self.dir.makes_room_to_create(path, errno) => {}
+                opened => break opened,
+            }
+        };
         let direct = self.dir.is_direct();
         let opened = match open(data_dir::open_flags(mode, direct)) {
             Err(errno) if direct && data_dir::is_direct_unsupported(errno) => {
@@ -464,10 +469,14 @@ fn nothing<T>(result: rustix::io::Result<T>) -> io::Result<Done> {
 
 /// Reserves `bytes` of space and sets the file size. Sets the size even if `fallocate` is
 /// unsupported.
-fn allocate(file: &OpenFile, bytes: u64) -> io::Result<Done> {
-    if bytes > 0 {
-        match retry(|| fs::fallocate(&file.fd, FallocateFlags::empty(), 0, bytes)) {
-            Ok(()) | Err(Errno::OPNOTSUPP) => {}
+fn allocate(dir: &DataDir, file: &OpenFile, bytes: u64) -> io::Result<Done> {
+    let start = data_dir::unallocated_start(&file.fd, bytes)?;
+    let added = bytes - start;
+    let mut is_reserved = added == 0;
+    while !is_reserved {
+        match retry(|| fs::fallocate(&file.fd, FallocateFlags::empty(), start, added)) {
+            Ok(()) | Err(Errno::OPNOTSUPP) => is_reserved = true,
+            Err(errno) if dir.makes_room_to_extend(&file.fd, added, errno) => {}
             Err(errno) => return Err(errno.into()),
         }
     }
@@ -481,7 +490,7 @@ fn allocate(file: &OpenFile, bytes: u64) -> io::Result<Done> {
 fn read(file: &OpenFile, offset: u64, mut buf: AlignedBuf, bytes_max: usize) -> io::Result<Done> {
     let mut read = 0;
     while read < buf.len() {
-        let end = buf.len().min(read + bytes_max);
+        let end = buf.len().min(read.saturating_add(bytes_max));
         let rest = &mut buf.as_mut_slice()[read..end];
         let count = retry(|| rustix::io::pread(&file.fd, &mut *rest, offset + read as u64))?;
         read += count;

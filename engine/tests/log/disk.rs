@@ -2,6 +2,7 @@
 //! simulated disk.
 
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +18,7 @@ use engine::disk::uring::{UringDisk, UringOptions};
 use engine::disk::{
     Class, Completion, Disk, Done, FileId, Op, OpenMode, PageCache, Tag, WriteBuf, WriteSync,
 };
+use kit::small_disk::SmallDisk;
 use kit::{Capability, require};
 use tempfile::TempDir;
 
@@ -457,7 +459,7 @@ suite!(simulated, |_| Ok(Box::new(SimDisk::new(1, SimFaults::none()).handle())))
 
 #[test]
 fn files_are_owner_only_and_symlinks_are_not_followed() {
-    use std::os::unix::fs::{MetadataExt, symlink};
+    use std::os::unix::fs::symlink;
     for make in real_backends() {
         let dir = tempfile::tempdir().unwrap();
         let disk = make(dir.path(), PageCache::Avoid).unwrap();
@@ -542,6 +544,24 @@ fn signal_is_raised_for_every_completion() {
                     assert_ne!(epoll::wait(&edges, &mut events, Some(&timeout)), Ok(0));
                 }
             }
+        }
+    }
+}
+
+/// Regression: XFS demands free space for the whole range of an `fallocate`, so a checkpoint that was
+/// larger than the free space could not trim or extend the file that was reserved for it.
+#[test]
+fn resizing_a_file_on_xfs_needs_space_only_for_the_added_bytes() {
+    let Some(xfs) = SmallDisk::format(320 << 20, ("mkfs.xfs", &[]), &[]) else { return };
+    for backend in [Backend::Auto, Backend::Syscall] {
+        let dir = tempfile::tempdir_in(xfs.path()).unwrap();
+        let disk = Box::new(open_disk(dir.path(), backend).unwrap().0);
+        let mut fixture = Fixture { disk, dir, tags: 0 };
+        let file = fixture.create("file");
+        for bytes in [180, 190, 190, 150, 0].map(|mib| mib << 20) {
+            fixture.run(Op::Allocate { file, bytes }).unwrap();
+            let found = std::fs::metadata(fixture.dir.path().join("file")).unwrap();
+            assert!(found.len() == bytes && found.blocks() * 512 >= bytes, "{found:?}");
         }
     }
 }

@@ -19,7 +19,9 @@ use super::{STABLE, Shell, nodes, ready, run};
 
 /// Flags for small log files and frequent checkpoints.
 const SMALL: [&str; 6] =
-    ["--slot-bytes", "1MiB", "--value-bytes-max", "200KiB", "--checkpoint-interval-bytes", "4MiB"];
+    ["--slot-bytes", "1MiB", "--value-bytes-max", "160KiB", "--checkpoint-interval-bytes", "4MiB"];
+/// The number of keys that fill about five log files.
+const KEYS: u64 = 30;
 const BACKENDS: [&str; 2] = ["auto", "syscall"];
 
 fn node_on(disk: &Arc<SmallDisk>, backend: &str) -> Cluster {
@@ -58,6 +60,22 @@ async fn check_full_node(cluster: &mut Cluster) {
     assert!(client.get("key-0").await.expect("reads still succeed").item.is_some());
     client.delete("key-0").await.expect("deletes still succeed");
     assert!(cluster.stop(1).success());
+}
+
+/// Fills the node, deletes all keys, and checks that `count` puts then succeed.
+async fn check_deletes_make_room(cluster: &mut Cluster, count: u64) {
+    let filled = fill(cluster).await;
+    let client = cluster.client().with_timeout(wait::TIMEOUT);
+    for number in 0..filled.max(KEYS) {
+        client.delete(format!("key-{number}")).await.expect("deletes still succeed");
+    }
+    for number in 0..count {
+        until("the put succeeds", async || {
+            assert_eq!(cluster.try_exit_status(1), None, "the node has exited");
+            put(&cluster.client(), number).await.is_ok()
+        })
+        .await;
+    }
 }
 
 fn wait_for_log(cluster: &Cluster, part: &str) {
@@ -101,7 +119,7 @@ fn log_files_that_a_copy_shares_are_reused_on_a_full_disk() {
     run(async {
         let mut cluster = node_on(&disk, "auto");
         let client = start(&mut cluster).await;
-        for number in 0..30 {
+        for number in 0..KEYS {
             put(&client, number).await.unwrap();
         }
         assert!(cluster.stop(1).success());
@@ -111,18 +129,26 @@ fn log_files_that_a_copy_shares_are_reused_on_a_full_disk() {
         tool::run(Command::new("fallocate").arg("-l30M").arg(&gap)).unwrap();
         disk.fill().unwrap();
         fs::remove_file(gap).unwrap();
-        let client = start(&mut cluster).await;
-        for number in 0..fill(&mut cluster).await {
-            client.delete(format!("key-{number}")).await.unwrap();
-        }
-        for number in 0..60 {
-            until("the put succeeds", async || {
-                assert_eq!(cluster.try_exit_status(1), None, "the node has exited");
-                put(&cluster.client(), number).await.is_ok()
-            })
-            .await;
-        }
+        start(&mut cluster).await;
+        check_deletes_make_room(&mut cluster, 60).await;
     });
+}
+
+/// Regression: XFS needs free space to create a file, and so every checkpoint failed.
+#[test]
+fn deletes_make_room_on_an_xfs_that_another_program_has_filled() {
+    for backend in BACKENDS {
+        let Some(disk) = xfs() else { return };
+        run(async {
+            let mut cluster = node_on(&disk, backend);
+            let client = start(&mut cluster).await;
+            for number in 0..KEYS {
+                put(&client, number).await.unwrap();
+            }
+            disk.fill().unwrap();
+            check_deletes_make_room(&mut cluster, 10).await;
+        });
+    }
 }
 
 /// Regression: without `fallocate`, a full disk caused a short write, which counted as a failure of

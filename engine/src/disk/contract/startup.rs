@@ -158,3 +158,22 @@ fn failed_sync_of_any_parent_fails_the_lock() {
         assert!(lock.is_err(), "{parent:?}");
     }
 }
+
+/// Regression: a node stopped writing for good on a file system whose inode numbers change.
+#[test]
+fn new_inode_number_counts_as_missing_only_where_numbers_are_stable() {
+    const FUSE: u32 = 0x6573_5546;
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
+    for (magic, is_stable) in [(EXT4, true), (FUSE, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(dir.path(), PageCache::Use).unwrap();
+        let data_dir = on_file_system(magic, open, |_, _| None);
+        let is_missing = || data_dir.expected.find_missing(dir.path()).unwrap().is_some();
+        data_dir.opened("META", &data_dir.root).unwrap();
+        assert!(is_missing(), "{magic:#x}");
+        File::create(dir.path().join("META")).unwrap();
+        assert_eq!(is_missing(), is_stable, "{magic:#x}");
+    }
+}

@@ -93,7 +93,8 @@ enum OpenStep {
 
 #[derive(Clone, Copy)]
 enum AllocateStep {
-    Reserve,
+    /// Reserves the blocks from this offset on, if there are any.
+    Reserve(u64),
     SetSize,
 }
 
@@ -122,8 +123,9 @@ impl InFlightOp {
             }
             Op::Close { file } => Work::Close { fd: Some(files.close(file)?) },
             Op::Allocate { file, bytes } => {
-                let step = if bytes > 0 { AllocateStep::Reserve } else { AllocateStep::SetSize };
-                Work::Allocate { file: files.file(file)?, bytes, step }
+                let file = files.file(file)?;
+                let step = AllocateStep::Reserve(data_dir::unallocated_start(&file.fd, bytes)?);
+                Work::Allocate { file, bytes, step }
             }
             Op::Write { file, offset, buf, sync } => new_write(files, file, offset, buf, sync)?,
             Op::Read { file, offset, buf } => {
@@ -161,9 +163,11 @@ impl InFlightOp {
                 // which is slow.
                 opcode::Close::new(Fd(fd.into_raw_fd())).build().flags(Flags::ASYNC)
             }
-            Work::Allocate { file, bytes, step } => match step {
-                AllocateStep::Reserve => {
-                    file.with_file_flags(opcode::Fallocate::new(file.target(), *bytes).build())
+            Work::Allocate { file, bytes, step } => match *step {
+                AllocateStep::Reserve(start) if start == *bytes => opcode::Nop::new().build(),
+                AllocateStep::Reserve(start) => {
+                    let entry = opcode::Fallocate::new(file.target(), *bytes - start).offset(start);
+                    file.with_file_flags(entry.build())
                 }
                 AllocateStep::SetSize => {
                     file.with_file_flags(opcode::Ftruncate::new(file.target(), *bytes).build())
@@ -224,6 +228,9 @@ impl InFlightOp {
     ) -> Next {
         if self.should_retry(result) {
             self.retries += 1;
+            return Next::Submit;
+        }
+        if result.is_err_and(|errno| self.work.makes_room(errno, context.dir)) {
             return Next::Submit;
         }
         match &mut self.work {
@@ -293,6 +300,15 @@ impl InFlightOp {
 }
 
 impl Work {
+    /// Returns whether to repeat an open or an allocation that failed with `errno`, because the
+    /// reserve has made room for it.
+    fn makes_room(&self, errno: Errno, dir: &DataDir) -> bool {
+        if let Work::Allocate { file, bytes, step: AllocateStep::Reserve(start) } = self {
+            return dir.makes_room_to_extend(&file.fd, bytes - start, errno);
+        }
+        matches!(self, Work::Open { path, .. } if dir.makes_room_to_create(name(path), errno))
+    }
+
     /// Returns whether the current step may be resubmitted. A sync is never retried, because the
     /// retry could succeed after the first attempt dropped dirty pages (pitfall P4). An interrupted
     /// close has already released its descriptor.
@@ -359,8 +375,8 @@ fn advance_allocate(
 ) -> Next {
     match (*step, result) {
         // Set the size even if the file system cannot reserve space.
-        (AllocateStep::Reserve, Ok(_) | Err(Errno::OPNOTSUPP)) => {}
-        (AllocateStep::Reserve | AllocateStep::SetSize, result) => {
+        (AllocateStep::Reserve(_), Ok(_) | Err(Errno::OPNOTSUPP)) => {}
+        (AllocateStep::Reserve(_) | AllocateStep::SetSize, result) => {
             return Next::Completed(nothing(result));
         }
     }

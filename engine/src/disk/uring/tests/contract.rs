@@ -81,16 +81,18 @@ fn execute(
     while disk.ready.is_empty() {
         // The entry is queued and not yet submitted, so the operation may build it again.
         let entry = decode(disk.table.in_flight(0).entry(&disk.dir));
-        let call = call_of(&entry, file, disk.dir.root.as_raw_fd());
-        if call == Call::Fsync {
+        let is_call = entry.opcode != opcode::Nop::CODE;
+        let call = is_call.then(|| call_of(&entry, file, disk.dir.root.as_raw_fd()));
+        if call == Some(Call::Fsync) {
             case.check_synced_directory(dir.path(), entry.fd.try_into().unwrap());
         }
-        calls.push(call);
+        calls.extend(call);
         while disk.ring.completion().is_empty() {
             disk.enter(WaitMode::UntilCompletion);
         }
         let real = disk.ring.completion().next().unwrap().result();
-        let result = injected.take_if(|(at, _)| *at == call).map_or(real, |(_, result)| result);
+        let result =
+            injected.take_if(|(at, _)| Some(*at) == call).map_or(real, |(_, result)| result);
         disk.on_step_completed(&RawCompletion { user_data: 0, result, has_more: false });
     }
     (calls, disk.ready.remove(0).result)
