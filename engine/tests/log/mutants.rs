@@ -9,6 +9,7 @@ use engine::Mutant;
 
 /// Returns the name of the test that must fail when the deliberate bug `mutant` is enabled. Returns
 /// `None` if the bug shows only with two processes; the cluster simulator covers that case.
+#[expect(clippy::too_many_lines, reason = "a table with a row for each mutant")]
 fn catching_test(mutant: Mutant) -> Option<&'static str> {
     Some(match mutant {
         Mutant::LockEndsWithProcess => return None,
