@@ -13,7 +13,7 @@ fn with_absent(count: u64, absent: &[u64], kept: u64) -> World {
         world.crash(*id, 0, 0);
     }
     for _ in 0..5 {
-        world.propose(1).unwrap();
+        world.propose(1).expect("node 1 leads");
     }
     world.settle();
     world.snapshot(1, kept);
@@ -42,7 +42,7 @@ fn await_order(world: &mut World, id: u64) {
 }
 
 fn state_of(world: &mut World, id: u64) -> PeerState {
-    world.raft(1).peers().find(|peer| peer.id == NodeId(id)).unwrap().state
+    world.raft(1).peers().find(|peer| peer.id == NodeId(id)).expect("the peer is a member").state
 }
 
 #[test]
