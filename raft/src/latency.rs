@@ -21,6 +21,11 @@ impl Latency {
         }
     }
 
+    /// The duration of the newest operation.
+    pub(crate) fn newest(&self) -> u64 {
+        self.newest
+    }
+
     /// The estimate at tick `now`. It is never below the duration of the newest operation.
     pub(crate) fn at(&self, now: u64) -> u64 {
         self.peak.saturating_sub((now - self.peak_at) / DECAY_TICKS).max(self.newest)

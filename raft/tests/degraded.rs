@@ -174,6 +174,19 @@ fn leader_with_a_hung_disk_hands_over_within_a_second() {
     }
 }
 
+/// Regression: a follower's earlier stall kept a leader with a hung disk in office for longer than
+/// that stall had lasted.
+#[test]
+fn leader_with_a_hung_disk_hands_over_to_a_follower_that_has_recovered() {
+    let mut cluster = Timed::serving(3, 7, &|_| {});
+    let leader = cluster.leader();
+    cluster.host(leader % 3 + 1).stalled_until = cluster.now + 6 * SECOND;
+    cluster.run(6 * SECOND);
+    cluster.host(leader).stalled_until = u64::MAX;
+    cluster.run(3 * SECOND);
+    assert_ne!(cluster.leader(), leader);
+}
+
 /// A lagging follower cannot store the probe, because it waits for entries from the hung disk.
 #[test]
 fn leader_with_a_hung_disk_resigns_although_a_follower_cannot_catch_up() {

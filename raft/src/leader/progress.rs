@@ -33,6 +33,8 @@ pub(super) struct Progress {
     pub(super) heard: u64,
     /// The time from sending an append until its acknowledgement: a round trip and a durable write.
     pub(super) ack_latency: Latency,
+    /// The last tick at which the peer's newest acknowledgement had taken as long as a disk stall.
+    pub(super) stalled_at: u64,
     /// The newest heartbeat round that the peer acknowledged. Rounds confirm leadership for reads.
     pub(super) round: Round,
     /// The send time of the newest heartbeat that the peer acknowledged.
@@ -107,6 +109,7 @@ impl Progress {
             report: PeerReport { last_index: LogIndex(0), credit_bytes: u32::MAX, doubt: None },
             heard: ticks,
             ack_latency: Latency::default(),
+            stalled_at: 0,
             round: Round(0),
             acked_heartbeat_at: Micros(0),
             commit_sent: LogIndex(0),
@@ -123,11 +126,16 @@ impl Progress {
     /// How long the peer currently takes to acknowledge an append, in ticks. At least the age of
     /// its oldest unacknowledged append.
     pub(super) fn latency(&self, core: &Core) -> u64 {
+        self.ack_latency.at(core.ticks()).max(self.current_latency(core))
+    }
+
+    /// Like [`Progress::latency`], but only of the newest acknowledgement and the awaited one.
+    pub(super) fn current_latency(&self, core: &Core) -> u64 {
         let oldest = match &self.state {
             State::Replicate(replicate) => replicate.window.oldest_sent_at(),
             State::Probe { .. } | State::Snapshot { .. } => None,
         };
-        self.ack_latency.at(core.ticks()).max(oldest.map_or(0, |sent_at| core.ticks() - sent_at))
+        self.ack_latency.newest().max(oldest.map_or(0, |sent_at| core.ticks() - sent_at))
     }
 
     /// Whether the peer needs entries or a snapshot that the leader must read from its disk.
@@ -251,7 +259,7 @@ impl Progress {
     pub(super) fn normalize(&mut self, core: &Core) {
         let sent = self.next_index.prev();
         self.heard = core.ticks();
-        self.ack_latency = Latency::default();
+        (self.ack_latency, self.stalled_at) = (Latency::default(), 0);
         self.report.last_index = LogIndex(0);
         // Forget the commit index that was sent, so that the leader sends it again. This is
         // equivalent to a duplicated message.

@@ -170,6 +170,9 @@ impl Progress {
     fn handle_accepted(&mut self, core: &mut Core, match_index: LogIndex) {
         let probed_index = self.next_index.prev();
         self.acknowledged(match_index, core.ticks());
+        if self.ack_latency.newest() >= core.disk_stall_ticks_min() {
+            self.stalled_at = core.ticks();
+        }
         match self.state {
             // The peer acknowledged less than the probed index, so probe again from its match
             // index. Either the peer cannot read the next entry, or this reply is unsolicited and

@@ -13,6 +13,9 @@ use crate::leader::progress::Progress;
 use crate::leader::{Leader, append};
 use crate::{Kind, LogIndex, NodeId};
 
+/// A peer's stall stops counting against it after this multiple of the shortest stall.
+const RECOVERY_FACTOR: u64 = 4;
+
 impl Leader {
     /// Appends the probe once per stall, when the other voters appear to be healthier.
     pub(super) fn probe_other_disks(&mut self, core: &mut Core) {
@@ -39,7 +42,7 @@ impl Leader {
         let stall = core.disk_stall_ticks();
         let is_faster = |peer: &Progress| {
             peer.confirmed_index() >= index
-                && stall >= core.disk_stall_ticks_min() + 2 * peer.latency(core)
+                && stall >= core.disk_stall_ticks_min() + 2 * recent_latency(core, peer)
         };
         let able = self.progress.iter().filter(|peer| self.can_take_over(core, peer.id));
         // If all voters wait for this disk, only the length of the stall speaks against it.
@@ -48,4 +51,14 @@ impl Leader {
         let ids: Vec<NodeId> = healthier.map(|peer| peer.id).collect();
         has_evidence && core.log.membership().elects(&ids)
     }
+}
+
+/// Returns the peer's latency without a stall from which it has recovered. The usual estimate
+/// remembers a stall for four times its length.
+fn recent_latency(core: &Core, peer: &Progress) -> u64 {
+    let stall_min = core.disk_stall_ticks_min();
+    if core.ticks() - peer.stalled_at < RECOVERY_FACTOR * stall_min {
+        return peer.latency(core);
+    }
+    peer.latency(core).min(stall_min).max(peer.current_latency(core))
 }
