@@ -20,6 +20,8 @@ pub(crate) fn node_with_every_entry() -> Node {
     for command in [put("old", "small"), delete("old"), put("old", &large), put("old", &large)] {
         node.apply_at(node.state.time_ms() + 60, &[(Origin::NONE, command)]);
     }
+    let put_for = |key, value| Operation::put_for(Lifetime::Millis(60_000), key, value);
+    transact(&mut node, &[put_for("ttl/a", "1".to_owned()), put_for("ttl/b", large)]);
     node
 }
 
