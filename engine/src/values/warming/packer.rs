@@ -15,8 +15,9 @@ use crate::values::segment_cache::SharedCopy;
 const QUIET_BYTES_MAX: u64 = 512 << 10;
 /// The pause after a step, which leaves most of the thread's time to requests.
 const STEP_PAUSE_US: u64 = 1_000;
-/// A whole copy is packed if that saves at least this fraction (1/N) of it.
-const SAVING_DIVISOR_MIN: u64 = 8;
+/// A whole copy is packed if at least this fraction (1/N) of it is not live. Packing saves more,
+/// because live bytes include a header and padding for each value.
+const SAVING_DIVISOR_MIN: u64 = 16;
 /// A packed copy is packed again once half of it is dead, but at most once in this many plans.
 const REPACK_PLANS_MIN: u64 = 100;
 /// A packed copy keeps superseded values of at most this fraction (1/N) of a slot.
@@ -151,5 +152,22 @@ impl Packer {
         let (resident_bytes, data_bytes) = (packed.resident_bytes(), packed.data_bytes());
         self.copies.insert(slot, PackedInfo { resident_bytes, data_bytes, plan, ..info });
         Some((slot, packed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::values::batch::value_footprint;
+
+    /// Regression: puts of 256 bytes, which take 343 bytes of log each, were never packed.
+    #[test]
+    fn segment_of_small_live_values_is_packed() {
+        let mut packer = Packer::new(1, &crate::fuzzing::small_options());
+        packer.observe_load(0);
+        let wants = |value_bytes: usize| {
+            packer.wants_whole(value_footprint(24, value_bytes) as u64, value_bytes as u64 + 87)
+        };
+        assert_eq!([256, 4_096].map(wants), [true, false]);
     }
 }
