@@ -17,7 +17,6 @@ use futures_util::{StreamExt, stream};
 use http2::{ErrorCode, Event, Limits, StreamId, Window};
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
 use tls::Stream;
-use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::direct::{Direct, DirectCall, Progress};
@@ -64,8 +63,8 @@ struct Task {
 
 /// How a turn has ended, unless the connection waits for a wake-up.
 enum Turn {
-    /// There is more to do after other tasks have run.
-    Unfinished,
+    /// There is more to do after other tasks have run. The turn has read and written `bytes`.
+    Unfinished { bytes: usize },
     Move(Move),
 }
 
@@ -131,9 +130,11 @@ impl Task {
 
     /// Serves the connection until it ends or must move to another thread. Cancel safe.
     async fn run(&mut self) -> io::Result<Move> {
+        let service = Arc::clone(&self.connection.service);
+        let mut pacer = service.pacer();
         loop {
             match poll_fn(|cx| self.poll_turn(cx)).await? {
-                Turn::Unfinished => yield_now().await,
+                Turn::Unfinished { bytes } => pacer.end_turn(bytes).await,
                 Turn::Move(next) => return Ok(next),
             }
         }
@@ -208,6 +209,8 @@ impl Task {
         }
         self.handlers.poll(cx, &mut self.responder);
         let has_output = self.write(cx)?;
+        let traffic = self.wire.take_traffic();
+        self.connection.memory.holder().count(traffic);
         self.account();
         if self.is_draining {
             self.direct.close_idle();
@@ -224,7 +227,8 @@ impl Task {
         let has_replies = progress == Progress::Unfinished
             || progress == Progress::Paused && self.connection.memory.has_room_for_reply();
         if has_input || has_replies || has_handlers || has_output || has_expired {
-            return Poll::Ready(Ok(Turn::Unfinished));
+            let bytes = usize::try_from(traffic.bytes()).expect("one turn transfers little");
+            return Poll::Ready(Ok(Turn::Unfinished { bytes }));
         }
         Poll::Pending
     }
@@ -355,7 +359,6 @@ impl Task {
 
     fn account(&mut self) {
         self.responder.account();
-        self.connection.memory.holder().count(self.wire.take_traffic());
         let spare_bytes =
             self.responder.spare_bytes() + self.direct.spare_bytes() + self.handlers.spare_bytes();
         let buffer_bytes =

@@ -59,6 +59,12 @@ impl Pacer<'_> {
             yield_now().await;
         }
     }
+
+    /// Like [`Pacer::advance`], but always lets the other tasks run.
+    pub async fn end_turn(&mut self, bytes: usize) {
+        self.bytes = TURN_BYTES;
+        self.advance(bytes).await;
+    }
 }
 
 #[cfg(test)]

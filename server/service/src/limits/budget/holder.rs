@@ -113,7 +113,8 @@ impl Held {
 }
 
 impl Traffic {
-    pub(super) fn bytes(self) -> u64 {
+    /// The bytes in both directions.
+    pub fn bytes(self) -> u64 {
         self.received_bytes + self.sent_bytes
     }
 }
