@@ -29,6 +29,11 @@ mod revision_pins;
 
 /// How often the leader checks the retention limits.
 const CHECK_INTERVAL_US: u64 = 1_000_000;
+/// How often it checks while the history is far above its limit on changes. Large transactions can
+/// add more changes in one second than a small node has memory for.
+const EARLY_CHECK_INTERVAL_US: u64 = 50_000;
+/// The smallest excess of changes that causes early checks.
+const EARLY_EXCESS_CHANGES_MIN: u64 = 32_768;
 
 /// Minimum number of compacted changes freed per event-loop turn: a few hundredths of a millisecond
 /// of work.
@@ -76,6 +81,11 @@ impl Default for HistoryLimits {
 }
 
 impl HistoryLimits {
+    /// Whether `retained` changes exceed the limit by too much to wait for the next regular check.
+    fn is_far_exceeded(&self, retained: u64) -> bool {
+        retained.saturating_sub(self.changes) >= (self.changes / 4).max(EARLY_EXCESS_CHANGES_MIN)
+    }
+
     /// Returns the cluster time from which the age limit retains changes.
     fn since_ms(&self, state: &State, now_ms: u64) -> u64 {
         // Exactly the members with an etcd port announce attributes.
@@ -96,6 +106,7 @@ pub(crate) struct Compactor {
     pins: RevisionPins,
     /// When the leader next checks the retention limits.
     next_check: Micros,
+    next_early_check: Micros,
     /// The revision below which etcd's `Compact` call had hidden the history from etcd clients, as
     /// of the leader's last check.
     hidden_below: u64,
@@ -112,6 +123,7 @@ impl Compactor {
             limits,
             pins: RevisionPins::default(),
             next_check: Micros(0),
+            next_early_check: Micros(0),
             hidden_below: 0,
             next_reclaim: None,
             purge_limiter: PurgeLimiter::default(),
@@ -158,16 +170,23 @@ impl Compactor {
             self.pins.set_not_leading(cx.now);
             return None;
         }
-        // A full leader that is about to hand over must not discard the whole cluster's history.
-        if cx.now < self.next_check || successor_with_space(cx.raft, cx.engine).is_some() {
-            return None;
-        }
-        self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
-        let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
-        let is_short = cx.engine.is_short_of_slots();
         let state = cx.state.read();
         let retained = state.retained().map_or(0, |retained| retained.changes);
-        let fitting = memory.changes_max(retained);
+        let is_regular = cx.now >= self.next_check;
+        let is_early = cx.now >= self.next_early_check
+            && self.limits.is_some_and(|limits| limits.is_far_exceeded(retained));
+        // A full leader that is about to hand over must not discard the whole cluster's history.
+        if !(is_regular || is_early) || successor_with_space(cx.raft, cx.engine).is_some() {
+            return None;
+        }
+        self.next_early_check = Micros(cx.now.0 + EARLY_CHECK_INTERVAL_US);
+        if is_regular {
+            self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
+        }
+        let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
+        let is_short = cx.engine.is_short_of_slots();
+        // The measured memory may predate the compaction of the previous early check.
+        let fitting = memory.changes_max(retained).filter(|_| is_regular);
         let needs_room = !has_room || is_short || fitting.is_some();
         if !needs_room && !self.pins.are_known(cx.now) {
             return None;
@@ -175,7 +194,11 @@ impl Compactor {
         let scan = self.pins.oldest(cx.now);
         // Use the value from the previous check, so that running watches have one more interval to
         // read the history that etcd's `Compact` call has hidden, before that history is freed.
-        let hidden_below = mem::replace(&mut self.hidden_below, state.hidden_below().unwrap_or(0));
+        let hidden_below = if is_regular {
+            mem::replace(&mut self.hidden_below, state.hidden_below().unwrap_or(0))
+        } else {
+            0
+        };
         let limits = self.limits.unwrap_or_default();
         let HistoryLimits { changes, value_bytes, .. } = limits;
         let since_ms = limits.since_ms(&state, timestamp_ms);
