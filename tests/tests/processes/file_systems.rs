@@ -82,6 +82,12 @@ fn wait_for_log(cluster: &Cluster, part: &str) {
     wait::until(part, || cluster.log(1).contains(part));
 }
 
+/// Waits until a new node has created and renamed all its files.
+fn wait_for_files(cluster: &Cluster) {
+    wait::until("all log files exist", || cluster.data(1).join("seg/00000006.seg").exists());
+    wait::until("the spare file exists", || cluster.data(1).join("ckpt/spare.tmp").exists());
+}
+
 fn xfs() -> Option<Arc<SmallDisk>> {
     SmallDisk::format(320 << 20, ("mkfs.xfs", &["-m", "reflink=1"]), &[]).map(Arc::new)
 }
@@ -101,6 +107,7 @@ fn reflink_copy_does_not_cancel_the_space_reserve() {
         run(async {
             let mut cluster = node_on(&disk, backend);
             put(&start(&mut cluster).await, 0).await.unwrap();
+            wait_for_files(&cluster);
             reflink(&cluster.data(1));
             disk.fill().unwrap();
             fill(&mut cluster).await;
@@ -214,8 +221,7 @@ fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() {
         let mut cluster = Cluster::new(nodes(1).flags(SMALL));
         put(&start(&mut cluster).await, 0).await.unwrap();
         // A node that creates a file before it notices the deletion exits instead.
-        wait::until("all log files exist", || cluster.data(1).join("seg/00000006.seg").exists());
-        wait::until("the spare file exists", || cluster.data(1).join("ckpt/spare.tmp").exists());
+        wait_for_files(&cluster);
         fs::remove_dir_all(cluster.data(1)).unwrap();
         wait_for_log(&cluster, "this node acknowledges no writes");
         assert!(cluster.page(1, "/readyz?exclude=disk").unwrap().contains("deleted, moved or"));
@@ -312,6 +318,7 @@ fn failed_file_system_is_named() {
     run(async {
         let mut cluster = node_on(&disk, "auto");
         start(&mut cluster).await;
+        wait_for_files(&cluster);
         tool::run(Command::new("mount").arg("-oremount,abort").arg(disk.path())).unwrap();
         cluster.run(&["put", "key", "value", "--timeout", "1s"]);
         assert!(!cluster.wait_for_exit(1).success());
