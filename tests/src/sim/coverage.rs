@@ -52,6 +52,8 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
             ("stalls", 500),
             ("out-of-space errors", 50),
             ("freeze", 50),
+            ("history pages", 200),
+            ("nodes that discarded their data", 60),
         ],
     ),
     (
