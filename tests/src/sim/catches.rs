@@ -37,6 +37,7 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Chaos, "LeaseRenewalNotLogged"),
     within(20, Profile::Chaos, "LocalPlaceInState"),
     within(20, Profile::Chaos, "LostNotTold"),
+    within(20, Profile::Chaos, "MissingHistorySkipped"),
     within(20, Profile::Chaos, "NoClampOnTruncate"),
     within(20, Profile::Chaos, "NoStickiness"),
     within(20, Profile::Chaos, "ProgressOvertakesEvents"),
