@@ -112,6 +112,16 @@ impl DataDir {
         self.is_missing_files.store(is_missing, Ordering::Relaxed);
     }
 
+    /// Checks the files at once if an operation has not found its path, so that the engine suspends
+    /// the operation instead of halting.
+    pub(super) fn ended<T>(&self, result: &io::Result<T>) {
+        if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            && let Ok(Some(_)) = self.expected.find_missing(&self.path)
+        {
+            self.set_missing_files(true);
+        }
+    }
+
     /// Prepares for an operation. Rejects a new log file that would leave too few descriptors.
     pub(super) fn begin(&self, op: &Op) -> io::Result<()> {
         match op {

@@ -30,14 +30,27 @@ pub(crate) struct Limited<D> {
     rejected: Vec<Completion>,
     /// The operations that wait for missing files to return, in the order of submission.
     suspended: Vec<(Class, Tag, Op)>,
+    /// Copies of the path operations in flight, which are suspended if they find their files missing.
+    on_paths: Vec<(Class, Tag, Op)>,
 }
 
 impl<D: Disk> Limited<D> {
     /// Wraps `disk`. A `bytes_max` of 0 means unlimited.
     pub(crate) fn new(disk: D, bytes_max: u64) -> Limited<D> {
         let bytes_max = if bytes_max == 0 { u128::MAX } else { u128::from(bytes_max) };
-        let (bytes, rejected, suspended) = Default::default();
-        Limited { disk, bytes_max, bytes, used: 0, rejected, suspended }
+        let (bytes, rejected, suspended, on_paths) = Default::default();
+        Limited { disk, bytes_max, bytes, used: 0, rejected, suspended, on_paths }
+    }
+
+    /// Returns whether `completion` is a failure due to missing files, and suspends its operation if
+    /// so.
+    fn suspends(&mut self, Completion { tag, result }: &Completion) -> bool {
+        let Some(at) = self.on_paths.iter().position(|(_, it, _)| it == tag) else { return false };
+        let copy = self.on_paths.swap_remove(at);
+        let is_missing = result.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+            && self.disk.health().is_missing_files;
+        self.suspended.extend(is_missing.then_some(copy));
+        is_missing
     }
 
     /// Accounts for resizing `file` to `bytes`, or returns false if that would exceed the limit.
@@ -72,6 +85,22 @@ fn can_suspend(class: Class, op: &Op) -> bool {
     (is_frame || is_background) && !mutant::is(Mutant::MissingFilesIgnored)
 }
 
+/// Returns a copy of `op` if it opens, renames or removes a path.
+fn copy_if_on_path(op: &Op) -> Option<Op> {
+    match op {
+        Op::Open { path, mode } => Some(Op::Open { path: path.clone(), mode: *mode }),
+        Op::Rename { from, to } => Some(Op::Rename { from: from.clone(), to: to.clone() }),
+        Op::Remove { path } => Some(Op::Remove { path: path.clone() }),
+        Op::Close { .. }
+        | Op::Allocate { .. }
+        | Op::Write { .. }
+        | Op::Read { .. }
+        | Op::Sync { .. }
+        | Op::SyncDir { .. }
+        | Op::MakeDir { .. } => None,
+    }
+}
+
 impl<D: Disk> Disk for Limited<D> {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
         if self.disk.health().is_missing_files && can_suspend(class, &op) {
@@ -88,6 +117,8 @@ impl<D: Disk> Disk for Limited<D> {
         if let Op::Close { file } = op {
             self.closed(file);
         }
+        let copy = copy_if_on_path(&op).filter(|op| can_suspend(class, op));
+        self.on_paths.extend(copy.map(|op| (class, tag, op)));
         self.disk.submit(class, tag, op);
     }
 
@@ -100,6 +131,7 @@ impl<D: Disk> Disk for Limited<D> {
         out.append(&mut self.rejected);
         let before = out.len();
         self.disk.poll(out);
+        out.extract_if(before.., |completion| self.suspends(completion)).for_each(drop);
         for completion in &out[before..] {
             if let Ok(Done::Opened { file, bytes }) = completion.result {
                 self.opened(file, bytes);

@@ -1,8 +1,8 @@
 //! Periodically checks what the engine assumes about its directory, and publishes the result as the
 //! disk's [`Health`](super::Health). The checks block, so the caller runs them on its own thread.
 //!
-//! Invariant: files count as missing only after two consecutive checks found one gone or replaced.
-//! A check that fails in any other way changes nothing.
+//! Invariant: files count as missing only after two consecutive checks found one gone or replaced,
+//! or a failed operation and one check did. A check that fails in any other way changes nothing.
 
 use std::io;
 use std::path::PathBuf;
@@ -39,6 +39,7 @@ pub enum Notice {
 
 /// The checks of one open data directory.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the states of independent checks")]
 pub struct Monitor {
     dir: Weak<DataDir>,
     slot_bytes: u64,
@@ -46,6 +47,8 @@ pub struct Monitor {
     space_bytes_max: u64,
     /// Whether the last conclusive check found a file missing.
     is_suspect: bool,
+    /// Whether the operator has been told that files are missing.
+    is_reported: bool,
     is_failing: bool,
     has_many_files: bool,
 }
@@ -57,6 +60,7 @@ impl Monitor {
             slot_bytes: options.slot_bytes,
             space_bytes_max: options.space_bytes_max,
             is_suspect: false,
+            is_reported: false,
             is_failing: false,
             has_many_files: false,
         }
@@ -88,18 +92,22 @@ impl Monitor {
     }
 
     fn check_files(&mut self, dir: &DataDir, notify: &mut dyn FnMut(Notice)) -> io::Result<()> {
+        let was_missing = dir.health().is_missing_files;
         let missing = dir.expected.find_missing(&dir.path)?;
         let was_suspect = std::mem::replace(&mut self.is_suspect, missing.is_some());
-        match (missing, dir.health().is_missing_files) {
-            (Some(path), false) if was_suspect => {
+        match missing {
+            Some(path) if (was_suspect || was_missing) && !self.is_reported => {
                 dir.set_missing_files(true);
+                self.is_reported = true;
                 notify(Notice::Missing(path));
             }
-            (None, true) => {
+            None if was_missing => {
                 dir.set_missing_files(false);
-                notify(Notice::Restored);
+                if std::mem::take(&mut self.is_reported) {
+                    notify(Notice::Restored);
+                }
             }
-            (Some(_), _) | (None, false) => {}
+            Some(_) | None => {}
         }
         Ok(())
     }

@@ -323,6 +323,7 @@ impl Shared {
     /// This completion may let a queued operation start. The calling worker runs that operation
     /// itself, so no other worker needs waking.
     fn finish(&self, permit: Permit, completion: Completion) {
+        self.dir.ended(&completion.result);
         let mut state = self.state.lock();
         state.schedule.finished(permit);
         state.done.push(completion);

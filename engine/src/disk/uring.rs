@@ -463,6 +463,7 @@ impl UringDisk {
     }
 
     fn complete(&mut self, index: usize, result: io::Result<Done>) {
+        self.dir.ended(&result);
         let in_flight = self.table.remove(index);
         self.schedule.finished(in_flight.permit.expect("a started operation has a permit"));
         self.ready.push(Completion { tag: in_flight.tag, result });

@@ -106,6 +106,22 @@ fn engine_acknowledges_nothing_until_its_files_are_back() {
     assert!(fixture.acknowledges(usize::MAX));
 }
 
+/// Regression: an engine that created a file before the next check halted, which closed the only
+/// copy of the data.
+#[test]
+fn creating_a_file_in_a_deleted_directory_suspends_the_engine() {
+    for backend in [Backend::Auto, Backend::Syscall] {
+        let mut fixture = Fixture::new(backend);
+        fs::remove_dir_all(fixture.path("data")).unwrap();
+        // The first turn begins to create the second slot.
+        while !fixture.engine.health().is_missing_files {
+            fixture.acknowledges(1);
+        }
+        assert!(!fixture.acknowledges(10));
+        assert!(matches!(fixture.check()[..], [Notice::Missing(_)]));
+    }
+}
+
 #[test]
 fn failing_check_or_brief_absence_does_not_stop_the_engine() {
     let mut fixture = Fixture::new(Backend::Auto);

@@ -515,7 +515,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             },
             Check::new(
                 "disk",
-                cluster_space_level(&self.raft, &self.engine) == SpaceLevel::Plenty,
+                // A node whose files are missing grants no credit, which looks like a full disk.
+                cluster_space_level(&self.raft, &self.engine) == SpaceLevel::Plenty
+                    || self.engine.health().is_missing_files,
                 || {
                     "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space or delete keys".to_owned()
                 },

@@ -220,7 +220,7 @@ fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() {
     run(async {
         let mut cluster = Cluster::new(nodes(1).flags(SMALL));
         put(&start(&mut cluster).await, 0).await.unwrap();
-        // A node that creates a file before it notices the deletion exits instead.
+        // A new file would make the removal fail.
         wait_for_files(&cluster);
         fs::remove_dir_all(cluster.data(1)).unwrap();
         wait_for_log(&cluster, "this node acknowledges no writes");
