@@ -19,8 +19,8 @@ use support::clock::Clock;
 use tls::Arrival;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{sleep, timeout};
 
 use crate::config::{NodeConfig, PortKind};
 use crate::metrics;
@@ -41,6 +41,9 @@ pub use http::serve;
 
 /// Maximum number of concurrent connections per port. Further connections wait in the backlog.
 const CONNECTIONS_MAX: usize = 64;
+/// How long a connection may send nothing: at the connection limit, and otherwise.
+const CROWDED_SILENCE_MAX: Duration = Duration::from_millis(100);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a plaintext client of a TLS port gets to finish its request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,11 +108,18 @@ pub(crate) async fn accept(mut listener: Listener, admin: Arc<Admin>, kind: Admi
     if kind == AdminPort::Admin {
         tokio::spawn(history::sample(Arc::clone(&admin)));
     }
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let (permits, crowded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(Notify::new()));
     loop {
-        let permit = Arc::clone(&permits).acquire_owned().await;
         let (incoming, admin) = (listener.accept().await, Arc::clone(&admin));
+        if permits.available_permits() == 0 {
+            crowded.notify_one();
+        }
+        let (permit, crowded) = (Arc::clone(&permits).acquire_owned().await, Arc::clone(&crowded));
         tokio::spawn(async move {
+            if !has_input(incoming.socket(), &crowded).await {
+                tracing::debug!(door = kind.name(), "closing an HTTP connection without a request");
+                return;
+            }
             let address = Some(incoming.remote_address());
             let served = match incoming.handshake().await {
                 Ok(Arrival::Taken(stream)) => {
@@ -125,6 +135,20 @@ pub(crate) async fn accept(mut listener: Listener, admin: Arc<Admin>, kind: Admi
             }
             drop(permit);
         });
+    }
+}
+
+/// Waits for a connection's first byte. Returns false if the connection must close instead, because
+/// idle connections must not keep a health probe waiting.
+async fn has_input(socket: &TcpStream, crowded: &Notify) -> bool {
+    let displaced = async {
+        sleep(CROWDED_SILENCE_MAX).await;
+        timeout(SILENCE_MAX, crowded.notified()).await.ok();
+    };
+    tokio::select! {
+        biased;
+        _ = socket.readable() => true,
+        () = displaced => false,
     }
 }
 

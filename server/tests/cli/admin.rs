@@ -1,5 +1,7 @@
 //! Tests of a node's HTTP endpoints: health checks, metrics, status and the console.
 
+use std::net::TcpStream;
+
 use kit::cluster::Port;
 use kit::wait;
 use serde_json::{Value, json};
@@ -18,6 +20,19 @@ fn start_with_http() -> (Node, String, String) {
     let (node, admin) = Node::listening(Port::Admin, &[]);
     let metrics = node.address(Port::Metrics);
     (node, admin, metrics)
+}
+
+/// Regression test: 64 connections without a request made every health probe wait for their end.
+#[test]
+fn silent_connections_yield_to_a_health_probe() {
+    let (_node, _, metrics) = start_with_http();
+    let silent: Vec<_> = (0..100).map(|_| TcpStream::connect(&metrics).unwrap()).collect();
+    assert_eq!(get(&metrics, "/livez").0, 200);
+    let is_open = |stream: &&TcpStream| {
+        stream.set_nonblocking(true).unwrap();
+        stream.peek(&mut [0]).is_err()
+    };
+    assert!(silent[..64].iter().filter(is_open).count() > 0, "the probe waited for their timeout");
 }
 
 #[test]
