@@ -130,6 +130,8 @@ fn put_found(opcode: i32, found: &Found, out: &mut BytesMut) {
         Found::Count(count) => out.put_i32((*count).try_into().unwrap_or(i32::MAX)),
         Found::Paths(paths) => put_names(paths, out),
         Found::Multi(results) => {
+            // Growth by doubling would touch up to four times the memory of a large reply.
+            out.reserve(results.iter().map(estimated_bytes).sum());
             for result in results {
                 match result {
                     Ok(found) => {
@@ -192,6 +194,13 @@ fn put_multi(writes: &Writes, results: &Result<Results, Failure>, out: &mut Byte
         }
     }
     put_multi_end(out);
+}
+
+/// Returns the size of one result of a multi-read, without any names of children.
+fn estimated_bytes(result: &Result<Found, znode::Error>) -> usize {
+    /// Covers the header, the length, the stat and the end of the reply.
+    const FIXED_BYTES: usize = 96;
+    FIXED_BYTES + if let Ok(Found::Data(Some(data), _)) = result { data.len() } else { 0 }
 }
 
 fn put_operation_header(opcode: i32, code: Code, out: &mut BytesMut) {
