@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use protocol::frame;
 use service::incoming::{Incoming, Listener};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, started, wrong_port};
-use service::socket::finish;
+use service::socket::{finish, limit_unsent_bytes};
 use tls::{Arrival, Stream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
@@ -127,8 +127,13 @@ impl Server {
         if certificate.is_some() || service.as_ref().is_ok_and(|it| it.requires_login()) {
             // Only the client's first call shows who it is.
             slot.admit_before_login(class);
-        } else {
-            slot.admit(class).map_err(io::Error::other)?;
+        } else if let Err(error) = slot.admit(class) {
+            // A gRPC client tries another node only if its handshake fails.
+            if protocol == Protocol::Http1 {
+                let response = format!("HTTP/1.0 503 Service Unavailable\r\n\r\n{}\n", error.message);
+                finish(&mut stream, response.as_bytes()).await?;
+            }
+            return Err(io::Error::other(error));
         }
         slot.count_accepted();
         let connection = service.map(|service| {
@@ -141,7 +146,10 @@ impl Server {
             Ok(connection) if protocol == Protocol::Http2 => {
                 Box::pin(http2::serve(stream, input, connection)).await
             }
-            _ => Box::pin(http1::serve(Socket::new(stream, input.freeze()), connection)).await,
+            _ => {
+                limit_unsent_bytes(stream.socket());
+                Box::pin(http1::serve(Socket::new(stream, input.freeze()), connection)).await
+            }
         }
     }
 }

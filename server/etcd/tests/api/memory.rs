@@ -89,3 +89,13 @@ async fn json_of_a_response_must_fit_in_the_budget() {
     let all = r#"{"key":"aw==","range_end":"bA=="}"#;
     assert_eq!(cluster.http(1, "POST", "/v3/kv/range", all).await.0, 429);
 }
+
+/// Regression test: at the connection limit, an HTTP client saw only a reset.
+#[tokio::test]
+async fn http_client_at_the_connection_limit_is_told_the_limit() {
+    let cluster = Cluster::with_connections_max(1).await;
+    let first = cluster.client(1).await;
+    first.put("key", "").await.unwrap();
+    let (status, body) = cluster.http(1, "GET", "/health", "").await;
+    assert!(status == 503 && body.contains("--connections-max"), "{status} {body}");
+}
