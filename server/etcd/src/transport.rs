@@ -130,7 +130,8 @@ impl Server {
         } else if let Err(error) = slot.admit(class) {
             // A gRPC client tries another node only if its handshake fails.
             if protocol == Protocol::Http1 {
-                let response = format!("HTTP/1.0 503 Service Unavailable\r\n\r\n{}\n", error.message);
+                let response =
+                    format!("HTTP/1.0 503 Service Unavailable\r\n\r\n{}\n", error.message);
                 finish(&mut stream, response.as_bytes()).await?;
             }
             return Err(io::Error::other(error));

@@ -64,7 +64,9 @@ struct Task {
 /// How a turn has ended, unless the connection waits for a wake-up.
 enum Turn {
     /// There is more to do after other tasks have run. The turn has read and written `bytes`.
-    Unfinished { bytes: usize },
+    Unfinished {
+        bytes: usize,
+    },
     Move(Move),
 }
 
