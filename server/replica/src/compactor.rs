@@ -188,10 +188,13 @@ impl Compactor {
         // The measured memory may predate the compaction of the previous early check.
         let fitting = memory.changes_max(retained).filter(|_| is_regular);
         let needs_room = !has_room || is_short || fitting.is_some();
-        if !needs_room && !self.pins.are_known(cx.now) {
+        let are_pins_known = self.pins.are_known(cx.now);
+        if !(needs_room || are_pins_known || is_early) {
             return None;
         }
-        let scan = self.pins.oldest(cx.now);
+        // Until the scans have reported to a new leader, any retained revision may be in use.
+        let scan =
+            if are_pins_known { self.pins.oldest(cx.now) } else { Some(state.oldest_revision()) };
         // Use the value from the previous check, so that running watches have one more interval to
         // read the history that etcd's `Compact` call has hidden, before that history is freed.
         let hidden_below = if is_regular {

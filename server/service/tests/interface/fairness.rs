@@ -197,14 +197,13 @@ fn quiet_client_passes_a_backlog_of_small_expensive_commands() {
     }
 }
 
-/// Regression test: the leader compacted once per second, and until then the history of large
-/// transactions took a small node far beyond its memory limit.
+/// Regression test: a leader compacted only after 5 s, and then once per second. The history of
+/// large transactions took a small node far beyond its memory limit.
 #[test]
 fn history_far_above_its_limit_is_compacted_several_times_per_second() {
     let mut settings = Settings { checkpoint_interval_bytes: 1 << 30, ..Settings::default() };
     (settings.engine.slot_bytes, settings.history.changes) = (8 << 20, 1_000);
     let mut cluster = Cluster::with_settings(1, settings);
-    (0..6_000).for_each(|_| cluster.step_by(10_000));
     let puts = || transaction((0..1_000).map(|key| Operation::put(key.to_string(), "")));
     let began_ms = cluster.now_ms();
     for _ in 0..2 {
