@@ -43,6 +43,9 @@ use crate::peer::PeerTraffic;
 use crate::ports::Ports;
 use crate::shutdown::Stop;
 
+/// The smallest memory limit at which a node uses transparent huge pages.
+const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 1 << 30;
+
 /// Runs a node until a shutdown is requested or a fatal error occurs. If the in-memory state fails
 /// verification, the replica restarts and reloads the state from disk.
 pub fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
@@ -64,6 +67,7 @@ fn run_on(
 ) -> Result<(), NodeError> {
     let encryption = Encryption::new(keyring_for(&config.data, config.data_key_file.as_deref())?);
     let connections_max = descriptors::connections_max(config.connections_max, &config.data);
+    restrict_huge_pages(config);
     let runtime = client_runtime(config)?;
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
     let (clock, counters) =
@@ -151,6 +155,16 @@ fn run_on(
         runtime.block_on(async { timeout(CLOSE_TIMEOUT, etcd.drained()).await.ok() });
         runtime.shutdown_background();
         return result;
+    }
+}
+
+/// Disables transparent huge pages on a small node. Under load, they make about 100 MiB of the
+/// allocator's unused memory resident.
+fn restrict_huge_pages(config: &NodeConfig) {
+    if config.memory.limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::debug!(%error, "cannot disable transparent huge pages");
     }
 }
 
