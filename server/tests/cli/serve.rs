@@ -156,3 +156,11 @@ fn short_help_is_grouped_and_fits_one_screen() {
         &["\nAddresses:\n", "\nSecurity:\n", "--etcd-listen", "holdfast serve --help"],
     );
 }
+
+/// Regression test: huge pages took a small node 80 MiB beyond its memory limit.
+#[test]
+fn small_node_uses_no_transparent_huge_pages() {
+    let node = Node::start_with(&["--memory-max", "256MiB"]);
+    let status = format!("/proc/{}/status", node.cluster.pid(1).unwrap());
+    assert!(!std::fs::read_to_string(status).unwrap().contains("THP_enabled:\t1"));
+}
