@@ -145,9 +145,10 @@ async fn has_input(socket: &TcpStream, crowded: &Notify) -> bool {
         sleep(CROWDED_SILENCE_MAX).await;
         timeout(SILENCE_MAX, crowded.notified()).await.ok();
     };
+    let mut first = [0];
     tokio::select! {
         biased;
-        _ = socket.readable() => true,
+        _ = socket.peek(&mut first) => true,
         () = displaced => false,
     }
 }
