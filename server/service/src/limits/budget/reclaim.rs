@@ -5,7 +5,8 @@
 //! | A charge takes a limit beyond its overshoot | The largest holders, until the rest fits |
 //! | A client was refused, and an eighth of the pool has hardly moved for 1 s | The stalled holders that are at least half as large as that client would be; after 15 s, all |
 //!
-//! The largest holder is the largest connection of the largest party. Small connections come last.
+//! The largest holder is the largest connection of the largest party. Small connections come later,
+//! and the parties below an eighth of the limit last.
 //! Requests in flight do not count, because the replica keeps them: a slow disk evicts no client.
 
 use std::cmp::Reverse;
@@ -224,8 +225,11 @@ impl Budget {
                 candidates.push(Candidate { holder, bytes, group_bytes });
             }
         }
-        candidates
-            .sort_by_key(|it| Reverse((it.bytes > SMALL_HOLDER_BYTES, it.group_bytes, it.bytes)));
+        let small_party_bytes = self.limit_bytes(limit) / 8;
+        candidates.sort_by_key(|&Candidate { bytes, group_bytes, .. }| {
+            let are_large = (group_bytes > small_party_bytes, bytes > SMALL_HOLDER_BYTES);
+            Reverse((are_large, group_bytes, bytes))
+        });
         (candidates, leaving)
     }
 

@@ -98,6 +98,15 @@ fn excess_evicts_the_largest_connection_of_the_largest_user() {
     assert_eq!(budget.evictions(), 1, "the memory of the first victim is about to be freed");
 }
 
+/// Regression test: a flood of small connections got another user's single large request evicted.
+#[test]
+fn small_connections_of_a_large_user_yield_before_a_light_user() {
+    let budget = budget();
+    let light = client(&budget, Some("light"), buffers(MIB));
+    let flood: Vec<_> = (0..400).map(|_| client(&budget, Some("a"), buffers(200 * KIB))).collect();
+    assert!(flood.iter().any(is_evicted) && !is_evicted(&light));
+}
+
 #[test]
 fn requests_that_wait_for_the_replica_cause_no_eviction() {
     let budget = budget();
