@@ -245,14 +245,17 @@ impl Deadlines {
         let is_stalled = self.is_stalled(cx);
         let last = cx.raft.last_index();
         self.heavy_entry.take_if(|entry| last.min(*entry) <= cx.raft.applied_index());
-        let mut keys = if self.heavy_entry.is_some() { TICK_KEYS_MAX } else { 0 };
+        // Sessions and leases have a budget each, so that neither kind starves the other.
+        let mut spent = [if self.heavy_entry.is_some() { TICK_KEYS_MAX } else { 0 }; 2];
         let may_expire = |session| {
-            let has_room = keys < TICK_KEYS_MAX;
-            keys += cx.state.read().count_session_keys(session);
+            let state = cx.state.read();
+            let keys = &mut spent[usize::from(state.lease_of_session(session).is_some())];
+            let has_room = *keys < TICK_KEYS_MAX;
+            *keys += state.count_session_keys(session);
             has_room
         };
         self.tick(cx.now, is_stalled, may_expire, |command| due.push(command));
-        if keys >= TICK_KEYS_MAX {
+        if spent.iter().any(|keys| *keys >= TICK_KEYS_MAX) {
             self.heavy_entry.get_or_insert(last.next());
         }
         if !is_stalled && self.leases.is_started() {

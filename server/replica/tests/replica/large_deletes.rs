@@ -5,7 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use protocol::{Lifetime, Operation};
 use replica::{Answer, Input};
-use state::{Command, HISTORY_LEVEL, Origin, Outcome, SCALE_LEVEL, State, encode_operations};
+use state::{
+    Command, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, Origin, Outcome, SCALE_LEVEL, State,
+    encode_operations,
+};
 use znode::{AclEntry, Mode, Permissions, Scheme, Ticket, Write, Writer, encode_acl};
 
 use crate::cluster::Cluster;
@@ -175,4 +178,25 @@ fn sessions_with_many_keys_expire_in_separate_entries() {
     assert_eq!(cluster.read(leader, State::keys), 4 * 2_100);
     cluster.await_state(leader, |state| state.sessions_count() == 0);
     assert_eq!(cluster.read(leader, State::applied_index), before + 2);
+}
+
+/// Regression: sessions spent the keys of every tick, so a lease outlived all their deletes.
+#[test]
+fn lease_expires_between_sessions_with_many_keys() {
+    let (mut cluster, leader) = Cluster::led();
+    cluster.await_state(leader, |state| state.level() >= LEASE_LEVEL);
+    for nonce in 1..=6 {
+        let open = Command::SessionOpen { ttl_ms: 3_000, nonce, label: Bytes::new() };
+        cluster.propose(leader, Origin::NONE, &open);
+    }
+    let grant = LeaseCommand::Grant { id: 7, ttl_s: 3, remaining_ms: u64::MAX };
+    cluster.execute(leader, &Command::Lease(grant));
+    for (batch, session) in (1..=6).chain(1..=6).enumerate() {
+        let put = |at| Operation::put_for(Lifetime::Session(session), format!("{batch}/{at}"), "");
+        let puts: Vec<_> = (0..2_100).map(put).collect();
+        cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
+    }
+    assert_eq!(cluster.read(leader, |state| (state.keys(), state.leases_count())), (6 * 4_200, 1));
+    cluster.await_state(leader, |state| state.leases_count() == 0);
+    assert!(cluster.read(leader, State::keys) >= 3 * 4_200);
 }
