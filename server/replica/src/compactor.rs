@@ -185,7 +185,7 @@ impl Compactor {
         }
         let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
         let is_short = cx.engine.is_short_of_slots();
-        // The measured memory may predate the compaction of the previous early check.
+        // A lack of memory overrides the pins, which only a regular check may do.
         let fitting = memory.changes_max(retained).filter(|_| is_regular);
         let needs_room = !has_room || is_short || fitting.is_some();
         let are_pins_known = self.pins.are_known(cx.now);

@@ -67,6 +67,8 @@ impl MemoryLimits {
 pub(crate) struct MemoryBudget {
     limits: MemoryLimits,
     state: MemoryUsage,
+    /// The changes that were in memory when `state` was measured, including compacted ones.
+    measured_changes: u64,
     client_bytes: u64,
     /// The size of the recent log writes and the Raft entries in memory.
     log_bytes: u64,
@@ -84,6 +86,7 @@ impl MemoryBudget {
         MemoryBudget {
             limits,
             state: MemoryUsage::default(),
+            measured_changes: 0,
             client_bytes: 0,
             log_bytes: 0,
             cache_bytes: 0,
@@ -113,6 +116,7 @@ impl MemoryBudget {
         self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
         let state = cx.state.read();
         self.set_state(state.memory_bytes());
+        self.measured_changes = state.retained().map_or(0, |it| it.changes) + state.untrimmed();
         if !is_replaying {
             cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
         }
@@ -142,8 +146,11 @@ impl MemoryBudget {
     /// Returns how many of the `retained` changes may stay, if the state exceeds its maximum. The
     /// result leaves a quarter of the history's memory for the writes until the next compaction.
     pub(crate) fn changes_max(&self, retained: u64) -> Option<u64> {
-        let change_bytes = self.state.history.div_ceil(retained.max(1));
-        self.is_history_too_large().then(|| self.history_bytes_max() / 4 * 3 / change_bytes)
+        // The measurement may include changes that a compaction has already released.
+        let change_bytes = self.state.history.div_ceil(self.measured_changes.max(retained).max(1));
+        let bytes_max = self.history_bytes_max();
+        (self.is_history_too_large() && retained * change_bytes > bytes_max)
+            .then(|| bytes_max / 4 * 3 / change_bytes)
     }
 
     /// Whether the history exceeds the memory that the rest of the state leaves for it.
@@ -235,6 +242,15 @@ mod tests {
         assert_eq!(short.changes_max(1 << 20), Some((1 << 20) / 8 * 3));
         assert!(short.rejection(SpaceNeed::Needs).is_none());
         assert_eq!(budget(897, 1).changes_max(1_000), Some(0));
+    }
+
+    /// Regression test: a measurement from before a compaction caused a second compaction, which
+    /// ignored the revisions that backups had pinned.
+    #[test]
+    fn compacted_changes_do_not_count_against_the_retained_ones() {
+        let budget = MemoryBudget { measured_changes: 1 << 20, ..budget(796, 200) };
+        assert_eq!(budget.changes_max(1 << 19), None);
+        assert_eq!(budget.changes_max(3 << 18), Some((1 << 20) / 8 * 3));
     }
 
     #[test]
