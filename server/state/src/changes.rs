@@ -259,8 +259,17 @@ impl Changes {
         // Search the last chunk that starts below `revision`, because it may end with changes at or
         // after `revision`. If there is no such chunk, the result is the first change.
         let Some(chunk) = after.checked_sub(1) else { return self.first };
-        let changes = &self.chunks[chunk].changes;
-        let offset = changes.partition_point(|change| change.revision() < revision);
+        let Chunk { revision: lowest, changes } = &self.chunks[chunk];
+        let is_before = |change: &Change| change.revision() < revision;
+        // Every probe of a binary search misses the cache. Most revisions have one change, so the
+        // distance between the revisions is usually the offset.
+        let guess = usize::try_from(revision - lowest).unwrap_or(usize::MAX).min(changes.len());
+        let offset = if is_before(&changes[guess - 1]) && !changes.get(guess).is_some_and(is_before)
+        {
+            guess
+        } else {
+            changes.partition_point(is_before)
+        };
         (self.first_in_chunks + (chunk * CHUNK_CHANGES + offset) as u64).max(self.first)
     }
 

@@ -23,12 +23,39 @@ pub(super) struct ChangesView {
     changes: Changes,
     meta_runs: MetaRuns,
     cursor: Cursor,
-    /// The number of the first change of each revision from `held_from` on, up to the first gap.
-    starts: Vec<u64>,
+    starts: Starts,
     /// The changes whose item a later change has replaced, counted from the first change.
     replaced: Bitmap,
     snapshot_bytes: u64,
     is_corrupt: bool,
+}
+
+/// For each revision of a contiguous range, the number of the first change at or after it.
+#[derive(Clone, Default)]
+struct Starts {
+    first_revision: u64,
+    numbers: Vec<u64>,
+}
+
+impl Starts {
+    /// The most revisions without a change that the table stores in a row. It starts anew after a
+    /// longer gap, such as the one that a restore leaves, so its size follows that of the history.
+    const GAP_MAX: u64 = 15;
+
+    /// Records the next change of the history.
+    fn push(&mut self, number: u64, revision: u64) {
+        let end = self.first_revision + self.numbers.len() as u64;
+        match revision.checked_sub(end) {
+            None => {}
+            Some(gap @ ..=Starts::GAP_MAX) => self.numbers.extend((0..=gap).map(|_| number)),
+            Some(_) => *self = Starts { first_revision: revision, numbers: vec![number] },
+        }
+    }
+
+    fn get(&self, revision: u64) -> Option<u64> {
+        let at = usize::try_from(revision.checked_sub(self.first_revision)?).ok()?;
+        self.numbers.get(at).copied()
+    }
 }
 
 /// The position of a pass.
@@ -80,9 +107,7 @@ impl ChangesView {
         let first = self.changes.first();
         let next = first + self.cursor.changes;
         for (number, change) in (next..).zip(self.changes.from(next).take(changes_max)) {
-            if change.revision().wrapping_sub(self.held_from) == self.starts.len() as u64 {
-                self.starts.push(number);
-            }
+            self.starts.push(number, change.revision());
             if self.is_linked(change) {
                 match self.predecessor(number, change) {
                     Some(earlier) => self.is_corrupt |= !self.replaced.insert(earlier - first),
@@ -128,11 +153,8 @@ impl ChangesView {
     ///
     /// Requires: the change [is linked](ChangesView::is_linked).
     fn predecessor(&self, number: u64, change: &Change) -> Option<u64> {
-        let start = |revision: u64| {
-            let known = usize::try_from(revision - self.held_from).ok();
-            let known = known.and_then(|at| self.starts.get(at).copied());
-            known.unwrap_or_else(|| self.changes.first_of(revision))
-        };
+        let start =
+            |revision| self.starts.get(revision).unwrap_or_else(|| self.changes.first_of(revision));
         let revision = change.before.mod_revision;
         let first = start(revision) + change.before.version_word.sub_revision();
         let end = if revision < change.revision() { start(revision + 1) } else { number };
