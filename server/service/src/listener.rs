@@ -1,6 +1,7 @@
 //! Accepts client connections, subject to the connection limit.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::incoming::{Incoming, Listener};
 use crate::limits::counters::{ClientCounters, Rejection};
+use crate::limits::time_shares::TimeShares;
 use crate::native;
 use crate::service::Service;
 
@@ -86,6 +88,7 @@ fn bootstrap_reason(gate: &MembershipGate) -> String {
 pub struct Acceptor {
     slots: Arc<ConnectionSlots>,
     counters: Arc<ClientCounters>,
+    time_shares: Arc<TimeShares>,
     next_id: AtomicU64,
 }
 
@@ -93,7 +96,8 @@ impl Acceptor {
     /// Creates an acceptor for up to `connections_max` concurrent connections.
     pub fn new(connections_max: usize, counters: Arc<ClientCounters>) -> Arc<Acceptor> {
         let slots = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
-        Arc::new(Acceptor { slots, counters, next_id: AtomicU64::new(1) })
+        let (time_shares, next_id) = (TimeShares::new(), AtomicU64::new(1));
+        Arc::new(Acceptor { slots, counters, time_shares, next_id })
     }
 
     /// Accepts clients, and runs `serve` for each in a new task. The task is aborted if the
@@ -109,8 +113,9 @@ impl Acceptor {
             let (incoming, serve) = (listener.accept().await, serve.clone());
             let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
             let from = incoming.remote_address();
+            let share = self.time_shares.share(from.ip());
             self.slots.serve((id, from.ip()), move |slot| async move {
-                if let Err(error) = serve(incoming, slot).await {
+                if let Err(error) = share.run(pin!(serve(incoming, slot))).await {
                     tracing::debug!(%error, %from, client = id.0, "client connection closed");
                 }
             });

@@ -25,7 +25,6 @@ use crate::inbox::Inbox;
 use crate::limits::admission::Shares;
 use crate::limits::budget::{Budget, ClientUsage, Holder, Reservation};
 use crate::limits::inline_slots::InlineSlots;
-use crate::limits::pacing::{BusyQueue, Pacer};
 use crate::watch::MatchPass;
 
 mod availability;
@@ -125,7 +124,6 @@ pub struct Service {
     pub(crate) shares: [Arc<Shares>; 2],
     pub(crate) gate: Arc<Mutex<MembershipGate>>,
     pub(crate) inline_slots: InlineSlots,
-    busy_queue: BusyQueue,
     pub(crate) authenticator: Authenticator,
     /// See [`Service::set_initial_admin`].
     pub(crate) initial_admin: OnceLock<String>,
@@ -154,7 +152,6 @@ impl Service {
             shares: Default::default(),
             gate,
             inline_slots,
-            busy_queue: BusyQueue::default(),
             authenticator: Authenticator::default(),
             initial_admin: OnceLock::new(),
             stale_reads: OnceLock::new(),
@@ -222,11 +219,6 @@ impl Service {
     /// The permits that let lightly loaded connections run on the replica's thread.
     pub fn inline_slots(&self) -> &InlineSlots {
         &self.inline_slots
-    }
-
-    /// Returns the pacer for the task of a new connection.
-    pub fn pacer(&self) -> Pacer<'_> {
-        self.busy_queue.pacer()
     }
 
     /// The number of unanswered requests of all clients.

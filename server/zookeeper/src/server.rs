@@ -15,6 +15,7 @@ use service::authenticator::Caller;
 use service::clients::closed;
 use service::incoming::{Incoming, Listener};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, SlotHandle, wrong_port};
+use service::pacing::Pacer;
 use service::socket::{finish, limit_unsent_bytes};
 use tls::{Arrival, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -133,7 +134,7 @@ impl Server {
         let (queue, mut closing) = (connection.queue(), service.closing());
         let (mut ended, mut timer) = (pin!(closed(&mut closing)), pin!(sleep_until(self.started)));
         let (mut read_bytes, mut is_unflushed) = (0, false);
-        let (mut pacer, mut has_sasl_login) = (service.pacer(), false);
+        let (mut pacer, mut has_sasl_login) = (Pacer::default(), false);
         loop {
             connection.process(self.now_ms());
             if connection.is_closed() {

@@ -17,6 +17,7 @@ use futures_util::{StreamExt, stream};
 use http2::{ErrorCode, Event, Limits, StreamId, Window};
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
 use tls::Stream;
+use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::direct::{Direct, DirectCall, Progress};
@@ -63,10 +64,8 @@ struct Task {
 
 /// How a turn has ended, unless the connection waits for a wake-up.
 enum Turn {
-    /// There is more to do after other tasks have run. The turn has read and written `bytes`.
-    Unfinished {
-        bytes: usize,
-    },
+    /// There is more to do after other tasks have run.
+    Unfinished,
     Move(Move),
 }
 
@@ -132,11 +131,9 @@ impl Task {
 
     /// Serves the connection until it ends or must move to another thread. Cancel safe.
     async fn run(&mut self) -> io::Result<Move> {
-        let service = Arc::clone(&self.connection.service);
-        let mut pacer = service.pacer();
         loop {
             match poll_fn(|cx| self.poll_turn(cx)).await? {
-                Turn::Unfinished { bytes } => pacer.end_turn(bytes).await,
+                Turn::Unfinished => yield_now().await,
                 Turn::Move(next) => return Ok(next),
             }
         }
@@ -211,8 +208,7 @@ impl Task {
         }
         self.handlers.poll(cx, &mut self.responder);
         let has_output = self.write(cx)?;
-        let traffic = self.wire.take_traffic();
-        self.connection.memory.holder().count(traffic);
+        self.connection.memory.holder().count(self.wire.take_traffic());
         self.account();
         if self.is_draining {
             self.direct.close_idle();
@@ -229,8 +225,7 @@ impl Task {
         let has_replies = progress == Progress::Unfinished
             || progress == Progress::Paused && self.connection.memory.has_room_for_reply();
         if has_input || has_replies || has_handlers || has_output || has_expired {
-            let bytes = usize::try_from(traffic.bytes()).expect("one turn transfers little");
-            return Poll::Ready(Ok(Turn::Unfinished { bytes }));
+            return Poll::Ready(Ok(Turn::Unfinished));
         }
         Poll::Pending
     }

@@ -23,6 +23,7 @@ use super::renewals;
 use crate::clients::{Closing, closed};
 use crate::limits::connection_slots::SlotHandle;
 use crate::limits::inline_slots::{INLINE_TERM, Move, Placement};
+use crate::limits::pacing::Pacer;
 use crate::service::shutting_down;
 use crate::socket::linger;
 
@@ -99,7 +100,7 @@ async fn serve(
     renewal_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut shrink_check = interval_at(Instant::now() + SHRINK_INTERVAL, SHRINK_INTERVAL);
     shrink_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut pacer, mut in_use) = (service.pacer(), None);
+    let (mut pacer, mut in_use) = (Pacer::default(), None);
     loop {
         if let Some(error) = connection.dispatcher.holder().eviction() {
             return abort(connection, &mut write, error).await;

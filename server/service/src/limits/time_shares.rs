@@ -1,0 +1,269 @@
+//! Shares the time of the client threads among hosts, and among the connections of a host.
+//!
+//! The runtime runs its tasks in turn, so a small request would wait for one turn of every busy
+//! connection. A connection that has run for a quantum therefore passes a queue before it runs
+//! again. The queue releases one connection per core each time that the other tasks have run.
+//!
+//! The queue is ordered by virtual time. A connection's virtual time advances by the time that it
+//! has run, multiplied by the number of waiting connections of its host. The queue's own virtual
+//! time is that of the latest connection that it has released.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+/// How long a connection runs between two passes through the queue. A pass takes a few microseconds.
+const QUANTUM: Duration = Duration::from_micros(250);
+/// How much unused time a connection saves, so that an occasional large value does not wait.
+const CREDIT_US_MAX: u64 = 10_000;
+
+/// The queue of a node's busy connections.
+#[derive(Debug)]
+pub(crate) struct TimeShares(Mutex<Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The number of permits that no connection holds. It is 0 while any connection waits.
+    free: usize,
+    virtual_us: u64,
+    /// The waiting connections, by virtual time and order of arrival.
+    waiting: BTreeMap<(u64, u64), (IpAddr, oneshot::Sender<Permit>)>,
+    arrivals: u64,
+    waiting_by_host: BTreeMap<IpAddr, u64>,
+}
+
+/// One connection's position in the virtual time.
+#[derive(Debug)]
+pub(crate) struct Share {
+    shares: Arc<TimeShares>,
+    host: IpAddr,
+    virtual_us: u64,
+}
+
+/// Passes to the next waiting connection when it is dropped.
+#[derive(Debug)]
+struct Permit(Option<Arc<TimeShares>>);
+
+impl TimeShares {
+    /// Creates a queue with one permit per core.
+    pub(crate) fn new() -> Arc<TimeShares> {
+        TimeShares::with_permits(available_parallelism().map_or(1, usize::from))
+    }
+
+    fn with_permits(free: usize) -> Arc<TimeShares> {
+        Arc::new(TimeShares(Mutex::new(Queue { free, ..Queue::default() })))
+    }
+
+    /// Returns the share of a new connection, which has no saved time.
+    pub(crate) fn share(self: &Arc<Self>, host: IpAddr) -> Share {
+        Share { shares: Arc::clone(self), host, virtual_us: self.0.lock().virtual_us }
+    }
+}
+
+impl Share {
+    /// Runs a connection's `task` within its share.
+    pub(crate) async fn run<F: Future>(mut self, mut task: Pin<&mut F>) -> F::Output {
+        loop {
+            let mut used = Duration::ZERO;
+            // A task that has used its quantum joins the queue only once it has work again.
+            let quantum = poll_fn(|cx| {
+                if used >= QUANTUM {
+                    return Poll::Ready(None);
+                }
+                let began = Instant::now();
+                let poll = task.as_mut().poll(cx);
+                used += began.elapsed();
+                poll.map(Some)
+            });
+            match quantum.await {
+                Some(output) => return output,
+                None => self.pass(used).await,
+            }
+        }
+    }
+
+    /// Charges the time that the connection has `used`, and waits for its next turn.
+    async fn pass(&mut self, used: Duration) {
+        let used_us = u64::try_from(used.as_micros()).unwrap_or(u64::MAX);
+        let _permit = match self.join(used_us) {
+            Ok(permit) => permit,
+            Err(waiting) => waiting.await.expect("the queue keeps a sender until it sends"),
+        };
+        yield_now().await;
+    }
+
+    fn join(&mut self, used_us: u64) -> Result<Permit, oneshot::Receiver<Permit>> {
+        let mut queue = self.shares.0.lock();
+        let connections = queue.waiting_by_host.get(&self.host).map_or(1, |others| others + 1);
+        let earliest = queue.virtual_us.saturating_sub(CREDIT_US_MAX * connections);
+        self.virtual_us =
+            self.virtual_us.max(earliest).saturating_add(used_us.saturating_mul(connections));
+        if queue.free > 0 {
+            queue.free -= 1;
+            queue.virtual_us = queue.virtual_us.max(self.virtual_us);
+            return Ok(Permit(Some(Arc::clone(&self.shares))));
+        }
+        let (sender, receiver) = oneshot::channel();
+        let key = (self.virtual_us, queue.arrivals);
+        queue.arrivals += 1;
+        queue.waiting.insert(key, (self.host, sender));
+        queue.waiting_by_host.insert(self.host, connections);
+        Err(receiver)
+    }
+}
+
+impl Queue {
+    /// Removes the connection that is next in order. If none waits, one more permit is free.
+    fn release(&mut self) -> Option<oneshot::Sender<Permit>> {
+        let Some(((virtual_us, _), (host, sender))) = self.waiting.pop_first() else {
+            self.free += 1;
+            return None;
+        };
+        self.virtual_us = self.virtual_us.max(virtual_us);
+        let connections = self.waiting_by_host.get_mut(&host).expect("a waiter is counted");
+        *connections -= 1;
+        if *connections == 0 {
+            self.waiting_by_host.remove(&host);
+        }
+        Some(sender)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        // A send fails if the connection was closed while it waited. The loop avoids a recursion.
+        let mut unsent = self.0.take();
+        while let Some(shares) = unsent {
+            let Some(next) = shares.0.lock().release() else { return };
+            unsent = next.send(Permit(Some(shares))).err().and_then(|mut it| it.0.take());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::pin::pin;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    const CROWDED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+    const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 3));
+    const BUSY: usize = 64;
+
+    /// Busy connections of one host, which count their turns.
+    struct Crowd {
+        shares: Arc<TimeShares>,
+        turns: Arc<AtomicUsize>,
+        tasks: JoinSet<()>,
+    }
+
+    impl Crowd {
+        fn start() -> Crowd {
+            let (turns, tasks) = Default::default();
+            let mut crowd = Crowd { shares: TimeShares::with_permits(1), turns, tasks };
+            for _ in 0..BUSY {
+                let (mut share, turns) = (crowd.shares.share(CROWDED), Arc::clone(&crowd.turns));
+                crowd.tasks.spawn(async move {
+                    loop {
+                        share.pass(QUANTUM).await;
+                        turns.fetch_add(1, Ordering::Relaxed);
+                    }
+                });
+            }
+            crowd
+        }
+
+        /// Returns how many turns the crowd takes during `step`.
+        async fn turns_during(&self, step: impl Future<Output = ()>) -> usize {
+            let before = self.turns.load(Ordering::Relaxed);
+            step.await;
+            self.turns.load(Ordering::Relaxed) - before
+        }
+
+        async fn run_rounds(&self, rounds: usize) {
+            let end = self.turns.load(Ordering::Relaxed) + rounds * BUSY;
+            while self.turns.load(Ordering::Relaxed) < end {
+                yield_now().await;
+            }
+        }
+    }
+
+    /// Regression: a small request waited for one turn of every busy connection.
+    #[tokio::test]
+    async fn light_task_waits_for_few_of_the_busy_ones() {
+        let crowd = Crowd::start();
+        for _ in 0..100 {
+            assert!(crowd.turns_during(yield_now()).await <= 2);
+        }
+    }
+
+    #[tokio::test]
+    async fn host_with_one_connection_gets_as_much_time_as_a_host_with_many() {
+        let crowd = Crowd::start();
+        crowd.run_rounds(5).await;
+        let mut share = crowd.shares.share(OTHER);
+        let turns = crowd.turns_during(async {
+            for _ in 0..500 {
+                share.pass(QUANTUM * 4).await;
+            }
+        });
+        let turns = turns.await;
+        assert!((1_800..2_200).contains(&turns), "{turns}");
+    }
+
+    /// Regression: a value of 1 MB waited for eight turns of every busy connection, which took longer
+    /// than its client's session timeout.
+    #[tokio::test]
+    async fn occasional_large_value_overtakes_the_busy_connections_of_its_host() {
+        let crowd = Crowd::start();
+        let mut share = crowd.shares.share(CROWDED);
+        crowd.run_rounds(20).await;
+        for _ in 0..8 {
+            assert!(crowd.turns_during(share.pass(QUANTUM)).await <= 2);
+        }
+    }
+
+    #[tokio::test]
+    async fn closed_connections_return_their_permits() {
+        let mut crowd = Crowd::start();
+        crowd.run_rounds(1).await;
+        crowd.tasks.shutdown().await;
+        let queue = crowd.shares.0.lock();
+        assert_eq!((queue.free, queue.waiting.len(), queue.waiting_by_host.len()), (1, 0, 0));
+    }
+
+    #[tokio::test]
+    async fn task_that_has_used_its_quantum_waits_for_a_permit() {
+        let shares = TimeShares::with_permits(1);
+        let permit = shares.share(OTHER).join(0).unwrap();
+        let share = shares.share(CROWDED);
+        let busy = tokio::spawn(async move {
+            let task = pin!(async {
+                let began = Instant::now();
+                while began.elapsed() < QUANTUM {}
+                yield_now().await;
+            });
+            share.run(task).await;
+        });
+        while shares.0.lock().waiting.is_empty() {
+            assert!(!busy.is_finished());
+            yield_now().await;
+        }
+        drop(permit);
+        busy.await.unwrap();
+    }
+}
