@@ -13,8 +13,10 @@ use http::header::ORIGIN;
 use http::{Method, Request, StatusCode};
 use percent_encoding::percent_decode_str;
 use service::budget::SMALL_BYTES;
+use service::pacing::Pacer;
 use tokio::time::{Instant, timeout_at};
 
+use self::encode::Transcoder;
 use self::split::{NotAnObject, Splitter};
 use self::text::Text;
 use crate::call::Call;
@@ -83,7 +85,7 @@ pub(crate) async fn handle(
             let response = async {
                 let (request, _charge) = reader.only_message().await?;
                 let frame = within(deadline, handler(call.clone(), request)).await?;
-                to_json(route, call.memory(), frame, ("", ""))
+                to_json(route, call.memory(), frame, ("", "")).await
             };
             let completion = Completion { counters: &route.counters, started_at };
             let response = response.await;
@@ -256,9 +258,11 @@ fn lines(
                 status = &mut interruption => Err(status),
             }
         };
-        let frame = within(deadline, next).await;
-        let line = |frame| to_json(route, &memory, frame, ("{\"result\":", "}\n"));
-        match frame.and_then(|frame| frame.map(line).transpose()) {
+        let line = async {
+            let Some(frame) = within(deadline, next).await? else { return Ok(None) };
+            to_json(route, &memory, frame, ("{\"result\":", "}\n")).await.map(Some)
+        };
+        match line.await {
             Ok(Some(line)) => Some((Ok(line), Some((frames, interruption, open, memory)))),
             end => {
                 open.finish(end.as_ref().err());
@@ -270,7 +274,7 @@ fn lines(
 }
 
 /// Transcodes a response to JSON, and encloses the JSON in the texts `before` and `after`.
-fn to_json(
+async fn to_json(
     route: &Route,
     memory: &Arc<Memory>,
     frame: Frame,
@@ -281,9 +285,18 @@ fn to_json(
     let message = frame.into_bytes();
     route.counters.sent(message.len());
     let mut json = Text::new(memory);
-    let is_written = json.write_all(before.as_bytes()).is_ok()
-        && encode::write_message(route.response, &message, &mut json).is_some()
-        && json.write_all(after.as_bytes()).is_ok();
+    let write = async {
+        json.write_all(before.as_bytes()).ok()?;
+        let mut transcoder = Transcoder::begin(route.response, &message, &mut json)?;
+        let mut pacer = Pacer::default();
+        while !transcoder.is_done() {
+            let written = json.len();
+            transcoder.step(&mut json)?;
+            pacer.advance(json.len() - written).await;
+        }
+        json.write_all(after.as_bytes()).ok()
+    };
+    let is_written = write.await.is_some();
     if json.is_refused() {
         return Err(no_memory(route));
     }

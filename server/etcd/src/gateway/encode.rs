@@ -4,6 +4,8 @@
 //! integers are strings, bytes are base64, and enum values are names.
 
 use std::io::Write;
+use std::iter::Peekable;
+use std::vec;
 
 use base64ct::{Base64, Encoding};
 use etcd_api::schema::{Field, Kind, Label, Schema};
@@ -17,32 +19,82 @@ enum Wire<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Appends the JSON object for `message`, which has the type `schema`. Returns `None` if the
-/// message does not match the schema, or `out` fails.
-pub(super) fn write_message(schema: &Schema, message: &[u8], out: &mut impl Write) -> Option<()> {
-    let mut values = split(message)?;
-    values.sort_by_key(|(number, _)| *number);
-    out.write_all(b"{").ok()?;
-    let mut separator = "";
-    for values in values.chunk_by(|a, b| a.0 == b.0) {
-        let (number, last) = *values.last()?;
-        let field = schema.field(number)?;
-        if is_omitted(field, last) {
-            continue;
-        }
-        write!(out, "{separator}\"{}\":", field.name).ok()?;
-        separator = ",";
-        if field.label != Label::Repeated {
-            write_value(field.kind, last, out)?;
-            continue;
-        }
-        for (position, (_, value)) in values.iter().enumerate() {
-            out.write_all(if position == 0 { b"[" } else { b"," }).ok()?;
-            write_value(field.kind, *value, out)?;
-        }
-        out.write_all(b"]").ok()?;
+/// Transcodes a message one value at a time, so that its task can yield during a large response.
+pub(super) struct Transcoder<'a> {
+    /// The objects that are open, from the outermost to the innermost.
+    objects: Vec<Object<'a>>,
+}
+
+/// A message whose JSON object is being written.
+struct Object<'a> {
+    schema: &'static Schema,
+    values: Peekable<vec::IntoIter<(u32, Wire<'a>)>>,
+    /// The field of the last value that was written.
+    field: Option<&'static Field>,
+}
+
+impl<'a> Transcoder<'a> {
+    /// Begins the JSON object for `message`, which has the type `schema`. Returns `None` if the
+    /// message is malformed, or `out` fails.
+    pub(super) fn begin(
+        schema: &'static Schema,
+        message: &'a [u8],
+        out: &mut impl Write,
+    ) -> Option<Transcoder<'a>> {
+        Some(Transcoder { objects: vec![Object::begin(schema, message, out)?] })
     }
-    out.write_all(b"}").ok()
+
+    pub(super) fn is_done(&self) -> bool {
+        self.objects.is_empty()
+    }
+
+    /// Writes the next value, or ends an object. Returns `None` if the message does not match the
+    /// schema, or `out` fails.
+    pub(super) fn step(&mut self, out: &mut impl Write) -> Option<()> {
+        let object = self.objects.last_mut()?;
+        let Some((number, value)) = object.values.next() else {
+            object.end_field(out)?;
+            self.objects.pop();
+            return out.write_all(b"}").ok();
+        };
+        let field = object.schema.field(number)?;
+        let is_overridden = field.label != Label::Repeated
+            && object.values.peek().is_some_and(|(next, _)| *next == number);
+        if is_overridden || is_omitted(field, value) {
+            return Some(());
+        }
+        object.begin_value(field, out)?;
+        if let (Kind::Message(schema), Wire::Bytes(bytes)) = (field.kind, value) {
+            self.objects.push(Object::begin(schema(), bytes, out)?);
+            return Some(());
+        }
+        write_scalar(field.kind, value, out)
+    }
+}
+
+impl<'a> Object<'a> {
+    fn begin(schema: &'static Schema, message: &'a [u8], out: &mut impl Write) -> Option<Self> {
+        let mut values = split(message)?;
+        values.sort_by_key(|(number, _)| *number);
+        out.write_all(b"{").ok()?;
+        Some(Object { schema, values: values.into_iter().peekable(), field: None })
+    }
+
+    /// Writes what precedes a value of `field`.
+    fn begin_value(&mut self, field: &'static Field, out: &mut impl Write) -> Option<()> {
+        if self.field.is_some_and(|last| last.number == field.number) {
+            return out.write_all(b",").ok();
+        }
+        self.end_field(out)?;
+        let separator = if self.field.replace(field).is_some() { "," } else { "" };
+        let list = if field.label == Label::Repeated { "[" } else { "" };
+        write!(out, "{separator}\"{}\":{list}", field.name).ok()
+    }
+
+    fn end_field(&self, out: &mut impl Write) -> Option<()> {
+        let is_list = self.field.is_some_and(|field| field.label == Label::Repeated);
+        if is_list { out.write_all(b"]").ok() } else { Some(()) }
+    }
 }
 
 /// Splits a message into its values, each with its field number.
@@ -72,7 +124,7 @@ fn is_omitted(field: &Field, value: Wire<'_>) -> bool {
         && matches!(value, Wire::Varint(0) | Wire::Bytes([]))
 }
 
-fn write_value(kind: Kind, value: Wire<'_>, out: &mut impl Write) -> Option<()> {
+fn write_scalar(kind: Kind, value: Wire<'_>, out: &mut impl Write) -> Option<()> {
     let written = match (kind, value) {
         (Kind::Bool, Wire::Varint(word)) => write!(out, "{}", word != 0),
         (Kind::Int64, Wire::Varint(word)) => write!(out, "\"{}\"", word.cast_signed()),
@@ -88,7 +140,6 @@ fn write_value(kind: Kind, value: Wire<'_>, out: &mut impl Write) -> Option<()> 
         (Kind::String, Wire::Bytes(text)) => {
             return serde_json::to_writer(out, &String::from_utf8_lossy(text)).ok();
         }
-        (Kind::Message(schema), Wire::Bytes(bytes)) => return write_message(schema(), bytes, out),
         _ => return None,
     };
     written.ok()
@@ -102,8 +153,11 @@ mod tests {
     use super::*;
 
     fn json<T: Described + prost::Message>(message: &T) -> String {
-        let mut out = Vec::new();
-        write_message(T::schema(), &message.encode_to_vec(), &mut out).unwrap();
+        let (message, mut out) = (message.encode_to_vec(), Vec::new());
+        let mut transcoder = Transcoder::begin(T::schema(), &message, &mut out).unwrap();
+        while !transcoder.is_done() {
+            transcoder.step(&mut out).unwrap();
+        }
         String::from_utf8(out).unwrap()
     }
 
