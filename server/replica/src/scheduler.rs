@@ -3,7 +3,9 @@
 //! A command passes straight through unless the turn or the [window](self::window) is full. It then
 //! waits in a [fair queue](self::round_robin) with three levels: the node that received it, its
 //! user and its connection. The anonymous connections count as one user. The commands that one peer
-//! has forwarded form one flow, because that peer has already scheduled them.
+//! has forwarded form one flow, because that peer has already scheduled them. A few light commands
+//! of flows without a backlog pass even a full window, which may take long to open after large
+//! commands.
 //!
 //! A command counts with its bytes, and with the [weight](state::State::weigh) of the keys and values
 //! that it will visit.
@@ -33,6 +35,10 @@ mod window;
 const TURN_BYTES: usize = 256 << 10;
 /// The cost of a command in addition to its bytes, for the work that does not depend on its size.
 const COMMAND_COST: usize = 256;
+/// The highest cost and weight of a light command.
+const LIGHT_COST_MAX: usize = 2 << 10;
+/// Light commands may exceed a turn and the window by this fraction of a turn.
+const LIGHT_SHARE: usize = 16;
 /// Flows count as competing for this long after commands of two of them have followed each other.
 const COMPETITION_US: u64 = 60_000_000;
 /// The key of this node among the flows of its peers. No node has this ID.
@@ -78,6 +84,8 @@ pub(crate) struct Scheduler {
     turn_bytes: usize,
     /// How many more command bytes may leave in this turn.
     allowance: usize,
+    /// The cost that light commands may spend until the window has room again.
+    light_allowance: usize,
     window: Window,
     leadership: (Term, Option<NodeId>),
     last_sender: Option<Sender>,
@@ -102,6 +110,7 @@ impl Scheduler {
             has_dequeued: false,
             turn_bytes: TURN_BYTES,
             allowance: TURN_BYTES,
+            light_allowance: 0,
             window: Window::new(),
             leadership: (Term(0), None),
             last_sender: None,
@@ -120,24 +129,48 @@ impl Scheduler {
         self.window.set_bytes_max(bytes);
     }
 
-    /// Returns whether a command of `bytes` may go ahead at once. If not, it must be queued.
+    /// Returns whether a command of `bytes` may go ahead at once, and charges it if so. If not, it
+    /// must be queued. `weigh` returns its weight.
     #[inline]
-    pub(crate) fn passes(&mut self, now: Micros, sender: Sender, bytes: usize) -> bool {
+    pub(crate) fn passes(
+        &mut self,
+        now: Micros,
+        sender: Sender,
+        bytes: usize,
+        weigh: impl FnOnce() -> usize,
+    ) -> bool {
         if self.last_sender.replace(sender).is_some_and(|last| last != sender) {
             self.competing_until = Micros(now.0 + COMPETITION_US);
         }
-        if !self.queue.is_empty() {
-            return false;
+        if self.queue.is_empty() {
+            self.waiting_since = now;
+            if self.allowance > 0 {
+                self.allowance = self.allowance.saturating_sub(bytes);
+                self.charge(now, weigh());
+                return true;
+            }
         }
-        self.waiting_since = now;
-        let passes = self.allowance > 0;
-        self.allowance = self.allowance.saturating_sub(bytes);
-        passes
+        self.overtakes(sender, bytes + COMMAND_COST, weigh)
     }
 
-    /// Charges the weight of a command that [passes](Scheduler::passes).
+    /// Returns whether a command is light enough to pass the queue and a full window.
+    fn overtakes(&mut self, sender: Sender, cost: usize, weigh: impl FnOnce() -> usize) -> bool {
+        let has_backlog = || match sender {
+            Sender::Client(client) => self.backlogs.contains_key(&client),
+            Sender::Peer(peer) => self.queue.has_child(peer.0),
+        };
+        if cost > self.light_allowance.min(LIGHT_COST_MAX) || has_backlog() {
+            return false;
+        }
+        let cost = cost + weigh();
+        let is_light = cost <= self.light_allowance.min(LIGHT_COST_MAX);
+        self.light_allowance -= if is_light { cost } else { 0 };
+        is_light
+    }
+
+    /// Charges the weight of commands that leave.
     #[inline]
-    pub(crate) fn charge(&mut self, now: Micros, weight: usize) {
+    fn charge(&mut self, now: Micros, weight: usize) {
         // Raft's limit on uncommitted bytes does not bound such work, so even a lone flow needs the
         // window.
         if weight > COMMAND_COST {
@@ -234,7 +267,13 @@ impl Scheduler {
     /// applies only while flows compete, or send commands with a weight.
     pub(crate) fn plan_turn(&mut self, now: Micros, unapplied_bytes: usize, is_blocked: bool) {
         let has_room = now >= self.competing_until || self.window.admits(now, unapplied_bytes);
-        self.allowance = if has_room && !is_blocked { self.turn_bytes } else { 0 };
+        if is_blocked {
+            (self.allowance, self.light_allowance) = (0, 0);
+        } else if has_room {
+            (self.allowance, self.light_allowance) = (self.turn_bytes, self.turn_bytes / LIGHT_SHARE);
+        } else {
+            self.allowance = 0;
+        }
     }
 }
 
@@ -293,7 +332,7 @@ mod tests {
     fn command_burst_spans_several_turns() {
         let (mut scheduler, sender) = (Scheduler::new(), Sender::Client(ClientId(1)));
         for request in 0..5 {
-            let passes = scheduler.passes(Micros(0), sender, TURN_BYTES / 2);
+            let passes = scheduler.passes(Micros(0), sender, TURN_BYTES / 2, || 0);
             assert_eq!(passes, request < 2);
             if !passes {
                 scheduler.push_local(put(1, 0, request, TURN_BYTES / 2)).unwrap();
@@ -302,8 +341,30 @@ mod tests {
         assert!(!scheduler.has_work());
         assert_eq!(turn(&mut scheduler), [(1, 2), (1, 3)]);
         scheduler.plan_turn(Micros(0), 0, false);
-        assert!(!scheduler.passes(Micros(0), sender, 1), "a command must not pass a queued one");
+        assert!(!scheduler.passes(Micros(0), sender, 1, || 0), "a command must not pass a queued one");
         assert_eq!(turn(&mut scheduler), [(1, 4)]);
+    }
+
+    /// Regression test: a small put waited for a full window to open, and then for all of it.
+    #[test]
+    fn few_light_commands_pass_a_full_window() {
+        let mut scheduler = Scheduler::new();
+        let passes = |scheduler: &mut Scheduler, client, bytes, weight| {
+            scheduler.passes(Micros(0), Sender::Client(ClientId(client)), bytes, || weight)
+        };
+        scheduler.plan_turn(Micros(0), 0, false);
+        assert!(passes(&mut scheduler, 1, TURN_BYTES, 0) && !passes(&mut scheduler, 2, TURN_BYTES, 0));
+        scheduler.push_local(put(2, 0, 0, TURN_BYTES)).unwrap();
+        let mut light_commands = |is_blocked| {
+            scheduler.plan_turn(Micros(0), usize::MAX, is_blocked);
+            assert!(!scheduler.has_work());
+            assert!(!passes(&mut scheduler, 2, 1, 0), "a command must not pass a queued one");
+            assert!(!passes(&mut scheduler, 3, 1, LIGHT_COST_MAX));
+            (3..1_000).filter(|client| passes(&mut scheduler, *client, 256, 0)).count()
+        };
+        assert_eq!([false, false].map(&mut light_commands), [32, 0]);
+        scheduler.plan_turn(Micros(0), 0, true);
+        assert!(!passes(&mut scheduler, 3, 1, 0), "a blocked scheduler passes nothing");
     }
 
     #[test]

@@ -114,11 +114,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     #[inline]
     fn passes(&mut self, sender: Sender, command: &[u8]) -> bool {
         self.hold_if_unready();
-        let passes = self.scheduler.passes(self.now, sender, command.len());
-        if passes {
-            self.scheduler.charge(self.now, weigh(&self.state, command));
-        }
-        passes
+        self.scheduler.passes(self.now, sender, command.len(), || weigh(&self.state, command))
     }
 
     /// Keeps commands queued until a new leader has applied the entries that it inherits, because

@@ -64,6 +64,11 @@ impl<T> Flow<T> {
         self.cost == 0
     }
 
+    /// Whether the child `key` has queued items.
+    pub(super) fn has_child(&self, key: u64) -> bool {
+        self.children.contains_key(&key)
+    }
+
     /// Appends an item to the flow at `path`.
     pub(super) fn push(&mut self, path: &[u64], cost: usize, item: T) {
         assert!(cost > 0, "a flow without cost counts as empty");
