@@ -4,6 +4,7 @@
 
 mod availability;
 mod client;
+mod comparisons;
 mod fairness;
 mod front_end;
 mod kv;

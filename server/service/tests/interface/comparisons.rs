@@ -1,0 +1,89 @@
+//! Writing transactions that compare large values by order.
+
+use protocol::{Relation, Request, Response};
+use service::kv::{Condition, Keys, KvOp, KvResult, Operand, Put};
+use service::simulated::{Cluster, Settings};
+
+use crate::client::{Client, catch_up, execute, get, put};
+use crate::kv::result;
+
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+
+fn large_puts() -> [Request; 4] {
+    KEYS.map(|key| put(key, 100_000))
+}
+
+/// Starts three nodes with large values, all of whose bytes are 7. Returns a client of a follower.
+fn start() -> (Cluster, Client) {
+    let mut settings = Settings { checkpoint_interval_bytes: 1 << 30, ..Settings::default() };
+    settings.engine.slot_bytes = 8 << 20;
+    let mut cluster = Cluster::with_settings(3, settings);
+    let revision = execute(&mut cluster, large_puts());
+    let follower = cluster.follower();
+    catch_up(&mut cluster, follower, revision);
+    let client = Client::of(&cluster, follower);
+    (cluster, client)
+}
+
+/// Returns a transaction that compares all values with `[7, 7]`, and stores its branch in `branch`.
+fn compare(relation: Relation) -> KvOp {
+    let operand = || Operand::Value(vec![7, 7].into());
+    let condition =
+        |key: &'static str| Condition { keys: Keys::One(key.into()), relation, operand: operand() };
+    let store = |name: &'static str| {
+        let (key, value) = ("branch".into(), Some(name.into()));
+        vec![KvOp::Put(Put { key, value, lease: Some(0), returns_previous: false })]
+    };
+    KvOp::transaction(KEYS.map(condition).into(), store("then"), store("otherwise"))
+}
+
+/// Returns the revision of the client's transaction, and whether its conditions held.
+fn outcome(cluster: &mut Cluster, client: &mut Client) -> (u64, bool) {
+    let found = result(client.next(cluster)).1;
+    let Ok(KvResult::Transaction { revision, succeeded, .. }) = found else { panic!("{found:?}") };
+    for node in 1..=3 {
+        let reply = Client::of(cluster, node).call(cluster, get("branch"));
+        let Ok(Response::Get { item: Some(item), .. }) = reply else { panic!("{reply:?}") };
+        assert_eq!(item.value, if succeeded { "then" } else { "otherwise" });
+        assert_eq!(item.mod_revision, revision);
+    }
+    (revision, succeeded)
+}
+
+/// Regression test: later writes waited while every replica loaded the compared values.
+#[test]
+fn later_write_does_not_wait_for_compared_values() {
+    let (mut cluster, mut client) = start();
+    for (relation, holds) in [(Relation::Greater, true), (Relation::Less, false)] {
+        client.submit(compare(relation));
+        client.dispatcher.process();
+        (0..50).for_each(|_| cluster.step());
+        let quiet = execute(&mut cluster, [put("quiet", 1)]);
+        assert_eq!(outcome(&mut cluster, &mut client), (quiet + 1, holds));
+    }
+}
+
+#[test]
+fn value_that_changes_after_its_comparison_is_compared_again() {
+    let delete = Request::Delete { origin: protocol::Origin::NONE, key: "c".into() };
+    for (change, holds) in [(put("c", 2), false), (put("c", 3), true), (delete, false)] {
+        let (mut cluster, mut client) = start();
+        client.submit(compare(Relation::Greater));
+        client.dispatcher.process();
+        let changed = execute(&mut cluster, [change]);
+        assert_eq!(outcome(&mut cluster, &mut client), (changed + 1, holds));
+    }
+}
+
+#[test]
+fn transaction_completes_although_its_values_keep_changing() {
+    let (mut cluster, mut client) = start();
+    client.submit(compare(Relation::Greater));
+    let output = (0..8).find_map(|_| {
+        let output = client.dispatcher.poll();
+        execute(&mut cluster, large_puts());
+        output
+    });
+    let found = result(output.expect("the attempts are limited")).1;
+    assert!(matches!(found, Ok(KvResult::Transaction { succeeded: true, .. })), "{found:?}");
+}
