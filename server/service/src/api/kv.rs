@@ -2,7 +2,8 @@
 //! count, however many there are, and a write can return the items that it replaced.
 //!
 //! - An operation without a write is evaluated on this node, at one revision. Any other operation
-//!   is one command in the log.
+//!   takes effect as one command in the log. A transaction that compares large values by order may
+//!   take effect after operations that were submitted later.
 //! - No operation reaches the reserved keys. Reads and deletes treat them as absent, and a put to
 //!   one is rejected.
 //! - A failed operation changes nothing, unless the error's certainty says otherwise. It fails with
