@@ -129,6 +129,22 @@ fn range_values_are_loaded_only_when_their_transaction_is_next() {
     assert_eq!(node.state.values_to_load(&payload), []);
 }
 
+/// Regression: the puts of a transaction spent no budget, so one step applied several transactions
+/// of thousands of puts.
+#[test]
+fn transaction_with_many_puts_spends_the_budget() {
+    for (count, expected) in [(2, Progress::Whole), (10, Progress::Part)] {
+        let (mut node, loaded) = (node_at(HISTORY_LEVEL), state::LoadedValues::new());
+        let puts: Vec<_> = (0..count).map(|at| Operation::put(format!("{at}"), "v")).collect();
+        let payload = entry(1, &[(Origin::NONE, transaction(&puts)), (Origin::NONE, delete("0"))]);
+        let source =
+            EntrySource { payload: &payload, place: node.log.put(&payload), loaded: &loaded };
+        let (index, mut budget) = (node.state.applied_index() + 1, ApplyBudget::new(2));
+        let progress = node.state.apply_step(index, &source, &mut budget, &mut Vec::new());
+        assert_eq!(progress, Ok(expected));
+    }
+}
+
 /// If another command came first, it could shrink a range that was too large to load. The
 /// comparison would then run without its values.
 #[test]
