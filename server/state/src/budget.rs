@@ -19,8 +19,8 @@ use crate::store::{Edit, Store};
 pub(crate) const DEFERRED_DELETE_COST: u64 = 256;
 
 /// The work allowed in one step of applying an entry. It is counted in keys removed or visited by
-/// deletes and transactions, and in lock waiters affected by the end of a session. The other costs
-/// of a command are small.
+/// deletes and transactions, in the operations of transactions, and in lock waiters affected by the
+/// end of a session. The other costs of a command are small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyBudget {
     keys_max: u64,

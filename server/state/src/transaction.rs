@@ -30,6 +30,9 @@ use crate::session::Sessions;
 use crate::source::EntrySource;
 use crate::store::{Edit, RevisionError, Store};
 
+/// A transaction with this many operations costs about as much as a put, which spends no budget.
+const FREE_OPERATIONS: u64 = 2;
+
 /// A transaction, and the parts of the state that it reads without changing them.
 #[derive(Clone, Copy)]
 pub(crate) struct Transaction<'s> {
@@ -78,6 +81,8 @@ struct Execution<'s, 'e> {
     resume_offset: &'s mut usize,
     /// The number of keys that deletes without a key limit may still remove in this pass.
     keys_left: u64,
+    /// The number of operations that this pass has executed.
+    executed: u64,
 }
 
 impl Transaction<'_> {
@@ -154,11 +159,18 @@ impl Transaction<'_> {
     ) -> Result<Progress, Failed> {
         let TransactionPlan { branches, visited, resume_offset, .. } = plan;
         let visited_before = visited.0;
-        let mut execution =
-            Execution { transaction: self, edit, visited, resume_offset, keys_left: keys_max };
+        let mut execution = Execution {
+            transaction: self,
+            edit,
+            visited,
+            resume_offset,
+            keys_left: keys_max,
+            executed: 0,
+        };
         let result =
             branches.for_each_taken(self.operations, &mut 0, &mut |it| execution.execute(it));
         budget.spend(execution.visited.0 - visited_before + (keys_max - execution.keys_left));
+        budget.spend(execution.executed.saturating_sub(FREE_OPERATIONS));
         result
     }
 
@@ -386,6 +398,7 @@ impl Execution<'_, '_> {
         if placed.key_offset < *self.resume_offset {
             return Ok(Progress::Whole);
         }
+        self.executed += 1;
         match placed.operation {
             Operation::If { .. } => unreachable!("the caller executes branches"),
             Operation::Condition(_) | Operation::LeaseCondition { .. } => {
