@@ -1,12 +1,13 @@
 //! Tests of a node's HTTP endpoints: health checks, metrics, status and the console.
 
+use std::io::Write;
 use std::net::TcpStream;
 
 use kit::cluster::Port;
 use kit::wait;
 use serde_json::{Value, json};
 
-use crate::support::http::{get, get_console};
+use crate::support::http::{get, get_console, read_to_end, send};
 use crate::support::{Certificates, Node, PASSWORD, holdfast, layout, run, run_with_input};
 
 mod compatibility;
@@ -33,6 +34,24 @@ fn silent_connections_yield_to_a_health_probe() {
         stream.peek(&mut [0]).is_err()
     };
     assert!(silent[..64].iter().filter(is_open).count() > 0, "the probe waited for their timeout");
+}
+
+/// Regression test: 64 connections with half a request delayed every health probe by 10 s.
+#[test]
+fn oldest_incomplete_requests_yield_to_a_health_probe() {
+    let (_node, admin, metrics) = start_with_http();
+    for (address, path) in [(&admin, "/livez"), (&metrics, "/readyz")] {
+        let mut oldest: Vec<_> =
+            (0..100).map(|_| send(address, "GET /livez HTTP/1.0\r\n")).collect();
+        let newest = oldest.split_off(40);
+        assert_eq!(get(address, path).0, 200);
+        for mut stream in newest {
+            stream.write_all(b"\r\n").unwrap();
+            let response = read_to_end(stream);
+            assert!(response.starts_with("HTTP/1.0 200"), "the probe waited for the timeout");
+        }
+        assert_eq!(read_to_end(oldest.remove(0)), "");
+    }
 }
 
 #[test]
