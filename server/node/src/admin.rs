@@ -13,19 +13,19 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use service::ClientCertificate;
-use service::incoming::Listener;
+use service::incoming::{Incoming, Listener};
 use service::listener::Phase;
 use support::clock::Clock;
 use tls::Arrival;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::config::{NodeConfig, PortKind};
 use crate::metrics;
 use crate::ports::host_of;
 
+mod connections;
 mod console;
 mod history;
 mod host;
@@ -35,15 +35,10 @@ mod page;
 mod readiness;
 mod routes;
 
+use connections::{Activity, Connections};
 pub use console::Transport;
 use history::History;
 pub use http::serve;
-
-/// Maximum number of concurrent connections per port. Further connections wait in the backlog.
-const CONNECTIONS_MAX: usize = 64;
-/// How long a connection may send nothing: at the connection limit, and otherwise.
-const CROWDED_SILENCE_MAX: Duration = Duration::from_millis(100);
-const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a plaintext client of a TLS port gets to finish its request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,48 +103,32 @@ pub(crate) async fn accept(mut listener: Listener, admin: Arc<Admin>, kind: Admi
     if kind == AdminPort::Admin {
         tokio::spawn(history::sample(Arc::clone(&admin)));
     }
-    let (permits, crowded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(Notify::new()));
+    let mut connections = Connections::default();
     loop {
         let (incoming, admin) = (listener.accept().await, Arc::clone(&admin));
-        if permits.available_permits() == 0 {
-            crowded.notify_one();
-        }
-        let (permit, crowded) = (Arc::clone(&permits).acquire_owned().await, Arc::clone(&crowded));
-        tokio::spawn(async move {
-            if !has_input(incoming.socket(), &crowded).await {
-                tracing::debug!(door = kind.name(), "closing an HTTP connection without a request");
-                return;
-            }
-            let address = Some(incoming.remote_address());
-            let served = match incoming.handshake().await {
-                Ok(Arrival::Taken(stream)) => {
-                    let certificate = stream.certificate().and_then(ClientCertificate::parse);
-                    let transport = Transport::of_stream(&stream);
-                    serve(stream, (transport, certificate, address), admin, kind).await
-                }
-                Ok(Arrival::Bare(stream)) => reject_plaintext(stream).await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = served {
-                tracing::debug!(%error, door = kind.name(), "HTTP connection failed");
-            }
-            drop(permit);
-        });
+        connections.spawn(move |activity| serve_incoming(incoming, admin, kind, activity)).await;
     }
 }
 
-/// Waits for a connection's first byte. Returns false if the connection must close instead, because
-/// idle connections must not keep a health probe waiting.
-async fn has_input(socket: &TcpStream, crowded: &Notify) -> bool {
-    let displaced = async {
-        sleep(CROWDED_SILENCE_MAX).await;
-        timeout(SILENCE_MAX, crowded.notified()).await.ok();
+/// Performs the TLS handshake, if the port has TLS, and serves one request.
+async fn serve_incoming(
+    incoming: Incoming,
+    admin: Arc<Admin>,
+    kind: AdminPort,
+    activity: Arc<Activity>,
+) {
+    let address = Some(incoming.remote_address());
+    let served = match incoming.handshake().await {
+        Ok(Arrival::Taken(stream)) => {
+            let certificate = stream.certificate().and_then(ClientCertificate::parse);
+            let client = (Transport::of_stream(&stream), certificate, address);
+            http::serve_tracked(stream, client, admin, kind, &activity).await
+        }
+        Ok(Arrival::Bare(stream)) => reject_plaintext(stream).await,
+        Err(error) => Err(error),
     };
-    let mut first = [0];
-    tokio::select! {
-        biased;
-        _ = socket.peek(&mut first) => true,
-        () = displaced => false,
+    if let Err(error) = served {
+        tracing::debug!(%error, door = kind.name(), "HTTP connection failed");
     }
 }
 

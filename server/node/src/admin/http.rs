@@ -23,6 +23,7 @@ use service::ClientCertificate;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy, sink};
 use tokio::time::timeout;
 
+use super::connections::Activity;
 use super::console::HttpClient;
 use super::page::Page;
 use super::{Admin, AdminPort, Transport, host};
@@ -42,15 +43,28 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 /// system does not hold a connection between polls. The caller only logs a returned error.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    (transport, certificate, address): (Transport, Option<ClientCertificate>, Option<SocketAddr>),
+    client: (Transport, Option<ClientCertificate>, Option<SocketAddr>),
     admin: Arc<Admin>,
     kind: AdminPort,
 ) -> io::Result<()> {
+    serve_tracked(stream, client, admin, kind, &Activity::new()).await
+}
+
+/// Like [`serve`], and records in `activity` when the node handles the request.
+pub(super) async fn serve_tracked(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    (transport, certificate, address): (Transport, Option<ClientCertificate>, Option<SocketAddr>),
+    admin: Arc<Admin>,
+    kind: AdminPort,
+    activity: &Activity,
+) -> io::Result<()> {
     let (admin, certificate) = (&*admin, &certificate);
     let service = service_fn(move |request| async move {
-        Ok::<_, Infallible>(
-            handle(admin, kind, (transport, certificate.clone(), address), &request).await,
-        )
+        activity.begin_request();
+        let client = (transport, certificate.clone(), address);
+        let response = handle(admin, kind, client, &request).await;
+        activity.end_request();
+        Ok::<_, Infallible>(response)
     });
     let mut http = Builder::new();
     http.keep_alive(false).header_read_timeout(None);
