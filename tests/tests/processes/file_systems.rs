@@ -222,8 +222,15 @@ fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() {
         put(&start(&mut cluster).await, 0).await.unwrap();
         // A new file would make the removal fail.
         wait_for_files(&cluster);
+        let status = |format| String::from_utf8(cluster.run(&["status", "-o", format]).stdout);
+        assert!(!status("table").unwrap().contains("warning"));
         fs::remove_dir_all(cluster.data(1)).unwrap();
         wait_for_log(&cluster, "this node acknowledges no writes");
+        // Regression: `status` showed a healthy node.
+        let table = status("table").unwrap();
+        assert!(table.contains("\nwarning: data files of node 1 were deleted"), "{table}");
+        let json: serde_json::Value = serde_json::from_str(&status("json").unwrap()).unwrap();
+        assert_eq!(json[0]["files_missing"], 1);
         assert!(cluster.page(1, "/readyz?exclude=disk").unwrap().contains("deleted, moved or"));
         assert!(!cluster.run(&["put", "key", "value", "--timeout", "1s"]).status.success());
         let backup = cluster.run(&["backup", "save", "-", "--timeout", "60s"]);
