@@ -14,10 +14,11 @@ use crate::availability::Availability;
 
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
 /// same name. The uses of memory are copied too.
-const STAT_NAMES: [&str; 9] = [
+const STAT_NAMES: [&str; 10] = [
     "application_keys",
     "feature_level",
     "feature_level_max",
+    "files_missing",
     "history_revision",
     "history_ms",
     "history_changes",

@@ -15,7 +15,7 @@ const COLUMNS: [&str; 11] = [
 ];
 
 /// Renders one row per node, followed by the versions, the retained history, the highest memory
-/// use, the state of each node that is not serving, and the errors of unreachable nodes.
+/// use, the state of each node that is not serving, warnings, and the errors of unreachable nodes.
 pub(super) fn table(nodes: &[Node]) -> String {
     let mut text = Table::new(&COLUMNS).lines(nodes.iter().map(row).collect());
     if let Some(versions) = versions(nodes) {
@@ -39,6 +39,9 @@ pub(super) fn table(nodes: &[Node]) -> String {
         if let Some((id, state)) = node.id.zip(state) {
             text.extend(["\n", &format!("node {id} is {state}: {}", state.description())]);
         }
+        if let Some(warning) = missing_files(node) {
+            text.extend(["\n", &warning]);
+        }
         if let Err(failure) = &node.status {
             let node = node.id.map_or_else(String::new, |id| format!("node {id}: "));
             text.extend(["\n", &node, &failure.why]);
@@ -51,6 +54,15 @@ pub(super) fn table(nodes: &[Node]) -> String {
 fn has_old_import_marker(node: &Node) -> bool {
     node.figures.get("import_marker") == Some(&1)
         && availability_of(&node.figures) == Some(Availability::Serving)
+}
+
+/// Warns of a node whose data files are missing. Such a node may still count as serving.
+fn missing_files(node: &Node) -> Option<String> {
+    let id = node.id.filter(|_| node.figures.get("files_missing") == Some(&1))?;
+    Some(format!(
+        "warning: data files of node {id} were deleted, moved or replaced, so it acknowledges no \
+         writes; read its log before you stop it"
+    ))
 }
 
 /// Lists the nodes by version, and states the cluster's feature level if a node reports it. Releases
