@@ -160,7 +160,10 @@ fn short_help_is_grouped_and_fits_one_screen() {
 /// Regression test: huge pages took a small node 80 MiB beyond its memory limit.
 #[test]
 fn small_node_uses_no_transparent_huge_pages() {
+    if !kit::require(kit::Capability::HugePages) {
+        return;
+    }
     let node = Node::start_with(&["--memory-max", "256MiB"]);
     let status = format!("/proc/{}/status", node.cluster.pid(1).unwrap());
-    assert!(!std::fs::read_to_string(status).unwrap().contains("THP_enabled:\t1"));
+    assert_contains(&std::fs::read_to_string(status).unwrap(), &["THP_enabled:\t0"]);
 }

@@ -37,6 +37,8 @@ pub enum Capability {
     IoThrottling,
     /// Seccomp notifications of Linux 5.9 or later, with which a test answers its own system calls.
     SeccompNotifications,
+    /// Transparent huge pages that the kernel has, and that no parent process has disabled.
+    HugePages,
     /// An `strace` that may inject faults into system calls.
     Strace,
     /// An executable on the `PATH`, or at an absolute path.
@@ -83,6 +85,7 @@ impl Capability {
             Capability::UserNamespaces => run(unshare().args(USER_NAMESPACES).arg("true")),
             Capability::IoThrottling => io_throttling(),
             Capability::SeccompNotifications => seccomp_notifications(),
+            Capability::HugePages => huge_pages(),
             Capability::Strace => {
                 run(Command::new("strace").args(["-qq", "-e", "inject=fsync:error=EIO", "true"]))
             }
@@ -114,6 +117,13 @@ fn seccomp_notifications() -> Result<(), String> {
     // This field appeared in Linux 5.9.
     let is_recent = read("/proc/self/status")?.contains("Seccomp_filters:");
     if has_action && is_recent { Ok(()) } else { Err("the kernel lacks them".to_owned()) }
+}
+
+fn huge_pages() -> Result<(), String> {
+    // This field shows the flag that children inherit, whatever the system-wide mode is.
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let is_enabled = status.contains("THP_enabled:\t1");
+    if is_enabled { Ok(()) } else { Err("they are disabled for this process".to_owned()) }
 }
 
 fn program(name: &str) -> Result<(), String> {
