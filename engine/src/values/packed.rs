@@ -3,21 +3,24 @@
 //! ```text
 //! blocks   for each 4 KiB of the log file: its first entry, and that entry's position in `data`
 //! entries  for each value: its offset in its block, and its position relative to the block's
-//! data     for each value: key length (4), value length (4), key, value
+//! data     for each value: prefix length (1), suffix length (2), suffix of the key, value
 //! ```
 //!
-//! A lookup reads one block and searches its few entries. A value costs 12 bytes beyond its own.
+//! A key omits the prefix that it shares with the copy's first key, and a value ends where the next
+//! entry starts. A lookup reads one block and searches its few entries.
 //!
 //! Invariant: values are in the order of their offsets, and do not overlap in the log file.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::bytes_reader::{Cursor, length_u32};
+use crate::bytes_reader::length_u32;
 use crate::disk::region::{Region, RegionWriter};
 use crate::format::BLOCK_BYTES;
+use crate::tree::common_prefix;
+use crate::values::batch::value_footprint;
 
-const HEADER_BYTES: usize = 8;
+const HEADER_BYTES: usize = 3;
 /// The kernel may back the data with pages of this size.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
@@ -27,8 +30,11 @@ pub(super) struct Packed {
     /// Has one more element than there are blocks with entries.
     blocks: Vec<Block>,
     entries: Vec<Entry>,
+    /// The key from which all keys take their prefixes.
+    first_key: Vec<u8>,
     data: Arc<Region>,
     capacity: usize,
+    footprint: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -55,48 +61,65 @@ pub(super) struct PackedWriter {
 }
 
 impl Packed {
-    /// Returns `bytes` of the key and the value that start at `offset` of the log file.
+    /// Returns the key and the value that start at `offset` of the log file and have `bytes` in
+    /// total, as the key's prefix and the rest. Does not read the data, so that the caller can
+    /// prefetch it.
     #[inline]
-    pub(super) fn get(&self, offset: usize, bytes: usize) -> Option<&[u8]> {
-        let (position, entries) = self.block(offset / BLOCK_BYTES)?;
+    pub(super) fn get(&self, offset: usize, bytes: usize) -> Option<[&[u8]; 2]> {
+        let (span, entries) = self.block(offset / BLOCK_BYTES)?;
         let at =
             entries.binary_search_by_key(&(offset % BLOCK_BYTES), |it| it.offset.into()).ok()?;
-        self.data.get(position + usize::from(entries[at].position) + HEADER_BYTES, bytes)
+        let rest = self.stored(&span, entries, at)?.get(HEADER_BYTES..)?;
+        Some([self.first_key.get(..bytes.checked_sub(rest.len())?)?, rest])
     }
 
     pub(super) fn blocks(&self) -> Range<usize> {
         0..self.blocks.len().saturating_sub(1)
     }
 
-    /// Yields the offset in the log file, the key and the value of each value that starts in `block`.
-    pub(super) fn values_in(&self, block: usize) -> impl Iterator<Item = (usize, &[u8], &[u8])> {
-        let (position, entries) = self.block(block).unwrap_or_default();
-        entries.iter().filter_map(move |entry| {
-            let position = position + usize::from(entry.position);
-            let mut header = Cursor::new(self.data.get(position, HEADER_BYTES)?);
-            let (key_bytes, value_bytes) = (header.u32()? as usize, header.u32()? as usize);
-            let pair = self.data.get(position + HEADER_BYTES, key_bytes + value_bytes)?;
-            let (key, value) = pair.split_at(key_bytes);
-            Some((block * BLOCK_BYTES + usize::from(entry.offset), key, value))
+    /// Yields the offset in the log file, the two parts of the key, and the value of each value
+    /// that starts in `block`.
+    pub(super) fn values_in(
+        &self,
+        block: usize,
+    ) -> impl Iterator<Item = (usize, [&[u8]; 2], &[u8])> {
+        let (span, entries) = self.block(block).unwrap_or_default();
+        entries.iter().enumerate().filter_map(move |(at, entry)| {
+            let (&[prefix_bytes, low, high], rest) =
+                self.stored(&span, entries, at)?.split_first_chunk::<HEADER_BYTES>()?;
+            let prefix = self.first_key.get(..usize::from(prefix_bytes))?;
+            let (suffix, value) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
+            Some((block * BLOCK_BYTES + usize::from(entry.offset), [prefix, suffix], value))
         })
     }
 
-    /// The size of the values and their headers, which is at most their footprint.
-    pub(super) fn data_bytes(&self) -> u64 {
-        self.data.filled().len() as u64
+    /// The sum of the values' [footprints](value_footprint).
+    pub(super) fn footprint(&self) -> u64 {
+        self.footprint
     }
 
     pub(super) fn resident_bytes(&self) -> u64 {
         let [small, huge] = [BLOCK_BYTES, HUGE_PAGE_BYTES]
             .map(|page| self.data.filled().len().next_multiple_of(page));
         let data = if huge <= self.capacity { huge } else { small };
-        (data + size_of_val(&self.blocks[..]) + size_of_val(&self.entries[..])) as u64
+        let tables = size_of_val(&self.blocks[..]) + size_of_val(&self.entries[..]);
+        (data + tables + self.first_key.len()) as u64
     }
 
+    /// Returns the positions in `data` and the entries of the values that start in `block`.
     #[inline]
-    fn block(&self, block: usize) -> Option<(usize, &[Entry])> {
+    fn block(&self, block: usize) -> Option<(Range<usize>, &[Entry])> {
         let [this, next] = self.blocks.get(block..)?.first_chunk()?;
-        Some((this.position as usize, &self.entries[this.first as usize..next.first as usize]))
+        let span = this.position as usize..next.position as usize;
+        Some((span, &self.entries[this.first as usize..next.first as usize]))
+    }
+
+    /// Returns the data of entry `at` of a [block](Packed::block), including its header.
+    #[inline]
+    fn stored(&self, span: &Range<usize>, entries: &[Entry], at: usize) -> Option<&[u8]> {
+        let position = |entry: &Entry| span.start + usize::from(entry.position);
+        let (start, end) = (position(&entries[at]), entries.get(at + 1).map_or(span.end, position));
+        self.data.get(start, end - start)
     }
 }
 
@@ -106,7 +129,8 @@ impl PackedWriter {
     pub(super) fn new(capacity: usize) -> Option<PackedWriter> {
         let memory = RegionWriter::new(capacity, 0)?;
         let data = Arc::clone(memory.region());
-        let packed = Packed { blocks: Vec::new(), entries: Vec::new(), data, capacity };
+        let (blocks, entries, first_key) = Default::default();
+        let packed = Packed { blocks, entries, first_key, data, capacity, footprint: 0 };
         Some(PackedWriter { packed, memory, pending: Vec::new(), end: 0 })
     }
 
@@ -115,19 +139,27 @@ impl PackedWriter {
     }
 
     /// Adds the key and the value at `offset` of the log file, unless they do not follow the
-    /// previous value or exceed the capacity.
+    /// previous value, exceed the capacity, or the key's suffix exceeds 64 KiB.
     pub(super) fn push(&mut self, offset: usize, key: &[u8], value: &[u8]) {
-        let (position, bytes) = (self.position(), key.len() + value.len());
-        if offset < self.end || position + HEADER_BYTES + bytes > self.packed.capacity {
+        if self.packed.entries.is_empty() {
+            key.clone_into(&mut self.packed.first_key);
+        }
+        let shared = common_prefix(key, &self.packed.first_key);
+        let prefix_bytes = u8::try_from(shared).unwrap_or(u8::MAX);
+        let suffix = &key[usize::from(prefix_bytes)..];
+        let Ok([low, high]) = u16::try_from(suffix.len()).map(u16::to_le_bytes) else { return };
+        let (position, bytes) = (self.position(), HEADER_BYTES + suffix.len() + value.len());
+        if offset < self.end || position + bytes > self.packed.capacity {
             return;
         }
-        self.end = offset + bytes.max(1);
+        self.end = offset + (key.len() + value.len()).max(1);
+        self.packed.footprint += value_footprint(key.len(), value.len()) as u64;
         let block = self.extend_blocks(offset / BLOCK_BYTES + 1);
         let narrow = |bytes: usize| u16::try_from(bytes).expect("a block's values fit in 64 KiB");
         let position = narrow(position - block.position as usize);
         self.packed.entries.push(Entry { offset: narrow(offset % BLOCK_BYTES), position });
-        let lengths = [key, value].map(|part| length_u32(part.len()).to_le_bytes());
-        for part in [lengths.as_flattened(), key, value] {
+        let header: [u8; HEADER_BYTES] = [prefix_bytes, low, high];
+        for part in [header.as_slice(), suffix, value] {
             self.pending.extend_from_slice(part);
         }
     }
@@ -171,27 +203,32 @@ mod tests {
     proptest! {
         #[test]
         fn values_are_found_exactly_at_their_offsets(
-            gaps_and_sizes in vec((prop_oneof![0..3_usize, 0..900_usize], 0..6_000_usize), 0..40)
+            gaps_and_sizes in vec(
+                (prop_oneof![0..3_usize, 0..900_usize], 0..400_usize, 0..6_000_usize),
+                0..40,
+            )
         ) {
             let (mut writer, mut values, mut end) = (PackedWriter::new(1 << 20).unwrap(), vec![], 0);
-            for (key, (gap, bytes)) in (0_u8..).zip(gaps_and_sizes) {
-                let (offset, value) = (end + 16 * gap, vec![!key; bytes >> (key % 8)]);
-                writer.push(offset, &[key], &value);
-                if key % 3 == 0 {
+            for (number, (gap, run, bytes)) in (0_u8..).zip(gaps_and_sizes) {
+                let key = [vec![1; run], vec![number]].concat();
+                let (offset, value) = (end + 16 * gap, vec![!number; bytes >> (number % 8)]);
+                writer.push(offset, &key, &value);
+                if number % 3 == 0 {
                     writer.flush();
                 }
-                end = (offset + 1 + value.len()).next_multiple_of(16);
-                values.push((offset, vec![key], value));
+                end = (offset + key.len() + value.len()).next_multiple_of(16);
+                values.push((offset, key, value));
             }
             let packed = writer.finish();
             for (offset, key, value) in &values {
                 let pair = [&key[..], value].concat();
-                prop_assert_eq!(packed.get(*offset, pair.len()), Some(&pair[..]));
+                let found = packed.get(*offset, pair.len()).map(|parts| parts.concat());
+                prop_assert_eq!(found, Some(pair));
                 prop_assert_eq!(packed.get(offset + 1, 1), None);
             }
             prop_assert_eq!(packed.get(end + BLOCK_BYTES, 1), None);
             let listed = packed.blocks().flat_map(|block| packed.values_in(block));
-            let listed = listed.map(|(offset, key, value)| (offset, key.to_vec(), value.to_vec()));
+            let listed = listed.map(|(offset, key, value)| (offset, key.concat(), value.to_vec()));
             prop_assert_eq!(listed.collect::<Vec<_>>(), values);
         }
     }
@@ -199,10 +236,24 @@ mod tests {
     #[test]
     fn overlapping_or_excess_values_are_left_out() {
         let mut writer = PackedWriter::new(100).unwrap();
-        for (offset, bytes) in [(16, 30), (32, 1), (0, 1), (64, 60), (128, 30)] {
+        for (offset, bytes) in [(16, 30), (32, 1), (0, 1), (64, 70), (128, 30)] {
             writer.push(offset, b"k", &vec![7; bytes]);
         }
         let offsets: Vec<usize> = writer.finish().values_in(0).map(|(offset, ..)| offset).collect();
         assert_eq!(offsets, [16, 128]);
+    }
+
+    /// Regression: the cache repeated the 35-byte prefix and the parent's path of every znode.
+    #[test]
+    fn common_prefix_of_the_keys_is_stored_once() {
+        let mut writer = PackedWriter::new(1 << 20).unwrap();
+        for number in 0..200_u8 {
+            let key = [vec![0xff; 58], vec![number]].concat();
+            writer.push(usize::from(number) * 512, &key, &[7; 256]);
+        }
+        let packed = writer.finish();
+        assert!(packed.data.filled().len() <= 200 * (HEADER_BYTES + 1 + 256));
+        assert_eq!(packed.footprint(), 200 * value_footprint(59, 256) as u64);
+        assert_eq!([256, 60 + 257].map(|bytes| packed.get(512, bytes)), [None, None]);
     }
 }

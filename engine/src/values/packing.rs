@@ -123,12 +123,13 @@ impl Packing {
             Source::Packed(packed, next) => {
                 let block = std::mem::replace(next, *next + 1);
                 let mut bytes = 0;
-                for (start, key, value) in packed.values_in(block) {
+                for (start, key_parts, value) in packed.values_in(block) {
+                    let key = key_parts.concat();
                     bytes += key.len() + value.len();
                     self.output.offer(
                         index,
                         0,
-                        StoredValue { start, key, value, checksum: crc(value) },
+                        StoredValue { start, key: &key, value, checksum: crc(value) },
                     );
                 }
                 packed.blocks().contains(&block).then_some(bytes)

@@ -104,21 +104,21 @@ impl Reader {
         take: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
         let length = key.len() + value_bytes as usize;
-        let is_valid = |bytes: &&[u8]| {
-            bytes.len() == length && bytes.starts_with(key) && crc(&bytes[key.len()..]) == checksum
-        };
-        if let Some(bytes) = self.segments().get(location, length).filter(is_valid) {
-            return Some(take(&bytes[key.len()..]));
+        let digest = (value_bytes, checksum);
+        if let Some(parts) = self.segments().get(location, length)
+            && let Some(value) = verified_value(parts, key, digest)
+        {
+            return Some(take(value));
         }
         let found = self.lookup(location, length);
-        let bytes = match &found {
+        let bytes: &[u8] = match &found {
             Found::InFrame(cached) => {
                 cached.frame.as_slice().get(cached.start..cached.start + length)?
             }
             Found::InCache(bytes) => bytes,
             Found::Nothing => return None,
         };
-        is_valid(&bytes).then(|| take(&bytes[key.len()..]))
+        verified_value([&bytes[..0], bytes], key, digest).map(take)
     }
 
     /// Whether the value is in memory.
@@ -137,7 +137,7 @@ impl Reader {
                 None => {
                     tail.get_or_insert_with(|| self.shared.tail.read()).bytes_at(location, bytes)
                 }
-                found => found,
+                Some([_, rest]) => Some(rest),
             };
             match found {
                 Some(bytes) => touch_start(bytes),
@@ -150,7 +150,7 @@ impl Reader {
 
     /// Copies the `bytes` at `location` from the segment cache, without verifying them.
     pub(crate) fn copy_from_segment(&self, location: Location, bytes: usize) -> Option<Bytes> {
-        self.segments().get(location, bytes).map(Bytes::copy_from_slice)
+        self.segments().get(location, bytes).map(|parts| Bytes::from(parts.concat()))
     }
 
     #[inline]
@@ -215,12 +215,24 @@ enum SegmentsRef<'a> {
 
 impl SegmentsRef<'_> {
     #[inline]
-    fn get(&self, location: Location, bytes: usize) -> Option<&[u8]> {
+    fn get(&self, location: Location, bytes: usize) -> Option<[&[u8]; 2]> {
         match self {
             SegmentsRef::Snapshot(segments) => segments.get(location, bytes),
             SegmentsRef::Locked(segments) => segments.get(location, bytes),
         }
     }
+}
+
+/// Returns the value, if `prefix` and `rest` together are `key` and a value with this length and
+/// checksum.
+#[inline]
+fn verified_value<'a>(
+    [prefix, rest]: [&'a [u8]; 2],
+    key: &[u8],
+    (value_bytes, checksum): (u32, u32),
+) -> Option<&'a [u8]> {
+    let value = rest.strip_prefix(key.strip_prefix(prefix)?)?;
+    (value.len() == value_bytes as usize && crc(value) == checksum).then_some(value)
 }
 
 fn touch_start(value: &[u8]) {
@@ -444,5 +456,19 @@ mod tests {
             assert!(wrong.verify(&bytes).is_err(), "{wrong:?}");
         }
         assert!(right.verify(&bytes.slice(..7)).is_err());
+    }
+
+    #[test]
+    fn both_parts_of_a_cached_key_are_verified() {
+        let (bytes, checksum) = (b"keyvalue", crc(b"value"));
+        for split in 0..=3 {
+            let parts = [&bytes[..split], &bytes[split..]];
+            assert_eq!(verified_value(parts, b"key", (5, checksum)), Some(&b"value"[..]));
+            for key in [&b"xey"[..], b"kex", b"ke"] {
+                assert_eq!(verified_value(parts, key, (5, checksum)), None);
+            }
+            assert_eq!(verified_value(parts, b"key", (4, checksum)), None);
+            assert_eq!(verified_value(parts, b"key", (5, !checksum)), None);
+        }
     }
 }

@@ -146,12 +146,13 @@ impl SegmentCache {
 }
 
 impl Segments {
-    /// Returns the `bytes` at `location`, if all of them are cached.
+    /// Returns the `bytes` at `location`, if all of them are cached. They come in two parts, of
+    /// which the first is a prefix of the key that a packed copy stores apart, and may be empty.
     #[inline]
-    pub(crate) fn get(&self, location: Location, bytes: usize) -> Option<&[u8]> {
+    pub(crate) fn get(&self, location: Location, bytes: usize) -> Option<[&[u8]; 2]> {
         let offset = usize::try_from(location.offset()).ok()?;
         match self.0.get(location.slot() as usize)?.as_ref()? {
-            SharedCopy::Whole(region) => region.get(offset, bytes),
+            SharedCopy::Whole(region) => region.get(offset, bytes).map(|all| [&all[..0], all]),
             SharedCopy::Packed(packed) => packed.get(offset, bytes),
         }
     }
@@ -202,7 +203,7 @@ mod tests {
     }
 
     fn byte_at(segments: &Segments, offset: u64) -> Option<u8> {
-        segments.get(Location::new(3, offset), 1).map(|bytes| bytes[0])
+        segments.get(Location::new(3, offset), 1).map(|[_, rest]| rest[0])
     }
 
     #[test]

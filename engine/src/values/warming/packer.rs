@@ -44,7 +44,8 @@ pub(super) struct PackedInfo {
     pub(super) resident_bytes: u64,
     /// The size of the segment on disk.
     pub(super) file_bytes: u64,
-    data_bytes: u64,
+    /// The total footprint of the values in the copy.
+    footprint: u64,
     /// The segment's live bytes when packing began.
     live_bytes: u64,
     /// The number of the plan after which packing ended.
@@ -102,7 +103,7 @@ impl Packer {
     /// Whether log file `slot` has a packed copy that should be packed again in this `plan`.
     pub(super) fn wants_again(&self, slot: u32, live_bytes: u64, plan: u64) -> bool {
         self.packed(slot).is_some_and(|info| {
-            let is_sparse = (1..info.data_bytes / 2).contains(&live_bytes);
+            let is_sparse = (1..info.footprint / 2).contains(&live_bytes);
             self.is_quiet && is_sparse && plan - info.plan >= REPACK_PLANS_MIN
         })
     }
@@ -149,8 +150,8 @@ impl Packer {
         self.step_at_us = Some(now_us + STEP_PAUSE_US);
         let (packing, info) = self.running.take_if(|(packing, _)| packing.step(index))?;
         let (slot, packed) = (packing.slot(), packing.finish());
-        let (resident_bytes, data_bytes) = (packed.resident_bytes(), packed.data_bytes());
-        self.copies.insert(slot, PackedInfo { resident_bytes, data_bytes, plan, ..info });
+        let (resident_bytes, footprint) = (packed.resident_bytes(), packed.footprint());
+        self.copies.insert(slot, PackedInfo { resident_bytes, footprint, plan, ..info });
         Some((slot, packed))
     }
 }
