@@ -107,6 +107,17 @@ impl CompactKey {
     /// Returns the bytes of the key. A long key is copied.
     #[inline]
     pub fn bytes(&self) -> KeyBytes<'_> {
+        match &self.0 {
+            Repr::Short(length, bytes) => {
+                KeyBytes(Joined::Borrowed(&bytes[..usize::from(*length)]))
+            }
+            Repr::Known(_) | Repr::Long(_) => self.joined(),
+        }
+    }
+
+    /// Copies both parts. This is separate, so that [`CompactKey::bytes`] is small enough to inline.
+    #[inline(never)]
+    fn joined(&self) -> KeyBytes<'_> {
         if let Repr::Known(known) = &self.0 {
             // Copies of a constant length need no call to `memcpy`.
             let mut joined = [0; JOINED_BYTES_MAX];
@@ -114,14 +125,10 @@ impl CompactKey {
             joined[KNOWN_PREFIX_BYTES..][..SHORT_BYTES_MAX].copy_from_slice(&known.suffix);
             return KeyBytes(Joined::Copied(SmallVec::from_buf_and_len(joined, self.len())));
         }
-        KeyBytes(match self.parts() {
-            ([], whole) => Joined::Borrowed(whole),
-            (prefix, suffix) => {
-                let mut joined = SmallVec::from_slice(prefix);
-                joined.extend_from_slice(suffix);
-                Joined::Copied(joined)
-            }
-        })
+        let (prefix, suffix) = self.parts();
+        let mut joined = SmallVec::from_slice(prefix);
+        joined.extend_from_slice(suffix);
+        KeyBytes(Joined::Copied(joined))
     }
 
     /// Copies the key into a vector.

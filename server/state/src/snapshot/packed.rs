@@ -312,7 +312,8 @@ fn flag(flag: u8, is_set: bool) -> u8 {
 /// Appends a number in groups of seven bits, lowest first. The top bit marks that more follow.
 ///
 /// A long number is written as one word, because a loop over its bytes would be mispredicted.
-#[inline]
+#[expect(clippy::inline_always, reason = "a checkpoint encodes several numbers for every key")]
+#[inline(always)]
 fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     const MORE: u64 = 0x8080_8080_8080_8080;
     if number < 0x80 {
@@ -358,7 +359,8 @@ fn length(reader: &mut Cursor<'_>, max: usize) -> Result<usize, Problem> {
 }
 
 /// Appends the signed difference from `last` in zigzag encoding, and updates `last`.
-#[inline]
+#[expect(clippy::inline_always, reason = "contains the inlined `put_varint`")]
+#[inline(always)]
 fn put_delta(last: &mut u64, number: u64, out: &mut Vec<u8>) {
     let difference = number.wrapping_sub(std::mem::replace(last, number));
     put_varint(difference << 1 ^ (difference >> 63).wrapping_neg(), out);
