@@ -132,6 +132,7 @@ mod values;
 pub use codec::crc;
 pub use damage::{Check, Corruption, Damage, FaultyRange, Hole, HoleFate, Proof, TornTail};
 pub use disk::lock::{DirLock, InspectLock, LockWait};
+pub use disk::region::Prefault;
 pub use engine::Engine;
 pub use error::{CheckpointError, EngineError, OpenError, ReadError};
 pub use event::{Event, ScrubPlace, ScrubStatus, Status};

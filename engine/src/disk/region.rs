@@ -33,7 +33,16 @@ pub(crate) struct RegionWriter(Arc<Region>);
 /// A filled part of a region, which keeps the region mapped.
 struct Part(Arc<Region>, Range<usize>);
 
+/// The allocation of the memory that the log will write next. Any thread may run it, so that the
+/// engine's thread does not wait while the kernel clears pages. Dropping it costs only time.
+#[derive(Debug)]
+pub struct Prefault(Arc<Region>, Range<usize>);
+
 impl Region {
+    pub(crate) fn capacity(&self) -> usize {
+        self.map.len()
+    }
+
     /// Returns the offsets that are filled.
     #[inline]
     pub(crate) fn filled(&self) -> Range<usize> {
@@ -78,6 +87,12 @@ impl RegionWriter {
         &self.0
     }
 
+    /// Returns the job that makes `offsets` resident. It changes no byte.
+    pub(crate) fn prefault(&self, offsets: Range<usize>) -> Prefault {
+        assert!(offsets.end <= self.0.capacity());
+        Prefault(Arc::clone(&self.0), offsets)
+    }
+
     /// Lets `fill` write the `bytes` at `offset`, and returns them without a copy. Returns `None`,
     /// without calling `fill`, unless they adjoin the filled range and lie within the region.
     ///
@@ -100,6 +115,15 @@ impl RegionWriter {
         region.start.store(offset.min(filled.start), Ordering::Release);
         region.end.store(end.max(filled.end), Ordering::Release);
         Some(Bytes::from_owner(Part(Arc::clone(region), offset..end)))
+    }
+}
+
+impl Prefault {
+    /// Allocates the memory, which takes up to a few milliseconds.
+    pub fn run(self) {
+        let Prefault(region, offsets) = self;
+        // Linux before 5.14 rejects this advice, and the writer then takes the page faults.
+        region.map.advise_range(Advice::PopulateWrite, offsets.start, offsets.len()).ok();
     }
 }
 
@@ -142,6 +166,15 @@ mod tests {
         let part = extend(&mut writer, 0, 2).unwrap();
         assert!(writer.restart(0).is_none());
         assert_eq!(part, [2; 32][..]);
+    }
+
+    #[test]
+    fn late_prefault_keeps_the_written_bytes() {
+        let mut writer = RegionWriter::new(16 << 10, 0).unwrap();
+        let prefault = writer.prefault(0..16 << 10);
+        let part = extend(&mut writer, 0, 1).unwrap();
+        prefault.run();
+        assert_eq!(part, [1; 32][..]);
     }
 
     #[test]

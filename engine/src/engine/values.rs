@@ -2,6 +2,7 @@
 
 use super::Engine;
 use crate::disk::owner::Owner;
+use crate::disk::region::Prefault;
 use crate::disk::{Class, Disk, Done};
 use crate::error::Fault;
 use crate::event::Event;
@@ -48,6 +49,12 @@ impl<D: Disk> Engine<D> {
     /// Runs one bounded step of reducing a cached segment to the values that `index` still uses.
     pub fn pack_cache(&mut self, now_us: u64, index: &dyn CacheIndex) {
         self.warming.pack(now_us, index);
+    }
+
+    /// Returns a job for another thread, if the log is about to write into memory of the segment
+    /// cache that is not resident yet.
+    pub fn take_prefault(&mut self) -> Option<Prefault> {
+        self.warming.take_prefault()
     }
 
     /// Evicts a log file from the segment cache, so that reads detect corruption in the file.

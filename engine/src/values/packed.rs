@@ -22,7 +22,7 @@ use crate::values::batch::value_footprint;
 
 const HEADER_BYTES: usize = 3;
 /// The kernel may back the data with pages of this size.
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// The packed copy of a segment.
 #[derive(Debug)]

@@ -15,9 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::disk::region::{Region, RegionWriter};
+use crate::disk::region::{Prefault, Region, RegionWriter};
 use crate::types::Location;
-use crate::values::packed::Packed;
+use crate::values::packed::{HUGE_PAGE_BYTES, Packed};
+
+/// A growing copy is prefaulted at least this far beyond its end, once it has this size. That is
+/// tens of milliseconds of a busy log.
+const PREFAULT_BYTES: usize = 4 << 20;
 
 /// The engine's side of the cache.
 #[derive(Debug)]
@@ -45,7 +49,7 @@ pub(super) enum SharedCopy {
 #[derive(Debug)]
 struct SegmentCopy {
     memory: RegionWriter,
-    /// Covers the offsets of `memory` that earlier copies have made resident.
+    /// Covers the offsets of `memory` that earlier copies or prefaults have made resident.
     reused: Range<usize>,
 }
 
@@ -105,6 +109,21 @@ impl SegmentCache {
         fill: impl FnOnce(&mut [u8]),
     ) -> Option<Bytes> {
         self.copies.get_mut(slot as usize)?.as_mut()?.memory.extend(index(offset), bytes, fill)
+    }
+
+    /// Returns the job that allocates the memory after the end of the copy of log file `slot`, unless
+    /// enough of that memory is resident.
+    pub(super) fn prefault(&mut self, slot: u32) -> Option<Prefault> {
+        let copy = self.copies.get_mut(slot as usize)?.as_mut()?;
+        let (filled, capacity) = (copy.filled(), copy.memory.region().capacity());
+        let start = filled.end.max(copy.reused.end);
+        let end = (filled.end + PREFAULT_BYTES).next_multiple_of(HUGE_PAGE_BYTES).min(capacity);
+        if filled.len() < PREFAULT_BYTES || start >= end {
+            return None;
+        }
+        let resident_start = if copy.reused.is_empty() { start } else { copy.reused.start };
+        copy.reused = resident_start..end;
+        Some(copy.memory.prefault(start..end))
     }
 
     /// Returns the cached offsets of log file `slot`, or `None` if the file has no whole copy.
@@ -226,6 +245,20 @@ mod tests {
         cache.extend(3, (32, 48), |bytes| bytes.fill(2));
         assert_eq!(cache.resident_bytes(), 96);
         assert_eq!(cache.remove(3).unwrap().resident_bytes(), 96);
+    }
+
+    #[test]
+    fn only_new_memory_of_a_large_copy_is_prefaulted_and_it_counts_as_resident() {
+        let mut cache = SegmentCache::new(Arc::default());
+        for expected in [[0, 0, 0, 8, 10, 0, 11, 0], [0; 8]] {
+            let spare = cache.remove(3);
+            cache.insert(3, 11 << 20, 0, spare);
+            let resident_mib = [0, 1, 2, 3, 4, 5, 6, 7].map(|mib: u64| {
+                cache.extend(3, (mib << 20, 1 << 20), |bytes| bytes.fill(1)).unwrap();
+                cache.prefault(3).map_or(0, |_| cache.resident_bytes() >> 20)
+            });
+            assert_eq!(resident_mib, expected);
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use crate::buffer::AlignedBuf;
 use crate::disk::owner::Owner;
-use crate::disk::region::RegionWriter;
+use crate::disk::region::{Prefault, RegionWriter};
 use crate::disk::{Class, Disk, Done, Op};
 use crate::options::Options;
 use crate::segment::header::Segment;
@@ -65,6 +65,8 @@ pub(crate) struct Warming {
     tail_bytes: u64,
     /// The bytes that have been written to cached log segments. Value segments do not count.
     written_bytes: u64,
+    /// The cached log segment that has grown since the last call of [`Warming::take_prefault`].
+    grown: Option<u32>,
     /// The log files that hold the last `tail_bytes` of writes.
     tail: BTreeMap<u32, NewestWrite>,
     /// The limit on whole copies in the most recent plan.
@@ -116,6 +118,7 @@ impl Warming {
             plans: 0,
             tail_bytes: options.tail_bytes_max as u64,
             written_bytes: 0,
+            grown: None,
             tail: BTreeMap::new(),
             is_enabled: options.caches_segments,
             slot_bytes: options.slot_bytes,
@@ -140,6 +143,11 @@ impl Warming {
     pub(crate) fn cached_bytes(&self) -> u64 {
         let spare = self.spare.as_ref().map_or(0, |(spare, _)| spare.resident_bytes());
         self.cache.resident_bytes() + self.packer.resident_bytes() + spare
+    }
+
+    pub(crate) fn take_prefault(&mut self) -> Option<Prefault> {
+        let slot = self.grown.take()?;
+        self.cache.prefault(slot)
     }
 
     pub(crate) fn evict(&mut self, slot: u32) {
@@ -370,6 +378,7 @@ impl FrameCache for Warming {
         let frame = self.cache.extend(slot, offset_and_bytes, encode)?;
         if kind == SegmentKind::Log {
             self.written_bytes += frame.len() as u64;
+            self.grown = Some(slot);
             self.tail
                 .insert(slot, NewestWrite { written_bytes: self.written_bytes, plan: self.plans });
         }

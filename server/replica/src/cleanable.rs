@@ -99,6 +99,14 @@ pub(crate) fn collect_garbage(cx: &mut Context<'_, impl Disk, impl Outbox>) {
     }
 }
 
+/// Lets the worker allocate the memory of the next log writes. While the segment cache grows, the
+/// page faults would otherwise take a sixth of the replica thread's time.
+pub(crate) fn prefault_cache(cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    if let Some(prefault) = cx.engine.take_prefault() {
+        cx.worker.spawn(move || prefault.run());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;

@@ -9,7 +9,7 @@ use state::mutant::{self, Mutant};
 use super::Replica;
 use crate::answers::shutting_down;
 use crate::checkpointer::{Conditions, Streamed};
-use crate::cleanable::collect_garbage;
+use crate::cleanable::{collect_garbage, prefault_cache};
 use crate::error::{Finding, ReplicaError};
 use crate::input::{Answer, Input, Outbox};
 use crate::members;
@@ -230,6 +230,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         if !self.applier.is_replaying() {
             collect_garbage(&mut context!(self));
+            prefault_cache(&mut context!(self));
         }
     }
 
