@@ -115,7 +115,7 @@ impl CompactKey {
         }
     }
 
-    /// Copies both parts. This is separate, so that [`CompactKey::bytes`] is small enough to inline.
+    /// Copies both parts. Separate, so that [`CompactKey::bytes`] is small enough to inline.
     #[inline(never)]
     fn joined(&self) -> KeyBytes<'_> {
         if let Repr::Known(known) = &self.0 {

@@ -111,7 +111,7 @@ impl SegmentCache {
         self.copies.get_mut(slot as usize)?.as_mut()?.memory.extend(index(offset), bytes, fill)
     }
 
-    /// Returns the job that allocates the memory after the end of the copy of log file `slot`, unless
+    /// Returns the job that allocates the memory after the copy of log file `slot`, unless
     /// enough of that memory is resident.
     pub(super) fn prefault(&mut self, slot: u32) -> Option<Prefault> {
         let copy = self.copies.get_mut(slot as usize)?.as_mut()?;
