@@ -127,30 +127,80 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    /// Commits one entry after another for a second without a transfer, and then for two seconds
-    /// with one, during which a commit takes `commit_ms`. Returns the bytes sent in the last second.
-    fn last_rate(commit_ms: u64, log_rate: u64) -> u64 {
-        let (mut pacer, mut sent, mut commit) = (Pacer::default(), 0, 0);
-        for ms in 0..3_000 {
+    /// A transfer that is ordered after one second.
+    #[derive(Clone, Copy)]
+    struct Transfer {
+        is_snapshot: bool,
+        log_rate: u64,
+        first_chunk_ms: u64,
+        end_ms: u64,
+    }
+
+    const SNAPSHOT: Transfer =
+        Transfer { is_snapshot: true, log_rate: 0, first_chunk_ms: 1_000, end_ms: 3_000 };
+    const HISTORY: Transfer = Transfer { is_snapshot: false, ..SNAPSHOT };
+
+    /// Commits one entry after another. `commit_ms` returns the latency of the commit that starts at
+    /// a given millisecond. Returns the MiB sent in the last second.
+    fn last_rate(transfer: Transfer, commit_ms: impl Fn(u64) -> u64) -> u64 {
+        let (mut pacer, mut sent, mut commit, mut commit_at) = (Pacer::default(), 0, 0, 0);
+        for ms in 0..transfer.end_ms {
             let now = Micros(ms * 1_000);
-            commit += u64::from(ms % if ms < 1_000 { 2 } else { commit_ms } == 0);
-            pacer.observe(now, (LogIndex(commit), LogIndex(commit + 1)), |_| log_rate / 10);
-            while ms >= 1_000 && pacer.admits(now) {
+            if ms == commit_at {
+                commit += 1;
+                commit_at += commit_ms(ms);
+            }
+            let log = (LogIndex(commit), LogIndex(commit + 1));
+            pacer.observe(now, log, |_| transfer.log_rate / 10);
+            while ms >= transfer.first_chunk_ms && pacer.admits(now) {
                 pacer.sent(64 << 10, now);
-                sent += if ms >= 2_000 { 64 << 10 } else { 0 };
+                sent += if ms + 1_000 >= transfer.end_ms { 64 << 10 } else { 0 };
             }
         }
-        sent
+        (sent + (512 << 10)) >> 20
+    }
+
+    fn slow_during_transfer(ms: u64) -> u64 {
+        if ms < 1_000 { 2 } else { 10 }
     }
 
     #[test]
     fn rate_grows_while_commits_stay_fast() {
-        assert!(last_rate(2, 0) > 8 * RATE_INITIAL);
+        assert!(last_rate(SNAPSHOT, |_| 2) > 8 * (RATE_INITIAL >> 20));
     }
 
     #[test]
     fn slow_commits_lower_the_rate_but_not_below_the_growth_of_the_log() {
-        assert_eq!((last_rate(10, 0) + (512 << 10)) >> 20, RATE_MIN >> 20);
-        assert!((60 << 20..70 << 20).contains(&last_rate(10, 40 << 20)));
+        assert_eq!(last_rate(SNAPSHOT, slow_during_transfer), RATE_MIN >> 20);
+        let rate = last_rate(Transfer { log_rate: 40 << 20, ..SNAPSHOT }, slow_during_transfer);
+        assert!((60..70).contains(&rate), "{rate} MiB/s");
+    }
+
+    /// Regression: the history was sent faster the more the clients wrote.
+    #[test]
+    fn history_need_not_outrun_the_log() {
+        let transfer = Transfer { log_rate: 40 << 20, ..HISTORY };
+        assert_eq!(last_rate(transfer, slow_during_transfer), RATE_MIN >> 20);
+    }
+
+    /// Regression: only the slowest commit of an interval counted, so the median could rise to it.
+    #[test]
+    fn rate_falls_when_all_commits_are_as_slow_as_the_slowest_before() {
+        let commit_ms = |ms| if ms % 100 == 50 { 10 } else { slow_during_transfer(ms) };
+        assert_eq!(last_rate(SNAPSHOT, commit_ms), RATE_MIN >> 20);
+    }
+
+    /// Regression: the latency during the snapshot's own checkpoint became the baseline.
+    #[test]
+    fn wait_for_the_checkpoint_does_not_raise_the_baseline() {
+        let transfer = Transfer { first_chunk_ms: 3_000, end_ms: 5_000, ..SNAPSHOT };
+        assert_eq!(last_rate(transfer, slow_during_transfer), RATE_MIN >> 20);
+    }
+
+    /// Regression: a load that rose during a transfer kept it at the lowest rate until its end.
+    #[test]
+    fn rate_recovers_if_the_lowest_rate_does_not_speed_up_commits() {
+        let rate = last_rate(Transfer { end_ms: 20_000, ..HISTORY }, slow_during_transfer);
+        assert!(rate > RATE_INITIAL >> 20, "{rate} MiB/s");
     }
 }
