@@ -199,7 +199,8 @@ impl SnapshotTransfer {
         values: &mut Values,
     ) {
         let log = (cx.raft.commit_index(), cx.raft.last_index());
-        self.pacer.observe(cx.now, log, |index| cx.engine.log_bytes_after(index.0));
+        let has_snapshot = self.senders.is_active();
+        self.pacer.observe(cx.now, log, has_snapshot, |index| cx.engine.log_bytes_after(index.0));
         if !cx.is_running() {
             self.history_waiters.answer(cx);
             return self.history.abandon(cx.engine);

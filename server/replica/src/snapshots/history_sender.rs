@@ -101,6 +101,7 @@ impl HistorySenders {
                     Step::Assembled(chunk)
                 } else {
                     self.last_read += 1;
+                    pacer.charge_history_reads(wanted.len(), cx.now);
                     values.read(cx.engine, Purpose::History(self.last_read), wanted);
                     Step::ReadingValues(self.last_read, chunk)
                 };

@@ -1,14 +1,16 @@
 //! Limits the rate of all outgoing snapshots and history, so that they do not delay commits.
 //!
-//! The signal is the longest commit latency of each interval, compared with its average while
-//! nothing was sent. The rate halves when commits get slower, and grows otherwise. It always stays
-//! above the growth of the log, or the receiver would never catch up.
+//! The signal is the mean commit latency of each interval, compared with its average without a
+//! transfer. The rate halves when commits get slower, and grows otherwise.
+//!
+//! A snapshot stays faster than the growth of the log, or the receiver would never catch up. The
+//! missing history does not grow, so any rate completes it.
 
 use raft::{LogIndex, Micros};
 
 const INTERVAL_US: u64 = 100_000;
 
-/// The lowest rate in bytes per second, before the growth of the log is added.
+/// The lowest rate in bytes per second, to which a snapshot adds the growth of the log.
 const RATE_MIN: u64 = 8 << 20;
 /// The rate at which a node that is committing entries begins to send.
 const RATE_INITIAL: u64 = 32 << 20;
@@ -17,6 +19,15 @@ const RATE_MAX: u64 = 4 << 30;
 /// The time that one chunk should take at the current rate. It is also the credit that an idle
 /// sender may accumulate.
 const CHUNK_US: u64 = 4_000;
+
+/// The cost of reading one value from disk: a block, however small the value is.
+const READ_BYTES: usize = 4 << 10;
+
+/// A transfer counts as active for this long after its last chunk, which covers its pauses.
+const ACTIVE_US: u64 = 2_000_000;
+
+/// At the lowest rate, the baseline follows the latency within about this many intervals.
+const DRIFT_INTERVALS: u64 = 128;
 
 #[derive(Debug)]
 pub(super) struct Pacer {
@@ -29,8 +40,12 @@ pub(super) struct Pacer {
     /// The entry whose commit is being timed, and when it was first seen.
     sample: Option<(LogIndex, Micros)>,
     interval: Interval,
-    /// The average of [`Interval::peak_us`] without a transfer; 0 until it is known.
+    /// The average commit latency without a transfer; 0 until it is known.
     baseline_us: u64,
+    /// Whether a snapshot is being prepared, sent or installed.
+    has_snapshot: bool,
+    /// Until when the commit latency may include the cost of a transfer.
+    active_until: Micros,
 }
 
 #[derive(Debug, Default)]
@@ -38,8 +53,9 @@ struct Interval {
     start: Micros,
     /// The last index of the log at the start.
     last: LogIndex,
-    /// The longest commit latency; 0 if nothing was committed.
-    peak_us: u64,
+    /// The number of timed commits, and the sum of their latencies.
+    commits: u64,
+    total_us: u64,
     sent_bytes: u64,
 }
 
@@ -52,6 +68,8 @@ impl Default for Pacer {
             sample: None,
             interval: Interval::default(),
             baseline_us: 0,
+            has_snapshot: false,
+            active_until: Micros(0),
         }
     }
 }
@@ -63,13 +81,19 @@ impl Pacer {
         &mut self,
         now: Micros,
         (commit, last): (LogIndex, LogIndex),
+        has_snapshot: bool,
         bytes_after: impl FnOnce(LogIndex) -> u64,
     ) {
         self.is_awaited = false;
+        self.has_snapshot = has_snapshot;
+        if has_snapshot {
+            self.active_until = Micros(now.0 + ACTIVE_US);
+        }
         if let Some((_, since)) =
             self.sample.take_if(|(index, _)| *index <= commit || *index > last)
         {
-            self.interval.peak_us = self.interval.peak_us.max(now.0 - since.0);
+            self.interval.commits += 1;
+            self.interval.total_us += now.0 - since.0;
         }
         if self.sample.is_none() && commit < last {
             self.sample = Some((last, now));
@@ -77,28 +101,43 @@ impl Pacer {
         let elapsed_us = now.0 - self.interval.start.0;
         if elapsed_us >= INTERVAL_US {
             let next = Interval { start: now, last, ..Interval::default() };
-            let Interval { last, peak_us, sent_bytes, .. } =
+            let Interval { last, commits, total_us, sent_bytes, .. } =
                 std::mem::replace(&mut self.interval, next);
             let per_second = |bytes: u64| bytes.saturating_mul(1_000_000) / elapsed_us;
-            self.adjust(peak_us, per_second(sent_bytes), per_second(bytes_after(last)));
+            let log_rate = if has_snapshot { per_second(bytes_after(last)) } else { 0 };
+            let (latency_us, is_active) = (total_us / commits.max(1), now < self.active_until);
+            self.adjust(latency_us, per_second(sent_bytes), log_rate, is_active);
         }
     }
 
-    fn adjust(&mut self, peak_us: u64, sent_rate: u64, log_rate: u64) {
-        if peak_us > 0 && self.baseline_us == 0 {
-            self.baseline_us = peak_us;
-        } else if peak_us > 0 && (sent_rate == 0 || peak_us < self.baseline_us) {
+    fn update_baseline(&mut self, latency_us: u64, is_active: bool, rate_min: u64) {
+        let baseline_us = self.baseline_us;
+        if baseline_us == 0 {
+            self.baseline_us = latency_us;
+        } else if !is_active || latency_us < baseline_us / 2 {
             // One election must not raise the baseline for seconds.
-            self.baseline_us = (7 * self.baseline_us + peak_us.min(4 * self.baseline_us)) / 8;
+            self.baseline_us = (7 * baseline_us + latency_us.min(4 * baseline_us)) / 8;
+        } else if self.rate <= rate_min {
+            // Commits that stay slow at the lowest rate have another cause, such as a higher load.
+            let excess_us = latency_us.min(4 * baseline_us).saturating_sub(baseline_us);
+            self.baseline_us += excess_us.div_ceil(DRIFT_INTERVALS);
         }
-        let rate = match (peak_us, sent_rate) {
+    }
+
+    fn adjust(&mut self, latency_us: u64, sent_rate: u64, log_rate: u64, is_active: bool) {
+        let rate_min = RATE_MIN.saturating_add(log_rate / 2 * 3);
+        if latency_us > 0 {
+            self.update_baseline(latency_us, is_active, rate_min);
+        }
+        let rate = match (latency_us, sent_rate) {
             (0, 0) => RATE_MAX,
             (0, _) => self.rate * 2,
+            (_, 0) if is_active => self.rate.min(RATE_INITIAL),
             (_, 0) => RATE_INITIAL,
-            _ if peak_us > self.baseline_us * 3 / 2 => self.rate.min(sent_rate) / 2,
+            _ if latency_us > self.baseline_us * 3 / 2 => self.rate.min(sent_rate) / 2,
             _ => self.rate + self.rate / 4,
         };
-        self.rate = rate.max(RATE_MIN.saturating_add(log_rate / 2 * 3)).min(RATE_MAX);
+        self.rate = rate.max(rate_min).min(RATE_MAX);
     }
 
     /// Whether a chunk may be started now. If not, [`Pacer::next_due`] tells when.
@@ -113,9 +152,18 @@ impl Pacer {
     }
 
     pub(super) fn sent(&mut self, bytes: usize, now: Micros) {
+        self.active_until = Micros(now.0 + ACTIVE_US);
         self.interval.sent_bytes += bytes as u64;
         let start = self.next_at.0.max(now.0.saturating_sub(CHUNK_US));
         self.next_at = Micros(start + bytes as u64 * 1_000_000 / self.rate);
+    }
+
+    /// Charges the disk reads for a page of history, whose values are scattered over the log. They
+    /// are free beside a snapshot, which shares the rate and must outrun the log.
+    pub(super) fn charge_history_reads(&mut self, values: usize, now: Micros) {
+        if !self.has_snapshot {
+            self.sent(values * READ_BYTES, now);
+        }
     }
 
     pub(super) fn next_due(&self) -> Option<Micros> {
@@ -151,7 +199,8 @@ mod tests {
                 commit_at += commit_ms(ms);
             }
             let log = (LogIndex(commit), LogIndex(commit + 1));
-            pacer.observe(now, log, |_| transfer.log_rate / 10);
+            pacer
+                .observe(now, log, transfer.is_snapshot && ms >= 1_000, |_| transfer.log_rate / 10);
             while ms >= transfer.first_chunk_ms && pacer.admits(now) {
                 pacer.sent(64 << 10, now);
                 sent += if ms + 1_000 >= transfer.end_ms { 64 << 10 } else { 0 };
@@ -181,6 +230,16 @@ mod tests {
     fn history_need_not_outrun_the_log() {
         let transfer = Transfer { log_rate: 40 << 20, ..HISTORY };
         assert_eq!(last_rate(transfer, slow_during_transfer), RATE_MIN >> 20);
+    }
+
+    /// Regression: 7 MB/s of history took 21,000 disk reads per second, and was never slowed down.
+    #[test]
+    fn disk_reads_delay_the_history_but_no_snapshot() {
+        for (has_snapshot, delay_us) in [(false, 500_000), (true, 0)] {
+            let mut pacer = Pacer { rate: RATE_MIN, has_snapshot, ..Pacer::default() };
+            pacer.charge_history_reads(1_024, Micros(0));
+            assert_eq!(pacer.next_at, Micros(delay_us));
+        }
     }
 
     /// Regression: only the slowest commit of an interval counted, so the median could rise to it.

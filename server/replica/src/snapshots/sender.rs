@@ -80,6 +80,11 @@ impl Senders {
         Some(info)
     }
 
+    /// Whether any snapshot waits for a checkpoint, is being sent, or is being installed by its peer.
+    pub(super) fn is_active(&self) -> bool {
+        !self.sending.is_empty() || !self.waiting.is_empty()
+    }
+
     /// Whether an order has waited too long for a checkpoint.
     pub(super) fn is_overdue(&self, now: Micros) -> bool {
         self.waiting.iter().any(|order| now.0 - order.since.0 >= CHECKPOINT_TIMEOUT_US)
