@@ -3,7 +3,7 @@
 //!
 //! Every run uses a new cluster, so that leftover work from one run cannot affect another.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
@@ -154,14 +154,11 @@ pub fn run(options: &TailOptions) -> Result<TailReport, Error> {
     Ok(TailReport { work: Workload { rate: None, ..*work }, peak_ops_per_s, rows, notes })
 }
 
-fn start(options: &TailOptions, event: Event) -> Result<Holdfast, Error> {
-    Holdfast::start(&options.harness, options.holdfast.as_deref(), NODES, event.flags())
-}
-
 /// Returns the peak closed-loop throughput and a description of the cluster's configuration.
 /// Measures the peak unless `--work` specifies it.
 fn find_peak(options: &TailOptions) -> Result<(u64, String), Error> {
-    let mut servers = start(options, Event::Nothing)?.servers;
+    let (program, flags) = (options.holdfast.as_deref(), Event::Nothing.flags());
+    let mut servers = Holdfast::start(&options.harness, program, NODES, flags)?.servers;
     options.harness.wait_until_idle();
     let peak = match options.work.rate {
         Some(peak) => peak,
@@ -171,22 +168,37 @@ fn find_peak(options: &TailOptions) -> Result<(u64, String), Error> {
 }
 
 fn measure(options: &TailOptions, work: Workload, event: Event) -> Result<Trial, Error> {
-    let Harness { warmup, seconds, keys, .. } = options.harness;
-    let timeline = Timeline::new(warmup, seconds);
-    let mut scenario = Scenario::new(start(options, event)?, keys)?;
-    scenario.prepare(event, timeline.lead)?;
+    let mut scenario = prepare(&options.harness, options.holdfast.as_deref(), event)?;
+    measure_on(&mut scenario, &options.harness, work, event)
+}
+
+/// Starts a cluster that is ready for `event`.
+fn prepare(harness: &Harness, program: Option<&Path>, event: Event) -> Result<Scenario, Error> {
+    let cluster = Holdfast::start(harness, program, NODES, event.flags())?;
+    let mut scenario = Scenario::new(cluster, harness.keys)?;
+    scenario.prepare(event, Timeline::new(harness.warmup, harness.seconds).lead)?;
+    Ok(scenario)
+}
+
+fn measure_on(
+    scenario: &mut Scenario,
+    harness: &Harness,
+    work: Workload,
+    event: Event,
+) -> Result<Trial, Error> {
+    let timeline = Timeline::new(harness.warmup, harness.seconds);
     scenario.open_sessions()?;
     // Wait for an idle machine, except in the run that measures key expiry. For that run, `prepare`
     // has already written the expiring keys, and their TTLs are running.
     if event != Event::Expiry {
-        options.harness.wait_until_idle();
+        harness.wait_until_idle();
     }
     let (plan, term) = (scenario.cluster.servers.plan(work), scenario.term()?);
     let (report, seen) = thread::scope(|scope| {
         let (clock, running) = (Clock::start(), scope.spawn(|| crate::load::run::run(plan)));
         let wait_until = |at: Duration| pause(at.saturating_sub(clock.elapsed()));
         let trigger = |scenario: &mut Scenario| scenario.trigger(event).map(|()| clock.elapsed());
-        let seen = timeline.observe(&mut scenario, wait_until, Scenario::checkpoints, trigger);
+        let seen = timeline.observe(&mut *scenario, wait_until, Scenario::checkpoints, trigger);
         (running.join().expect("a load does not panic"), seen)
     });
     scenario.cluster.servers.sandbox.require_alive()?;

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use self::relay::{Relay, Shape};
-use super::{Event, NODES, TailOptions};
+use super::{Event, NODES, TailReport, measure_on};
 use crate::clock::{Clock, pause};
 use crate::error::{Error, usage};
 use crate::harness::holdfast::{Holdfast, default_program};
@@ -23,7 +23,7 @@ use crate::load::data::key;
 use crate::load::plan::{OpKind, Plan};
 use crate::load::run::{runtime, write_keys};
 use crate::load::workload::{Concurrency, Workload};
-use crate::report::stats::{short, to_f64};
+use crate::report::stats::{round_to_u64, short, to_f64};
 use crate::report::table::{Table, write_notes};
 use crate::targets::etcd::storage::Storage;
 use crate::targets::{Target, library};
@@ -85,7 +85,7 @@ enum Case {
     Bytes,
     /// The duration of a snapshot on loopback, and with a round trip of 100 ms
     LongLink,
-    /// The p99 of puts at half load, with and without a snapshot, as `tail` measures it
+    /// The p99 of puts at half load, during a snapshot and on the same cluster after the catch-up
     Latency,
     /// The time that a follower of holdfast and of etcd needs after missing the writes of all keys
     Etcd,
@@ -175,20 +175,38 @@ fn long_link(options: &CatchUpOptions) -> Result<Row, Error> {
     Ok(Row { name, value: seconds(ROUND_TRIP)?, baseline_name: "loopback", baseline })
 }
 
+/// The peak and the baseline are measured after a catch-up, so that they have the same flags, history
+/// and warm-up as the run with the snapshot.
 fn latency(options: &CatchUpOptions, notes: &mut Vec<String>) -> Result<Row, Error> {
-    let shape = Concurrency { connections: 4, inflight: 256 };
-    let report = super::run(&TailOptions {
-        work: Workload { op: OpKind::Put, shape, rate: None },
-        percent: vec![50],
-        event: vec![Event::Snapshot],
-        rounds: options.rounds,
-        holdfast: options.holdfast.clone(),
-        svg: None,
-        harness: options.harness.clone(),
-    })?;
+    let (harness, shape) = (&options.harness, Concurrency { connections: 4, inflight: 256 });
+    let work = Workload { op: OpKind::Put, shape, rate: None };
+    let prepare = || super::prepare(harness, options.holdfast.as_deref(), Event::Snapshot);
+    let peak_ops_per_s = {
+        let mut scenario = prepare()?;
+        scenario.trigger(Event::Snapshot)?;
+        scenario.finish_catch_up()?;
+        round_to_u64(scenario.cluster.servers.measure(work)?.ops_per_s).max(1)
+    };
+    let half = Workload { rate: Some(peak_ops_per_s.div_ceil(2)), ..work };
+    let (mut with, mut without) = (Vec::new(), Vec::new());
+    for round in 0..usize::from(options.rounds) {
+        let mut scenario = prepare()?;
+        for (event, trials) in [(Event::Snapshot, &mut with), (Event::Nothing, &mut without)] {
+            if event == Event::Nothing {
+                scenario.finish_catch_up()?;
+            }
+            let trial = measure_on(&mut scenario, harness, half, event)?;
+            trial.sample.announce(round, &format!("{half}, {event}"));
+            trials.push(trial);
+        }
+    }
+    let rows = vec![
+        super::Row::new(50, Event::Nothing, &without, &without),
+        super::Row::new(50, Event::Snapshot, &with, &without),
+    ];
+    let [baseline, value] = [0, 1].map(|row| rows[row].median.p99_us.unwrap_or(f64::NAN) / 1e3);
+    let report = TailReport { work, peak_ops_per_s, rows, notes: vec![harness.method()] };
     notes.push(report.to_string());
-    let [baseline, value] =
-        [0, 1].map(|row| report.rows[row].median.p99_us.unwrap_or(f64::NAN) / 1e3);
     let name = "put p99 in ms at half load during a snapshot";
     Ok(Row { name, value, baseline_name: "no snapshot", baseline })
 }

@@ -37,6 +37,8 @@ const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
 /// measured, and grow the revision history before a compaction is measured.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
+/// Number of bursts that warm up restarted nodes.
+const WARM_UP_BURSTS: u64 = 4;
 
 /// Number of idle sessions that must outlast the load and the event.
 const SESSIONS: usize = 8;
@@ -193,6 +195,34 @@ impl Scenario {
         self.sessions.iter().filter(|session| session.is_lost()).count()
     }
 
+    /// Waits until the follower that has installed a snapshot has also fetched the history and has
+    /// stored it in a checkpoint.
+    pub(super) fn finish_catch_up(&mut self) -> Result<(), Error> {
+        // The node starts to fetch the history during this burst. Later bursts compact the history,
+        // which is faster than fetching all of it.
+        self.burst()?;
+        for _ in 0..BURSTS_MAX {
+            let log = self.cluster.servers.sandbox.log(self.lagging_follower);
+            // The node starts a requested checkpoint during this burst.
+            self.burst()?;
+            if !is_pending(&log, "fetching the history", "has the whole history") {
+                return self.wait_for_follower_checkpoint();
+            }
+        }
+        Err(Error::Stuck {
+            what: "fetching the history",
+            seconds: Duration::from_nanos(BURSTS_MAX * BURST_NS).as_secs(),
+            problem: "the follower still lacks history".to_owned(),
+        })
+    }
+
+    fn wait_for_follower_checkpoint(&mut self) -> Result<(), Error> {
+        self.cluster.servers.sandbox.wait_for("a checkpoint to end", |sandbox| {
+            let log = sandbox.log(self.lagging_follower);
+            Ok((!is_pending(&log, "checkpoint started", "checkpoint durable")).then_some(()))
+        })
+    }
+
     fn burst(&mut self) -> Result<(), Error> {
         let shape = Concurrency { connections: 4, inflight: 512 };
         Sample::of(self.cluster.servers.put_for(shape, BURST_NS)).map(drop)
@@ -209,7 +239,9 @@ impl Scenario {
         // measures only the snapshot transfer.
         others.iter().try_for_each(|node| self.cluster.restart(*node, &QUIET_FLAGS))?;
         self.leader = self.cluster.servers.leader()?;
-        Ok(())
+        // A restarted node first replays its log and allocates its memory. An open loop would carry
+        // that backlog into the measurement.
+        (0..WARM_UP_BURSTS).try_for_each(|_| self.burst())
     }
 
     fn put_until_checkpoint(&mut self, node: usize, count: u64) -> Result<(), Error> {
@@ -284,4 +316,9 @@ impl Scenario {
         self.leader = self.cluster.servers.leader_other_than(Some(self.leader))?;
         Ok(())
     }
+}
+
+/// Whether the last `start` message in a node's log has no `end` message after it.
+fn is_pending(log: &str, start: &str, end: &str) -> bool {
+    log.rfind(start) > log.rfind(end)
 }
