@@ -54,7 +54,7 @@ fn is_caught(catch: &Catch) -> bool {
 }
 
 /// The mutants of this run. Testing all takes an hour, so `HOLDFAST_MUTANT_PART=2/12` selects the
-/// second of twelve parts.
+/// second of twelve parts, and `HOLDFAST_MUTANT_NAMES=A,B` selects mutants by name.
 fn selected() -> Vec<&'static Catch> {
     let text = std::env::var("HOLDFAST_MUTANT_PART").unwrap_or_else(|_| "1/1".to_owned());
     let (part, parts): (usize, usize) = (text.split_once('/'))
@@ -62,6 +62,13 @@ fn selected() -> Vec<&'static Catch> {
         .filter(|(part, parts)| (1..=*parts).contains(part))
         .unwrap_or_else(|| panic!("HOLDFAST_MUTANT_PART must look like 2/12, but is {text}"));
     let mut catches: Vec<&Catch> = ALL.iter().collect();
+    if let Ok(names) = std::env::var("HOLDFAST_MUTANT_NAMES") {
+        let find = |name: &str| {
+            let found = ALL.iter().find(|catch| catch.mutant == name);
+            found.unwrap_or_else(|| panic!("the list has no mutant {name}"))
+        };
+        catches = names.split(',').map(find).collect();
+    }
     // The parts get equal work, and the threads take the longest searches first.
     catches.sort_by_key(|catch| catch.seeds);
     catches.into_iter().skip(part - 1).step_by(parts).collect()

@@ -128,9 +128,18 @@ fn run(test: &str, mutant: Mutant) -> Output {
 
 /// Enables each deliberate bug (mutant) in turn, and checks that the test assigned to it fails.
 /// Those tests are in this binary, so the same run shows that they pass without the bug.
+/// `HOLDFAST_MUTANT_NAMES=A,B` selects mutants by name.
 #[test]
 fn all_mutants_are_caught() {
-    for mutant in Mutant::ALL {
+    let find = |name: &str| {
+        let found = Mutant::ALL.into_iter().find(|mutant| format!("{mutant:?}") == name);
+        found.unwrap_or_else(|| panic!("the engine has no mutant {name}"))
+    };
+    let selected: Vec<Mutant> = match std::env::var("HOLDFAST_MUTANT_NAMES") {
+        Ok(names) => names.split(',').map(find).collect(),
+        Err(_) => Mutant::ALL.to_vec(),
+    };
+    for mutant in selected {
         let Some(test) = catching_test(mutant) else { continue };
         let Output { stdout, .. } = run(test, mutant);
         let output = String::from_utf8_lossy(&stdout);
