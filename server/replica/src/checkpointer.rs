@@ -130,6 +130,12 @@ impl Checkpointer {
         self.is_requested = true;
     }
 
+    /// Lifts the rate limit of the running checkpoint, or requests a checkpoint if none is running.
+    pub(crate) fn expedite(&mut self) {
+        self.is_requested |= self.is_idle();
+        self.limiter = None;
+    }
+
     /// Whether no checkpoint is being written.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Idle)
@@ -421,6 +427,20 @@ mod tests {
         );
         assert!(matches!(checkpointer.phase, Phase::Viewing(..)));
         assert!(checkpointer.delays_shutdown(&node.cx(), ready));
+    }
+
+    /// Regression: a follower that reconnected during the checkpoint for its snapshot caused a
+    /// second, unthrottled checkpoint.
+    #[test]
+    fn expediting_a_running_checkpoint_requests_no_other() {
+        let ((mut node, ready), mut checkpointer) =
+            (with_applied_entry(), Checkpointer::new(1 << 30));
+        checkpointer.expedite();
+        let streamed = checkpointer.step(&mut node.cx(), ready, &mut Counters::default());
+        assert!(streamed == Streamed::Valid && !checkpointer.is_idle());
+        checkpointer.expedite();
+        checkpointer.done();
+        assert!(!checkpointer.should_start(&node.cx(), ready));
     }
 
     /// Returns a leader with one key, and a checkpointer that has begun to stream it.

@@ -130,7 +130,8 @@ impl SnapshotTransfer {
                 };
                 let order = Order { send: id, peer, link, index_min, since: cx.now };
                 if !self.offer(cx, order) {
-                    checkpointer.request();
+                    // If the running checkpoint is too old, its completion requests another.
+                    checkpointer.expedite();
                 }
             }
             SnapshotOrder::StopSending { id } => {
