@@ -21,7 +21,7 @@ use raft::{LogIndex, Micros, NodeId, Term};
 
 use self::round_robin::{Flow, NEW_QUANTUM, Served};
 pub(crate) use self::window::Placed;
-use self::window::Window;
+use self::window::{Room, Window};
 use crate::context::Requester;
 use crate::input::{ClientId, Proposal};
 use crate::peer_message::{Forward, SpaceNeed};
@@ -266,14 +266,25 @@ impl Scheduler {
     /// Decides whether commands may leave in the next turn. None do if `is_blocked`. The window
     /// applies only while flows compete, or send commands with a weight.
     pub(crate) fn plan_turn(&mut self, now: Micros, unapplied_bytes: usize, is_blocked: bool) {
-        let has_room = now >= self.competing_until || self.window.admits(now, unapplied_bytes);
-        if is_blocked {
-            (self.allowance, self.light_allowance) = (0, 0);
-        } else if has_room {
-            (self.allowance, self.light_allowance) = (self.turn_bytes, self.turn_bytes / LIGHT_SHARE);
+        let room = if is_blocked {
+            Room::None
+        } else if now < self.competing_until {
+            self.window.room(now, unapplied_bytes)
         } else {
-            self.allowance = 0;
+            Room::Any
+        };
+        if room == Room::Any || unapplied_bytes == 0 {
+            self.light_allowance = self.turn_bytes / LIGHT_SHARE;
         }
+        self.allowance = if room == Room::Any { self.turn_bytes } else { 0 };
+        if room == Room::None {
+            self.light_allowance = 0;
+        }
+    }
+
+    /// When queued commands may leave even if nothing else happens.
+    pub(crate) fn next_due(&self) -> Option<Micros> {
+        self.window.next_due()
     }
 }
 
@@ -341,7 +352,10 @@ mod tests {
         assert!(!scheduler.has_work());
         assert_eq!(turn(&mut scheduler), [(1, 2), (1, 3)]);
         scheduler.plan_turn(Micros(0), 0, false);
-        assert!(!scheduler.passes(Micros(0), sender, 1, || 0), "a command must not pass a queued one");
+        assert!(
+            !scheduler.passes(Micros(0), sender, 1, || 0),
+            "a command must not pass a queued one"
+        );
         assert_eq!(turn(&mut scheduler), [(1, 4)]);
     }
 
@@ -353,16 +367,23 @@ mod tests {
             scheduler.passes(Micros(0), Sender::Client(ClientId(client)), bytes, || weight)
         };
         scheduler.plan_turn(Micros(0), 0, false);
-        assert!(passes(&mut scheduler, 1, TURN_BYTES, 0) && !passes(&mut scheduler, 2, TURN_BYTES, 0));
+        assert!(
+            passes(&mut scheduler, 1, TURN_BYTES, 0) && !passes(&mut scheduler, 2, TURN_BYTES, 0)
+        );
         scheduler.push_local(put(2, 0, 0, TURN_BYTES)).unwrap();
-        let mut light_commands = |is_blocked| {
-            scheduler.plan_turn(Micros(0), usize::MAX, is_blocked);
+        // A probe, so that the full window starts no drain.
+        scheduler.place(Placed { index: LogIndex(1), bytes: 1, since: Micros(0) });
+        let leadership = (Term(0), None);
+        scheduler
+            .observe(Micros(0), Progress { leadership, applied: LogIndex(1), unplaced_bytes: 0 });
+        let mut light_commands = || {
+            scheduler.plan_turn(Micros(0), usize::MAX, false);
             assert!(!scheduler.has_work());
             assert!(!passes(&mut scheduler, 2, 1, 0), "a command must not pass a queued one");
             assert!(!passes(&mut scheduler, 3, 1, LIGHT_COST_MAX));
             (3..1_000).filter(|client| passes(&mut scheduler, *client, 256, 0)).count()
         };
-        assert_eq!([false, false].map(&mut light_commands), [32, 0]);
+        assert_eq!([light_commands(), light_commands()], [32, 0]);
         scheduler.plan_turn(Micros(0), 0, true);
         assert!(!passes(&mut scheduler, 3, 1, 0), "a blocked scheduler passes nothing");
     }

@@ -96,6 +96,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         let timers = [
             self.engine.next_due_us().map(Micros),
+            self.scheduler.next_due(),
             self.compactor.next_due(),
             self.snapshots.next_due(),
             self.key_expiry.next_due(),

@@ -9,10 +9,11 @@
 //! | A round's throughput exceeds the estimate | The estimate takes that value |
 //! | A loaded round's latency exceeds the target | The estimate moves halfway to the throughput |
 //! | An entry is faster than the base latency | The base latency takes that value |
-//! | Two successive entries into an empty pipeline are slower | The base latency rises |
+//! | Two successive probes, which enter an empty pipeline, are slower | The base latency rises |
 //! | The window is full, and the base latency is old or far exceeded | The pipeline drains once |
 //!
-//! Without the drain, a slower disk could not be told from a longer queue.
+//! Without the drain, a slower disk could not be told from a longer queue. A probe may also be slow
+//! because the followers still apply earlier entries, so the next one waits for them to settle.
 
 use std::collections::VecDeque;
 
@@ -38,6 +39,26 @@ const PROBE_INTERVAL_US_MIN: u64 = 1_000_000;
 const PROBE_INTERVAL_TARGETS: u64 = 20;
 /// An entry that takes this many target latencies makes the next drain due at once.
 const SUSPECT_TARGETS: u64 = 4;
+/// The longest time for which a probe waits after the pipeline has emptied.
+const SETTLE_US_MAX: u64 = 80_000;
+
+/// Which commands may follow the unapplied ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Room {
+    Any,
+    Light,
+    None,
+}
+
+/// The phase of a drain.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Drain {
+    Emptying,
+    /// The pipeline was empty at this time. Since then, only light commands have entered it.
+    Settling(Micros),
+    /// The next entry is the probe.
+    Complete,
+}
 
 /// Commands of this node that have a position in the log.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +72,7 @@ pub(crate) struct Placed {
 /// The limit on unapplied bytes, and the measurements behind it.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// The unapplied entries, each with whether it entered an empty pipeline.
+    /// The unapplied entries, each with whether it is a probe.
     entries: VecDeque<(Placed, bool)>,
     placed_bytes: usize,
     /// The bytes of all commands that have ever been placed.
@@ -60,14 +81,14 @@ pub(super) struct Window {
     turn_weight: usize,
     /// The weights of earlier turns, each with the `placed_total` at which its commands are placed.
     unplaced_weights: VecDeque<(u64, usize)>,
-    /// The lowest latency since each of the last two entries into an empty pipeline.
+    /// The lowest latency since each of the last two probes.
     base_us: [u64; 2],
     bytes_per_second: u64,
     round: Round,
-    /// Whether the pipeline has been empty since the last entry was placed.
-    was_empty: bool,
+    /// When the pipeline became empty, if no entry has been placed since.
+    emptied_at: Option<Micros>,
     probe_at: Micros,
-    is_draining: bool,
+    drain: Option<Drain>,
     bytes_max: usize,
 }
 
@@ -93,9 +114,9 @@ impl Window {
             base_us: [0; 2],
             bytes_per_second: BYTES_PER_SECOND_INITIAL,
             round: Round::default(),
-            was_empty: true,
+            emptied_at: Some(Micros(0)),
             probe_at: Micros(0),
-            is_draining: false,
+            drain: None,
             bytes_max: BYTES_MAX,
         }
     }
@@ -120,8 +141,10 @@ impl Window {
             last.bytes += placed.bytes;
             return;
         }
-        let is_probe = std::mem::take(&mut self.was_empty);
-        if is_probe && self.is_round_over(placed.since) {
+        let emptied_at = self.emptied_at.take();
+        let is_probe = self.drain.take_if(|drain| *drain == Drain::Complete).is_some()
+            || emptied_at.is_some_and(|at| placed.since >= self.settled_at(at));
+        if emptied_at.is_some() && self.is_round_over(placed.since) {
             // Idle time must not count against the throughput.
             self.round = Round { began: placed.since, ..Round::default() };
         }
@@ -157,16 +180,41 @@ impl Window {
         }
         let unapplied_bytes = self.placed_bytes + unplaced_bytes;
         if unapplied_bytes == 0 {
-            (self.was_empty, self.is_draining) = (true, false);
+            self.emptied_at.get_or_insert(now);
+            if self.drain == Some(Drain::Emptying) {
+                self.drain = Some(Drain::Settling(now));
+            }
+        }
+        if self.next_due().is_some_and(|due| now >= due) {
+            self.drain = Some(Drain::Complete);
         }
         unapplied_bytes
     }
 
-    /// Returns whether more commands may follow the unapplied ones. Starts a drain if one is due.
-    pub(super) fn admits(&mut self, now: Micros, unapplied_bytes: usize) -> bool {
+    /// Returns which commands may follow the unapplied ones. Starts a drain if one is due.
+    pub(super) fn room(&mut self, now: Micros, unapplied_bytes: usize) -> Room {
         let is_full = unapplied_bytes >= self.bytes();
-        self.is_draining |= is_full && now >= self.probe_at;
-        !is_full && !self.is_draining
+        if is_full && now >= self.probe_at {
+            self.drain = Some(Drain::Emptying);
+        }
+        match self.drain {
+            Some(Drain::Emptying) => Room::None,
+            Some(Drain::Settling(_)) => Room::Light,
+            None | Some(Drain::Complete) if is_full => Room::Light,
+            None | Some(Drain::Complete) => Room::Any,
+        }
+    }
+
+    /// When the window opens without any further progress of the log.
+    pub(super) fn next_due(&self) -> Option<Micros> {
+        let Some(Drain::Settling(emptied_at)) = self.drain else { return None };
+        Some(self.settled_at(emptied_at))
+    }
+
+    /// From when an entry is a probe. The wait covers the delay that the last probe may have had.
+    fn settled_at(&self, emptied_at: Micros) -> Micros {
+        let [previous, current] = self.base_us;
+        Micros(emptied_at.0 + (2 * current.saturating_sub(previous)).min(SETTLE_US_MAX))
     }
 
     /// Adds the weights of placed commands to the newest entry, and returns the other weights.
@@ -242,10 +290,17 @@ mod tests {
         flush_bytes: usize,
         bytes_per_ms: u64,
         delay_us: u64,
+        /// How long the followers apply a committed entry. They start no flush meanwhile.
+        apply_us: u64,
     }
 
-    const FAST: Device =
-        Device { flush_us: 500, flush_bytes: 1 << 20, bytes_per_ms: 400_000, delay_us: 250 };
+    const FAST: Device = Device {
+        flush_us: 500,
+        flush_bytes: 1 << 20,
+        bytes_per_ms: 400_000,
+        delay_us: 250,
+        apply_us: 0,
+    };
     const SLOW_DISK: Device = Device { flush_us: 300_000, flush_bytes: 4 << 20, ..FAST };
 
     /// A writer that always has another entry of `entry_bytes`.
@@ -256,6 +311,7 @@ mod tests {
         last: u64,
         flushed: u64,
         flush_ends_us: u64,
+        busy_until_us: u64,
         /// When each flush commits, and its last entry.
         commits: VecDeque<(u64, u64)>,
         applied: u64,
@@ -264,8 +320,18 @@ mod tests {
     impl Pipeline {
         fn new(entry_bytes: usize) -> Pipeline {
             let (window, commits) = (Window::new(), VecDeque::new());
-            let (now_us, last, flushed, flush_ends_us, applied) = Default::default();
-            Pipeline { window, entry_bytes, now_us, last, flushed, flush_ends_us, commits, applied }
+            let (now_us, last, flushed, flush_ends_us, busy_until_us, applied) = Default::default();
+            Pipeline {
+                window,
+                entry_bytes,
+                now_us,
+                last,
+                flushed,
+                flush_ends_us,
+                busy_until_us,
+                commits,
+                applied,
+            }
         }
 
         /// Runs for `seconds`, and returns the applied entries and the mean of the unapplied ones.
@@ -275,15 +341,19 @@ mod tests {
                 self.now_us += STEP_US;
                 let now = Micros(self.now_us);
                 if self.commits.front().is_some_and(|(at_us, _)| *at_us <= now.0) {
-                    self.applied = self.commits.pop_front().unwrap().1;
+                    let committed = self.commits.pop_front().unwrap().1;
+                    let apply_us = (committed - self.applied) * device.apply_us;
+                    self.busy_until_us = self.busy_until_us.max(now.0) + apply_us;
+                    self.applied = committed;
                 }
                 let bytes = self.window.advance(now, LogIndex(self.applied), 0);
-                if if is_bounded { self.window.admits(now, bytes) } else { bytes < 64 << 20 } {
+                let has_room = self.window.room(now, bytes) == Room::Any;
+                if if is_bounded { has_room } else { bytes < 64 << 20 } {
                     self.last += 1;
                     let (index, bytes) = (LogIndex(self.last), self.entry_bytes);
                     self.window.place(Placed { index, bytes, since: now });
                 }
-                if now.0 >= self.flush_ends_us && self.flushed < self.last {
+                if now.0 >= self.flush_ends_us.max(self.busy_until_us) && self.flushed < self.last {
                     let fitting = (device.flush_bytes / self.entry_bytes).max(1) as u64;
                     let entries = fitting.min(self.last - self.flushed);
                     let transfer_us =
@@ -319,6 +389,18 @@ mod tests {
                 assert!(100 * applied >= 95 * unbounded, "{case}");
                 assert!(latency_ms <= latency_ms_max, "{case}, {latency_ms} ms");
             }
+        }
+    }
+
+    /// Regression: probes waited for the followers' apply, so the window held several such entries.
+    #[test]
+    fn followers_that_apply_slowly_do_not_raise_the_base_latency() {
+        let (mut pipeline, device) = (Pipeline::new(1 << 20), Device { apply_us: 30_000, ..FAST });
+        pipeline.run(device, 4, true);
+        for _ in 0..10 {
+            let (applied, _) = pipeline.run(device, 1, true);
+            assert!(applied >= 26, "{applied} of 30 entries");
+            assert_eq!(pipeline.window.target_us(), TARGET_US_MIN);
         }
     }
 
