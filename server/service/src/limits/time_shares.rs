@@ -1,8 +1,9 @@
 //! Shares the time of the client threads among hosts, and among the connections of a host.
 //!
 //! The runtime runs its tasks in turn, so a small request would wait for one turn of every busy
-//! connection. A connection that has run for a quantum therefore passes a queue before it runs
-//! again. The queue releases one connection per core each time that the other tasks have run.
+//! connection. A connection therefore passes a queue before a turn that may exceed its quantum,
+//! judging by its longest recent turn. The queue releases one connection per core each time that the
+//! other tasks have run.
 //!
 //! The queue is ordered by virtual time. A connection's virtual time advances by the time that it
 //! has run, multiplied by the number of waiting connections of its host. The queue's own virtual
@@ -24,6 +25,8 @@ use tokio::time::Instant;
 
 /// How long a connection runs between two passes through the queue. A pass takes a few microseconds.
 const QUANTUM: Duration = Duration::from_micros(250);
+/// The expected length of a new connection's turn. Its first turns therefore pass the queue.
+const FIRST_TURN: Duration = Duration::from_millis(2);
 /// How much unused time a connection saves, so that an occasional large value does not wait.
 const CREDIT_US_MAX: u64 = 10_000;
 
@@ -73,21 +76,24 @@ impl TimeShares {
 impl Share {
     /// Runs a connection's `task` within its share.
     pub(crate) async fn run<F: Future>(mut self, mut task: Pin<&mut F>) -> F::Output {
+        let mut expected = FIRST_TURN;
         loop {
-            let mut used = Duration::ZERO;
+            let mut used = None;
             // A task that has used its quantum joins the queue only once it has work again.
             let quantum = poll_fn(|cx| {
-                if used >= QUANTUM {
+                if used.is_some_and(|used| used + expected >= QUANTUM) {
                     return Poll::Ready(None);
                 }
                 let began = Instant::now();
                 let poll = task.as_mut().poll(cx);
-                used += began.elapsed();
+                let turn = began.elapsed();
+                *used.get_or_insert(Duration::ZERO) += turn;
+                expected = turn.max(expected * 3 / 4);
                 poll.map(Some)
             });
             match quantum.await {
                 Some(output) => return output,
-                None => self.pass(used).await,
+                None => self.pass(used.unwrap_or_default()).await,
             }
         }
     }
@@ -247,15 +253,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn task_that_has_used_its_quantum_waits_for_a_permit() {
+    async fn new_task_waits_for_a_permit_after_its_first_turn() {
         let shares = TimeShares::with_permits(1);
         let permit = shares.share(OTHER).join(0).unwrap();
         let share = shares.share(CROWDED);
         let busy = tokio::spawn(async move {
             let task = pin!(async {
-                let began = Instant::now();
-                while began.elapsed() < QUANTUM {}
-                yield_now().await;
+                for _ in 0..100 {
+                    yield_now().await;
+                }
             });
             share.run(task).await;
         });
