@@ -5,11 +5,10 @@
 //! judging by its longest recent turn. The queue releases one connection per core each time that the
 //! other tasks have run.
 //!
-//! The queue is ordered by virtual time. A connection's virtual time advances by the time that it
-//! has run, multiplied by the number of waiting connections of its host. The queue's own virtual
-//! time is that of the latest connection that it has released.
+//! The queue has two levels, hosts and their connections. Each has a virtual time, which advances
+//! by the time that it runs, and the earliest goes next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -27,8 +26,11 @@ use tokio::time::Instant;
 const QUANTUM: Duration = Duration::from_micros(250);
 /// The expected length of a new connection's turn. Its first turns therefore pass the queue.
 const FIRST_TURN: Duration = Duration::from_millis(2);
-/// How much unused time a connection saves, so that an occasional large value does not wait.
-const CREDIT_US_MAX: u64 = 10_000;
+/// The most that one turn counts. A longer turn has usually waited for a lock or for a core.
+const TURN_MAX: Duration = Duration::from_millis(5);
+/// How much unused time a host or a connection saves, so that an occasional large value does not
+/// wait.
+const CREDIT: Duration = Duration::from_millis(20);
 
 /// The queue of a node's busy connections.
 #[derive(Debug)]
@@ -38,19 +40,41 @@ pub(crate) struct TimeShares(Mutex<Queue>);
 struct Queue {
     /// The number of permits that no connection holds. It is 0 while any connection waits.
     free: usize,
-    virtual_us: u64,
-    /// The waiting connections, by virtual time and order of arrival.
-    waiting: BTreeMap<(u64, u64), (IpAddr, oneshot::Sender<Permit>)>,
+    /// The latest virtual time at which a host was served.
+    served: Duration,
+    /// The hosts that have a connection.
+    hosts: BTreeMap<IpAddr, Host>,
+    /// The hosts that have a waiting connection, by virtual time.
+    waiting: BTreeSet<(Duration, IpAddr)>,
     arrivals: u64,
-    waiting_by_host: BTreeMap<IpAddr, u64>,
 }
 
-/// One connection's position in the virtual time.
+#[derive(Debug, Default)]
+struct Host {
+    connections: usize,
+    time: Duration,
+    /// The latest virtual time at which one of its connections was served.
+    served: Duration,
+    /// The waiting connections, by the expected end of their turn and then by arrival.
+    waiting: BTreeMap<(Duration, u64), Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    time: Duration,
+    /// How long the connection has run since its last pass.
+    used: Duration,
+    sender: oneshot::Sender<Permit>,
+}
+
+/// One connection's share of the client threads.
 #[derive(Debug)]
 pub(crate) struct Share {
     shares: Arc<TimeShares>,
     host: IpAddr,
-    virtual_us: u64,
+    time: Duration,
+    /// The longest recent turn.
+    expected: Duration,
 }
 
 /// Passes to the next waiting connection when it is dropped.
@@ -69,26 +93,28 @@ impl TimeShares {
 
     /// Returns the share of a new connection, which has no saved time.
     pub(crate) fn share(self: &Arc<Self>, host: IpAddr) -> Share {
-        Share { shares: Arc::clone(self), host, virtual_us: self.0.lock().virtual_us }
+        let mut queue = self.0.lock();
+        let entry = queue.hosts.entry(host).or_default();
+        entry.connections += 1;
+        Share { shares: Arc::clone(self), host, time: entry.served, expected: FIRST_TURN }
     }
 }
 
 impl Share {
     /// Runs a connection's `task` within its share.
     pub(crate) async fn run<F: Future>(mut self, mut task: Pin<&mut F>) -> F::Output {
-        let mut expected = FIRST_TURN;
         loop {
             let mut used = None;
             // A task that has used its quantum joins the queue only once it has work again.
             let quantum = poll_fn(|cx| {
-                if used.is_some_and(|used| used + expected >= QUANTUM) {
+                if used.is_some_and(|used| used + self.expected >= QUANTUM) {
                     return Poll::Ready(None);
                 }
                 let began = Instant::now();
                 let poll = task.as_mut().poll(cx);
-                let turn = began.elapsed();
+                let turn = began.elapsed().min(TURN_MAX);
                 *used.get_or_insert(Duration::ZERO) += turn;
-                expected = turn.max(expected * 3 / 4);
+                self.expected = turn.max(self.expected * 3 / 4);
                 poll.map(Some)
             });
             match quantum.await {
@@ -100,48 +126,61 @@ impl Share {
 
     /// Charges the time that the connection has `used`, and waits for its next turn.
     async fn pass(&mut self, used: Duration) {
-        let used_us = u64::try_from(used.as_micros()).unwrap_or(u64::MAX);
-        let _permit = match self.join(used_us) {
-            Ok(permit) => permit,
-            Err(waiting) => waiting.await.expect("the queue keeps a sender until it sends"),
-        };
+        let _permit = self.join(used).await.expect("a waiter stays queued until it is served");
         yield_now().await;
     }
 
-    fn join(&mut self, used_us: u64) -> Result<Permit, oneshot::Receiver<Permit>> {
-        let mut queue = self.shares.0.lock();
-        let connections = queue.waiting_by_host.get(&self.host).map_or(1, |others| others + 1);
-        let earliest = queue.virtual_us.saturating_sub(CREDIT_US_MAX * connections);
-        self.virtual_us =
-            self.virtual_us.max(earliest).saturating_add(used_us.saturating_mul(connections));
+    fn join(&mut self, used: Duration) -> oneshot::Receiver<Permit> {
+        let (sender, receiver) = oneshot::channel();
+        let mut guard = self.shares.0.lock();
+        let queue = &mut *guard;
+        let host = queue.hosts.get_mut(&self.host).expect("the host has this connection");
+        if host.waiting.is_empty() {
+            host.time = host.time.max(queue.served.saturating_sub(CREDIT));
+            queue.waiting.insert((host.time, self.host));
+        }
+        self.time = self.time.max(host.served.saturating_sub(CREDIT)) + used;
+        queue.arrivals += 1;
+        let waiter = Waiter { time: self.time, used, sender };
+        host.waiting.insert((self.time + self.expected, queue.arrivals), waiter);
         if queue.free > 0 {
             queue.free -= 1;
-            queue.virtual_us = queue.virtual_us.max(self.virtual_us);
-            return Ok(Permit(Some(Arc::clone(&self.shares))));
+            drop(guard);
+            drop(Permit(Some(Arc::clone(&self.shares))));
         }
-        let (sender, receiver) = oneshot::channel();
-        let key = (self.virtual_us, queue.arrivals);
-        queue.arrivals += 1;
-        queue.waiting.insert(key, (self.host, sender));
-        queue.waiting_by_host.insert(self.host, connections);
-        Err(receiver)
+        receiver
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut queue = self.shares.0.lock();
+        let host = queue.hosts.get_mut(&self.host).expect("the host has this connection");
+        host.connections -= 1;
+        if host.connections == 0 {
+            let time = host.time;
+            queue.waiting.remove(&(time, self.host));
+            queue.hosts.remove(&self.host);
+        }
     }
 }
 
 impl Queue {
     /// Removes the connection that is next in order. If none waits, one more permit is free.
     fn release(&mut self) -> Option<oneshot::Sender<Permit>> {
-        let Some(((virtual_us, _), (host, sender))) = self.waiting.pop_first() else {
+        let Some((time, address)) = self.waiting.pop_first() else {
             self.free += 1;
             return None;
         };
-        self.virtual_us = self.virtual_us.max(virtual_us);
-        let connections = self.waiting_by_host.get_mut(&host).expect("a waiter is counted");
-        *connections -= 1;
-        if *connections == 0 {
-            self.waiting_by_host.remove(&host);
+        let host = self.hosts.get_mut(&address).expect("a waiting host has a connection");
+        let (_, waiter) = host.waiting.pop_first().expect("a waiting host has a waiter");
+        self.served = self.served.max(time);
+        host.served = host.served.max(waiter.time);
+        host.time += waiter.used;
+        if !host.waiting.is_empty() {
+            self.waiting.insert((host.time, address));
         }
-        Some(sender)
+        Some(waiter.sender)
     }
 }
 
@@ -220,7 +259,6 @@ mod tests {
     #[tokio::test]
     async fn host_with_one_connection_gets_as_much_time_as_a_host_with_many() {
         let crowd = Crowd::start();
-        crowd.run_rounds(5).await;
         let mut share = crowd.shares.share(OTHER);
         let turns = crowd.turns_during(async {
             for _ in 0..500 {
@@ -237,7 +275,8 @@ mod tests {
     async fn occasional_large_value_overtakes_the_busy_connections_of_its_host() {
         let crowd = Crowd::start();
         let mut share = crowd.shares.share(CROWDED);
-        crowd.run_rounds(20).await;
+        crowd.run_rounds(100).await;
+        share.expected = Duration::ZERO;
         for _ in 0..8 {
             assert!(crowd.turns_during(share.pass(QUANTUM)).await <= 2);
         }
@@ -249,13 +288,13 @@ mod tests {
         crowd.run_rounds(1).await;
         crowd.tasks.shutdown().await;
         let queue = crowd.shares.0.lock();
-        assert_eq!((queue.free, queue.waiting.len(), queue.waiting_by_host.len()), (1, 0, 0));
+        assert_eq!((queue.free, queue.waiting.len(), queue.hosts.len()), (1, 0, 0));
     }
 
     #[tokio::test]
     async fn new_task_waits_for_a_permit_after_its_first_turn() {
         let shares = TimeShares::with_permits(1);
-        let permit = shares.share(OTHER).join(0).unwrap();
+        let permit = shares.share(OTHER).join(QUANTUM).await.unwrap();
         let share = shares.share(CROWDED);
         let busy = tokio::spawn(async move {
             let task = pin!(async {
