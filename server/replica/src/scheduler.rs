@@ -21,7 +21,7 @@ use raft::{LogIndex, Micros, NodeId, Term};
 
 use self::round_robin::{Flow, NEW_QUANTUM, Served};
 pub(crate) use self::window::Placed;
-use self::window::{Room, Window};
+use self::window::{LIGHT_BYTES_MAX, Window};
 use crate::context::Requester;
 use crate::input::{ClientId, Proposal};
 use crate::peer_message::{Forward, SpaceNeed};
@@ -37,8 +37,6 @@ const TURN_BYTES: usize = 256 << 10;
 const COMMAND_COST: usize = 256;
 /// The highest cost and weight of a light command.
 const LIGHT_COST_MAX: usize = 2 << 10;
-/// Light commands may exceed a turn and the window by this fraction of a turn.
-const LIGHT_SHARE: usize = 16;
 /// Flows count as competing for this long after commands of two of them have followed each other.
 const COMPETITION_US: u64 = 60_000_000;
 /// The key of this node among the flows of its peers. No node has this ID.
@@ -266,19 +264,12 @@ impl Scheduler {
     /// Decides whether commands may leave in the next turn. None do if `is_blocked`. The window
     /// applies only while flows compete, or send commands with a weight.
     pub(crate) fn plan_turn(&mut self, now: Micros, unapplied_bytes: usize, is_blocked: bool) {
-        let room = if is_blocked {
-            Room::None
-        } else if now < self.competing_until {
-            self.window.room(now, unapplied_bytes)
-        } else {
-            Room::Any
-        };
-        if room == Room::Any || unapplied_bytes == 0 {
-            self.light_allowance = self.turn_bytes / LIGHT_SHARE;
-        }
-        self.allowance = if room == Room::Any { self.turn_bytes } else { 0 };
-        if room == Room::None {
+        let has_room = now >= self.competing_until || self.window.admits(now, unapplied_bytes);
+        self.allowance = if has_room && !is_blocked { self.turn_bytes } else { 0 };
+        if is_blocked {
             self.light_allowance = 0;
+        } else if has_room || unapplied_bytes == 0 {
+            self.light_allowance = LIGHT_BYTES_MAX.min(self.turn_bytes);
         }
     }
 
@@ -371,11 +362,6 @@ mod tests {
             passes(&mut scheduler, 1, TURN_BYTES, 0) && !passes(&mut scheduler, 2, TURN_BYTES, 0)
         );
         scheduler.push_local(put(2, 0, 0, TURN_BYTES)).unwrap();
-        // A probe, so that the full window starts no drain.
-        scheduler.place(Placed { index: LogIndex(1), bytes: 1, since: Micros(0) });
-        let leadership = (Term(0), None);
-        scheduler
-            .observe(Micros(0), Progress { leadership, applied: LogIndex(1), unplaced_bytes: 0 });
         let mut light_commands = || {
             scheduler.plan_turn(Micros(0), usize::MAX, false);
             assert!(!scheduler.has_work());

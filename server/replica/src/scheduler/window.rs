@@ -41,20 +41,14 @@ const PROBE_INTERVAL_TARGETS: u64 = 20;
 const SUSPECT_TARGETS: u64 = 4;
 /// The longest time for which a probe waits after the pipeline has emptied.
 const SETTLE_US_MAX: u64 = 80_000;
-
-/// Which commands may follow the unapplied ones.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Room {
-    Any,
-    Light,
-    None,
-}
+/// A drain leaves this many unapplied bytes, because light commands keep entering the pipeline.
+pub(super) const LIGHT_BYTES_MAX: usize = 16 << 10;
 
 /// The phase of a drain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Drain {
     Emptying,
-    /// The pipeline was empty at this time. Since then, only light commands have entered it.
+    /// The pipeline has held only light commands since this time.
     Settling(Micros),
     /// The next entry is the probe.
     Complete,
@@ -148,6 +142,10 @@ impl Window {
             // Idle time must not count against the throughput.
             self.round = Round { began: placed.since, ..Round::default() };
         }
+        if is_probe {
+            let interval_us = PROBE_INTERVAL_US_MIN.max(PROBE_INTERVAL_TARGETS * self.target_us());
+            self.probe_at = Micros(placed.since.0 + interval_us);
+        }
         self.entries.push_back((placed, is_probe));
     }
 
@@ -181,9 +179,9 @@ impl Window {
         let unapplied_bytes = self.placed_bytes + unplaced_bytes;
         if unapplied_bytes == 0 {
             self.emptied_at.get_or_insert(now);
-            if self.drain == Some(Drain::Emptying) {
-                self.drain = Some(Drain::Settling(now));
-            }
+        }
+        if unapplied_bytes <= LIGHT_BYTES_MAX && self.drain == Some(Drain::Emptying) {
+            self.drain = Some(Drain::Settling(now));
         }
         if self.next_due().is_some_and(|due| now >= due) {
             self.drain = Some(Drain::Complete);
@@ -191,18 +189,13 @@ impl Window {
         unapplied_bytes
     }
 
-    /// Returns which commands may follow the unapplied ones. Starts a drain if one is due.
-    pub(super) fn room(&mut self, now: Micros, unapplied_bytes: usize) -> Room {
+    /// Returns whether more commands may follow the unapplied ones. Starts a drain if one is due.
+    pub(super) fn admits(&mut self, now: Micros, unapplied_bytes: usize) -> bool {
         let is_full = unapplied_bytes >= self.bytes();
         if is_full && now >= self.probe_at {
             self.drain = Some(Drain::Emptying);
         }
-        match self.drain {
-            Some(Drain::Emptying) => Room::None,
-            Some(Drain::Settling(_)) => Room::Light,
-            None | Some(Drain::Complete) if is_full => Room::Light,
-            None | Some(Drain::Complete) => Room::Any,
-        }
+        !is_full && self.drain.is_none_or(|drain| drain == Drain::Complete)
     }
 
     /// When the window opens without any further progress of the log.
@@ -250,13 +243,8 @@ impl Window {
 
     fn measure(&mut self, now: Micros, placed: Placed, is_probe: bool) {
         let (latency_us, [previous, current]) = (now.0 - placed.since.0, self.base_us);
-        if is_probe {
-            self.base_us = [current, latency_us];
-            let interval_us = PROBE_INTERVAL_US_MIN.max(PROBE_INTERVAL_TARGETS * self.target_us());
-            self.probe_at = Micros(now.0 + interval_us);
-        } else {
-            self.base_us = [previous, current.min(latency_us)];
-        }
+        self.base_us =
+            if is_probe { [current, latency_us] } else { [previous, current.min(latency_us)] };
         if latency_us > SUSPECT_TARGETS * self.target_us() {
             self.probe_at = now;
         }
@@ -347,8 +335,7 @@ mod tests {
                     self.applied = committed;
                 }
                 let bytes = self.window.advance(now, LogIndex(self.applied), 0);
-                let has_room = self.window.room(now, bytes) == Room::Any;
-                if if is_bounded { has_room } else { bytes < 64 << 20 } {
+                if if is_bounded { self.window.admits(now, bytes) } else { bytes < 64 << 20 } {
                     self.last += 1;
                     let (index, bytes) = (LogIndex(self.last), self.entry_bytes);
                     self.window.place(Placed { index, bytes, since: now });
