@@ -62,8 +62,9 @@ struct Host {
 #[derive(Debug)]
 struct Waiter {
     time: Duration,
-    /// How long the connection has run since its last pass.
-    used: Duration,
+    /// The charge for its host, which must also cover the coming turn: the connection may not join
+    /// the queue again.
+    cost: Duration,
     sender: oneshot::Sender<Permit>,
 }
 
@@ -141,7 +142,7 @@ impl Share {
         }
         self.time = self.time.max(host.served.saturating_sub(CREDIT)) + used;
         queue.arrivals += 1;
-        let waiter = Waiter { time: self.time, used, sender };
+        let waiter = Waiter { time: self.time, cost: used.max(self.expected), sender };
         host.waiting.insert((self.time + self.expected, queue.arrivals), waiter);
         if queue.free > 0 {
             queue.free -= 1;
@@ -176,7 +177,7 @@ impl Queue {
         let (_, waiter) = host.waiting.pop_first().expect("a waiting host has a waiter");
         self.served = self.served.max(time);
         host.served = host.served.max(waiter.time);
-        host.time += waiter.used;
+        host.time += waiter.cost;
         if !host.waiting.is_empty() {
             self.waiting.insert((host.time, address));
         }
@@ -222,6 +223,7 @@ mod tests {
             let mut crowd = Crowd { shares: TimeShares::with_permits(1), turns, tasks };
             for _ in 0..BUSY {
                 let (mut share, turns) = (crowd.shares.share(CROWDED), Arc::clone(&crowd.turns));
+                share.expected = QUANTUM;
                 crowd.tasks.spawn(async move {
                     loop {
                         share.pass(QUANTUM).await;
@@ -260,6 +262,7 @@ mod tests {
     async fn host_with_one_connection_gets_as_much_time_as_a_host_with_many() {
         let crowd = Crowd::start();
         let mut share = crowd.shares.share(OTHER);
+        share.expected = QUANTUM;
         let turns = crowd.turns_during(async {
             for _ in 0..500 {
                 share.pass(QUANTUM * 4).await;
