@@ -312,7 +312,6 @@ fn flag(flag: u8, is_set: bool) -> u8 {
 /// Appends a number in groups of seven bits, lowest first. The top bit marks that more follow.
 ///
 /// A long number is written as one word, because a loop over its bytes would be mispredicted.
-#[expect(clippy::inline_always, reason = "a checkpoint encodes several numbers for every key")]
 #[inline(always)]
 fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     const MORE: u64 = 0x8080_8080_8080_8080;
