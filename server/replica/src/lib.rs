@@ -49,6 +49,7 @@ mod peers;
 mod proposer;
 mod published;
 mod quotas;
+mod readers;
 mod reads;
 mod recovery;
 mod repair;
@@ -86,6 +87,7 @@ pub use membership::KnownNodes;
 pub use memory::MemoryLimits;
 pub use options::ReplicaOptions;
 pub use peer_message::SpaceNeed;
+pub use readers::WaitingReaders;
 pub use recovery::finish_discard;
 pub use replica::Replica;
 pub use report::{

@@ -40,6 +40,7 @@ use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::published::Published;
 use crate::quotas::QuotaGuard;
+use crate::readers::WaitingReaders;
 use crate::reads::Reads;
 use crate::recovery::Recovery;
 use crate::repair::Repair;
@@ -93,6 +94,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     raft: Raft,
     engine: Engine<D>,
     state: Arc<RwLock<State>>,
+    waiting_readers: Arc<WaitingReaders>,
     out: O,
     peers: Peers,
     worker: Worker,
@@ -173,6 +175,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             raft,
             engine,
             state: Arc::new(RwLock::new(state)),
+            waiting_readers: Arc::default(),
             out,
             peers: Peers::new(options.advertise),
             worker,
@@ -275,6 +278,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// The state that connections read.
     pub fn state(&self) -> Arc<RwLock<State>> {
         Arc::clone(&self.state)
+    }
+
+    /// The count through which connections lock the state, so that long steps cannot starve them.
+    pub fn waiting_readers(&self) -> Arc<WaitingReaders> {
+        Arc::clone(&self.waiting_readers)
     }
 
     /// This node's estimate of the cluster time, in milliseconds since the Unix epoch.

@@ -153,7 +153,7 @@ impl<'a> Cluster<'a> {
 
     /// Fails unless this node can serve stale reads.
     pub fn check_loaded(self) -> Result<(), Error> {
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         if self.service.is_known(&state) && !state.is_quarantined() {
             return Ok(());
         }
@@ -225,20 +225,20 @@ impl<'a> Cluster<'a> {
         if !self.service.replica.has_alarm.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         state.metadata().iter().filter_map(|(key, _)| Alarm::of(key)).collect()
     }
 
     /// The size of all keys and values, including the retained history, in bytes.
     pub fn data_bytes(self) -> u64 {
-        self.service.replica.state.read().data_bytes()
+        self.service.replica.read_state().data_bytes()
     }
 
     /// The data size that counts against a quota, in bytes. The history is excluded during the few
     /// seconds between a client's compaction and the freeing of that history, so that the client
     /// can write again at once.
     pub fn charged_bytes(self) -> u64 {
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         let is_shrinking =
             state.hidden_below() > Some(state.oldest_revision()) || state.untrimmed() > 0;
         if is_shrinking { state.current_bytes() } else { state.data_bytes() }
@@ -255,7 +255,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn metadata(self) -> Metadata {
-        self.service.replica.state.read().metadata().clone()
+        self.service.replica.read_state().metadata().clone()
     }
 
     fn describe(self, report: &MemberReport, metadata: &Metadata) -> Member {

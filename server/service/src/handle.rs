@@ -177,7 +177,7 @@ impl Handle {
     /// administrator permissions.
     pub fn sessions(&mut self, after: u64, limit: usize) -> Result<Vec<SessionInfo>, Error> {
         self.dispatcher.check_admin()?;
-        let state = self.dispatcher.service().replica.state.read();
+        let state = self.dispatcher.service().replica.read_state();
         let sessions = state.sessions_after(after).take(limit).map(|session| SessionInfo {
             session: session.session,
             label: Bytes::copy_from_slice(session.label),

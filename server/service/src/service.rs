@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use engine::Reader;
 use engine::disk::Disk;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use protocol::{Error, ErrorCode, LeaderHint, Limits, Members, Response};
 use raft::Micros;
 use replica::bootstrap::MembershipGate;
 use replica::membership::ClusterId;
-use replica::{Answer, Input, KnownNodes, MembersRequest, Outbox, Replica, ReplyTo, Report};
+use replica::{
+    Answer, Input, KnownNodes, MembersRequest, Outbox, Replica, ReplyTo, Report, WaitingReaders,
+};
 use state::State;
 use support::clock::Clock;
 use tokio::sync::{oneshot, watch};
@@ -36,6 +38,8 @@ pub(crate) mod znodes;
 pub struct ReplicaView {
     /// The replicated state.
     pub state: Arc<RwLock<State>>,
+    /// The threads that wait to read the state.
+    pub waiting_readers: Arc<WaitingReaders>,
     /// Reads values from the log's in-memory cache.
     pub reader: Reader,
     /// Until the state has applied this index, it may lack committed data.
@@ -61,6 +65,7 @@ impl ReplicaView {
     pub fn of(replica: &Replica<impl Disk, impl Outbox>) -> ReplicaView {
         ReplicaView {
             state: replica.state(),
+            waiting_readers: replica.waiting_readers(),
             reader: replica.reader(),
             known_from: replica.known_from(),
             decides_from: replica.decides_from(),
@@ -70,6 +75,12 @@ impl ReplicaView {
             permissions_version: replica.rights_changes(),
             has_alarm: replica.has_alarm(),
         }
+    }
+
+    /// Locks the state for reading.
+    #[inline]
+    pub(crate) fn read_state(&self) -> RwLockReadGuard<'_, State> {
+        self.waiting_readers.read(&self.state)
     }
 }
 
@@ -181,7 +192,7 @@ impl Service {
 
     /// The newest revision that this node has applied. Cheaper than [`Service::view`].
     pub fn revision(&self) -> u64 {
-        self.replica.state.read().revision()
+        self.replica.read_state().revision()
     }
 
     /// This node's Raft term. Cheaper than [`Service::view`].
@@ -197,7 +208,7 @@ impl Service {
     /// Registers a connection with the memory budget. If the cluster requires a login, the
     /// connection is a guest until it is [admitted](Holder::admit).
     pub fn holder(&self, source: Source) -> Arc<Holder> {
-        let is_guest = self.replica.state.read().enforces_access_control();
+        let is_guest = self.replica.read_state().enforces_access_control();
         self.budget.holder(source, is_guest)
     }
 
@@ -228,7 +239,7 @@ impl Service {
 
     /// The oldest revision at which a [local](crate::WatchPolicy::Local) watch can start.
     pub fn oldest_watch_start(&self) -> u64 {
-        self.replica.state.read().oldest_visible_change()
+        self.replica.read_state().oldest_visible_change()
     }
 
     /// Whether this node is the only voter.
@@ -238,7 +249,7 @@ impl Service {
 
     /// The size of the current keys and values of all APIs, in bytes.
     pub fn data_bytes(&self) -> u64 {
-        self.replica.state.read().current_bytes()
+        self.replica.read_state().current_bytes()
     }
 
     /// Returns a receiver that is notified when this node learns of another leader, or loses its

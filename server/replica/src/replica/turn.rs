@@ -129,6 +129,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn begin_turn(&mut self, now: Micros, wall_ms: u64) {
         self.now = now;
         self.clock.begin_turn(now, wall_ms);
+        if self.applier.budget().is_spent() {
+            self.waiting_readers.let_pass();
+        }
         self.applier.begin_turn();
         // Update the Raft core's time for lease reads. All inputs arrived before `now`, so a lease
         // that is valid at `now` covers every read among them.

@@ -99,7 +99,7 @@ impl Authorizer {
                 // Drop the cached permissions, so that they are evaluated again below.
                 (self.needs_enforcement, self.access_control) = (true, Arc::default());
             }
-            let state = service.replica.state.read();
+            let state = service.replica.read_state();
             self.trust = if service.is_known(&state) {
                 Trust::Full
             } else if self.may_decide_early(service, &state) {

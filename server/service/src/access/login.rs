@@ -60,19 +60,19 @@ impl Service {
     /// Returns who a client with this certificate claims to be. Each of its operations checks that
     /// claim against the current users.
     pub fn identify_certificate(&self, source: Source, certificate: &ClientCertificate) -> Caller {
-        let access_control = self.replica.state.read().access_control().clone();
+        let access_control = self.replica.read_state().access_control().clone();
         self.authenticator.identify(source, certificate, &access_control)
     }
 
     /// Returns whether authentication is enabled, as far as this node knows.
     pub fn requires_login(&self) -> bool {
-        self.replica.state.read().access_control().is_enforced()
+        self.replica.read_state().access_control().is_enforced()
     }
 
     /// Gives a connection the slot that `caller` is entitled to, after its handshake or a login.
     /// Fails if the node has reached its connection limit, and no other connection must yield.
     pub fn admit_connection(&self, slot: &SlotHandle, caller: &Caller) -> Result<(), Error> {
-        let state = self.replica.state.read();
+        let state = self.replica.read_state();
         let (user, access_control) = (caller.clone().user_id(&state), state.access_control());
         let is_administrator = *caller == Caller::Administrator
             || user != 0 && access_control.permits(user, &Permission::ADMIN);
@@ -191,7 +191,7 @@ impl Service {
 
     /// The reason why the caller may not connect, if there is one.
     fn rejection(&self, caller: &mut Caller, is_tls: bool) -> Option<String> {
-        let state = self.replica.state.read();
+        let state = self.replica.read_state();
         let is_enforced = state.access_control().is_enforced();
         let is_user = caller.user_id(&state) != 0;
         match caller {

@@ -56,7 +56,7 @@ impl Identity {
         // token, or that authentication was enabled. A token must not count as absent then.
         let is_complete = |it: &Identity| claims.token.is_none() || it.renew_at.is_some();
         let version = permissions_version(service);
-        if is_decidable(&service.replica.state.read())
+        if is_decidable(&service.replica.read_state())
             && let Ok(identity) = Identity::verify_locally(service, claims)
             && is_complete(&identity)
             && identity.permissions_version == version
@@ -115,14 +115,14 @@ impl Identity {
     /// Fails unless the client is an administrator, or authentication is disabled.
     pub async fn require_admin(&self, service: &Service) -> Result<(), AuthError> {
         let is_admin = || {
-            let state = service.replica.state.read();
+            let state = service.replica.read_state();
             service.is_known(&state) && self.is_admin(&state) == Ok(true)
         };
         if is_admin() {
             return Ok(());
         }
         service.catch_up().await?;
-        let is_admin = self.is_admin(&service.replica.state.read());
+        let is_admin = self.is_admin(&service.replica.read_state());
         let is_admin = is_admin.inspect_err(|error| self.audit(error))?;
         if is_admin { Ok(()) } else { Err(self.deny("perform administrative operations")) }
     }
@@ -178,7 +178,7 @@ impl Identity {
         // Read the permissions version before the state, so that a change between the two reads
         // makes the identity outdated.
         let permissions_version = permissions_version(service);
-        let state = service.replica.state.read();
+        let state = service.replica.read_state();
         let token = claims.token.and_then(Token::parse);
         if let Some(login) = token.and_then(|token| token.verify(&state)) {
             drop(state);
@@ -219,7 +219,7 @@ impl Claims<'_> {
     }
 
     fn audit(&self, service: &Service, error: &AuthError) {
-        let state = service.replica.state.read();
+        let state = service.replica.read_state();
         let caller = self.certified(service, &state);
         let (user, ambiguity) = match self.token {
             Some(token) => {

@@ -152,7 +152,7 @@ async fn open_session(
     ttl: Duration,
 ) -> Result<u64, AuthError> {
     let (user, label) = {
-        let state = service.replica.state.read();
+        let state = service.replica.read_state();
         (caller.user_id(&state), label_of(secret, caller.name(), &state))
     };
     // Check the user again, because the password may have been changed while it was being verified.

@@ -42,7 +42,7 @@ pub struct Users {
 /// Returns the authentication mode, which every client may read.
 pub async fn status(service: &Service) -> Result<AuthStatus, AuthError> {
     service.catch_up().await?;
-    let state = service.replica.state.read();
+    let state = service.replica.read_state();
     let auth_revision = state.get(&Record::AuthRevision.to_key()).map(|it| inline_value(&it));
     Ok(AuthStatus {
         is_enabled: state.access_control().is_enforced(),
@@ -115,7 +115,7 @@ impl Users {
     /// `is_own` confirms that the client asks about its own user or role.
     async fn read(&self, is_own: impl FnOnce(&State) -> bool) -> Result<Catalog, AuthError> {
         self.service.catch_up().await?;
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         if !self.identity.is_admin(&state)? && !is_own(&state) {
             drop(state);
             return Err(self.identity.deny("read users and roles"));
@@ -132,7 +132,7 @@ impl Users {
     /// Submits a planned transaction, and returns its revision. Returns `None` if the transaction
     /// had no effect because users or roles have changed since it was planned.
     async fn commit(&self, operations: Vec<Operation>) -> Result<Option<u64>, Error> {
-        if self.service.replica.state.read().level() < LEASE_LEVEL {
+        if self.service.replica.read_state().level() < LEASE_LEVEL {
             let message = "a member runs a release that does not support this request; upgrade \
                 all members first";
             return Err(Error::not_done(ErrorCode::UpgradePending, message));

@@ -277,9 +277,9 @@ impl Administrator {
     async fn poll_state<T>(&self, look: impl Fn(&State) -> Option<T>) -> Result<T, Error> {
         let deadline = Instant::now() + self.service.extend(REQUEST_TIMEOUT);
         loop {
-            let found = look(&self.service.replica.state.read());
+            let found = look(&self.service.replica.read_state());
             if let Some(found) = found {
-                return self.check_author(&self.service.replica.state.read()).map(|()| found);
+                return self.check_author(&self.service.replica.read_state()).map(|()| found);
             }
             if Instant::now() >= deadline {
                 return Err(timed_out(Certainty::NotDone));
@@ -295,7 +295,7 @@ impl Administrator {
 
     async fn current_members(&self) -> Result<Vec<Member>, Error> {
         self.cluster().catch_up().await?;
-        self.check_author(&self.service.replica.state.read())?;
+        self.check_author(&self.service.replica.read_state())?;
         self.cluster().members().await
     }
 
@@ -340,7 +340,7 @@ impl Administrator {
     async fn request(&self, ask: MembersRequest) -> Result<(), Error> {
         retry(&self.service, || async {
             self.service.catch_up().await?;
-            self.check_author(&self.service.replica.state.read())?;
+            self.check_author(&self.service.replica.read_state())?;
             let nodes = self.service.gate.lock().nodes();
             let answer = self.service.call(|reply_to| Input::Members { reply_to, ask, nodes });
             if let Answer::Error(error) = answer.await { Err(error) } else { Ok(()) }

@@ -63,7 +63,7 @@ impl Upkeep {
     /// Runs one round of comparing and correcting the cluster metadata.
     pub async fn round(&self) -> Result<(), Error> {
         let cluster = Cluster::of(&self.service);
-        let level = self.service.replica.state.read().level();
+        let level = self.service.replica.read_state().level();
         if level < LEASE_LEVEL || cluster.check_loaded().is_err() {
             return Ok(());
         }
@@ -89,7 +89,7 @@ impl Upkeep {
     /// Warns once while znodes have restrictive ACLs and authentication is disabled. Returns whether
     /// the warning has been logged.
     fn warn_about_acls(&self, has_warned: bool) -> bool {
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         if state.access_control().is_enforced() || !self.service.is_known(&state) {
             return false;
         }

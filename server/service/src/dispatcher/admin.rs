@@ -97,7 +97,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if [quota.keys_max, quota.bytes_max].iter().all(|max| max.is_none_or(|it| it == u64::MAX)) {
             return Some("a quota needs a limit on keys or on bytes".to_owned());
         }
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         let is_new = state.get(&quota_key(&quota.scope)).is_none();
         (is_new && state.quotas().len() >= QUOTAS_MAX)
             .then(|| format!("the cluster has reached its limit of {QUOTAS_MAX} quotas"))

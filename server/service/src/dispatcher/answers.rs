@@ -197,7 +197,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 why: AbortReason::ConditionFailed,
                 ..
             }) if !write.guards.is_empty() => {
-                write.guards.retry(&self.service.replica.state.read());
+                write.guards.retry(&self.service.replica.read_state());
             }
             // Guards count against the limit on visited keys.
             Answer::Outcome(Outcome::TransactionUndone {

@@ -106,7 +106,7 @@ impl<S: ReplySink> Dispatcher<S> {
             return self.reject(pending, error);
         }
         let (wanted, pin) = {
-            let state = self.service.replica.state.read();
+            let state = self.service.replica.read_state();
             (write.guards.start_fetch(&state), self.service.replica.reader.pin())
         };
         if wanted.is_empty() {
@@ -308,7 +308,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.authorizer.is_open() {
             return Ok(());
         }
-        let owner = self.service.replica.state.read().session(session).map_or(0, |it| it.user);
+        let owner = self.service.replica.read_state().session(session).map_or(0, |it| it.user);
         self.authorizer.check_session(owner)
     }
 }

@@ -95,7 +95,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Fails unless the client may write all keys of the lease.
     fn check_renewal(&mut self, id: i64) -> Result<(), Error> {
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         self.authorizer.refresh_from(&state);
         self.authorizer.check_lease_keys(&state, Verb::Write, state.lease_session(id))
     }

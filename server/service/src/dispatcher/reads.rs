@@ -115,7 +115,7 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn answer_batch(&mut self) {
         let end = self.unwritten_bytes_max().min(self.unwritten_bytes() + LOCKED_BYTES);
         let service = Arc::clone(&self.service);
-        let state = service.replica.state.read();
+        let state = service.replica.read_state();
         let reader = service.replica.reader.for_batch();
         self.confirmed.prefetch(&state, &reader, PREFETCHED_GETS);
         while let Some(read) = self.confirmed.pop() {
@@ -137,7 +137,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// absent, and only if its permissions cannot have changed since.
     pub(super) fn answer_stale(&mut self, read: Read) {
         let service = Arc::clone(&self.service);
-        let state = service.replica.state.read();
+        let state = service.replica.read_state();
         let exists = || read.query.current_key().is_some_and(|key| state.get(key).is_some());
         if service.is_known(&state)
             || self.authorizer.may_decide_early(&service, &state) && exists()

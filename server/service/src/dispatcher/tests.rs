@@ -55,6 +55,7 @@ fn node_within(
     let replica = ReplicaView {
         has_alarm: Arc::default(),
         state: Arc::new(RwLock::new(state)),
+        waiting_readers: Arc::default(),
         reader: log.reader(),
         known_from: Arc::new(AtomicU64::new(1)),
         decides_from: Arc::new(AtomicU64::new(1)),

@@ -90,7 +90,7 @@ impl<S: ReplySink> Dispatcher<S> {
         // watch, and before it rejects a watch. A node that has just started may not know yet that
         // history is enabled, and a lagging node may not have applied a new permission.
         let needs_confirmation = consistency == Consistency::Linearizable
-            || !self.may_watch_unconfirmed(&self.service.replica.state.read())
+            || !self.may_watch_unconfirmed(&self.service.replica.read_state())
             || !self.authorizer.may_watch(&cursor.watch.range);
         self.inflight.add_untracked(pending.bytes, cursor.is_waiting);
         let key = self.cursors.insert(cursor);
@@ -104,7 +104,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Starts a local watch. A node that is still replaying its log, or that would deny the watch,
     /// first catches up with the leader.
     fn start_local_watch(&mut self, pending: PendingRequest, watch: Watch) {
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         self.authorizer.refresh_from(&state);
         let is_ready = self.may_watch_unconfirmed(&state);
         drop(state);
@@ -122,7 +122,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Acknowledges a local watch and opens its stream, or rejects the watch.
     pub(super) fn open_local_watch(&mut self, pending: PendingRequest, mut watch: Watch) {
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         self.authorizer.refresh_from(&state);
         let (revision, hidden_below) = (state.revision(), state.hidden_below().unwrap_or(0));
         let has_history = state.retained().is_some();
@@ -201,7 +201,7 @@ impl<S: ReplySink> Dispatcher<S> {
             // A quiet watch must not outlive its permission.
             WakeReason::Idle if cursor.policy == WatchPolicy::Local => {
                 let service = Arc::clone(&self.service);
-                let is_allowed = self.authorize_watch(key, &service.replica.state.read()).is_some();
+                let is_allowed = self.authorize_watch(key, &service.replica.read_state()).is_some();
                 if is_allowed {
                     self.park(key);
                 }
@@ -319,7 +319,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn read_watch(&mut self, key: WatchKey) {
         let service = Arc::clone(&self.service);
-        let state = service.replica.state.read();
+        let state = service.replica.read_state();
         let limit = self.cursors.delivery_limit(key);
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
         let (watch, policy) = (cursor.next_read(), cursor.policy);
@@ -473,7 +473,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let service = Arc::clone(&self.service);
         let Some(cursor) = self.cursors.get_mut(key) else { return };
         if let Some(upto) = cursor.unreported_progress()
-            && self.authorize_watch(key, &service.replica.state.read()).is_some()
+            && self.authorize_watch(key, &service.replica.read_state()).is_some()
         {
             self.send_page(key, &EventPage::new(Vec::new(), upto, false));
         }

@@ -124,7 +124,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.propose_znodes(pending, ZnodeStage::Session, SpaceNeed::Frees);
             }
             ZnodeOp::Resume { session, password, timeout_ms } => {
-                let state = self.service.replica.state.read();
+                let state = self.service.replica.read_state();
                 // A renewal is worth only the timeout that the session has had so far.
                 let may_renew = state.has_session_password(session, password)
                     && state.session(session).is_some_and(|it| it.ttl_ms == timeout_ms);
@@ -306,7 +306,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 watches.allow(id, watch_bytes_max);
                 evaluate(state, Some(watches))
             }),
-            None => evaluate(&state.read(), None),
+            None => evaluate(&service.replica.read_state(), None),
         };
         let step = step.and_then(|step| match step {
             ZnodeStep::Evaluated(step) => Ok(step),

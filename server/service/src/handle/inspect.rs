@@ -12,7 +12,7 @@ impl Handle {
     /// number `after`. Requires administrator permissions.
     pub fn leases(&mut self, after: u64, limit: usize) -> Result<Vec<(u64, Lease)>, Error> {
         self.dispatcher.check_admin()?;
-        let state = self.dispatcher.service().replica.state.read();
+        let state = self.dispatcher.service().replica.read_state();
         let leases = state.leases_from(after.saturating_add(1));
         Ok(leases.filter(|(_, lease)| lease.is_live()).take(limit).collect())
     }
@@ -20,7 +20,7 @@ impl Handle {
     /// Returns the lease ID for the session number of a key that the client has read, or `None` if
     /// the session is not a lease.
     pub fn lease_id(&self, session: u64) -> Option<i64> {
-        let state = self.dispatcher.service().replica.state.read();
+        let state = self.dispatcher.service().replica.read_state();
         state.lease_of_session(session).map(|lease| lease.id)
     }
 
@@ -40,12 +40,12 @@ impl Handle {
     /// Lists the quotas with their usage. Requires administrator permissions.
     pub fn quotas(&mut self) -> Result<Vec<QuotaStatus>, Error> {
         self.dispatcher.check_admin()?;
-        let state = self.dispatcher.service().replica.state.read();
+        let state = self.dispatcher.service().replica.read_state();
         Ok(state.quotas().map(|quota| quota.to_status()).collect())
     }
 
     /// Whether the cluster requires its clients to authenticate.
     pub fn is_authentication_enabled(&self) -> bool {
-        self.dispatcher.service().replica.state.read().enforces_access_control()
+        self.dispatcher.service().replica.read_state().enforces_access_control()
     }
 }

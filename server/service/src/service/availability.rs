@@ -54,7 +54,7 @@ impl Service {
         if self.has_history.load(Ordering::Relaxed) {
             return true;
         }
-        let has_history = self.replica.state.read().retained().is_some();
+        let has_history = self.replica.read_state().retained().is_some();
         self.has_history.fetch_or(has_history, Ordering::Relaxed) || has_history
     }
 

@@ -33,17 +33,17 @@ impl<'a> Znodes<'a> {
     pub fn may_serve_read_only(self) -> bool {
         self.service.is_leaderless()
             && self.service.check_staleness().is_ok()
-            && self.service.is_known(&self.service.replica.state.read())
+            && self.service.is_known(&self.service.replica.read_state())
     }
 
     /// Whether there is a live session with this ID and password.
     pub fn has_session(self, session: u64, password: u128) -> bool {
-        self.service.replica.state.read().has_session_password(session, password)
+        self.service.replica.read_state().has_session_password(session, password)
     }
 
     /// Counts the sessions and their ephemeral znodes. Visits the sessions.
     pub fn count_sessions(self) -> (usize, usize) {
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         let sessions = state.sessions_after(0).filter(state::SessionView::is_zookeeper);
         let ephemerals = sessions.map(|session| state.count_session_keys(session.session));
         let (sessions, sum) = ephemerals.fold((0, 0), |(all, sum), count| (all + 1, sum + count));
@@ -53,7 +53,7 @@ impl<'a> Znodes<'a> {
     /// The number of znodes, and of the watches on this node.
     pub fn stats(self) -> ZnodeStats {
         let (watches, watched_paths, connections) = self.service.clients.watches.znodes.counts();
-        let state = self.service.replica.state.read();
+        let state = self.service.replica.read_state();
         let znodes = state.count(znode::keys::ROOT, Some(znode::keys::NODES_END));
         ZnodeStats { znodes, watches, watched_paths, watchers: connections }
     }
