@@ -16,6 +16,7 @@ use service::ClientCertificate;
 use service::incoming::{Incoming, Listener};
 use service::listener::Phase;
 use support::clock::Clock;
+use support::http_connections::{Activity, Connections};
 use tls::Arrival;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
@@ -25,7 +26,6 @@ use crate::config::{NodeConfig, PortKind};
 use crate::metrics;
 use crate::ports::host_of;
 
-mod connections;
 mod console;
 mod history;
 mod host;
@@ -35,7 +35,6 @@ mod page;
 mod readiness;
 mod routes;
 
-use connections::{Activity, Connections};
 pub use console::Transport;
 use history::History;
 pub use http::serve;

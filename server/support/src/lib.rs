@@ -10,6 +10,7 @@ pub mod clock;
 mod compat;
 #[cfg(feature = "simulated")]
 pub mod corpus;
+pub mod http_connections;
 pub mod json;
 pub mod keys;
 pub mod latency;

@@ -20,10 +20,10 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use protocol::{Error, ErrorCode, frame};
 use service::ClientCertificate;
+use support::http_connections::Activity;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy, sink};
 use tokio::time::timeout;
 
-use super::connections::Activity;
 use super::console::HttpClient;
 use super::page::Page;
 use super::{Admin, AdminPort, Transport, host};
@@ -47,7 +47,7 @@ pub async fn serve(
     admin: Arc<Admin>,
     kind: AdminPort,
 ) -> io::Result<()> {
-    serve_tracked(stream, client, admin, kind, &Activity::new()).await
+    serve_tracked(stream, client, admin, kind, &Activity::default()).await
 }
 
 /// Like [`serve`], and records in `activity` when the node handles the request.

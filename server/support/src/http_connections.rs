@@ -1,9 +1,9 @@
 //! Enforces the connection limit of one HTTP port.
 //!
 //! At the limit, the connection that has waited longest for its client yields to a new one, so that
-//! stalled clients cannot keep a health probe waiting. A connection never yields while the node
-//! works on its request. Unlike a client port, an HTTP port never exceeds its limit or refuses a
-//! connection: its connections are short, so a burst waits in the backlog.
+//! stalled clients cannot keep a health probe waiting. A connection never yields while the
+//! server works on its request. Unlike a client port, an HTTP port never exceeds its limit or
+//! refuses a connection: its connections are short, so a burst waits in the backlog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,34 +13,35 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 /// Maximum number of concurrent connections per port.
-const CONNECTIONS_MAX: usize = 64;
+pub const CONNECTIONS_MAX: usize = 64;
 /// How long a client may take to send its request, or to read the response, at the limit.
 const GRACE: Duration = Duration::from_millis(100);
 /// The interval at which a port at its limit looks for a free slot.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The open connections of one port, oldest first.
-#[derive(Default)]
-pub(super) struct Connections {
+#[derive(Debug, Default)]
+pub struct Connections {
     open: Vec<(JoinHandle<()>, Arc<Activity>)>,
 }
 
-/// Whether a connection waits for its client or for the node.
-pub(super) struct Activity {
+/// Whether a connection waits for its client or for the server.
+#[derive(Debug)]
+pub struct Activity {
     /// When the connection began to wait for its client; `None` while a request is handled.
     waiting_since: Mutex<Option<Instant>>,
 }
 
 impl Connections {
     /// Waits for a slot, and runs `serve` in a new task, which is aborted if the connection yields.
-    pub(super) async fn spawn<Served>(&mut self, serve: impl FnOnce(Arc<Activity>) -> Served)
+    pub async fn spawn<Served>(&mut self, serve: impl FnOnce(Arc<Activity>) -> Served)
     where
         Served: Future<Output = ()> + Send + 'static,
     {
         while !self.make_room() {
             sleep(POLL_INTERVAL).await;
         }
-        let activity = Arc::new(Activity::new());
+        let activity = Arc::new(Activity::default());
         self.open.push((tokio::spawn(serve(Arc::clone(&activity))), activity));
     }
 
@@ -61,19 +62,21 @@ impl Connections {
     }
 }
 
-impl Activity {
+impl Default for Activity {
     /// Creates the state of a connection that waits for its request.
-    pub(super) fn new() -> Activity {
+    fn default() -> Activity {
         Activity { waiting_since: Mutex::new(Some(Instant::now())) }
     }
+}
 
+impl Activity {
     /// Records that the request is complete.
-    pub(super) fn begin_request(&self) {
+    pub fn begin_request(&self) {
         *self.waiting_since.lock() = None;
     }
 
     /// Records that the response is ready for the client to read.
-    pub(super) fn end_request(&self) {
+    pub fn end_request(&self) {
         *self.waiting_since.lock() = Some(Instant::now());
     }
 }
