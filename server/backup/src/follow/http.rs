@@ -115,3 +115,46 @@ pub(super) fn problem(sample: &Sample<'_>) -> Option<String> {
             .then(|| format!("the newest restorable point is {} s old\n", age_ms / 1_000))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::path::PathBuf;
+
+    use super::super::policy::KeepSource;
+    use super::*;
+
+    /// Regression test: incomplete requests held every connection until their deadline.
+    #[tokio::test(start_paused = true)]
+    async fn incomplete_requests_do_not_delay_a_probe() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let send = |request: &str| {
+            let mut stream = std::net::TcpStream::connect(address).unwrap();
+            stream.write_all(request.as_bytes()).unwrap();
+            stream
+        };
+        let _stalled = ["GET /livez HTTP/1.1\r\n"; CONNECTIONS_MAX].map(send);
+        let mut probe = send("GET /livez HTTP/1.1\r\n\r\n");
+        probe.set_nonblocking(true).unwrap();
+        let settings = Settings {
+            every_ms: 1_000,
+            base_every_ms: 1_000,
+            keep_ms: 1_000,
+            keep_source: KeepSource::Given,
+            excluded: Vec::new(),
+            spool_dir: PathBuf::new(),
+            spool_bytes_max: 0,
+        };
+        tokio::spawn(serve(listener, Arc::new(Mutex::new(State::new())), settings));
+        let mut response = String::new();
+        // Short steps keep the paused clock from jumping to the deadline while I/O is pending.
+        let read = async {
+            while probe.read_to_string(&mut response).is_err() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(DEADLINE / 2, read).await.expect("a stalled connection yields to the probe");
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+}
