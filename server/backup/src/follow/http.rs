@@ -14,8 +14,8 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prometheus_client::encoding::prometheus_text;
 use support::clock::Clock;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use support::http_connections::{Activity, Connections};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::metrics::Sample;
@@ -24,7 +24,6 @@ use super::shared::{Role, State};
 
 /// Maximum lifetime of a connection.
 const DEADLINE: Duration = Duration::from_secs(10);
-const CONNECTIONS_MAX: usize = 64;
 /// Maximum size of the request line and the headers together.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Delay after a failed accept, which usually means that no file descriptor is free.
@@ -50,32 +49,35 @@ pub(super) async fn listen(address: &str) -> io::Result<Vec<TcpListener>> {
 
 /// Serves one request per connection, forever.
 pub(super) async fn serve(listener: TcpListener, state: Arc<Mutex<State>>, settings: Settings) {
-    let (agent, mut connections) = (Arc::new((state, settings)), JoinSet::new());
+    let (agent, mut connections) = (Arc::new((state, settings)), Connections::default());
     loop {
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
         let Ok((stream, _)) = listener.accept().await else {
             sleep(ACCEPT_DELAY).await;
             continue;
         };
         let agent = Arc::clone(&agent);
-        let service = service_fn(move |request| {
-            let (state, settings) = (&*agent.0.lock(), &agent.1);
-            let sample = Sample { state, settings, now_ms: Clock::start().wall_ms() };
-            std::future::ready(Ok::<_, Infallible>(respond(
-                request.method(),
-                request.uri().path(),
-                &sample,
-            )))
-        });
-        let mut http = Builder::new();
-        http.keep_alive(false).half_close(true).header_read_timeout(None);
-        let served =
-            http.max_buf_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(stream), service);
-        // A failed connection concerns only its client.
-        connections.spawn(timeout(DEADLINE, served));
+        connections.spawn(move |activity| serve_connection(stream, agent, activity)).await;
     }
+}
+
+async fn serve_connection(
+    stream: TcpStream,
+    agent: Arc<(Arc<Mutex<State>>, Settings)>,
+    activity: Arc<Activity>,
+) {
+    let service = service_fn(move |request| {
+        activity.begin_request();
+        let (state, settings) = (&*agent.0.lock(), &agent.1);
+        let sample = Sample { state, settings, now_ms: Clock::start().wall_ms() };
+        let response = respond(request.method(), request.uri().path(), &sample);
+        activity.end_request();
+        std::future::ready(Ok::<_, Infallible>(response))
+    });
+    let mut http = Builder::new();
+    http.keep_alive(false).half_close(true).header_read_timeout(None);
+    let served = http.max_buf_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(stream), service);
+    // A failed connection concerns only its client.
+    drop(timeout(DEADLINE, served).await);
 }
 
 fn respond(method: &Method, path: &str, sample: &Sample<'_>) -> Response<String> {
@@ -120,6 +122,8 @@ pub(super) fn problem(sample: &Sample<'_>) -> Option<String> {
 mod tests {
     use std::io::{Read, Write};
     use std::path::PathBuf;
+
+    use support::http_connections::CONNECTIONS_MAX;
 
     use super::super::policy::KeepSource;
     use super::*;
