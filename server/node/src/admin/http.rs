@@ -172,9 +172,13 @@ mod tests {
     use service::budget::Budget;
     use service::counters::ClientCounters;
     use service::listener::Phase;
+    use service::simulated::Cluster;
     use support::certificates::EarliestExpiry;
     use support::clock::Clock;
+    use support::http_connections::CONNECTIONS_MAX;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::task::JoinSet;
+    use tokio::time::sleep;
 
     use super::*;
     use crate::config::NodeConfig;
@@ -183,6 +187,10 @@ mod tests {
 
     /// Sends `request` to a node that is still opening its log, and returns the response.
     async fn send_request(kind: AdminPort, request: &str) -> (io::Result<()>, String) {
+        send_to(admin_in(Phase::Opening), kind, request).await
+    }
+
+    fn admin_in(phase: Phase) -> Arc<Admin> {
         let flags = [("admin-listen", "db-1.example.org:7420".to_owned())];
         let config = NodeConfig::load(None, |_| None, &flags).unwrap();
         let node = Node {
@@ -198,8 +206,14 @@ mod tests {
             certificate_expiry: EarliestExpiry::default(),
             encryption: crate::encryption::Encryption::default(),
         };
-        let phase = Arc::new(RwLock::new(Phase::Opening));
-        let admin = Arc::new(Admin::new(&config, phase, Clock::start(), node));
+        Arc::new(Admin::new(&config, Arc::new(RwLock::new(phase)), Clock::start(), node))
+    }
+
+    async fn send_to(
+        admin: Arc<Admin>,
+        kind: AdminPort,
+        request: &str,
+    ) -> (io::Result<()>, String) {
         let (mut client, stream) = duplex(1 << 20);
         client.write_all(request.as_bytes()).await.unwrap();
         let served = serve(stream, (Transport::Local, None, None), admin, kind).await;
@@ -252,6 +266,29 @@ mod tests {
         );
         let post = "POST /livez HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n";
         assert!(send_request(AdminPort::Admin, post).await.1.starts_with("HTTP/1.1 405"));
+    }
+
+    /// Regression test: logins that waited in the authenticator could hold every connection.
+    #[tokio::test(start_paused = true)]
+    async fn waiting_logins_leave_half_of_the_connections_free() {
+        let cluster = Cluster::start(1);
+        let admin = admin_in(Phase::Serving(Arc::clone(cluster.service(1))));
+        let login = "GET /console/keys HTTP/1.1\r\nAuthorization: Bearer unknown\r\n\r\n";
+        // The second round shows that logins release their slots.
+        for _ in 0..2 {
+            let mut logins = JoinSet::new();
+            for _ in 0..CONNECTIONS_MAX {
+                logins.spawn(send_to(Arc::clone(&admin), AdminPort::Admin, login));
+            }
+            // The paused clock advances only when every login has finished or waits.
+            sleep(Duration::from_millis(1)).await;
+            while let Some(refused) = logins.try_join_next() {
+                let (_, response) = refused.unwrap();
+                assert!(response.starts_with("HTTP/1.1 429"), "{response}");
+            }
+            assert_eq!(logins.len(), CONNECTIONS_MAX / 2);
+            logins.shutdown().await;
+        }
     }
 
     #[tokio::test]
