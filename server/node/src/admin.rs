@@ -20,6 +20,7 @@ use support::http_connections::{Activity, Connections};
 use tls::Arrival;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::config::{NodeConfig, PortKind};
@@ -78,6 +79,8 @@ pub struct Admin {
     /// Whether the node has an etcd port, and so also serves etcd's metrics and probes here.
     serves_etcd: bool,
     history: Mutex<History>,
+    /// One permit for each console request that may wait for authentication.
+    logins: Semaphore,
 }
 
 impl Admin {
@@ -93,7 +96,8 @@ impl Admin {
         let names = addresses.map(|address| host_of(address).to_owned()).collect();
         let (id, address) = (config.id, config.advertise.clone());
         let serves_etcd = config.etcd.listen.is_some();
-        Admin { phase, clock, node, id, address, names, serves_etcd, history: Mutex::default() }
+        let (history, logins) = (Mutex::default(), Semaphore::new(console::LOGINS_MAX));
+        Admin { phase, clock, node, id, address, names, serves_etcd, history, logins }
     }
 }
 

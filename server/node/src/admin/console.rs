@@ -16,6 +16,7 @@ use protocol::{
 };
 use serde_json::{Map, Value, json};
 use service::{Api, ClientCertificate, Credentials, Handle, Source};
+use support::http_connections::CONNECTIONS_MAX;
 use support::json::{Values, client_json, insert_bytes, item_json, lock_json, quota_json};
 use tls::Stream;
 
@@ -31,6 +32,9 @@ const PAGE: &str = include_str!("console/index.html");
 const STYLE: &str = include_str!("console/style.css");
 const SCRIPT: &str = include_str!("console/script.js");
 
+/// Maximum number of requests that wait for authentication. Each holds a connection, possibly for
+/// seconds, and health probes need the remaining connections.
+pub(super) const LOGINS_MAX: usize = CONNECTIONS_MAX / 2;
 /// Maximum number of rows in one response.
 const ROWS_MAX: usize = 100;
 /// The console truncates values to this size.
@@ -147,6 +151,10 @@ impl Admin {
             is_tls: http_client.transport == Transport::Tls,
             source: Source { api: Api::Admin, address: http_client.address },
         };
+        let permit = self.logins.try_acquire().map_err(|_| {
+            let message = format!("{LOGINS_MAX} console logins are already waiting; retry later");
+            Error::not_done(ErrorCode::TooManyRequests, message)
+        })?;
         let mut handle = service.connect(credentials).await.map_err(|error| {
             let needs_login = error.code == ErrorCode::Unauthenticated;
             if needs_login && http_client.transport == Transport::Open {
@@ -155,6 +163,7 @@ impl Admin {
                 error
             }
         })?;
+        drop(permit);
         let (prefix, after) = (parameters.bytes("prefix"), parameters.bytes("after"));
         let mut range = KeyRange::prefix(prefix.unwrap_or_default());
         if let Some(after) = &after {
