@@ -214,6 +214,30 @@ fn lack_of_inodes_is_named_and_does_not_prevent_a_start() {
     });
 }
 
+/// Regression: `status` showed a healthy node.
+#[test]
+fn status_warns_of_a_full_disk() {
+    run(async {
+        let sizes = ["--space-max", "8MiB", "--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
+        let mut cluster = Cluster::new(nodes(1).flags(sizes));
+        let client = start(&mut cluster).await;
+        let status =
+            |format| String::from_utf8(cluster.run(&["status", "-o", format]).stdout).unwrap();
+        assert!(!status("table").contains("warning"));
+        // The first rejections may only mean that the node is still freeing its log.
+        let mut count = 0;
+        until("status warns of the full disk", async || {
+            while client.put(format!("key-{count}"), vec![7; 100_000]).await.is_ok() {
+                count += 1;
+            }
+            let json: serde_json::Value = serde_json::from_str(&status("json")).unwrap();
+            json[0]["out_of_space"] == 1
+                && status("table").contains("\nwarning: the disk of node 1 is full")
+        })
+        .await;
+    });
+}
+
 /// Regression: the node stayed ready, and acknowledged writes that no restart would find.
 #[test]
 fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() {
