@@ -435,6 +435,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([(Availability::STAT, self.availability() as u64)])
             .chain([("import_marker", u64::from(has_marker))])
             .chain([("files_missing", u64::from(self.engine.health().is_missing_files))])
+            .chain([("out_of_space", u64::from(self.engine.space_level() != SpaceLevel::Plenty))])
             .chain([("application_keys", application_keys), ("feature_level", level.into())])
             .chain([("feature_level_max", self.levels.supported().into())])
             .chain(self.self_check.figures())

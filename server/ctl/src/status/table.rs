@@ -39,7 +39,7 @@ pub(super) fn table(nodes: &[Node]) -> String {
         if let Some((id, state)) = node.id.zip(state) {
             text.extend(["\n", &format!("node {id} is {state}: {}", state.description())]);
         }
-        if let Some(warning) = missing_files(node) {
+        for warning in [missing_files(node), full_disk(node)].into_iter().flatten() {
             text.extend(["\n", &warning]);
         }
         if let Err(failure) = &node.status {
@@ -62,6 +62,15 @@ fn missing_files(node: &Node) -> Option<String> {
     Some(format!(
         "warning: data files of node {id} were deleted, moved or replaced, so it acknowledges no \
          writes; read its log before you stop it"
+    ))
+}
+
+/// Warns of a node that has no space for new data. Such a node still counts as serving.
+fn full_disk(node: &Node) -> Option<String> {
+    let id = node.id.filter(|_| node.figures.get("out_of_space") == Some(&1))?;
+    Some(format!(
+        "warning: the disk of node {id} is full, or the node has reached --space-max or another \
+         limit; read its log, and free space or delete keys"
     ))
 }
 
