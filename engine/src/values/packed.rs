@@ -62,15 +62,21 @@ pub(super) struct PackedWriter {
 
 impl Packed {
     /// Returns the key and the value that start at `offset` of the log file and have `bytes` in
-    /// total, as the key's prefix and the rest. Does not read the data, so that the caller can
-    /// prefetch it.
+    /// total, as the key's prefix and the rest.
     #[inline]
     pub(super) fn get(&self, offset: usize, bytes: usize) -> Option<[&[u8]; 2]> {
+        let (&[prefix_bytes, ..], rest) = self.find(offset)?.split_first_chunk::<HEADER_BYTES>()?;
+        let prefix = self.first_key.get(..usize::from(prefix_bytes))?;
+        (prefix.len() + rest.len() == bytes).then_some([prefix, rest])
+    }
+
+    /// Returns the data of the value that starts at `offset` of the log file, without reading it.
+    #[inline]
+    pub(super) fn find(&self, offset: usize) -> Option<&[u8]> {
         let (span, entries) = self.block(offset / BLOCK_BYTES)?;
         let at =
             entries.binary_search_by_key(&(offset % BLOCK_BYTES), |it| it.offset.into()).ok()?;
-        let rest = self.stored(&span, entries, at)?.get(HEADER_BYTES..)?;
-        Some([self.first_key.get(..bytes.checked_sub(rest.len())?)?, rest])
+        self.stored(&span, entries, at)
     }
 
     pub(super) fn blocks(&self) -> Range<usize> {
@@ -254,6 +260,6 @@ mod tests {
         let packed = writer.finish();
         assert!(packed.data.filled().len() <= 200 * (HEADER_BYTES + 1 + 256));
         assert_eq!(packed.footprint(), 200 * value_footprint(59, 256) as u64);
-        assert_eq!([256, 60 + 257].map(|bytes| packed.get(512, bytes)), [None, None]);
+        assert_eq!([256, 314, 316].map(|bytes| packed.get(512, bytes)), [None; 3]);
     }
 }

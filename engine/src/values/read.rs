@@ -133,11 +133,11 @@ impl Reader {
         let (segments, mut tail) = (self.segments(), None);
         let mut others = SmallVec::<[Location; 16]>::new();
         for &(location, bytes) in wanted {
-            let found = match segments.get(location, bytes) {
+            let found = match segments.find(location, bytes) {
                 None => {
                     tail.get_or_insert_with(|| self.shared.tail.read()).bytes_at(location, bytes)
                 }
-                Some([_, rest]) => Some(rest),
+                found => found,
             };
             match found {
                 Some(bytes) => touch_start(bytes),
@@ -219,6 +219,14 @@ impl SegmentsRef<'_> {
         match self {
             SegmentsRef::Snapshot(segments) => segments.get(location, bytes),
             SegmentsRef::Locked(segments) => segments.get(location, bytes),
+        }
+    }
+
+    #[inline]
+    fn find(&self, location: Location, bytes: usize) -> Option<&[u8]> {
+        match self {
+            SegmentsRef::Snapshot(segments) => segments.find(location, bytes),
+            SegmentsRef::Locked(segments) => segments.find(location, bytes),
         }
     }
 }

@@ -176,6 +176,16 @@ impl Segments {
         }
     }
 
+    /// Returns the memory that [`Segments::get`] would read, without reading it.
+    #[inline]
+    pub(crate) fn find(&self, location: Location, bytes: usize) -> Option<&[u8]> {
+        let offset = usize::try_from(location.offset()).ok()?;
+        match self.0.get(location.slot() as usize)?.as_ref()? {
+            SharedCopy::Whole(region) => region.get(offset, bytes),
+            SharedCopy::Packed(packed) => packed.find(offset),
+        }
+    }
+
     /// Whether log file `slot` has a whole copy, which may still be loading.
     pub(super) fn has_whole(&self, slot: u32) -> bool {
         matches!(self.0.get(slot as usize), Some(Some(SharedCopy::Whole(_))))
