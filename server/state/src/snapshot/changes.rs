@@ -39,8 +39,8 @@ struct Starts {
 
 impl Starts {
     /// The most revisions without a change that the table stores in a row. It starts anew after a
-    /// longer gap, such as the one that a restore leaves, so its size follows that of the history.
-    const GAP_MAX: u64 = 15;
+    /// longer gap, such as the one that a restore leaves, so it takes at most 32 bytes per change.
+    const GAP_MAX: u64 = 3;
 
     /// Records the next change of the history.
     fn push(&mut self, number: u64, revision: u64) {
@@ -197,5 +197,24 @@ impl ChangesView {
         }
         writer.flush(Kind::ChangeBlock, out);
         ControlFlow::Continue(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the table ended at the first revision without a change, so that every lookup
+    /// searched the change list.
+    #[test]
+    fn table_of_revisions_spans_short_gaps_and_restarts_after_long_ones() {
+        let mut starts = Starts::default();
+        for (number, revision) in (100..).zip([20, 20, 21, 24]) {
+            starts.push(number, revision);
+        }
+        let found = [19, 20, 21, 22, 24, 25].map(|revision| starts.get(revision));
+        assert_eq!(found, [None, Some(100), Some(102), Some(103), Some(103), None]);
+        starts.push(104, 1 << 40);
+        assert_eq!([24, 1 << 40].map(|revision| starts.get(revision)), [None, Some(104)]);
     }
 }
