@@ -193,7 +193,7 @@ impl Window {
     pub(super) fn admits(&mut self, now: Micros, unapplied_bytes: usize) -> bool {
         let is_full = unapplied_bytes >= self.bytes();
         if is_full && now >= self.probe_at {
-            self.drain = Some(Drain::Emptying);
+            self.drain.get_or_insert(Drain::Emptying);
         }
         !is_full && self.drain.is_none_or(|drain| drain == Drain::Complete)
     }
