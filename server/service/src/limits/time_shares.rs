@@ -40,7 +40,7 @@ pub(crate) struct TimeShares(Mutex<Queue>);
 struct Queue {
     /// The number of permits that no connection holds. It is 0 while any connection waits.
     free: usize,
-    /// The latest virtual time at which a host was served.
+    /// The virtual time up to which the hosts have been served.
     served: Duration,
     /// The hosts that have a connection.
     hosts: BTreeMap<IpAddr, Host>,
@@ -175,7 +175,10 @@ impl Queue {
         };
         let host = self.hosts.get_mut(&address).expect("a waiting host has a connection");
         let (_, waiter) = host.waiting.pop_first().expect("a waiting host has a waiter");
-        self.served = self.served.max(time);
+        // A host that keeps reconnecting always enters behind `served`, so its turns must advance it.
+        let hosts = u32::try_from(self.waiting.len() + 1).unwrap_or(u32::MAX);
+        let advance = if time < self.served { waiter.cost / hosts } else { Duration::ZERO };
+        self.served = self.served.max(time) + advance;
         host.served = host.served.max(waiter.time);
         host.time += waiter.cost;
         if !host.waiting.is_empty() {
@@ -283,6 +286,29 @@ mod tests {
         for _ in 0..8 {
             assert!(crowd.turns_during(share.pass(QUANTUM)).await <= 2);
         }
+    }
+
+    /// Regression: hosts that kept reconnecting went ahead of an established host for ever.
+    #[tokio::test]
+    async fn reconnecting_hosts_do_not_starve_the_others() {
+        let mut crowd = Crowd::start();
+        crowd.run_rounds(5).await;
+        let visits = Arc::new(AtomicUsize::new(0));
+        for number in 10..14 {
+            let (shares, visits) = (Arc::clone(&crowd.shares), Arc::clone(&visits));
+            crowd.tasks.spawn(async move {
+                loop {
+                    shares.share(IpAddr::from([127, 0, 0, number])).pass(QUANTUM).await;
+                    visits.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        let turns = crowd.turns_during(async {
+            while visits.load(Ordering::Relaxed) < 1_000 {
+                yield_now().await;
+            }
+        });
+        assert!(turns.await >= 200);
     }
 
     #[tokio::test]
