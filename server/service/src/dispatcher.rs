@@ -422,8 +422,7 @@ impl<S: ReplySink> Dispatcher<S> {
         for _ in 0..self.confirmed.len() {
             let read = self.confirmed.pop().expect("the queue has that many reads");
             if self.abandoned.contains(&read.pending.id) {
-                let error = Error::unknown(ErrorCode::Timeout, "the client has canceled the call");
-                self.fail(read.pending, error);
+                self.fail(read.pending, canceled());
             } else {
                 self.confirmed.push(read);
             }
@@ -635,6 +634,10 @@ impl Dispatcher<OutputQueue> {
             Closing::Failed => Some(Error::unknown(ErrorCode::Unavailable, "this node has failed")),
         }
     }
+}
+
+fn canceled() -> Error {
+    Error::unknown(ErrorCode::Timeout, "the client has canceled the call")
 }
 
 /// The error for a request or reply for which its connection gets no memory.

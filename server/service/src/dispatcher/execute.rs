@@ -10,7 +10,7 @@ use state::mutant::{self, Mutant};
 use state::{HISTORY_LEVEL, Origin, encode_command_ref, set_principal};
 
 use super::inflight::{PendingRequest, Read, Route, Slot};
-use super::{Dispatcher, RETRY_AFTER_MS, no_memory};
+use super::{Dispatcher, RETRY_AFTER_MS, canceled, no_memory};
 use crate::api::kv::KvOp;
 use crate::api::op::{Envelope, Op};
 use crate::api::sink::ReplySink;
@@ -105,11 +105,23 @@ impl<S: ReplySink> Dispatcher<S> {
         if let Err(error) = self.admit(None) {
             return self.reject(pending, error);
         }
+        if self.abandoned.contains(&pending.id) {
+            return self.fail(pending, canceled());
+        }
         let (wanted, pin) = {
             let state = self.service.replica.read_state();
             (write.guards.start_fetch(&state), self.service.replica.reader.pin())
         };
-        if wanted.is_empty() {
+        let bytes: usize = wanted.iter().map(|it| it.value_bytes as usize).sum();
+        let lacks_memory = bytes > 0 && !self.has_memory_for(bytes);
+        if lacks_memory && write.op.stores() {
+            return self.fail(pending, no_memory());
+        }
+        if lacks_memory {
+            // Deletes always work.
+            write.guards.clear();
+        }
+        if wanted.is_empty() || lacks_memory {
             return match write.encode(&self.service.limits, &self.authorizer, &mut self.commands) {
                 Ok(needs) => {
                     let slot = Slot::Guarded { pending, if_not_leader, write, fetch_bytes: 0 };
@@ -117,10 +129,6 @@ impl<S: ReplySink> Dispatcher<S> {
                 }
                 Err(error) => self.reject(pending, error),
             };
-        }
-        let bytes: usize = wanted.iter().map(|it| it.value_bytes as usize).sum();
-        if !self.has_memory_for(bytes) {
-            return self.fail(pending, no_memory());
         }
         let slot = Slot::Guarded { pending, if_not_leader, write, fetch_bytes: bytes as u64 };
         let reply_to = self.register(slot);

@@ -1,7 +1,7 @@
 //! Writing transactions that compare large values by order.
 
 use protocol::{Relation, Request, Response};
-use service::kv::{Condition, Keys, KvOp, KvResult, Operand, Put};
+use service::kv::{Condition, Delete, Keys, KvOp, KvResult, Operand, Put};
 use service::simulated::{Cluster, Settings};
 
 use crate::client::{Client, catch_up, execute, get, put};
@@ -25,16 +25,21 @@ fn start() -> (Cluster, Client) {
     (cluster, client)
 }
 
-/// Returns a transaction that compares all values with `[7, 7]`, and stores its branch in `branch`.
-fn compare(relation: Relation) -> KvOp {
+/// Returns comparisons of all values with `[7, 7]`.
+fn conditions(relation: Relation) -> Vec<Condition> {
     let operand = || Operand::Value(vec![7, 7].into());
     let condition =
         |key: &'static str| Condition { keys: Keys::One(key.into()), relation, operand: operand() };
+    KEYS.map(condition).into()
+}
+
+/// Returns a transaction that compares all values, and stores its branch in `branch`.
+fn compare(relation: Relation) -> KvOp {
     let store = |name: &'static str| {
         let (key, value) = ("branch".into(), Some(name.into()));
         vec![KvOp::Put(Put { key, value, lease: Some(0), returns_previous: false })]
     };
-    KvOp::transaction(KEYS.map(condition).into(), store("then"), store("otherwise"))
+    KvOp::transaction(conditions(relation), store("then"), store("otherwise"))
 }
 
 /// Returns the revision of the client's transaction, and whether its conditions held.
@@ -85,5 +90,22 @@ fn transaction_completes_although_its_values_keep_changing() {
         output
     });
     let found = result(output.expect("the attempts are limited")).1;
+    assert!(matches!(found, Ok(KvResult::Transaction { succeeded: true, .. })), "{found:?}");
+}
+
+/// Regression test: a delete failed because the node had no memory for the compared values.
+#[test]
+fn delete_needs_no_memory_for_compared_values() {
+    let (mut cluster, mut client) = start();
+    let follower = cluster.follower();
+    let hold = |_| {
+        let mut reservation = cluster.service(follower).reservation();
+        reservation.hold(128 << 10);
+        reservation
+    };
+    let _held: Vec<_> = (0..cluster.budget(follower).bytes_max() >> 17).map(hold).collect();
+    let delete = KvOp::Delete(Delete { keys: Keys::One("a".into()), returns_previous: false });
+    client.submit(KvOp::transaction(conditions(Relation::Greater), vec![delete], Vec::new()));
+    let found = result(client.next(&mut cluster)).1;
     assert!(matches!(found, Ok(KvResult::Transaction { succeeded: true, .. })), "{found:?}");
 }
