@@ -256,6 +256,40 @@ mod tests {
         assert_eq!(last_rate(transfer, slow_during_transfer), RATE_MIN >> 20);
     }
 
+    /// Regression: a fast log put the lowest rate above the initial one, so the baseline drifted up
+    /// before the first chunk.
+    #[test]
+    fn baseline_does_not_drift_while_nothing_is_sent() {
+        let transfer =
+            Transfer { log_rate: 40 << 20, first_chunk_ms: 21_000, end_ms: 23_000, ..SNAPSHOT };
+        let rate = last_rate(transfer, slow_during_transfer);
+        assert!((60..70).contains(&rate), "{rate} MiB/s");
+    }
+
+    /// Regression: an interval that only waited for the read charge of a page reset the rate.
+    #[test]
+    fn wait_for_a_read_charge_lowers_the_rate_only_if_commits_are_slow() {
+        for (commit_ms, mib_per_s) in [(2, 160), (10, 16)] {
+            let mut pacer = Pacer { rate: 128 << 20, baseline_us: 2_000, ..Pacer::default() };
+            // The charge takes 500 ms.
+            pacer.charge_history_reads(16_384, Micros(0));
+            for ms in 0..=300 {
+                let log = (LogIndex(ms / commit_ms), LogIndex(ms / commit_ms + 1));
+                pacer.observe(Micros(ms * 1_000), log, false, |_| 0);
+            }
+            assert_eq!(pacer.rate >> 20, mib_per_s);
+        }
+    }
+
+    /// Regression: a snapshot that sent nothing waived the read charge of another peer's history.
+    #[test]
+    fn waiting_snapshot_does_not_waive_the_read_charge() {
+        let mut pacer = Pacer { rate: RATE_MIN, ..Pacer::default() };
+        pacer.observe(Micros(0), (LogIndex(0), LogIndex(0)), true, |_| 0);
+        pacer.charge_history_reads(1_024, Micros(0));
+        assert_eq!(pacer.next_at, Micros(500_000));
+    }
+
     /// Regression: a load that rose during a transfer kept it at the lowest rate until its end.
     #[test]
     fn rate_recovers_if_the_lowest_rate_does_not_speed_up_commits() {
