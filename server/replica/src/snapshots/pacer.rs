@@ -42,8 +42,8 @@ pub(super) struct Pacer {
     interval: Interval,
     /// The average commit latency without a transfer; 0 until it is known.
     baseline_us: u64,
-    /// Whether a snapshot is being prepared, sent or installed.
-    has_snapshot: bool,
+    /// Until when snapshot chunks count as flowing.
+    snapshot_until: Micros,
     /// Until when the commit latency may include the cost of a transfer.
     active_until: Micros,
 }
@@ -68,7 +68,7 @@ impl Default for Pacer {
             sample: None,
             interval: Interval::default(),
             baseline_us: 0,
-            has_snapshot: false,
+            snapshot_until: Micros(0),
             active_until: Micros(0),
         }
     }
@@ -85,7 +85,6 @@ impl Pacer {
         bytes_after: impl FnOnce(LogIndex) -> u64,
     ) {
         self.is_awaited = false;
-        self.has_snapshot = has_snapshot;
         if has_snapshot {
             self.active_until = Micros(now.0 + ACTIVE_US);
         }
@@ -101,40 +100,53 @@ impl Pacer {
         let elapsed_us = now.0 - self.interval.start.0;
         if elapsed_us >= INTERVAL_US {
             let next = Interval { start: now, last, ..Interval::default() };
-            let Interval { last, commits, total_us, sent_bytes, .. } =
+            let Interval { start, last, commits, total_us, sent_bytes } =
                 std::mem::replace(&mut self.interval, next);
             let per_second = |bytes: u64| bytes.saturating_mul(1_000_000) / elapsed_us;
             let log_rate = if has_snapshot { per_second(bytes_after(last)) } else { 0 };
             let (latency_us, is_active) = (total_us / commits.max(1), now < self.active_until);
-            self.adjust(latency_us, per_second(sent_bytes), log_rate, is_active);
+            let was_delayed = self.next_at > start;
+            self.adjust(latency_us, per_second(sent_bytes), log_rate, is_active, was_delayed);
         }
     }
 
-    fn update_baseline(&mut self, latency_us: u64, is_active: bool, rate_min: u64) {
+    fn update_baseline(&mut self, latency_us: u64, is_active: bool, sent_at_rate_min: bool) {
         let baseline_us = self.baseline_us;
         if baseline_us == 0 {
             self.baseline_us = latency_us;
         } else if !is_active || latency_us < baseline_us / 2 {
             // One election must not raise the baseline for seconds.
             self.baseline_us = (7 * baseline_us + latency_us.min(4 * baseline_us)) / 8;
-        } else if self.rate <= rate_min {
+        } else if sent_at_rate_min {
             // Commits that stay slow at the lowest rate have another cause, such as a higher load.
             let excess_us = latency_us.min(4 * baseline_us).saturating_sub(baseline_us);
             self.baseline_us += excess_us.div_ceil(DRIFT_INTERVALS);
         }
     }
 
-    fn adjust(&mut self, latency_us: u64, sent_rate: u64, log_rate: u64, is_active: bool) {
+    /// `was_delayed` tells whether the pacer held back chunks during the interval.
+    fn adjust(
+        &mut self,
+        latency_us: u64,
+        sent_rate: u64,
+        log_rate: u64,
+        is_active: bool,
+        was_delayed: bool,
+    ) {
         let rate_min = RATE_MIN.saturating_add(log_rate / 2 * 3);
         if latency_us > 0 {
-            self.update_baseline(latency_us, is_active, rate_min);
+            self.update_baseline(latency_us, is_active, sent_rate > 0 && self.rate <= rate_min);
         }
+        let is_slow = latency_us > self.baseline_us * 3 / 2;
         let rate = match (latency_us, sent_rate) {
             (0, 0) => RATE_MAX,
             (0, _) => self.rate * 2,
+            // The read charge of one page can span several intervals.
+            (_, 0) if was_delayed && is_slow => self.rate / 2,
+            (_, 0) if was_delayed => self.rate,
             (_, 0) if is_active => self.rate.min(RATE_INITIAL),
             (_, 0) => RATE_INITIAL,
-            _ if latency_us > self.baseline_us * 3 / 2 => self.rate.min(sent_rate) / 2,
+            _ if is_slow => self.rate.min(sent_rate) / 2,
             _ => self.rate + self.rate / 4,
         };
         self.rate = rate.max(rate_min).min(RATE_MAX);
@@ -158,10 +170,15 @@ impl Pacer {
         self.next_at = Micros(start + bytes as u64 * 1_000_000 / self.rate);
     }
 
+    /// Records that a snapshot, rather than history, has sent a chunk.
+    pub(super) fn snapshot_advanced(&mut self, now: Micros) {
+        self.snapshot_until = Micros(now.0 + ACTIVE_US);
+    }
+
     /// Charges the disk reads for a page of history, whose values are scattered over the log. They
-    /// are free beside a snapshot, which shares the rate and must outrun the log.
+    /// are free while snapshot chunks flow, which share the rate and must outrun the log.
     pub(super) fn charge_history_reads(&mut self, values: usize, now: Micros) {
-        if !self.has_snapshot {
+        if now >= self.snapshot_until {
             self.sent(values * READ_BYTES, now);
         }
     }
@@ -235,11 +252,12 @@ mod tests {
     /// Regression: 7 MB/s of history took 21,000 disk reads per second, and was never slowed down.
     #[test]
     fn disk_reads_delay_the_history_but_no_snapshot() {
-        for (has_snapshot, delay_us) in [(false, 500_000), (true, 0)] {
-            let mut pacer = Pacer { rate: RATE_MIN, has_snapshot, ..Pacer::default() };
-            pacer.charge_history_reads(1_024, Micros(0));
-            assert_eq!(pacer.next_at, Micros(delay_us));
-        }
+        let mut pacer = Pacer { rate: RATE_MIN, ..Pacer::default() };
+        pacer.snapshot_advanced(Micros(0));
+        pacer.charge_history_reads(1_024, Micros(ACTIVE_US - 1));
+        assert_eq!(pacer.next_at, Micros(0));
+        pacer.charge_history_reads(1_024, Micros(ACTIVE_US));
+        assert_eq!(pacer.next_at, Micros(ACTIVE_US - CHUNK_US + 500_000));
     }
 
     /// Regression: only the slowest commit of an interval counted, so the median could rise to it.

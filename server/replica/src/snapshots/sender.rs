@@ -181,7 +181,12 @@ impl Senders {
         values: &mut Values,
     ) {
         let failed = self.sending.iter_mut().filter_map(|(send, sending)| {
-            Some((SendId(*send), sending.advance(cx, pacer, values).err()?))
+            let offset = sending.offset;
+            let result = sending.advance(cx, pacer, values);
+            if sending.offset > offset {
+                pacer.snapshot_advanced(cx.now);
+            }
+            Some((SendId(*send), result.err()?))
         });
         for (send, error) in failed.collect::<Vec<_>>() {
             self.abort(cx, send, &error);
