@@ -12,6 +12,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use self::relay::{Relay, Shape};
+use super::event::Scenario;
 use super::{Event, NODES, TailReport, measure_on};
 use crate::clock::{Clock, pause};
 use crate::error::{Error, usage};
@@ -23,7 +24,7 @@ use crate::load::data::key;
 use crate::load::plan::{OpKind, Plan};
 use crate::load::run::{runtime, write_keys};
 use crate::load::workload::{Concurrency, Workload};
-use crate::report::stats::{round_to_u64, short, to_f64};
+use crate::report::stats::{round_order, round_to_u64, short, to_f64};
 use crate::report::table::{Table, write_notes};
 use crate::targets::etcd::storage::Storage;
 use crate::targets::{Target, library};
@@ -85,7 +86,7 @@ enum Case {
     Bytes,
     /// The duration of a snapshot on loopback, and with a round trip of 100 ms
     LongLink,
-    /// The p99 of puts at half load, during a snapshot and on the same cluster after the catch-up
+    /// The p99 of puts at half load, during a snapshot and on an equally prepared cluster without one
     Latency,
     /// The time that a follower of holdfast and of etcd needs after missing the writes of all keys
     Etcd,
@@ -175,31 +176,28 @@ fn long_link(options: &CatchUpOptions) -> Result<Row, Error> {
     Ok(Row { name, value: seconds(ROUND_TRIP)?, baseline_name: "loopback", baseline })
 }
 
-/// The peak and the baseline are measured after a catch-up, so that they have the same flags, history
-/// and warm-up as the run with the snapshot.
+/// Every run has a new cluster with the same flags, history and warm-up.
 fn latency(options: &CatchUpOptions, notes: &mut Vec<String>) -> Result<Row, Error> {
     let (harness, shape) = (&options.harness, Concurrency { connections: 4, inflight: 256 });
     let work = Workload { op: OpKind::Put, shape, rate: None };
-    let prepare = || super::prepare(harness, options.holdfast.as_deref(), Event::Snapshot);
-    let peak_ops_per_s = {
-        let mut scenario = prepare()?;
-        scenario.trigger(Event::Snapshot)?;
-        scenario.finish_catch_up()?;
-        round_to_u64(scenario.cluster.servers.measure(work)?.ops_per_s).max(1)
-    };
+    let peak = prepare_baseline(options)?.cluster.servers.measure(work)?;
+    let peak_ops_per_s = round_to_u64(peak.ops_per_s).max(1);
     let half = Workload { rate: Some(peak_ops_per_s.div_ceil(2)), ..work };
-    let (mut with, mut without) = (Vec::new(), Vec::new());
+    let (events, mut trials) = ([Event::Nothing, Event::Snapshot], [Vec::new(), Vec::new()]);
     for round in 0..usize::from(options.rounds) {
-        let mut scenario = prepare()?;
-        for (event, trials) in [(Event::Snapshot, &mut with), (Event::Nothing, &mut without)] {
-            if event == Event::Nothing {
-                scenario.finish_catch_up()?;
-            }
+        for index in round_order(round, events.len()) {
+            let event = events[index];
+            let mut scenario = if event == Event::Snapshot {
+                super::prepare(harness, options.holdfast.as_deref(), event)?
+            } else {
+                prepare_baseline(options)?
+            };
             let trial = measure_on(&mut scenario, harness, half, event)?;
             trial.sample.announce(round, &format!("{half}, {event}"));
-            trials.push(trial);
+            trials[index].push(trial);
         }
     }
+    let [without, with] = trials;
     let rows = vec![
         super::Row::new(50, Event::Nothing, &without, &without),
         super::Row::new(50, Event::Snapshot, &with, &without),
@@ -209,6 +207,20 @@ fn latency(options: &CatchUpOptions, notes: &mut Vec<String>) -> Result<Row, Err
     notes.push(report.to_string());
     let name = "put p99 in ms at half load during a snapshot";
     Ok(Row { name, value, baseline_name: "no snapshot", baseline })
+}
+
+/// Starts a cluster as for a snapshot, but with all nodes up to date and idle.
+fn prepare_baseline(options: &CatchUpOptions) -> Result<Scenario, Error> {
+    let (harness, program) = (&options.harness, options.holdfast.as_deref());
+    let cluster = Holdfast::start(harness, program, NODES, Event::Snapshot.flags())?;
+    let mut scenario = Scenario::new(cluster, harness.keys)?;
+    scenario.prepare_snapshot_baseline()?;
+    let servers = &mut scenario.cluster.servers;
+    let leader = servers.leader()?;
+    let wanted = revision(servers, leader)?;
+    (0..NODES).try_for_each(|node| await_revision(servers, node, wanted))?;
+    harness.wait_until_idle();
+    Ok(scenario)
 }
 
 fn beside_etcd(options: &CatchUpOptions, notes: &mut Vec<String>) -> Result<Row, Error> {

@@ -34,10 +34,10 @@ const BUSY_FLAGS: [&str; 3] =
 /// is down while its peers take this many checkpoints needs a snapshot.
 const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
 /// Duration of one burst of puts, in nanoseconds. Bursts grow the log before a snapshot transfer is
-/// measured, and grow the revision history before a compaction is measured.
+/// measured, and warm up every cluster.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
-/// Number of bursts that warm up restarted nodes.
+/// Number of bursts that warm up a cluster. They also write the history that a compaction removes.
 const WARM_UP_BURSTS: u64 = 4;
 
 /// Number of idle sessions that must outlast the load and the event.
@@ -146,13 +146,27 @@ impl Scenario {
     /// Prepares the cluster for `event`, before the load starts. For `Event::Expiry`, writes keys
     /// that expire when the duration `lead` has passed after this call returns.
     pub(super) fn prepare(&mut self, event: Event, lead: Duration) -> Result<(), Error> {
+        if event == Event::Snapshot {
+            self.cluster.servers.sandbox.kill(self.lagging_follower);
+            self.truncate_logs(&[1, 2].map(|step| (self.lagging_follower + step) % NODES))?;
+        }
+        self.warm_up()?;
         match event {
-            Event::Nothing | Event::Checkpoint | Event::Transfer | Event::Failover => Ok(()),
-            Event::Snapshot => self.make_follower_lag(),
-            Event::Compaction => self.burst(),
+            Event::Nothing
+            | Event::Checkpoint
+            | Event::Snapshot
+            | Event::Compaction
+            | Event::Transfer
+            | Event::Failover => Ok(()),
             Event::Expiry => self.write_expiring(lead),
             Event::Delete => self.write_keys_to_delete(),
         }
+    }
+
+    /// Prepares the cluster as for `Event::Snapshot`, but keeps all nodes running.
+    pub(super) fn prepare_snapshot_baseline(&mut self) -> Result<(), Error> {
+        self.truncate_logs(&[0, 1, 2])?;
+        self.warm_up()
     }
 
     /// Triggers `event` and waits until it has completed.
@@ -195,53 +209,29 @@ impl Scenario {
         self.sessions.iter().filter(|session| session.is_lost()).count()
     }
 
-    /// Waits until the follower that has installed a snapshot has also fetched the history and has
-    /// stored it in a checkpoint.
-    pub(super) fn finish_catch_up(&mut self) -> Result<(), Error> {
-        // The node starts to fetch the history during this burst. Later bursts compact the history,
-        // which is faster than fetching all of it.
-        self.burst()?;
-        for _ in 0..BURSTS_MAX {
-            let log = self.cluster.servers.sandbox.log(self.lagging_follower);
-            // The node starts a requested checkpoint during this burst.
-            self.burst()?;
-            if !is_pending(&log, "fetching the history", "has the whole history") {
-                return self.wait_for_follower_checkpoint();
-            }
-        }
-        Err(Error::Stuck {
-            what: "fetching the history",
-            seconds: Duration::from_nanos(BURSTS_MAX * BURST_NS).as_secs(),
-            problem: "the follower still lacks history".to_owned(),
-        })
-    }
-
-    fn wait_for_follower_checkpoint(&mut self) -> Result<(), Error> {
-        self.cluster.servers.sandbox.wait_for("a checkpoint to end", |sandbox| {
-            let log = sandbox.log(self.lagging_follower);
-            Ok((!is_pending(&log, "checkpoint started", "checkpoint durable")).then_some(()))
-        })
-    }
-
     fn burst(&mut self) -> Result<(), Error> {
         let shape = Concurrency { connections: 4, inflight: 512 };
         Sample::of(self.cluster.servers.put_for(shape, BURST_NS)).map(drop)
     }
 
-    fn make_follower_lag(&mut self) -> Result<(), Error> {
-        self.cluster.servers.sandbox.kill(self.lagging_follower);
-        let others = [1, 2].map(|step| (self.lagging_follower + step) % NODES);
-        let before = [self.cluster.checkpoints(others[0])?, self.cluster.checkpoints(others[1])?];
-        for (node, before) in others.into_iter().zip(before) {
-            self.put_until_checkpoint(node, before + CHECKPOINTS_TO_TRUNCATE)?;
-        }
-        // Restart the other nodes without checkpoints or garbage collection, so that the run
-        // measures only the snapshot transfer.
-        others.iter().try_for_each(|node| self.cluster.restart(*node, &QUIET_FLAGS))?;
-        self.leader = self.cluster.servers.leader()?;
-        // A restarted node first replays its log and allocates its memory. An open loop would carry
-        // that backlog into the measurement.
+    /// A new or restarted node first replays its log and allocates its memory. An open loop would
+    /// carry that backlog into the measurement.
+    fn warm_up(&mut self) -> Result<(), Error> {
         (0..WARM_UP_BURSTS).try_for_each(|_| self.burst())
+    }
+
+    /// Writes until `nodes` have dropped their old log entries, and restarts them.
+    fn truncate_logs(&mut self, nodes: &[usize]) -> Result<(), Error> {
+        let before = nodes.iter().map(|node| self.cluster.checkpoints(*node));
+        let before = before.collect::<Result<Vec<_>, _>>()?;
+        for (node, before) in nodes.iter().zip(before) {
+            self.put_until_checkpoint(*node, before + CHECKPOINTS_TO_TRUNCATE)?;
+        }
+        // Restart the nodes without checkpoints or garbage collection, so that the run measures
+        // only the snapshot transfer.
+        nodes.iter().try_for_each(|node| self.cluster.restart(*node, &QUIET_FLAGS))?;
+        self.leader = self.cluster.servers.leader()?;
+        Ok(())
     }
 
     fn put_until_checkpoint(&mut self, node: usize, count: u64) -> Result<(), Error> {
@@ -253,7 +243,7 @@ impl Scenario {
         }
         let seconds = Duration::from_nanos(BURSTS_MAX * BURST_NS).as_secs();
         Err(Error::Stuck {
-            what: "making a follower lag",
+            what: "truncating the log",
             seconds,
             problem: "too few checkpoints".to_owned(),
         })
@@ -316,9 +306,4 @@ impl Scenario {
         self.leader = self.cluster.servers.leader_other_than(Some(self.leader))?;
         Ok(())
     }
-}
-
-/// Whether the last `start` message in a node's log has no `end` message after it.
-fn is_pending(log: &str, start: &str, end: &str) -> bool {
-    log.rfind(start) > log.rfind(end)
 }
