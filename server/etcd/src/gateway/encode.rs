@@ -7,7 +7,8 @@ use std::io::Write;
 use std::iter::Peekable;
 use std::vec;
 
-use base64ct::{Base64, Encoding};
+use base64::display::Base64Display;
+use base64::engine::general_purpose::STANDARD;
 use etcd_api::schema::{Field, Kind, Label, Schema};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
@@ -136,7 +137,9 @@ fn write_scalar(kind: Kind, value: Wire<'_>, out: &mut impl Write) -> Option<()>
                 None => write!(out, "{}", word.cast_signed()),
             }
         }
-        (Kind::Bytes, Wire::Bytes(bytes)) => write!(out, "\"{}\"", Base64::encode_string(bytes)),
+        (Kind::Bytes, Wire::Bytes(bytes)) => {
+            write!(out, "\"{}\"", Base64Display::new(bytes, &STANDARD))
+        }
         (Kind::String, Wire::Bytes(text)) => {
             return serde_json::to_writer(out, &String::from_utf8_lossy(text)).ok();
         }

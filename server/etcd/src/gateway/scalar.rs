@@ -3,7 +3,8 @@
 //! The parsers accept every spelling that etcd accepts, and other spellings that have only one
 //! possible value. They never round.
 
-use base64ct::{Base64Unpadded, Base64UrlUnpadded, Encoding};
+use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, NO_PAD};
+use base64::{Engine, alphabet};
 
 /// Parses a decimal number such as `7`, `7.0` or `0.7e1`, whose value must be an integer. Returns
 /// `None` for a fraction, and for an integer that does not fit the result.
@@ -33,21 +34,14 @@ pub(super) fn parse_integer(text: &str) -> Option<i128> {
 /// Decodes standard or URL-safe base64. Ignores padding, line breaks, and the bits of the last
 /// character that belong to no byte.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let mut text = text.replace(['\r', '\n'], "");
-    text.truncate(text.trim_end_matches('=').len());
-    // The decoder requires the unused bits to be zero. Completing the last group moves them into
-    // extra bytes.
-    let filler = match text.len() % 4 {
-        0 => "",
-        1 => return None,
-        2 => "AA",
-        _ => "A",
+    const LENIENT: GeneralPurposeConfig = NO_PAD.with_decode_allow_trailing_bits(true);
+    const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
+    const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
+    let decode = |text: &str| {
+        let text = text.trim_end_matches('=');
+        STANDARD.decode(text).or_else(|_| URL_SAFE.decode(text)).ok()
     };
-    text.push_str(filler);
-    let bytes = Base64Unpadded::decode_vec(&text).or_else(|_| Base64UrlUnpadded::decode_vec(&text));
-    let mut bytes = bytes.ok()?;
-    bytes.truncate(bytes.len() - filler.len());
-    Some(bytes)
+    decode(text).or_else(|| decode(&text.replace(['\r', '\n'], "")))
 }
 
 /// Returns whether `text` is negative, and `text` without its sign.

@@ -40,7 +40,7 @@ impl Splitter {
                 return Err(NotAnObject);
             }
         }
-        while let Some(byte) = self.buffer.get(self.scanned) {
+        while let Some(byte) = self.next_byte() {
             self.scanned += 1;
             match byte {
                 _ if self.follows_backslash => self.follows_backslash = false,
@@ -60,6 +60,15 @@ impl Splitter {
             }
         }
         Ok(None)
+    }
+
+    /// Skips the ordinary characters of a string, and returns the first byte that is not scanned.
+    fn next_byte(&mut self) -> Option<u8> {
+        if self.is_in_string && !self.follows_backslash {
+            let rest = &self.buffer[self.scanned..];
+            self.scanned += memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
+        }
+        self.buffer.get(self.scanned).copied()
     }
 }
 
