@@ -38,7 +38,7 @@ struct Starts {
 }
 
 impl Starts {
-    /// The most revisions without a change that the table stores in a row. It starts anew after a
+    /// The most revisions without a change that the table stores in a row. It restarts after a
     /// longer gap, such as the one that a restore leaves, so it takes at most 32 bytes per change.
     const GAP_MAX: u64 = 3;
 
