@@ -4,12 +4,14 @@ use std::path::Path;
 
 use engine::OpenError;
 use replica::membership::LocalMembership;
-use replica::{Outbox, Replica};
+use replica::{Outbox, Replica, ReplicaError};
 
 use super::{Exit, Node, exit_of};
 use crate::sim::context::Context;
 use crate::sim::power::{Fuse, Power, durable_copy};
 use crate::sim::profile::{Plan, Profile};
+
+const DIRECTORY: &str = "simulated";
 
 /// Makes the replicas with some values of `variant` prefer snapshots to the short logs of a run, or
 /// discard their data for every snapshot, which is rarely too large for a disk.
@@ -28,16 +30,24 @@ pub(super) fn configure(replica: &mut Replica<Power, impl Outbox>, plan: &Plan, 
 impl Node {
     /// Deletes the node's data if its last process has decided so. The power may fail meanwhile.
     pub(super) fn finish_discard(&mut self, fuse: &Fuse, ctx: &mut Context) -> Result<(), Exit> {
-        let path = Path::new("simulated");
-        let meta = engine::read_meta(durable_copy(&self.disk).handle(), path).ok();
-        let record = meta.and_then(|meta| LocalMembership::decode(&meta.application).ok());
-        if !record.is_some_and(|record| record.is_discarding) {
+        if !self.durable_membership().is_some_and(|record| record.is_discarding) {
             return Ok(());
         }
         ctx.counters.discards += 1;
         ctx.oracle.rebuilt(self.id);
         let disk = || Ok::<_, OpenError>(Power::new(&self.disk, fuse.clone()));
-        replica::finish_discard(disk, path, self.random.next_u128())
+        replica::finish_discard(disk, Path::new(DIRECTORY), self.random.next_u128())
             .map_err(|error| exit_of(fuse, &error))
+    }
+
+    /// Whether the node has given up its data, and counts toward no quorum until it has recovered.
+    pub fn has_given_up_data(&self) -> bool {
+        self.replica().is_some_and(|it| matches!(it.ended(), Err(ReplicaError::Discarding)))
+            || self.durable_membership().is_some_and(|it| it.is_discarding || it.doubt.is_some())
+    }
+
+    fn durable_membership(&self) -> Option<LocalMembership> {
+        let meta = engine::read_meta(durable_copy(&self.disk).handle(), Path::new(DIRECTORY));
+        LocalMembership::decode(&meta.ok()?.application).ok()
     }
 }

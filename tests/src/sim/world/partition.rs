@@ -4,6 +4,7 @@ use raft::NodeId;
 
 use super::World;
 use crate::sim::links::host_of;
+use crate::sim::node::Node;
 
 impl World {
     /// Sometimes partitions the network from the end of fault injection until the final reads are
@@ -17,6 +18,10 @@ impl World {
         let needs_all =
             !self.plan.preserves_durable_data() || self.plan.changes_members() || !is_founded;
         if minority == 0 || needs_all || self.random.chance(500_000) {
+            return;
+        }
+        // A node that has discarded its data recovers only from a quorum of the others.
+        if self.nodes.iter().any(Node::has_given_up_data) {
             return;
         }
         // Either split the nodes other than node 1 into two groups, or cut off a minority. Both
