@@ -1022,6 +1022,7 @@ impl Node {
             start: self.start,
             term: raft.term().0,
             leads: raft.role() == RoleKind::Leader && replica.takes_part(),
+            is_recovering: raft.recovery_id().is_some(),
             commit_index: raft.commit_index().0,
             applied_index: state.applied_index(),
             last_index: raft.last_index().0,

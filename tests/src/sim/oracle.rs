@@ -50,6 +50,8 @@ pub struct NodeView {
     pub term: u64,
     /// Whether the node is the leader.
     pub leads: bool,
+    /// Whether the node recovers from a loss of data, and therefore cannot vote.
+    pub is_recovering: bool,
     /// The commit index.
     pub commit_index: u64,
     /// The applied index.
@@ -506,7 +508,8 @@ impl Oracle {
         }
         let is_recent = |at_us: u64| self.now_us - at_us <= HEALTHY_US_MAX;
         let is_healthy = |id| {
-            self.views.get(&id).is_some_and(|peer| peer.durable_index > view.durable_index)
+            let is_ahead = |peer: &NodeView| peer.durable_index > view.durable_index;
+            self.views.get(&id).is_some_and(|peer| is_ahead(peer) && !peer.is_recovering)
                 && self.stalled.get(&id).is_some_and(|(_, at_us)| is_recent(*at_us))
                 && self.heard.get(&(node, id)).is_some_and(|at_us| is_recent(*at_us))
         };

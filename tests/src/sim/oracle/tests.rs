@@ -9,6 +9,7 @@ fn view(node: u64, term: u64, leads: bool, applied_index: u64, state_hash: u128)
         start: 1,
         term,
         leads,
+        is_recovering: false,
         commit_index: applied_index,
         applied_index,
         last_index: applied_index,
@@ -120,7 +121,7 @@ fn leader_with_a_frozen_clock_is_exempt_until_it_resumes() {
 
 #[test]
 fn leader_with_a_hung_disk_is_detected_only_if_healthy_voters_could_replace_it() {
-    let is_detected = |healthy: u64| {
+    let is_detected = |healthy: u64, is_recovering: bool| {
         let mut oracle = Oracle::new(3);
         for at_us in [0, STEP_DOWN_US_MAX + 1] {
             oracle.advance(at_us);
@@ -129,6 +130,7 @@ fn leader_with_a_hung_disk_is_detected_only_if_healthy_voters_could_replace_it()
                 oracle.observe(NodeView {
                     last_index: 9,
                     durable_index,
+                    is_recovering: is_recovering && peer == 2,
                     ..view(peer, 3, false, 0, 1)
                 });
                 oracle.received(NodeId(1), NodeId(peer), &heartbeat(3));
@@ -137,7 +139,8 @@ fn leader_with_a_hung_disk_is_detected_only_if_healthy_voters_could_replace_it()
         }
         oracle.failure().is_some_and(|reason| reason.contains("has been stalled"))
     };
-    assert_eq!([0, 1, 2].map(is_detected), [false, false, true]);
+    assert_eq!([0, 1, 2].map(|healthy| is_detected(healthy, false)), [false, false, true]);
+    assert!(!is_detected(2, true), "a recovering node cannot vote");
 }
 
 #[test]
