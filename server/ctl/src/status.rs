@@ -28,7 +28,7 @@ Show the status of the nodes at --endpoints and of all their peers.
 The lines below the table show each node's version, the cluster's feature level, \
 the history that is retained for `get --revision` and `history`, the highest memory use, \
 and each node that is starting, restoring, behind, leaderless or stopping, \
-or whose data files are missing. \
+or that has a full disk or missing data files. \
 The exit code is 5 if no node responds.
 
 --ready waits until the cluster commits a test write, which changes no key and needs no \
