@@ -35,6 +35,20 @@ fn idempotent_call_moves_to_new_leader_immediately() {
     assert_eq!(world.take("b:1").request, get());
 }
 
+/// Regression: a client that was given only some of the endpoints kept probing a follower, although
+/// that follower named the new leader.
+#[test]
+fn new_leader_that_is_not_among_the_endpoints_is_probed_too() {
+    let (mut world, _) = unanswered(get());
+    let Response::Status(mut follower) = status(2, Role::Follower) else { unreachable!() };
+    follower.leader = Some(protocol::LeaderHint { node: 3, addr: "c:1".to_owned() });
+    world.answer("b:1", Response::Status(follower));
+    world.advance(25 * MS);
+    world.welcome("c:1", 3, Some((3, "c:1")));
+    assert_eq!(world.answer("c:1", status(3, Role::Leader)), Request::Status);
+    assert_eq!(world.take("c:1").request, get());
+}
+
 #[test]
 fn sessionless_write_stays_on_old_leader_while_later_writes_move() {
     let (mut world, first) = unanswered(put());
