@@ -48,16 +48,24 @@ impl Core {
 
     /// Switches to the node on `conn` if its status shows that it has replaced the unresponsive
     /// leader. The node must report itself as the leader, because a follower's information may be
-    /// stale.
+    /// stale. A successor that a follower names is only included in the next probe, in case the
+    /// application has not listed it.
     pub(super) fn check_for_new_leader(&mut self, now: Micros, conn: ConnId, status: &NodeStatus) {
         let Some(silent) = self.monitored_leader_conn() else { return };
         let link = self.conn(silent);
-        let is_successor = status.role == protocol::Role::Leader && status.node != link.node;
-        let is_other = self.conn(conn).endpoint != link.endpoint;
-        if !is_successor || !is_other || now < link.suspected_at() {
+        let (replaced, replaced_node) = (link.endpoint, link.node);
+        if self.conn(conn).endpoint == replaced || now < link.suspected_at() {
             return;
         }
-        let replaced = link.endpoint;
+        if status.role != protocol::Role::Leader || status.node == replaced_node {
+            if let Some(named) = &status.leader
+                && named.node != replaced_node
+                && !named.addr.is_empty()
+            {
+                self.endpoints.learn(&named.addr, Some(named.node));
+            }
+            return;
+        }
         self.endpoints.set_leader(self.conn(conn).endpoint);
         for old in self.endpoints.get(replaced).all_conns().collect::<Vec<ConnId>>() {
             // Closing one connection closes the idle ones too.
