@@ -170,7 +170,7 @@ impl BulkClient {
         let connection = Connection::log_in(addr, &hello, tls.as_ref(), login).await?;
         let welcome = connection.welcome();
         if welcome.version < BulkRequest::SINCE {
-            let message = format!("{addr} runs a release without leases and imports");
+            let message = format!("{addr} runs a release without this request; upgrade it first");
             return Err(protocol::Error::not_done(ErrorCode::UnsupportedVersion, message).into());
         }
         if let Some(leader) = &welcome.leader
