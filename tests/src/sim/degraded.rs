@@ -2,7 +2,7 @@
 //!
 //! The other profiles require progress only after their faults have ended. Here, clients of all
 //! three APIs write, watch, keep sessions alive and contend for locks throughout the fault, and
-//! [`Liveness`] checks what they get against the scenario's bounds.
+//! `Liveness` checks what they get against the scenario's bounds.
 //!
 //! Each node starts with etcd and ZooKeeper clients of its own. Like real ones, they move to the
 //! next node only if their node ends the connection or stays silent for too long.
