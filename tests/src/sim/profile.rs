@@ -730,11 +730,13 @@ impl Shape {
     fn net(&self, profile: Profile) -> NetFaults {
         let is_bad = matches!(profile, Profile::Partition | Profile::Chaos | Profile::Churn)
             && self.is_lossy;
+        // A retransmission that outlasts the election timeout is a fault: it can depose a leader.
+        let resend_us_max = if profile == Profile::Calm { 100_000 } else { 300_000 };
         NetFaults {
             delay_us: self.net_us / 2..=self.net_us * 3,
             site_delay_us: 0,
             loss_ppm: if is_bad { 20_000 } else { 500 },
-            resend_us: 20_000..=300_000,
+            resend_us: 20_000..=resend_us_max,
             reset_ppm: if is_bad { 1_500 } else { 0 },
             bytes_per_second: (profile == Profile::Slow).then_some(SLOW_BYTES_PER_SECOND),
         }
