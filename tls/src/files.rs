@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -190,7 +190,7 @@ fn read_text(path: &Path) -> Result<String, FileError> {
 
 fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| file_error(path, error.to_string()))?;
+    let file = File::open(path).map_err(|error| open_error(path, &error))?;
     let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| file_error(path, error.to_string()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -200,4 +200,25 @@ fn read(path: &Path) -> Result<Vec<u8>, FileError> {
         ));
     }
     Ok(bytes)
+}
+
+fn open_error(path: &Path, error: &io::Error) -> FileError {
+    let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+    let remedy = if is_denied { "; make it readable by the user of this process" } else { "" };
+    file_error(path, format!("{error}{remedy}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: for a key that only root could read, the error gave no useful advice.
+    #[test]
+    fn only_a_denied_permission_gets_advice_on_access() {
+        let advises = |kind: io::ErrorKind| {
+            open_error(Path::new("node.key"), &kind.into()).problem.contains("readable by the user")
+        };
+        assert!(advises(io::ErrorKind::PermissionDenied));
+        assert!(!advises(io::ErrorKind::NotFound));
+    }
 }
