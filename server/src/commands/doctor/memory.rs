@@ -21,8 +21,8 @@ fn grade(config: &NodeConfig, system_bytes: u64) -> Finding {
     let (budget, limit) = (config.memory.budget_bytes, config.memory.limit_bytes);
     let needed = BASE_BYTES + config.recent_bytes_max as u64 + config.client_bytes_max;
     let text = format!(
-        "the budget is {} MiB of {} MiB; clients may use {} MiB and the state {} MiB, and the \
-         caches get what is left",
+        "the budget is {} MiB of {} MiB; clients may use {} MiB, and the caches get what is left; \
+         the state may grow to {} MiB before new data is rejected",
         budget >> 20,
         system_bytes >> 20,
         config.client_bytes_max >> 20,
