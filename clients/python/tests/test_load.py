@@ -11,6 +11,7 @@ import unittest
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
+from unittest import mock
 
 from concurrency import concurrently
 from fake_node import GOT, Node, silent_on
@@ -217,7 +218,8 @@ class Costs(unittest.TestCase):
                 client.get("costs")
             return calls[0]
 
-        with Client(cluster().endpoints, timeout=TIMEOUT) as client:
+        # On an overloaded machine, the node would never count as fast enough for the short path.
+        with mock.patch("holdfast_client._queue.FAST_SECONDS", TIMEOUT), Client(cluster().endpoints, timeout=TIMEOUT) as client:
             client.put("costs", b"v" * 256)
             # A reply that the machine delays takes a slower path.
             wait_for(lambda: calls_of_a_get() <= 130, "a get with at most 130 function calls")
