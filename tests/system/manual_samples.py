@@ -18,6 +18,7 @@ Commands that build or install software are not run, nor are `py` blocks, which 
 The README needs `etcdctl` on the PATH.
 """
 
+import itertools
 import json
 import os
 import re
@@ -236,9 +237,11 @@ def check_samples(languages: list[str]) -> int:
 def check_benchmark_commands(program: str) -> int:
     """Checks that the load generator accepts the documented commands, which take too long to run. Returns their number."""
     text = "".join(Path(ROOT, page).read_text() for page in BENCHMARK_PAGES).replace("\\\n", "")
-    commands = re.findall(r"(?:^|`)holdfast-bench ([^`\n]+)", text, re.MULTILINE)
+    commands = re.findall(r"(?:^|`)(?:sudo )?holdfast-bench ([^`\n]+)", text, re.MULTILINE)
+    existing = {"--holdfast": program, "--etcd": program, "--etcd-client": program, "--svg": "plot.svg", "--svg-dir": "."}
     for command in commands:
-        # A path to a server binary is checked for existence, so it is replaced with one that exists.
-        arguments = [program if argument.endswith("/holdfast") else argument for argument in shlex.split(command)]
+        # Programs and output directories are checked for existence, so they are replaced with ones that exist.
+        arguments = shlex.split(command)
+        arguments[1:] = (existing.get(flag, argument) for flag, argument in itertools.pairwise(arguments))
         run(program, *arguments, "--help")
     return len(commands)

@@ -1,0 +1,277 @@
+"""Turns the results into the blocks of the documents. Every published figure comes from here, and the prose around them has none."""
+
+import re
+from collections.abc import Callable, Sequence
+from statistics import median
+from typing import Any
+
+from figures.commands import CONDITIONS, SECTIONS
+from figures.markdown import duration, number, shell, table
+from figures.results import Results
+
+DOCUMENTS = ["README.md", "docs/benchmarks.md"]
+SYSTEMS = ["holdfast", "etcd", "zookeeper"]
+# The systems of `compare`, with each API beside its original.
+APIS = ["holdfast", "holdfast-etcd", "etcd", "holdfast-zookeeper", "zookeeper"]
+README_WORK = {
+    "put:1x1": "Durable puts, one client",
+    "put:30x33": "Durable puts, 990 in flight",
+    "get:1x1": "Gets, one client",
+    "get:30x33": "Gets, 990 in flight",
+}
+README_CONDITIONS = ["leader-crash", "leader-hang", "flush-800ms", "slow-leader-disk", "full-leader-disk", "latency", "packet-loss"]
+PYTHON_ROWS = {
+    "blocking, one get at a time": "Sequential gets",
+    "asyncio, gets in 100 tasks": "Gets in 100 asyncio tasks",
+    "blocking, pipeline of 1,000 gets": "Gets in pipelines of 1,000",
+    "blocking, pipeline of 1,000 puts": "Puts in pipelines of 1,000",
+}
+
+
+def titles(results: Results) -> dict[str, str]:
+    setup = results.setup()
+    return {
+        "holdfast": "holdfast",
+        "holdfast-etcd": "holdfast, etcd API",
+        "holdfast-zookeeper": "holdfast, ZooKeeper API",
+        "etcd": f"etcd {setup['etcd']}",
+        "zookeeper": f"ZooKeeper {setup['zookeeper']}",
+        "valkey": f"Valkey {setup['valkey']}",
+    }
+
+
+def work_label(work: str) -> str:
+    operation, shape = work.split(":")
+    return f"{operation.capitalize()}, {shape.replace('x', '×')}"
+
+
+def errors(row: Any) -> str:
+    return f", {row['errors']:,} errors" if row["errors"] else ""
+
+
+def rate(row: Any) -> str:
+    return number(row["ops_per_s"]) + errors(row)
+
+
+def rate_and_p99(row: Any) -> str:
+    return f"{number(row['ops_per_s'])} ({number(row['p99_us'] / 1e3, 2)}){errors(row)}"
+
+
+def by_work(results: Results, *names: str) -> dict[str, dict[str, Any]]:
+    """The rows of runs of `compare`, by workload and system."""
+    works: dict[str, dict[str, Any]] = {}
+    for name in names:
+        for row in results.report(name)["rows"]:
+            works.setdefault(row["work"], {})[row["name"]] = row
+    return works
+
+
+def comparison(results: Results, systems: Sequence[str], *names: str) -> str:
+    rows = ([work_label(work), *(rate_and_p99(rows[system]) for system in systems)] for work, rows in by_work(results, *names).items())
+    return table(["Operations/s (p99 in ms)", *(titles(results)[system] for system in systems)], rows)
+
+
+def setup(results: Results) -> str:
+    reports = [results.report(name) for name in ("apis", "locks", "go-client", "valkey", "tls", "variants")]
+    disk = [speed for report in reports for speed in report["disk_writes_per_s"]]
+    spreads = []
+    for row in (row for report in reports for row in report["rows"] if row["ops_per_s"]):
+        rates = [sample["ops_per_s"] for sample in row["rounds"]]
+        spreads.append((max(rates) - min(rates)) / row["ops_per_s"])
+    machine = "{cores} {processor} cores and {memory} of memory, under Linux {linux}".format_map(results.setup())
+    return (
+        f"All figures are from commit {results.setup()['commit']}, on one machine with {machine}.\n"
+        f"Its {results.setup()['file_system']} disk completed {number(min(disk), 2)} to {number(max(disk), 2)} "
+        "sequential durable 4 KiB writes/s.\n"
+        f"The fastest and the slowest round of a comparison typically differ by {median(spreads):.0%} of its result."
+    )
+
+
+def python_client(results: Results) -> str:
+    rates = {
+        name: cells
+        for name, *cells in re.findall(r"^\| (.+?) \| ([\d,]+)/s.*? \| ([\d,]+)/s", results.output("python-client"), re.MULTILINE)
+    }
+    rows = ([label, *(number(int(cell.replace(",", ""))) for cell in rates[name])] for name, label in PYTHON_ROWS.items())
+    return table(["Calls/s, one node", "holdfast", f"redis-py on {titles(results)['valkey']}"], rows)
+
+
+def kubernetes_runs(results: Results) -> list[tuple[str, Any]]:
+    reports = (results.report(command.name)["systems"][0] for command in SECTIONS["kubernetes"])
+    return [(report["system"], run) for report in reports for run in report["runs"]]
+
+
+def kubernetes(results: Results) -> str:
+    rows = (
+        [
+            titles(results)[system],
+            f"{run['nodes']:,}",
+            number(run["writes_per_s"]),
+            *(duration(run[name] / 1e6) for name in ("write_p99_us", "event_p99_us")),
+            "Met" if run["holds"] else "Missed",
+        ]
+        for system, run in kubernetes_runs(results)
+    )
+    return table(["System", "Nodes", "Writes/s", "Write p99", "Event p99", "Objectives"], rows)
+
+
+def degraded_runs(results: Results) -> dict[tuple[str, str], Any]:
+    runs = {(run["condition"], run["system"]): run for command in SECTIONS["degraded"] for run in results.report(command.name)["runs"]}
+    if failed := [f"{condition} on {system}: {run['error']}" for (condition, system), run in runs.items() if run["error"]]:
+        raise SystemExit(f"measure the section `degraded` again, because runs were not completed: {'; '.join(failed)}")
+    return runs
+
+
+def longest_s(run: Any, *figures: str) -> float | None:
+    """The highest of the figures on any API of a run of `degraded`, or None if its load measures none of them."""
+    return max((api[figure] / 1e3 for api in run["apis"] for figure in figures if api[figure] is not None), default=None)
+
+
+def write_pause(run: Any) -> str:
+    return number(longest_s(run, "pause_ms", "resume_ms") or 0, 2)
+
+
+def degraded(results: Results) -> str:
+    def cell(run: Any) -> str:
+        wait = longest_s(run, "lock_pause_ms", "watch_pause_ms")
+        return write_pause(run) + ("" if wait is None else f" ({number(wait, 2)})")
+
+    runs, names = degraded_runs(results), titles(results)
+    rows = ([label, *(cell(runs[condition, system]) for system in SYSTEMS)] for condition, label in CONDITIONS.items())
+    lost = {system: sum(api["lost_sessions"] for name in CONDITIONS for api in runs[name, system]["apis"]) for system in SYSTEMS}
+    missed = [f"`{name}`" for name in CONDITIONS if not runs[name, "holdfast"]["met"]]
+    return (
+        table(["Longest pause in seconds: writes (locks and watches)", *(names[system] for system in SYSTEMS)], rows)
+        + f"\n\nClients lost {lost['holdfast']} sessions on holdfast, {lost['etcd']} on etcd and {lost['zookeeper']} on ZooKeeper.\n"
+        + (f"holdfast missed its target in {', '.join(missed)}." if missed else "holdfast met its target in every condition.")
+    )
+
+
+def strain(results: Results) -> str:
+    def summary(api: str) -> list[str]:
+        cases = [row for row in rows if row["api"] == api]
+        # A case without a latency has not served its quiet clients.
+        p99s = {row["case"]: row["quiet_p99_ms"] or float("inf") for row in cases}
+        worst = max(p99s, key=lambda case: p99s[case])
+        counts = [len(cases), sum(bool(row["misses"]) for row in cases)]
+        return [f"`{api}`", *map(str, counts), duration(median(p99s.values()) / 1e3), f"{duration(p99s[worst] / 1e3)} (`{worst}`)"]
+
+    rows = results.report("strain")["rows"]
+    headers = ["Misbehaving API", "Cases", "Missed a target", "Quiet put p99, median case", "Worst case"]
+    failures, sessions = (sum(row[name] for row in rows) for name in ("quiet_failures", "sessions_lost"))
+    bulk = [row["quiet_p50_ms"] for row in rows if row["case"] == "bulk-writer"]
+    return (
+        table(headers, map(summary, dict.fromkeys(row["api"] for row in rows)))
+        + f"\n\nIn total, {failures} quiet requests failed and {sessions} sessions were lost.\n"
+        + f"Beside 64,000 puts in flight, the median latency of a quiet put was {number(min(bulk), 2)} to {number(max(bulk), 2)} ms."
+    )
+
+
+def restart(results: Results) -> str:
+    def cells(line: str, row: Any) -> list[str]:
+        keys = int(re.findall(r"--keys (\d+)", line)[0])
+        label = f"{keys:,}" + (f", {titles(results)['etcd']}" if "--etcd" in line else "")
+        puts = number(median(row["puts_per_s"])) if row["puts_per_s"] else "–"
+        return [label, f"`{row['stop']}`", duration(median(row["seconds"])), number(max(row["resident_mib_max"])), puts]
+
+    rows = (cells(command.line, results.report(command.name)["rows"][0]) for command in SECTIONS["restart"])
+    return table(["Keys", "Stop", "Restart", "Peak memory in MiB", "Puts/s"], rows)
+
+
+def catch_up(results: Results) -> str:
+    report = results.report("catch-up")
+    if any(covered != rounds for covered, rounds in re.findall(r"\| +(\d+) of (\d+) +\|", "".join(report["notes"]))):
+        raise SystemExit("a snapshot outlasted a run of the section `catch-up`; raise --seconds in its command")
+    size, link, latency = report["rows"]
+    (paused,) = results.report("catch-up-etcd")["rows"]
+    return (
+        f"A paused follower catches up with a million keys in {duration(paused['value'])}, and etcd's in {duration(paused['baseline'])}.\n"
+        f"An empty follower replicates after it has received {number(size['value'] / size['baseline'], 2)} times the live data.\n"
+        f"A snapshot takes {duration(link['baseline'])} on loopback, and {duration(link['value'])} over a round trip of 100 ms.\n"
+        f"At half the peak load, the put p99 is {duration(latency['value'] / 1e3)} during a snapshot, "
+        f"and {duration(latency['baseline'] / 1e3)} without one."
+    )
+
+
+def expiry(results: Results) -> str:
+    report = results.report("expiry")
+    if any(row["covered"] < len(row["rounds"]) for row in report["rows"]):
+        raise SystemExit("the expiry outlasted a run of the section `expiry`; raise --seconds in its command")
+    labels = {"nothing": "None", "expiry": "100,000 keys expire"}
+    rows = ([labels[row["event"]] + errors(row), *(duration(row[name] / 1e6) for name in ("p99_us", "max_us"))] for row in report["rows"])
+    return table([f"Event during {number(report['peak_ops_per_s'] / 2)} puts/s", "p99", "Maximum"], rows)
+
+
+def scale(results: Results) -> str:
+    def point(curve: Any, at: int) -> list[Any]:
+        return [row for row in curve["rows"] if row["at"] == at]
+
+    connections, values, nodes = results.reports("scale")
+    large = results.report("beyond-memory")["rows"]
+    points = {
+        "100 connections, one request each": point(connections, 100),
+        "10,000 connections, one request each": point(connections, 10_000),
+        "4 KiB values": point(values, 4096),
+        "1 MiB values": point(values, 1 << 20),
+        "Three nodes": point(nodes, 3),
+        "Five nodes": point(nodes, 5),
+        f"One node, 5 GB of values in {max(row['resident_mib_max'] for row in large)} MiB": large,
+    }
+    return table(["Operations/s (p99 in ms)", "Puts", "Gets"], ([label, *map(rate_and_p99, rows)] for label, rows in points.items()))
+
+
+def features(results: Results) -> str:
+    def ratio(row: Any, plain: Any) -> str:
+        pairs = zip(row["rounds"], plain["rounds"], strict=True)
+        return f"{median(ours['ops_per_s'] / theirs['ops_per_s'] for ours, theirs in pairs):.2f}{errors(row)}"
+
+    def ratios(works: dict[str, dict[str, Any]], system: str, plain: str) -> list[str]:
+        return [ratio(rows[system], rows[plain]) for rows in works.values()]
+
+    tls, variants = by_work(results, "tls"), by_work(results, "variants")
+    rows = [
+        ["TLS", *ratios(tls, "holdfast TLS", "holdfast")],
+        ["Encryption at rest", *ratios(variants, "holdfast 2", "holdfast 1")],
+        ["Busy polling", *ratios(variants, "holdfast 3", "holdfast 1")],
+    ]
+    return table(["Throughput with ÷ without", *map(work_label, tls)], rows)
+
+
+def headline(results: Results) -> str:
+    names, works, runs = titles(results), by_work(results, "apis"), degraded_runs(results)
+    speed = table(
+        ["Operations/s", "holdfast, Rust client", *(names[system] for system in APIS[1:])],
+        ([label, *(rate(works[work][system]) for system in APIS)] for work, label in README_WORK.items()),
+    )
+    pauses = table(
+        ["Longest pause of writes", *(names[system] for system in SYSTEMS)],
+        ([CONDITIONS[name], *(f"{write_pause(runs[name, system])} s" for system in SYSTEMS)] for name in README_CONDITIONS),
+    )
+    held = max((run["nodes"] for system, run in kubernetes_runs(results) if system == "holdfast" and run["holds"]), default=None)
+    if held is None:
+        raise SystemExit("no run of holdfast in the section `kubernetes` met its objectives; add a smaller one to its commands")
+    size = f"holdfast meets its latency objectives under the [simulated load](docs/benchmarks.md#kubernetes) of {held:,} Kubernetes nodes."
+    return f"{speed}\n\n{pauses}\n\n{size}"
+
+
+# The text below the commands of each section.
+SECTION_TEXTS: dict[str, Callable[[Results], str]] = {
+    "apis": lambda results: comparison(results, APIS, "apis", "locks"),
+    "go-client": lambda results: comparison(results, ["holdfast-etcd", "etcd"], "go-client"),
+    "python-client": python_client,
+    "kubernetes": kubernetes,
+    "degraded": degraded,
+    "strain": strain,
+    "restart": restart,
+    "catch-up": catch_up,
+    "expiry": expiry,
+    "scale": scale,
+    "valkey": lambda results: comparison(results, ["holdfast", "valkey"], "valkey"),
+    "features": features,
+}
+
+
+def render(results: Results) -> dict[str, str]:
+    """The text of every block, by its name. Requires: every command has a result."""
+    texts = {name: f"{shell(command.line for command in SECTIONS[name])}\n\n{SECTION_TEXTS[name](results)}" for name in SECTIONS}
+    return texts | {"setup": setup(results), "headline": headline(results)}

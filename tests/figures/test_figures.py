@@ -1,0 +1,67 @@
+"""Tests of the stored results and of the generated text, with shell commands as benchmarks."""
+
+import os
+import shlex
+import tempfile
+import unittest
+from pathlib import Path
+
+from harness.processes import ROOT
+
+from figures import blocks
+from figures.commands import SECTIONS, Command
+from figures.markdown import BLOCK, duration, number, replace_blocks, shell
+from figures.results import Results
+
+
+class StoredResults(unittest.TestCase):
+    def setUp(self) -> None:
+        self.results = Results(Path(self.enterContext(tempfile.TemporaryDirectory())))
+
+    def measure(self, script: str, is_judged: bool = False) -> bool:
+        return self.results.measure(Command("name", shlex.join(["sh", "-c", script]), is_judged), os.environ)
+
+    def test_result_counts_only_for_its_command_line(self) -> None:
+        command = Command("name", "echo 1")
+        self.results.measure(command, os.environ)
+        resumed = Results(self.results.directory)
+        self.assertEqual([resumed.has(command), resumed.has(Command("name", "echo 2")), resumed.report("name")], [True, False, 1])
+
+    def test_failed_command_keeps_neither_its_output_nor_the_earlier_one(self) -> None:
+        self.assertTrue(self.measure("echo 1"))
+        self.assertFalse(self.measure("echo 2; exit 1"))
+        self.assertIsNone(self.results.read("name"))
+
+    def test_missed_target_is_a_result_but_an_error_is_not(self) -> None:
+        self.assertTrue(self.measure("echo 1; exit 1", is_judged=True))
+        self.assertFalse(self.measure("exit 1", is_judged=True))
+
+    def test_results_of_two_commits_are_not_mixed(self) -> None:
+        self.results.require_setup({"commit": "a", "cores": "2"})
+        self.results.require_setup({"commit": "a", "cores": "2"})
+        with self.assertRaisesRegex(SystemExit, r"\(commit was a, now b\)"):
+            self.results.require_setup({"commit": "b", "cores": "2"})
+
+
+class Text(unittest.TestCase):
+    def test_numbers_are_rounded_without_an_exponent(self) -> None:
+        self.assertEqual([number(value) for value in (1_234_567, 999.6, 12.34, 0.04567, 0)], ["1,230,000", "1,000", "12.3", "0.0457", "0"])
+        self.assertEqual([duration(seconds) for seconds in (0.0123, 0.996, 19.2)], ["12 ms", "1 s", "19 s"])
+
+    def test_wrapped_command_has_the_same_words(self) -> None:
+        line = "program" + " --flag some-value" * 20
+        _, *lines, _ = shell([line]).splitlines()
+        self.assertGreater(len(lines), 1)
+        self.assertTrue(all(part.startswith("    --flag ") for part in lines[1:]))
+        self.assertEqual("\n".join(lines).replace("\\\n", "").split(), line.split())
+
+    def test_only_the_blocks_are_replaced(self) -> None:
+        page = "a\n<!-- figures:x -->\n{}<!-- /figures -->\nb\n<!-- figures:y -->\n{}<!-- /figures -->\n"
+        self.assertEqual(replace_blocks(page.format("old\n", ""), {"x": "\\1", "y": "2"}), page.format("\\1\n", "2\n"))
+
+    def test_documents_show_the_present_commands(self) -> None:
+        found = [block for name in blocks.DOCUMENTS for block in BLOCK.finditer((ROOT / name).read_text())]
+        self.assertCountEqual([block[1] for block in found], [*SECTIONS, "setup", "headline"])
+        for block in found:
+            if commands := SECTIONS.get(block[1]):
+                self.assertIn(shell(command.line for command in commands), block[0], "run scripts/figures")
