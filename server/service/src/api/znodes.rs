@@ -69,6 +69,8 @@ pub enum ZnodeReply {
     Connected {
         /// The session ID.
         session: u64,
+        /// The session's generation, which each move increments.
+        generation: u64,
         /// The effective session timeout, in milliseconds.
         timeout_ms: u64,
     },

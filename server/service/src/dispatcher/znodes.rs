@@ -202,7 +202,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 let subscription = Subscription::new(self.queue(), Some((session, generation)));
                 self.link().subscribe(subscription);
                 self.link().renewed = session;
-                Ok(ZnodeReply::Connected { session, timeout_ms: ttl_ms })
+                Ok(ZnodeReply::Connected { session, generation, timeout_ms: ttl_ms })
             }
             (_, Answer::Outcome(Outcome::SessionClosed { existed: true, .. })) => {
                 Ok(ZnodeReply::Closed { revision: self.service.revision() })

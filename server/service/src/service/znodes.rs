@@ -41,6 +41,11 @@ impl<'a> Znodes<'a> {
         self.service.replica.read_state().has_session_password(session, password)
     }
 
+    /// The generation of a session, which each move increments, or 0 if there is no such session.
+    pub fn generation(self, session: u64) -> u64 {
+        self.service.replica.read_state().session(session).map_or(0, |it| it.generation)
+    }
+
     /// Counts the sessions and their ephemeral znodes. Visits the sessions.
     pub fn count_sessions(self) -> (usize, usize) {
         let state = self.service.replica.read_state();

@@ -12,6 +12,11 @@
 //! sends its password or SASL proof only after the handshake. For such a client, the node catches up
 //! with the leader and replies if the session exists. It moves the session after the login, and
 //! answers no ping before that.
+//!
+//! In both cases, the client can send requests and give up the connection before the session has
+//! moved to it. A late move then takes the session from the client's next connection, which may
+//! have seen that those requests had no effect. The connection therefore closes without starting
+//! them if any other move falls between its reply and its own move.
 
 use std::sync::Arc;
 
@@ -48,6 +53,8 @@ pub(super) struct Handshake {
     backoff: Backoff,
     /// While the client has its reply but has not logged in: when to check the session again.
     check_at_ms: Option<u64>,
+    /// If the client has its reply before the move: the session's generation at that time.
+    accepted_generation: Option<u64>,
 }
 
 impl Handshake {
@@ -60,6 +67,7 @@ impl Handshake {
             in_flight: None,
             backoff: Backoff::default(),
             check_at_ms: None,
+            accepted_generation: None,
         }
     }
 
@@ -76,6 +84,11 @@ impl Handshake {
 
     fn is_resuming(&self) -> bool {
         matches!(self.in_flight, Some(ZnodeOp::Resume { .. }))
+    }
+
+    /// Returns whether another move came between the client's reply and the move to `generation`.
+    fn is_overtaken(&self, generation: u64) -> bool {
+        self.accepted_generation.is_some_and(|accepted| generation > accepted + 1)
     }
 
     fn next_op(&self, service: &Service, may_resume: bool) -> ZnodeOp {
@@ -167,7 +180,11 @@ impl Connection {
         handshake.in_flight = None;
         let ConnectRequest { seen, session: resumed, .. } = handshake.request;
         let rejection = match result {
-            Ok(ZnodeReply::Connected { session, timeout_ms }) => {
+            Ok(ZnodeReply::Connected { generation, .. }) if handshake.is_overtaken(generation) => {
+                return self
+                    .close("another connection has resumed the session since the handshake");
+            }
+            Ok(ZnodeReply::Connected { session, timeout_ms, .. }) => {
                 self.accept(session, timeout_ms, now_ms);
                 self.handshake = None;
                 return;
@@ -178,8 +195,7 @@ impl Connection {
             Ok(ZnodeReply::Found { .. }) if handshake.is_known(self.znodes.service()) => {
                 if resumed != 0 && !may_resume {
                     handshake.check_at_ms = Some(now_ms + SESSION_CHECK_MS);
-                    let timeout_ms = handshake.timeout_ms;
-                    self.accept(resumed, timeout_ms, now_ms);
+                    self.accept_before_move(now_ms);
                 }
                 return;
             }
@@ -201,9 +217,18 @@ impl Connection {
 
     /// Accepts a client whose session is being moved, and which the leader has just renewed.
     pub(super) fn accept_while_resuming(&mut self, now_ms: u64) {
-        if let Some(handshake) = self.handshake.as_ref().filter(|it| it.is_resuming()) {
-            self.accept(handshake.request.session, handshake.timeout_ms, now_ms);
+        if self.handshake.as_ref().is_some_and(Handshake::is_resuming) {
+            self.accept_before_move(now_ms);
         }
+    }
+
+    fn accept_before_move(&mut self, now_ms: u64) {
+        let (Phase::Connecting, Some(handshake)) = (&self.phase, &mut self.handshake) else {
+            return;
+        };
+        let (session, timeout_ms) = (handshake.request.session, handshake.timeout_ms);
+        handshake.accepted_generation = Some(Znodes::of(self.znodes.service()).generation(session));
+        self.accept(session, timeout_ms, now_ms);
     }
 
     /// Sends the reply that accepts the client, unless the client has it already.

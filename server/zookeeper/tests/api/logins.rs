@@ -87,6 +87,25 @@ fn client_that_logs_in_after_its_handshake_resumes_its_session() {
     assert_eq!(ensemble.sessions_and_ephemerals(), (0, 0), "it ended with its session");
 }
 
+/// Regression test: the login took the session back from a later connection, and the write behind
+/// it was applied.
+#[test]
+fn late_login_on_an_abandoned_connection_starts_no_write() {
+    let ensemble = with_users(3);
+    let holder = lock_holder(&ensemble, certified("ann"));
+    let mut abandoned = ensemble.resume(2, &holder);
+    let mut current = ensemble.resume(3, &holder);
+    assert_eq!(add_digest(&mut current, Ok(certified("ann"))), Some(OK));
+    assert!(current.stat("/late").is_none());
+
+    add_digest(&mut abandoned, Ok(certified("ann")));
+    abandoned.send(&Request::create("/late", b"", PERSISTENT));
+    abandoned.assert_closes();
+    let mut observer =
+        ensemble.dial(1, |it| it.caller = certified("bob")).handshake(NEW, 0).unwrap();
+    assert!(observer.stat("/late").is_none());
+}
+
 #[test]
 fn deleted_user_can_close_its_session() {
     let ensemble = with_users(1);
