@@ -5,7 +5,9 @@ No systemd is running there: `systemctl` records its arguments, and only its off
 
 import os
 import re
+import runpy
 import shutil
+import tempfile
 from pathlib import Path
 
 from deployment import main, mount_tmpfs, tool
@@ -81,7 +83,13 @@ class Machine:
 
 
 def check(program: Path) -> None:
-    package = build(program)
+    # Regression: the release files included untracked files, such as private keys. Without Git, no file is known to be untracked.
+    with tempfile.NamedTemporaryFile(dir=ROOT / "deploy/kubernetes" if (ROOT / ".git").exists() else None, suffix=".key") as key:
+        package = build(program)
+        tarball = Path("tarball").resolve()
+        runpy.run_path(str(ROOT / "scripts/release"))["stage_tarball"](program, tarball)
+    name = Path(key.name).name
+    require(name not in run("dpkg-deb", "--contents", package) and not any(tarball.rglob(name)), "an untracked file was packaged")
     check_contents(package)
     machine = Machine(package)
     machine.install()
