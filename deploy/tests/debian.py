@@ -39,7 +39,8 @@ def check_contents(package: Path) -> None:
             target = Path(os.path.normpath(page.parent / link))
             # Links into the source code are for developers, who have the repository.
             is_manual = target.parent == manual or manual / "docs" in target.parents
-            is_needed = (is_manual and target.suffix in (".md", ".svg")) or manual / "deploy/prometheus" in target.parents
+            is_needed = (is_manual and target.suffix in (".md", ".svg", ".png")) or manual / "deploy/prometheus" in target.parents
+            is_needed = is_needed or target.name.startswith("LICENSE-")
             # scripts/check-links reports the links that are broken in the repository too.
             is_needed = is_needed and (ROOT / target.relative_to(manual)).exists()
             require(target.exists() or not is_needed, f"{page.relative_to(manual)} links to {link}, which is not in the package")
