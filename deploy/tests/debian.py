@@ -83,6 +83,16 @@ class Machine:
         return os.path.lexists(self.root / path)
 
 
+def check_without_systemd(machine: Machine) -> None:
+    # Regression: the installation failed without systemd-tmpfiles or with an existing group, and created no TLS directory.
+    for program, setup in [("systemd-tmpfiles", ":"), ("systemd-sysusers", ":"), ("systemd-sysusers", "groupadd --system holdfast")]:
+        machine.run("sh", "-c", f"rm -rf /etc/holdfast /bin/{program} /usr/bin/{program} && userdel holdfast && {setup}")
+        machine.install()
+        machine.run("runuser", "-u", "holdfast", "--", "ls", "/etc/holdfast/tls")
+        require((machine.root / "etc/holdfast/tls").stat().st_mode & 0o777 == 0o750, "the TLS directory has the wrong mode")
+    passed("installation creates the user and the TLS directory without systemd's tools")
+
+
 def check(program: Path) -> None:
     # Regression: the release files included untracked files, such as private keys. Without Git, no file is known to be untracked.
     with tempfile.NamedTemporaryFile(dir=ROOT / "deploy/kubernetes" if (ROOT / ".git").exists() else None, suffix=".key") as key:
@@ -116,6 +126,8 @@ def check(program: Path) -> None:
     machine.run("env", "HOLDFAST_PURGE_DATA=yes", "dpkg", "--purge", "holdfast")
     require(machine.has("etc/holdfast/tls/node.key") and not machine.has("var/lib/holdfast"), "the purge removed a key, or kept the data")
     passed("a purge works without the TLS directory, keeps keys, and removes data only on request")
+
+    check_without_systemd(machine)
 
 
 if __name__ == "__main__":
