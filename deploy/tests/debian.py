@@ -125,6 +125,12 @@ def check(program: Path) -> None:
     (machine.root / "etc/holdfast/tls/node.key").touch()
     machine.run("env", "HOLDFAST_PURGE_DATA=yes", "dpkg", "--purge", "holdfast")
     require(machine.has("etc/holdfast/tls/node.key") and not machine.has("var/lib/holdfast"), "the purge removed a key, or kept the data")
+    # Regression: the purge failed if the data directory was a mount point.
+    machine.install()
+    mount_tmpfs(machine.root / "var/lib/holdfast", "mode=0700")
+    (machine.root / "var/lib/holdfast/log").touch()
+    machine.run("env", "HOLDFAST_PURGE_DATA=yes", "dpkg", "--purge", "holdfast")
+    require(not machine.has("var/lib/holdfast/log"), "the purge kept the data on a mounted volume")
     passed("a purge works without the TLS directory, keeps keys, and removes data only on request")
 
     check_without_systemd(machine)
