@@ -31,6 +31,7 @@ def build(program: Path) -> Path:
 
 def check_contents(package: Path) -> None:
     run("dpkg-deb", "--extract", package, "contents")
+    run("md5sum", "--check", "--strict", stdin=run("dpkg-deb", "--info", package, "md5sums"), cwd="contents")
     manual = Path("contents/usr/share/doc/holdfast").resolve()
     for path in manual.rglob("*"):
         require(path.stat().st_mode & 0o777 == (0o755 if path.is_dir() else 0o644), f"{path} has the wrong mode")
