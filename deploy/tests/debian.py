@@ -1,5 +1,6 @@
 """Installs, removes and purges the Debian package with the real dpkg, in a temporary overlay of this machine's root file system.
 
+It also installs the files of the tarball there, with the commands of the manual.
 No systemd is running there: `systemctl` records its arguments, and only its offline verbs reach the real program.
 """
 
@@ -10,7 +11,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from deployment import main, mount_tmpfs, tool
+from deployment import documented, main, mount_tmpfs, tool
 from harness.checks import passed, require
 from harness.processes import ROOT, run
 
@@ -84,6 +85,23 @@ class Machine:
         return os.path.lexists(self.root / path)
 
 
+def check_tarball(machine: Machine, tarball: Path) -> None:
+    # Regression: repeating the manual's commands overwrote the settings, and the units referred to pages that were not installed.
+    shutil.copytree(tarball, machine.root / "tarball")
+    _unpack, commands = documented("tar -xzf holdfast-").split("\n", 1)
+    settings = [machine.root / "etc/holdfast.toml", machine.root / "etc/holdfast-backup.env"]
+    machine.run("sh", "-ec", f"cd /tarball\n{commands}")
+    for file in settings:
+        require(file.exists(), f"{file.name} was not installed")
+        file.write_text("# edited")
+    machine.run("sh", "-ec", f"cd /tarball\n{commands}")
+    require(all(file.read_text() == "# edited" for file in settings), "an upgrade from the tarball overwrote the settings")
+    for unit in machine.root.glob("etc/systemd/system/holdfast*.service"):
+        [page] = re.findall(r"Documentation=file:/(.*)", unit.read_text())
+        require(machine.has(page), f"{unit.name} refers to /{page}, which was not installed")
+    passed("the manual's commands install the tarball, and keep the settings in an upgrade")
+
+
 def check_without_systemd(machine: Machine) -> None:
     # Regression: the installation failed without systemd-tmpfiles or with an existing group, and created no TLS directory.
     for program, setup in [("systemd-tmpfiles", ":"), ("systemd-sysusers", ":"), ("systemd-sysusers", "groupadd --system holdfast")]:
@@ -134,6 +152,7 @@ def check(program: Path) -> None:
     require(not machine.has("var/lib/holdfast/log"), "the purge kept the data on a mounted volume")
     passed("a purge works without the TLS directory, keeps keys, and removes data only on request")
 
+    check_tarball(machine, tarball)
     check_without_systemd(machine)
 
 
