@@ -120,6 +120,8 @@ def check(program: Path) -> None:
         runpy.run_path(str(ROOT / "scripts/release"))["stage_tarball"](program, tarball)
     name = Path(key.name).name
     require(name not in run("dpkg-deb", "--contents", package) and not any(tarball.rglob(name)), "an untracked file was packaged")
+    # Regression: the filter for deploy/tests also removed the pod of `helm test` from the tarball's chart.
+    require((tarball / "deploy/helm/holdfast/templates/tests/cluster.yaml").exists(), "the tarball's chart has no test")
     check_contents(package)
     machine = Machine(package)
     machine.install()
