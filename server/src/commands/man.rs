@@ -1,7 +1,7 @@
 //! `holdfast man`: generates manual pages.
 
-use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use ctl::outcome::{Exit, Failure};
 
@@ -25,9 +25,17 @@ pub struct Args {
 pub fn run(args: &Args, root: clap::Command) -> Result<Exit, Failure> {
     let Args { dir } = args;
     // The full version names the commit and the formats, which do not fit in a page's footer.
-    let root = root.version(env!("CARGO_PKG_VERSION"));
-    fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(root, dir)).map_err(
-        |error| Failure::failed(format!("cannot write manual pages to {}: {error}", dir.display())),
-    )?;
+    let mut root = root.version(env!("CARGO_PKG_VERSION")).disable_help_subcommand(true);
+    root.build();
+    fs::create_dir_all(dir).and_then(|()| write_pages(&root, dir)).map_err(|error| {
+        Failure::failed(format!("cannot write manual pages to {}: {error}", dir.display()))
+    })?;
     Ok(Exit::Done)
+}
+
+fn write_pages(command: &clap::Command, dir: &Path) -> io::Result<()> {
+    let footer = concat!("holdfast ", env!("CARGO_PKG_VERSION"));
+    clap_mangen::Man::new(command.clone()).source(footer).generate_to(dir)?;
+    let mut visible = command.get_subcommands().filter(|it| !it.is_hide_set());
+    visible.try_for_each(|subcommand| write_pages(subcommand, dir))
 }

@@ -66,7 +66,9 @@ fn man_writes_a_page_for_each_visible_command() {
     run(&mut holdfast(&["man", pages.to_str().unwrap()])).expect(0, &[]);
     let page = |name: &str| std::fs::read_to_string(pages.join(name));
     assert_contains(&page("holdfast.1").unwrap(), &["serve", "quota"]);
-    assert_contains(&page("holdfast-quota-set.1").unwrap(), &["znode"]);
+    // Regression test: the footer of a subcommand's page had no version.
+    let footer = concat!("\"holdfast ", env!("CARGO_PKG_VERSION"), "\"");
+    assert_contains(&page("holdfast-quota-set.1").unwrap(), &["znode", footer]);
     assert!(page("holdfast-__exec.1").is_err());
     let under_file = pages.join("holdfast.1/more");
     run(&mut holdfast(&["man", under_file.to_str().unwrap()])).expect(1, &["cannot write"]);
