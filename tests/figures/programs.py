@@ -36,7 +36,7 @@ def describe_setup(directory: Path) -> dict[str, str]:
 
 def prepare(directory: Path) -> dict[str, str]:
     """Puts the files that the commands name into `directory`, and returns the environment of the commands."""
-    packages = ["--package=holdfast-server", "--package=bench", "--features=holdfast-server/cloud"]
+    packages = ["--package=holdfast-server", "--package=bench"]
     holdfast, _ = tools.cargo_executables("build", "--release", "--locked", *packages, "--bin=holdfast", "--bin=holdfast-bench")
     programs.build_etcd()
     programs.go_build("etcd", "./load", "etcd-load")
