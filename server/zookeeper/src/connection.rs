@@ -440,7 +440,8 @@ impl Connection {
     /// Returns whether the connection owns its session, and the client's unread output leaves room
     /// for another request to start.
     fn may_start(&self) -> bool {
-        self.handshake.is_none() && self.has_output_room() && !self.znodes.is_ended()
+        let owns_session = self.handshake.is_none() && !self.is_closed() && !self.znodes.is_ended();
+        owns_session && self.has_output_room()
     }
 
     /// Submits every operation that may start. Returns whether there was one.

@@ -13,10 +13,11 @@
 //! with the leader and replies if the session exists. It moves the session after the login, and
 //! answers no ping before that.
 //!
-//! In both cases, the client can send requests and give up the connection before the session has
-//! moved to it. A late move then takes the session from the client's next connection, which may
-//! have seen that those requests had no effect. The connection therefore closes without starting
-//! them if any other move falls between its reply and its own move.
+//! In both cases, and if it does not wait for the reply, a client can send requests and give up the
+//! connection before the session has moved to it. A late move then takes the session from the
+//! client's next connection, which may have seen that those requests had no effect. The connection
+//! therefore closes without starting them if another move has come first. That move may also be the
+//! one of an earlier connection, which costs the client one more reconnect.
 
 use std::sync::Arc;
 
@@ -53,8 +54,9 @@ pub(super) struct Handshake {
     backoff: Backoff,
     /// While the client has its reply but has not logged in: when to check the session again.
     check_at_ms: Option<u64>,
-    /// If the client has its reply before the move: the session's generation at that time.
-    accepted_generation: Option<u64>,
+    /// If the client can send requests before the move: the session's generation on this node from
+    /// which it can.
+    sending_generation: Option<u64>,
 }
 
 impl Handshake {
@@ -67,7 +69,7 @@ impl Handshake {
             in_flight: None,
             backoff: Backoff::default(),
             check_at_ms: None,
-            accepted_generation: None,
+            sending_generation: None,
         }
     }
 
@@ -86,9 +88,16 @@ impl Handshake {
         matches!(self.in_flight, Some(ZnodeOp::Resume { .. }))
     }
 
-    /// Returns whether another move came between the client's reply and the move to `generation`.
+    /// Records that the client can send requests, if it could not so far.
+    fn expect_requests(&mut self, service: &Service) {
+        // A node that has yet to apply the session must assume its first generation.
+        let generation = Znodes::of(service).generation(self.request.session).max(1);
+        self.sending_generation.get_or_insert(generation);
+    }
+
+    /// Returns whether another move may fall between the requests and the move to `generation`.
     fn is_overtaken(&self, generation: u64) -> bool {
-        self.accepted_generation.is_some_and(|accepted| generation > accepted + 1)
+        self.sending_generation.is_some_and(|sending| generation > sending + 1)
     }
 
     fn next_op(&self, service: &Service, may_resume: bool) -> ZnodeOp {
@@ -120,7 +129,10 @@ impl Connection {
         let Ok(request) = ConnectRequest::decode(packet) else {
             return self.close("the handshake is malformed");
         };
-        let handshake = Handshake::new(request, self.new_password, &self.options);
+        let mut handshake = Handshake::new(request, self.new_password, &self.options);
+        if !self.input.is_empty() {
+            handshake.expect_requests(self.znodes.service());
+        }
         self.timeout_ms = handshake.timeout_ms;
         // Opening a session takes a commit, for which the client waits up to its timeout.
         self.deadline_ms = self.deadline_ms.max(now_ms + self.timeout_ms);
@@ -181,8 +193,7 @@ impl Connection {
         let ConnectRequest { seen, session: resumed, .. } = handshake.request;
         let rejection = match result {
             Ok(ZnodeReply::Connected { generation, .. }) if handshake.is_overtaken(generation) => {
-                return self
-                    .close("another connection has resumed the session since the handshake");
+                return self.close("another connection has resumed the session meanwhile");
             }
             Ok(ZnodeReply::Connected { session, timeout_ms, .. }) => {
                 self.accept(session, timeout_ms, now_ms);
@@ -227,7 +238,7 @@ impl Connection {
             return;
         };
         let (session, timeout_ms) = (handshake.request.session, handshake.timeout_ms);
-        handshake.accepted_generation = Some(Znodes::of(self.znodes.service()).generation(session));
+        handshake.expect_requests(self.znodes.service());
         self.accept(session, timeout_ms, now_ms);
     }
 

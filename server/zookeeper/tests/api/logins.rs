@@ -106,6 +106,29 @@ fn late_login_on_an_abandoned_connection_starts_no_write() {
     assert!(observer.stat("/late").is_none());
 }
 
+/// Regression test: the same for a client that does not wait for the reply to its handshake, such
+/// as Java's with TLS, if the node replied only after the later connection had the session.
+#[test]
+fn write_behind_the_handshake_of_an_abandoned_connection_does_not_start() {
+    let ensemble = with_users(3);
+    let holder = lock_holder(&ensemble, certified("ann"));
+    let mut abandoned = ensemble.dial(2, |_| {});
+    abandoned.raw.send_handshake(holder.session, 0);
+    abandoned.raw.send(&Request::auth("digest", "name:secret"));
+    abandoned.send(&Request::create("/late", b"", PERSISTENT));
+    let mut current = ensemble.resume(3, &holder);
+    assert_eq!(add_digest(&mut current, Ok(certified("ann"))), Some(OK));
+    assert!(current.stat("/late").is_none());
+    ensemble.wait(100);
+
+    assert!(matches!(abandoned.next(), Some(Packet::Handshake(_))));
+    abandoned.raw.connection.take_login().unwrap();
+    abandoned.raw.connection.logged_in(Ok(certified("ann")));
+    abandoned.raw.connection.process(abandoned.now_ms());
+    assert_eq!(abandoned.reply().map(|reply| reply.code), Some(OK));
+    abandoned.assert_closes();
+}
+
 #[test]
 fn deleted_user_can_close_its_session() {
     let ensemble = with_users(1);
