@@ -139,6 +139,12 @@ impl Disk {
         &self.mounted
     }
 
+    /// Whether the file system recovers from a torn block. XFS takes the age of a directory block
+    /// from its first sector, and so may replay its log onto a mix of two versions.
+    pub fn survives_torn_blocks(&self) -> bool {
+        self.file_system == FileSystem::Ext4
+    }
+
     /// Sets the duration of every flush, including one in progress.
     pub fn delay_flushes(&self, delay: Duration) -> io::Result<()> {
         self.send(Control::DelayFlushes(delay)).map(drop)

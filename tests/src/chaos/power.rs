@@ -211,8 +211,8 @@ impl PowerTest {
         let mut disks: Vec<(u64, &Disk)> = (1..).zip(&self.disks).collect();
         disks.sort_by_key(|(id, _)| *id == leader);
         for (_, disk) in disks {
-            let seed = self.random.number();
-            let loss = if loses_all { Loss::All } else { Loss::Random { seed } };
+            let (seed, tears) = (self.random.number(), disk.survives_torn_blocks());
+            let loss = if loses_all { Loss::All } else { Loss::Random { seed, tears } };
             self.report.cached_blocks += disk.cut_power(loss).map_err(disk_error)?;
         }
         self.report.cuts += 1;

@@ -14,10 +14,12 @@ type Block = Box<[u8; BLOCK_BYTES]>;
 pub enum Loss {
     /// Every block is lost.
     All,
-    /// Each block is kept, lost, or torn into old and new sectors.
+    /// Each block is kept or lost.
     Random {
         /// The seed of the choices.
         seed: u64,
+        /// Whether a block can also be torn into old and new sectors.
+        tears: bool,
     },
 }
 
@@ -68,14 +70,14 @@ impl Blocks {
     pub(super) fn cut_power(&mut self, loss: Loss) -> u64 {
         let mut random = match loss {
             Loss::All => None,
-            Loss::Random { seed } => Some(fastrand::Rng::with_seed(seed)),
+            Loss::Random { seed, tears } => Some((fastrand::Rng::with_seed(seed), tears)),
         };
         let count = self.durable.len() as u64;
         for (number, old) in std::mem::take(&mut self.durable) {
             // One bit per sector.
-            let reverted = random.as_mut().map_or(u8::MAX, |random| {
+            let reverted = random.as_mut().map_or(u8::MAX, |(random, tears)| {
                 let torn = random.u8(..);
-                [0, u8::MAX, torn][random.usize(..3)]
+                [0, u8::MAX, torn][random.usize(..2 + usize::from(*tears))]
             });
             let block = self.current.get_mut(&number).expect("a written block exists");
             let sectors = block.chunks_mut(SECTOR_BYTES).zip(old.chunks(SECTOR_BYTES));
@@ -122,19 +124,20 @@ mod tests {
     }
 
     #[test]
-    fn random_loss_keeps_drops_and_tears_blocks_but_no_sector() {
+    fn random_loss_keeps_and_drops_blocks_and_tears_them_only_on_request() {
         const BYTES: usize = 64 * BLOCK_BYTES;
-        let mut blocks = Blocks::default();
-        blocks.write(0, &vec![1; BYTES]);
-        blocks.flush();
-        blocks.write(0, &vec![2; BYTES]);
-        blocks.cut_power(Loss::Random { seed: 1 });
-        let bytes = blocks.read(0, BYTES);
-        let is_whole = |sector: &[u8]| sector == [1; SECTOR_BYTES] || sector == [2; SECTOR_BYTES];
-        assert!(bytes.chunks(SECTOR_BYTES).all(is_whole));
-        for old_and_new in [(true, false), (false, true), (true, true)] {
-            let mut blocks = bytes.chunks(BLOCK_BYTES);
-            assert!(blocks.any(|block| (block.contains(&1), block.contains(&2)) == old_and_new));
+        for tears in [true, false] {
+            let mut blocks = Blocks::default();
+            blocks.write(0, &vec![1; BYTES]);
+            blocks.flush();
+            blocks.write(0, &vec![2; BYTES]);
+            blocks.cut_power(Loss::Random { seed: 1, tears });
+            let bytes = blocks.read(0, BYTES);
+            let old_and_new = |part: &[u8]| (part.contains(&1), part.contains(&2));
+            let has = |size, kind| bytes.chunks(size).any(|part| old_and_new(part) == kind);
+            assert!(!has(SECTOR_BYTES, (true, true)));
+            assert!(has(BLOCK_BYTES, (true, false)) && has(BLOCK_BYTES, (false, true)));
+            assert_eq!(has(BLOCK_BYTES, (true, true)), tears);
         }
     }
 }

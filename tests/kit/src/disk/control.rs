@@ -19,7 +19,10 @@ impl Control {
             ["delay", us] => Control::DelayFlushes(Duration::from_micros(us.parse().ok()?)),
             ["ignore"] => Control::IgnoreFlushes,
             ["cut"] => Control::CutPower(Loss::All),
-            ["cut", seed] => Control::CutPower(Loss::Random { seed: seed.parse().ok()? }),
+            ["cut", seed, tears] => Control::CutPower(Loss::Random {
+                seed: seed.parse().ok()?,
+                tears: tears.parse().ok()?,
+            }),
             ["restore"] => Control::RestorePower,
             _ => return None,
         })
@@ -32,7 +35,7 @@ impl fmt::Display for Control {
             Control::DelayFlushes(delay) => write!(f, "delay {}", delay.as_micros()),
             Control::IgnoreFlushes => write!(f, "ignore"),
             Control::CutPower(Loss::All) => write!(f, "cut"),
-            Control::CutPower(Loss::Random { seed }) => write!(f, "cut {seed}"),
+            Control::CutPower(Loss::Random { seed, tears }) => write!(f, "cut {seed} {tears}"),
             Control::RestorePower => write!(f, "restore"),
         }
     }
