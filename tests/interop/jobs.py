@@ -140,6 +140,9 @@ def run_suite(suite: str, jobs: Sequence[Job], holdfast: Path | None, only: str,
     for outcome in map(run, [job for job in jobs if job.is_exclusive]):
         results.add(*outcome)
     results.seconds = time.monotonic() - begun
+    if not results.is_success():
+        # The next run of the suite, such as its next part in the soak, replaces the logs.
+        results.logs = shutil.copytree(results.logs, LOGS / "failed" / f"{label}-{time.strftime('%Y%m%d-%H%M%S')}", dirs_exist_ok=True)
     return results
 
 
