@@ -1,7 +1,7 @@
 //! The `clients` command: measures what an application gets through the Rust client library.
 //!
 //! The library's speed is compared with raw connections to the same node, and with redis-rs on
-//! Redis. Two further parts load the library beyond the capacity of a narrow [`link`].
+//! Redis. Two further parts load the library beyond the capacity of a narrow link.
 
 use std::net::SocketAddrV4;
 use std::path::PathBuf;

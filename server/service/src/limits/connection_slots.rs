@@ -1,6 +1,6 @@
 //! Enforces the connection limit of a node, which all its client ports share.
 //!
-//! The [table](self::table) chooses the connection that yields at the limit. A connection without a
+//! The table chooses the connection that yields at the limit. A connection without a
 //! slot is a *guest*: it may complete its handshake and log in, and then gets a slot or an error.
 //! An administrator takes a reserved place instead, and so evicts no client.
 
