@@ -187,7 +187,7 @@ def catch_up(results: Results) -> str:
     return (
         f"A paused follower catches up with a million keys in {duration(paused['value'])}, and etcd's in {duration(paused['baseline'])}.\n"
         f"An empty follower replicates after it has received {number(size['value'] / size['baseline'], 2)} times the live data.\n"
-        f"A snapshot takes {duration(link['baseline'])} on loopback, and {duration(link['value'])} over a round trip of 100 ms.\n"
+        f"A snapshot takes {duration(link['baseline'])} on loopback, and {duration(link['value'])} at an RTT of 100 ms.\n"
         f"At half the peak load, the put p99 is {duration(latency['value'] / 1e3)} during a snapshot, "
         f"and {duration(latency['baseline'] / 1e3)} without one."
     )
