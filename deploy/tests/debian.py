@@ -30,22 +30,19 @@ def build(program: Path) -> Path:
     return package
 
 
+def check_links(manual: Path) -> None:
+    for page in manual.rglob("*.md"):
+        for link in re.findall(r"\]\(([^):#]+)[)#]", page.read_text()):
+            require((page.parent / link).exists(), f"{page} links to {link}, which scripts/copy-sources does not package")
+
+
 def check_contents(package: Path) -> None:
     run("dpkg-deb", "--extract", package, "contents")
     run("md5sum", "--check", "--strict", stdin=run("dpkg-deb", "--info", package, "md5sums"), cwd="contents")
     manual = Path("contents/usr/share/doc/holdfast").resolve()
     for path in manual.rglob("*"):
         require(path.stat().st_mode & 0o777 == (0o755 if path.is_dir() else 0o644), f"{path} has the wrong mode")
-    for page in manual.rglob("*.md"):
-        for link in re.findall(r"\]\(([^):#]+)[)#]", page.read_text()):
-            target = Path(os.path.normpath(page.parent / link))
-            # Links into the source code are for developers, who have the repository.
-            is_manual = target.parent == manual or manual / "docs" in target.parents
-            is_needed = (is_manual and target.suffix in (".md", ".svg", ".png")) or manual / "deploy/prometheus" in target.parents
-            is_needed = is_needed or target.name.startswith("LICENSE-")
-            # scripts/check-links reports the links that are broken in the repository too.
-            is_needed = is_needed and (ROOT / target.relative_to(manual)).exists()
-            require(target.exists() or not is_needed, f"{page.relative_to(manual)} links to {link}, which is not in the package")
+    check_links(manual)
     [start] = re.findall(r"Documentation=file:(.*)", Path("contents/usr/lib/systemd/system/holdfast.service").read_text())
     require(Path(f"contents{start}").exists(), f"the unit refers to {start}, which is not in the package")
     passed("the package has a maintainer address and a readable manual whose links resolve")
@@ -122,6 +119,7 @@ def check(program: Path) -> None:
     require(name not in run("dpkg-deb", "--contents", package) and not any(tarball.rglob(name)), "an untracked file was packaged")
     # Regression: the filter for deploy/tests also removed the pod of `helm test` from the tarball's chart.
     require((tarball / "deploy/helm/holdfast/templates/tests/cluster.yaml").exists(), "the tarball's chart has no test")
+    check_links(tarball)
     check_contents(package)
     machine = Machine(package)
     machine.install()
