@@ -54,7 +54,13 @@ def rate(row: Any) -> str:
 
 
 def rate_and_p99(row: Any) -> str:
-    return f"{number(row['ops_per_s'])} ({number(row['p99_us'] / 1e3, 2)}){errors(row)}"
+    p99 = "–" if row["p99_us"] is None else number(row["p99_us"] / 1e3, 2)
+    return f"{number(row['ops_per_s'])} ({p99}){errors(row)}"
+
+
+def latency(microseconds: float | None) -> str:
+    """A run in which no operation completed has no latency."""
+    return "–" if microseconds is None else duration(microseconds / 1e6)
 
 
 def by_work(results: Results, *names: str) -> dict[str, dict[str, Any]]:
@@ -107,7 +113,7 @@ def kubernetes(results: Results) -> str:
             titles(results)[system],
             f"{run['nodes']:,}",
             number(run["writes_per_s"]),
-            *(duration(run[name] / 1e6) for name in ("write_p99_us", "event_p99_us")),
+            *(latency(run[name]) for name in ("write_p99_us", "event_p99_us")),
             "Met" if run["holds"] else "Missed",
         ]
         for system, run in kubernetes_runs(results)
@@ -198,7 +204,7 @@ def expiry(results: Results) -> str:
     if any(row["covered"] < len(row["rounds"]) for row in report["rows"]):
         raise SystemExit("the expiry outlasted a run of the section `expiry`; raise --seconds in its command")
     labels = {"nothing": "None", "expiry": "100,000 keys expire"}
-    rows = ([labels[row["event"]] + errors(row), *(duration(row[name] / 1e6) for name in ("p99_us", "max_us"))] for row in report["rows"])
+    rows = ([labels[row["event"]] + errors(row), *(latency(row[name]) for name in ("p99_us", "max_us"))] for row in report["rows"])
     return table([f"Event during {number(report['peak_ops_per_s'] / 2)} puts/s", "p99", "Maximum"], rows)
 
 

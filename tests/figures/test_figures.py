@@ -48,6 +48,10 @@ class Text(unittest.TestCase):
         self.assertEqual([number(value) for value in (1_234_567, 999.6, 12.34, 0.04567, 0)], ["1,230,000", "1,000", "12.3", "0.0457", "0"])
         self.assertEqual([duration(seconds) for seconds in (0.0123, 0.996, 19.2)], ["12 ms", "1 s", "19 s"])
 
+    def test_row_without_a_completed_operation_has_no_latency(self) -> None:
+        self.assertEqual(blocks.rate_and_p99({"ops_per_s": 0, "p99_us": None, "errors": 7}), "0 (–), 7 errors")
+        self.assertEqual([blocks.latency(microseconds) for microseconds in (None, 1500)], ["–", "1.5 ms"])
+
     def test_wrapped_command_has_the_same_words(self) -> None:
         line = "program" + " --flag some-value" * 20
         _, *lines, _ = shell([line]).splitlines()
