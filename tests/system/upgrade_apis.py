@@ -114,7 +114,9 @@ class ZooKeeperLoad:
         logging.getLogger("kazoo").setLevel(logging.CRITICAL)
         hosts, tls = ",".join(cluster.addresses(Port.ZOOKEEPER)), cluster.tls_files("app")
         options = {"use_ssl": True, "ca": tls["cacert"], "certfile": tls["cert"], "keyfile": tls["key"], "timeout": SESSION_TTL_S}
-        self.connection_loss: type[Exception] = importlib.import_module("kazoo.exceptions").ConnectionLoss
+        exceptions = importlib.import_module("kazoo.exceptions")
+        self.connection_loss: type[Exception] = exceptions.ConnectionLoss
+        self.session_end: type[Exception] = exceptions.SessionExpiredError
         self.states: list[str] = []
         self.first, self.second = (importlib.import_module("kazoo.client").KazooClient(hosts, **options) for _ in range(2))
         for client in (self.first, self.second):
@@ -123,7 +125,8 @@ class ZooKeeperLoad:
             cleanup.callback(client.stop)
         self.first.create("/numbers")
         self.watched: set[str] = set()
-        self.second.ChildrenWatch("/numbers", self.watched.update)
+        self.second.add_listener(self.watch_again)
+        self.watch()
         self.lock = self.first.Lock("/lock", "first")
         self.lock.acquire()
         self.is_granted = threading.Event()
@@ -131,6 +134,19 @@ class ZooKeeperLoad:
         wait_until("the second kazoo session waits", lambda: len(self.children("/lock")) == 2)
         self.lock_znodes = self.children("/lock")
         self.writer = Writer("kazoo", self.create)
+
+    def watch(self, _event: object = None) -> None:
+        """Reads the numbers, and sets a watch that calls this method again.
+
+        kazoo's `ChildrenWatch` stops for good if its thread handles a reply only after the connection has closed.
+        """
+        with suppress(self.connection_loss, self.session_end):
+            self.watched.update(self.second.get_children("/numbers", self.watch))
+
+    def watch_again(self, state: str) -> None:
+        """kazoo drops its watches when a connection closes."""
+        if state == "CONNECTED":
+            self.second.handler.spawn(self.watch)
 
     def await_lock(self) -> None:
         self.second.Lock("/lock", "second").acquire()
