@@ -62,7 +62,7 @@ impl HistorySenders {
             // A late acknowledgement of a stream that has ended.
             _ if received > 0 => {}
             _ => {
-                let (end, window) = (before.saturating_sub(1).into(), Window::default());
+                let (end, window) = (before.saturating_sub(1).into(), Window::for_history());
                 let stream =
                     HistoryStream { link, id, end, sent_bytes: 0, window, step: Step::Idle };
                 self.streams.insert(peer, stream);

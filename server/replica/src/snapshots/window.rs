@@ -42,6 +42,12 @@ impl Default for Window {
 }
 
 impl Window {
+    /// A window for history, which starts at the minimum. The receiver replicates meanwhile, so new
+    /// entries wait behind everything that is sent before the link's rate is known.
+    pub(super) fn for_history() -> Window {
+        Window { bytes_max: BYTES_MIN, ..Window::default() }
+    }
+
     pub(super) fn has_room(&self) -> bool {
         self.bytes < self.bytes_max
     }
@@ -79,21 +85,26 @@ mod tests {
     use super::*;
 
     /// Sends `total` bytes over a link with this rate and round-trip time. Returns the duration, and
-    /// the longest time that a chunk of the second half waited in the link's queue.
-    fn transfer(total: u64, bytes_per_us: u64, round_trip_us: u64) -> (u64, u64) {
-        let (mut window, mut acks) = (Window::default(), VecDeque::new());
-        let (mut now, mut free_at, mut sent, mut wait_us) = (0, 0, 0, 0);
+    /// the time that each chunk waited in the link's queue.
+    fn transfer(
+        mut window: Window,
+        total: u64,
+        bytes_per_ms: u64,
+        round_trip_us: u64,
+    ) -> (u64, Vec<u64>) {
+        let (mut acks, mut waits_us) = (VecDeque::new(), Vec::new());
+        let (mut now, mut free_at, mut sent) = (0, 0, 0);
         loop {
             while window.has_room() && sent < total {
                 let bytes = window.chunk_bytes().max(64 << 10);
                 sent += bytes;
                 window.sent(sent, usize::try_from(bytes).unwrap(), Micros(now));
                 free_at = free_at.max(now);
-                wait_us = if sent > total / 2 { wait_us.max(free_at - now) } else { 0 };
-                free_at += bytes / bytes_per_us;
+                waits_us.push(free_at - now);
+                free_at += bytes * 1_000 / bytes_per_ms;
                 acks.push_back((free_at + round_trip_us, sent));
             }
-            let Some((at, offset)) = acks.pop_front() else { return (now, wait_us) };
+            let Some((at, offset)) = acks.pop_front() else { return (now, waits_us) };
             now = at;
             window.acknowledged(offset, Micros(now));
         }
@@ -101,13 +112,23 @@ mod tests {
 
     #[test]
     fn long_link_is_filled_within_a_few_round_trips() {
-        let (us, _) = transfer(34 << 20, 1_000, 100_000);
+        let (us, _) = transfer(Window::default(), 34 << 20, 1_000_000, 100_000);
         assert!(us < 700_000, "{us} µs");
+        let (us, _) = transfer(Window::for_history(), 34 << 20, 1_000_000, 100_000);
+        assert!(us < 1_000_000, "{us} µs");
     }
 
     #[test]
     fn slow_link_stays_busy_with_a_short_queue() {
-        let (us, wait_us) = transfer(16 << 20, 1, 20_000);
+        let (us, waits_us) = transfer(Window::default(), 16 << 20, 1_000, 20_000);
+        let wait_us = *waits_us[waits_us.len() / 2..].iter().max().unwrap();
         assert!(us < 17_500_000 && wait_us < 150_000, "{us} µs, waiting {wait_us} µs");
+    }
+
+    /// Regression: at 100 kB/s, new entries waited 10 s behind the first pages of the history.
+    #[test]
+    fn history_never_floods_a_slow_link() {
+        let (_, waits_us) = transfer(Window::for_history(), 4 << 20, 100, 20_000);
+        assert!(waits_us.iter().all(|us| *us < 1_500_000), "{waits_us:?}");
     }
 }
