@@ -114,6 +114,8 @@ struct World {
     recorder: Recorder,
     phase: Phase,
     phase_ends_us: u64,
+    /// How long the phases have waited for history on a slow link.
+    history_wait_us: u64,
     /// Number of faults that may still be injected.
     faults_left: u64,
     /// End of the current fault-free period.
@@ -204,6 +206,7 @@ impl World {
         ctx.note(&[options.seed], || format!("{plan:#?}"));
         World {
             phase_ends_us: if is_script { plan.duration_us } else { 2 * plan.duration_us },
+            history_wait_us: 0,
             phase: Phase::Faults,
             faults_left: options.faults_max.unwrap_or(u64::MAX),
             quiet_ends_us: 0,
@@ -595,6 +598,7 @@ impl World {
     // Phases.
 
     fn check_phase(&mut self) -> Result<(), String> {
+        self.allow_for_history();
         let is_late = self.ctx.now_us() >= self.phase_ends_us;
         let may_fail = self.ctx.fault_budget.guarantee() == Guarantee::NoWrongAnswer;
         if self.is_phase_done() || (is_late && may_fail) {
@@ -614,6 +618,23 @@ impl World {
             self.ctx.schedule.after(POLL_US, Event::CheckPhase);
         }
         Ok(())
+    }
+
+    /// Postpones the phase's deadline while a node fetches history over a slow link, because a
+    /// client that can reach only this node must wait for it. Links of the same rate carried those
+    /// writes while the clients worked, so the transfer may take as long again, but no longer.
+    fn allow_for_history(&mut self) {
+        let lacks_history = |node: &Node| {
+            node.replica().is_some_and(|replica| replica.state().read().missing_history().is_some())
+        };
+        if self.ctx.faults_stopped
+            && self.plan.net.bytes_per_second.is_some()
+            && self.history_wait_us < self.plan.duration_us
+            && self.nodes.iter().any(lacks_history)
+        {
+            self.history_wait_us += POLL_US;
+            self.phase_ends_us += POLL_US;
+        }
     }
 
     /// Rebuilds the nodes whose disks may still be corrupt, using their peers' data. Runs once per
