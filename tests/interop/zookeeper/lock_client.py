@@ -7,6 +7,7 @@ With a count of 0, the process only reports the sessions that end.
 
 import itertools
 import os
+import random
 import sys
 import threading
 import time
@@ -27,7 +28,11 @@ def record(kind: str, marker: str, time_ns: int, sequence: str = "0") -> None:
 
 
 def connect() -> Any:
-    client = KazooClient(HOSTS, timeout=int(TIMEOUT_MS) / 1000, connection_retry=RETRY, command_retry=RETRY)
+    # kazoo leaves a paused server after two thirds of its timeout. If it then shuffles its list again, it may spend the last third on
+    # the same server, so each client keeps one order.
+    hosts = HOSTS.split(",")
+    random.shuffle(hosts)
+    client = KazooClient(hosts, timeout=int(TIMEOUT_MS) / 1000, connection_retry=RETRY, command_retry=RETRY, randomize_hosts=False)
     client.start(timeout=120)
     return client
 
