@@ -304,7 +304,7 @@ impl<D: Disk> Engine<D> {
         let dues = [
             self.log.next_due_us(has_ready_slot),
             self.slots.next_due_us().filter(|_| self.allows_new_slots()),
-            self.spare.next_due_us(),
+            self.spare.next_due_us().filter(|_| !self.retained.is_removing()),
             self.cleaning.next_due_us(),
             self.warming.next_due_us(),
             self.scrub.next_due_us(),

@@ -314,6 +314,23 @@ fn checkpoint_space_is_reserved_before_slots() {
     assert!(world.engine().status().spare_bytes > 4 << 20);
 }
 
+/// Regression: the spare file waits for the deletion, but its timer stayed due, so the caller spun.
+#[test]
+fn no_timer_stays_due_while_an_old_checkpoint_is_deleted() {
+    let mut world = with_reserve(69);
+    // The spare file never fits, so the engine retries it every second.
+    world.disk.set_capacity(Some(world.disk.used_bytes() + 8 * SLOT_BYTES));
+    world.engine().expect_checkpoint(1 << 30);
+    for _ in 0..4 {
+        world.append_entries(1, 1, 100);
+        world.settle();
+        checkpoint(&mut world).unwrap();
+        let end_us = world.disk.now_us() + 3_000_000;
+        world.disk.stall(3_000_000);
+        world.turn_until("the end of the stall", |world| world.disk.now_us() >= end_us);
+    }
+}
+
 #[test]
 fn spare_file_is_recreated_after_aborted_checkpoint() {
     let mut world = with_reserve(68);
