@@ -116,7 +116,7 @@ class Contention:
         name, begun = self.holder(), time.monotonic_ns()
         with paused(self.processes[name]):
             time.sleep(TIMEOUT_S + 3)
-        # A waiter may acquire the lock in a new session, and only then report the loss of its old one. That precedes its next turn.
+        # A waiter may acquire the lock in a new session, and only then report the loss of the old one. The report precedes its next turn.
         for _ in range(2):
             self.wait_for_every_client()
         self.outages.append((self.incarnations[name], begun, time.monotonic_ns()))

@@ -35,6 +35,7 @@ mod outcome;
 mod partition;
 
 /// Time limit of each phase that follows the end of fault injection, in simulated microseconds.
+/// [`World::allow_for_history`] can extend it.
 const PHASE_TIMEOUT_US: u64 = 20_000_000;
 /// Interval between checks for the end of a phase, in microseconds.
 const POLL_US: u64 = 100_000;
@@ -621,8 +622,8 @@ impl World {
     }
 
     /// Postpones the phase's deadline while a node fetches history over a slow link, because a
-    /// client that can reach only this node must wait for it. Links of the same rate carried those
-    /// writes while the clients worked, so the transfer may take as long again, but no longer.
+    /// client that can reach only this node must wait for it. The clients wrote this history over
+    /// links of the same rate, so the transfer may take as long again, but no longer.
     fn allow_for_history(&mut self) {
         let lacks_history = |node: &Node| {
             node.replica().is_some_and(|replica| replica.state().read().missing_history().is_some())
