@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn slow_link_stays_busy_with_a_short_queue() {
         let (us, waits_us) = transfer(Window::default(), 16 << 20, 1_000, 20_000);
-        let wait_us = *waits_us[waits_us.len() / 2..].iter().max().unwrap();
-        assert!(us < 17_500_000 && wait_us < 150_000, "{us} µs, waiting {wait_us} µs");
+        let longest_us = *waits_us[waits_us.len() / 2..].iter().max().unwrap();
+        assert!(us < 17_500_000 && longest_us < 150_000, "{us} µs, waiting {longest_us} µs");
     }
 
     /// Regression: at 100 kB/s, new entries waited 10 s behind the first pages of the history.
