@@ -188,14 +188,15 @@ def catch_up(results: Results) -> str:
     report = results.report("catch-up")
     if any(covered != rounds for covered, rounds in re.findall(r"\| +(\d+) of (\d+) +\|", "".join(report["notes"]))):
         raise SystemExit("a snapshot outlasted a run of the section `catch-up`; raise --seconds in its command")
-    size, link, latency = report["rows"]
+    size, link, put_p99 = report["rows"]
     (paused,) = results.report("catch-up-etcd")["rows"]
     return (
         f"A paused follower catches up with a million keys in {duration(paused['value'])}, and etcd's in {duration(paused['baseline'])}.\n"
         f"An empty follower replicates after it has received {number(size['value'] / size['baseline'], 2)} times the live data.\n"
-        f"A snapshot takes {duration(link['baseline'])} on loopback, and {duration(link['value'])} at an RTT of 100 ms.\n"
-        f"At half the peak load, the put p99 is {duration(latency['value'] / 1e3)} during a snapshot, "
-        f"and {duration(latency['baseline'] / 1e3)} without one."
+        f"A snapshot transfer takes {duration(link['baseline'])} on loopback, "
+        f"and {duration(link['value'])} with 100 ms of round-trip latency.\n"
+        f"At half the peak load, the put p99 is {duration(put_p99['value'] / 1e3)} during a snapshot, "
+        f"and {duration(put_p99['baseline'] / 1e3)} without one."
     )
 
 
