@@ -143,7 +143,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: holdfast
-          image: holdfast:0.1.4
+          image: holdfast:0.1.5
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
