@@ -1,8 +1,8 @@
-//! Snapshots that are only cheaper than the log, and which peers may discard their data.
+//! When the leader offers and cancels a snapshot, and which peers may discard their data.
 
 use raft::simulated::messages::world;
-use raft::simulated::world::World;
-use raft::{LogIndex, NodeId, PeerState};
+use raft::simulated::world::{InFlight, World};
+use raft::{LogIndex, Message, NodeId, PeerState};
 
 /// Returns a cluster led by node 1, which has a snapshot of entries that the stopped nodes `absent`
 /// lack. Its log keeps the last `kept` entries.
@@ -71,4 +71,51 @@ fn two_of_five_voters_can_be_spared_only_while_the_other_three_work() {
     assert_eq!(spared(&mut world), [false, true, true]);
     world.crash(3, 0, 0);
     assert_eq!(spared(&mut world), [false, false, false]);
+}
+
+/// Returns a cluster in which a connection broke during a snapshot. The leader has then sent node 3
+/// `probes` probes at its last index, and has answered the first rejection with an offer there.
+fn with_offer_after(probes: u64) -> World {
+    let mut world = with_absent(3, &[3], 0);
+    await_order(&mut world, 3);
+    world.cut(1, 3);
+    world.connect(1, 3);
+    for _ in 0..probes {
+        world.ticks(1, 5);
+        world.settle_among(&[1, 2]);
+    }
+    deliver_all(&mut world, 1, 3);
+    let is_rejection = |it: &InFlight| matches!(it.envelope.message, Message::AppendReply { .. });
+    assert_eq!(world.wire.iter().filter(|it| is_rejection(it)).count() as u64, probes);
+    world.deliver_at(world.wire.iter().position(is_rejection).unwrap());
+    world.ready(1);
+    world.offer_snapshots(1);
+    world.ready(1);
+    world
+}
+
+fn deliver_all(world: &mut World, from: u64, to: u64) {
+    let is_between = |it: &InFlight| (it.from.0, it.envelope.to.0) == (from, to);
+    while let Some(at) = world.wire.iter().position(is_between) {
+        world.deliver_at(at);
+    }
+    world.ready(to);
+}
+
+/// Regression: the leader took the rejection of a repeated probe for a failed install, because both
+/// name the same entry. Over a long round trip, it canceled every offer.
+#[test]
+fn rejections_of_repeated_probes_do_not_cancel_a_snapshot_but_a_failed_install_does() {
+    for probes in 1..=4 {
+        let mut world = with_offer_after(probes);
+        deliver_all(&mut world, 3, 1);
+        assert_eq!(state_of(&mut world, 3), PeerState::Snapshot, "{probes} probes");
+
+        deliver_all(&mut world, 1, 3);
+        let install = world.node(3).installing.take().expect("node 3 accepts the offer");
+        world.raft(3).snapshot_received(install.id, false);
+        world.ready(3);
+        deliver_all(&mut world, 3, 1);
+        assert_eq!(state_of(&mut world, 3), PeerState::Probe, "{probes} probes");
+    }
 }

@@ -24,6 +24,8 @@ pub(super) struct Progress {
     /// The next entry to send.
     pub(super) next_index: LogIndex,
     pub(super) state: State,
+    /// The index of the newest probe, and how many probes of it await a reply on this connection.
+    pub(super) probes: (LogIndex, u32),
     /// Whether the peer was offered a snapshot on this connection, although the log had its next
     /// entry. If that snapshot fails, the peer gets the log.
     pub(super) was_offered_shortcut: bool,
@@ -105,6 +107,7 @@ impl Progress {
             is_confirmed: false,
             next_index: last.next(),
             state: State::Probe { probed_at: None },
+            probes: (LogIndex(0), 0),
             was_offered_shortcut: false,
             report: PeerReport { last_index: LogIndex(0), credit_bytes: u32::MAX, doubt: None },
             heard: ticks,
@@ -260,7 +263,7 @@ impl Progress {
         let sent = self.next_index.prev();
         self.heard = core.ticks();
         (self.ack_latency, self.stalled_at) = (Latency::default(), 0);
-        self.report.last_index = LogIndex(0);
+        (self.report.last_index, self.probes) = (LogIndex(0), (LogIndex(0), 0));
         // Forget the commit index that was sent, so that the leader sends it again. This is
         // equivalent to a duplicated message.
         self.commit_sent = LogIndex(0);

@@ -83,7 +83,7 @@ impl Leader {
     /// Handles a lost connection: all messages in flight are lost, so probing restarts.
     pub(crate) fn peer_lost(&mut self, core: &mut Core, peer: NodeId) {
         let Some(progress) = self.peer_mut(peer) else { return };
-        progress.was_offered_shortcut = false;
+        (progress.was_offered_shortcut, progress.probes.1) = (false, 0);
         progress.is_confirmed = core.bugs().lost_peer_counts() && progress.is_confirmed;
         if core.bugs().window_kept_on_peer_lost() {
             return;
@@ -170,6 +170,9 @@ impl Progress {
     fn handle_accepted(&mut self, core: &mut Core, match_index: LogIndex) {
         let probed_index = self.next_index.prev();
         self.acknowledged(match_index, core.ticks());
+        if match_index >= self.probes.0 {
+            self.probes.1 = 0; // One acknowledgement can answer several probes.
+        }
         if self.ack_latency.newest() >= core.disk_stall_ticks_min() {
             self.stalled_at = core.ticks();
         }
@@ -203,6 +206,10 @@ impl Progress {
 
     fn handle_rejected(&mut self, core: &mut Core, prev: LogId, hint: LogId) {
         let is_latest_probe = core.log.contains(prev) && prev.index.next() == self.next_index;
+        // A failed install and a rejected probe both name an entry, often the same one. The peer
+        // rejects each probe once, and before it sees an offer that the leader has sent later.
+        let answers_probe = self.probes.0 == prev.index && self.probes.1 > 0;
+        self.probes.1 -= u32::from(answers_probe);
         match self.state {
             // Move the probe position back only if this rejection answers the latest probe. A
             // rejection of an earlier probe is stale.
@@ -212,7 +219,7 @@ impl Progress {
             State::Replicate(_) if prev.index > self.match_index => {
                 self.become_probe(core, core.log.start().index.next(), None);
             }
-            State::Snapshot { offered, .. } if offered == Some(prev.index) => {
+            State::Snapshot { offered, .. } if offered == Some(prev.index) && !answers_probe => {
                 self.become_probe(core, core.log.last_index().next(), Some(core.ticks()));
             }
             State::Probe { .. } | State::Replicate(_) | State::Snapshot { .. } => {}
@@ -263,7 +270,10 @@ impl Progress {
 
     fn probe(&mut self, core: &mut Core, commit: LogIndex) {
         self.state = State::Probe { probed_at: Some(core.ticks()) };
-        self.send_append(core, (self.next_index.prev(), commit), Vec::new());
+        let prev = self.next_index.prev();
+        let earlier = if self.probes.0 == prev { self.probes.1 } else { 0 };
+        self.probes = (prev, earlier.saturating_add(1));
+        self.send_append(core, (prev, commit), Vec::new());
     }
 
     /// Starts a snapshot transfer.
