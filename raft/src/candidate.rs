@@ -6,38 +6,49 @@
 //!
 //! A candidate whose timer expires starts a pre-vote for the next term, but keeps counting the votes
 //! of its current term. A late vote therefore still wins the election, however slow the voter is.
+//!
+//! Two candidates in one term can split the vote, so a node gives way to the first rival whose
+//! pre-vote it grants. It does so once per term; `docs/internals/raft.md` argues why that is live.
 
 use crate::core::{Core, Next};
 use crate::{LogId, Message, NodeId, Term};
 
 /// A node that is collecting pre-votes. It has no known leader.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct PreCandidate {
+    /// The tick of the first of this node's consecutive attempts.
+    pub(crate) since: u64,
     granted: Vec<NodeId>,
-    /// Whether this node has left the election to a rival. It tries again after its next timeout.
-    has_yielded: bool,
+    /// Whether this node has given way to a rival. It asks again when its timer expires.
+    is_withdrawn: bool,
     /// This node's undecided election in the current term, if it was a candidate.
     pub(crate) election: Option<Candidate>,
 }
 
 impl PreCandidate {
-    pub(crate) fn new(election: Option<Candidate>) -> PreCandidate {
-        PreCandidate { election, ..PreCandidate::default() }
+    pub(crate) fn new(since: u64, election: Option<Candidate>) -> PreCandidate {
+        PreCandidate { since, granted: Vec::new(), is_withdrawn: false, election }
     }
 
-    /// Handles the pre-vote request of a rival whose log ends at `last`. Two nodes that grant each
-    /// other's pre-votes would split the vote, so the node with the older log, or else the higher
-    /// ID, yields.
-    pub(crate) fn meet_rival(&mut self, core: &mut Core, rival: NodeId, term: Term, last: LogId) {
-        let own = core.log.last_id();
-        if term != core.term().next() || core.bugs().fixed_timeouts() {
-            return;
-        }
-        if last < own {
-            // The rival no longer hears a leader, but may have rejected this node while it did.
-            core.send(rival, pre_vote(core));
-        } else if last > own || rival < core.config.id {
-            self.has_yielded = true;
+    /// Whether this node goes before `rival`, whose request for `term` has crossed its own. The
+    /// longer log goes first, and then the lower ID. The order no longer applies once either node
+    /// has let the other go first.
+    pub(crate) fn precedes(&self, core: &Core, rival: NodeId, term: Term, last: LogId) -> bool {
+        let is_crossing =
+            term == core.term().next() && !core.has_given_way && !self.granted.contains(&rival);
+        is_crossing
+            && (core.log.last_id(), rival) > (last, core.config.id)
+            && !core.bugs().fixed_timeouts()
+    }
+
+    /// Abandons this attempt for a rival, unless this node [has done so before](Core::give_way).
+    pub(crate) fn give_way(&mut self, core: &mut Core) {
+        self.is_withdrawn |= core.give_way(core.ticks() - self.since);
+    }
+
+    pub(crate) fn peer_up(&self, core: &mut Core, peer: NodeId) {
+        if !self.is_withdrawn {
+            core.send(peer, pre_vote(core));
         }
     }
 
@@ -56,7 +67,7 @@ impl PreCandidate {
         granted: bool,
     ) -> Option<Next> {
         if granted && term == core.term().next() {
-            return self.count(core, from).filter(|_| !self.has_yielded);
+            return self.count(core, from).filter(|_| !self.is_withdrawn);
         }
         (!granted && term > core.term()).then_some(Next::Follower { term })
     }
@@ -135,14 +146,6 @@ impl Candidate {
 
     fn count(&mut self, core: &Core, from: NodeId) -> Option<Next> {
         elects(core, &mut self.granted, from).then_some(Next::Leader)
-    }
-}
-
-#[cfg(feature = "explore")]
-impl PreCandidate {
-    /// Withdraws a yield. It depends on node IDs, which the model checker treats as interchangeable.
-    pub(crate) fn normalize(&mut self) {
-        self.has_yielded = false;
     }
 }
 

@@ -70,6 +70,9 @@ pub(crate) struct Core {
     timeout: ElectionTimeout,
     /// The elections that this node has started since it last knew a leader.
     elections: u32,
+    /// Whether this node has postponed its pre-vote for a rival in this term, since it last heard a
+    /// leader.
+    pub(crate) has_given_way: bool,
     /// With leases enabled, the node grants no vote to a new leader before this tick.
     vote_withheld_until: u64,
     /// The tick since which this node has had no leader. While a leader is alive, this tick is in
@@ -139,6 +142,7 @@ impl Core {
         self.term = term;
         self.vote = vote;
         self.vote_reply_due = None;
+        self.has_given_way = false;
         self.end_fast_failover();
         if let Some(install) = &mut self.install {
             install.is_outdated = true;

@@ -2,6 +2,10 @@
 //!
 //! A leader sends entries before they are durable locally, but counts only its durable entries
 //! towards a quorum.
+//!
+//! A leader that hears no quorum for an election timeout is *suspended*: it sends nothing and grants
+//! votes, so that it keeps no node from electing a successor. It resumes if the replies were only
+//! late, and otherwise steps down.
 
 mod barriers;
 mod membership_change;
@@ -24,6 +28,9 @@ use crate::{
     Batch, Event, Kind, LogId, LogIndex, NodeId, PeerStatus, ProposeError, ReadError, StepDownCause,
 };
 
+/// A leader steps down after this many election timeouts without hearing a quorum.
+const STEP_DOWN_TIMEOUTS: u64 = 3;
+
 /// The state of a leader.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Leader {
@@ -45,6 +52,8 @@ pub(crate) struct Leader {
     /// The tick from which this leader expects replies. Its first heartbeats may need as long as
     /// its vote requests did.
     replies_due_at: u64,
+    /// While the leader is suspended, the tick at which it had last heard a quorum.
+    silent_since: Option<u64>,
     /// The no-op that tests the other voters' disks during the current stall of this node's disk.
     disk_probe: Option<LogIndex>,
 }
@@ -62,6 +71,7 @@ impl Leader {
             long: VecDeque::new(),
             heartbeat_at: core.ticks(),
             replies_due_at: core.ticks() + election_ticks.min(core.allowance_max()),
+            silent_since: None,
             disk_probe: None,
         };
         leader.sync_membership(core);
@@ -77,6 +87,14 @@ impl Leader {
             core.stepped_down();
             return Some(Next::Follower { term: core.term() });
         }
+        if self.silent_since.is_none() && self.has_lost_quorum(core, 1) {
+            self.silent_since = Some(self.quorum_heard_at(core));
+            core.stop_expecting_messages();
+        }
+        if self.is_suspended(core) {
+            return None;
+        }
+        self.silent_since = None;
         self.reprobe_silent_peers(core);
         self.append_barriers(core);
         // A membership change may have shrunk the quorum, so the replies already received may now
@@ -92,6 +110,9 @@ impl Leader {
     /// `TimeoutNow` for a leadership transfer.
     pub(crate) fn ready(&mut self, core: &mut Core) {
         while self.long.pop_front_if(|long| *long <= core.applied_index()).is_some() {}
+        if self.is_suspended(core) {
+            return;
+        }
         self.begin_round(core);
         let announced = self.announced_index(core);
         self.progress.iter_mut().for_each(|progress| progress.replicate(core, announced));
@@ -277,17 +298,23 @@ impl Leader {
     /// Why the leader must step down now, if it must. A leadership transfer in progress may finish
     /// first, unless the leader has lost its quorum.
     fn step_down_cause(&self, core: &Core) -> Option<StepDownCause> {
-        if !self.has_quorum(core) {
+        let timeouts = if core.bugs().fixed_timeouts() { 1 } else { STEP_DOWN_TIMEOUTS };
+        if self.has_lost_quorum(core, timeouts) {
             return Some(StepDownCause::QuorumSilent);
         }
         if self.transfer.is_some() { None } else { self.reason_to_resign(core) }
     }
 
-    /// Whether a commit quorum has replied within the election timeout. A leader without a quorum
-    /// must step down, because its heartbeats would stop its followers from electing a better one.
-    fn has_quorum(&self, core: &Core) -> bool {
-        core.ticks() < self.quorum_heard_at(core).max(self.replies_due_at) + core.election_timeout()
-            || core.bugs().no_check_quorum()
+    /// Whether no commit quorum has replied for `timeouts` election timeouts.
+    fn has_lost_quorum(&self, core: &Core, timeouts: u64) -> bool {
+        let since = self.quorum_heard_at(core).max(self.replies_due_at);
+        core.ticks() >= since + timeouts * core.election_timeout() && !core.bugs().no_check_quorum()
+    }
+
+    /// Only replies end a suspension. A longer timeout does not, because the followers of a leader
+    /// without a quorum would then follow it again.
+    pub(crate) fn is_suspended(&self, core: &Core) -> bool {
+        self.silent_since.is_some_and(|since| self.quorum_heard_at(core) <= since)
     }
 
     /// The newest tick since which a commit quorum has replied.
@@ -331,8 +358,9 @@ impl Leader {
         self.progress.iter_mut().for_each(|progress| progress.normalize(core));
     }
 
-    /// Marks every peer as silent for an election timeout.
+    /// Marks every peer as silent for so long that the leader steps down.
     pub(crate) fn silence_peers(&mut self, core: &Core) {
-        self.progress.iter_mut().for_each(|progress| progress.heard = core.long_ago());
+        let heard = core.ticks() - STEP_DOWN_TIMEOUTS * core.election_timeout();
+        self.progress.iter_mut().for_each(|progress| progress.heard = heard);
     }
 }

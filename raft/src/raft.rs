@@ -16,7 +16,7 @@ use crate::leader::Leader;
 use crate::{
     Batch, Config, InstallId, Link, LoadId, LogId, LogIndex, Membership, Message, Micros, More,
     NodeId, ProposeError, ReadError, ReadToken, Ready, RecoverError, Round, SendId, SnapshotMeta,
-    StepError, Stored, TransferError, WriteNumber,
+    StepError, Stored, Term, TransferError, WriteNumber,
 };
 
 /// One member of a replicated log. See the [crate documentation](crate) for the contract.
@@ -211,19 +211,7 @@ impl Raft {
                 next = core.may_campaign().then_some(Next::Candidate { transfer: true });
             }
             (_, Message::Vote { last, .. }) => core.handle_vote(from, last),
-            (role, Message::PreVote { term, last }) => {
-                // A leader that asks for the next term has stepped down.
-                if let Role::Follower(follower) = role
-                    && term > core.term()
-                {
-                    follower.suspect(core, from);
-                }
-                let hears_a_leader = self.hears_a_leader();
-                next = self.core.handle_pre_vote(from, (term, last), hears_a_leader);
-                if let Role::PreCandidate(candidate) = &mut self.role {
-                    candidate.meet_rival(&mut self.core, from, term, last);
-                }
-            }
+            (_, Message::PreVote { term, last }) => next = self.handle_pre_vote(from, term, last),
             // Ignore messages that do not apply to the current role, such as late replies to
             // requests that this node sent in an earlier role.
             (
@@ -241,6 +229,33 @@ impl Raft {
         }
         self.change_role(next);
         Ok(())
+    }
+
+    fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: LogId) -> Option<Next> {
+        // A leader that asks for the next term has stepped down.
+        if let Role::Follower(follower) = &mut self.role
+            && term > self.core.term()
+        {
+            follower.suspect(&mut self.core, from);
+        }
+        let hears_a_leader = self.hears_a_leader();
+        let core = &mut self.core;
+        let goes_first =
+            matches!(&self.role, Role::PreCandidate(own) if own.precedes(core, from, term, last));
+        let granted = !hears_a_leader && !goes_first && core.could_vote(term, last);
+        core.reply_to_pre_vote(from, granted.then_some(term));
+        if goes_first {
+            // The rival no longer hears a leader, but may have rejected this node while it did.
+            core.send(from, pre_vote(core));
+        }
+        if granted {
+            if let Role::PreCandidate(own) = &mut self.role {
+                own.give_way(core);
+            } else {
+                core.give_way(0);
+            }
+        }
+        (granted && core.bugs().pre_vote_raises_term()).then_some(Next::Follower { term })
     }
 
     /// Reports that part of a message has arrived on `link`. On a slow network a large entry can
@@ -311,6 +326,8 @@ impl Raft {
         let Some(next) = next else { return };
         let core = &mut self.core;
         core.time_role_change(&next);
+        let since =
+            if let Role::PreCandidate(last) = &self.role { last.since } else { core.ticks() };
         let election = self.role.election().filter(|_| !core.bugs().fixed_timeouts());
         let role = match next {
             Next::Follower { term } => {
@@ -319,7 +336,7 @@ impl Raft {
                 }
                 Role::Follower(Follower::new(core))
             }
-            Next::PreCandidate => Role::PreCandidate(PreCandidate::new(election.cloned())),
+            Next::PreCandidate => Role::PreCandidate(PreCandidate::new(since, election.cloned())),
             Next::Candidate { transfer } => {
                 core.enter_term(core.term().next(), Some(core.config.id));
                 Role::Candidate(Candidate::new(transfer))
@@ -358,7 +375,7 @@ impl Raft {
         core.peer_up(peer, link);
         match &self.role {
             Role::Leader(leader) => leader.peer_up(core, peer),
-            Role::PreCandidate(_) => core.send(peer, pre_vote(core)),
+            Role::PreCandidate(candidate) => candidate.peer_up(core, peer),
             Role::Candidate(candidate) => candidate.peer_up(core, peer),
             Role::Follower(_) => {}
         }

@@ -180,7 +180,7 @@ pub enum StepDownCause {
     /// The disk made no progress on a pending write while the other voters' disks did, and none of
     /// those voters took over.
     DiskStalled,
-    /// No quorum replied within an election timeout.
+    /// No quorum replied within three election timeouts.
     QuorumSilent,
     /// The leader is no longer a voter, and no other node took over.
     Removed,

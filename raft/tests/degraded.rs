@@ -1,6 +1,8 @@
 //! The cluster keeps committing while disks, links or processes stay slow
 //! (`docs/internals/raft.md`, rules D7, D10 and D11).
 
+use std::collections::BTreeSet;
+
 use raft::simulated::timed::{SECOND, Timed};
 use raft::{Config, Micros, ReadError, RoleKind};
 
@@ -287,5 +289,78 @@ fn wait_doubles_after_each_failed_election_up_to_a_limit() {
         assert_eq!(world.node(1).role(), RoleKind::Candidate);
         world.ticks(1, wait + 1);
         assert_eq!(world.node(1).role(), RoleKind::PreCandidate);
+    }
+}
+
+/// Regression: the survivors' pre-votes crossed on slow links. Both granted, and both campaigned.
+#[test]
+fn crash_on_slow_links_needs_one_election() {
+    for (count, delay) in [3, 5].into_iter().flat_map(|count| [4, 10, 30, 50].map(|it| (count, it)))
+    {
+        for seed in SEEDS {
+            let mut cluster = Timed::serving(count, seed, &|_| {});
+            for step in 1..=delay {
+                cluster.delay = step;
+                cluster.run(5);
+            }
+            cluster.run(seed);
+            let term = cluster.term();
+            cluster.world.crash(cluster.leader(), 0, 0);
+            cluster.until_commit(SECOND / 2 + 8 * delay);
+            assert_eq!(cluster.term(), term + 1, "{count} nodes, {delay} ticks, seed {seed}");
+        }
+    }
+}
+
+/// Regression: the leader stepped down before the first replies over the slower links arrived.
+#[test]
+fn sudden_rise_in_latency_causes_no_election() {
+    for (count, delay) in [3, 5].into_iter().flat_map(|count| [15, 25, 33].map(|it| (count, it))) {
+        for seed in SEEDS {
+            let mut cluster = Timed::serving(count, seed, &|_| {});
+            cluster.run(seed);
+            let leader = (cluster.leader(), cluster.term());
+            cluster.delay = delay;
+            cluster.until_commit(4 * delay + 10);
+            cluster.run(3 * SECOND);
+            let case = format!("{count} nodes, {delay} ticks, seed {seed}");
+            assert_eq!((cluster.leader(), cluster.term()), leader, "{case}");
+        }
+    }
+}
+
+/// A leader that waits for late replies must not keep its followers from replacing it.
+#[test]
+fn leader_that_receives_nothing_is_replaced_within_three_timeouts() {
+    for seed in 0..20 {
+        let mut cluster = Timed::serving(3, seed, &|_| {});
+        let leader = cluster.leader();
+        cluster.routes.extend((1..=3).map(|from| ((from, leader), None)));
+        cluster.run(65);
+        assert_ne!(cluster.leader(), leader, "seed {seed}");
+    }
+}
+
+/// Regression: a voter that had granted a pre-vote campaigned while the candidate stored its vote.
+/// Group commit then completed both writes together, and the two candidates split the vote.
+#[test]
+fn no_second_node_campaigns_while_a_candidate_stores_its_vote() {
+    for seed in SEEDS {
+        let mut cluster = Timed::serving(5, seed, &|_| {});
+        cluster.hosts.iter_mut().for_each(|host| host.flush = 2 * SECOND);
+        cluster.until_commit(5 * SECOND);
+        let leader = cluster.leader();
+        // The first candidate's rejections arrive after the other voters' grants.
+        let first = if leader == 1 { 2 } else { 1 };
+        cluster.routes.extend((1..=5).map(|to| ((first, to), Some(1))));
+        cluster.world.crash(leader, 0, 0);
+        let mut candidates = BTreeSet::new();
+        while cluster.world.leader().is_none() {
+            cluster.run(1);
+            let nodes = cluster.world.nodes.iter();
+            candidates.extend(nodes.filter(|it| it.role() == RoleKind::Candidate).map(|it| it.id));
+            assert!(cluster.now < 30 * SECOND);
+        }
+        assert_eq!(candidates.len(), 1, "seed {seed}");
     }
 }

@@ -108,7 +108,7 @@ fn successive_link_failures_do_not_depose_the_leader() {
 #[test]
 fn leader_that_has_stepped_down_gets_the_votes_of_followers_that_still_hear_it() {
     let mut world = with_leader(3, 7);
-    world.ticks(1, ELECTION_TICKS);
+    world.ticks(1, 3 * ELECTION_TICKS);
     world.campaign(1);
     world.settle();
     expect_leader(&mut world, 1, 2);

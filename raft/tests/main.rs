@@ -13,3 +13,4 @@ mod player;
 mod scenario_files;
 mod scenarios;
 mod stale_terms;
+mod topologies;

@@ -521,22 +521,30 @@ fn transfer_vote_is_considered_while_the_leader_is_alive() {
     assert_eq!(world.raft(2).term(), Term(2));
 }
 
-/// A leader steps down if no majority replies for an election timeout (thesis, section 6.2).
+/// A leader falls silent if no majority replies for an election timeout (thesis, section 6.2), and
+/// steps down after three.
 #[test]
-fn leader_without_a_quorum_steps_down_and_falls_silent() {
+fn leader_without_a_quorum_falls_silent_and_steps_down() {
     let mut world = world(3);
     world.elect(1);
     let timeout = u64::from(world.node(1).config.election_ticks);
     world.ticks(1, timeout - 1);
-    assert_eq!(world.raft(1).role(), RoleKind::Leader);
+    world.ready(1);
+    assert!(world.raft(1).hears_a_leader() && !world.wire.is_empty());
+    world.wire.clear();
+    for _ in 0..2 * timeout {
+        world.tick(1);
+        world.propose(1).expect("the node still leads");
+        world.read(1).expect("the node still leads");
+        world.ready(1);
+        world.sync(1, usize::MAX);
+        assert!(!world.raft(1).hears_a_leader() && world.wire.is_empty());
+    }
     world.tick(1);
     assert_eq!(world.raft(1).role(), RoleKind::Follower);
     world.ready(1);
     let cause = StepDownCause::QuorumSilent;
     assert!(world.node(1).events.contains(&Event::SteppedDown { term: Term(1), cause }));
-    world.wire.clear();
-    world.tick(1);
-    world.ready(1);
     assert!(world.wire.is_empty());
 }
 

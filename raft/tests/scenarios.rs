@@ -554,12 +554,12 @@ fn d2_granting_a_pre_vote_promises_nothing() {
 #[test]
 fn d2_pre_candidate_knows_no_leader_and_helps_others() {
     let mut world = with_leader();
-    world.campaign(2);
-    assert_eq!(world.raft(2).leader(), None);
+    world.campaign(3);
+    assert_eq!(world.raft(3).leader(), None);
     let last = id(1, 1);
-    step(&mut world, 3, 2, Message::PreVote { term: Term(2), last }).unwrap();
-    world.ready(2);
-    assert!(sent_messages(&world, 2, 3).iter().any(granted));
+    step(&mut world, 2, 3, Message::PreVote { term: Term(2), last }).unwrap();
+    world.ready(3);
+    assert!(sent_messages(&world, 3, 2).iter().any(granted));
 }
 
 #[test]

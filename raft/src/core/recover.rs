@@ -158,6 +158,7 @@ impl Core {
             failover: None,
             timeout: ElectionTimeout::new(config.election_ticks),
             elections: 0,
+            has_given_way: false,
             // Withhold votes for one election timeout. The node may have acknowledged a heartbeat,
             // and so granted a lease, just before it stopped.
             vote_withheld_until: u64::from(config.election_ticks),

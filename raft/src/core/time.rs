@@ -81,9 +81,14 @@ impl Core {
         self.timeout.is_overdue(peer, self.ticks)
     }
 
+    /// Records that the peers have no reason to send, so that their silence raises no timeout.
+    pub(crate) fn stop_expecting_messages(&mut self) {
+        self.timeout.keep_overdue(self.ticks);
+    }
+
     /// Updates the timers for a transition to the role `next`.
     pub(crate) fn time_role_change(&mut self, next: &Next) {
-        self.timeout.keep_overdue(self.ticks);
+        self.stop_expecting_messages();
         match next {
             Next::Candidate { .. } => {
                 self.elections = self.elections.saturating_add(1);
@@ -115,7 +120,24 @@ impl Core {
     pub(crate) fn wait_for_leader(&mut self) {
         let timeout = self.election_timeout();
         self.election_at = self.ticks + self.rng.within(timeout, timeout.div_ceil(2));
-        (self.failover, self.elections) = (None, 0);
+        (self.failover, self.elections, self.has_given_way) = (None, 0, false);
+    }
+
+    /// Postpones this node's own pre-vote until a rival has had the time to store its vote and to
+    /// request the others. Returns false, and does nothing, if the node has already given way in
+    /// this term without hearing a leader since: the rival may be unable to win.
+    ///
+    /// `waited` is how long this node has been requesting pre-votes. On slow links, that is all it
+    /// knows about their latency.
+    pub(crate) fn give_way(&mut self, waited: u64) -> bool {
+        if self.has_given_way || self.bugs().fixed_timeouts() {
+            return false;
+        }
+        self.has_given_way = true;
+        self.reset_election_timer();
+        self.election_at +=
+            self.allowance(self.disk_latency() + waited.min(self.election_timeout()));
+        true
     }
 
     /// Schedules a pre-vote without waiting for the election timeout. All followers of a killed
@@ -219,6 +241,9 @@ impl Core {
         (self.ticks, self.election_at, self.disk_progress_at) = (now, election_at, 0);
         (self.vote_withheld_until, self.leaderless_since) = (0, 0);
         (self.failover, self.ticked_at, self.elections) = (None, None, 0);
+        // The order of rivals depends on node IDs, which the model checker treats as
+        // interchangeable. It only delays and rejects pre-votes, as a lossy network does.
+        self.has_given_way = true;
         self.timeout = super::ElectionTimeout::new(self.config.election_ticks);
         self.disk_latency = super::Latency::default();
         self.log.writes.normalize(now);

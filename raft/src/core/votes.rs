@@ -1,6 +1,6 @@
 //! Election rules shared by all roles: when a node may campaign, and which candidate gets its vote.
 
-use crate::core::{Core, Next};
+use crate::core::Core;
 use crate::{LogId, Membership, Message, NodeId, Term};
 
 /// After this many election timeouts without a leader, a node campaigns even if its log has
@@ -32,30 +32,26 @@ impl Core {
             && !self.bugs().no_stickiness()
     }
 
-    /// Grants a pre-vote if the proposed term is new, the candidate's log is up to date, no leader
-    /// is alive, and this node could actually vote. A node cannot vote if its disk is stalled or it
-    /// is recovering from data loss. While a vote is being written, the node protects that election
-    /// by rejecting pre-votes for the next one.
+    /// Whether this node could vote in the proposed `term` for a log that ends at `last`. A node
+    /// cannot vote if its disk is stalled or it is recovering from data loss. While a vote is being
+    /// written, the node protects that election by rejecting pre-votes for the next one.
+    pub(crate) fn could_vote(&self, term: Term, last: LogId) -> bool {
+        let is_voting = self.vote.is_some() && !self.is_hard_state_durable();
+        term > self.term
+            && (!is_voting || self.bugs().fixed_timeouts())
+            && self.is_up_to_date(last)
+            && !self.disk_is_stalled()
+            && self.recovering.is_none()
+    }
+
+    /// Grants a pre-vote for the term `granted`, or rejects it.
     ///
     /// A rejection carries this node's term, and a lagging pre-candidate adopts it. Otherwise a
     /// node with a long log and a low term, and one with a short log and a high term, could block
     /// each other forever.
-    pub(crate) fn handle_pre_vote(
-        &mut self,
-        from: NodeId,
-        (term, last): (Term, LogId),
-        hears_a_leader: bool,
-    ) -> Option<Next> {
-        let is_voting = self.vote.is_some() && !self.is_hard_state_durable();
-        let granted = term > self.term
-            && (!is_voting || self.bugs().fixed_timeouts())
-            && self.is_up_to_date(last)
-            && !hears_a_leader
-            && !self.disk_is_stalled()
-            && self.recovering.is_none();
-        let answer = if granted { term } else { self.term };
-        self.send(from, Message::PreVoteReply { term: answer, granted });
-        (granted && self.bugs().pre_vote_raises_term()).then_some(Next::Follower { term })
+    pub(crate) fn reply_to_pre_vote(&mut self, to: NodeId, granted: Option<Term>) {
+        let (term, granted) = (granted.unwrap_or(self.term), granted.is_some());
+        self.send(to, Message::PreVoteReply { term, granted });
     }
 
     /// Grants one vote per term, to a candidate whose log is at least as up to date (paper, section

@@ -23,7 +23,7 @@ pub enum Timer {
     /// The leader's heartbeat interval, and its timeout for unacknowledged appends.
     Heartbeat,
     /// The leader's check that a quorum is still responding. It fires as if all peers had been
-    /// silent for an election timeout.
+    /// silent for so long that the leader steps down.
     Quorum,
 }
 
@@ -54,7 +54,7 @@ impl Raft {
         match &mut self.role {
             Role::Follower(follower) => follower.normalize(&self.core),
             Role::Leader(leader) => leader.normalize(&self.core),
-            Role::PreCandidate(candidate) => candidate.normalize(),
+            Role::PreCandidate(candidate) => candidate.since = NOW,
             Role::Candidate(_) => {}
         }
         if let Some(candidate) = self.role.election() {

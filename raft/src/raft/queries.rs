@@ -47,11 +47,12 @@ impl Raft {
         }
     }
 
-    /// Whether this node is the leader, has heard from one within the election timeout, or must
-    /// still honour a leader's lease. If so, it rejects vote requests.
+    /// Whether this node leads and has heard a quorum within the election timeout, has heard a
+    /// leader within that time, or must still honour a leader's lease. If so, it rejects vote
+    /// requests.
     pub fn hears_a_leader(&self) -> bool {
         let hears = match &self.role {
-            Role::Leader(_) => true,
+            Role::Leader(leader) => !leader.is_suspended(&self.core),
             Role::Follower(follower) => follower.hears_its_leader(&self.core),
             Role::PreCandidate(_) | Role::Candidate(_) => false,
         };

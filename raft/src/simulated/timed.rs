@@ -1,7 +1,7 @@
 //! A cluster that runs in simulated time, with slow disks, slow links and pauses. One client
 //! proposes an entry whenever its previous one has committed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::world::{InFlight, World};
 use crate::{Config, LogId, Micros, Raft, RoleKind};
@@ -27,6 +27,8 @@ pub struct Timed {
     pub hosts: Vec<Host>,
     /// The one-way delay of every link.
     pub delay: u64,
+    /// The extra delay from one node to another. With `None`, that direction loses every message.
+    pub routes: BTreeMap<(u64, u64), Option<u64>>,
     /// No message arrives before this tick. TCP delivers the delayed messages afterwards.
     pub dropping_until: u64,
     /// The client proposes only at multiples of this many ticks. The invariant checks slow down as
@@ -54,6 +56,7 @@ impl Timed {
             world,
             hosts,
             delay: 0,
+            routes: BTreeMap::new(),
             dropping_until: 0,
             proposal_interval: 5,
             now: 0,
@@ -137,8 +140,12 @@ impl Timed {
             self.turn(id);
         }
         loop {
-            let arrival = self.now + self.delay;
-            self.messages.extend(self.world.wire.drain(..).map(|message| (arrival, message)));
+            for message in self.world.wire.drain(..) {
+                let route = (message.from.0, message.envelope.to.0);
+                if let Some(extra) = self.routes.get(&route).copied().unwrap_or(Some(0)) {
+                    self.messages.push_back((self.now + self.delay + extra, message));
+                }
+            }
             let is_due = |(arrival, message): &(u64, InFlight)| {
                 self.now >= self.dropping_until.max(*arrival)
                     && awake.contains(&message.envelope.to.0)

@@ -142,7 +142,8 @@ impl Node {
         let hears = self
             .contact
             .is_some_and(|(term, tick)| term == raft.term() && self.ticks - tick < timeout);
-        raft.role() == RoleKind::Leader
+        let hears_quorum = raft.quorum_silence().0 < timeout * self.config.tick.0;
+        (raft.role() == RoleKind::Leader && hears_quorum)
             || (raft.role() == RoleKind::Follower && raft.leader().is_some() && hears)
     }
 }
@@ -417,7 +418,7 @@ impl World {
             let raft = node.raft.as_ref().expect("the node is running");
             let adapted = raft.election_timeout().0 / node.config.tick.0;
             assert!((timeout..=8 * timeout).contains(&adapted));
-            let timeout = adapted;
+            let timeout = 3 * adapted;
             // The first replies may take as long as the votes did.
             let election = node.led_since.1 - node.campaigned_since.1.min(node.led_since.1);
             let is_new = node.ticks - node.led_since.1 < timeout + election;
@@ -427,7 +428,7 @@ impl World {
             };
             let (members, since) = (raft.membership(), node.members.1);
             // Require a responsive quorum only if the leader has been in office, with an unchanged
-            // membership, for a whole election timeout. A newly added member counts as responsive
+            // membership, for three election timeouts. A newly added member counts as responsive
             // for that long.
             let is_sure = !is_new && *members == node.members.0 && node.ticks - since >= timeout;
             let is_fine = !is_sure || commits(members, is_heard);

@@ -480,11 +480,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn checks(&self) -> Vec<Check> {
         let is_member = self.raft.membership().members().contains(&self.raft.id());
         let leads = self.raft.role() == RoleKind::Leader;
-        let is_led = if leads {
-            self.raft.is_leader_ready()
-        } else {
-            self.raft.leader().is_some() && self.raft.hears_a_leader()
-        };
+        let has_leader =
+            if leads { self.raft.is_leader_ready() } else { self.raft.leader().is_some() };
+        let is_led = has_leader && self.raft.hears_a_leader();
         let availability = self.availability();
         let is_loaded = !self.applier.is_replaying()
             && !self.self_check.is_quarantined()
