@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use super::clients::Load;
 use super::disk::HUNG;
-use super::goal::Goal;
+use super::goal::{Goal, PAUSE_MS_MAX};
 use crate::args::display_as_name;
 
 /// A degraded environment. Clusters have three nodes unless the name says otherwise.
@@ -168,7 +168,10 @@ impl Condition {
             Fault::Failover { is_crash } => {
                 Goal::FailsOver { within_ms: if is_crash { 300 } else { 700 } }
             }
-            Fault::Disk(_) | Fault::Network(_) | Fault::CpuThrottle => Goal::Serves,
+            Fault::Network(NetworkFault::Latency) => Goal::Serves { pause_ms_max: 1000 },
+            Fault::Disk(_) | Fault::Network(_) | Fault::CpuThrottle => {
+                Goal::Serves { pause_ms_max: PAUSE_MS_MAX }
+            }
         }
     }
 }

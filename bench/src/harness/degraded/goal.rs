@@ -11,7 +11,7 @@ pub(super) const TERMS_MAX: u64 = 3;
 pub(super) const STABLE_MS: u64 = 60_000;
 const HANDOVER_MS_MAX: u64 = 3000;
 /// A cluster that pauses for longer has stopped serving.
-const PAUSE_MS_MAX: u64 = 5000;
+pub(super) const PAUSE_MS_MAX: u64 = 5000;
 /// A contender or a watcher that waits for longer is no longer served.
 const WAIT_MS_MAX: u64 = 10_000;
 
@@ -23,7 +23,7 @@ pub(super) enum Goal {
     Adapts,
     LocksAndWatchesContinue,
     FailsOver { within_ms: u64 },
-    Serves,
+    Serves { pause_ms_max: u64 },
 }
 
 impl Goal {
@@ -40,7 +40,9 @@ impl Goal {
         let terms_max = match self {
             Goal::Resumes { .. } | Goal::Adapts => TERMS_MAX,
             Goal::Undisturbed => 0,
-            Goal::LocksAndWatchesContinue | Goal::FailsOver { .. } | Goal::Serves => u64::MAX,
+            Goal::LocksAndWatchesContinue | Goal::FailsOver { .. } | Goal::Serves { .. } => {
+                u64::MAX
+            }
         };
         if elections.terms > terms_max {
             misses.push(format!("terms {}", elections.terms));
@@ -77,8 +79,8 @@ impl Goal {
             Goal::LocksAndWatchesContinue => vec![lock(HANDOVER_MS_MAX), watch(HANDOVER_MS_MAX)],
             Goal::FailsOver { within_ms } => vec![resume(within_ms), pause(within_ms)],
             Goal::Adapts => vec![pause(PAUSE_MS_MAX)],
-            Goal::Serves => {
-                vec![pause(PAUSE_MS_MAX), lock(WAIT_MS_MAX), watch(WAIT_MS_MAX), lost_sessions]
+            Goal::Serves { pause_ms_max } => {
+                vec![pause(pause_ms_max), lock(WAIT_MS_MAX), watch(WAIT_MS_MAX), lost_sessions]
             }
         }
     }
@@ -100,9 +102,9 @@ impl fmt::Display for Goal {
                 write!(f, "lock and watch pause ≤ {HANDOVER_MS_MAX} ms")
             }
             Goal::FailsOver { within_ms } => write!(f, "resumes in ≤ {within_ms} ms"),
-            Goal::Serves => write!(
+            Goal::Serves { pause_ms_max } => write!(
                 f,
-                "pause ≤ {PAUSE_MS_MAX} ms; lock, watch ≤ {WAIT_MS_MAX} ms; no lost session"
+                "pause ≤ {pause_ms_max} ms; lock, watch ≤ {WAIT_MS_MAX} ms; no lost session"
             ),
         }
     }
