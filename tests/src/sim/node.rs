@@ -280,6 +280,8 @@ pub struct Node {
     /// Whether a sync failure was injected. After such a failure, data may be readable but not
     /// durable, so the machine must be power-cycled when the process fails.
     must_cycle: bool,
+    /// Whether the node has discarded its data, and has not started with a vote since.
+    has_discarded: bool,
     mutant: Option<Mutant>,
     /// The disk image at process start. The deliberate bug [`Mutant::DiskForgetsAtCrash`] restores
     /// it after a power failure.
@@ -330,6 +332,7 @@ impl Node {
             errors_before: 0,
             background_work: (0, 0, 0),
             must_cycle: false,
+            has_discarded: false,
             mutant,
             before: None,
             meta: None,

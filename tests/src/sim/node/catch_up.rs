@@ -30,20 +30,25 @@ pub(super) fn configure(replica: &mut Replica<Power, impl Outbox>, plan: &Plan, 
 impl Node {
     /// Deletes the node's data if its last process has decided so. The power may fail meanwhile.
     pub(super) fn finish_discard(&mut self, fuse: &Fuse, ctx: &mut Context) -> Result<(), Exit> {
-        if !self.durable_membership().is_some_and(|record| record.is_discarding) {
+        let record = self.durable_membership();
+        self.has_discarded &= record.as_ref().is_some_and(|record| record.doubt.is_some());
+        if !record.is_some_and(|record| record.is_discarding) {
             return Ok(());
         }
         ctx.counters.discards += 1;
+        self.has_discarded = true;
         ctx.oracle.rebuilt(self.id);
         let disk = || Ok::<_, OpenError>(Power::new(&self.disk, fuse.clone()));
         replica::finish_discard(disk, Path::new(DIRECTORY), self.random.next_u128())
             .map_err(|error| exit_of(fuse, &error))
     }
 
-    /// Whether the node has given up its data, and counts toward no quorum until it has recovered.
+    /// Whether the node has discarded its data for a snapshot, and counts toward no quorum until it
+    /// has recovered.
     pub fn has_given_up_data(&self) -> bool {
+        let is_recovering = |it: &LocalMembership| self.has_discarded && it.doubt.is_some();
         self.replica().is_some_and(|it| matches!(it.ended(), Err(ReplicaError::Discarding)))
-            || self.durable_membership().is_some_and(|it| it.is_discarding || it.doubt.is_some())
+            || self.durable_membership().is_some_and(|it| it.is_discarding || is_recovering(&it))
     }
 
     fn durable_membership(&self) -> Option<LocalMembership> {

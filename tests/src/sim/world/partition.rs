@@ -20,10 +20,6 @@ impl World {
         if minority == 0 || needs_all || self.random.chance(500_000) {
             return;
         }
-        // A node that has discarded its data recovers only from a quorum of the others.
-        if self.nodes.iter().any(Node::has_given_up_data) {
-            return;
-        }
         // Either split the nodes other than node 1 into two groups, or cut off a minority. Both
         // partitions keep node 1 connected to a majority, because some clients know only its
         // address.
@@ -38,16 +34,27 @@ impl World {
         let absent: Vec<u64> = (0..minority).map(|at| 1 + (start + at) % (nodes - 1)).collect();
         let (talks, listens) = *self.random.pick(&[(false, false), (true, false), (false, true)]);
         let present = (0..nodes).filter(|at| !absent.contains(at)).collect::<Vec<_>>();
-        self.cut(&absent, &present, talks, listens);
-        self.ctx.counters.count_fault("left-out");
+        if self.is_quorum(&present) {
+            self.cut(&absent, &present, talks, listens);
+            self.ctx.counters.count_fault("left-out");
+        }
     }
 
     /// Partitions all nodes except node 1 into two groups. Both groups can still reach node 1.
     fn split(&mut self) {
         let others: Vec<u64> = (1..self.plan.nodes as u64).collect();
         let (some, rest) = others.split_at(others.len() / 2);
-        self.cut(some, rest, false, false);
-        self.ctx.counters.count_fault("split");
+        if [some, rest].iter().any(|group| self.is_quorum(&[&[0], *group].concat())) {
+            self.cut(some, rest, false, false);
+            self.ctx.counters.count_fault("split");
+        }
+    }
+
+    /// Whether the nodes with these indexes are a majority. A voter that has discarded its data does
+    /// not count, because it recovers only from a quorum of the others.
+    fn is_quorum(&self, group: &[u64]) -> bool {
+        let counts = |node: &&Node| group.contains(&(node.id().0 - 1)) && !node.has_given_up_data();
+        2 * self.nodes.iter().filter(counts).count() > self.plan.nodes
     }
 
     /// Blocks traffic between the node groups `some` and `rest`. With `talks`, the nodes in `some`
