@@ -1,5 +1,5 @@
-//! Runs fixed simulator inputs as ordinary tests: a few seeds per profile, a determinism check, and
-//! the fuzz corpus.
+//! Runs fixed simulator inputs as ordinary tests: a few seeds per profile, a determinism check, the
+//! fuzz corpus, and regression seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -7,6 +7,7 @@ use tests::sim::{Options, Profile, Report, Summary, run, run_script};
 
 mod degraded;
 mod healing;
+mod regressions;
 
 /// Runs one seed, and fails with the command that replays it.
 fn run_seed(profile: Profile, seed: u64) -> Report {
