@@ -14,13 +14,14 @@ use self::etcd::EtcdClient;
 use self::liveness::Liveness;
 use self::native::NativeClient;
 use self::overload::OverloadedClient;
+use self::rebuild::Rebuild;
 use self::zookeeper::{Job, ZooKeeperClient};
 use super::client::Client;
 use super::context::{Context, Event};
 use super::links::host_of;
 use super::network::{Host, Power};
 use super::node::Node;
-use super::profile::degraded::{Condition, Scenario, Victim};
+use super::profile::degraded::{Condition, Scenario, Topology, Victim};
 use super::profile::{FaultAction, Plan};
 use super::random::Random;
 
@@ -29,12 +30,15 @@ mod etcd;
 mod liveness;
 mod native;
 mod overload;
+mod rebuild;
 mod zookeeper;
 
 /// Interval at which the clients act and the bounds are checked, in microseconds.
 pub const TICK_US: u64 = 5_000;
 /// How long before the condition the clients start, in microseconds.
 const CONNECT_US: u64 = 500_000;
+/// The one-way delay between the sites of a partitioned cluster, in microseconds.
+const SITE_DELAY_US: u64 = 5_000;
 /// The number of native clients.
 const NATIVE_CLIENTS: usize = 2;
 
@@ -52,6 +56,8 @@ pub struct Degraded {
     kill_us: Option<u64>,
     /// When the links deliver packets again, during a dropout.
     reconnect_us: Option<u64>,
+    /// The rebuild of a follower, once a condition with one has begun.
+    rebuild: Option<Rebuild>,
     liveness: Liveness,
     native: Vec<NativeClient>,
     /// The client that overloads its link, if the scenario has one. Its process is the last.
@@ -81,6 +87,7 @@ impl Degraded {
             rounds: 0,
             kill_us: scenario.kills_leader.then_some(kill_us),
             reconnect_us: None,
+            rebuild: None,
             liveness: Liveness::new(scenario.bounds()),
             native: (0..NATIVE_CLIENTS).map(|at| NativeClient::new(at, scenario)).collect(),
             overloaded,
@@ -130,6 +137,9 @@ impl Degraded {
             self.next_us = self.apply(nodes, ctx).map_or(u64::MAX, |period_us| now_us + period_us);
             self.rounds += 1;
         }
+        if let Some(rebuild) = &mut self.rebuild {
+            return rebuild.tick(nodes, ctx);
+        }
         let node = leader(nodes).filter(|_| self.kill_us.is_some_and(|at_us| at_us <= now_us))?;
         self.kill_us = None;
         self.liveness.restart_pauses();
@@ -145,6 +155,9 @@ impl Degraded {
         ctx.oracle.expect(self.kill_us.is_none(), || format!("{}: no leader", self.scenario));
         if let Some(client) = &self.overloaded {
             client.check_throughput(ctx);
+        }
+        if let Some(Err(reason)) = self.rebuild.map(|rebuild| rebuild.check(ctx)) {
+            ctx.oracle.fail(|| format!("{}: {reason}", self.scenario));
         }
         for process in processes {
             process.replace_core(ctx);
@@ -171,11 +184,12 @@ impl Degraded {
                     });
                 }
             }
-            Condition::SlowLinks(delay_us) => {
-                for (from, to) in links(nodes) {
-                    ctx.network.clog(from, to, delay_us, rest_us);
-                }
+            Condition::SlowLinks(delay_us) => delay(&links(nodes), delay_us, rest_us, ctx),
+            Condition::DistantRebuild(delay_us) => {
+                delay(&links(nodes), delay_us, rest_us, ctx);
+                self.rebuild = Some(Rebuild::new(self.pick(Victim::Follower, nodes).id(), now_us));
             }
+            Condition::Partition(topology) => self.partition(topology, nodes, ctx),
             Condition::RepeatedStalls => {
                 for node in nodes {
                     stall(node, 1_000_000);
@@ -207,6 +221,27 @@ impl Degraded {
         None
     }
 
+    fn partition(&mut self, topology: Topology, nodes: &mut [Node], ctx: &mut Context) {
+        let leader = host_of(self.pick(Victim::Leader, nodes).id());
+        let follower = host_of(self.pick(Victim::Follower, nodes).id());
+        let has = |(from, to): (Host, Host), host| from == host || to == host;
+        let is_between = |link| has(link, leader) && has(link, follower);
+        let mut cut = links(nodes);
+        match topology {
+            Topology::LeaderLosesFollower => cut.retain(|&link| is_between(link)),
+            Topology::LeaderReceivesNothing => cut.retain(|&(_, to)| to == leader),
+            Topology::LeaderKeepsOneFollower => {
+                let mut hosts = nodes.iter().map(|node| host_of(node.id()));
+                let isolated = hosts.find(|&host| host != leader && host != follower);
+                let isolated = isolated.expect("the cluster has five nodes");
+                cut.retain(|&link| !is_between(link));
+                delay(&cut, SITE_DELAY_US, self.end_us - ctx.now_us(), ctx);
+                cut.retain(|&link| has(link, leader) || has(link, isolated));
+            }
+        }
+        ctx.network.block(&cut);
+    }
+
     fn pick<'a>(&mut self, victim: Victim, nodes: &'a mut [Node]) -> &'a mut Node {
         let leader = leader(nodes).expect("a healthy cluster has a leader after the warm-up");
         let at = nodes.iter().position(|node| node.id() == leader).expect("the leader is a node");
@@ -229,6 +264,12 @@ fn links(nodes: &[Node]) -> Vec<(Host, Host)> {
     let hosts = || nodes.iter().map(|node| host_of(node.id()));
     let pairs = hosts().flat_map(|from| hosts().map(move |to| (from, to)));
     pairs.filter(|(from, to)| from != to).collect()
+}
+
+fn delay(links: &[(Host, Host)], delay_us: u64, for_us: u64, ctx: &mut Context) {
+    for &(from, to) in links {
+        ctx.network.clog(from, to, delay_us, for_us);
+    }
 }
 
 fn pause(node: &mut Node, for_us: u64, ctx: &mut Context) {

@@ -79,6 +79,19 @@ fn client_keeps_its_lock_and_its_throughput_while_it_overloads_its_link() {
     keeps_bounds(|it| matches!(it, Condition::OverloadedClient(_)));
 }
 
+/// Regression: five voters stayed without a leader, although three of them were connected.
+#[test]
+fn connected_quorum_serves_during_a_lasting_partition() {
+    for seed in seeds(|scenario| matches!(scenario.condition, Condition::Partition(_))) {
+        run_seed(Profile::Degraded, seed);
+    }
+}
+
+#[test]
+fn follower_is_rebuilt_from_a_snapshot_over_a_long_round_trip() {
+    keeps_bounds(|it| matches!(it, Condition::DistantRebuild(_)));
+}
+
 #[test]
 fn fixed_timeouts_break_the_bounds_in_every_kind_of_slowness() {
     let _permit = kit::limit::core();

@@ -12,7 +12,7 @@ use super::endpoint::Endpoint;
 use super::liveness::{Api, Liveness};
 use crate::sim::context::Context;
 use crate::sim::node::Node;
-use crate::sim::profile::degraded::{Condition, Scenario};
+use crate::sim::profile::degraded::Scenario;
 
 const KEY: &str = "degraded/etcd";
 /// The IDs of the operations, which are also their positions in [`Link::calls`].
@@ -112,9 +112,7 @@ impl Application {
         let lease = i64::try_from(self.number).expect("the number is small") + 1;
         Some(match id {
             PUT => {
-                // Large values use up the space that a full disk has allocated in advance.
-                let is_full = matches!(self.scenario.condition, Condition::FullDisk(_));
-                let value = Some(vec![7; if is_full { 32 << 10 } else { 8 }].into());
+                let value = Some(vec![7; self.scenario.value_bytes()].into());
                 let put = Put { key: KEY.into(), value, lease: Some(0), returns_previous: false };
                 KvOp::Put(put).into()
             }

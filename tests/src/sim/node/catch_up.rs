@@ -9,6 +9,7 @@ use replica::{Outbox, Replica, ReplicaError};
 use super::{Exit, Node, exit_of};
 use crate::sim::context::Context;
 use crate::sim::power::{Fuse, Power, durable_copy};
+use crate::sim::profile::degraded::{Condition, Scenario};
 use crate::sim::profile::{Plan, Profile};
 
 const DIRECTORY: &str = "simulated";
@@ -16,7 +17,8 @@ const DIRECTORY: &str = "simulated";
 /// Makes the replicas with some values of `variant` prefer snapshots to the short logs of a run, or
 /// discard their data for every snapshot, which is rarely too large for a disk.
 pub(super) fn configure(replica: &mut Replica<Power, impl Outbox>, plan: &Plan, variant: u64) {
-    if plan.scenario.is_none() && variant.is_multiple_of(3) {
+    let rebuilds = |it: Scenario| matches!(it.condition, Condition::DistantRebuild(_));
+    if plan.scenario.map_or(variant.is_multiple_of(3), rebuilds) {
         replica.prefer_snapshots_from(16 << 10);
     }
     // The other runs destroy or rebuild nodes without counting one that has discarded its data.

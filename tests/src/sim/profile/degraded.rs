@@ -41,6 +41,23 @@ pub enum Condition {
     HungLeader,
     /// One client reads values of this many bytes, at twice the rate that its link carries.
     OverloadedClient(u64),
+    /// Some links between nodes drop all packets, but a quorum stays connected.
+    Partition(Topology),
+    /// Every packet between two nodes takes this much longer. A follower loses its disk, and
+    /// restarts once more while it receives a snapshot.
+    DistantRebuild(u64),
+}
+
+/// The links that a lasting partition breaks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Topology {
+    /// The leader and one follower cannot reach each other.
+    LeaderLosesFollower,
+    /// The leader can send to its followers, but receives nothing.
+    LeaderReceivesNothing,
+    /// The leader reaches only its nearest follower, whose log is therefore the second longest.
+    /// Another follower reaches no node.
+    LeaderKeepsOneFollower,
 }
 
 /// The node that a fault hits.
@@ -70,7 +87,7 @@ pub struct Bounds {
 
 impl Scenario {
     /// All scenarios. A seed selects one by its remainder.
-    pub const ALL: [Scenario; 31] = [
+    pub const ALL: [Scenario; 36] = [
         Scenario::failover(3, Condition::SlowDisks(300 * MS)),
         Scenario::failover(3, Condition::SlowDisks(800 * MS)),
         Scenario::failover(3, Condition::SlowDisks(2 * SECOND)),
@@ -102,6 +119,11 @@ impl Scenario {
         Scenario::steady(5, Condition::HungLeader),
         Scenario::steady(3, Condition::OverloadedClient(10_000)),
         Scenario::steady(1, Condition::OverloadedClient(100_000)),
+        Scenario::steady(3, Condition::Partition(Topology::LeaderLosesFollower)),
+        Scenario::steady(3, Condition::Partition(Topology::LeaderReceivesNothing)),
+        Scenario::steady(5, Condition::Partition(Topology::LeaderKeepsOneFollower)),
+        Scenario::steady(3, Condition::DistantRebuild(60 * MS)),
+        Scenario::steady(3, Condition::DistantRebuild(150 * MS)),
     ];
 
     /// When the condition begins at the earliest. Well before then, the cluster has a leader and
@@ -122,6 +144,7 @@ impl Scenario {
             Condition::Healthy | Condition::HungLeader => 2 * SECOND,
             Condition::SlowDisks(us) | Condition::SlowLinks(us) => 12 * SECOND + 22 * us,
             Condition::LongStall => 10 * SECOND,
+            Condition::Partition(_) | Condition::DistantRebuild(_) => 20 * SECOND,
             Condition::OverloadedClient(_) => 35 * SECOND,
             Condition::RepeatedStalls | Condition::HungDisk(_) | Condition::FullDisk(_) => {
                 15 * SECOND
@@ -135,11 +158,21 @@ impl Scenario {
     pub fn step_us(self) -> u64 {
         if let Condition::SlowDisks(flush_us) = self.condition {
             flush_us
-        } else if let Condition::SlowLinks(delay_us) = self.condition {
+        } else if let Condition::SlowLinks(delay_us) | Condition::DistantRebuild(delay_us) =
+            self.condition
+        {
             2 * delay_us
         } else {
             0
         }
+    }
+
+    /// The size of the values that the etcd clients write. Large ones use up the space that a full
+    /// disk has allocated in advance, and make a snapshot cheaper than the log.
+    pub fn value_bytes(self) -> usize {
+        let is_large =
+            matches!(self.condition, Condition::FullDisk(_) | Condition::DistantRebuild(_));
+        if is_large { 32 << 10 } else { 8 }
     }
 
     /// A client's pause between two writes, in microseconds. It counts towards the measured pause,
@@ -182,6 +215,12 @@ impl Scenario {
                 let terms_max = if victim == Victim::Leader { 3 } else { 0 };
                 Bounds { terms_max, ..failover(3 * SECOND) }
             }
+            // Watchers and lock waiters leave a node only once it considers itself partitioned.
+            Condition::Partition(topology) => {
+                let terms_max = if topology == Topology::LeaderLosesFollower { 0 } else { 2 };
+                Bounds { terms_max, delivery_us_max: 10 * SECOND, ..failover(3 * SECOND) }
+            }
+            Condition::DistantRebuild(_) => Bounds { terms_max: 0, ..failover(slow_us) },
         }
     }
 
