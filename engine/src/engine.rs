@@ -313,6 +313,14 @@ impl<D: Disk> Engine<D> {
         dues.into_iter().flatten().min()
     }
 
+    /// Records that the entries up to `index` are committed, for [`crate::Recovered::committed`].
+    /// The next frame carries the index, and no write waits for it. A lower index is ignored.
+    ///
+    /// Requires: those entries are durable, and will never be replaced.
+    pub fn set_committed(&mut self, index: u64) {
+        self.log.set_committed(index);
+    }
+
     /// Announces a shutdown, so that [`Engine::is_idle`] holds as early as possible.
     pub fn prepare_close(&mut self) {
         self.log.prepare_close();

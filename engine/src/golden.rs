@@ -18,6 +18,7 @@ use crate::keyring::{KeyId, Keyring, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::meta;
 use crate::opening::open;
 use crate::options::Options;
+use crate::segment::commit_mark;
 use crate::segment::frame::{
     FrameHeader, LogTag, Predecessor, Record, RecordKind, Staged, decode_records, encode,
     padded_frame_bytes,
@@ -174,6 +175,21 @@ fn values_frame_matches_golden_bytes() {
     let payload = &frame[records[0].start..records[0].start + records[0].bytes];
     let values: Vec<_> = values_in(payload).map(Result::unwrap).collect();
     assert_eq!((values.len(), values[0].key, values[0].value), (1, &b"key"[..], &b"value"[..]));
+}
+
+#[test]
+fn commit_mark_matches_golden_bytes_and_is_valid_only_in_its_frame() {
+    let (tag, mut frame) = (LogTag::of(LOG_ID), vec![0xFF; BLOCK_BYTES]);
+    let mut header = FrameHeader { kind: FrameKind::Note, replaces: false, ..frame_header() };
+    let checksum = encode(tag, &mut header, &[], &mut frame);
+    assert_eq!(commit_mark::decode(tag, (&header, checksum), &frame), 0);
+    commit_mark::encode(tag, (&header, checksum), 12, &mut frame);
+    check("commit-mark.bin", &frame);
+    assert_eq!(commit_mark::decode(tag, (&header, checksum), &frame), 12);
+    assert_eq!(commit_mark::decode(tag, (&header, checksum ^ 1), &frame), 0);
+    frame[FRAME_HEADER_BYTES] ^= 1;
+    assert_eq!(commit_mark::decode(tag, (&header, checksum), &frame), 0);
+    assert_eq!(decode_records(&header, &frame), Ok(vec![]));
 }
 
 #[test]

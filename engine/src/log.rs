@@ -32,6 +32,7 @@ use crate::log::recovery::RecoveredLog;
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::random::Random;
+use crate::segment::commit_mark;
 use crate::segment::frame::{FrameExtent, LogTag, Staged, padded_frame_bytes, record_bytes};
 use crate::segment::header::{Segment, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
@@ -194,6 +195,10 @@ pub(crate) struct Log {
     watermark_seq: u64,
     /// The sequence number of the newest frame that changed the log or the hard state.
     data_seq: u64,
+    /// The caller's commit index.
+    committed: u64,
+    /// The highest index in a commit mark so far.
+    marked_committed: u64,
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
     pace: Pace,
@@ -216,7 +221,7 @@ impl Log {
     pub(crate) fn new(log_id: u128, options: Options, recovered: RecoveredLog) -> Log {
         let RecoveredLog { hard_state, index, mut chain, last_seq, prev, number, epoch, .. } =
             recovered;
-        let RecoveredLog { watermark_seq, data_seq, salt, .. } = recovered;
+        let RecoveredLog { watermark_seq, data_seq, committed, salt, .. } = recovered;
         // If recovery reset the log to an installed snapshot, the log itself does not record that
         // yet. In that case, queue a write of the current hard state, so that a new segment header
         // soon records the reset.
@@ -253,6 +258,8 @@ impl Log {
             durable_seq: last_seq,
             watermark_seq,
             data_seq,
+            committed,
+            marked_committed: committed,
             in_flight: VecDeque::new(),
             idle_since_us: 0,
             pace: Pace::default(),
@@ -381,7 +388,8 @@ impl Log {
 
     /// Returns true if the log has no work left. That requires two things:
     /// - No write is queued or in flight.
-    /// - The log has recorded on disk that all its data is durable, or has no space left to do so.
+    /// - The log has recorded on disk that all its data is durable, and the commit index, or has no
+    ///   space left to do so.
     pub(crate) fn is_settled(&self, has_ready_slot: bool) -> bool {
         let waits_for_note = self.needs_note() && self.can_note(has_ready_slot);
         self.queue.is_empty() && self.in_flight.is_empty() && !waits_for_note
@@ -490,6 +498,10 @@ impl Log {
         assert!(payload.len() <= self.options.entry_bytes_max(), "entry {index} is too large");
         self.queued_bytes += record_bytes(payload.len());
         self.queue.push_back(Queued::Repair(entry));
+    }
+
+    pub(crate) fn set_committed(&mut self, index: u64) {
+        self.committed = self.committed.max(index);
     }
 
     /// Advances the log start to `start`, provided that the log is durable up to there. The entries
@@ -603,12 +615,18 @@ impl Log {
     }
 
     fn needs_note(&self) -> bool {
-        let is_covered = self.watermark_seq >= self.data_seq || mutant::is(Mutant::NoNote);
-        self.queue.is_empty() && self.in_flight.is_empty() && !is_covered
+        let is_current = !self.lacks_watermark() && self.marked_committed == self.committed;
+        self.queue.is_empty() && self.in_flight.is_empty() && !is_current
+    }
+
+    fn lacks_watermark(&self) -> bool {
+        self.watermark_seq < self.data_seq && !mutant::is(Mutant::NoNote)
     }
 
     fn note_due_us(&self) -> u64 {
-        self.idle_since_us.saturating_add(self.pace.note_after_us(&self.options))
+        let delay_us = if self.lacks_watermark() { 0 } else { self.pace.commit_note_delay_us() };
+        let after_us = self.pace.note_after_us(&self.options).saturating_add(delay_us);
+        self.idle_since_us.saturating_add(after_us)
     }
 
     fn note_is_due(&self, now_us: u64) -> bool {
@@ -781,10 +799,14 @@ impl Log {
             hard_state: self.hard_state,
             first_index: self.index.open_first_index(),
             last: self.index.last(),
+            committed: self.committed,
         };
         let built = self.writer.write(content, &self.staged, cache);
         self.index.end_frame(extent);
         self.watermark_seq = content.durable_seq;
+        if commit_mark::fits(body_bytes, extent.bytes as usize) {
+            self.marked_committed = self.committed;
+        }
         if kind == FrameKind::Data {
             self.data_seq = extent.seq;
         }

@@ -150,6 +150,7 @@ fn recovered(
         checkpoint: kept.first().map(CheckpointFile::info),
         log_start: log.index.start(),
         last: log.index.last(),
+        committed: log.committed.min(log.index.last().index),
         terms: log.index.runs(),
         faulty: log.index.faulty(),
         marked: log.marked.clone(),

@@ -18,6 +18,8 @@ pub struct Recovered {
     pub log_start: Position,
     /// The last entry of the log.
     pub last: Position,
+    /// The highest index that [`crate::Engine::set_committed`] has recorded, or 0. At most `last`.
+    pub committed: u64,
     /// The (term, first index) of each run of stored entries with the same term.
     pub terms: Vec<(u64, u64)>,
     /// The corrupt entries, in order; empty unless [`crate::OnDamage::HandUp`] is set. These

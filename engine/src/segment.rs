@@ -10,6 +10,7 @@
 //! This layer knows records, but not their meaning for the log.
 
 pub(crate) mod chunk;
+pub(crate) mod commit_mark;
 pub(crate) mod frame;
 pub(crate) mod header;
 pub(crate) mod kind;

@@ -55,6 +55,16 @@ impl Raft {
         Ok(Raft { role: Role::Follower(Follower::new(&core)), core })
     }
 
+    /// Restores a commit index that the caller has stored, so that the entries up to it are applied
+    /// without a leader.
+    ///
+    /// Requires: no other method has changed this node since [`Raft::recover`], and the log's
+    /// entries up to `index` are committed.
+    pub fn restore_commit_index(&mut self, index: LogIndex) {
+        self.core.commit_to(index);
+        self.role = Role::Follower(Follower::new(&self.core));
+    }
+
     /// Advances the timers by one tick. Call it every [`Config::tick`], at most once per event-loop
     /// iteration, and after that iteration's messages. This order keeps a process pause from being
     /// mistaken for a silent leader. `now` is the caller's monotonic clock; a value below the

@@ -9,6 +9,9 @@ use crate::options::Options;
 pub(crate) const SLOW_WRITE_US: u64 = 100_000;
 /// The longest delay of a NOTE frame that a slow disk causes.
 const NOTE_AFTER_US_MAX: u64 = 5_000_000;
+/// The additional idle time before a NOTE frame that only records a commit index. In a series of
+/// writes, the next frame records it for free.
+const COMMIT_NOTE_DELAY_US: u64 = 50_000;
 /// On a slow disk, a frame waits for more entries for this fraction of a flush, up to a limit.
 const LINGER_DIVISOR: u64 = 16;
 const LINGER_US_MAX: u64 = 125_000;
@@ -77,6 +80,11 @@ impl Pace {
     pub(super) fn note_after_us(&self, options: &Options) -> u64 {
         let delay_us = self.slow_flush_us().map_or(0, |us| (2 * us).min(NOTE_AFTER_US_MAX));
         options.note_after_us.saturating_add(delay_us)
+    }
+
+    /// How much longer a NOTE frame waits if it would only record a commit index.
+    pub(super) fn commit_note_delay_us(&self) -> u64 {
+        if self.is_closing { 0 } else { COMMIT_NOTE_DELAY_US }
     }
 
     /// The duration of a flush, if that is a reason to delay frames. A single stall is none.

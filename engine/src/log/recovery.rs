@@ -100,6 +100,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) data_seq: u64,
     /// The highest frame sequence number that the newest segment records as durable.
     pub(crate) watermark_seq: u64,
+    /// The highest index in a commit mark of the recovered frames.
+    pub(crate) committed: u64,
     pub(crate) prev: Predecessor,
     pub(crate) number: u64,
     /// The highest segment number among the value segments. Value segments store values outside the
@@ -540,6 +542,7 @@ impl<'a> Recovery<'a> {
             last_seq: newest.map_or(0, |header| header.first_seq - 1),
             data_seq: 0,
             watermark_seq: 0,
+            committed: 0,
             prev: newest.map(|header| header.prev).unwrap_or_default(),
             number: newest.map_or(0, |header| header.number),
             values_number: self.values_number,
@@ -600,6 +603,7 @@ impl<'a> Recovery<'a> {
                 .map_err(|_| self.index_mismatch(header.slot, frame.offset, frame.header.seq))?;
             log.hard_state = frame.header.hard_state;
             log.watermark_seq = log.watermark_seq.max(frame.header.durable_seq);
+            log.committed = log.committed.max(frame.committed);
             if frame.header.kind == FrameKind::Data {
                 log.data_seq = frame.header.seq;
             }

@@ -4,7 +4,7 @@
 //!    0  header (128)        kind, self address, durability watermark
 //!  128  record table        32 bytes for each record
 //!    …  payloads            each starting at a multiple of 16, in the order of the table
-//!    …  zeros               to the next multiple of 4,096
+//!    …  padding             to the next multiple of 4,096: an optional commit mark, then zeros
 //! ```
 //!
 //! Invariants: the lengths in a decoded header fit its frame, and a decoded record is within its

@@ -17,6 +17,7 @@ use std::ops::Range;
 
 use crate::damage::Check;
 use crate::format::{BLOCK_BYTES, FRAME_MAGIC, SEGMENT_HEADER_BYTES};
+use crate::segment::commit_mark;
 use crate::segment::frame::{
     Expected, FrameHeader, LogTag, Predecessor, Record, RecordKind, decode_records_into,
 };
@@ -58,6 +59,8 @@ pub(crate) struct FrameAt {
     pub(crate) header: FrameHeader,
     /// The frame's header checksum.
     pub(crate) crc: u32,
+    /// The index in the frame's [commit mark](commit_mark), or 0.
+    pub(crate) committed: u64,
 }
 
 /// A run of consecutive invalid frames.
@@ -189,7 +192,8 @@ impl SegmentReader {
         self.offset += frame.len() as u64;
         self.chain = self.chain.after(header, crc);
         let Err(check) = decode_own_records(header, frame, records) else {
-            return Step::Frame(FrameAt { offset, header: *header, crc });
+            let committed = commit_mark::decode(self.tag, (header, crc), frame);
+            return Step::Frame(FrameAt { offset, header: *header, crc, committed });
         };
         Step::Bad(BadFrames {
             offset,

@@ -20,6 +20,8 @@ use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, corrupt_ra
 pub(crate) struct ScannedFrame {
     pub(crate) offset: u64,
     pub(crate) header: FrameHeader,
+    /// See [`FrameAt::committed`].
+    pub(crate) committed: u64,
     /// The range of the frame's records in `Scan::records`.
     records: Range<usize>,
 }
@@ -228,7 +230,7 @@ impl Scan {
 
     /// Adds a frame whose records start at `self.records[first]`.
     fn take_frame(&mut self, frame: &FrameAt, first: usize) {
-        let FrameAt { offset, header, crc } = *frame;
+        let FrameAt { offset, header, crc, committed } = *frame;
         self.watermark_seq = self.watermark_seq.max(header.durable_seq);
         if let Some(failure) = &mut self.failure {
             failure.has_remnants = true;
@@ -244,7 +246,7 @@ impl Scan {
             let (header, records) = (Some(header), Some(records));
             self.holes.push(ScannedHole { failure, end, last_seq, before, after, header, records });
         } else {
-            self.frames.push(ScannedFrame { offset, header, records });
+            self.frames.push(ScannedFrame { offset, header, committed, records });
         }
         (self.end, self.last_seq, self.last) = (end, header.seq, after);
     }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use crate::buffer::{Frame, FramePool};
 use crate::format::{FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use crate::segment::commit_mark;
 use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
 };
@@ -102,6 +103,8 @@ pub(crate) struct FrameContent {
     pub(crate) hard_state: HardState,
     pub(crate) first_index: u64,
     pub(crate) last: Position,
+    /// The index for the frame's [commit mark](commit_mark); 0 for none.
+    pub(crate) committed: u64,
 }
 
 /// A frame ready to be written.
@@ -253,7 +256,9 @@ impl SegmentWriter {
             if let Some(segment) = opened {
                 segment.encode_into(head);
             }
-            crc = encode(self.tag, &mut header, records, &mut rest[..bytes]);
+            let frame = &mut rest[..bytes];
+            crc = encode(self.tag, &mut header, records, frame);
+            commit_mark::encode(self.tag, (&header, crc), content.committed, frame);
         };
         let cached = cache.append((extent.slot, self.kind), (offset, start + bytes), &mut fill);
         let frame = if let Some(cached) = cached {
@@ -279,7 +284,8 @@ impl SegmentWriter {
     }
 
     fn frame_header(&self, extent: FrameExtent, content: FrameContent) -> FrameHeader {
-        let FrameContent { kind, durable_seq, replaces, hard_state, first_index, last } = content;
+        let FrameContent { kind, durable_seq, replaces, hard_state, first_index, last, .. } =
+            content;
         FrameHeader {
             salt: extent.salt,
             seq: extent.seq,

@@ -15,6 +15,36 @@ fn lead_term(world: &mut World, term: u64) {
     world.settle();
 }
 
+#[test]
+fn commit_index_is_recorded_by_the_next_frame_or_by_a_late_note() {
+    let mut world = World::opened(92);
+    let restart = |world: &mut World| {
+        world.disk.crash_drop_all();
+        world.open_and_check("after a power loss").committed
+    };
+    world.vote(1, 1);
+    world.append_entries(1, 3, 30);
+    world.settle();
+    world.engine().set_committed(1);
+    world.append_entries(1, 1, 30);
+    world.turn_until("the write", |world| world.engine().durable().0.index == 4);
+    assert_eq!(restart(&mut world), 1);
+
+    // A NOTE frame that records only the commit index must not occupy the disk between two writes.
+    lead_term(&mut world, 2);
+    world.turn_until("idle", |world| world.engine().is_idle());
+    let idle_us = world.disk.now_us();
+    world.engine().set_committed(5);
+    world.turn_until("the note", |world| world.engine().is_idle());
+    assert!(world.disk.now_us() >= idle_us + 40_000);
+    assert_eq!(restart(&mut world), 5);
+
+    // A new segment keeps the index, although the caller does not repeat it.
+    world.roll();
+    lead_term(&mut world, 3);
+    assert_eq!(restart(&mut world), 5);
+}
+
 /// A restart must continue in the current log file. If each open began a new file, every such file
 /// would be retained for two more checkpoints. A small disk would fill up after a few restarts, and
 /// the node could never lead again.
