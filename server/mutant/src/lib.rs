@@ -184,6 +184,8 @@ mutants! {
     FreshBeforeApplied,
     /// The leader checks a write against a quota without counting the unapplied writes.
     QuotaIgnoresUnapplied,
+    /// A restarted node looks for changes of access rules only in the first read of its log's tail.
+    FirstReadClearsTail,
 }
 
 #[cfg(feature = "mutants")]

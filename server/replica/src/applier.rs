@@ -51,6 +51,7 @@ pub(crate) struct Applier {
     turn_budget: ApplyBudget,
     /// Entry bytes applied in this event-loop turn.
     turn_bytes: u64,
+    turn_bytes_max: u64,
     /// The outcomes of the commands in the entry that is being applied.
     outcomes: Vec<Applied>,
     /// The earliest time for another leadership transfer while an unreadable value blocks this node
@@ -71,6 +72,7 @@ impl Applier {
             budget: ApplyBudget::new(TURN_KEYS),
             turn_budget: ApplyBudget::new(TURN_KEYS),
             turn_bytes: 0,
+            turn_bytes_max: TURN_APPLY_BYTES,
             outcomes: Vec::new(),
             transfer_from: Micros(0),
             access_change: LogIndex(0),
@@ -109,9 +111,16 @@ impl Applier {
         self.replay_upto = self.replay_upto.min(from.prev());
     }
 
-    /// Sets the approximate number of keys deleted per event-loop turn.
+    /// Sets the approximate number of keys deleted per event-loop turn, and scales the limit on
+    /// entry bytes with it.
     pub(crate) fn set_turn_keys(&mut self, keys: u64) {
         self.turn_budget = ApplyBudget::new(keys);
+        self.turn_bytes_max = keys.max(1).saturating_mul(TURN_APPLY_BYTES / TURN_KEYS);
+    }
+
+    /// The approximate limit on the entry bytes that one event-loop turn processes.
+    pub(crate) fn turn_bytes_max(&self) -> usize {
+        usize::try_from(self.turn_bytes_max).unwrap_or(usize::MAX)
     }
 
     /// Resets the limits on apply work at the start of an event-loop turn.
@@ -128,7 +137,7 @@ impl Applier {
     /// Whether the next event-loop turn should start immediately, because more entries may be ready
     /// to apply.
     pub(crate) fn is_busy(&self) -> bool {
-        self.has_replayed || self.budget.is_spent() || self.turn_bytes >= TURN_APPLY_BYTES
+        self.has_replayed || self.budget.is_spent() || self.turn_bytes >= self.turn_bytes_max
     }
 
     /// Queues committed entries. Returns the last index in the queue, if it is not empty.
@@ -145,7 +154,7 @@ impl Applier {
     /// The batch to apply next, unless this event-loop turn has reached its byte limit. Some of the
     /// batch's entries may already be applied.
     pub(crate) fn next_batch(&self) -> Option<Batch> {
-        self.committed.front().filter(|_| self.turn_bytes < TURN_APPLY_BYTES).cloned()
+        self.committed.front().filter(|_| self.turn_bytes < self.turn_bytes_max).cloned()
     }
 
     /// Removes `batch` from the queue if all of its entries are applied, and returns whether it was
@@ -187,7 +196,7 @@ impl Applier {
 
     /// Applies nothing more in this event-loop turn, and has the next turn start immediately.
     pub(crate) fn end_turn(&mut self) {
-        self.turn_bytes = TURN_APPLY_BYTES;
+        self.turn_bytes = self.turn_bytes_max;
     }
 
     /// Records that the next entry is completely applied.
@@ -241,11 +250,15 @@ impl Applier {
 /// expire.
 fn is_token(state: &State, session: Option<u64>) -> bool {
     if let Some(session) = session {
-        let prefix = TOKEN_LABEL_PREFIX.as_bytes();
-        return state.session(session).is_some_and(|it| it.label.starts_with(prefix));
+        return is_etcd_token(state, session);
     }
     let tokens = protocol::KeyRange::prefix(Record::tokens());
     state.scan(&tokens.start, tokens.end.as_deref()).next().is_some()
+}
+
+/// Returns whether `session` stands for a token of the etcd API.
+pub(crate) fn is_etcd_token(state: &State, session: u64) -> bool {
+    state.session(session).is_some_and(|it| it.label.starts_with(TOKEN_LABEL_PREFIX.as_bytes()))
 }
 
 #[cfg(test)]

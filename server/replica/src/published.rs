@@ -64,7 +64,7 @@ impl Published {
         Arc::clone(&self.sole_voter)
     }
 
-    /// Returns the shared index from which connections may report a missing key as absent.
+    /// Returns the shared index from which the state has all that this node had applied before.
     pub(crate) fn known_from(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.known_from)
     }

@@ -161,7 +161,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let (applied, last_index) = (snapshot.last, LogIndex(recovered.last.index));
         let stored = stored_of(recovered, snapshot, record.doubt)?;
         let raft = raft::Config { stands_from: record.admitted, ..options.raft.clone() };
-        let raft = Raft::recover(raft, stored, options.seed)?;
+        let mut raft = Raft::recover(raft, stored, options.seed)?;
+        raft.restore_commit_index(LogIndex(recovered.committed));
         let entry_bytes_max = options.raft.entry_bytes_max as usize;
         let (worker, jobs) = Worker::new();
         let mut replica = Replica {
@@ -257,7 +258,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.levels.set_supported(level);
     }
 
-    /// Sets the approximate number of keys deleted per event-loop turn, for tests.
+    /// Sets the approximate number of keys deleted per event-loop turn, for tests. The log bytes
+    /// that a turn applies or examines shrink in proportion.
     ///
     /// Must be called before the first turn.
     pub fn remove_in_portions_of(&mut self, keys: u64) {
@@ -290,8 +292,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.clock.published_ms()
     }
 
-    /// Returns the shared index below which the state may lack committed data, so that a missing key
-    /// must not be reported as absent.
+    /// Returns the shared index below which the state may lack entries that this node had applied
+    /// before it started.
     pub fn known_from(&self) -> Arc<AtomicU64> {
         self.published.known_from()
     }

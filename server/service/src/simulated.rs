@@ -143,6 +143,11 @@ impl Cluster {
             .bound_stale_reads(fresh_until, move || Micros(now_us.load(Ordering::Relaxed)));
     }
 
+    /// Makes a node work in small steps, until it restarts.
+    pub fn use_small_steps(&mut self, id: u64) {
+        self.nodes.node(id).remove_in_portions_of(1);
+    }
+
     /// The number of snapshots that leaders have offered.
     pub fn snapshots_sent(&self) -> u64 {
         self.nodes.snapshots_sent()

@@ -54,7 +54,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }));
         }
         if self.availability.current() == Availability::Leaderless {
-            self.freshness.read_tail(&mut self.engine, applied, self.applier.replay_upto());
+            self.freshness.read_tail(&mut self.engine, &self.applier);
         }
     }
 

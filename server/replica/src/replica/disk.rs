@@ -32,7 +32,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.stage_times.durable(LogIndex(self.engine.durable().0.index), self.now);
                 self.raft.wrote(WriteNumber(write));
             }
-            Event::Entries { id: TAIL_READ_ID, result } => self.freshness.handle_tail(result),
+            Event::Entries { id: TAIL_READ_ID, result } => {
+                self.freshness.handle_tail(&self.state.read(), result);
+            }
             Event::Entries { id, result } => {
                 self.repair.handle_entries_read(
                     &mut context!(self),

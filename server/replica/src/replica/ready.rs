@@ -57,6 +57,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 break;
             }
         }
+        self.engine.set_committed(self.raft.commit_index().min(self.raft.durable_index()).0);
         self.proposer.clear_pending_bytes();
         self.publish_floors();
         let (applied, latency_us) =

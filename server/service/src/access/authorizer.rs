@@ -19,7 +19,7 @@ use crate::api::lease::LeaseQuery;
 use crate::api::source::Source;
 use crate::audit;
 use crate::authenticator::{
-    Caller, Proof, authentication_required, permissions_changed, users_not_loaded,
+    Caller, authentication_required, permissions_changed, users_not_loaded,
 };
 use crate::read::Query;
 use crate::service::Service;
@@ -102,20 +102,13 @@ impl Authorizer {
             let state = service.replica.read_state();
             self.trust = if service.is_known(&state) {
                 Trust::Full
-            } else if self.may_decide_early(service, &state) {
+            } else if service.may_decide_access(&state) {
                 Trust::AccessOnly
             } else {
                 Trust::None
             };
             self.refresh_from(&state);
         }
-    }
-
-    /// Whether this client's access can be decided on a state that is not known yet. That never holds
-    /// for a token, which may have expired in the entries that the state lacks.
-    pub(crate) fn may_decide_early(&self, service: &Service, state: &State) -> bool {
-        let has_token = matches!(self.caller, Caller::User { proof: Proof::Token { .. }, .. });
-        !has_token && service.may_decide_access(state)
     }
 
     /// Fails with a retryable error while this node may not decide the client's access. Use this for

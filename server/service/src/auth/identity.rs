@@ -47,16 +47,11 @@ impl Identity {
     /// Verifies a client's claims, and renews its token. While authentication is disabled, every
     /// client is admitted, and an invalid token is ignored.
     pub async fn verify(service: &Service, claims: Claims<'_>) -> Result<Identity, AuthError> {
-        // A token's session may have ended in the entries that a restarted node has not replayed.
-        let is_decidable = |state: &State| match claims.token {
-            Some(_) => service.is_known(state),
-            None => service.may_decide_access(state),
-        };
         // Trust this node's state only if it accepts all claims. The node may not yet have seen the
         // token, or that authentication was enabled. A token must not count as absent then.
         let is_complete = |it: &Identity| claims.token.is_none() || it.renew_at.is_some();
         let version = permissions_version(service);
-        if is_decidable(&service.replica.read_state())
+        if service.may_decide_access(&service.replica.read_state())
             && let Ok(identity) = Identity::verify_locally(service, claims)
             && is_complete(&identity)
             && identity.permissions_version == version

@@ -132,16 +132,12 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Answers a stale read from this node's applied state.
     ///
-    /// After a restart without a quorum, that state may be older than it was before the restart.
-    /// The node then answers only gets of existing keys, so that it never wrongly reports a key as
-    /// absent, and only if its permissions cannot have changed since.
+    /// After a restart without a quorum, that state has the entries that the node knows to be
+    /// committed. It is served only if no later entry in the log may change an access rule.
     pub(super) fn answer_stale(&mut self, read: Read) {
         let service = Arc::clone(&self.service);
         let state = service.replica.read_state();
-        let exists = || read.query.current_key().is_some_and(|key| state.get(key).is_some());
-        if service.is_known(&state)
-            || self.authorizer.may_decide_early(&service, &state) && exists()
-        {
+        if service.may_decide_access(&state) {
             let is_confirmed = matches!(&read.query, Query::Kv(query) if query.is_confirmed());
             if !is_confirmed && let Err(error) = service.check_staleness() {
                 return self.fail(read.pending, error);

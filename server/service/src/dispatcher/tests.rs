@@ -166,19 +166,19 @@ fn request_unanswered_by_a_stopped_replica_fails_as_not_done() {
     }
 }
 
-/// Regression test: a node that had started without a quorum reported a key as absent, although the
-/// key was in its log.
+/// Regression test: a node that had started without a quorum reported a key as absent, although it
+/// had not yet replayed the committed entry with that key.
 #[test]
 fn stale_read_reports_no_key_as_absent_before_log_replay() {
     let mut connection = connection(10);
     let read = |key| Request::Get { consistency: Consistency::Stale, key };
-    let mut answer = |known_from, key: &'static [u8]| {
-        connection.dispatcher.service.replica.known_from.store(known_from, Ordering::Relaxed);
+    connection.dispatcher.service.replica.known_from.store(3, Ordering::Relaxed);
+    let mut answer = |committed, key: &'static [u8]| {
+        connection.dispatcher.service.replica.decides_from.store(committed, Ordering::Relaxed);
         submit(&mut connection, [read(Bytes::from_static(key))]);
         take_reply(&mut connection).unwrap().1
     };
     assert!(matches!(answer(1, b"k"), Response::Get { item: Some(_), .. }));
-    assert!(matches!(answer(2, b"k"), Response::Get { item: Some(_), .. }));
     assert!(matches!(answer(1, b"other"), Response::Get { item: None, .. }));
     let Response::Error(error) = answer(2, b"other") else {
         panic!("the node reported a key as absent before replaying its log")

@@ -102,8 +102,8 @@ impl Service {
         state.applied_index() >= self.replica.known_from.load(Ordering::SeqCst)
     }
 
-    /// Whether the users and permissions in `state` are at least as new as any that this node has
-    /// enforced. This holds for every [known](Service::is_known) state.
+    /// Whether the users, permissions, tokens and ACLs in `state` are at least as new as any that
+    /// this node has enforced. This holds for every [known](Service::is_known) state.
     pub(crate) fn may_decide_access(&self, state: &State) -> bool {
         state.applied_index() >= self.replica.decides_from.load(Ordering::SeqCst)
     }

@@ -27,13 +27,12 @@ impl<'a> Znodes<'a> {
         Znodes { service }
     }
 
-    /// Whether this node is leaderless, and its state is at least as new as it was before the
-    /// node's last restart. A restarted node applies its log only once a leader has confirmed it. The
-    /// state must also be within any [staleness bound](Service::bound_stale_reads).
+    /// Whether this node is leaderless, and may serve stale reads: it may decide access on its
+    /// state, which is within any [staleness bound](Service::bound_stale_reads).
     pub fn may_serve_read_only(self) -> bool {
         self.service.is_leaderless()
             && self.service.check_staleness().is_ok()
-            && self.service.is_known(&self.service.replica.read_state())
+            && self.service.may_decide_access(&self.service.replica.read_state())
     }
 
     /// Whether there is a live session with this ID and password.

@@ -2,13 +2,16 @@
 
 use protocol::{Consistency, Error, ErrorCode, KeyRange, Request, Response, Watch};
 use service::auth::{AuthError, Claims, Identity};
-use service::authenticator::Caller;
+use service::authenticator::{Caller, Proof};
 use service::cluster::AdminError;
+use service::kv::{Keys, KvOp, KvResult, Range};
 use service::simulated::Cluster;
 use service::{Credentials, Op, Output, WatchPolicy};
 use state::Record;
+use state::mutant::Mutant;
 
 use crate::client::{Client, catch_up, execute, put, put_record};
+use crate::kv::result;
 
 /// Creates a user, which enables authentication, and returns the revision of that change.
 fn enable_authentication(cluster: &mut Cluster) -> u64 {
@@ -81,15 +84,96 @@ fn restarted_node_does_not_use_permissions_that_its_log_has_changed() {
     assert_eq!(read_anonymously(&mut cluster, node).unwrap_err().code, ErrorCode::Unauthenticated);
 }
 
-#[test]
-fn restarted_node_without_a_quorum_serves_stale_reads_if_its_log_changes_no_permission() {
-    let (mut cluster, node) = with_checkpointed_secret();
-    execute(&mut cluster, [put("later", 8)]);
-    run(&mut cluster, 10);
+/// Isolates the leader, gives it one uncommitted entry for each request, and restarts it.
+fn restart_with_tail(cluster: &mut Cluster, tail: impl IntoIterator<Item = Request>) -> u64 {
+    let node = cluster.leader();
+    let mut client = Client::of(cluster, node);
+    client.dispatcher.set_caller(Caller::Administrator);
+    cluster.isolate(node);
+    for request in tail {
+        client.submit(request);
+        client.assert_silent(cluster, 2);
+    }
+    run(cluster, 10);
     cluster.restart(node);
-    run(&mut cluster, 3_000);
-    let response = read_anonymously(&mut cluster, node);
-    assert!(matches!(response, Ok(Response::Get { item: Some(_), .. })), "{response:?}");
+    node
+}
+
+/// Asserts that the stale reads of the native and the etcd API show exactly `keys` under `key/`.
+fn assert_serves(cluster: &mut Cluster, node: u64, keys: &[&str]) {
+    let (consistency, range) = (Consistency::Stale, KeyRange::prefix("key/"));
+    let mut client = Client::of(cluster, node);
+    let scan = Request::Range { consistency, range: range.clone(), limit: 0, keys_only: false };
+    let response = client.call(cluster, scan);
+    let Ok(Response::Range { items, .. }) = response else { panic!("{response:?}") };
+    assert_eq!(items.iter().map(|it| &it.key).collect::<Vec<_>>(), keys);
+    client.submit(KvOp::Range(Range { consistency, ..Range::new(Keys::Range(range)) }));
+    let found = result(client.next(cluster)).1;
+    let Ok(KvResult::Range { items, .. }) = found else { panic!("{found:?}") };
+    assert_eq!(items.iter().map(|it| &it.key).collect::<Vec<_>>(), keys);
+    let response = client.call(cluster, Request::Get { consistency, key: "key/lost".into() });
+    assert!(matches!(response, Ok(Response::Get { item: None, .. })), "{response:?}");
+}
+
+/// Regression: a node that restarted without a quorum served only single keys of its checkpoint.
+#[test]
+fn restarted_node_without_a_quorum_serves_all_that_it_knows_to_be_committed() {
+    let (mut cluster, follower) = with_checkpointed_secret();
+    execute(&mut cluster, [put("key/a", 8), put("key/b", 1_000)]);
+    run(&mut cluster, 200);
+    let leader = restart_with_tail(&mut cluster, [put("key/lost", 8)]);
+    for _ in 0..2 {
+        cluster.restart(follower);
+        run(&mut cluster, 3_000);
+        for node in [follower, leader] {
+            assert_serves(&mut cluster, node, &["key/a", "key/b"]);
+        }
+    }
+}
+
+/// The node cannot tell whether it has enforced an entry after its stored commit index.
+#[test]
+fn restarted_node_examines_every_step_of_its_log_for_changes_of_access() {
+    for position in 0..=4 {
+        let mut cluster = Cluster::start(3);
+        execute(&mut cluster, [put("key/a", 8)]);
+        let mut tail = vec![put("key/lost", 1_000); 4];
+        if let Some(request) = tail.get_mut(position) {
+            *request = put_record(Record::User("root"));
+        }
+        let node = restart_with_tail(&mut cluster, tail);
+        cluster.use_small_steps(node);
+        if position < 4 {
+            assert_reveals_nothing(&mut cluster, node, 3_000);
+        } else {
+            run(&mut cluster, 3_000);
+            assert_serves(&mut cluster, node, &["key/a"]);
+        }
+    }
+}
+
+#[test]
+fn mutant_that_examines_only_the_first_step_is_caught() {
+    Mutant::FirstReadClearsTail.assert_caught_by(
+        "outdated_access::restarted_node_examines_every_step_of_its_log_for_changes_of_access",
+    );
+}
+
+#[test]
+fn restarted_node_serves_a_token_unless_its_log_may_end_one() {
+    for (label, is_served) in [("lock", true), ("etcd token 0123", false)] {
+        let mut cluster = Cluster::start(3);
+        let session = Client::of(&cluster, cluster.leader()).open_session(&mut cluster, label);
+        enable_authentication(&mut cluster);
+        let node = restart_with_tail(&mut cluster, [Request::SessionClose { session }]);
+        run(&mut cluster, 3_000);
+        let mut client = Client::of(&cluster, node);
+        let proof = Proof::Token { key: Record::User("root").to_key() };
+        client.dispatcher.set_caller(Caller::User { name: "root".to_owned(), proof });
+        // The user has no role, so a node that decides on the token denies the read.
+        let expected = if is_served { ErrorCode::PermissionDenied } else { ErrorCode::Unavailable };
+        assert_eq!(client.call(&mut cluster, stale_get()).unwrap_err().code, expected);
+    }
 }
 
 /// Regression: a node enforced a committed change before the change was on its own disk, and had no

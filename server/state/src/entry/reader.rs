@@ -153,15 +153,9 @@ impl<'a> EntryReader<'a> {
         compactions.map(kind).max()
     }
 
-    /// Returns whether an entry may write a reserved key, and so change users, permissions or the
-    /// marker of an import. The entry does not need to be validated.
-    pub fn may_change_access(payload: &'a [u8]) -> bool {
-        EntryReader::select(payload, |_, _| true).any(|it| may_write_reserved(&it.command))
-    }
-
-    /// Returns whether an entry [may change access](EntryReader::may_change_access), replace the ACL
-    /// of a znode, or end a token. `is_token` gets the ID of each session that ends, or `None` if
-    /// keys expire. The entry does not need to be validated.
+    /// Returns whether an entry may write a reserved key (and so change users, permissions or the
+    /// marker of an import), replace the ACL of a znode, or end a token. `is_token` gets the ID of
+    /// each session that ends, or `None` if keys expire. The entry does not need to be validated.
     pub fn may_change_or_revoke_access(
         payload: &'a [u8],
         is_token: impl Fn(Option<u64>) -> bool,

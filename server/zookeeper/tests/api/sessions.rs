@@ -116,3 +116,23 @@ fn read_only_connection_reads_stale_data_until_the_node_has_a_leader() {
     ensemble.cluster().reconnect();
     client.assert_closes();
 }
+
+/// Regression: a node that had restarted without a quorum accepted no read-only connection.
+#[test]
+fn restarted_node_serves_read_only_connections_unless_its_log_may_change_an_acl() {
+    let close = Request::set_acl("/a", &[(31, "digest", "a:b")], -1);
+    for (uncommitted, is_served) in [(Request::set_data("/a", b"lost", -1), true), (close, false)] {
+        let mut ensemble = Ensemble::start(3);
+        ensemble.options.serves_read_only = true;
+        let [node, ..] = ensemble.roles();
+        let mut writer = ensemble.open(node);
+        writer.ok(&Request::create("/a", b"committed", PERSISTENT));
+        ensemble.cluster().isolate(node);
+        writer.send(&uncommitted);
+        ensemble.wait(10);
+        ensemble.cluster().restart(node);
+        ensemble.wait(3_000);
+        let data = ensemble.connect(node, READ_ONLY, 0).map(|mut client| client.data("/a"));
+        assert_eq!(data, is_served.then(|| "committed".into()));
+    }
+}

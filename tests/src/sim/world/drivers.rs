@@ -34,8 +34,8 @@ impl World {
         }
     }
 
-    /// Ends all processes, and restarts one of them long before the others. That node runs on the
-    /// state of its last checkpoint, because no leader confirms the rest of its log.
+    /// Ends all processes, and restarts one of them long before the others. That node replays its
+    /// log up to its stored commit index, because no leader confirms the rest.
     fn restart_without_quorum(&mut self) {
         let first = NodeId(self.random.below(self.plan.nodes as u64) + 1);
         self.ctx.counters.count_fault("restart-alone");
