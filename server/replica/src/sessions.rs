@@ -390,6 +390,13 @@ mod tests {
     }
 
     #[test]
+    fn sessions_beyond_the_limit_of_one_tick_expire_in_the_next() {
+        let (mut deadlines, sessions) = (Deadlines::default(), 1..=TICK_EXPIRED_MAX as u64 + 5);
+        sessions.clone().for_each(|session| deadlines.opened(Micros(0), (session, 1, 1000)));
+        assert_eq!(run(&mut deadlines, 0, 1_100_000), sessions.collect::<Vec<_>>());
+    }
+
+    #[test]
     fn expiry_that_was_not_applied_is_proposed_again_until_it_is() {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), (1, 1, 1000));

@@ -620,6 +620,10 @@ impl Node {
         raft.entry_bytes_max =
             u32::try_from(self.plan.slot_bytes / 4 - 8_192).expect("a slot is small");
         raft.cache_bytes_max = *self.random.pick(&[16 << 10, 256 << 10, 4 << 20]);
+        // Small steps make the short logs of a run take several reads and turns.
+        raft.committed_bytes_per_ready = self.plan.turn_keys << 12;
+        raft.load_bytes_max =
+            u32::try_from(raft.committed_bytes_per_ready).expect("a step is small");
         raft.uncommitted_bytes_max = 512 << 10;
         raft.append_bytes_max = *self.random.pick(&[8 << 10, 64 << 10, 1 << 20]);
         raft.window_bytes_max = u64::from(raft.append_bytes_max) * (1 + self.random.below(8));

@@ -142,3 +142,29 @@ impl ValueRepair {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use state::Command;
+
+    use super::*;
+    use crate::testing::{Fixture, entry_of};
+
+    #[test]
+    fn scan_in_several_steps_returns_every_value_once() {
+        // The inline values exceed the keys of one step, and the others exceed one read.
+        let (inline, count) = (SCAN_KEYS_MAX + 1, SCAN_KEYS_MAX + 2 * READ_COUNT + 2);
+        let (mut node, key) = (Fixture::follower(), |number| Bytes::from(format!("{number:05}")));
+        for number in 0..count {
+            let value = vec![7; if number < inline { 1 } else { 100 }].into();
+            node.apply(&entry_of(0, &Command::Put { key: key(number), value }));
+        }
+        let (mut repair, mut found) = (ValueRepair::default(), Vec::new());
+        repair.add_corrupt_slot(1);
+        while repair.is_scanning() {
+            found.extend(repair.next_values(&node.state.read()).into_iter().map(|it| it.key));
+            repair.read_completed(0);
+        }
+        assert_eq!(found, (inline..count).map(key).collect::<Vec<_>>());
+    }
+}

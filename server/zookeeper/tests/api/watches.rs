@@ -166,3 +166,15 @@ fn compaction_of_unmatched_changes_loses_no_event() {
     let expected = ["created /a", "created /b", "created /c", "created /d", "changed /"];
     assert_eq!(watcher.sync_events(), expected);
 }
+
+#[test]
+fn revision_with_more_changes_than_one_matching_step_delivers_every_event_before_a_reply() {
+    let ensemble = Ensemble::start(1);
+    let (mut client, mut writer) = (ensemble.open(1), ensemble.open(1));
+    client.ok(&Request::add_watch("/", true));
+    let paths = || (0..2_500).map(|number| format!("/{number}"));
+    let creates: Vec<_> = paths().map(|path| Request::create(&path, b"", PERSISTENT)).collect();
+    writer.ok(&Request::multi(&creates));
+    let expected: Vec<_> = paths().map(|path| format!("created {path}")).collect();
+    assert_eq!(client.sync_events(), expected);
+}
