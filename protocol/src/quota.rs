@@ -8,6 +8,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
 use crate::error::{Error, ErrorCode};
 
+/// Precedes the position of an operation at the end of a quota error's message.
+const AT_OPERATION: &str = ", at operation ";
+
 /// The maximum number of quotas in a cluster.
 pub const QUOTAS_MAX: usize = 1_000;
 
@@ -145,6 +148,19 @@ impl Error {
     /// Creates the error for a write that would exceed a quota.
     pub fn quota_exceeded(details: impl fmt::Display) -> Error {
         Error::not_done(ErrorCode::ResourceExhausted, format!("{EXCEEDED}{details}"))
+    }
+
+    /// Adds to a quota error which operation of a ZooKeeper `multi` exceeds the quota.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_exceeding_operation(self, position: u32) -> Error {
+        Error { message: format!("{}{AT_OPERATION}{position}", self.message), ..self }
+    }
+
+    /// Returns the position from [`Error::with_exceeding_operation`].
+    #[doc(hidden)]
+    pub fn exceeding_operation(&self) -> Option<u32> {
+        self.message.rsplit_once(AT_OPERATION)?.1.parse().ok()
     }
 
     /// Returns whether a quota has rejected the write. Any other

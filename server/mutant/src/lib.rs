@@ -184,6 +184,9 @@ mutants! {
     FreshBeforeApplied,
     /// The leader checks a write against a quota without counting the unapplied writes.
     QuotaIgnoresUnapplied,
+    /// The leader evaluates a write's conditions for a quota although unapplied entries may change
+    /// their result.
+    ForecastIgnoresUnapplied,
     /// A restarted node looks for changes of access rules only in the first read of its log's tail.
     FirstReadClearsTail,
 }

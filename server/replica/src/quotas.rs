@@ -13,14 +13,21 @@
 //! | Fits only if unapplied writes fail, or once deleted keys are purged | Retryable error |
 //! | Grows a usage that is still being counted | Retryable error |
 //! | Follows entries that this leader did not check against the quota | Retryable error |
+//!
+//! A write that is not admitted may still fail, or take a smaller branch, when it is applied. The
+//! leader then checks only what it would execute on the applied state. If that fits, and no
+//! unapplied command can change that course, the write is admitted unchanged and gets its ordinary
+//! result. If an unapplied command can, the write gets the retryable error.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use engine::disk::Disk;
 use protocol::{Error, ErrorCode, Quota, QuotaScope, QuotaStatus};
-use raft::{LogIndex, RoleKind, Term};
+use raft::{LogIndex, Micros, RoleKind, Term};
 use state::mutant::{self, Mutant};
-use state::{Amount, QuotaCharge, QuotaCharges, QuotaUse, State};
+use state::{
+    Amount, Command, QuotaCharge, QuotaCharges, QuotaEstimate, QuotaUse, State, UnappliedWrites,
+};
 
 use crate::context::Context;
 use crate::input::Outbox;
@@ -30,6 +37,9 @@ const RETRY_AFTER_MS: u32 = 10;
 
 /// The index of a reservation whose entry has not been proposed yet.
 const UNPROPOSED: LogIndex = LogIndex(u64::MAX);
+
+/// How long the leader keeps recording the keys of all commands after a write has needed them.
+const TRACKING_US: u64 = 10_000_000;
 
 /// Counts the usage of quotas on every node, and checks writes against them on the leader.
 #[derive(Default)]
@@ -41,6 +51,23 @@ pub(crate) struct QuotaGuard {
     /// The term in which this node has admitted the writes in `ledgers`.
     term: Option<Term>,
     is_counting: bool,
+    /// What the unapplied commands may change, while writes at a full quota depend on that.
+    tracker: Option<Tracker>,
+    /// Whether a command has been admitted since the last step.
+    has_admitted: bool,
+}
+
+struct Tracker {
+    writes: UnappliedWrites,
+    /// An entry at or after the commands of the older generation of `writes`.
+    older_upto: LogIndex,
+    needed_at: Micros,
+}
+
+/// A write that fits, with its charges and the quotas under which it is a swap.
+struct Admission {
+    charges: QuotaCharges,
+    swaps: Vec<usize>,
 }
 
 struct Known {
@@ -74,11 +101,12 @@ struct Reservation {
     freed: Amount,
 }
 
-/// Why a write is not admitted.
+/// Why a write is not admitted, with the position of the quota.
+#[derive(Clone, Copy)]
 enum Refusal {
-    Undecided,
+    Undecided(usize),
     /// The write would add this amount, which does not fit.
-    Exceeds(Amount),
+    Exceeds(usize, Amount),
 }
 
 impl QuotaGuard {
@@ -100,7 +128,15 @@ impl QuotaGuard {
             return None;
         }
         self.observe_term(cx);
-        self.check(&cx.state.read(), command).err()
+        self.check(&cx.state.read(), command, (cx.raft.last_index(), cx.now)).err()
+    }
+
+    /// Records a command that the leader itself proposes before the next step.
+    pub(crate) fn observe_own(&mut self, command: &Command) {
+        self.has_admitted = true;
+        if let Some(tracker) = &mut self.tracker {
+            tracker.writes.record(&command.to_ref());
+        }
     }
 
     /// Counts up to `keys_max` keys, and releases the reservations of applied writes. Must run in
@@ -112,10 +148,16 @@ impl QuotaGuard {
         };
         self.is_counting =
             has_work && self.count(&mut cx.state.write(), keys_max, cx.raft.last_index());
+        self.has_admitted = false;
         if self.known.is_empty() {
+            self.tracker = None;
             return self.ledgers.clear();
         }
         self.observe_term(cx);
+        self.tracker.take_if(|tracker| cx.now.0 > tracker.needed_at.0 + TRACKING_US);
+        if let Some(tracker) = &mut self.tracker {
+            tracker.settle(cx.raft.last_index(), LogIndex(applied));
+        }
         self.ledgers.retain(|_, ledger| ledger.settle(cx.raft.last_index(), LogIndex(applied)));
     }
 
@@ -147,44 +189,101 @@ impl QuotaGuard {
         let term = (cx.raft.role() == RoleKind::Leader).then(|| cx.raft.term());
         if std::mem::replace(&mut self.term, term) != term {
             self.ledgers.clear();
+            self.tracker = None;
             self.known.values_mut().for_each(|known| known.unchecked_upto = cx.raft.last_index());
         }
     }
 
-    fn check(&mut self, state: &State, command: &[u8]) -> Result<(), Error> {
-        let charges = state.quota_charges(command);
-        // A restore must not fail on data that exceeded its quota in the source cluster.
-        if charges.is_empty() || state.is_restoring() {
-            return Ok(());
+    fn check(
+        &mut self,
+        state: &State,
+        command: &[u8],
+        (last_index, now): (LogIndex, Micros),
+    ) -> Result<(), Error> {
+        let Some(largest) = state.estimate_quotas(command, None) else { return Ok(()) };
+        let refusal = match self.decide_all(state, &largest) {
+            Ok(admission) => {
+                self.accept(state, command, &admission);
+                return Ok(());
+            }
+            Err(refusal) => refusal,
+        };
+        let none = UnappliedWrites::default();
+        let Some(likely) = state.estimate_quotas(command, Some(&none)) else { return Ok(()) };
+        if let Err(refusal) = self.decide_all(state, &likely) {
+            return Err(self.refuse(state, &likely, refusal));
         }
-        let (mut net_charges, mut swaps, mut undecided) = (None::<QuotaCharges>, Vec::new(), None);
-        for charge in &charges {
-            let quota = state.quota(charge.quota);
+        let is_idle = !self.has_admitted && last_index.0 <= state.applied_index();
+        let tracker = self.tracker.get_or_insert_with(|| Tracker::new(is_idle));
+        tracker.needed_at = now;
+        let writes = self.tracker.as_ref().map(|tracker| &tracker.writes);
+        let writes =
+            if mutant::is(Mutant::ForecastIgnoresUnapplied) { Some(&none) } else { writes };
+        let certain = state.estimate_quotas(command, writes);
+        let admitted =
+            certain.and_then(|it| Some((self.decide_all(state, &it).ok()?, it.may_write())));
+        let Some((admission, may_write)) = admitted else {
+            let (Refusal::Undecided(quota) | Refusal::Exceeds(quota, _)) = refusal;
+            return Err(undecided(&state.quota(quota)));
+        };
+        // Rivals for one key must not make each other wait, so a failing write leaves no trace.
+        if may_write {
+            self.accept(state, command, &admission);
+        }
+        Ok(())
+    }
+
+    /// Checks a write against all its quotas.
+    fn decide_all(
+        &self,
+        state: &State,
+        estimate: &QuotaEstimate<'_>,
+    ) -> Result<Admission, Refusal> {
+        let mut admission = Admission { charges: estimate.charges(), swaps: Vec::new() };
+        // A restore must not fail on data that exceeded its quota in the source cluster.
+        if !admission.charges.is_empty() && state.is_restoring() {
+            admission.charges.clear();
+        }
+        let (mut net_charges, mut undecided) = (None::<QuotaCharges>, None);
+        for charge in &admission.charges {
             let net_growth = || {
-                let net = net_charges.get_or_insert_with(|| state.net_quota_charges(command));
+                let net = net_charges.get_or_insert_with(|| estimate.net_charges());
                 let position = net.binary_search_by_key(&charge.quota, |it| it.quota);
                 position.map_or(charge.growth, |position| net[position].growth)
             };
-            match self.decide(state, (&quota, charge), net_growth) {
-                Ok(is_swap) => swaps.extend(is_swap.then_some(charge.quota)),
-                Err(Refusal::Undecided) => undecided = Some(&quota.quota.scope),
-                Err(Refusal::Exceeds(growth)) => {
-                    self.known.entry(quota.id).and_modify(|known| known.rejections += 1);
-                    return Err(exceeded(&quota, growth));
-                }
+            match self.decide(state, (&state.quota(charge.quota), charge), net_growth) {
+                Ok(is_swap) => admission.swaps.extend(is_swap.then_some(charge.quota)),
+                Err(refusal @ Refusal::Undecided(_)) => undecided = Some(refusal),
+                Err(refusal @ Refusal::Exceeds(..)) => return Err(refusal),
             }
         }
-        if let Some(scope) = undecided {
-            let message =
-                format!("the usage of the quota on {scope} is not known yet; retry later");
-            let error = Error::not_done(ErrorCode::TooManyRequests, message);
-            return Err(error.with_retry_after_ms(RETRY_AFTER_MS));
+        undecided.map_or(Ok(admission), Err)
+    }
+
+    /// Reserves the growth of an admitted command.
+    fn accept(&mut self, state: &State, command: &[u8], Admission { charges, swaps }: &Admission) {
+        self.has_admitted = true;
+        if let Some(tracker) = &mut self.tracker {
+            tracker.writes.record_encoded(command);
         }
         for charge in charges.iter().filter(|_| !mutant::is(Mutant::QuotaIgnoresUnapplied)) {
             let (quota, is_swap) = (state.quota(charge.quota), swaps.contains(&charge.quota));
             self.ledgers.entry(quota.id).or_default().reserve(charge, quota.freed, is_swap);
         }
-        Ok(())
+    }
+
+    /// Counts a refusal, and returns its error.
+    fn refuse(&mut self, state: &State, estimate: &QuotaEstimate<'_>, refusal: Refusal) -> Error {
+        let (quota, growth) = match refusal {
+            Refusal::Undecided(quota) => return undecided(&state.quota(quota)),
+            Refusal::Exceeds(quota, growth) => (state.quota(quota), growth),
+        };
+        self.known.entry(quota.id).and_modify(|known| known.rejections += 1);
+        let operation = estimate.first_excess(|charge| {
+            let quota = state.quota(charge.quota);
+            !fits(charge.growth, quota.used, quota.limit())
+        });
+        operation.into_iter().fold(exceeded(&quota, growth), Error::with_exceeding_operation)
     }
 
     /// Checks a write against one quota. Returns whether it is admitted as a swap.
@@ -194,9 +293,10 @@ impl QuotaGuard {
         (quota, charge): (&QuotaUse<'_>, &QuotaCharge),
         net_growth: impl FnOnce() -> Amount,
     ) -> Result<bool, Refusal> {
+        let undecided = Refusal::Undecided(charge.quota);
         let is_checked = |known: &Known| known.unchecked_upto.0 <= state.applied_index();
         if !self.known.get(&quota.id).is_some_and(is_checked) {
-            return Err(Refusal::Undecided);
+            return Err(undecided);
         }
         let (ledger, limit) = (self.ledgers.get(&quota.id), quota.limit());
         let growth =
@@ -205,7 +305,7 @@ impl QuotaGuard {
             // Only the absence of growth is certain to fit.
             let is_free = |growth: i64, limit: i64| growth == 0 || limit == i64::MAX;
             let is_free = is_free(growth.keys, limit.keys) && is_free(growth.bytes, limit.bytes);
-            return if is_free { Ok(false) } else { Err(Refusal::Undecided) };
+            return if is_free { Ok(false) } else { Err(undecided) };
         }
         let bound = quota.used + ledger.map_or(Amount::ZERO, |ledger| ledger.excess(quota.freed));
         if fits(growth, bound, limit) {
@@ -214,7 +314,7 @@ impl QuotaGuard {
         let net = net_growth();
         if !fits(net, quota.used, limit) {
             let may_fit = state.has_unpurged_usage(quota);
-            return Err(if may_fit { Refusal::Undecided } else { Refusal::Exceeds(net) });
+            return Err(if may_fit { undecided } else { Refusal::Exceeds(charge.quota, net) });
         }
         // A swap may leave a usage above its limit, but never above its applied value.
         let (after, max) = (bound + net, limit.max(quota.used));
@@ -224,7 +324,26 @@ impl QuotaGuard {
         {
             Ok(!fits(charge.growth, bound, limit))
         } else {
-            Err(Refusal::Undecided)
+            Err(undecided)
+        }
+    }
+}
+
+impl Tracker {
+    /// Starts to record commands. Unless the leader `is_idle`, it has unapplied ones already.
+    fn new(is_idle: bool) -> Tracker {
+        let writes = if is_idle { UnappliedWrites::default() } else { UnappliedWrites::unknown() };
+        Tracker { writes, older_upto: UNPROPOSED, needed_at: Micros(0) }
+    }
+
+    /// Forgets the generations that are applied. All commands are proposed, up to `last_index`.
+    fn settle(&mut self, last_index: LogIndex, applied: LogIndex) {
+        self.older_upto = self.older_upto.min(last_index);
+        for _ in 0..2 {
+            if self.older_upto <= applied {
+                self.writes.rotate();
+                self.older_upto = last_index;
+            }
         }
     }
 }
@@ -278,6 +397,12 @@ impl Ledger {
 fn fits(growth: Amount, used: Amount, limit: Amount) -> bool {
     let fits = |growth: i64, used: i64, limit: i64| growth <= 0 || used + growth <= limit;
     fits(growth.keys, used.keys, limit.keys) && fits(growth.bytes, used.bytes, limit.bytes)
+}
+
+fn undecided(quota: &QuotaUse<'_>) -> Error {
+    let scope = &quota.quota.scope;
+    let message = format!("the usage of the quota on {scope} is not known yet; retry later");
+    Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(RETRY_AFTER_MS)
 }
 
 fn exceeded(quota: &QuotaUse<'_>, growth: Amount) -> Error {

@@ -84,6 +84,16 @@ impl<'a> Authorizer<'a> {
         leases.find_map(|id| self.lease_denial(access_control, user, id))
     }
 
+    /// Returns whether the command is denied for a reason that only a write of a reserved key can
+    /// remove.
+    pub(crate) fn lacks_permission(&self, decoded: &DecodedCommand<'_>) -> bool {
+        let Some(access_control) = self.applicable_access_control(decoded) else { return false };
+        let permits =
+            |permission: &Permission<'_>| access_control.permits(decoded.user, permission);
+        matches!(self.sender_denial(decoded), Some(Denial::Everything | Denial::Credential))
+            || decoded.command.first_denial(permits).is_some()
+    }
+
     /// Checks that `user` may write every key that is attached to the lease with this ID. Returns
     /// `None` also if there is no such lease.
     fn lease_denial(&self, access_control: &AccessControl, user: u64, id: i64) -> Option<Denial> {

@@ -96,7 +96,10 @@ pub use level::{
     SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
-pub use machine::{ApplyError, MemoryUsage, QuotaCharge, QuotaCharges, ReservedKeys, State};
+pub use machine::{
+    ApplyError, MemoryUsage, QuotaCharge, QuotaCharges, QuotaEstimate, ReservedKeys, State,
+    UnappliedWrites,
+};
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,
 };

@@ -30,7 +30,7 @@ mod view;
 
 pub use apply::ApplyError;
 pub use memory::MemoryUsage;
-pub use quota::{QuotaCharge, QuotaCharges};
+pub use quota::{QuotaCharge, QuotaCharges, QuotaEstimate, UnappliedWrites};
 pub use verify::ReservedKeys;
 
 /// The replicated state. All reads take `&State`.

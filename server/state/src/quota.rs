@@ -189,10 +189,32 @@ impl Table {
         } else if znodes.is_empty() {
             None
         } else {
-            let name = znode::keys::path_of(key).map(with_final_slash);
-            name.and_then(|name| self.innermost(znodes, &name))
+            znode_name(key).and_then(|name| self.innermost(znodes, &name))
         };
         self.with_ancestors(innermost)
+    }
+
+    /// Iterates over the positions of the quotas that may count a key from `first` to `last`. These
+    /// keys must differ only in a number of fixed width at their end.
+    fn covering_any(&self, first: &[u8], last: &[u8]) -> impl Iterator<Item = usize> + use<'_> {
+        let later = if first < RESERVED_KEYS {
+            self.between(0..self.first_znode, first, last)
+        } else if let Some((first, last)) = znode_name(first).zip(znode_name(last)) {
+            self.between(self.first_znode..self.definitions.len(), &first, &last)
+        } else {
+            Vec::new()
+        };
+        self.covering(first).chain(later)
+    }
+
+    /// Returns the quotas at `positions` whose prefix sorts after `first` and not after `last`, and
+    /// is no longer than those names.
+    fn between(&self, positions: Range<usize>, first: &[u8], last: &[u8]) -> Vec<usize> {
+        let definitions = &self.definitions[positions.clone()];
+        let after = |name: &[u8]| definitions.partition_point(|it| *it.prefix <= *name);
+        let found = after(first)..after(last);
+        let found = found.filter(|at| definitions[*at].prefix.len() <= first.len());
+        found.map(|at| positions.start + at).collect()
     }
 
     /// Finds the longest prefix of `name` among the quotas at `positions`. Every prefix of `name` is
@@ -207,6 +229,11 @@ impl Table {
     fn with_ancestors(&self, position: Option<usize>) -> impl Iterator<Item = usize> + use<'_> {
         iter::successors(position, |position| self.definitions[*position].parent)
     }
+}
+
+/// Returns the name under which quotas match the znode with this record key.
+fn znode_name(key: &[u8]) -> Option<znode::keys::Key> {
+    znode::keys::path_of(key).map(with_final_slash)
 }
 
 fn with_final_slash(mut path: znode::keys::Key) -> znode::keys::Key {

@@ -24,6 +24,7 @@ pub mod keys;
 pub mod path;
 mod read;
 mod record;
+mod rehearsal;
 mod results;
 mod tree;
 mod watch;
@@ -36,6 +37,7 @@ pub use command::{Command, Operation, Operations, StoredData, Ticket, Write, Wri
 pub use error::{Error, Failure};
 pub use read::{Found, Names, Read, ReadTree, Reader, WatchedState};
 pub use record::{DataForm, LIFETIME_MS_MAX, Mode, Node, Record, Stat};
+pub use rehearsal::{Rehearsal, rehearse};
 pub use results::{EntryResults, Results, Written, sequence_suffix};
 pub use tree::{Entry, INLINE_BYTES_MAX, Tree, TreeMut};
 pub use watch::{Event, Overflow, WatchKinds, WatchUsage, Watches};

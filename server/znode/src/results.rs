@@ -82,6 +82,11 @@ impl EntryResults {
         self.written.push(written);
     }
 
+    /// Iterates over the numbers of the sequential creates.
+    pub(crate) fn sequences(&self) -> impl Iterator<Item = u32> {
+        self.written.iter().filter_map(|written| written.sequence)
+    }
+
     /// Removes the results of the running command.
     pub(crate) fn roll_back(&mut self) {
         self.written.truncate(self.positions.len());

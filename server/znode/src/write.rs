@@ -82,11 +82,20 @@ pub fn execute(
     operations: Operations<'_>,
     results: &mut EntryResults,
 ) -> Result<(), Failure> {
+    run_all(tree, sender, operations, results).inspect_err(|_| results.roll_back())
+}
+
+/// Like [`execute`], but keeps the results of the operations before a failure.
+pub(crate) fn run_all(
+    tree: &mut impl TreeMut,
+    sender: Sender<'_>,
+    operations: Operations<'_>,
+    results: &mut EntryResults,
+) -> Result<(), Failure> {
     let mut execution = Execution { tree, sender, results, granted: BTreeMap::new() };
-    let outcome = (0..).zip(operations.iter()).try_for_each(|(position, operation)| {
+    (0..).zip(operations.iter()).try_for_each(|(position, operation)| {
         execution.run(&operation).map_err(|error| Failure { operation: position, error })
-    });
-    outcome.inspect_err(|_| results.roll_back())
+    })
 }
 
 /// Deletes the znode whose record key has expired or has lost its session, together with its data.

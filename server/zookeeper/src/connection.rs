@@ -562,8 +562,12 @@ impl Connection {
                     self.znodes.audit_rejection(&error.message);
                     let is_too_large = error.code == ErrorCode::TooLarge;
                     let code = if is_too_large { Code::BadArguments } else { Code::SystemError };
-                    let code = if error.is_quota_exceeded() { Code::QuotaExceeded } else { code };
-                    self.pipeline.interrupt(id, Some(Outcome::Code(code)));
+                    let outcome = if error.is_quota_exceeded() {
+                        Outcome::QuotaExceeded(error.exceeding_operation())
+                    } else {
+                        Outcome::Code(code)
+                    };
+                    self.pipeline.interrupt(id, Some(outcome));
                 }
                 Reaction::Retry | Reaction::Disconnect => return Err(error.message),
             },

@@ -90,6 +90,25 @@ impl Header {
         }
     }
 
+    /// Appends the reply to a write that a quota has rejected. Without `operation`, a `multi` fails
+    /// at its first operation that stores data.
+    pub(crate) fn put_quota_exceeded(
+        self,
+        writes: &Writes,
+        operation: Option<u32>,
+        out: &mut BytesMut,
+    ) {
+        if self.opcode != op::MULTI {
+            return self.put_code(Code::QuotaExceeded, out);
+        }
+        let storing = || (0..).zip(&*writes.operations).find(|(_, it)| it.stores());
+        let operation = operation.or_else(|| storing().map(|(position, _)| position));
+        self.put(Code::Ok, out, |out| {
+            put_failed_operations(writes, operation.unwrap_or(0), Code::QuotaExceeded, out);
+            put_multi_end(out);
+        });
+    }
+
     fn put(self, code: Code, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
         put_packet(out, |out| {
             out.put_i32(self.xid);
@@ -183,17 +202,22 @@ fn put_multi(writes: &Writes, results: &Result<Results, Failure>, out: &mut Byte
         Err(Failure { operation, error }) => {
             let is_rejected = *error == znode::Error::Rejected;
             let failed = if is_rejected { writes.rejection } else { (*error).into() };
-            for position in (0..).take(writes.result_types.len()) {
-                let code = match operation.cmp(&position) {
-                    std::cmp::Ordering::Greater => Code::Ok,
-                    std::cmp::Ordering::Equal => failed,
-                    std::cmp::Ordering::Less => Code::RuntimeInconsistency,
-                };
-                put_operation_error(code, out);
-            }
+            put_failed_operations(writes, *operation, failed, out);
         }
     }
     put_multi_end(out);
+}
+
+/// Appends the results of a `multi` whose `operation` has `failed`.
+fn put_failed_operations(writes: &Writes, operation: u32, failed: Code, out: &mut BytesMut) {
+    for position in (0..).take(writes.result_types.len()) {
+        let code = match operation.cmp(&position) {
+            std::cmp::Ordering::Greater => Code::Ok,
+            std::cmp::Ordering::Equal => failed,
+            std::cmp::Ordering::Less => Code::RuntimeInconsistency,
+        };
+        put_operation_error(code, out);
+    }
 }
 
 /// Returns the size of one result of a multi-read, without any names of children.

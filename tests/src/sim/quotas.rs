@@ -1,6 +1,6 @@
 //! The workload and the checker of the `quota` profile.
 //!
-//! Each process pipelines puts, transactions and deletes under two nested quotas, whose limits never
+//! Each process pipelines plain and conditional writes under two nested quotas, whose limits never
 //! change. It also sets and removes unreachable limits on all keys and on all znodes, so that the
 //! nodes count and track the data of the other workloads. On every node, the checker requires that:
 //!
@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{
-    BulkRequest, Condition, Error, KeyRange, Operation, Origin, Quota, QuotaScope, Request,
+    BulkRequest, Condition, Error, Expect, KeyRange, Lifetime, Operation, Origin, Quota,
+    QuotaScope, Request,
 };
 use service::Service;
 use state::{RESERVED_KEYS, State, ValueRef};
@@ -104,7 +105,7 @@ fn random_write(random: &mut Random) -> Request {
     let value = |random: &mut Random| Bytes::from(vec![7; *random.pick(&[0, 30, 100, 200])]);
     let put = |random: &mut Random| Operation::put(key(random), value(random));
     let origin = Origin::NONE;
-    let operations = match random.below(20) {
+    let operations = match random.below(26) {
         0 => return Request::DeleteRange { origin, range: KeyRange::prefix("quota/") },
         1..=3 => return Request::Delete { origin, key: key(random) },
         4..=7 => vec![Operation::delete(key(random)), put(random)],
@@ -113,6 +114,12 @@ fn random_write(random: &mut Random) -> Request {
             then: vec![put(random), put(random)],
             otherwise: vec![Operation::delete(key(random)), put(random)],
         }],
+        11 | 12 => vec![Operation::Require(Condition::absent(key(random))), put(random)],
+        13..=15 => {
+            let (key, value) = (key(random), Some(value(random)));
+            return Request::CompareAndSet { origin, key, expect: Expect::Absent, value };
+        }
+        16 => vec![Operation::put_for(Lifetime::Millis(1_000), key(random), value(random))],
         _ => return Request::Put { origin, key: key(random), value: value(random) },
     };
     Request::Transaction { origin, operations }

@@ -4,6 +4,7 @@ use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::Certainty;
 use raft::{LogIndex, Micros, RoleKind};
+use state::Command;
 use state::mutant::{self, Mutant};
 
 use super::Replica;
@@ -159,7 +160,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.memory.tick(&mut context!(self), self.applier.is_replaying());
         let compaction = self.compactor.due_compaction(&context!(self), timestamp_ms, &self.memory);
         if let Some(compaction) = compaction {
-            self.proposer.push_own(&self.clock, &compaction);
+            self.push_own(&compaction);
         }
         self.tick_availability();
         self.forwarder.tick(&mut context!(self), applied, &mut self.waiters);
@@ -168,7 +169,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.quarantine(finding);
         }
         for expiry in self.deadlines.take_due(&context!(self)) {
-            self.proposer.push_own(&self.clock, &expiry);
+            self.push_own(&expiry);
         }
     }
 
@@ -177,8 +178,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let progress = (self.applier.index(), self.applier.budget());
         let round = self.key_expiry.take_due(&context!(self), progress, self.clock.timestamp_ms());
         for command in round.into_iter().flatten() {
-            self.proposer.push_own(&self.clock, &command);
+            self.push_own(&command);
         }
+    }
+
+    /// Adds a command that the leader itself issues to the entry being built.
+    fn push_own(&mut self, command: &Command) {
+        self.quotas.observe_own(command);
+        self.proposer.push_own(&self.clock, command);
     }
 
     fn tick_repairs(&mut self) {

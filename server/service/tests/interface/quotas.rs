@@ -1,14 +1,18 @@
 //! Quotas hold exactly, whatever is in flight and whichever node leads.
 
 use protocol::{
-    BulkRequest, BulkResponse, Condition, Error, ErrorCode, KeyRange, Operation, Origin, Quota,
-    QuotaScope, Request,
+    BulkRequest, BulkResponse, Condition, Error, ErrorCode, Expect, KeyRange, Lifetime, Operation,
+    Origin, Property, Quota, QuotaScope, Relation, Request, Response, Wait,
 };
 use replica::simulated::Settings;
+use service::authenticator::{Caller, Proof};
+use service::kv::{self, Keys, KvOp, KvResult, Operand};
 use service::simulated::Cluster;
 use service::{Op, OpResult, Output};
+use state::Record;
+use state::mutant::Mutant;
 
-use crate::client::{Client, catch_up, execute, put, transaction};
+use crate::client::{Client, catch_up, execute, put, put_record, transaction};
 
 fn result_of(output: Output) -> Result<OpResult, Error> {
     if let Output::Value { value, .. } = output {
@@ -24,7 +28,12 @@ fn is_undecided(result: &Result<OpResult, Error>) -> bool {
 
 /// Calls through a follower, and retries as a client library does.
 fn call(cluster: &mut Cluster, op: impl Into<Op>) -> Result<OpResult, Error> {
+    call_as(cluster, Caller::Nobody, op)
+}
+
+fn call_as(cluster: &mut Cluster, caller: Caller, op: impl Into<Op>) -> Result<OpResult, Error> {
     let (mut client, op): (_, Op) = (Client::of(cluster, cluster.follower()), op.into());
+    client.dispatcher.set_caller(caller);
     let mut attempts = (0..1_000).map(|_| {
         client.submit(op.clone());
         result_of(client.next(cluster))
@@ -99,8 +108,8 @@ fn full_quota_rejects_only_writes_that_grow_it() {
         transaction([Operation::If { conditions, then, otherwise }])
     };
     for request in [
-        either(vec![], vec![write("t/c", 0)]),
-        either(vec![Operation::delete("t/a")], vec![write("t/c", 0)]),
+        either(vec![write("t/c", 0)], vec![]),
+        either(vec![write("t/c", 0)], vec![Operation::delete("t/a")]),
         transaction([Operation::delete("t/a"), write("t/a", 47), write("t/c", 0)]),
         transaction([
             Operation::delete("t/a"),
@@ -294,4 +303,176 @@ fn usage_is_counted_again_after_a_snapshot_and_a_restart() {
         .unwrap();
     call(cluster, put("t/next", 100)).unwrap();
     cluster.run_until(|it| (used(it) == Some((1, 106))).then_some(()));
+}
+
+/// Returns a cluster whose quota on `t/` is full with the key `t/a`.
+fn with_full_quota() -> Cluster {
+    let mut cluster = with_quota(Some(1), Some(10));
+    call(&mut cluster, put("t/a", 7)).unwrap();
+    cluster
+}
+
+fn compare_and_set(key: &'static str, expect: Expect) -> Request {
+    let value = Some(vec![7; 50].into());
+    Request::CompareAndSet { origin: Origin::NONE, key: key.into(), expect, value }
+}
+
+fn is_unswapped(result: &Result<OpResult, Error>) -> bool {
+    matches!(result, Ok(OpResult::Response(Response::CompareAndSet { swapped: false, .. })))
+}
+
+/// Regression: the quota error hid the failure of a condition.
+#[test]
+fn native_write_whose_condition_fails_gets_that_result_at_a_full_quota() {
+    let cluster = &mut with_full_quota();
+    for expect in [Expect::Absent, Expect::Revision(1), Expect::Value("other".into())] {
+        let result = call(cluster, compare_and_set("t/a", expect));
+        assert!(is_unswapped(&result), "{result:?}");
+    }
+    assert_rejected(cluster, compare_and_set("t/b", Expect::Absent), "1 of");
+    call(cluster, transaction([Operation::advance("fence", 5), Operation::put("text", "x")]))
+        .unwrap();
+    let mut owner = Client::of(cluster, cluster.leader());
+    let session = owner.open_session(cluster, "owner");
+    let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
+    owner
+        .call(cluster, Request::LockAcquire { origin, name: "lock".into(), wait: Wait::Try })
+        .unwrap();
+    owner.call(cluster, Request::SessionClose { session }).unwrap();
+    let write = || Operation::put("t/b", "");
+    for failing in [
+        Operation::Require(Condition::absent("t/a")),
+        Operation::Require(Condition::every_value(KeyRange::prefix("t/"), Relation::Equal, "x")),
+        Operation::Require(Condition::holds("lock", 1)),
+        Operation::advance("fence", 4),
+        Operation::add("text", 1),
+        Operation::put_for(Lifetime::Session(session), "ephemeral", ""),
+    ] {
+        let expected = call(cluster, transaction([failing.clone(), Operation::put("free", "")]));
+        let result = call(cluster, transaction([failing, write()]));
+        assert_eq!(result.unwrap_err(), expected.unwrap_err());
+    }
+    // A requirement sees the earlier operations of its transaction.
+    assert_rejected(
+        cluster,
+        transaction([write(), Operation::Require(Condition::exists("t/b"))]),
+        "1 of",
+    );
+}
+
+/// Regression: a transaction was charged for a branch that it did not take.
+#[test]
+fn etcd_transaction_is_charged_only_for_the_branch_that_it_takes() {
+    let cluster = &mut with_full_quota();
+    let write = |key: &'static str, bytes, lease| {
+        let (key, value) = (key.into(), Some(vec![8; bytes].into()));
+        KvOp::Put(kv::Put { key, value, lease: Some(lease), returns_previous: false })
+    };
+    let create = |key: &'static str, otherwise| {
+        let operand = Operand::Number(Property::ModRevision, 0);
+        let absent =
+            kv::Condition { keys: Keys::One(key.into()), relation: Relation::Equal, operand };
+        KvOp::transaction(vec![absent], vec![write(key, 50, 0)], vec![otherwise])
+    };
+    let get = KvOp::Range(kv::Range::new(Keys::One("t/a".into())));
+    for otherwise in [get.clone(), write("t/a", 3, 0)] {
+        let result = call(cluster, create("t/a", otherwise));
+        let Ok(OpResult::Kv(KvResult::Transaction { succeeded: false, .. })) = result else {
+            panic!("{result:?}")
+        };
+    }
+    assert_eq!(usage(cluster), [(1, 6)]);
+    for op in [create("t/b", get), create("t/a", write("t/b", 0, 0))] {
+        assert!(call(cluster, op).unwrap_err().is_quota_exceeded());
+    }
+    assert_eq!(call(cluster, write("t/b", 0, 77)).unwrap_err().code, ErrorCode::SessionUnknown);
+}
+
+/// Regression: a user without the permission got the quota error, which shows the usage.
+#[test]
+fn write_without_permission_is_denied_at_a_full_quota() {
+    let cluster = &mut with_full_quota();
+    let revision = execute(cluster, [put_record(Record::User("guest"))]);
+    let follower = cluster.follower();
+    catch_up(cluster, follower, revision);
+    let guest = Caller::User { name: "guest".to_owned(), proof: Proof::Password { revision } };
+    let error = call_as(cluster, guest, put("t/b", 0)).unwrap_err();
+    assert_eq!(error.code, ErrorCode::PermissionDenied);
+}
+
+/// A compare-and-set that fails on the applied state succeeds after an unapplied removal.
+#[test]
+fn condition_that_an_unapplied_entry_may_change_does_not_exceed_the_quota() {
+    let range = KeyRange::prefix("t/");
+    let removals = [
+        Some(delete("t/a")),
+        Some(Request::DeleteRange { origin: Origin::NONE, range }),
+        Some(transaction([Operation::delete("t/a")])),
+        Some(Request::SessionClose { session: 1 }),
+        // The leader itself ends the session.
+        None,
+    ];
+    for (removal, is_tracked) in removals.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let cluster = &mut with_quota(Some(1), Some(10));
+        let leader = cluster.leader();
+        let mut client = Client::of(cluster, leader);
+        let open = Request::SessionOpen { nonce: 1, ttl_ms: 1_000, label: "".into() };
+        client.call(cluster, open).unwrap();
+        call(cluster, transaction([Operation::put_for(Lifetime::Session(1), "t/a", "")])).unwrap();
+        if is_tracked {
+            assert!(is_unswapped(&call(cluster, compare_and_set("t/a", Expect::Absent))));
+        }
+        if let Some(removal) = removal {
+            client.submit(removal.clone());
+        }
+        cluster.run_until(|_| {
+            client.submit(compare_and_set("t/a", Expect::Absent));
+            let mut results = std::iter::from_fn(|| client.dispatcher.poll()).map(result_of);
+            results.any(|it| it.is_err_and(|error| error.is_quota_exceeded())).then_some(())
+        });
+        assert_eq!(usage(cluster), [(0, 0)], "{removal:?}");
+    }
+}
+
+#[test]
+fn mutant_that_ignores_unapplied_entries_in_a_forecast_is_caught() {
+    Mutant::ForecastIgnoresUnapplied.assert_caught_by(
+        "quotas::condition_that_an_unapplied_entry_may_change_does_not_exceed_the_quota",
+    );
+}
+
+#[test]
+fn failing_condition_is_decided_while_other_keys_are_written_without_a_pause() {
+    let cluster = &mut with_full_quota();
+    let [mut busy, mut client] = [(); 2].map(|()| Client::of(cluster, cluster.leader()));
+    client.submit(compare_and_set("t/a", Expect::Absent));
+    let result = cluster.run_until(|_| {
+        busy.submit(put("other", 1));
+        while busy.dispatcher.poll().is_some() {}
+        let result = result_of(client.dispatcher.poll()?);
+        client.submit(compare_and_set("t/a", Expect::Absent));
+        (!is_undecided(&result)).then_some(result)
+    });
+    assert!(is_unswapped(&result), "{result:?}");
+}
+
+/// Regression: a sequential key was checked under the next revision, which another write took.
+#[test]
+fn sequential_key_obeys_the_quota_on_the_name_that_it_gets() {
+    let cluster = &mut Cluster::start(3);
+    let revision = execute(cluster, [put("start", 0)]);
+    let closed = state::sequential_key(b"t/", revision + 3);
+    let scope = QuotaScope::Prefix(closed.into());
+    call(cluster, BulkRequest::SetQuota(Quota { scope, keys_max: Some(0), bytes_max: None }))
+        .unwrap();
+    let append = || transaction([Operation::put_sequential(Lifetime::Endless, "t/", "")]);
+    let mut client = Client::of(cluster, cluster.leader());
+    client.submit(append());
+    client.submit(append());
+    let results = [(); 2].map(|()| result_of(client.next(cluster)));
+    assert_eq!(results.iter().filter(|it| it.is_ok()).count(), 1, "{results:?}");
+    assert_rejected(cluster, append(), "0 of 0");
+    call(cluster, put("skip", 0)).unwrap();
+    call(cluster, append()).unwrap();
+    assert_eq!(usage(cluster), [(0, 0)]);
 }

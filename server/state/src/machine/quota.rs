@@ -1,14 +1,17 @@
 //! Keeps the usage of quotas current, and estimates what a command would add to it.
 //!
-//! An estimate never evaluates a condition, because earlier commands may still change its result.
-//! It assumes the branch that adds the most.
+//! An estimate assumes the branch that adds the most, and every number that a sequential name may
+//! get, except where a [`Forecast`] is certain of the command's course.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use protocol::KeyRange;
 use smallvec::SmallVec;
 use znode::Write;
 
+use self::forecast::Forecast;
+use self::unapplied::Writes;
 use super::State;
 use crate::command::CommandRef;
 use crate::entry::{DecodedCommand, peek_command};
@@ -17,6 +20,11 @@ use crate::operation::{Operation, Operations};
 use crate::quota::{Amount, QuotaUse, decode_quota};
 use crate::rbac::Record;
 use crate::transaction::sequential_key;
+
+mod forecast;
+mod unapplied;
+
+pub use unapplied::UnappliedWrites;
 
 /// The length of the longest 64-bit decimal integer, which is the value of a new counter.
 const NUMBER_BYTES_MAX: usize = 20;
@@ -80,47 +88,99 @@ impl State {
             && quota.ranges.iter().map(count).sum::<u64>().cast_signed() < quota.used.keys
     }
 
-    /// Returns what an [encoded command](crate::encode_command) may add to each quota under which
-    /// it writes, regardless of what it deletes. An import and the retry of an applied command have
-    /// no charges.
-    pub fn quota_charges(&self, command: &[u8]) -> QuotaCharges {
-        self.estimate(command, false)
+    /// Prepares the estimates for an [encoded command](crate::encode_command). With the writes that
+    /// precede it and are `unapplied`, they leave out what the command certainly does not execute.
+    #[inline]
+    pub fn estimate_quotas<'a>(
+        &'a self,
+        command: &'a [u8],
+        unapplied: Option<&'a UnappliedWrites>,
+    ) -> Option<QuotaEstimate<'a>> {
+        let decoded = peek_command(command)?;
+        let forecast = unapplied.map(|it| Box::new(Forecast::new(self, it, &decoded)));
+        Some(QuotaEstimate { state: self, decoded, forecast })
     }
+}
 
-    /// Like [`State::quota_charges`], but subtracts from each growth what the command certainly
-    /// frees.
-    pub fn net_quota_charges(&self, command: &[u8]) -> QuotaCharges {
-        self.estimate(command, true)
-    }
+/// The estimates of what one command adds to the usage of quotas.
+pub struct QuotaEstimate<'a> {
+    state: &'a State,
+    decoded: DecodedCommand<'a>,
+    forecast: Option<Box<Forecast<'a>>>,
+}
 
-    fn estimate(&self, command: &[u8], is_net: bool) -> QuotaCharges {
-        let mut charges = QuotaCharges::new();
-        let Some(decoded) = peek_command(command) else { return charges };
-        let (keys, revision) = (&self.store.keys, self.store.revision + 1);
-        let mut estimate = Estimate { keys, revision, credits: None };
-        if is_net {
-            // The first pass only finds out how often each key is written.
-            estimate.credits = Some(Credits::default());
-            estimate.command(&decoded, &mut QuotaCharges::new());
-            estimate.credits.as_mut().expect("it was set above").is_complete = true;
-        }
-        estimate.command(&decoded, &mut charges);
-        let is_retry =
-            || decoded.command.is_deduplicated() && self.sessions.is_answered(decoded.origin);
+impl QuotaEstimate<'_> {
+    /// Returns what the command may add to each quota under which it writes, regardless of what it
+    /// deletes. An import and the retry of an applied command have no charges. A `multi` that fails
+    /// has those of the operations before its failure.
+    pub fn charges(&self) -> QuotaCharges {
+        let (mut charges, DecodedCommand { command, origin, .. }) =
+            (QuotaCharges::new(), &self.decoded);
+        self.pass().command(&self.decoded, &mut charges);
+        let is_retry = || command.is_deduplicated() && self.state.sessions.is_answered(*origin);
         if !charges.is_empty() && is_retry() {
             charges.clear();
         }
         charges
     }
+
+    /// Like [`QuotaEstimate::charges`], but subtracts from each growth what the command certainly
+    /// frees.
+    pub fn net_charges(&self) -> QuotaCharges {
+        let mut charges = QuotaCharges::new();
+        self.net_pass().command(&self.decoded, &mut charges);
+        charges
+    }
+
+    /// Returns whether the command may change a key.
+    pub fn may_write(&self) -> bool {
+        self.forecast.is_none() || self.pass().command(&self.decoded, &mut QuotaCharges::new())
+    }
+
+    /// Returns the position of the first znode operation after which a net charge `exceeds`.
+    pub fn first_excess(&self, exceeds: impl Fn(&QuotaCharge) -> bool) -> Option<u32> {
+        let tree = self.decoded.command.to_tree()?;
+        let (mut pass, mut charges) = (self.net_pass(), QuotaCharges::new());
+        (0..).zip(tree.operations()).find_map(|(position, operation)| {
+            pass.znode(operation.write, &mut charges);
+            charges.iter().any(&exceeds).then_some(position)
+        })
+    }
+
+    fn pass(&self) -> Pass<'_> {
+        let (store, forecast) = (&self.state.store, self.forecast.as_deref());
+        forecast.into_iter().for_each(Forecast::begin_pass);
+        Pass {
+            keys: &store.keys,
+            revision: store.revision + 1,
+            forecast,
+            credits: None,
+            earlier: None,
+            sequential_creates: 0,
+        }
+    }
+
+    fn net_pass(&self) -> Pass<'_> {
+        // The first pass only finds out how often each key is written.
+        let mut first = Pass { credits: Some(Credits::default()), ..self.pass() };
+        first.command(&self.decoded, &mut QuotaCharges::new());
+        let credits = first.credits.map(|credits| Credits { is_complete: true, ..credits });
+        Pass { credits, ..self.pass() }
+    }
 }
 
-/// The estimate of one command.
-struct Estimate<'a> {
+/// One pass over a command.
+struct Pass<'a> {
     keys: &'a Keys,
     /// The earliest revision that the command can create.
     revision: u64,
+    forecast: Option<&'a Forecast<'a>>,
     /// `None` if the estimate ignores what the command frees.
     credits: Option<Credits>,
+    /// With a forecast, what the transaction's operations so far may write.
+    earlier: Option<Box<Writes>>,
+    /// The number of sequential znodes so far.
+    sequential_creates: usize,
 }
 
 /// Decides which deletes and overwrites certainly free space.
@@ -135,24 +195,64 @@ struct Credits {
     visited: usize,
 }
 
-impl Estimate<'_> {
-    fn command(&mut self, decoded: &DecodedCommand<'_>, charges: &mut QuotaCharges) {
+impl Pass<'_> {
+    /// Charges a command. Returns `false` if the forecast shows that it writes nothing.
+    fn command(&mut self, decoded: &DecodedCommand<'_>, charges: &mut QuotaCharges) -> bool {
+        if self.forecast.is_some_and(|forecast| forecast.is_refused(decoded)) {
+            return false;
+        }
         if let Some((key, Some(value))) = decoded.command.change() {
             self.write(key, |_| Amount::one(key.len() + value.len()), charges);
         } else if let CommandRef::Transaction { .. } = decoded.command {
-            self.operations(decoded.operations(), charges);
+            return self.branch(decoded.operations(), charges).is_continue()
+                && self.earlier.as_ref().is_some_and(|earlier| !earlier.is_empty());
         } else if let Some(znode::Command::Write(_, operations)) = decoded.command.to_tree() {
-            operations.iter().for_each(|operation| self.znode(operation.write, charges));
+            let failing = self.forecast.and_then(Forecast::failing_operation);
+            let executed = operations.iter().take(failing.map_or(usize::MAX, |it| it as usize));
+            executed.for_each(|operation| self.znode(operation.write, charges));
+            return failing.is_none();
         }
+        true
     }
 
-    fn operations(&mut self, operations: Operations<'_>, charges: &mut QuotaCharges) {
+    /// Like [`Pass::operations`], but clears `charges` if the operations abort.
+    fn branch(
+        &mut self,
+        operations: Operations<'_>,
+        charges: &mut QuotaCharges,
+    ) -> ControlFlow<()> {
+        let flow = self.operations(operations, charges);
+        if flow.is_break() {
+            charges.clear();
+        }
+        flow
+    }
+
+    /// Charges operations. Breaks if they certainly abort their transaction.
+    fn operations(
+        &mut self,
+        operations: Operations<'_>,
+        charges: &mut QuotaCharges,
+    ) -> ControlFlow<()> {
         for located in operations.iter() {
+            if let Some(forecast) = self.forecast {
+                let earlier = self.earlier.get_or_insert_default();
+                if forecast.aborts(&located.operation, earlier) {
+                    return ControlFlow::Break(());
+                }
+                earlier.add_operation(&located.operation);
+            }
             match located.operation {
-                Operation::If { then, otherwise, .. } => {
+                Operation::If { conditions, then, otherwise } => {
+                    if let Some(holds) = self.forecast.and_then(|it| it.all_hold(conditions)) {
+                        self.operations(if holds { then } else { otherwise }, charges)?;
+                        continue;
+                    }
                     let mut branches = [QuotaCharges::new(), QuotaCharges::new()];
-                    self.operations(then, &mut branches[0]);
-                    self.operations(otherwise, &mut branches[1]);
+                    let first = self.branch(then, &mut branches[0]);
+                    if self.branch(otherwise, &mut branches[1]).is_break() {
+                        first?;
+                    }
                     add_larger(&branches, charges);
                 }
                 Operation::Put { key, value, .. }
@@ -160,8 +260,11 @@ impl Estimate<'_> {
                     self.write(key, |_| Amount::one(key.len() + value.len()), charges);
                 }
                 Operation::PutSequential { prefix, value, .. } => {
-                    let key = sequential_key(prefix, self.revision);
-                    self.create(&key, Amount::one(key.len() + value.len()), charges);
+                    let revisions =
+                        self.forecast.map_or(self.revision..=u64::MAX, Forecast::revisions);
+                    let [first, last] =
+                        [revisions.start(), revisions.end()].map(|it| sequential_key(prefix, *it));
+                    self.create((&first, &last), Amount::one(first.len() + value.len()), charges);
                 }
                 // A full quota must stop neither fencing nor counting, so more digits are no growth.
                 Operation::Add { key, .. } | Operation::Advance { key, .. } => {
@@ -178,14 +281,20 @@ impl Estimate<'_> {
                 | Operation::CheckRead { .. } => {}
             }
         }
+        ControlFlow::Continue(())
     }
 
     fn znode(&mut self, write: Write<&[u8]>, charges: &mut QuotaCharges) {
         let size = |data: Option<&[u8]>| Amount::one(data.map_or(0, <[u8]>::len));
         match write {
             Write::Create { path, data, is_sequential: true, .. } => {
-                let path = [path, &znode::sequence_suffix(0)].concat();
-                self.create(&znode::keys::node(&path), size(data), charges);
+                let numbers =
+                    self.forecast.and_then(|it| it.sequences(self.sequential_creates, path));
+                let (first, last) = numbers.unwrap_or(0..=u32::MAX).into_inner();
+                let key =
+                    |number| znode::keys::node(&[path, &znode::sequence_suffix(number)].concat());
+                self.sequential_creates += 1;
+                self.create((&key(first), &key(last)), size(data), charges);
             }
             Write::Create { path, data, .. } => {
                 self.write(&znode::keys::node(path), |_| size(data), charges);
@@ -223,9 +332,9 @@ impl Estimate<'_> {
         quotas.for_each(|quota| add(QuotaCharge { quota, growth, size }, charges));
     }
 
-    /// Charges a new key whose name resembles `key`.
-    fn create(&self, key: &[u8], size: Amount, charges: &mut QuotaCharges) {
-        let quotas = self.keys.quota_usage().covering(key);
+    /// Charges a new key whose name is one of the numbered names in `first..=last`.
+    fn create(&self, (first, last): (&[u8], &[u8]), size: Amount, charges: &mut QuotaCharges) {
+        let quotas = self.keys.quota_usage().covering_any(first, last);
         quotas.for_each(|quota| add(QuotaCharge { quota, growth: size, size }, charges));
     }
 

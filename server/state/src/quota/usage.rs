@@ -105,6 +105,15 @@ impl QuotaUsage {
         self.table.as_ref().map(|table| table.covering(key)).into_iter().flatten()
     }
 
+    /// Iterates over the positions of the quotas that may count a numbered key in `first..=last`.
+    pub(crate) fn covering_any(
+        &self,
+        first: &[u8],
+        last: &[u8],
+    ) -> impl Iterator<Item = usize> + use<'_> {
+        self.table.as_ref().map(|table| table.covering_any(first, last)).into_iter().flatten()
+    }
+
     /// Records that the stored item of `key` changes from `before` to `after`.
     #[inline]
     pub(crate) fn replace(&mut self, key: &[u8], before: Option<&Item>, after: Option<&Item>) {

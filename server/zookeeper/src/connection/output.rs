@@ -112,7 +112,12 @@ impl Output {
             (Outcome::Written(results), Some(Request::Write(writes))) => {
                 header.put_written(writes, results, out);
             }
-            (Outcome::Written(_), _) => unreachable!("only a write has this result"),
+            (Outcome::QuotaExceeded(operation), Some(Request::Write(writes))) => {
+                header.put_quota_exceeded(writes, *operation, out);
+            }
+            (Outcome::Written(_) | Outcome::QuotaExceeded(_), _) => {
+                unreachable!("only a write has this result")
+            }
             (Outcome::UserNames(names), _) => header.put_user_names(names, out),
         }
     }

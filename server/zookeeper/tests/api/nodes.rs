@@ -9,7 +9,7 @@ fn create_with_ttl(path: &str, flags: i32, ttl_ms: u64) -> Request {
 }
 
 /// Returns the error code of each operation of a `multi` that fails.
-fn multi_errors(client: &mut Client, operations: &[Request]) -> Vec<i32> {
+pub(crate) fn multi_errors(client: &mut Client, operations: &[Request]) -> Vec<i32> {
     let mut body = client.ok(&Request::multi(operations));
     let next = || {
         let (kind, code) = result_header(&mut body)?;
