@@ -30,6 +30,10 @@ use crate::values::{Purpose, Read, is_wanted};
 /// reads and outgoing snapshots.
 const READ_TIMEOUT_US: u64 = 5_000_000;
 
+/// How long a peer may ask for retries before the repair of a corrupt log file continues without
+/// that peer. The repair handles one value at a time.
+const REPAIR_RETRIES_US: u64 = 60_000_000;
+
 /// Retry delay when no peer could be asked for a value.
 const RETRY_US: u64 = 100_000;
 
@@ -118,6 +122,7 @@ impl ValueFetches {
         let PeerFetch { mut read, at, remaining, mut refused, until, since } =
             self.open.remove(&id)?;
         let wanted = &read.wanted[at];
+        let is_repair = matches!(read.purpose, Purpose::Repair);
         match reply {
             FetchReply::Value(value) if is_wanted(wanted, &value) => {
                 let location = wanted.location;
@@ -132,10 +137,12 @@ impl ValueFetches {
                     self.fetched.push((wanted.clone(), value.clone()));
                 }
                 read.results[at] = Ok(value);
-                return self.fetch_from(at + 1, read, since, cx);
+                return self.fetch_from(at + 1, read, if is_repair { cx.now } else { since }, cx);
             }
-            FetchReply::Value(_) | FetchReply::Refusal => drop(refused.insert(from)),
-            FetchReply::Later => {}
+            FetchReply::Later if !is_repair || cx.now.0 < since.0 + REPAIR_RETRIES_US => {}
+            FetchReply::Value(_) | FetchReply::Refusal | FetchReply::Later => {
+                refused.insert(from);
+            }
         }
         self.request_value(id, PeerFetch { read, at, remaining, refused, until, since }, cx)
     }
@@ -475,6 +482,20 @@ mod tests {
         let read = fixture.answer(2, Some(value(3))).unwrap();
         assert_eq!(found(&read), [None, Some(value(2)), Some(value(3))]);
         assert_eq!(fixture.fetches.take_fetched().len(), 1);
+    }
+
+    /// Regression: a peer that stayed behind kept one value open, and no other value was repaired.
+    #[test]
+    fn peer_that_always_asks_for_a_retry_does_not_block_the_repair_of_others() {
+        let mut fixture = Fixture::new(&[2]);
+        fixture.begin_for(Purpose::Repair);
+        for _ in 0..100 {
+            fixture.now.0 += RESPONSE_TIMEOUT_US;
+            fixture.act(|fetches, cx| fetches.answered((NodeId(2), 1), FetchReply::Later, cx));
+            fixture.now.0 += RETRY_US;
+            assert!(fixture.act(ValueFetches::tick).is_empty());
+        }
+        assert_eq!(fixture.requests.0.last(), Some(&(2, 2, 4)));
     }
 
     #[test]
