@@ -14,6 +14,7 @@ use state::{Applied, ApplyBudget, EntryReader, EntrySource, Progress, Record, St
 use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
+use crate::successors::Successors;
 
 /// The start of the label of a session that stands for a token of the etcd API.
 pub const TOKEN_LABEL_PREFIX: &str = "etcd token ";
@@ -57,6 +58,7 @@ pub(crate) struct Applier {
     /// The earliest time for another leadership transfer while an unreadable value blocks this node
     /// from applying entries.
     transfer_from: Micros,
+    successors: Successors,
     /// The last entry that was found to change access; see [`Applier::needs_durability`].
     access_change: LogIndex,
 }
@@ -75,6 +77,7 @@ impl Applier {
             turn_bytes_max: TURN_APPLY_BYTES,
             outcomes: Vec::new(),
             transfer_from: Micros(0),
+            successors: Successors::default(),
             access_change: LogIndex(0),
         }
     }
@@ -241,7 +244,7 @@ impl Applier {
              a copy"
         );
         if cx.is_running() && cx.raft.role() == RoleKind::Leader {
-            cx.raft.transfer(None).ok();
+            self.successors.transfer(cx.raft, |peer| peer.match_index >= index);
         }
     }
 }

@@ -64,6 +64,7 @@ pub mod simulated;
 mod snapshots;
 mod space;
 mod staleness;
+mod successors;
 #[cfg(test)]
 mod testing;
 mod timing_log;

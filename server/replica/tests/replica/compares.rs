@@ -1,7 +1,9 @@
 //! Entries that compare values that are corrupt on the local disk.
 
 use bytes::Bytes;
+use raft::Message;
 use replica::Answer;
+use replica::peer_message::PeerMessage;
 use state::{Command, Expect, Origin, Outcome};
 
 use crate::cluster::Cluster;
@@ -117,6 +119,25 @@ fn leader_blocked_on_a_value_transfers_leadership() {
     cluster.advance(3_000);
     cluster.reconnect(third);
     cluster.assert_converges();
+}
+
+/// Regression: a blocked leader always chose the same successor, even if that node never took over.
+#[test]
+fn leader_blocked_on_a_value_tries_each_voter() {
+    for offset in [0, 1] {
+        let (mut cluster, leader) = stored(&["a"]);
+        let unresponsive = (leader + offset) % 3 + 1;
+        corrupt(&mut cluster, leader, &value("a"));
+        swap(&mut cluster, leader, "a");
+        let is_value = |it: &PeerMessage| matches!(it, PeerMessage::Value { .. });
+        let is_timeout_now =
+            |it: &PeerMessage| matches!(it, PeerMessage::Raft(Message::TimeoutNow { .. }));
+        cluster.run_until(|cluster| {
+            cluster.hold_back(leader, is_value);
+            cluster.hold_back(unresponsive, is_timeout_now);
+            cluster.ready_leader().filter(|id| *id != leader)
+        });
+    }
 }
 
 /// An entry compares against a stored value that no node can read. A node must then exit instead of
