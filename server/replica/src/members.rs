@@ -19,6 +19,7 @@ use crate::membership::{KnownNodes, Member, MemberTable};
 use crate::peers::Peers;
 use crate::report::MemberReport;
 use crate::sessions::Deadlines;
+use crate::snapshots::SnapshotTransfer;
 
 mod automatic;
 mod changes;
@@ -105,6 +106,7 @@ pub(crate) fn handle_request(
     nodes: &KnownNodes,
     deadlines: &Deadlines,
     automatic: &AutomaticChanges,
+    snapshots: &SnapshotTransfer,
 ) -> Answer {
     let answer = match request {
         _ if cx.raft.role() != RoleKind::Leader => Err(cx.not_leader()),
@@ -112,7 +114,8 @@ pub(crate) fn handle_request(
             Ok(Response::Members(Box::new(list(cx, nodes))))
         }
         MembersRequest::Change(change) | MembersRequest::ChangeViaLeader(change) => {
-            propose_change(cx, change, nodes, automatic).map(|()| Response::ChangingMembers)
+            propose_change(cx, change, nodes, automatic, snapshots)
+                .map(|()| Response::ChangingMembers)
         }
         MembersRequest::Transfer(node) => transfer_leadership(cx, node, deadlines),
     };
@@ -230,6 +233,7 @@ pub(crate) fn propose_change(
     change: MemberChange,
     nodes: &KnownNodes,
     automatic: &AutomaticChanges,
+    snapshots: &SnapshotTransfer,
 ) -> Result<(), protocol::Error> {
     let current = cx.raft.membership();
     let table = member_table(current, cx.raft.last_index())
@@ -238,9 +242,10 @@ pub(crate) fn propose_change(
     let next = next.map_err(|why| protocol::Error::not_done(ErrorCode::BadRequest, why))?;
     let Some(next) = next else { return Ok(()) };
     let next = if automatic.is_enabled() { keep_removed(current, next) } else { next };
-    if matches!(change, MemberChange::Remove { .. }) {
+    if let MemberChange::Remove { node } = change {
         check_reachable(cx, &next, cx.raft.id())
             .map_err(|why| protocol::Error::not_done(ErrorCode::BadRequest, why))?;
+        snapshots.check_other_copy(cx, NodeId(node))?;
     }
     cx.raft.propose_membership(next).map(drop).map_err(|error| {
         let is_refused = matches!(error, ProposeError::Membership(_));

@@ -69,7 +69,8 @@ pub enum PeerMessage {
     HistoryPage {
         /// The ID of the stream.
         id: u64,
-        /// Whether the sender has the whole retained history.
+        /// Whether the sender has the whole retained history. From release 0.1.5 on, that history
+        /// is also durable.
         is_complete: bool,
         /// The changes; empty at the end of the stream.
         bytes: Bytes,

@@ -429,9 +429,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 ("history_changes", retained.changes),
             ]
         });
-        let missing = self.state.read().missing_history();
         let figures = history
-            .chain(missing.map(|missing| ("history_missing_below", missing.end)))
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])
@@ -444,8 +442,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain(self.memory.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
         let priorities = self.placement.figures(&self.state.read(), self.now);
+        let copies = self.snapshots.figures(&self.raft, &self.state.read());
         figures
             .chain(priorities)
+            .chain(copies)
             .chain(latency_stats("disk", &self.engine.status().writes))
             .collect()
     }
@@ -489,6 +489,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let is_loaded = !self.applier.is_replaying()
             && !self.self_check.is_quarantined()
             && !self.snapshots.is_receiving();
+        // The leader is exempt, so that this check never takes every node out of service.
+        let awaits_history = !leads && self.snapshots.awaits_history(&self.state.read(), self.now);
         vec![
             Check::new("running", self.stop == Stop::No && !self.stop_request.is_set(), || {
                 "this node is shutting down".to_owned()
@@ -523,6 +525,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     "this node is loading its state: it is replaying its log or receiving a snapshot from a peer".to_owned()
                 })
             },
+            Check::new("history", !awaits_history, || {
+                "this node is fetching the history from its peers, or saving it".to_owned()
+            }),
             Check::new(
                 "disk",
                 // A node whose files are missing grants no credit, which looks like a full disk.

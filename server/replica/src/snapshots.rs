@@ -10,16 +10,19 @@
 //! while, and the receiver keeps what it has received, even across a restart.
 //!
 //! From `SCALE_LEVEL` on, a snapshot has no history. The receiver replicates at once, and fetches
-//! the history from any peer.
+//! the history from any peer. The leader keeps track of the members that have it.
 
 use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Engine, Location, ReadError};
-use raft::{Lane, Link, LogIndex, Micros, NodeId, SendId, SnapshotMeta, SnapshotOrder};
+use protocol::Stat;
+use raft::{Lane, Link, LogIndex, Micros, NodeId, Raft, SendId, SnapshotMeta, SnapshotOrder};
+use state::{Command, State};
 
 use self::backoff::Backoff;
 use self::choice::Choice;
 use self::discard::Discard;
+use self::history_copies::HistoryCopies;
 use self::history_receiver::HistoryReceiver;
 use self::history_sender::HistorySenders;
 use self::history_waiters::HistoryWaiters;
@@ -37,7 +40,9 @@ mod backoff;
 mod choice;
 mod chunk;
 mod discard;
+mod history_copies;
 mod history_receiver;
+mod history_saver;
 mod history_sender;
 mod history_waiters;
 mod install;
@@ -49,7 +54,6 @@ mod sender;
 mod stream;
 mod window;
 
-pub(crate) use self::discard::answer as answer_discard_request;
 pub(crate) use self::install::Installed;
 pub(crate) use self::outgoing::Request as ChunkRequest;
 
@@ -69,6 +73,7 @@ pub(crate) struct SnapshotTransfer {
     pacer: Pacer,
     receiver: Option<Receiver>,
     history: HistoryReceiver,
+    history_copies: HistoryCopies,
     history_waiters: HistoryWaiters,
     /// The deadline for resuming a partially received snapshot, after which the snapshot is
     /// discarded. The first tick after an interruption sets the deadline.
@@ -94,6 +99,7 @@ impl SnapshotTransfer {
             pacer: Pacer::default(),
             receiver: Receiver::of_parts(engine, value_bytes_max),
             history: HistoryReceiver::new(value_bytes_max),
+            history_copies: HistoryCopies::default(),
             history_waiters: HistoryWaiters::default(),
             resume_until: None,
             backoff: Backoff::default(),
@@ -122,6 +128,7 @@ impl SnapshotTransfer {
     ) {
         match order {
             SnapshotOrder::Send { id, peer, link } => {
+                self.history_copies.forget(peer);
                 // A leader that cannot commit yet must not wait for a newer checkpoint.
                 let index_min = if cx.raft.is_leader_ready() {
                     self.choice.checkpoint_index_min(cx.engine, &cx.state.read())
@@ -188,9 +195,45 @@ impl SnapshotTransfer {
             checkpointer.request();
         }
         if !self.is_receiving() && cx.is_running() {
-            self.history.tick(cx, checkpointer);
+            if let Some(fetch) = self.history.tick(cx, checkpointer) {
+                self.history_copies.fetch_ended(cx.raft, fetch, cx.now);
+            }
+            self.history_copies.tick(cx, &mut self.history);
         }
         self.history_waiters.answer(cx);
+    }
+
+    /// Returns the compaction of the history that no member has, if this node leads.
+    pub(crate) fn due_compaction(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+    ) -> Option<Command> {
+        self.history_copies.due_compaction(cx)
+    }
+
+    /// Fails if `node` may have the last copy of the history. Requires: this node is the leader.
+    pub(crate) fn check_other_copy(
+        &self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        node: NodeId,
+    ) -> Result<(), protocol::Error> {
+        self.history_copies.check_other_copy(cx, &self.history, node)
+    }
+
+    /// Whether this node is fetching or saving history, and has recently made progress.
+    pub(crate) fn awaits_history(&self, state: &State, now: Micros) -> bool {
+        self.history.is_awaited(state, now)
+    }
+
+    /// Returns what this node lacks of the history and, on the leader, which members have it.
+    pub(crate) fn figures(&self, raft: &Raft, state: &State) -> Vec<Stat> {
+        let own = match state.missing_history() {
+            Some(missing) => Some(("history_missing_below", missing.end)),
+            None => (!self.history.is_saved()).then_some(("history_unsaved", 1)),
+        };
+        let mut figures = self.history_copies.figures(raft, state, &self.history);
+        figures.extend(own.map(|(name, value)| Stat { name: name.to_owned(), value }));
+        figures
     }
 
     /// Advances the outgoing streams and the incoming history. Called once per turn.
@@ -207,7 +250,7 @@ impl SnapshotTransfer {
             return self.history.abandon(cx.engine);
         }
         self.senders.advance(cx, &mut self.pacer, values);
-        self.history_senders.advance(cx, &mut self.pacer, values);
+        self.history_senders.advance(cx, &mut self.pacer, values, self.history.is_saved());
         self.history.advance(cx);
     }
 
@@ -275,6 +318,7 @@ impl SnapshotTransfer {
         page: (bool, Bytes),
         now: Micros,
     ) {
+        self.history_copies.page_arrived(sender, page.0);
         self.history.page_arrived(sender, page, now);
     }
 
@@ -294,6 +338,18 @@ impl SnapshotTransfer {
     /// Records that the state has switched to a batch of repaired values.
     pub(crate) fn handle_repaired(&mut self, engine: &mut Engine<impl Disk>) {
         self.history.repair_committed(engine);
+    }
+
+    /// Permits `peer` to discard its data if the cluster can do without it.
+    pub(crate) fn handle_discard_request(
+        &self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        peer: NodeId,
+        link: Link,
+    ) {
+        if self.check_other_copy(cx, peer).is_ok() {
+            discard::answer(cx, peer, link);
+        }
     }
 
     /// Handles the leader's permit, and returns whether this node should now discard its data.

@@ -62,7 +62,10 @@ fn healthy_node_passes_health_checks_and_exports_metrics() {
         assert_eq!(get(address, "/livez"), (200, "ok\n".to_owned()));
         assert_eq!(get(address, "/readyz"), (200, "ok\n".to_owned()));
         let (_, checks) = get(address, "/readyz?verbose");
-        assert_eq!(checks, "log: ok\nrunning: ok\nmember: ok\nleader: ok\nstate: ok\ndisk: ok\n");
+        assert_eq!(
+            checks,
+            "log: ok\nrunning: ok\nmember: ok\nleader: ok\nstate: ok\nhistory: ok\ndisk: ok\n"
+        );
         let (status, text) = get(address, "/metrics");
         assert_eq!(status, 200);
         for line in [

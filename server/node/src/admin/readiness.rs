@@ -34,10 +34,12 @@ impl Admin {
             }
         };
         checks.extend(report.checks.iter().cloned());
-        // A linearizable read is worth testing only if every check other than `disk` has passed.
-        // Reads need no disk space, and any other failure already explains why the node is not
-        // ready.
-        let can_read = checks.iter().all(|check| check.problem.is_none() || check.name == "disk");
+        // A linearizable read is worth testing only if every check other than `history` and `disk`
+        // has passed. Current reads need neither, and any other failure already explains why the
+        // node is not ready.
+        let allows_reads =
+            |check: &Check| check.problem.is_none() || matches!(check.name, "history" | "disk");
+        let can_read = checks.iter().all(allows_reads);
         if can_read && !self.passes_read_barrier().await {
             let (name, problem) = if report.status.role == Role::Leader {
                 ("leader", "this node could not confirm its leadership with a quorum")

@@ -34,6 +34,7 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::membership::{JoinRequest, MemberTable};
 use crate::report::{AutomaticReport, Obstacle};
+use crate::snapshots::SnapshotTransfer;
 
 /// A waiting node that has sent no request for this long is forgotten.
 const REQUEST_US_MAX: u64 = 5_000_000;
@@ -90,6 +91,8 @@ struct Situation<'a> {
     membership: &'a Membership,
     /// Whether the leader cannot propose a membership change yet.
     is_changing: bool,
+    /// Whether a member with another ID than the requested one has stored the whole history.
+    has_other_copy: bool,
     /// The connected members, including the leader, and whether each is healthy.
     connected: BTreeMap<NodeId, bool>,
 }
@@ -176,6 +179,7 @@ impl AutomaticChanges {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         request: &JoinRequest,
         is_intact: bool,
+        snapshots: &SnapshotTransfer,
     ) {
         let Some(policy) = &self.policy else { return };
         if !cx.raft.is_leader_ready() || !cx.is_running() {
@@ -185,7 +189,8 @@ impl AutomaticChanges {
         let (now, commit) = (cx.now, cx.raft.commit_index());
         let previous = self.waiting.remove(&node);
         let target = previous.map_or(commit, |previous| previous.commit);
-        let situation = Situation::of(cx.raft, now, target, is_intact);
+        let has_other_copy = snapshots.check_other_copy(cx, node).is_ok();
+        let situation = Situation::of(cx.raft, now, target, is_intact, has_other_copy);
         match self.decide(policy, &situation, request) {
             Ok(None) => {}
             Ok(Some((step, next))) => match cx.raft.propose_membership(next) {
@@ -272,6 +277,10 @@ impl AutomaticChanges {
         self.check_no_other_change(policy, situation, &table, id)?;
         if step != Step::Add {
             situation.check_other_voters(id)?;
+            // The old disk may only be detached, and could still return.
+            if !situation.has_other_copy {
+                return Err(Obstacle::History);
+            }
         }
         table.retain(|id| current.contains(id));
         let table = with_addresses(&table, &request.addresses);
@@ -330,13 +339,20 @@ impl AutomaticChanges {
 impl Situation<'_> {
     /// A peer is healthy if it is not recovering and has acknowledged the log up to `target`. Peers
     /// do not report corruption, but a peer acknowledges nothing beyond a corrupt entry.
-    fn of(raft: &Raft, now: Micros, target: LogIndex, is_intact: bool) -> Situation<'_> {
+    fn of(
+        raft: &Raft,
+        now: Micros,
+        target: LogIndex,
+        is_intact: bool,
+        has_other_copy: bool,
+    ) -> Situation<'_> {
         let membership = raft.membership();
         let peers = raft.peers().filter(|peer| peer.active);
         let peers = peers.map(|peer| (peer.id, !peer.is_in_doubt && peer.match_index >= target));
         Situation {
             now,
             membership,
+            has_other_copy,
             is_changing: membership.is_joint()
                 || raft.membership_index() > raft.commit_index()
                 || raft.transfer_target().is_some(),

@@ -16,7 +16,7 @@ use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
 use crate::repair::FetchReply;
 use crate::shutdown::Stop;
-use crate::snapshots::{ChunkRequest, answer_discard_request};
+use crate::snapshots::ChunkRequest;
 use crate::waiters::Waiter;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -80,7 +80,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, &nodes),
             Input::Join(request) => {
                 let is_intact = !self.repair.is_active();
-                self.automatic.handle_request(&mut context!(self), &request, is_intact);
+                self.automatic.handle_request(
+                    &mut context!(self),
+                    &request,
+                    is_intact,
+                    &self.snapshots,
+                );
             }
             Input::PeerUp { peer, incarnation, known, link, advertise } => {
                 self.peers.up(Member { id: peer, incarnation }, known, link, advertise);
@@ -194,7 +199,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             request = MembersRequest::Transfer(preferred.map(|NodeId(id)| id));
         }
         let cx = &mut context!(self);
-        let answer = members::handle_request(cx, request, nodes, &self.deadlines, &self.automatic);
+        let answer = members::handle_request(
+            cx,
+            request,
+            nodes,
+            &self.deadlines,
+            &self.automatic,
+            &self.snapshots,
+        );
         self.out.answer(reply_to, answer);
     }
 
@@ -232,7 +244,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.raft.partial_message_received(from, link);
                 self.snapshots.handle_history_page((from, id), (is_complete, bytes), self.now);
             }
-            PeerMessage::DiscardRequest => answer_discard_request(&mut context!(self), from, link),
+            PeerMessage::DiscardRequest => {
+                self.snapshots.handle_discard_request(&mut context!(self), from, link);
+            }
             PeerMessage::DiscardPermit { snapshot_bytes } => {
                 if self.snapshots.handle_discard_permit(&context!(self), from, snapshot_bytes) {
                     self.recovery.request_discard();
@@ -301,7 +315,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let (cx, nodes) = (&mut context!(self), KnownNodes::default());
         let proposed = match change {
             _ if cx.raft.role() != RoleKind::Leader => Err(cx.not_leader()),
-            Some(change) => members::propose_change(cx, change, &nodes, &self.automatic),
+            Some(change) => {
+                members::propose_change(cx, change, &nodes, &self.automatic, &self.snapshots)
+            }
             None => Ok(()),
         };
         match proposed.map(|()| Box::new(members::list(cx, &nodes))) {

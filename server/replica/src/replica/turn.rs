@@ -159,7 +159,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.compactor.report_pins(&mut context!(self));
         self.memory.tick(&mut context!(self), self.applier.is_replaying());
         let compaction = self.compactor.due_compaction(&context!(self), timestamp_ms, &self.memory);
-        if let Some(compaction) = compaction {
+        if let Some(compaction) = self.snapshots.due_compaction(&context!(self)).or(compaction) {
             self.push_own(&compaction);
         }
         self.tick_availability();

@@ -25,6 +25,8 @@ pub enum Obstacle {
     Unhealthy,
     /// Too few of the other voters are connected.
     Quorum,
+    /// The member with this ID may have the last copy of the history.
+    History,
 }
 
 impl Obstacle {
@@ -40,6 +42,7 @@ impl Obstacle {
             Obstacle::Change => "change",
             Obstacle::Unhealthy => "unhealthy",
             Obstacle::Quorum => "quorum",
+            Obstacle::History => "history",
         }
     }
 }
@@ -68,6 +71,10 @@ impl fmt::Display for Obstacle {
             Obstacle::Change => "another membership change is in progress",
             Obstacle::Unhealthy => "a voter is lagging, recovering or repairing corrupt data",
             Obstacle::Quorum => "too few of the other voters are connected",
+            Obstacle::History => {
+                "no other member has the whole history; bring the old disk back, or give the \
+                 history up with `holdfast compact` (see `holdfast status`)"
+            }
         })
     }
 }

@@ -1,9 +1,9 @@
 //! The last resort of a node whose old data leaves no room for the snapshot that it needs: it asks
 //! the leader for permission to discard that data.
 //!
-//! The leader permits this only while the other voters are a working quorum. The node then records
-//! that it is recovering, stops, and starts again with an empty log, as after `member rebuild`; see
-//! [`crate::recovery`].
+//! The leader permits this only while the other voters are a working quorum, and another member has
+//! the history. The node then records that it is recovering, stops, and starts again with an empty
+//! log, as after `member rebuild`; see [`crate::recovery`].
 
 use engine::Engine;
 use engine::disk::Disk;
@@ -82,8 +82,8 @@ impl Discard {
     }
 }
 
-/// Permits `peer` to discard its data if the cluster can do without it.
-pub(crate) fn answer(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: Link) {
+/// Permits `peer` to discard its data if the other voters can do without its log.
+pub(super) fn answer(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: Link) {
     let state = cx.state.read();
     let can_spare = cx.raft.can_spare(peer) || mutant::is(Mutant::DiscardWithoutQuorum);
     if can_spare && state.level() >= SCALE_LEVEL {

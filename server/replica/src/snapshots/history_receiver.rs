@@ -12,8 +12,9 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Engine, Location, SpaceLevel};
 use raft::{Lane, Link, Micros, NodeId};
-use state::{Backfill, SCALE_LEVEL};
+use state::{Backfill, SCALE_LEVEL, State};
 
+use super::history_saver::HistorySaver;
 use crate::checkpointer::Checkpointer;
 use crate::context::Context;
 use crate::input::Outbox;
@@ -35,11 +36,9 @@ const TIMEOUT_US_MAX: u64 = 64_000_000;
 /// How long no peer may supply anything before the operator is warned.
 const WARN_AFTER_US: u64 = 60_000_000;
 
-/// How long a leader may lack history before it hands over, and the pause between two attempts.
-const HAND_OVER_AFTER_US: u64 = 1_000_000;
-
-/// A checkpoint stores the progress after at least this many log files of history.
-const CHECKPOINT_SLOTS: u64 = 8;
+/// How long readiness waits for a fetch that does not advance, and for the checkpoint after a fetch.
+const AWAITED_FETCH_US: u64 = 10_000_000;
+const AWAITED_CHECKPOINT_US: u64 = 60_000_000;
 
 #[derive(Debug)]
 pub(super) struct HistoryReceiver {
@@ -54,11 +53,22 @@ pub(super) struct HistoryReceiver {
     timeout_us: u64,
     /// The unwritten batches of abandoned fetches, which are committed as garbage.
     abandoned: Vec<u64>,
-    /// The bytes received since a checkpoint was last requested.
-    unsaved_bytes: u64,
+    saver: HistorySaver,
     /// When to warn unless a page arrives; `None` after the warning.
     warn_at: Option<Micros>,
-    hand_over_at: Option<Micros>,
+    /// When readiness stops waiting for the history, unless the fetch advances.
+    awaited_until: Micros,
+}
+
+/// A fetch that has ended without adding a revision.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EmptyFetch {
+    pub(super) peer: NodeId,
+    pub(super) id: u64,
+    /// The revisions below this one were requested.
+    pub(super) before: u64,
+    /// Whether the peer has answered that it lacks history too.
+    pub(super) is_peer_lacking: bool,
 }
 
 #[derive(Debug)]
@@ -96,73 +106,117 @@ impl HistoryReceiver {
             retry_at: Micros(0),
             timeout_us: TIMEOUT_US_MIN,
             abandoned: Vec::new(),
-            unsaved_bytes: 0,
+            saver: HistorySaver::default(),
             warn_at: None,
-            hand_over_at: None,
+            awaited_until: Micros(0),
         }
     }
 
-    /// Starts a fetch if history is missing, and ends one that is over or stuck.
+    /// Whether a checkpoint has all history that this node has fetched.
+    pub(super) fn is_saved(&self) -> bool {
+        self.saver.is_saved()
+    }
+
+    /// Whether this node has the whole history, and keeps it across a restart.
+    pub(super) fn is_stored(&self, state: &State) -> bool {
+        self.is_saved() && state.missing_history().is_none()
+    }
+
+    /// Whether the history is not stored yet, and waiting can be expected to change that.
+    pub(super) fn is_awaited(&self, state: &State, now: Micros) -> bool {
+        let is_new = !self.is_needed && state.missing_history().is_some();
+        is_new || !self.is_stored(state) && now < self.awaited_until
+    }
+
+    /// Starts a fetch if history is missing, and ends one that is over or stuck. Returns the fetch
+    /// that has ended, if it added nothing.
     pub(super) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         checkpointer: &mut Checkpointer,
-    ) {
+    ) -> Option<EmptyFetch> {
         let missing = cx.state.read().missing_history();
         let was_needed = std::mem::replace(&mut self.is_needed, missing.is_some());
+        self.saver.tick(cx, checkpointer, missing.is_none());
         let Some(missing) = missing else {
             if was_needed {
                 tracing::info!("this node has the whole history");
                 self.abandon(cx.engine);
-                self.save(checkpointer);
+                self.timeout_us = TIMEOUT_US_MIN;
+                self.awaited_until = Micros(cx.now.0 + AWAITED_CHECKPOINT_US);
             }
-            return;
+            return None;
         };
         if !was_needed {
             let (first, last) = (missing.start, missing.end - 1);
             tracing::info!(first, last, "fetching the history of older revisions from peers");
             self.warn_at = Some(Micros(cx.now.0 + WARN_AFTER_US));
+            self.awaited_until = Micros(cx.now.0 + AWAITED_FETCH_US);
         }
         if self.warn_at.take_if(|at| cx.now >= *at).is_some() {
+            let advice = compaction_advice(&cx.state.read());
             tracing::warn!(
-                "this node lacks the history below revision {0}, and reads and watches that need it \
-                 fail; it needs disk space and a peer that has this history; if no member has it \
-                 any more, run `holdfast compact {0}`",
+                "this node lacks the history below revision {}, and reads and watches that need it \
+                 fail; it needs disk space and a peer that has this history; if no member can \
+                 supply it any more, {advice}",
                 missing.end
             );
         }
-        let body_bytes = cx.engine.checkpoints().first().map_or(0, |info| info.body_bytes);
-        if self.unsaved_bytes > (CHECKPOINT_SLOTS * cx.engine.meta().slot_bytes).max(4 * body_bytes)
-        {
-            self.save(checkpointer);
-        }
-        self.end_if_over(cx);
+        let ended = self.end_if_over(cx);
         if self.fetch.is_none() && cx.now >= self.retry_at && has_space(cx.engine) {
             self.start(cx, missing.end);
         }
-        self.hand_over(cx);
+        ended.filter(|fetch| fetch.before == missing.end)
     }
 
-    fn save(&mut self, checkpointer: &mut Checkpointer) {
-        if std::mem::take(&mut self.unsaved_bytes) > 0 {
-            checkpointer.request();
+    /// Records that a snapshot has replaced the history, so that the next tick begins anew.
+    pub(super) fn snapshot_installed(&mut self) {
+        self.is_needed = false;
+    }
+
+    /// The ID of the next request to a peer.
+    pub(super) fn next_id(&self) -> u64 {
+        self.last_id + 1
+    }
+
+    /// Makes `peer` send a page under an ID of at least `id_min`. Every page tells whether its sender
+    /// has the whole history, so a request for no revisions is enough.
+    pub(super) fn probe(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        (peer, link): (NodeId, Link),
+        id_min: u64,
+    ) {
+        // A peer serves one request of this node at a time.
+        match self.fetch.as_ref().filter(|fetch| fetch.peer == peer) {
+            Some(fetch) if fetch.id >= id_min => return,
+            Some(_) => self.abandon(cx.engine),
+            None => {}
         }
+        self.last_id += 1;
+        let pull = PeerMessage::HistoryPull { id: self.last_id, before: 0, received: 0 };
+        cx.out.send(peer, link, Lane::Bulk, pull);
     }
 
-    fn end_if_over(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        let Some(fetch) = &mut self.fetch else { return };
+    fn end_if_over(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) -> Option<EmptyFetch> {
+        let fetch = self.fetch.as_mut()?;
         if !fetch.pages.is_empty() || fetch.backfill.has_revisions() {
             fetch.active_at = cx.now;
-            return;
+            return None;
         }
         let is_silent = cx.now.0 - fetch.active_at.0 >= self.timeout_us;
         if is_silent {
             self.timeout_us = TIMEOUT_US_MAX.min(2 * self.timeout_us);
         }
-        if is_silent || fetch.is_ended || cx.peers.link(fetch.peer) != Some(fetch.link) {
-            self.abandon(cx.engine);
-            self.retry_at = Micros(cx.now.0 + RETRY_US);
+        if !is_silent && !fetch.is_ended && cx.peers.link(fetch.peer) == Some(fetch.link) {
+            return None;
         }
+        let is_peer_lacking = fetch.is_ended && !fetch.is_peer_complete;
+        let ended =
+            EmptyFetch { peer: fetch.peer, id: fetch.id, before: fetch.before, is_peer_lacking };
+        self.abandon(cx.engine);
+        self.retry_at = Micros(cx.now.0 + RETRY_US);
+        Some(ended)
     }
 
     /// Asks the next peer in turn. The leader is first, because it sees the commit latency.
@@ -194,23 +248,6 @@ impl HistoryReceiver {
             is_peer_complete: false,
         });
         fetch.pull(cx.out);
-    }
-
-    /// Transfers leadership to a peer that has the whole history, because most clients read from the
-    /// leader.
-    fn hand_over(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        if !cx.raft.is_leader_ready() {
-            self.hand_over_at = None;
-            return;
-        }
-        let next_at = Micros(cx.now.0 + HAND_OVER_AFTER_US);
-        if cx.now >= *self.hand_over_at.get_or_insert(next_at)
-            && let Some(fetch) = self.fetch.as_ref().filter(|fetch| fetch.is_peer_complete)
-            && cx.raft.transfer(Some(fetch.peer)).is_ok()
-        {
-            self.hand_over_at = Some(Micros(next_at.0 + 4 * HAND_OVER_AFTER_US));
-            tracing::info!(to = %fetch.peer, "this node lacks history: transferring leadership");
-        }
     }
 
     /// Queues a page. An empty one ends the fetch.
@@ -267,6 +304,7 @@ impl HistoryReceiver {
             added.map_err(|error| error.to_string())?;
             fetch.commit(cx.engine, fetch.backfill.finished_batches());
             self.warn_at = Some(Micros(cx.now.0 + WARN_AFTER_US));
+            self.awaited_until = Micros(cx.now.0 + AWAITED_FETCH_US);
         }
         if fetch.can_decode(cx.engine)
             && let Some(page) = fetch.pages.pop_front()
@@ -278,7 +316,7 @@ impl HistoryReceiver {
                 fetch.batches.push(cx.engine.append_repaired_values(batch));
             }
             fetch.decoded_bytes += page.len() as u64;
-            self.unsaved_bytes += page.len() as u64;
+            self.saver.received(page.len() as u64);
             fetch.pull(cx.out);
         }
         fetch.is_behind = fetch.backfill.is_ready() && can_add;
@@ -327,6 +365,14 @@ impl Fetch {
             self.committed = count;
         }
     }
+}
+
+/// Tells the operator how to give up the history that this node lacks.
+pub(super) fn compaction_advice(state: &State) -> String {
+    let revision = state.missing_history().map_or(0, |missing| missing.end);
+    // A client cannot compact beyond the current revision.
+    let first = if revision > state.revision() { "write any key and " } else { "" };
+    format!("{first}run `holdfast compact {revision}`")
 }
 
 /// Whether history may use disk space. Replicating new entries has priority.

@@ -85,12 +85,14 @@ impl HistorySenders {
         stream.step = Step::Assembled(chunk);
     }
 
-    /// Advances every stream as far as it can go without waiting.
+    /// Advances every stream as far as it can go without waiting. `is_saved` is false while this
+    /// node has fetched history that a restart would lose.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         pacer: &mut Pacer,
         values: &mut Values,
+        is_saved: bool,
     ) {
         self.streams.retain(|peer, stream| {
             if let Step::Assembling(task, _pin) = &stream.step
@@ -108,11 +110,11 @@ impl HistorySenders {
             }
             if let Step::Assembled(chunk) = &mut stream.step {
                 let page = std::mem::take(&mut chunk.bytes);
-                stream.send(cx, *peer, page, pacer);
+                stream.send(cx, *peer, page, pacer, is_saved);
             }
             if matches!(stream.step, Step::Idle) && stream.window.has_room() && pacer.admits(cx.now)
             {
-                stream.start_page(cx, *peer, pacer);
+                stream.start_page(cx, *peer, pacer, is_saved);
             }
             !matches!(stream.step, Step::Ended) && cx.peers.link(*peer) == Some(stream.link)
         });
@@ -125,11 +127,17 @@ impl HistoryStream {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         peer: NodeId,
         pacer: &mut Pacer,
+        is_saved: bool,
     ) {
         let bytes = chunk_bytes(&self.window, pacer).min(PAGE_BYTES_MAX);
         let state = cx.state.read();
+        let is_complete = is_saved && state.missing_history().is_none();
         let next = if state.is_quarantined() {
             NextPage::End
+        } else if !is_complete && self.end > state.revision().into() {
+            // An empty page would tell a leader that this node lacks the revisions, although it
+            // has only not applied them yet.
+            NextPage::Later
         } else {
             state.history_page(self.end, bytes)
         };
@@ -150,7 +158,7 @@ impl HistoryStream {
                 self.step = Step::Assembling(task, pin);
             }
             NextPage::Later => {}
-            NextPage::End => self.send(cx, peer, Vec::new(), pacer),
+            NextPage::End => self.send(cx, peer, Vec::new(), pacer, is_saved),
         }
     }
 
@@ -161,12 +169,13 @@ impl HistoryStream {
         peer: NodeId,
         page: Vec<u8>,
         pacer: &mut Pacer,
+        is_saved: bool,
     ) {
         self.step = if page.is_empty() { Step::Ended } else { Step::Idle };
         self.sent_bytes += page.len() as u64;
         self.window.sent(self.sent_bytes, page.len(), cx.now);
         pacer.sent(page.len(), cx.now);
-        let is_complete = cx.state.read().missing_history().is_none();
+        let is_complete = is_saved && cx.state.read().missing_history().is_none();
         let message = PeerMessage::HistoryPage { id: self.id, is_complete, bytes: page.into() };
         cx.out.send(peer, self.link, Lane::Bulk, message);
     }

@@ -104,6 +104,7 @@ impl SnapshotTransfer {
         engine.drop_parts();
         let (meta, state) = receiver.finish();
         self.backoff.end();
+        self.history.snapshot_installed();
         self.may_reuse = true;
         Some(Installed { id: attempt.id, last: meta.last, state })
     }

@@ -16,7 +16,7 @@ const KEYS: u64 = 20;
 const VALUE_BYTES: usize = 10_000;
 
 /// Writes each of the keys `rounds` times.
-fn overwrite(cluster: &mut Cluster, leader: u64, rounds: u8) {
+pub(crate) fn overwrite(cluster: &mut Cluster, leader: u64, rounds: u8) {
     for round in 0..rounds {
         let put = |key| {
             let (key, value) = (format!("key-{key}").into(), vec![round; VALUE_BYTES].into());
@@ -31,7 +31,7 @@ fn overwrite(cluster: &mut Cluster, leader: u64, rounds: u8) {
 
 /// Returns a cluster with 6 MB of history for 200 kB of data, its leader, and a follower that has
 /// just been rebuilt.
-fn with_empty_follower() -> (Cluster, u64, u64) {
+pub(crate) fn with_empty_follower() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = Cluster::led();
     cluster.await_state(leader, |state| state.level() >= SCALE_LEVEL);
     overwrite(&mut cluster, leader, 30);
@@ -52,12 +52,12 @@ fn without_history(cluster: &mut Cluster, node: u64, is_done: impl Fn(&mut Clust
     });
 }
 
-fn held_from(cluster: &mut Cluster, node: u64) -> Option<u64> {
+pub(crate) fn held_from(cluster: &mut Cluster, node: u64) -> Option<u64> {
     cluster.read(node, |state| state.missing_history().map(|missing| missing.end))
 }
 
 /// Asserts that a node reads the first value of a key, which only the history has.
-fn assert_has_first_value(cluster: &mut Cluster, node: u64) {
+pub(crate) fn assert_has_first_value(cluster: &mut Cluster, node: u64) {
     let first = cluster.read(node, |state| state.get_at(b"key-0", 2)?.value_request(b"key-0"));
     let values = cluster.fetch(node, vec![first.expect("the value is large")]);
     assert_eq!(values, [Some(Bytes::from(vec![0; VALUE_BYTES]))]);

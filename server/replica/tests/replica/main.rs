@@ -9,6 +9,7 @@ mod discard;
 mod expiry;
 mod forwarding;
 mod golden;
+mod history_copies;
 mod large_deletes;
 mod levels;
 mod memory;

@@ -42,6 +42,7 @@ impl Leader {
             now: self.now,
             membership: &self.membership,
             is_changing: self.is_changing,
+            has_other_copy: true,
             connected: self.connected.clone(),
         };
         let policy = self.changes.policy.as_ref().unwrap();

@@ -1,0 +1,97 @@
+//! Makes fetched history durable. The log does not have it, so only a checkpoint can.
+//!
+//! A checkpoint needs an entry that the previous one does not cover. In an idle cluster, the node
+//! therefore asks for an entry without effect.
+
+use bytes::BytesMut;
+use engine::disk::Disk;
+use raft::{Lane, Micros};
+use state::{Command, Origin, SCALE_LEVEL, encode_command};
+
+use crate::checkpointer::{Checkpointer, newest_checkpoint};
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
+
+/// A checkpoint stores the progress after at least this many log files of history.
+const CHECKPOINT_SLOTS: u64 = 8;
+
+/// The interval between two requests for an entry.
+const ENTRY_RETRY_US: u64 = 1_000_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum HistorySaver {
+    /// The newest checkpoint has all history that was fetched.
+    #[default]
+    Saved,
+    /// `unsaved_bytes` have arrived since a checkpoint was last requested.
+    Fetching { unsaved_bytes: u64 },
+    /// The fetch ended at the index `applied`, so any checkpoint of a later index has the history.
+    Ended { applied: u64, ask_at: Micros },
+}
+
+impl HistorySaver {
+    pub(super) fn is_saved(self) -> bool {
+        matches!(self, HistorySaver::Saved)
+    }
+
+    /// Records that `bytes` of history have arrived.
+    pub(super) fn received(&mut self, bytes: u64) {
+        let before = match *self {
+            HistorySaver::Fetching { unsaved_bytes } => unsaved_bytes,
+            HistorySaver::Saved | HistorySaver::Ended { .. } => 0,
+        };
+        *self = HistorySaver::Fetching { unsaved_bytes: before + bytes };
+    }
+
+    /// Requests the checkpoint that is due, if any. `is_complete` tells whether the state has the
+    /// whole history.
+    pub(super) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        checkpointer: &mut Checkpointer,
+        is_complete: bool,
+    ) {
+        match self {
+            HistorySaver::Saved => {}
+            HistorySaver::Fetching { .. } if is_complete => {
+                let applied = cx.state.read().applied_index();
+                *self = HistorySaver::Ended { applied, ask_at: cx.now };
+            }
+            HistorySaver::Fetching { unsaved_bytes } => {
+                let body_bytes = cx.engine.checkpoints().first().map_or(0, |info| info.body_bytes);
+                let slots_bytes = CHECKPOINT_SLOTS * cx.engine.meta().slot_bytes;
+                if *unsaved_bytes > slots_bytes.max(4 * body_bytes) {
+                    *unsaved_bytes = 0;
+                    checkpointer.request();
+                }
+            }
+            HistorySaver::Ended { applied, ask_at } => {
+                let has_entry = cx.state.read().applied_index() > *applied;
+                if newest_checkpoint(cx.engine) > *applied {
+                    *self = HistorySaver::Saved;
+                } else if has_entry {
+                    checkpointer.expedite();
+                } else if cx.now >= *ask_at {
+                    *ask_at = Micros(cx.now.0 + ENTRY_RETRY_US);
+                    request_entry(cx);
+                }
+            }
+        }
+    }
+}
+
+/// Adds an entry without effect to the log. A follower forwards a compaction of nothing, which the
+/// leaders of earlier releases accept too, and ignores the response.
+fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    if let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, SCALE_LEVEL) {
+        let (mut command, nothing) =
+            (BytesMut::new(), Command::Compact { revision: 1, by_leader: true });
+        encode_command(Origin::NONE, &nothing, &mut command);
+        let relay =
+            Forward::Command { room: SpaceNeed::Frees, wait_ms: 0, command: command.freeze() };
+        cx.out.send(leader, link, Lane::Urgent, PeerMessage::Relay { id: 0, relay });
+    } else {
+        cx.raft.propose_noop().ok();
+    }
+}
