@@ -28,7 +28,7 @@ Show the status of the nodes at --endpoints and of all their peers.
 The lines below the table show each node's version, the cluster's feature level, \
 the history that is retained for `get --revision` and `history`, the highest memory use, \
 and each node that is starting, restoring, behind, leaderless or stopping, \
-or that has a full disk or missing data files. \
+or that lacks history, or has a full disk or missing data files. \
 The exit code is 5 if no node responds.
 
 --ready waits until the cluster commits a test write, which changes no key and needs no \
@@ -36,7 +36,7 @@ permission, and until no restore or import is unfinished. The exit code is 0, or
 
 --node-ready is a health check of one node. The check sends one request to the metrics port, \
 without authentication. The exit code is 0 if the node is a member, is in contact with a leader \
-and has caught up, and 5 otherwise. A full disk alone does not make a node unready.";
+and has caught up, also with the history, and 5 otherwise. A full disk alone does not make a node unready.";
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -16,6 +16,7 @@ use self::reachability::{Change, ForceArgs, ForcePromotionArgs, minority_commit_
 use self::report::Report;
 
 mod force_new_cluster;
+mod history;
 mod offline;
 mod owner;
 mod peer_check;
@@ -30,13 +31,14 @@ Manage cluster membership, and recover from corruption or quorum loss.
 
 Membership changes run while the cluster serves requests. To add a node, start it with `holdfast \
 serve --join` and run `holdfast member add`. The node replicates the log first, and becomes a \
-voter when it has caught up. Each command waits for its change to complete; interrupting the \
-command does not cancel the change.
+voter when it has caught up. Each command waits for its change to complete, and for a new \
+voter or a replacement to have the history; interrupting the command does not cancel the change.
 
 A membership change or a leadership transfer is rejected if the reachable voters could not elect \
 a leader or commit afterwards. --force overrides this check, except for the removal of a member. \
 Even with --force, the leader postpones a promotion until enough voters are reachable, and the \
-command waits.
+command waits. A member that may have the last copy of the history is removed only after \
+`holdfast compact` has given that history up.
 
 The disaster recovery commands `rebuild`, `force-vote` and `force-new-cluster` operate on the \
 data directory of a stopped node.";
@@ -236,10 +238,12 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         Command::List(args) => list(&args),
         Command::Add(AddArgs { node, learner, force, connect, output }) => {
             run_change(&connect, output, |client| async move {
-                if !learner {
-                    force.check(&client, node).await?;
+                if learner {
+                    return add(&client, node, false).await;
                 }
-                add(&client, node, !learner).await
+                force.check(&client, node).await?;
+                let report = add(&client, node, true).await?;
+                history::wait_until_stored(&client, node).await.map(|()| report)
             })
         }
         Command::Promote(PromoteArgs { node, force, connect, output }) => {
@@ -247,7 +251,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
                 check_member(&client, node).await?;
                 force.check(&client, node).await?;
                 client.change_members(MemberChange::Promote { node }).await?;
-                wait_until_voter(&client, node).await
+                let report = wait_until_voter(&client, node).await?;
+                history::wait_until_stored(&client, node).await.map(|()| report)
             })
         }
         Command::Remove(NodeArgs { node, connect, output }) => {
@@ -260,7 +265,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         }
         Command::Replace(ReplaceArgs { old, new, force, ref connect, output }) => {
             run_change(connect, output, |client| async move {
-                replace(&client, connect, old, new, force).await
+                let report = replace(&client, connect, old, new, force).await?;
+                history::wait_until_stored(&client, new.unwrap_or(old)).await.map(|()| report)
             })
         }
         Command::Transfer(TransferArgs { node, force, connect, output }) => {
@@ -436,6 +442,10 @@ async fn replace(
         add(client, new, votes).await?;
         if let inherited @ 1.. = Priorities::read(client).await?.of(old) {
             priority::set(connect, new, inherited).await?;
+        }
+        // A running member may be the one that supplies the history.
+        if member(&members, old).is_some_and(|member| member.peer.connected) {
+            history::wait_until_stored(client, new).await?;
         }
         remove(client, old).await?;
         if is_voter(role) {

@@ -14,7 +14,7 @@ use crate::availability::Availability;
 
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
 /// same name. The uses of memory are copied too.
-const STAT_NAMES: [&str; 11] = [
+const STAT_NAMES: [&str; 13] = [
     "application_keys",
     "feature_level",
     "feature_level_max",
@@ -22,6 +22,8 @@ const STAT_NAMES: [&str; 11] = [
     "history_revision",
     "history_ms",
     "history_changes",
+    "history_missing_below",
+    "history_unsaved",
     "out_of_space",
     "state_passes",
     "state_renewals",

@@ -16,6 +16,7 @@ mod follow;
 mod force_new_cluster;
 mod forwarding;
 mod history;
+mod history_transfer;
 mod inputs;
 mod json;
 mod keys;

@@ -21,7 +21,7 @@ pub(super) fn table(nodes: &[Node]) -> String {
     if let Some(versions) = versions(nodes) {
         text.extend(["\n", &versions]);
     }
-    if let Some(history) = nodes.iter().find_map(history) {
+    if let Some(history) = history(nodes) {
         text.extend(["\n", &history]);
     }
     let fullest = nodes.iter().rev().max_by_key(|node| node.figures.get("memory_bytes"));
@@ -39,7 +39,9 @@ pub(super) fn table(nodes: &[Node]) -> String {
         if let Some((id, state)) = node.id.zip(state) {
             text.extend(["\n", &format!("node {id} is {state}: {}", state.description())]);
         }
-        for warning in [missing_files(node), full_disk(node)].into_iter().flatten() {
+        for warning in
+            [missing_history(node), missing_files(node), full_disk(node)].into_iter().flatten()
+        {
             text.extend(["\n", &warning]);
         }
         if let Err(failure) = &node.status {
@@ -54,6 +56,19 @@ pub(super) fn table(nodes: &[Node]) -> String {
 fn has_old_import_marker(node: &Node) -> bool {
     node.figures.get("import_marker") == Some(&1)
         && availability_of(&node.figures) == Some(Availability::Serving)
+}
+
+/// Describes the history that a node has not stored yet. Such a node still counts as serving.
+fn missing_history(node: &Node) -> Option<String> {
+    let id = node.id?;
+    match node.figures.get("history_missing_below") {
+        Some(revision) => Some(format!(
+            "node {id} lacks the history below revision {revision}, and needs a peer that has it"
+        )),
+        None => node.figures.contains_key("history_unsaved").then(|| {
+            format!("node {id} has fetched the history, and has yet to save it in a checkpoint")
+        }),
+    }
 }
 
 /// Warns of a node whose data files are missing. Such a node may still count as serving.
@@ -98,9 +113,14 @@ fn versions(nodes: &[Node]) -> Option<String> {
     Some(format!("versions: {groups}{level}"))
 }
 
-/// Describes how much history a node retains. All nodes retain the same revisions.
-fn history(node: &Node) -> Option<String> {
-    let revision = node.figures.get("history_revision")?;
+/// Describes how much history the node with the longest history has.
+fn history(nodes: &[Node]) -> Option<String> {
+    let oldest = |node: &Node| {
+        let held = node.figures.get("history_missing_below").map(|it| it.saturating_sub(1));
+        Some(held.unwrap_or(0).max(*node.figures.get("history_revision")?))
+    };
+    let readable = nodes.iter().filter_map(|node| Some((oldest(node)?, node)));
+    let (revision, node) = readable.min_by_key(|(revision, _)| *revision)?;
     let age = match node.figures.get("history_ms")? / 1000 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds / 60),
@@ -199,6 +219,18 @@ node 3: c:1 refused
         assert!(!text.contains("warning"));
         nodes[0].figures.insert("import_marker".to_owned(), 1);
         assert!(table(&nodes).contains("\nwarning: an import by an earlier release"));
+    }
+
+    /// Regression test: the oldest retained revision was shown as readable, although no node had it.
+    #[test]
+    fn history_that_nodes_lack_is_not_shown_as_readable() {
+        let mut nodes = nodes();
+        nodes[1].figures = nodes[0].figures.clone();
+        nodes[0].figures.insert("history_missing_below".to_owned(), 50);
+        let text = table(&nodes);
+        assert!(text.contains("revision 12\nnode 1 lacks the history below revision 50"), "{text}");
+        nodes[1].figures.insert("history_missing_below".to_owned(), 40);
+        assert!(table(&nodes).contains("oldest readable revision 39\n"), "{}", table(&nodes));
     }
 
     /// Regression test: the line read `memory: 0` where `top` showed 40 MiB.

@@ -50,6 +50,17 @@ impl Progress {
         self.warn_if_unreachable(member);
     }
 
+    /// Shows that the node is a member, and does not have the whole history yet.
+    pub(super) fn show_history(&mut self, member: &MemberStatus) {
+        self.bar.set_message(format!("node {}: fetching the history", self.node));
+        self.warn_if_unreachable(Some(member));
+    }
+
+    /// Prints a message above the progress line.
+    pub(super) fn notice(&self, message: &str) {
+        self.bar.suspend(|| notice(message));
+    }
+
     /// Warns once if the node stays disconnected. The warning also appears without a terminal, so
     /// that a script does not wait silently.
     fn warn_if_unreachable(&mut self, member: Option<&MemberStatus>) {
@@ -57,11 +68,9 @@ impl Progress {
         if member.is_none_or(|member| member.peer.connected) {
             self.warn_at = Some(now + UNREACHABLE_AFTER);
         } else if self.warn_at.take_if(|at| *at <= now).is_some() {
-            self.bar.suspend(|| {
-                notice(&format!(
-                    "warning: node {node} is unreachable; still waiting for it (`holdfast member remove {node}` cancels the change)"
-                ));
-            });
+            self.notice(&format!(
+                "warning: node {node} is unreachable; still waiting for it (`holdfast member remove {node}` cancels the change)"
+            ));
         }
     }
 }
