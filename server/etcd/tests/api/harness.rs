@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd::{Options, Server};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use protocol::Limits;
-use service::budget::Reservation;
+use service::budget::{ClientUsage, Reservation};
 use service::cluster::{Attributes, Upkeep};
 use service::incoming::Listener;
 use service::listener::{Acceptor, Phase};
@@ -26,6 +27,7 @@ pub(crate) struct Cluster {
     simulated: Arc<Mutex<simulated::Cluster>>,
     addresses: Vec<SocketAddr>,
     phases: Vec<Arc<RwLock<Phase>>>,
+    is_paused: Arc<AtomicBool>,
     _tasks: JoinSet<()>,
 }
 
@@ -96,9 +98,9 @@ impl Cluster {
             tasks.spawn(server.accept(listener, Acceptor::new(connections_max, Arc::default())));
             addresses.push(address);
         }
-        let simulated = Arc::new(Mutex::new(simulated));
-        tasks.spawn(run(Arc::clone(&simulated)));
-        Cluster { simulated, addresses, phases, _tasks: tasks }
+        let (simulated, is_paused) = (Arc::new(Mutex::new(simulated)), Arc::default());
+        tasks.spawn(run(Arc::clone(&simulated), Arc::clone(&is_paused)));
+        Cluster { simulated, addresses, phases, is_paused, _tasks: tasks }
     }
 
     /// Gives access to the nodes, for example to isolate one. Drop the guard before an `await`.
@@ -128,6 +130,33 @@ impl Cluster {
             self.simulated().step_by(10_000);
             yield_now().await;
         }
+    }
+
+    /// Stops or resumes the background task that runs the replicas. The etcd ports keep running.
+    pub(crate) fn pause(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    /// Lets the cluster run until `condition` holds.
+    pub(crate) async fn until(&self, condition: impl Fn() -> bool) {
+        for _ in 0..60_000 {
+            if condition() {
+                return;
+            }
+            self.advance(Duration::from_millis(1)).await;
+            sleep(Duration::from_millis(1)).await;
+        }
+        panic!("the condition never held");
+    }
+
+    /// The client memory that node 1 has charged.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.simulated().budget(1).held_bytes()
+    }
+
+    /// The client of node 1 that holds the most memory.
+    pub(crate) fn heaviest_client(&self) -> ClientUsage {
+        self.simulated().service(1).heaviest_clients(1).remove(0)
     }
 
     /// Takes so much of a node's memory budget that only `bytes` remain for large requests and
@@ -177,13 +206,15 @@ impl Cluster {
     }
 }
 
-async fn run(simulated: Arc<Mutex<simulated::Cluster>>) {
+async fn run(simulated: Arc<Mutex<simulated::Cluster>>, is_paused: Arc<AtomicBool>) {
     /// The number of simulation steps between two sleeps. Several short steps let a request
     /// complete without waiting for the timer.
     const STEPS: u64 = 8;
     loop {
         for _ in 0..STEPS {
-            simulated.lock().step_by(STEP_US / STEPS);
+            if !is_paused.load(Ordering::Relaxed) {
+                simulated.lock().step_by(STEP_US / STEPS);
+            }
             yield_now().await;
         }
         sleep(Duration::from_micros(STEP_US)).await;

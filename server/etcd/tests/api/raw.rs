@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 
 use bytes::{Buf, BytesMut};
 use etcd::Code;
+use http2::ErrorCode;
 use http2::frame::{self, FRAME_BYTES_DEFAULT, Frame, HEAD_BYTES, Head, Setting};
 use http2::hpack::{Decoder, Encoder, Field};
+use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -25,6 +27,10 @@ pub(crate) struct RawClient {
     decoder: Decoder,
     next_stream: u32,
     responses: BTreeMap<u32, RawResponse>,
+    /// The last stream of each GOAWAY so far.
+    go_aways: Vec<u32>,
+    /// The payload of the server's PING, until it is acknowledged.
+    ping: Option<[u8; 8]>,
 }
 
 /// What has arrived on one stream.
@@ -42,9 +48,19 @@ impl RawClient {
         socket.set_nodelay(true).unwrap();
         let mut output = BytesMut::from(&http2::PREFACE[..]);
         frame::put_settings(&mut output, &[(Setting::INITIAL_WINDOW_SIZE, 1 << 30)]);
-        let (input, encoder, responses) = Default::default();
+        let (input, encoder, responses, go_aways, ping) = Default::default();
         let decoder = Decoder::new(1 << 20);
-        RawClient { socket, input, output, encoder, decoder, next_stream: 1, responses }
+        RawClient {
+            socket,
+            input,
+            output,
+            encoder,
+            decoder,
+            next_stream: 1,
+            responses,
+            go_aways,
+            ping,
+        }
     }
 
     /// Queues a call of the KV service. Each of `changes` replaces or adds a header.
@@ -86,12 +102,40 @@ impl RawClient {
         body: &[u8],
     ) -> &RawResponse {
         let stream = self.start(method, changes, body);
-        self.until(stream, |response| response.is_ended).await
+        self.response(stream).await
     }
 
     /// Queues a larger window for the connection.
     pub(crate) fn grant(&mut self, bytes: u32) {
         frame::put_window_update(&mut self.output, 0, bytes);
+    }
+
+    /// Queues the cancellation of a call.
+    pub(crate) fn cancel(&mut self, stream: u32) {
+        frame::put_reset(&mut self.output, stream, ErrorCode::CANCEL);
+    }
+
+    /// Waits for a PING, and queues its acknowledgement.
+    pub(crate) async fn acknowledge_ping(&mut self) {
+        self.read_until(|client| client.ping.is_some()).await;
+        frame::put_ping(&mut self.output, self.ping.take().unwrap(), true);
+    }
+
+    /// Sends the queued frames.
+    pub(crate) async fn flush(&mut self) {
+        self.socket.write_all_buf(&mut self.output).await.unwrap();
+    }
+
+    /// Sends the queued frames, and reads until `count` GOAWAY frames have arrived. Returns the
+    /// last stream that the newest one names.
+    pub(crate) async fn go_away(&mut self, count: usize) -> u32 {
+        self.read_until(|client| client.go_aways.len() >= count).await;
+        self.go_aways[count - 1]
+    }
+
+    /// Sends the queued frames, and reads until a response has ended.
+    pub(crate) async fn response(&mut self, stream: u32) -> &RawResponse {
+        self.until(stream, |response| response.is_ended).await
     }
 
     /// Sends the queued frames, and reads until `condition` holds for the response of `stream`.
@@ -100,11 +144,16 @@ impl RawClient {
         stream: u32,
         condition: impl Fn(&RawResponse) -> bool,
     ) -> &RawResponse {
-        self.socket.write_all_buf(&mut self.output).await.unwrap();
-        while !condition(self.responses.entry(stream).or_default()) {
+        self.responses.entry(stream).or_default();
+        self.read_until(|client| condition(&client.responses[&stream])).await;
+        &self.responses[&stream]
+    }
+
+    async fn read_until(&mut self, condition: impl Fn(&RawClient) -> bool) {
+        self.flush().await;
+        while !condition(self) {
             timeout(HANG_TIMEOUT, self.read_frame()).await.expect("the node responds");
         }
-        &self.responses[&stream]
     }
 
     async fn read_frame(&mut self) {
@@ -132,6 +181,8 @@ impl RawClient {
                 response.is_ended = is_end;
             }
             Frame::Reset { code, .. } => assert!(response.is_ended, "reset with {code}"),
+            Frame::GoAway { last_stream, .. } => self.go_aways.push(last_stream),
+            Frame::Ping { payload, is_ack: false } => self.ping = Some(payload),
             _ => {}
         }
     }
@@ -142,5 +193,11 @@ impl RawResponse {
     pub(crate) fn statuses(&self) -> (u16, Code) {
         let code: usize = self.fields["grpc-status"].parse().unwrap();
         (self.fields[":status"].parse().unwrap(), Code::ALL[code])
+    }
+
+    /// The only message of a call that has succeeded.
+    pub(crate) fn message<R: Message + Default>(&self) -> R {
+        assert_eq!(self.statuses(), (200, Code::Ok), "{:?}", self.fields);
+        R::decode(&self.body[5..]).unwrap()
     }
 }

@@ -7,8 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use etcd::{Code, Options, Status, errors};
 use etcd_api::health_check_response::ServingStatus;
 use etcd_api::{
-    HealthCheckResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest,
-    RangeResponse, TxnRequest, WatchCreateRequest, WatchResponse,
+    HealthCheckResponse, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest, WatchResponse,
 };
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -45,22 +44,6 @@ fn frame(message: &[u8]) -> Bytes {
 /// Sends `body` as the whole body of a call, and returns the error.
 async fn rejection(client: &Client, method: &str, body: impl Into<Bytes>) -> Status {
     client.raw::<()>(method, body.into()).await.next().await.unwrap_err()
-}
-
-fn held_bytes(cluster: &Cluster) -> u64 {
-    cluster.simulated().budget(1).held_bytes()
-}
-
-/// Lets the cluster run until `condition` holds.
-async fn until(cluster: &Cluster, condition: impl Fn() -> bool) {
-    for _ in 0..60_000 {
-        if condition() {
-            return;
-        }
-        cluster.advance(Duration::from_millis(1)).await;
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    panic!("the condition never held");
 }
 
 #[tokio::test]
@@ -185,7 +168,7 @@ async fn incomplete_requests_cannot_exceed_the_memory_budget() {
     assert!(held <= cluster.simulated().budget(1).bytes_max());
     client.put("small", "v").await.unwrap();
     drop((incomplete, others));
-    until(&cluster, || held_bytes(&cluster) < 1 << 20).await;
+    cluster.until(|| cluster.held_bytes() < 1 << 20).await;
 }
 
 /// Regression: a length prefix reserved the memory of the whole message, so a few kilobytes of
@@ -198,39 +181,7 @@ async fn length_prefix_alone_reserves_no_memory() {
         incomplete.push(incomplete_put(&client, 0).await);
     }
     client.put("key", "v").await.unwrap();
-    assert!(held_bytes(&cluster) < 1 << 20, "{}", held_bytes(&cluster));
-}
-
-/// Regression: one large reply that was still being sent paused all other calls of its connection.
-#[tokio::test]
-async fn one_large_unread_reply_blocks_no_other_call() {
-    let (_cluster, client) = single_node().await;
-    for number in 0..40 {
-        client.put(format!("key/{number}"), vec![7; 128 << 10]).await.unwrap();
-    }
-    let all = RangeRequest::new("k", "l");
-    let mut unread = client.server_stream::<RangeResponse>("KV/Range", all).await;
-    unread.begin().await;
-    client.get("other").await.unwrap();
-    assert_eq!(unread.message().await.count, 40);
-}
-
-/// Regression: keep-alives waited behind unread replies, so the connection's leases expired.
-#[tokio::test]
-async fn unread_replies_do_not_delay_keep_alives() {
-    let (_cluster, client) = single_node().await;
-    client.grant(7, 60).await.unwrap();
-    client.put("key", vec![7; 128 << 10]).await.unwrap();
-    let mut unread = Vec::new();
-    // Together, these replies reach the limit at which the connection's calls pause.
-    for _ in 0..32 {
-        let mut stream = client.server_stream::<()>("KV/Range", get("key")).await;
-        stream.begin().await;
-        unread.push(stream);
-    }
-    let mut renewals: Stream<LeaseKeepAliveResponse> = client.stream("Lease/LeaseKeepAlive").await;
-    renewals.send(LeaseKeepAliveRequest { id: 7 });
-    assert_eq!(renewals.message().await.ttl, 60);
+    assert!(cluster.held_bytes() < 1 << 20, "{}", cluster.held_bytes());
 }
 
 fn inline_connections(cluster: &Cluster) -> usize {
@@ -289,8 +240,8 @@ async fn stopping_node_ends_a_watch_that_its_client_does_not_read() {
     }
     let clients = Arc::clone(cluster.simulated().service(1).clients());
     cluster.simulated().stop(1);
-    until(&cluster, || clients.count() == 0).await;
-    assert!(held_bytes(&cluster) > 0, "the connection is still open");
+    cluster.until(|| clients.count() == 0).await;
+    assert!(cluster.held_bytes() > 0, "the connection is still open");
 }
 
 #[tokio::test]
@@ -298,55 +249,7 @@ async fn stopping_node_closes_a_connection_on_the_replica_thread() {
     let (cluster, client) = single_node().await;
     put_until_inline(&cluster, &client).await;
     cluster.simulated().stop(1);
-    until(&cluster, || inline_connections(&cluster) == 0 && held_bytes(&cluster) == 0).await;
-}
-
-#[tokio::test]
-async fn late_reply_of_a_canceled_call_does_not_reach_the_next_call() {
-    let cluster = Cluster::start(3).await;
-    let client = cluster.client(cluster.leader()).await;
-    for round in 0..20 {
-        let canceled = client.server_stream::<()>("KV/Put", put("other", 1)).await;
-        cluster.advance(Duration::from_millis(round % 2)).await;
-        drop(canceled);
-        assert_eq!(client.get("key").await.unwrap().count, 0);
-    }
-}
-
-#[tokio::test]
-async fn unread_responses_pause_the_calls_of_their_connection() {
-    let cluster = Cluster::start(1).await;
-    let (client, other) = (cluster.client(1).await, cluster.client(1).await);
-    client.put("key", vec![7; 128 << 10]).await.unwrap();
-    let mut unread = JoinSet::new();
-    let (start, started) = tokio::sync::watch::channel(false);
-    for _ in 0..200 {
-        let mut stream = client.server_stream::<RangeResponse>("KV/Range", get("key")).await;
-        let mut started = started.clone();
-        unread.spawn(async move {
-            started.wait_for(|it| *it).await.unwrap();
-            stream.message().await.count
-        });
-    }
-    until(&cluster, || held_bytes(&cluster) > 4 << 20).await;
-    other.put("other", "v").await.unwrap();
-    assert!(held_bytes(&cluster) < 16 << 20, "{}", held_bytes(&cluster));
-    start.send_replace(true);
-    assert_eq!(unread.join_all().await, [1; 200]);
-}
-
-#[tokio::test]
-async fn unread_stream_is_bounded_and_blocks_no_other_call() {
-    let (cluster, client) = single_node().await;
-    let mut stream = watch(&client, "key").await;
-    for _ in 0..80 {
-        client.put("key", vec![7; 128 << 10]).await.unwrap();
-    }
-    assert!(held_bytes(&cluster) < 6 << 20, "{}", held_bytes(&cluster));
-    let mut events = 0;
-    while events < 80 {
-        events += stream.message().await.events.len();
-    }
+    cluster.until(|| inline_connections(&cluster) == 0 && cluster.held_bytes() == 0).await;
 }
 
 #[tokio::test]
@@ -354,16 +257,16 @@ async fn canceled_streams_and_closed_connections_release_their_memory() {
     let (cluster, client) = single_node().await;
     drop(watch(&client, "key").await);
     client.put("key", "v").await.unwrap();
-    let idle = held_bytes(&cluster);
+    let idle = cluster.held_bytes();
     let mut streams = Vec::new();
     for _ in 0..50 {
         streams.push(watch(&client, "key").await);
     }
-    assert!(held_bytes(&cluster) > idle);
+    assert!(cluster.held_bytes() > idle);
     drop(streams);
-    until(&cluster, || held_bytes(&cluster) <= idle).await;
+    cluster.until(|| cluster.held_bytes() <= idle).await;
     drop(client);
-    until(&cluster, || held_bytes(&cluster) == 0).await;
+    cluster.until(|| cluster.held_bytes() == 0).await;
 }
 
 #[tokio::test]
@@ -384,7 +287,7 @@ async fn calls_that_require_a_leader_fail_without_one() {
     let strict = client.with("hasleader", "true");
     let mut stream = watch(&strict, "key").await;
     cluster.simulated().isolate(node);
-    until(&cluster, || !cluster.simulated().service(node).has_leader()).await;
+    cluster.until(|| !cluster.simulated().service(node).has_leader()).await;
     let mut write = strict.server_stream::<()>("KV/Put", put("key", 1)).await;
     cluster.advance(Duration::from_millis(2_100)).await;
     assert!(cluster.simulated().service(node).availability() == service::Availability::Leaderless);
@@ -405,12 +308,12 @@ async fn calls_that_require_a_leader_survive_short_elections() {
     let strict = cluster.client(node).await.with("hasleader", "true");
     // An earlier, long outage must not affect the short one.
     cluster.simulated().isolate(node);
-    until(&cluster, || service.availability() == service::Availability::Leaderless).await;
+    cluster.until(|| service.availability() == service::Availability::Leaderless).await;
     cluster.simulated().reconnect();
     cluster.advance(Duration::from_secs(1)).await;
 
     cluster.simulated().isolate(node);
-    until(&cluster, || !service.has_leader()).await;
+    cluster.until(|| !service.has_leader()).await;
     let mut stream = watch(&strict, "key").await;
     let mut write = strict.server_stream::<()>("KV/Put", put("key", 1)).await;
     cluster.advance(Duration::from_millis(200)).await;
@@ -452,7 +355,7 @@ async fn write_waits_for_a_leader() {
     let node = cluster.follower();
     let client = cluster.client(node).await;
     cluster.simulated().isolate(node);
-    until(&cluster, || !cluster.simulated().service(node).has_leader()).await;
+    cluster.until(|| !cluster.simulated().service(node).has_leader()).await;
     let mut write = client.server_stream::<()>("KV/Put", put("key", 1)).await;
     cluster.advance(Duration::from_secs(2)).await;
     cluster.simulated().reconnect();
@@ -467,37 +370,5 @@ async fn stopping_node_ends_its_streams_and_closes_its_connections() {
     cluster.simulated().stop(1);
     assert_eq!(stream.next().await, Err(errors::STOPPED));
     drop(stream);
-    until(&cluster, || held_bytes(&cluster) == 0).await;
-}
-
-/// Regression: a login that crossed the GOAWAY of a stopping node got `server stopped`, which ends
-/// all watches of a Go client.
-#[tokio::test]
-async fn call_that_crosses_the_goaway_is_refused_and_not_failed() {
-    let (cluster, client) = single_node().await;
-    let _open = watch(&client, "key").await;
-    // Nothing here yields, so the call is sent before the client can read the GOAWAY.
-    cluster.simulated().stop(1);
-    for _ in 0..1_000 {
-        cluster.simulated().step();
-    }
-    let status = client.get("key").await.unwrap_err();
-    assert!(status.message().contains("refused stream"), "{status}");
-}
-
-/// Regression: a leader ended its watches while it transferred its leadership, but sent GOAWAY only
-/// afterwards. A Go client logged in again on that node, got `server stopped`, and gave up.
-#[tokio::test]
-async fn leader_refuses_calls_as_soon_as_it_begins_to_stop() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader();
-    let client = cluster.client(leader).await;
-    let _open = watch(&client, "key").await;
-    // The isolated leader cannot complete the transfer, so its replica keeps running for a while.
-    cluster.simulated().isolate(leader);
-    cluster.simulated().stop(leader);
-    // Nothing here yields, so the call is sent before the client can read the GOAWAY.
-    (0..10).for_each(|_| cluster.simulated().step());
-    let status = client.get("key").await.unwrap_err();
-    assert!(status.message().contains("refused stream"), "{status}");
+    cluster.until(|| cluster.held_bytes() == 0).await;
 }

@@ -1,7 +1,7 @@
 //! Keep-alives, backpressure, and the end of a connection.
 
 use bytes::BytesMut;
-use protocol::{Certainty, ErrorCode, Limits, Origin, Request};
+use protocol::{Certainty, ErrorCode, Limits, Origin, Request, Response};
 use service::authenticator::Caller;
 use service::native::Connection;
 use service::simulated::Cluster;
@@ -64,6 +64,20 @@ async fn handle_reports_the_end_of_its_node() {
     let Output::Closed(error) = cluster.drive(handle.next()).await else { panic!() };
     assert_eq!((error.code, error.certainty), (ErrorCode::ShuttingDown, Certainty::NotDone));
     assert_eq!(handle.call(put("a", 2)).await.unwrap_err().code, ErrorCode::ShuttingDown);
+}
+
+#[test]
+fn answer_for_a_closed_connection_does_not_reach_the_next_connection() {
+    let mut cluster = Cluster::start(3);
+    let mut closed = Client::of(&cluster, 1);
+    closed.submit(put("a", 1));
+    closed.dispatcher.process();
+    drop(closed);
+    let mut next = Client::of(&cluster, 1);
+    let delete = Request::Delete { origin: Origin::NONE, key: "absent".into() };
+    let reply = next.call(&mut cluster, delete).unwrap();
+    assert!(!matches!(reply, Response::Put { .. }), "{reply:?}");
+    next.assert_silent(&mut cluster, 100);
 }
 
 /// Regression test: a stopping leader ignored forwarded writes once it had handed over leadership.

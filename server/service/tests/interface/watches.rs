@@ -234,6 +234,23 @@ fn canceled_stream_has_no_further_output_even_if_it_was_woken() {
 }
 
 #[test]
+fn values_for_a_canceled_stream_do_not_reach_the_next_stream_with_its_id() {
+    let (mut cluster, mut client, revision) = single();
+    execute(&mut cluster, [put("old", 1_000)]);
+    // The value leaves the cache, so that the stream waits for the replica to read it.
+    (0..100).for_each(|_| cluster.step());
+    let stream = client.watch("old", revision);
+    assert!(client.dispatcher.poll().is_none());
+    client.submit(Op::CancelWatch { stream });
+    assert!(matches!(client.dispatcher.poll(), Some(Output::WatchCanceled { .. })));
+    let watch = Watch::after(KeyRange::prefix("new"), revision);
+    client.dispatcher.submit(stream, Op::Watch(watch, WatchPolicy::Native)).unwrap();
+    client.assert_silent(&mut cluster, 100);
+    execute(&mut cluster, [put("new", 1)]);
+    assert_eq!(keys(&client.page(&mut cluster)), ["new"]);
+}
+
+#[test]
 fn watches_of_a_closed_connection_are_dropped() {
     let (mut cluster, mut client, revision) = single();
     client.watch("a", revision);

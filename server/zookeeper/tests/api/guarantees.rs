@@ -88,6 +88,18 @@ fn writes_after_a_rejected_write_take_effect_once_and_in_order() {
 }
 
 #[test]
+fn result_for_a_closed_connection_does_not_reach_the_next_connection() {
+    let ensemble = Ensemble::start(3);
+    let mut old = ensemble.open(1);
+    let (session, seen) = (old.session, old.seen);
+    old.send(&Request::create("/a", b"", PERSISTENT));
+    drop(old);
+    // The new connection has the same session, and uses the same xid.
+    let mut new = ensemble.connect(1, session, seen).unwrap();
+    assert_eq!(new.code(&Request::create("/a", b"", PERSISTENT)), NODE_EXISTS);
+}
+
+#[test]
 fn old_connection_cannot_write_after_its_session_has_moved() {
     let ensemble = Ensemble::start(3);
     let mut old = ensemble.open(1);
