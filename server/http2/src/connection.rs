@@ -77,7 +77,7 @@ enum Shutdown {
     NotStarted,
     /// The first GOAWAY is queued, followed by a PING with this payload.
     Announced([u8; 8]),
-    /// The client has seen the first GOAWAY, and the second names the last stream.
+    /// A GOAWAY that names the last stream is queued.
     Confirmed,
 }
 
@@ -216,13 +216,27 @@ impl Connection {
         }
     }
 
-    /// Begins a graceful shutdown. Open streams continue, and new ones are refused without an
-    /// event. A second GOAWAY names the last stream once the client has seen the first.
+    /// Begins a graceful shutdown. New streams are accepted until the client has seen this GOAWAY,
+    /// and [`Connection::refuse_new_streams`] then follows by itself.
     pub fn go_away(&mut self) {
         if self.shutdown == Shutdown::NotStarted && !matches!(self.phase, Phase::Failed(_)) {
             frame::put_go_away(self.output.frames(), STREAM_MAX, ErrorCode::NO_ERROR, b"");
             self.shutdown = Shutdown::Announced(self.send_ping());
         }
+    }
+
+    /// Queues a GOAWAY that names the last stream, which lets the client repeat later ones on
+    /// another connection. Open streams continue, and new ones are refused without an event.
+    pub fn refuse_new_streams(&mut self) {
+        if self.accepts_new_streams() {
+            frame::put_go_away(self.output.frames(), self.last_accepted, ErrorCode::NO_ERROR, b"");
+            self.shutdown = Shutdown::Confirmed;
+        }
+    }
+
+    /// Whether the client can still open a stream.
+    pub fn accepts_new_streams(&self) -> bool {
+        self.shutdown != Shutdown::Confirmed && !matches!(self.phase, Phase::Failed(_))
     }
 
     /// Queues a GOAWAY frame with an error. The caller must then write the output and close the socket.

@@ -101,6 +101,10 @@ impl Outbox for NetworkOutbox {
         self.clients.matched_revision()
     }
 
+    fn are_clients_drained(&self) -> bool {
+        self.clients.are_clients_drained()
+    }
+
     fn leader(&mut self, leader: Option<LeaderHint>) {
         self.links.set_leader(leader.as_ref().map(|leader| NodeId(leader.node)));
         self.clients.leader(leader);

@@ -273,6 +273,9 @@ pub enum Notice {
     },
     /// The node's availability has changed, or a leaderless node now counts as partitioned.
     Availability(AvailabilityReport),
+    /// The node will stop, but serves until [`Outbox::are_clients_drained`] or a timeout. Front
+    /// ends should send their clients to other nodes.
+    DrainClients,
 }
 
 /// The node's availability, with the details that decide which clients must leave.
@@ -317,6 +320,10 @@ pub trait Outbox {
     /// changes against the waiting watches. `None` if no watch is waiting.
     fn matched_revision(&self) -> Option<u64> {
         None
+    }
+    /// Whether every connection has done its part after [`Notice::DrainClients`].
+    fn are_clients_drained(&self) -> bool {
+        true
     }
     /// Wakes the peers and clients for which output was queued.
     fn flush(&mut self);

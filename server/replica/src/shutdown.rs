@@ -1,26 +1,33 @@
-//! Clean shutdown: first wait for pending proposals, then make queued writes durable.
+//! Clean shutdown: drain the client connections, wait for pending proposals, and then make queued
+//! writes durable.
 //!
 //! If the next start would replay a long log, a checkpoint is written first. A leader transfers
 //! leadership before that checkpoint. The node keeps serving during the checkpoint, because an
 //! unresponsive node is worse for clients than a stopped one.
+//!
+//! The node also keeps serving while its connections drain. Clients of etcd and ZooKeeper do not
+//! repeat a rejected write, so they must have left before the first rejection.
 
 use raft::Micros;
 
 /// How long shutdown may wait for a checkpoint. Container runtimes kill a process after 10 seconds.
 const CHECKPOINT_US: u64 = 5_000_000;
 
+/// How long shutdown may wait for the client connections to drain.
+const CLIENT_DRAIN_US: u64 = 1_000_000;
+
 /// How long shutdown waits for pending proposals in a healthy cluster.
 pub(crate) const DRAIN: Micros = Micros(500_000);
 
-/// The longest wait for pending proposals on slow disks. Together with the checkpoint, it stays
-/// below the limit of container runtimes.
+/// The longest wait for pending proposals on slow disks. Together with the earlier waits, it stays
+/// within the limit of container runtimes.
 const DRAIN_US_MAX: u64 = 4_000_000;
 
 /// The phase of a clean shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stop {
     /// The node is serving normally. A requested shutdown may still be waiting for its final
-    /// checkpoint.
+    /// checkpoint or for its clients.
     No,
     /// New requests are rejected. Pending proposals may complete before `until`.
     Draining { until: Micros },
@@ -52,30 +59,36 @@ impl Stop {
     }
 }
 
-/// The operator's request to shut down. The shutdown may first wait for a final checkpoint.
-#[derive(Debug, Default)]
-pub(crate) struct StopRequest {
-    /// The deadline for the final checkpoint, after which the shutdown begins anyway. `None` if no
-    /// shutdown was requested.
-    begins_by: Option<Micros>,
+/// The operator's request to shut down, and what it waits for before the shutdown begins. Each wait
+/// ends at `until`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum StopRequest {
+    #[default]
+    None,
+    /// Waits for the final checkpoint.
+    Checkpoint { until: Micros },
+    /// Waits for the client connections to drain.
+    Clients { until: Micros },
 }
 
 impl StopRequest {
     /// Records the request. Returns `false` if a shutdown was already requested.
     pub(crate) fn set(&mut self, now: Micros) -> bool {
-        let is_first = self.begins_by.is_none();
-        self.begins_by.get_or_insert(Micros(now.0 + CHECKPOINT_US));
+        let is_first = !self.is_set();
+        if is_first {
+            *self = StopRequest::Checkpoint { until: Micros(now.0 + CHECKPOINT_US) };
+        }
         is_first
     }
 
     /// Whether a shutdown was requested.
-    pub(crate) fn is_set(&self) -> bool {
-        self.begins_by.is_some()
+    pub(crate) fn is_set(self) -> bool {
+        self != StopRequest::None
     }
 
-    /// Whether the shutdown's wait for its final checkpoint has timed out.
-    pub(crate) fn is_overdue(&self, now: Micros) -> bool {
-        self.begins_by.is_some_and(|by| now >= by)
+    /// Ends the wait for the checkpoint, and begins the wait for the clients.
+    pub(crate) fn await_clients(&mut self, now: Micros) {
+        *self = StopRequest::Clients { until: Micros(now.0 + CLIENT_DRAIN_US) };
     }
 }
 
@@ -106,7 +119,6 @@ mod tests {
     fn repeated_request_does_not_extend_the_deadline() {
         let mut request = StopRequest::default();
         assert!(request.set(Micros(0)) && !request.set(Micros(9)));
-        assert!(!request.is_overdue(Micros(CHECKPOINT_US - 1)));
-        assert!(request.is_overdue(Micros(CHECKPOINT_US)));
+        assert_eq!(request, StopRequest::Checkpoint { until: Micros(CHECKPOINT_US) });
     }
 }

@@ -12,6 +12,7 @@ use replica::{Answer, Availability, AvailabilityReport, ClientId, Notice, ReplyT
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use crate::drain::Drain;
 use crate::limits::counters::ClientCounters;
 use crate::queue::{ClientQueue, Messages};
 use crate::watch::WatchHub;
@@ -38,6 +39,7 @@ pub struct Clients {
     /// The only copy of the availability, which front ends, probes and the hub read or await.
     pub(crate) availability: watch::Sender<AvailabilityReport>,
     term: AtomicU64,
+    pub(crate) drain: Arc<Drain>,
     closing: watch::Sender<Closing>,
     /// Notified whenever a connection ends.
     unregistered: Notify,
@@ -93,8 +95,17 @@ impl Clients {
                 self.watches.hand_over(compaction, changes);
             }
             Notice::Availability(report) => {
+                let is_stopping = report.availability == Availability::Stopping;
                 self.availability.send_replace(report);
+                // A replica that has failed or was removed stops without a drain.
+                if is_stopping {
+                    self.drain.begin();
+                }
                 self.watches.wake();
+            }
+            Notice::DrainClients => {
+                self.drain.begin();
+                self.queues.read().values().for_each(|queue| ClientQueue::wake(queue));
             }
         }
     }
@@ -103,6 +114,11 @@ impl Clients {
     /// `None` if no watch is waiting.
     pub fn matched_revision(&self) -> Option<u64> {
         self.watches.matched_revision()
+    }
+
+    /// Whether no connection holds a [guard](crate::drain::DrainGuard) that delays a stop.
+    pub fn are_drained(&self) -> bool {
+        self.drain.is_complete()
     }
 
     /// Queues an answer for a connection without waking the connection. Returns whether this is the

@@ -27,6 +27,7 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod compat;
 mod dispatcher;
+pub mod drain;
 mod handle;
 pub mod inbox;
 pub mod incoming;

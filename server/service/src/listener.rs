@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use parking_lot::{Mutex, RwLock};
 use protocol::{Error, ErrorCode};
 use replica::bootstrap::MembershipGate;
-use replica::{Availability, Check, ClientId};
+use replica::{Check, ClientId};
 use tokio::time::sleep;
 
 use crate::incoming::{Incoming, Listener};
@@ -58,12 +58,12 @@ impl Phase {
     }
 }
 
-/// Waits until the node has a service that is not stopping. A restarted replica has a new service.
+/// Waits until the node has a service that is not draining. A restarted replica has a new service.
 pub async fn started(phase: &RwLock<Phase>) -> Arc<Service> {
     loop {
         let service = phase.read().service();
         match service {
-            Ok(service) if service.availability() != Availability::Stopping => return service,
+            Ok(service) if !service.drain().has_begun() => return service,
             Ok(_) | Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
         }
     }

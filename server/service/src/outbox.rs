@@ -86,6 +86,10 @@ impl Outbox for ClientOutbox {
         self.clients.matched_revision()
     }
 
+    fn are_clients_drained(&self) -> bool {
+        self.clients.are_drained()
+    }
+
     fn flush(&mut self) {
         let wake = |queue: Arc<ClientQueue>| queue.wake();
         match &self.runtime {

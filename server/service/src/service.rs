@@ -23,6 +23,7 @@ use tokio::time::sleep;
 use crate::api::source::Source;
 use crate::authenticator::Authenticator;
 use crate::clients::{Clients, Closing, closed};
+use crate::drain::Drain;
 use crate::inbox::Inbox;
 use crate::limits::admission::Shares;
 use crate::limits::budget::{Budget, ClientUsage, Holder, Reservation};
@@ -256,6 +257,12 @@ impl Service {
     /// leader.
     pub(crate) fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {
         self.clients.leader.subscribe()
+    }
+
+    /// The drain that precedes a requested stop. Its start also signals every connection's
+    /// [queue](crate::ClientQueue).
+    pub fn drain(&self) -> &Arc<Drain> {
+        &self.clients.drain
     }
 
     /// Returns a receiver that is notified when the replica stops or fails; see [`closed`].

@@ -298,6 +298,10 @@ impl Outbox for Network {
         self.clients.matched_revision()
     }
 
+    fn are_clients_drained(&self) -> bool {
+        self.clients.are_clients_drained()
+    }
+
     fn flush(&mut self) {
         self.clients.flush();
     }

@@ -12,6 +12,7 @@ use protocol::ErrorCode;
 use service::authenticator::Caller;
 use service::budget::{BufferPeak, Reservation, SMALL_BYTES, Traffic};
 use service::clients::Closing;
+use service::drain::DrainGuard;
 use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
 use service::{Api, ClientCertificate, ClientQueue, Service, Source, ZnodeConnection};
 use tls::CertificateDer;
@@ -116,6 +117,8 @@ pub struct Connection {
     previous: Buffers,
     /// When to check again whether an overloaded node accepts requests.
     throttled_until_ms: Option<u64>,
+    /// Keeps a draining node serving, until the requests that were read have their replies.
+    drain_guard: Option<DrainGuard>,
 }
 
 #[derive(Debug)]
@@ -189,6 +192,7 @@ impl Connection {
             deadline_ms: now_ms + HANDSHAKE_MS,
             previous: Buffers::default(),
             throttled_until_ms: None,
+            drain_guard: Some(service.drain().guard()),
         };
         connection.publish_identities();
         connection
@@ -213,6 +217,7 @@ impl Connection {
         self.next_length().is_none_or(|length| usize::try_from(length).is_ok_and(is_partial))
             && !matches!(self.phase, Phase::Draining | Phase::Closed)
             && self.upload.due_ms().is_none()
+            && !self.is_node_draining()
     }
 
     /// Returns whether the transport must write the remaining output and close the connection.
@@ -264,6 +269,9 @@ impl Connection {
         if self.znodes.is_ended() && !self.pipeline.has_in_flight() {
             self.close("the session has ended or moved, or the node cannot serve it");
         }
+        if self.is_node_draining() && self.pipeline.is_empty() {
+            self.close("the node is shutting down");
+        }
         self.account();
         self.previous = self.buffer_state();
         let tally = std::mem::take(&mut self.output.tally);
@@ -273,8 +281,14 @@ impl Connection {
     fn close(&mut self, reason: &str) {
         if !self.is_closed() {
             tracing::debug!(reason, "closing a ZooKeeper connection");
-            (self.phase, self.handshake) = (Phase::Closed, None);
+            (self.phase, self.handshake, self.drain_guard) = (Phase::Closed, None, None);
         }
+    }
+
+    /// Returns whether the node will stop. The protocol cannot send a client away, so the
+    /// connection reads no more input, and closes after its last reply.
+    fn is_node_draining(&self) -> bool {
+        self.znodes.service().drain().has_begun()
     }
 
     /// How long failed operations are retried. The client has pinged within the last third of its

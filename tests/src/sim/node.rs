@@ -121,6 +121,10 @@ impl Outbox for SimOutbox {
         self.clients.matched_revision()
     }
 
+    fn are_clients_drained(&self) -> bool {
+        self.clients.are_drained()
+    }
+
     fn flush(&mut self) {}
 }
 

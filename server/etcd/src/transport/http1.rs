@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
-use http::{Request, Response};
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
@@ -32,6 +33,9 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 1_024;
 /// How long a connection may be idle between requests, or take to send a request's headers.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
+/// How long a connection of a draining node waits for one more request. Only a response can tell
+/// the client to leave, and closing an idle connection fails a request that is on its way.
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A response body whose chunks are charged to the connection's memory account.
 struct ChargedBody {
@@ -45,7 +49,7 @@ struct Chunk {
     _charge: Charge,
 }
 
-/// Serves a connection until the client closes it or the replica stops. If the node is not serving
+/// Serves a connection until the client closes it or the node drains it. If the node is not serving
 /// yet, `connection` is an error with the reason, and only one request is answered.
 pub(super) async fn serve(
     socket: Socket,
@@ -64,15 +68,22 @@ pub(super) async fn serve(
         Err(reason) => return serve_while_starting(socket, builder, &reason).await,
     };
     let socket = socket.charged_to(Arc::clone(&connection.memory));
-    let mut closing = connection.service.closing();
+    let (drain, mut closing) = (connection.service.drain(), connection.service.closing());
+    let guard = drain.guard();
+    let drained = async {
+        drain.begun().await;
+        timeout(LAST_REQUEST_TIMEOUT, closed(&mut closing)).await.ok();
+    };
     let service = service_fn(|request| respond(Arc::clone(&connection), request));
     let mut served = pin!(builder.serve_connection(TokioIo::new(socket), service));
     tokio::select! {
+        biased;
         result = served.as_mut() => return result.map_err(io::Error::other),
         error = connection.memory.eviction() => return Err(error),
-        _ = closed(&mut closing) => served.as_mut().graceful_shutdown(),
+        () = drained => served.as_mut().graceful_shutdown(),
         () = connection.login_overdue() => served.as_mut().graceful_shutdown(),
     }
+    drop(guard);
     timeout(DRAIN_TIMEOUT, served).await?.map_err(io::Error::other)
 }
 
@@ -93,7 +104,12 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<ChargedBody>, Infallible> {
     let memory = Arc::clone(&connection.memory);
-    let response = handle(connection, request.map(chunks)).await;
+    let drain = Arc::clone(connection.service.drain());
+    let _guard = drain.guard();
+    let mut response = handle(connection, request.map(chunks)).await;
+    if drain.has_begun() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     Ok(response.map(|body| ChargedBody { body: Some(body), memory }))
 }
 

@@ -15,6 +15,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
 use http2::{ErrorCode, Event, Limits, StreamId, Window};
+use service::drain::DrainGuard;
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
 use tls::Stream;
 use tokio::task::yield_now;
@@ -58,8 +59,10 @@ struct Task {
     /// The charge for the buffers and the direct calls.
     charge: Charge,
     placement: Placement,
-    /// Whether the replica has begun to stop, so that only the calls in flight complete.
+    /// Whether the connection has sent GOAWAY.
     is_draining: bool,
+    /// Keeps a draining node serving, until the client has left and its calls have their results.
+    drain_guard: Option<DrainGuard>,
 }
 
 /// How a turn has ended, unless the connection waits for a wake-up.
@@ -69,22 +72,22 @@ enum Turn {
     Move(Move),
 }
 
-/// Serves a connection until the client closes it, its login is overdue, or the replica begins to
-/// stop. `input` holds the bytes that were already read.
+/// Serves a connection until the client closes it, its login is overdue, or the node drains its
+/// connections. `input` holds the bytes that were already read.
 pub(super) async fn serve(
     stream: Stream,
     input: BytesMut,
     connection: Arc<Connection>,
 ) -> io::Result<()> {
     let memory = Arc::clone(&connection.memory);
-    let (mut stopping, mut eviction) =
-        (pin!(connection.service.stopping()), pin!(memory.eviction()));
+    let (mut draining, mut eviction) =
+        (pin!(connection.service.drain().begun()), pin!(memory.eviction()));
     let mut overdue = pin!(connection.login_overdue());
     let mut task = Box::new(Task::new(Wire::new(stream, input), Arc::clone(&connection)));
     loop {
         let next = tokio::select! {
             biased;
-            () = &mut stopping => break,
+            () = &mut draining => break,
             error = &mut eviction => return task.abort(error).await,
             () = &mut overdue => break,
             next = task.run() => next?,
@@ -97,11 +100,23 @@ pub(super) async fn serve(
             return task.close().await;
         }
     }
-    // GOAWAY makes the client send new calls to another node, or reconnect to the new replica. A
-    // call that crosses it is refused, which makes gRPC repeat the call on another connection. An
-    // error status would end the watches of a Go client whose new login it answers.
+    // GOAWAY makes the client send new calls to another node, or reconnect to the new replica. The
+    // calls that cross it are served for as long as the replica accepts them.
     task.responder.http2.go_away();
     task.is_draining = true;
+    if connection.service.drain().has_begun() {
+        tokio::select! {
+            biased;
+            () = connection.service.stopping() => {}
+            ended = task.run() => {
+                ended?;
+                return task.close().await;
+            }
+        }
+    }
+    // gRPC repeats the calls above the last stream on another connection. An error status would
+    // reach the caller, and end the watches of a Go client whose new login it answers.
+    task.responder.http2.refuse_new_streams();
     timeout(DRAIN_TIMEOUT, task.run()).await??;
     task.close().await
 }
@@ -125,6 +140,7 @@ impl Task {
             charge: connection.memory.charge(Usage::Request, 0),
             placement: Placement::ClientThread { waits: 0 },
             is_draining: false,
+            drain_guard: Some(connection.service.drain().guard()),
             connection,
         }
     }
@@ -142,12 +158,12 @@ impl Task {
     /// Serves the connection on the replica's thread, until it ends or must move back.
     async fn run_inline(mut self: Box<Self>) -> io::Result<(Box<Task>, Move)> {
         self.settle(Placement::Inline);
-        let stopping = self.connection.service.stopping();
+        let drain = Arc::clone(self.connection.service.drain());
         let next = tokio::select! {
             biased;
             next = self.run() => next?,
             () = sleep(INLINE_TERM) => Move::ToClientThread,
-            () = stopping => Move::ToClientThread,
+            () = drain.begun() => Move::ToClientThread,
         };
         Ok((self, next))
     }
@@ -211,7 +227,7 @@ impl Task {
         self.connection.memory.holder().count(self.wire.take_traffic());
         self.account();
         if self.is_draining {
-            self.direct.close_idle();
+            self.continue_drain();
         }
         if self.wire.is_ended() || self.responder.http2.is_finished() {
             return Poll::Ready(Ok(Turn::Move(Move::End)));
@@ -228,6 +244,14 @@ impl Task {
             return Poll::Ready(Ok(Turn::Unfinished));
         }
         Poll::Pending
+    }
+
+    /// Releases what a stopping node waits for, as far as the remaining calls allow.
+    fn continue_drain(&mut self) {
+        self.direct.close_idle();
+        if !self.responder.http2.accepts_new_streams() {
+            self.drain_guard.take_if(|_| !self.responder.awaits_results());
+        }
     }
 
     fn is_throttled(&self) -> bool {

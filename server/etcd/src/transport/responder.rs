@@ -96,6 +96,14 @@ impl Responder {
         self.responses.spare_bytes()
     }
 
+    /// Whether a call has no result yet. Calls that may stay open indefinitely do not count.
+    pub(super) fn awaits_results(&self) -> bool {
+        self.responses.iter().any(|(_, response)| match &response.call {
+            Some(call) => response.end.is_none() && !call.route.may_stay_open(),
+            None => !response.has_head,
+        })
+    }
+
     /// Begins the response to a gRPC call, and counts the call as started.
     pub(super) fn open_call(&mut self, stream: StreamId, head: &grpc::Head, now: Instant) {
         let grpc::Head { route, is_gzip, .. } = *head;
@@ -119,7 +127,10 @@ impl Responder {
 
     /// Sends the headers of a plain HTTP response.
     pub(super) fn send_plain_head(&mut self, stream: StreamId, fields: &[Field<'_>]) {
-        self.http2.send_headers(stream, fields, false);
+        if let Some(response) = self.responses.get_mut(stream) {
+            response.has_head = true;
+            self.http2.send_headers(stream, fields, false);
+        }
     }
 
     /// Sends the only message of a call, and ends the call. A small message is encoded straight

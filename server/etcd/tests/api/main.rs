@@ -17,6 +17,7 @@ mod maintenance;
 mod memory;
 mod permissions;
 mod raw;
+mod shutdown;
 mod snapshot;
 mod transport;
 mod watch;

@@ -229,7 +229,7 @@ impl Connection {
     fn on_request(&mut self, start: BlockStart) -> Outcome {
         let BlockStart { stream: number, is_end, depends_on_itself } = start;
         self.last_stream = number;
-        if self.shutdown != Shutdown::NotStarted {
+        if self.shutdown == Shutdown::Confirmed {
             self.reply_with_reset(number, ErrorCode::REFUSED_STREAM);
             return Ok(None);
         }
@@ -306,8 +306,7 @@ impl Connection {
         if self.reset_ping == Some(payload) {
             (self.reset_ping, self.cancellations) = (None, 0);
         } else if self.shutdown == Shutdown::Announced(payload) {
-            frame::put_go_away(self.output.frames(), self.last_accepted, ErrorCode::NO_ERROR, b"");
-            self.shutdown = Shutdown::Confirmed;
+            self.refuse_new_streams();
         } else {
             self.count_overhead()?;
         }

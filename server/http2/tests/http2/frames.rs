@@ -302,18 +302,19 @@ fn goaway_of_the_client_with_any_code_leaves_streams_open() {
 
 /// Section 6.8.
 #[test]
-fn graceful_shutdown_takes_two_steps_and_refuses_new_streams() {
+fn graceful_shutdown_refuses_new_streams_only_after_its_second_goaway() {
     let mut peer = Peer::new();
-    let stream = peer.open(1, END_STREAM);
     peer.server.go_away();
     peer.server.go_away();
     let [first, ping] = &peer.read()[..] else { panic!("two frames are expected") };
     assert_eq!((first, ping.kind, ping.flags), (&raw(GOAWAY, 0, 0, words(&[U31_MAX, 0])), PING, 0));
-    assert_eq!(peer.send(&[post(3, 0), raw(DATA, END_STREAM, 3, "a")]), []);
-    assert_eq!(peer.read(), [reset(3, ErrorCode::REFUSED_STREAM)]);
+    let stream = peer.open(1, END_STREAM);
     peer.assert_ignored(&[raw(PING, ACK, 0, "another!")]);
     peer.send(&[raw(PING, ACK, 0, &ping.payload)]);
     assert_eq!(peer.read(), [raw(GOAWAY, 0, 0, words(&[1, 0]))]);
+    peer.server.refuse_new_streams();
+    assert_eq!(peer.send(&[post(3, 0), raw(DATA, END_STREAM, 3, "a")]), []);
+    assert_eq!(peer.read(), [reset(3, ErrorCode::REFUSED_STREAM)]);
     assert!(!peer.server.is_finished());
     peer.server.send_headers(stream, OK, true);
     assert!(peer.server.is_finished());

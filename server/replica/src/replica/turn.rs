@@ -12,9 +12,9 @@ use crate::answers::shutting_down;
 use crate::checkpointer::{Conditions, Streamed};
 use crate::cleanable::{collect_garbage, prefault_cache};
 use crate::error::{Finding, ReplicaError};
-use crate::input::{Answer, Input, Outbox};
+use crate::input::{Answer, Input, Notice, Outbox};
 use crate::members;
-use crate::shutdown::{DRAIN, Stop};
+use crate::shutdown::{DRAIN, Stop, StopRequest};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Runs one iteration of the event loop at monotonic time `now`, draining `inputs`. `wall_ms`
@@ -274,7 +274,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.checkpointer.request_last();
         self.begin_requested_shutdown();
-        if self.stop == Stop::No {
+        if matches!(self.stop_request, StopRequest::Checkpoint { .. }) {
             tracing::info!("writing a checkpoint before shutdown to speed up the next start");
             // Transfer leadership first: the checkpoint before shutdown is not rate-limited, and on
             // a leader it would delay every client.
@@ -282,22 +282,30 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Begins a requested shutdown, unless it should wait for a checkpoint.
+    /// Begins a requested shutdown, unless it should wait for a checkpoint or for clients.
     fn begin_requested_shutdown(&mut self) {
-        if !self.stop_request.is_set() || self.stop != Stop::No {
+        if self.stop != Stop::No {
             return;
         }
-        let conditions = self.checkpoint_conditions();
-        if self.checkpointer.delays_shutdown(&context!(self), conditions) {
-            if !self.stop_request.is_overdue(self.now) {
-                return;
+        if let StopRequest::Checkpoint { until } = self.stop_request {
+            let conditions = self.checkpoint_conditions();
+            if self.checkpointer.delays_shutdown(&context!(self), conditions) {
+                if self.now < until {
+                    return;
+                }
+                tracing::warn!(
+                    "shutting down without a checkpoint because it is taking too long; no data is \
+                     lost, and the next start replays the log"
+                );
             }
-            tracing::warn!(
-                "shutting down without a checkpoint because it is taking too long; no data is \
-                 lost, and the next start replays the log"
-            );
+            self.stop_request.await_clients(self.now);
+            self.out.notify(Notice::DrainClients);
         }
-        self.begin_shutdown();
+        if let StopRequest::Clients { until } = self.stop_request
+            && (self.out.are_clients_drained() || self.now >= until)
+        {
+            self.begin_shutdown();
+        }
     }
 
     /// Begins the shutdown: rejects new requests, transfers leadership, and gives pending proposals

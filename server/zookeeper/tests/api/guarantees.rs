@@ -87,6 +87,28 @@ fn writes_after_a_rejected_write_take_effect_once_and_in_order() {
     assert_eq!(queue_length(&mut client), 3);
 }
 
+/// Regression test: a stopping node closed a connection whose requests it had read, so that the
+/// client saw a connection loss, also for a write that took effect.
+#[test]
+fn stopping_node_answers_the_requests_that_it_has_read_and_then_closes() {
+    for role in 0..2 {
+        let ensemble = Ensemble::start(3);
+        let node = ensemble.roles()[role];
+        let mut client = ensemble.open(node);
+        client.create("/q", PERSISTENT);
+        // Each request waits for the previous one.
+        for request in [enqueue(0), Request::exists("/q", false), enqueue(1)] {
+            client.send(&request);
+        }
+        ensemble.cluster().stop(node);
+        assert_eq!([(); 3].map(|()| client.reply().map(|reply| reply.code)), [Some(OK); 3]);
+        client.assert_closes();
+        ensemble.wait(500);
+        assert_eq!(ensemble.service(node).availability(), service::Availability::Stopping);
+        assert_eq!(queue_length(&mut ensemble.resume(ensemble.roles()[0], &client)), 2);
+    }
+}
+
 #[test]
 fn result_for_a_closed_connection_does_not_reach_the_next_connection() {
     let ensemble = Ensemble::start(3);
