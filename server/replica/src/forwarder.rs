@@ -6,14 +6,15 @@
 //! applied, so outcomes are retained while any command lacks a position.
 //!
 //! Nothing is sent twice. If the leader is lost or too slow, the outcome is unknown, and the client
-//! decides whether to retry.
+//! decides whether to retry. A node that stops cleanly ends its responses with a rejection of
+//! [`ALL_REQUESTS`], so that the requests that it never reads are safe to retry.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use engine::disk::Disk;
-use protocol::{ErrorCode, Response};
+use protocol::{Certainty, ErrorCode, Response};
 use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId, Raft};
 use state::mutant::{self, Mutant};
 use state::{
@@ -21,8 +22,8 @@ use state::{
     Outcome, TreeOutcome, strip_credential,
 };
 
-use crate::answers::forward_outcome_unknown;
-use crate::context::Context;
+use crate::answers::{forward_outcome_unknown, shutting_down};
+use crate::context::{Context, Requester};
 use crate::input::{Answer, Outbox, Proposal, ReplyTo};
 use crate::latency::StageTimes;
 use crate::peer_message::{Forward, ForwardReply, LeaseTimerRequest, PeerMessage};
@@ -49,6 +50,9 @@ const OUTCOMES_MAX: usize = 65_536;
 const RESULTS_MAX: usize = 1 << 18;
 /// The retry delay suggested to a client when too many requests are in flight.
 const RETRY_AFTER_MS: u32 = 20;
+/// The request ID that stands for every unanswered and every later request on a link. No request
+/// has this ID, so older releases ignore the response.
+const ALL_REQUESTS: u64 = 0;
 
 /// A forwarded request that the leader has not answered yet.
 #[derive(Debug)]
@@ -90,6 +94,8 @@ pub(crate) struct Forwarder {
     /// The maximum size of an entry. Used to reject an impossibly large command position in the
     /// leader's response.
     entry_bytes_max: usize,
+    /// For each peer that has stopped, the link on which it has rejected [`ALL_REQUESTS`].
+    stopped: BTreeMap<NodeId, Link>,
 }
 
 /// What applying an entry has yielded.
@@ -186,6 +192,17 @@ impl Forwarder {
     /// Removes all requests and returns their clients, for shutdown.
     pub(crate) fn drain(&mut self) -> Vec<ReplyTo> {
         self.take_if(|_| true)
+    }
+
+    /// Tells the peers that this node executes no forwarded request that it has not answered yet.
+    /// All responses share one lane, so this one arrives last.
+    pub(crate) fn announce_stop(cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        for peer in cx.peers.linked() {
+            if let Some(link) = cx.peers.link_supporting(peer, HISTORY_LEVEL) {
+                let requester = Requester { peer, link, id: ALL_REQUESTS };
+                cx.reject(requester, shutting_down(Certainty::NotDone));
+            }
+        }
     }
 
     /// Retains the outcomes of an applied entry while forwarded commands are in flight. The leader
@@ -366,6 +383,25 @@ impl Forwarder {
         None
     }
 
+    /// Whether a response is a peer's [announcement](Forwarder::announce_stop) of its stop.
+    pub(crate) fn is_stop(id: u64, reply: &ForwardReply) -> bool {
+        id == ALL_REQUESTS
+            && matches!(reply, ForwardReply::Refused { code: ErrorCode::ShuttingDown, .. })
+    }
+
+    /// Fails the requests on the link of a peer that has stopped without executing them.
+    pub(crate) fn handle_stop(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        peer: NodeId,
+        link: Link,
+    ) {
+        self.stopped.insert(peer, link);
+        for reply_to in self.take_if(|it| (it.leader, it.link) == (peer, link)) {
+            cx.fail(reply_to, has_stopped(peer));
+        }
+    }
+
     /// Fails the requests that were forwarded over a link that has now closed. Their outcome is
     /// reported as unknown.
     pub(crate) fn fail_link(
@@ -374,6 +410,7 @@ impl Forwarder {
         peer: NodeId,
         link: Link,
     ) {
+        self.stopped.retain(|other, other_link| (*other, *other_link) != (peer, link));
         let is_over = |in_flight: &InFlight| (in_flight.leader, in_flight.link) == (peer, link);
         for reply_to in self.take_if(is_over) {
             cx.fail(reply_to, forward_outcome_unknown());
@@ -428,6 +465,9 @@ impl Forwarder {
     ) {
         let bytes = relay.command_bytes();
         let (leader, link) = match connected_leader(cx, level) {
+            Ok((leader, link)) if self.stopped.get(&leader) == Some(&link) => {
+                return cx.fail(reply_to, has_stopped(leader));
+            }
             Ok(reached) if self.in_flight.len() < IN_FLIGHT_MAX => reached,
             Ok(_) => {
                 let message = "too many requests are being forwarded to the leader";
@@ -495,6 +535,12 @@ impl Forwarder {
     }
 }
 
+/// The error for a request that a stopped leader has not executed.
+fn has_stopped(leader: NodeId) -> protocol::Error {
+    let message = format!("node {leader}: {}", shutting_down(Certainty::NotDone).message);
+    protocol::Error::not_done(ErrorCode::Unavailable, message)
+}
+
 /// Returns the leader and the link to it. Fails unless the leader is connected and its release
 /// supports feature level `level`.
 fn connected_leader(
@@ -513,8 +559,6 @@ fn connected_leader(
 
 #[cfg(test)]
 mod tests {
-    use protocol::Certainty;
-
     use super::*;
     use crate::testing::{Fixture, LINK, reply_to};
 

@@ -10,6 +10,7 @@ use support::availability::Availability;
 use super::Replica;
 use crate::answers::shutting_down;
 use crate::context::Requester;
+use crate::forwarder::Forwarder;
 use crate::input::{AcquireWait, Answer, Input, MembersRequest, Outbox, Proposal, ReplyTo};
 use crate::members;
 use crate::membership::{KnownNodes, Member};
@@ -282,6 +283,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.placement.handle_readiness(from, can_lead, self.now);
             }
             PeerMessage::Relay { id, relay } => self.schedule_forwarded(requester(id), relay),
+            PeerMessage::Relayed { id, relayed } if Forwarder::is_stop(id, &relayed) => {
+                self.forwarder.handle_stop(&mut context!(self), from, link);
+            }
             PeerMessage::Relayed { id, relayed } => {
                 let placed = self.forwarder.handle_reply(
                     &mut context!(self),

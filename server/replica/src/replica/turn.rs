@@ -12,6 +12,7 @@ use crate::answers::shutting_down;
 use crate::checkpointer::{Conditions, Streamed};
 use crate::cleanable::{collect_garbage, prefault_cache};
 use crate::error::{Finding, ReplicaError};
+use crate::forwarder::Forwarder;
 use crate::input::{Answer, Input, Notice, Outbox};
 use crate::members;
 use crate::shutdown::{DRAIN, Stop, StopRequest};
@@ -346,6 +347,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return;
         }
         self.engine.prepare_close();
+        Forwarder::announce_stop(&mut context!(self));
         // Peer responses are ignored from now on, so fail the reads that wait for a value from a
         // peer.
         for read in self.repair.abandon_fetches() {

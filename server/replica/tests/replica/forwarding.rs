@@ -168,6 +168,34 @@ fn leader_shutdown_is_reported_as_unavailable_by_followers() {
     assert_eq!(certainty(&cluster.answer(follower, request)), NOT_DONE);
 }
 
+/// Regression test: a follower that had not learned of the new leader yet forwarded writes to the
+/// stopped one. Their outcome was unknown, although the former leader had never read them.
+#[test]
+fn writes_that_a_stopped_leader_has_not_read_are_safe_to_retry() {
+    let (mut cluster, leader, _) = forwarding();
+    cluster.push(leader, Input::Stop);
+    cluster.step();
+    let NodeId(successor) = cluster.node(leader).raft().transfer_target().unwrap();
+    let follower = 6 - leader - successor;
+    let step = |cluster: &mut Cluster| {
+        cluster.hold_back(follower, |message| matches!(message, PeerMessage::Raft(_)));
+        cluster.hold_back(leader, |message| matches!(message, PeerMessage::Relay { .. }));
+        cluster.step();
+    };
+    let early = cluster.put(follower);
+    while !cluster.node(leader).is_stopped() {
+        step(&mut cluster);
+    }
+    step(&mut cluster);
+    let late = cluster.put(follower);
+    step(&mut cluster);
+    assert_eq!(cluster.node(follower).raft().leader(), Some(NodeId(leader)));
+    cluster.disconnect(leader);
+    for request in [early, late] {
+        assert_eq!(certainty(&cluster.answer(follower, request)), NOT_DONE);
+    }
+}
+
 /// A follower forwards a write but then receives no entries. The request must fail with an
 /// unknown outcome once the follower is behind, because the leader may have executed it.
 #[test]
