@@ -29,11 +29,11 @@ const COUNTED_REPLY_BYTES_MAX: usize = 1 << 20;
 pub(crate) enum Usage {
     /// An open call or its request.
     Request,
-    /// The response of a unary call. Too many unsent responses pause the connection's other unary
-    /// calls.
+    /// The response of a unary call that waits for the connection. Too many of them pause the
+    /// connection's other unary calls.
     Reply,
-    /// Messages of a response stream. Each stream pauses on its own, so that a stream that the
-    /// client does not read blocks no other call.
+    /// Messages of a response stream, and any response that waits for its own flow control window.
+    /// These pause no other call, because a proxy's other clients may share the connection.
     Stream,
     /// A call that may stay open indefinitely. It counts against the share for watches.
     OpenStream,
@@ -157,14 +157,20 @@ impl Charge {
 
     /// Changes the charge to `bytes`, which are already allocated.
     pub(crate) fn resize(&mut self, bytes: usize) {
-        if bytes == self.bytes {
+        self.replace(self.usage, bytes);
+    }
+
+    /// Like [`Charge::resize`], but also changes the purpose.
+    pub(crate) fn replace(&mut self, usage: Usage, bytes: usize) {
+        if (usage, bytes) == (self.usage, self.bytes) {
             return;
         }
         let mut account = self.memory.account.lock();
         let counted_before = account.counted_reply_bytes;
         account.counted_reply_bytes -= self.usage.counted_reply_bytes(self.bytes);
-        account.bytes[self.usage as usize] -= std::mem::replace(&mut self.bytes, bytes);
-        account.add(self.usage, bytes);
+        account.bytes[self.usage as usize] -= self.bytes;
+        (self.usage, self.bytes) = (usage, bytes);
+        account.add(usage, bytes);
         let has_shrunk = account.counted_reply_bytes < counted_before;
         drop(account);
         if has_shrunk && counted_before >= UNSENT_REPLY_BYTES_MIN {

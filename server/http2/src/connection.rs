@@ -159,6 +159,12 @@ impl Connection {
         usize::try_from(window).unwrap_or(0)
     }
 
+    /// Whether an open stream has used up its own window, whatever the connection's window allows.
+    #[inline]
+    pub fn is_blocked(&self, stream: StreamId) -> bool {
+        self.streams.get(stream).is_some_and(|it| self.initial_send_window + it.send_credit <= 0)
+    }
+
     /// How many bytes of data the connection's window allows now, for all streams together.
     pub fn connection_send_capacity(&self) -> usize {
         usize::try_from(self.send_window).expect("the connection's window is never negative")

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
+use http2::frame::WINDOW_BYTES_MAX;
 use http2::{ErrorCode, Event, Limits, StreamId, Window};
 use service::drain::DrainGuard;
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
@@ -32,9 +33,8 @@ use super::wire::Wire;
 use crate::connection::Connection;
 use crate::memory::{Charge, Usage};
 
-/// The flow control windows for requests: of one stream, and of all streams together.
+/// The flow control window for the request of one stream.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The maximum size of the headers of one request.
 const HEADERS_BYTES_MAX: u32 = 256 << 10;
 /// The connection reads nothing while it has this much unsent output. Only headers and control
@@ -46,6 +46,8 @@ const TURN_BYTES_MAX: usize = 256 << 10;
 const IDLE_BUFFER_BYTES: usize = 12 << 10;
 /// Larger buffers are freed after this time.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
+/// A response that stays blocked for this long is reset if other calls need its memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Task {
     connection: Arc<Connection>,
@@ -53,7 +55,7 @@ struct Task {
     responder: Responder,
     direct: Direct,
     handlers: Handlers,
-    /// Fires at `due`, when a call expires or the buffers shrink. One timer serves all calls.
+    /// Fires at `due`, when a call expires or stalls, or the buffers shrink. One serves all calls.
     timer: Pin<Box<Sleep>>,
     due: Option<Instant>,
     /// The charge for the buffers and the direct calls.
@@ -80,15 +82,19 @@ pub(super) async fn serve(
     connection: Arc<Connection>,
 ) -> io::Result<()> {
     let memory = Arc::clone(&connection.memory);
-    let (mut draining, mut eviction) =
-        (pin!(connection.service.drain().begun()), pin!(memory.eviction()));
+    let mut draining = pin!(connection.service.drain().begun());
     let mut overdue = pin!(connection.login_overdue());
     let mut task = Box::new(Task::new(Wire::new(stream, input), Arc::clone(&connection)));
     loop {
         let next = tokio::select! {
             biased;
             () = &mut draining => break,
-            error = &mut eviction => return task.abort(error).await,
+            error = memory.eviction() => {
+                if memory.holder().survives_eviction(|| task.reset_blocked(Duration::ZERO)) {
+                    continue;
+                }
+                return task.abort(error).await;
+            }
             () = &mut overdue => break,
             next = task.run() => next?,
         };
@@ -108,6 +114,7 @@ pub(super) async fn serve(
         tokio::select! {
             biased;
             () = connection.service.stopping() => {}
+            error = memory.eviction() => return task.abort(error).await,
             ended = task.run() => {
                 ended?;
                 return task.close().await;
@@ -117,7 +124,11 @@ pub(super) async fn serve(
     // gRPC repeats the calls above the last stream on another connection. An error status would
     // reach the caller, and end the watches of a Go client whose new login it answers.
     task.responder.http2.refuse_new_streams();
-    timeout(DRAIN_TIMEOUT, task.run()).await??;
+    tokio::select! {
+        biased;
+        error = memory.eviction() => return task.abort(error).await,
+        ended = timeout(DRAIN_TIMEOUT, task.run()) => ended??,
+    };
     task.close().await
 }
 
@@ -127,7 +138,9 @@ impl Task {
             streams_max: connection.options.streams_max,
             header_list_bytes_max: HEADERS_BYTES_MAX,
             stream_window_bytes: STREAM_WINDOW_BYTES,
-            connection_window_bytes: CONNECTION_WINDOW_BYTES,
+            // Streams whose handlers do not read would use up a smaller window, and block all other
+            // requests. The memory budget bounds their sum instead.
+            connection_window_bytes: WINDOW_BYTES_MAX,
             ..Limits::default()
         });
         Task {
@@ -276,9 +289,7 @@ impl Task {
                 Event::Data { stream, data, is_end } => self.receive_body(stream, data, is_end),
                 Event::Reset { stream, violation, .. } => {
                     violation.inspect(|violation| log_rejection(&self.connection, violation));
-                    self.direct.cancel(stream);
-                    self.handlers.cancel(stream);
-                    self.responder.cancel(stream);
+                    self.cancel(stream);
                 }
                 Event::Rejected { violation } => log_rejection(&self.connection, &violation),
                 Event::Writable(Window::Stream(stream)) => self.responder.send(stream),
@@ -290,6 +301,24 @@ impl Task {
             self.responder.unblock_all();
         }
         Ok(())
+    }
+
+    /// Ends the work of a stream that was reset.
+    fn cancel(&mut self, stream: StreamId) {
+        self.direct.cancel(stream);
+        self.handlers.cancel(stream);
+        self.responder.cancel(stream);
+    }
+
+    /// Frees the memory of the responses that have waited for their own windows for `duration`.
+    fn reset_blocked(&mut self, duration: Duration) {
+        let now = Instant::now();
+        let stalled = self.responder.blocked().filter(|(_, since)| *since + duration <= now);
+        for stream in stalled.map(|(stream, _)| stream).collect::<Vec<_>>() {
+            // etcd's Go client resumes a watch after this code, but not after `ENHANCE_YOUR_CALM`.
+            self.responder.http2.reset(stream, ErrorCode::INTERNAL_ERROR);
+            self.cancel(stream);
+        }
     }
 
     fn open(&mut self, stream: StreamId, now: Instant, is_memory_short: bool) {
@@ -390,6 +419,9 @@ impl Task {
         if has_grown && excess_bytes > 0 {
             self.wake_at(Some(Instant::now() + SHRINK_INTERVAL));
         }
+        if self.responder.take_has_blocked() {
+            self.wake_at(Some(Instant::now() + STALL_TIMEOUT));
+        }
     }
 
     fn review_placement(&mut self) -> Option<Move> {
@@ -413,7 +445,7 @@ impl Task {
         }
     }
 
-    /// When the timer fires, ends the expired calls and frees spare memory.
+    /// When the timer fires, ends the expired and the stalled calls, and frees spare memory.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.due.is_none() || self.timer.as_mut().poll(cx).is_pending() {
             return Poll::Pending;
@@ -424,6 +456,12 @@ impl Task {
         let handlers = self.handlers.expire(now, &mut self.responder);
         self.wake_at(direct);
         self.wake_at(handlers);
+        if self.responder.blocked().next().is_some() {
+            self.wake_at(Some(now + STALL_TIMEOUT));
+            if self.connection.memory.holder().must_yield() {
+                self.reset_blocked(STALL_TIMEOUT);
+            }
+        }
         self.wire.shrink();
         self.responder.http2.shrink();
         Poll::Ready(())

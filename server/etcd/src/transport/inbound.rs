@@ -1,7 +1,7 @@
 //! Carries the body of a request from the connection to a handler, which may run in another task.
 //!
-//! The client may send more only when the handler has taken the bytes, so the flow control windows
-//! bound the buffer.
+//! The client may send more only when the handler has taken the bytes, so the stream's flow control
+//! window bounds the buffer.
 
 use std::sync::Arc;
 use std::task::{Poll, Waker};

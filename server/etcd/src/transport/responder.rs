@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! - Every stream that is open in the HTTP/2 layer has a response here.
+//! - A response that waits for its own window is *blocked*: it is in no queue, and delays no other.
 //! - Body bytes enter the output only while it holds less than [`OUTPUT_BYTES_MAX`].
 
 use std::collections::VecDeque;
@@ -54,6 +55,8 @@ pub(super) struct Responder {
     completions: Vec<Completion>,
     /// The charge for the unsent output.
     output_charge: Charge,
+    /// Whether a response was blocked since the last [`Responder::take_has_blocked`].
+    has_blocked: bool,
 }
 
 struct Response {
@@ -65,6 +68,8 @@ struct Response {
     charge: Option<Charge>,
     /// Whether the stream is in `small` or `large`.
     is_queued: bool,
+    /// If the response is blocked, when it last made progress.
+    blocked_at: Option<Instant>,
     /// The result that follows `body`.
     end: Option<Result<(), Status>>,
 }
@@ -88,6 +93,7 @@ impl Responder {
             overtaking_bytes: 0,
             resumed: Vec::new(),
             completions: Vec::new(),
+            has_blocked: false,
         }
     }
 
@@ -201,6 +207,15 @@ impl Responder {
         }
     }
 
+    /// The blocked responses, each with the time of its last progress.
+    pub(super) fn blocked(&self) -> impl Iterator<Item = (StreamId, Instant)> {
+        self.responses.iter().filter_map(|(stream, it)| Some((stream, it.blocked_at?)))
+    }
+
+    pub(super) fn take_has_blocked(&mut self) -> bool {
+        std::mem::take(&mut self.has_blocked)
+    }
+
     /// Queues all responses that waited for the window of their stream.
     pub(super) fn unblock_all(&mut self) {
         let is_blocked = |it: &Response| !it.is_queued && it.body.unsent_bytes() > 0;
@@ -279,18 +294,20 @@ impl Responder {
             self.resumed.push(stream);
         }
         if unsent == 0 {
-            response.charge = None;
+            (response.charge, response.blocked_at) = (None, None);
             if response.end.is_some() {
                 self.finish(stream);
             }
             return sent;
         }
-        let usage = if response.is_unary() { Usage::Reply } else { Usage::Stream };
+        // A blocked response is queued again when its window grows.
+        let is_blocked = self.http2.is_blocked(stream);
+        let blocked_at = response.blocked_at.filter(|_| sent == 0);
+        response.blocked_at = is_blocked.then(|| blocked_at.unwrap_or_else(Instant::now));
+        self.has_blocked |= is_blocked;
+        let usage = if response.is_unary() && !is_blocked { Usage::Reply } else { Usage::Stream };
         let charge = response.charge.get_or_insert_with(|| self.memory.charge(usage, 0));
-        charge.resize(response.body.held_bytes());
-        // A stream that has used up its own window is queued again when that window grows.
-        let is_blocked =
-            self.http2.send_capacity(stream) == 0 && self.http2.connection_send_capacity() > 0;
+        charge.replace(usage, response.body.held_bytes());
         if !is_blocked && !std::mem::replace(&mut response.is_queued, true) {
             let queue = if unsent <= SMALL_BYTES_MAX { &mut self.small } else { &mut self.large };
             queue.push_back(stream);
@@ -325,7 +342,15 @@ impl Responder {
 impl Response {
     fn new(call: Option<GrpcCall>) -> Response {
         let body = Outgoing::default();
-        Response { call, has_head: false, body, charge: None, is_queued: false, end: None }
+        Response {
+            call,
+            has_head: false,
+            body,
+            charge: None,
+            is_queued: false,
+            blocked_at: None,
+            end: None,
+        }
     }
 
     fn is_unary(&self) -> bool {

@@ -7,6 +7,7 @@ mod cancellation;
 mod client;
 mod cluster;
 mod concurrency;
+mod flow_control;
 mod gateway;
 mod grpc;
 mod harness;

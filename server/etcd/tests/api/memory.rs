@@ -1,20 +1,21 @@
 //! The memory of one client is charged to it, and costs the others nothing.
 
+use std::time::Duration;
+
 use etcd::Code;
+use etcd_api::client::frame;
 use etcd_api::{RangeRequest, WatchCreateRequest, WatchResponse};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use service::budget::{ClientUsage, Pool};
+use service::budget::Pool;
+use tokio::time::{sleep, timeout};
 
 use crate::auth;
-use crate::client::HANG_TIMEOUT;
+use crate::client::{Client, HANG_TIMEOUT};
 use crate::harness::Cluster;
+use crate::raw::RawClient;
 
 const BUDGET_BYTES: u64 = 4 << 20;
-
-fn heaviest(cluster: &Cluster) -> ClientUsage {
-    cluster.simulated().service(1).heaviest_clients(1).remove(0)
-}
 
 /// Regression test: streams without a login or a message took the whole budget.
 #[tokio::test]
@@ -27,7 +28,7 @@ async fn streams_without_a_login_get_a_small_share() {
         streams.push(async move { stream.next().await });
     }
     assert_eq!(streams.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
-    assert!(heaviest(&cluster).memory_bytes < BUDGET_BYTES / 6);
+    assert!(cluster.heaviest_client().memory_bytes < BUDGET_BYTES / 6);
     root.put("key", vec![7; 100_000]).await.unwrap();
 }
 
@@ -42,7 +43,7 @@ async fn streams_and_calls_of_a_connection_count_as_one_client() {
     app.put("app/key", vec![7; 50_000]).await.unwrap();
     app.get("app/key").await.unwrap();
     app.get("app/other").await.unwrap();
-    let usage = heaviest(&cluster);
+    let usage = cluster.heaviest_client();
     assert_eq!((usage.user.as_deref(), usage.watches), (Some("app"), 2));
     assert!(
         usage.requests >= 4 && usage.received_bytes.min(usage.sent_bytes) > 50_000,
@@ -50,15 +51,15 @@ async fn streams_and_calls_of_a_connection_count_as_one_client() {
     );
 }
 
-#[tokio::test]
-async fn client_that_does_not_read_its_list_is_disconnected_for_another() {
-    let cluster = Cluster::with_budget(BUDGET_BYTES).await;
-    let (hoarder, other) = (cluster.client(1).await, cluster.client(1).await);
+/// Stores 2 MB, which is half of [`BUDGET_BYTES`], in the range from `k` to `l`.
+async fn fill(client: &Client) {
     for number in 0..20 {
-        other.put(format!("key/{number}"), vec![7; 100_000]).await.unwrap();
+        client.put(format!("key/{number}"), vec![7; 100_000]).await.unwrap();
     }
-    let mut unread = hoarder.server_stream::<()>("KV/Range", RangeRequest::new("k", "l")).await;
-    unread.begin().await;
+}
+
+/// Claims half of the budget for another client, until the budget has evicted a holder.
+async fn claim_memory(cluster: &Cluster) {
     let review = async {
         while cluster.simulated().budget(1).evictions() == 0 {
             // Only a refusal since the last review evicts a stalled client.
@@ -68,19 +69,77 @@ async fn client_that_does_not_read_its_list_is_disconnected_for_another() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(HANG_TIMEOUT, review).await.unwrap();
+    timeout(HANG_TIMEOUT, review).await.unwrap();
+}
+
+#[tokio::test]
+async fn client_that_does_not_read_its_connection_is_disconnected_for_another() {
+    let cluster = Cluster::with_budget(BUDGET_BYTES).await;
+    let other = cluster.client(1).await;
+    fill(&other).await;
+    let mut hoarder = RawClient::connect(cluster.address(1)).await;
+    let unread = hoarder.start("Range", &[], &frame(&RangeRequest::new("k", "l")));
+    hoarder.until(unread, |response| !response.body.is_empty()).await;
+    claim_memory(&cluster).await;
+    assert_eq!(other.range(RangeRequest::new("k", "l")).await.unwrap().count, 20);
+    assert_eq!(hoarder.go_away(1).await, unread);
+}
+
+/// Regression test: the budget closed a proxy's connection because of one client's unread list.
+#[tokio::test]
+async fn unread_list_is_reset_for_another_client_and_its_connection_stays_open() {
+    let cluster = Cluster::with_budget(BUDGET_BYTES).await;
+    let (proxy, other) = (cluster.client(1).await, cluster.client(1).await);
+    fill(&other).await;
+    let (mut watch, _) = proxy.watch(WatchCreateRequest::new("watched", "")).await;
+    let mut unread = proxy.server_stream::<()>("KV/Range", RangeRequest::new("k", "l")).await;
+    unread.begin().await;
+    claim_memory(&cluster).await;
     assert_eq!(other.range(RangeRequest::new("k", "l")).await.unwrap().count, 20);
     assert_eq!(unread.next().await.unwrap_err().code(), Code::Unavailable);
+    proxy.put("watched", "").await.unwrap();
+    assert_eq!(watch.message().await.events.len(), 1);
+}
+
+/// Regression test: unread replies kept their memory while the other calls of their connection
+/// waited for it.
+#[tokio::test]
+async fn unread_replies_stay_within_the_budget_and_yield_to_their_own_connection() {
+    const BYTES_MAX: u64 = 16 << 20;
+    let cluster = Cluster::with_budget(BYTES_MAX).await;
+    let proxy = cluster.client(1).await;
+    fill(&proxy).await;
+    let list = || RangeRequest { limit: 5, ..RangeRequest::new("k", "l") };
+    let mut unread = Vec::new();
+    for _ in 0..40 {
+        unread.push(proxy.server_stream::<()>("KV/Range", list()).await);
+    }
+    cluster.until(|| cluster.held_bytes() > 13 << 20).await;
+    let other_calls = async {
+        loop {
+            proxy.range(list()).await.ok();
+        }
+    };
+    let reviews = async {
+        while cluster.held_bytes() > 10 << 20 {
+            assert!(cluster.held_bytes() < BYTES_MAX + (4 << 20));
+            cluster.simulated().budget(1).review();
+            sleep(Duration::from_millis(250)).await;
+        }
+    };
+    tokio::select! {
+        () = other_calls => {}
+        reviewed = timeout(HANG_TIMEOUT, reviews) => reviewed.unwrap(),
+    }
+    assert_eq!(proxy.range(list()).await.unwrap().kvs.len(), 5);
+    assert_eq!(unread[0].next().await.unwrap_err().code(), Code::Unavailable);
 }
 
 /// Regression test: the gateway built its JSON outside the budget.
 #[tokio::test]
 async fn json_of_a_response_must_fit_in_the_budget() {
     let cluster = Cluster::with_budget(BUDGET_BYTES).await;
-    let client = cluster.client(1).await;
-    for number in 0..20 {
-        client.put(format!("key/{number}"), vec![7; 100_000]).await.unwrap();
-    }
+    fill(&cluster.client(1).await).await;
     let (status, json) = cluster
         .http(1, "POST", "/v3/kv/range", r#"{"key":"aw==","range_end":"bA==","limit":4}"#)
         .await;

@@ -243,7 +243,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_client_evictions_total",
         kind: Kind::Counter,
         labels: &[],
-        help: "Connections that were closed because they held the most memory at a limit",
+        help: "Connections that were closed, or lost their unread streams, because they held the most memory at a limit",
         read: |snapshot| one(snapshot.node.budget.evictions()),
     },
     Metric {

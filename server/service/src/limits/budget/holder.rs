@@ -197,6 +197,27 @@ impl Holder {
         self.eviction().map_or(Poll::Pending, Poll::Ready)
     }
 
+    /// Lets an evicted connection that carries several clients give up only some of them. Cancels
+    /// the eviction and returns true if `free` releases at least half of the connection's buffers.
+    pub fn survives_eviction(&self, free: impl FnOnce()) -> bool {
+        let record = self.record.lock();
+        if record.eviction != Some(Limit::Requests) {
+            return false;
+        }
+        let before = record.held.buffers;
+        drop(record);
+        free();
+        let mut record = self.record.lock();
+        if record.held.buffers > before / 2 {
+            return false;
+        }
+        (record.eviction, record.stalls) = (None, 0);
+        self.is_evicted.store(false, Relaxed);
+        drop(record);
+        self.budget.rearm();
+        true
+    }
+
     pub(crate) fn wake_on_eviction(&self, waker: &Waker) {
         self.record.lock().waker.get_or_insert_with(|| waker.clone()).clone_from(waker);
     }

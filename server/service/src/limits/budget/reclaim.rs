@@ -7,11 +7,13 @@
 //!
 //! The largest holder is the largest connection of the largest party. Small connections come later,
 //! and the parties below an eighth of the limit last.
+//! An HTTP/2 connection may carry many clients, so it gives up its unread streams first: see
+//! [`Holder::survives_eviction`] and [`Holder::must_yield`].
 //! Requests in flight do not count, because the replica keeps them: a slow disk evicts no client.
 
 use std::cmp::Reverse;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -41,6 +43,9 @@ pub(super) struct Reclaim {
     enforced_below: [AtomicU64; Limit::ALL.len()],
     evictions: AtomicU64,
     reviews: AtomicU64,
+    /// Whether the last review found the pool for requests more than half full, and a client
+    /// refused.
+    is_short: AtomicBool,
     /// Held while victims are chosen, so that two threads do not evict for the same excess.
     choosing: Mutex<()>,
     shortage: Mutex<Shortage>,
@@ -66,7 +71,7 @@ struct Candidate {
 }
 
 impl Budget {
-    /// Returns the number of connections that were closed to free their memory.
+    /// Returns the number of connections that were evicted to free their memory.
     pub fn evictions(&self) -> u64 {
         self.reclaim.evictions.load(Relaxed)
     }
@@ -97,7 +102,9 @@ impl Budget {
         for limit in Limit::ALL.into_iter().filter(|limit| has_refused[*limit as usize]) {
             self.log_refusals(limit);
         }
-        if self.pool_bytes(Pool::Requests) > self.bytes_max() / 2 {
+        let is_half_full = self.pool_bytes(Pool::Requests) > self.bytes_max() / 2;
+        self.reclaim.is_short.store(is_half_full && !claims.is_empty(), Relaxed);
+        if is_half_full {
             self.all_holders().iter().for_each(|holder| holder.check_stall());
             self.evict_stalled(&claims);
         }
@@ -237,7 +244,8 @@ impl Budget {
         candidate.holder.evict(limit);
         self.reclaim.evictions.fetch_add(1, Relaxed);
         if self.may_log(&mut self.reclaim.shortage.lock().eviction_logged_from[limit as usize]) {
-            let what = "closed the connection of the client that holds the most";
+            let what =
+                "closed the connection or the unread streams of the client that holds the most";
             self.log(limit, &candidate.holder, what);
         }
     }
@@ -283,6 +291,14 @@ impl Budget {
 }
 
 impl Holder {
+    /// Whether the connection must give up its stalled streams, because it holds an eighth of the
+    /// pool while a client is refused. The reviews cannot see such streams on a busy connection,
+    /// and the refused client may share that connection.
+    pub fn must_yield(&self) -> bool {
+        self.budget.reclaim.is_short.load(Relaxed)
+            && self.record.lock().held.buffers as u64 >= self.budget.bytes_max() / 8
+    }
+
     /// Records whether the buffers have moved since the last review.
     fn check_stall(&self) {
         let (transferred, mut record) = (self.traffic().bytes(), self.record.lock());
