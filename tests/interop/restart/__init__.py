@@ -1,0 +1,1 @@
+"""Real clients during a rolling restart."""
