@@ -22,6 +22,9 @@ const UNLIMITED: u64 = 1 << 62;
 struct Controller {
     /// The limit at which the kernel kills a process.
     max: &'static str,
+    /// The field of `memory.stat` with the lowest `max` of all ancestors, including those outside
+    /// the container.
+    inherited_max: Option<&'static str>,
     /// The limit at which the kernel throttles the processes.
     high: Option<&'static str>,
     usage: &'static str,
@@ -31,6 +34,7 @@ struct Controller {
 
 const V1: Controller = Controller {
     max: "memory.limit_in_bytes",
+    inherited_max: Some("hierarchical_memory_limit"),
     high: None,
     usage: "memory.usage_in_bytes",
     reclaimable: ["total_active_file", "total_inactive_file"],
@@ -38,6 +42,7 @@ const V1: Controller = Controller {
 
 const V2: Controller = Controller {
     max: "memory.max",
+    inherited_max: None,
     high: Some("memory.high"),
     usage: "memory.current",
     reclaimable: ["active_file", "inactive_file"],
@@ -80,11 +85,22 @@ impl Cgroup {
         number.filter(|number| *number < UNLIMITED)
     }
 
+    fn stat(&self) -> String {
+        fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default()
+    }
+
+    /// Returns the limit at which the kernel kills a process, if there is one.
+    fn max(&self) -> Option<u64> {
+        let inherited = self.controller.inherited_max.and_then(|name| field(&self.stat(), name));
+        let inherited = inherited.filter(|number| *number < UNLIMITED);
+        self.number(self.controller.max).into_iter().chain(inherited).min()
+    }
+
     /// Returns `None` if the cgroup has no limit.
     fn spare_bytes(&self) -> Option<i64> {
-        let Controller { max, high, usage, reclaimable } = *self.controller;
-        let limit = high.into_iter().chain([max]).filter_map(|file| self.number(file)).min()?;
-        let stat = fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default();
+        let Controller { high, usage, reclaimable, .. } = *self.controller;
+        let limit = high.and_then(|file| self.number(file)).into_iter().chain(self.max()).min()?;
+        let stat = self.stat();
         let reclaimable: u64 = reclaimable.iter().filter_map(|name| field(&stat, name)).sum();
         spare_bytes(limit, self.number(usage)?.saturating_sub(reclaimable))
     }
@@ -104,14 +120,17 @@ fn cgroups(lines: &str, root: &Path) -> Vec<Cgroup> {
             list if list.split(',').any(|name| name == "memory") => (root.join("memory"), &V1),
             _ => return None,
         };
-        let dirs = Path::new(path.trim_start_matches('/')).ancestors();
+        // A container's mount can begin below the root of the hierarchy, where the path begins.
+        let mut suffixes = path.match_indices('/').map(|(at, _)| &path[at + 1..]);
+        let visible = suffixes.find(|suffix| mount.join(suffix).is_dir()).unwrap_or_default();
+        let dirs = Path::new(visible).ancestors();
         Some(dirs.map(|dir| Cgroup { dir: mount.join(dir), controller }).collect::<Vec<_>>())
     };
     lines.lines().filter_map(of_hierarchy).flatten().collect()
 }
 
 fn lowest_limit(cgroups: &[Cgroup]) -> Option<u64> {
-    cgroups.iter().filter_map(|cgroup| cgroup.number(cgroup.controller.max)).min()
+    cgroups.iter().filter_map(Cgroup::max).min()
 }
 
 fn machine_spare_bytes(meminfo: &str) -> Option<i64> {
@@ -154,6 +173,28 @@ mod tests {
         let lines = ["0::/a/b\n", "4:memory:/c\n1:cpu:/a\n0::/\n", "4:memory:/\n", ""];
         let limits = lines.map(|lines| lowest_limit(&cgroups(lines, root.path())));
         assert_eq!(limits, [Some(1000), Some(2000), None, None]);
+    }
+
+    /// Regression: under cgroup v1, a limit on a parent outside the container was missed.
+    #[test]
+    fn limit_of_a_hidden_parent_applies() {
+        let root = tree(&[
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("memory/memory.usage_in_bytes", "1048576\n"),
+            ("memory/memory.stat", "cache 0\nhierarchical_memory_limit 536870912\n"),
+        ]);
+        let cgroups = cgroups("4:memory:/ecs/task/container\n", root.path());
+        assert_eq!(lowest_limit(&cgroups), Some(512 << 20));
+        assert_eq!(cgroups.iter().filter_map(Cgroup::spare_bytes).min(), Some(447 << 20));
+    }
+
+    /// Regression: a container's mount began at its own cgroup, so the path of a nested cgroup did
+    /// not resolve, and the nested limit was missed.
+    #[test]
+    fn limit_below_the_root_of_the_mount_applies() {
+        let root = tree(&[("memory.max", "2000\n"), ("node.service/memory.max", "1000\n")]);
+        let cgroups = cgroups("0::/docker/1f2e/node.service\n", root.path());
+        assert_eq!(lowest_limit(&cgroups), Some(1000));
     }
 
     #[test]
