@@ -21,7 +21,7 @@ mod data_dir;
 pub(crate) mod encrypted;
 mod expected;
 mod file_system;
-mod health;
+pub(crate) mod health;
 pub(crate) mod limited;
 pub(crate) mod lock;
 mod mapped;

@@ -19,15 +19,12 @@
 
 use std::io;
 
+use crate::disk::health::is_low_on_free_space;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
 use crate::error::Fault;
 use crate::format::SPARE_PATH;
 use crate::mutant::{self, Mutant};
-
-/// Minimum free space on a copy-on-write file system: two log files of the default size, roughly
-/// what is written before the file system reclaims overwritten blocks.
-const FREE_BYTES_MIN: u64 = 128 << 20;
 
 /// A preallocated file that reserves disk space for the next checkpoint, which overwrites it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -182,10 +179,7 @@ impl Spare {
     }
 
     fn poll(&mut self, now_us: u64, free_bytes: Option<u64>) {
-        // Hysteresis: a shortage ends only at twice the minimum free space, so that the reported
-        // space level does not flap.
-        let wanted = if self.is_low_for_overwrites { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
-        self.is_low_for_overwrites = free_bytes.is_some_and(|free| free < wanted);
+        self.is_low_for_overwrites = is_low_on_free_space(self.is_low_for_overwrites, free_bytes);
         let next = FreeSpacePoll::At(now_us.saturating_add(RETRY_US));
         self.poll = if free_bytes.is_some() { next } else { FreeSpacePoll::Never };
     }
@@ -233,6 +227,7 @@ fn submit(disk: &mut dyn Disk, op: Op) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::health::FREE_BYTES_MIN;
 
     /// On a btrfs that another process has filled, even overwriting an existing log file can fail,
     /// which would stop the node.

@@ -241,10 +241,10 @@ impl DataDir {
     }
 
     /// Disables copy-on-write for files created in `dir` from now on, if the file system supports
-    /// that.
+    /// that. overlayfs passes the request to its underlying file system.
     pub(super) fn disable_copy_on_write(&self, dir: &str) {
-        if self.file_system.copies_on_write()
-            && let Ok(dir) = fs::openat(&self.root, dir, DIR_FLAGS, Mode::empty())
+        if let Ok(dir) = fs::openat(&self.root, dir, DIR_FLAGS, Mode::empty())
+            && FileSystem::of(&dir).is_ok_and(|it| !it.overwrites_in_place())
         {
             // Failing to disable copy-on-write is harmless: overwrites then consume space, and free
             // space is monitored anyway.

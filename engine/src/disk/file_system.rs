@@ -6,13 +6,14 @@
 //! | XFS | yes | after a reflink copy | no | yes |
 //! | btrfs | no | after a snapshot, or with copy-on-write enabled | no | yes |
 //! | ZFS, bcachefs, NILFS | no | yes | no | yes |
-//! | NFS, SMB | no | no | yes | yes |
+//! | NFS, SMB | no | unknown | yes | yes |
 //! | tmpfs, ramfs | no | no | no | no |
-//! | all others | no | no | unknown | yes |
+//! | all others | no | unknown | unknown | yes |
 //!
 //! Where `RWF_DSYNC` does not suffice, `fdatasync` follows each durable write. FUSE, virtio-fs, 9p
 //! and SMB ignore the flag, and btrfs on Linux 5.15 to 6.0 drops it for files without
-//! copy-on-write. overlayfs depends on its underlying file system, which cannot be detected.
+//! copy-on-write. overlayfs depends on its underlying file system, which cannot be detected, and so
+//! do FUSE and network file systems. Their overwrites are therefore assumed to consume space.
 //!
 //! On NFS and SMB, killing a process aborts a system call that is waiting for a direct write, so
 //! the directory lock is released before the write lands. A buffered write is already in the page
@@ -52,7 +53,7 @@ pub(super) enum Sharing {
     Never,
     /// The shared blocks of a file are cheap to count.
     Countable,
-    /// Counting the shared blocks is too slow to repeat.
+    /// Counting the shared blocks is, or may be, too slow to repeat.
     Uncountable,
 }
 
@@ -79,10 +80,15 @@ impl FileSystem {
         matches!(self.0, BTRFS | ZFS | BCACHEFS | NILFS)
     }
 
+    /// Returns whether an overwrite is known to need no space, unless the block is shared.
+    pub(super) fn overwrites_in_place(self) -> bool {
+        matches!(self.0, EXT4 | XFS) || self.is_memory()
+    }
+
     pub(super) fn sharing(self) -> Sharing {
         match self.0 {
             XFS => Sharing::Countable,
-            BTRFS => Sharing::Uncountable,
+            BTRFS | OVERLAY => Sharing::Uncountable,
             _ => Sharing::Never,
         }
     }
@@ -117,6 +123,12 @@ fn magic(stat: &StatFs) -> u32 {
 pub(super) fn free_bytes(file: impl AsFd) -> io::Result<u64> {
     let stat = fstatvfs(file)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+/// Like [`free_bytes`], but returns `None` if the file system reports no size, as FUSE may.
+pub(super) fn known_free_bytes(file: impl AsFd) -> io::Result<Option<u64>> {
+    let stat = fstatvfs(file)?;
+    Ok((stat.f_blocks > 0).then(|| stat.f_bavail.saturating_mul(stat.f_frsize)))
 }
 
 /// Whether the file system of `file` has free space but no free inode. Some file systems allocate

@@ -1,5 +1,9 @@
 //! The conditions of a data directory that no completion reports.
 
+/// Minimum free space where overwrites may consume space: two log files of the default size,
+/// roughly what is written before the file system reclaims overwritten blocks.
+pub(crate) const FREE_BYTES_MIN: u64 = 128 << 20;
+
 /// The current condition of a disk. Reading it makes no system call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
@@ -7,7 +11,7 @@ pub struct Health {
     /// Whether the next start would not find a file that it needs. The engine then writes nothing,
     /// and so acknowledges nothing, until the file is back.
     pub is_missing_files: bool,
-    /// Whether the space for overwriting shared blocks is running out, which counts as a full disk.
+    /// Whether the space for overwrites is running out, which counts as a full disk.
     pub is_low_for_overwrites: bool,
     /// What the last attempt to create a file lacked, if that was not disk space.
     pub shortage: Option<Shortage>,
@@ -20,4 +24,11 @@ pub enum Shortage {
     Inodes,
     /// The process or the system is at its limit on open files.
     Descriptors,
+}
+
+/// Returns whether `free_bytes` is too little for overwrites. A shortage ends only at twice the
+/// minimum, so that the reported space level does not flap.
+pub(crate) fn is_low_on_free_space(was_low: bool, free_bytes: Option<u64>) -> bool {
+    let wanted = if was_low { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
+    free_bytes.is_some_and(|free| free < wanted)
 }

@@ -10,6 +10,10 @@
 //!
 //! The file has a base size, which covers sharing that is not detected yet, and grows by the bytes
 //! that the slots share. Its content and its existence are irrelevant to recovery.
+//!
+//! Unless the slots' file system is known to overwrite in place, a margin of its free space is part
+//! of the reserve too. The engine polls only a data directory that is known to copy on write,
+//! because the call can block on other file systems.
 
 #![expect(unsafe_code, reason = "the FIEMAP ioctl has no safe interface")]
 
@@ -18,9 +22,11 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags};
+use rustix::io::Errno;
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
 use super::file_system::{self, FileSystem, Sharing};
+use super::health::is_low_on_free_space;
 use crate::format::{BLOCK_BYTES, SLOT_DIR, slot_path};
 
 /// The name of the file, which lives on the file system of the slots.
@@ -45,7 +51,9 @@ const FLAGS: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW
 /// The state of the reserve, shared by the backend and the monitor.
 #[derive(Debug)]
 pub(super) struct OverwriteReserve {
+    /// Whether the file is too small.
     is_low: AtomicBool,
+    lacks_margin: AtomicBool,
     /// The base size, or `u64::MAX` before the first adjustment.
     base_bytes: AtomicU64,
 }
@@ -55,17 +63,22 @@ pub(super) struct OverwriteReserve {
 pub(super) struct ReserveSize {
     pub(super) slot_bytes: u64,
     pub(super) slots_count: u64,
-    /// Whether to allocate the base while no block is shared.
+    /// Whether to take precautions without evidence that overwrites need space: the base while no
+    /// block is shared, and the margin on a file system of unknown behavior.
     pub(super) has_base: bool,
 }
 
 impl OverwriteReserve {
     pub(super) fn new() -> OverwriteReserve {
-        OverwriteReserve { is_low: AtomicBool::new(false), base_bytes: AtomicU64::new(u64::MAX) }
+        OverwriteReserve {
+            is_low: AtomicBool::new(false),
+            lacks_margin: AtomicBool::new(false),
+            base_bytes: AtomicU64::new(u64::MAX),
+        }
     }
 
     pub(super) fn is_low(&self) -> bool {
-        self.is_low.load(Ordering::Relaxed)
+        self.is_low.load(Ordering::Relaxed) || self.lacks_margin.load(Ordering::Relaxed)
     }
 
     /// Frees space for a write of `bytes` that found the disk full. Returns false if none is left.
@@ -108,7 +121,13 @@ impl OverwriteReserve {
         let base = BASE_SLOTS * slot_bytes;
         let is_first = self.base_bytes.swap(base, Ordering::Relaxed) == u64::MAX;
         let slots = fs::openat(root, SLOT_DIR, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        let shared = match FileSystem::of(&slots)?.sharing() {
+        let file_system = FileSystem::of(&slots)?;
+        let needs_margin =
+            file_system.copies_on_write() || has_base && !file_system.overwrites_in_place();
+        let free = if needs_margin { file_system::known_free_bytes(&slots)? } else { None };
+        let lacks_margin = is_low_on_free_space(self.lacks_margin.load(Ordering::Relaxed), free);
+        self.lacks_margin.store(lacks_margin, Ordering::Relaxed);
+        let shared = match file_system.sharing() {
             Sharing::Never => {
                 if is_first {
                     // The directory may have been copied from another file system.
@@ -119,7 +138,7 @@ impl OverwriteReserve {
             }
             Sharing::Countable if file_system::free_bytes(&slots)? >= ROOMY_BYTES => 0,
             Sharing::Countable => shared_slot_bytes(root, size)?,
-            Sharing::Uncountable if self.is_low() => base,
+            Sharing::Uncountable if self.is_low.load(Ordering::Relaxed) => base,
             Sharing::Uncountable => 0,
         };
         let wanted = if has_base || shared > 0 { base + shared } else { 0 };
@@ -155,7 +174,8 @@ fn resize(root: &OwnedFd, wanted: u64, (step, free_min): (u64, u64)) -> io::Resu
     while held < wanted && file_system::free_bytes(&file)? >= free_min + step {
         let bytes = step.min(wanted - held);
         match fs::fallocate(&file, FallocateFlags::empty(), held, bytes) {
-            Err(errno) if super::is_full(&errno.into()) => break,
+            // The file system below an overlay may be unable to reserve space.
+            Err(errno) if errno == Errno::OPNOTSUPP || super::is_full(&errno.into()) => break,
             allocated => allocated?,
         }
         held += bytes;

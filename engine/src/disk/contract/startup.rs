@@ -3,11 +3,16 @@
 use std::fs::{self, File};
 use std::os::fd::{IntoRawFd, OwnedFd};
 use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::StatFs;
 
 use super::intercept::{intercept, path_of};
 use super::{BLOCK_BYTES, DataDir, Directory, DurableBy, PageCache};
-use crate::DirLock;
+use crate::disk::monitor::Monitor;
 use crate::disk::{data_dir, open};
+use crate::format::SLOT_DIR;
+use crate::{DirLock, Options};
 
 pub(in crate::disk) const EXT4: u32 = 0xEF53;
 
@@ -24,19 +29,22 @@ pub(in crate::disk) fn on_file_system<T: Send>(
         if number == SYS_fstatfs {
             let mut stat = rustix::fs::statfs("/").unwrap();
             stat.f_type = magic.into();
-            let out = std::ptr::with_exposed_provenance_mut::<rustix::fs::StatFs>(
-                args[1].try_into().unwrap(),
-            );
-            // SAFETY: The caller is a suspended thread of this process, and passed this buffer for
-            // the result.
-            unsafe { out.write(stat) };
-            return Some(0);
+            return Some(answer_statfs(args, stat));
         }
         on_call(number, args).or_else(|| {
             opens_with(libc::O_TMPFILE, number, args)
                 .then(|| tempfile::tempfile().unwrap().into_raw_fd())
         })
     })
+}
+
+/// Completes a suspended `fstatfs` that has the arguments `args`, and returns its result.
+fn answer_statfs(args: [u64; 6], stat: StatFs) -> i32 {
+    let out = std::ptr::with_exposed_provenance_mut::<StatFs>(args[1].try_into().unwrap());
+    // SAFETY: The caller is a suspended thread of this process, and passed this buffer for the
+    // result.
+    unsafe { out.write(stat) };
+    0
 }
 
 /// Returns whether a system call is an `openat` with all of `flags`.
@@ -78,6 +86,44 @@ fn file_system_type_decides_direct_io_sync_method_and_warnings() {
         assert_eq!(opened.file_info(&file, false).unwrap().durable_by, Sync, "{name}");
         assert_eq!(opened.free_bytes().is_some(), copies_on_write, "{name}");
         assert_eq!(warning.is_some_and(|text| text.contains("in-memory")), is_memory, "{name}");
+    }
+}
+
+/// Returns whether a directory counts as full after its monitor has checked it. The file system has
+/// the type `magic`, and `(total, free)` MiB.
+fn is_low_on(magic: u32, (total, free): (u64, u64), space_bytes_max: u64) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join(SLOT_DIR)).unwrap();
+    let opened = Arc::new(DataDir::open(dir.path(), PageCache::Use).unwrap());
+    let mut monitor = Monitor::new(&opened, &Options { space_bytes_max, ..Options::default() });
+    let run = || monitor.check(&mut |notice| panic!("{notice:?}"));
+    intercept(&[libc::SYS_fstatfs], run, |_, args| {
+        let mut stat = rustix::fs::statfs("/").unwrap();
+        (stat.f_type, stat.f_frsize) = (magic.into(), 1 << 20);
+        (stat.f_blocks, stat.f_bavail) = (total, free);
+        Some(answer_statfs(args, stat))
+    });
+    opened.health().is_low_for_overwrites
+}
+
+/// Regression: only the names of known copy-on-write file systems got a margin of free space, so a
+/// full btrfs stopped the node if it was below overlayfs, or mounted on `seg`.
+#[test]
+fn slots_need_free_space_unless_they_are_known_to_be_overwritten_in_place() {
+    const BTRFS: u32 = 0x9123_683E;
+    const FUSE: u32 = 0x6573_5546;
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
+    for (name, magic) in [("overlayfs", 0x794C_7630), ("NFS", 0x6969), ("FUSE", FUSE), ("new", 1)] {
+        assert!(is_low_on(magic, (512, 32), 0), "{name}");
+        assert!(!is_low_on(magic, (512, 128), 0), "{name}");
+        assert!(!is_low_on(magic, (512, 32), 1 << 30), "{name} with a size limit");
+    }
+    assert!(is_low_on(BTRFS, (512, 32), 1 << 30), "btrfs on `seg`");
+    assert!(!is_low_on(FUSE, (0, 0), 0), "a file system that reports no size");
+    for (name, magic) in [("ext4", EXT4), ("XFS", 0x5846_5342), ("tmpfs", 0x0102_1994)] {
+        assert!(!is_low_on(magic, (512, 32), 0), "{name}");
     }
 }
 
