@@ -75,6 +75,8 @@ fn print(counters: &Counters, begun: Instant) {
     );
     println!("  {} scenarios in an encrypted directory", counters.scenarios_encrypted);
     println!("  {} images with deferred log", counters.deferred);
+    let Counters { fallbacks, fallbacks_after_reuse, .. } = counters;
+    println!("  {fallbacks} opens without a checkpoint, {fallbacks_after_reuse} after slot reuse");
     let Counters { scenarios_cleaned, slots_cleaned, cleaned_reused, values_reused, .. } = counters;
     println!(
         "  {whole} intact, {torn} with a torn tail truncated, {replaced} replaced by a snapshot; \

@@ -26,7 +26,7 @@ mod world;
 
 pub use checkpoint::checkpoint_decode;
 pub use fuse::{Fuse, FusedDisk, PowerCut};
-pub use images::{Choice, Counters, ImageFailure, crash_images, replay};
+pub use images::{Choice, Counters, ImageFailure, crash_images, fallback_images, replay};
 pub use keyring::TestKeyring;
 pub use oracle::{Content, MARKED_KIND, Oracle, payload};
 pub use script::{run_script, run_script_cleaned, run_script_scrubbed};

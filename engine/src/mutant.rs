@@ -157,8 +157,14 @@ mutants! {
     DeferredTermChange,
     /// Recovery skips frames although they may hold the repair of a hole (pitfall P24).
     DeferredDespiteDamage,
-    /// Recovery skips old log although the newest checkpoint is corrupt (pitfall P12).
+    /// Recovery skips old log although a checkpoint is corrupt or missing (pitfall P12).
     DeferredAfterFallback,
+    /// With one valid checkpoint, recovery requires log that the other one had released (pitfall
+    /// P16).
+    ReleasedLogRequired,
+    /// Log files are reused while a power loss could restore a checkpoint that needs them (pitfall
+    /// P16).
+    FreedBeforeDeletion,
     /// Corrupt entries that recovery has skipped are reported as purged (pitfall P24).
     DeferredDamageIsAbsence,
     /// Recovery does not search for a newer segment after a nearly full one (pitfall P12).

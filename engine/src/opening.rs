@@ -162,6 +162,7 @@ fn recovered(
             torn: log.torn,
             holes: log.holes.clone(),
             was_reset: log.was_reset,
+            lost_segment: log.lost_segment,
             ..report
         },
     }
@@ -289,9 +290,9 @@ impl Opening<'_> {
         Ok(files)
     }
 
-    /// Reads checkpoints, newest first, until two are valid. Only the first valid one is read
-    /// completely. A checkpoint that fails is read a second time. Also classifies the other files
-    /// in the checkpoint directory, such as those of a partially received snapshot.
+    /// Reads the two newest checkpoints, and older ones until one is valid. Only the first valid
+    /// one is read completely. A checkpoint that fails is read a second time. Also classifies the
+    /// other files in the checkpoint directory, such as those of a partially received snapshot.
     fn checkpoints(
         &mut self,
         meta: &Meta,
@@ -314,7 +315,9 @@ impl Opening<'_> {
             }
         }
         for index in indices.into_iter().rev() {
-            if found.good.len() == RETAINED_COUNT {
+            // A third file does not replace a corrupt one of the two, because its log may have been
+            // released.
+            if !found.good.is_empty() && found.good.len() + found.bad.len() >= RETAINED_COUNT {
                 found.superseded.push(checkpoint_path(index));
                 continue;
             }

@@ -59,6 +59,10 @@ pub struct Report {
     /// The corrupt checkpoints that recovery renamed and kept for inspection. Each item is the new
     /// path and the check that failed.
     pub quarantined: Vec<(String, Check)>,
+    /// A segment before the only valid checkpoint that is missing or corrupt, usually because a
+    /// second checkpoint had released it and was then lost. The log starts at the checkpoint, which
+    /// has no fallback until the next one is written.
+    pub lost_segment: Option<u64>,
     /// Unrecognized files, which recovery left untouched.
     pub unknown: Vec<String>,
 }
@@ -67,7 +71,10 @@ impl Report {
     /// Whether durable data is corrupt. A torn tail does not count, because none of it was
     /// acknowledged.
     pub fn has_damage(&self) -> bool {
-        !self.holes.is_empty() || !self.quarantined.is_empty() || self.meta_damage.is_some()
+        !self.holes.is_empty()
+            || !self.quarantined.is_empty()
+            || self.meta_damage.is_some()
+            || self.lost_segment.is_some()
     }
 }
 
@@ -99,6 +106,13 @@ impl fmt::Display for Report {
         }
         for (path, check) in &self.quarantined {
             write!(f, "; corrupt checkpoint kept as {path} ({check})")?;
+        }
+        if let Some(number) = self.lost_segment {
+            write!(
+                f,
+                "; segment {number} was reused or is corrupt, so the log starts at the only"
+            )?;
+            write!(f, " valid checkpoint, which contains its entries")?;
         }
         for path in &self.unknown {
             write!(f, "; unknown file {path} ignored")?;

@@ -10,6 +10,8 @@
 //!   can catch up from the log (pitfall P40).
 //! - A newer checkpoint never retains more of the log than an older one.
 //! - A slot that holds a value of a retained checkpoint is not freed.
+//! - No slot is freed while a power loss could bring back a superseded checkpoint, unless the file
+//!   system is too full to delete it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -85,6 +87,8 @@ impl CheckpointFile {
 #[derive(Debug)]
 enum Removal {
     Remove(String),
+    /// Syncs the directory after a checkpoint was unlinked.
+    SyncAfterCheckpoint,
     RemovePart(String),
     /// Syncs the directory after the files of a partially received snapshot were unlinked. This
     /// makes their deletion durable.
@@ -181,6 +185,14 @@ impl Retained {
         steps.any(|removal| matches!(removal, Removal::SyncAfterParts))
     }
 
+    /// Whether a power loss could bring back a checkpoint that is being deleted. Recovery would use
+    /// it if a newer one were missing, so its log and its values must stay intact.
+    pub(crate) fn is_deleting_checkpoint(&self) -> bool {
+        let mut steps = self.removals.iter().chain(&self.removing);
+        steps.any(|removal| matches!(removal, Removal::SyncAfterCheckpoint))
+            && !mutant::is(Mutant::FreedBeforeDeletion)
+    }
+
     /// Schedules the deletion of all files received so far of an incoming snapshot.
     pub(crate) fn drop_parts(&mut self) {
         let parts = std::mem::take(&mut self.parts);
@@ -265,6 +277,7 @@ impl Retained {
 
     fn remove(&mut self, info: CheckpointInfo, file: FileId) {
         self.removals.push_back(Removal::Remove(checkpoint_path(info.at.index)));
+        self.removals.push_back(Removal::SyncAfterCheckpoint);
         self.schedule_truncation(info, file);
     }
 
@@ -325,7 +338,9 @@ impl Retained {
             Some(Removal::Remove(path) | Removal::RemovePart(path)) => {
                 Op::Remove { path: path.clone() }
             }
-            Some(Removal::SyncAfterParts) => Op::SyncDir { path: CHECKPOINT_DIR.to_owned() },
+            Some(Removal::SyncAfterCheckpoint | Removal::SyncAfterParts) => {
+                Op::SyncDir { path: CHECKPOINT_DIR.to_owned() }
+            }
             Some(Removal::Shrink(file, bytes)) => Op::Allocate { file: *file, bytes: *bytes },
             Some(Removal::Close(file)) => Op::Close { file: *file },
             None => return,
@@ -350,6 +365,7 @@ impl Retained {
                 self.deleting_part_slots.clear();
                 self.has_changed = true;
             }
+            (Removal::SyncAfterCheckpoint, Ok(_)) => self.has_changed = true,
             (removal @ (Removal::Remove(_) | Removal::RemovePart(_)), Err(error))
                 if is_full(&error) =>
             {

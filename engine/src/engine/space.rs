@@ -110,7 +110,8 @@ impl<D: Disk> Engine<D> {
         let has_changed = self.log.release_segments()
             | self.values.release_segments(self.retained.oldest_capture_seq())
             | self.retained.take_changed();
-        if has_changed {
+        // The end of a deletion counts as a change, so no release is missed.
+        if has_changed && !self.retained.is_deleting_checkpoint() {
             let needs = needs(&self.log, &self.values, &self.retained);
             self.slots.free_unneeded(&needs, self.log.consumed_bytes());
             self.cleaning.request_search();

@@ -14,6 +14,7 @@
 //! | I8 | Gives each entry after the checkpoint the same location as a full replay | `World::check_values` |
 //! | I9 | Has each retained checkpoint's values at their recorded locations, despite garbage collection | `World::check_values` |
 //! | I10 | Recovers identically after a power loss during the open | [`Explorer::cut_in_open`] |
+//! | I4, I8, I9 | Has the same log with either checkpoint corrupt or missing | [`Explorer::lose_checkpoint`] |
 //! | I9, I8 | Still passes after free slots are reused | [`Explorer::continue_run`] |
 //!
 //! `engine/src/log.rs` asserts I1 to I3, and each recovery checks them for every frame. The
@@ -25,11 +26,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use crate::disk::simulated::{Fate, SimFaults, Unsynced};
+use crate::format::checkpoint_path;
 use crate::opening::inspect::{Dumped, dump_with};
 use crate::options::Options;
 use crate::random::Random;
 use crate::report::Recovered;
+use crate::types::CheckpointInfo;
 
+use super::oracle::Content;
 use super::points::{CrashPoint, Recorder};
 use super::script::{cleaning_options, continue_run, deferring, run_steps};
 use super::slot_stats::SlotStats;
@@ -48,6 +52,8 @@ const DRAWS_IF_EXHAUSTIVE: u64 = 24;
 const CUT_IN_OPEN_EVERY: u64 = 16;
 const VALUES_EVERY: u64 = 8;
 const CONTINUE_EVERY: u64 = 64;
+/// A bit in the header of a checkpoint. Recovery reads the headers of both checkpoints.
+const CHECKPOINT_HEADER_BIT: u64 = 100 * 8;
 /// A test script that fills log files before and after a checkpoint, so that freed files are
 /// reused.
 const REUSE_SLOTS_SCRIPT: [u8; 8] = [13, 7, 11, 0, 10, 0, 13, 7];
@@ -102,6 +108,10 @@ pub struct Counters {
     pub values_read: u64,
     /// Number of post-crash disk states that were recovered, appended to, and recovered again.
     pub gone_on: u64,
+    /// Number of times that a post-crash disk state was opened without one of its checkpoints.
+    pub fallbacks: u64,
+    /// Fallbacks in which the newest segment header named log whose files had been reused.
+    pub fallbacks_after_reuse: u64,
     /// Scenarios in which the garbage collector emptied at least one log file.
     pub scenarios_cleaned: u64,
     /// Log files that the garbage collector emptied.
@@ -111,6 +121,17 @@ pub struct Counters {
     /// Log files that were reused after holding a value segment, which stores values outside log
     /// entries.
     pub values_reused: u64,
+}
+
+impl Counters {
+    fn add_scenario(&mut self, scenario: u64, slot_stats: &SlotStats) {
+        self.scenarios += 1;
+        self.scenarios_encrypted += u64::from(is_encrypted(scenario));
+        self.scenarios_cleaned += u64::from(slot_stats.slots_cleaned > 0);
+        self.slots_cleaned += slot_stats.slots_cleaned;
+        self.cleaned_reused += slot_stats.cleaned_reused;
+        self.values_reused += slot_stats.values_reused;
+    }
 }
 
 /// A crash image (disk state after a simulated power loss) that recovered incorrectly.
@@ -137,12 +158,7 @@ pub fn crash_images(
     counters: &mut Counters,
 ) -> Result<(), ImageFailure> {
     let (points, slot_stats) = points_of(scenario)?;
-    counters.scenarios += 1;
-    counters.scenarios_encrypted += u64::from(is_encrypted(scenario));
-    counters.scenarios_cleaned += u64::from(slot_stats.slots_cleaned > 0);
-    counters.slots_cleaned += slot_stats.slots_cleaned;
-    counters.cleaned_reused += slot_stats.cleaned_reused;
-    counters.values_reused += slot_stats.values_reused;
+    counters.add_scenario(scenario, &slot_stats);
     let mut explorer = Explorer::new(scenario);
     let end = counters.images.saturating_add(images_max);
     let begin = usize::try_from(scenario % 1_009).expect("the value is small") * 13 % points.len();
@@ -152,6 +168,21 @@ pub fn crash_images(
             break;
         }
         explorer.explore(number, point, counters)?;
+    }
+    Ok(())
+}
+
+/// Like [`crash_images`], but tries one image of every crash point, and opens it with each
+/// checkpoint corrupt and with each missing. A slot's reuse can endanger the fallback for only a
+/// few points, which a sample of neighboring points would miss.
+pub fn fallback_images(scenario: u64, counters: &mut Counters) -> Result<(), ImageFailure> {
+    let (points, slot_stats) = points_of(scenario)?;
+    counters.add_scenario(scenario, &slot_stats);
+    let mut explorer = Explorer { tries_all_losses: true, ..Explorer::new(scenario) };
+    for (number, point) in points.iter().enumerate() {
+        counters.points += 1;
+        let choice = Choice::Draw(scenario.rotate_left(32) ^ number as u64);
+        explorer.check_image((number, point), &differing(point), choice, counters)?;
     }
     Ok(())
 }
@@ -168,7 +199,7 @@ pub fn replay(
 ) -> Result<(), ImageFailure> {
     let (points, _) = points_of(scenario)?;
     let point = points.get(point).expect("the scenario has this crash point");
-    let mut explorer = Explorer::new(scenario);
+    let mut explorer = Explorer { tries_all_losses: true, ..Explorer::new(scenario) };
     let differing = differing(point);
     explorer.world.disk.restore(&point.image);
     let items = explorer.world.disk.unsynced();
@@ -273,12 +304,14 @@ fn differing(point: &CrashPoint) -> Vec<usize> {
 struct Explorer {
     scenario: u64,
     world: World,
+    /// Whether each image gets every [`Loss`]. Otherwise, consecutive images take turns.
+    tries_all_losses: bool,
 }
 
 impl Explorer {
     fn new(scenario: u64) -> Explorer {
         let world = world_of(scenario, scenario ^ 0xE8);
-        Explorer { scenario, world }
+        Explorer { scenario, world, tries_all_losses: false }
     }
 
     fn explore(
@@ -301,13 +334,22 @@ impl Explorer {
         let seed = self.scenario.rotate_left(32) ^ (number as u64) << 16;
         let choices = (0..subsets).map(Choice::Subset);
         for choice in choices.chain((0..draws).map(|draw| Choice::Draw(seed ^ draw))) {
-            let count = counters.images;
-            catch_unwind(AssertUnwindSafe(|| {
-                self.try_image(point, &differing, choice, count, counters);
-            }))
-            .map_err(|panic| difference(self.scenario, number, Some(choice), panic.as_ref()))?;
+            self.check_image((number, point), &differing, choice, counters)?;
         }
         Ok(())
+    }
+
+    /// Runs [`Explorer::try_image`] on crash point `number`, and turns a panic into an error.
+    fn check_image(
+        &mut self,
+        (number, point): (usize, &CrashPoint),
+        differing: &[usize],
+        choice: Choice,
+        counters: &mut Counters,
+    ) -> Result<(), ImageFailure> {
+        let count = counters.images;
+        catch_unwind(AssertUnwindSafe(|| self.try_image(point, differing, choice, count, counters)))
+            .map_err(|panic| difference(self.scenario, number, Some(choice), panic.as_ref()))
     }
 
     /// Simulates one power loss, then recovers and checks the result. `count` is the serial number
@@ -322,6 +364,7 @@ impl Explorer {
     ) {
         self.cut_power(point, differing, choice);
         let found = self.world.open_and_check("the image");
+        let (log, kept) = (self.world.oracle.certain(), self.world.engine().checkpoints().to_vec());
         counters.images += 1;
         let report = &found.report;
         assert!(
@@ -345,6 +388,38 @@ impl Explorer {
         if count.is_multiple_of(CONTINUE_EVERY) {
             self.continue_run();
             counters.gone_on += 1;
+        }
+        let mut losses = Loss::all(&kept);
+        if !self.tries_all_losses && !losses.is_empty() {
+            // The prime keeps the choice independent of the expensive checks.
+            let turn = usize::try_from(count % 13).expect("the value is small");
+            losses = vec![losses[turn % losses.len()]];
+        }
+        for loss in losses {
+            self.cut_power(point, differing, choice);
+            self.lose_checkpoint(loss, &log, count, counters);
+        }
+    }
+
+    /// Opens the image without one of its checkpoints. `log` is the content of the intact image.
+    fn lose_checkpoint(&mut self, loss: Loss, log: &Content, count: u64, counters: &mut Counters) {
+        let (world, what) = (&mut self.world, format!("the image with {loss:?}"));
+        let path = checkpoint_path(loss.index);
+        if loss.is_missing {
+            world.disk.remove_file(&path);
+        } else {
+            world.disk.flip_bit(&path, CHECKPOINT_HEADER_BIT);
+        }
+        let found = world.open_degraded(log, &what);
+        assert_eq!(found.report.quarantined.len(), usize::from(!loss.is_missing), "{what}");
+        assert!(found.checkpoint.map_or(0, |info| info.at.index) >= loss.other_index, "{what}");
+        counters.fallbacks += 1;
+        counters.fallbacks_after_reuse += u64::from(found.report.lost_segment.is_some());
+        if count.is_multiple_of(VALUES_EVERY) {
+            world.check_values(&what);
+        }
+        if count.is_multiple_of(CONTINUE_EVERY) {
+            self.continue_run();
         }
     }
 
@@ -404,6 +479,30 @@ impl Explorer {
         world.disk.crash();
         world.open_and_check("the image after more work");
         world.check_values("the values after more work");
+    }
+}
+
+/// The loss of one checkpoint of an image.
+#[derive(Clone, Copy, Debug)]
+struct Loss {
+    index: u64,
+    /// The index of the other checkpoint; 0 if there is none.
+    other_index: u64,
+    /// Whether the file is missing, rather than corrupt.
+    is_missing: bool,
+}
+
+impl Loss {
+    /// Returns the losses that recovery must survive, given the checkpoints, newest first. Nothing
+    /// replaces the newest checkpoint if it came from a peer, because the log lacks its entries.
+    fn all(kept: &[CheckpointInfo]) -> Vec<Loss> {
+        let mut losses = Vec::new();
+        for (at, info) in kept.iter().enumerate().filter(|(at, info)| *at > 0 || !info.installed) {
+            let other_index = kept.get(at ^ 1).map_or(0, |other| other.at.index);
+            let index = info.at.index;
+            losses.extend([false, true].map(|is_missing| Loss { index, other_index, is_missing }));
+        }
+        losses
     }
 }
 

@@ -98,6 +98,11 @@ pub struct Oracle {
 }
 
 impl Oracle {
+    /// Creates an oracle for a log that has the durable content `base`.
+    pub(super) fn starting_from(base: Content) -> Oracle {
+        Oracle { base, ..Oracle::default() }
+    }
+
     /// The number of the next write.
     pub fn next_write(&self) -> u64 {
         self.written + 1
@@ -203,7 +208,7 @@ impl Oracle {
             content.apply(step);
             next += 1;
         }
-        *self = Oracle { base: found.clone(), ..Oracle::default() };
+        *self = Oracle::starting_from(found.clone());
     }
 }
 

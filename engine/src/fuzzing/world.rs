@@ -206,6 +206,29 @@ impl World {
         recovered
     }
 
+    /// Opens a directory that has lost a checkpoint. `intact` is the log that recovery finds with
+    /// that checkpoint. Only the log start may differ, up to the remaining checkpoint.
+    ///
+    /// Panics if the open fails or the state is wrong.
+    pub fn open_degraded(&mut self, intact: &Content, what: &str) -> Recovered {
+        let recovered = match self.try_open() {
+            Ok(recovered) => recovered,
+            Err(error) => panic!("{what}: rejected: {error}"),
+        };
+        let found = self.read_content(&recovered);
+        let applied = recovered.checkpoint.map_or(0, |info| info.at.index);
+        assert!(found.start.index <= applied, "{what}: the log starts at {}", found.start);
+        assert_eq!((found.last(), found.hard_state), (intact.last(), intact.hard_state), "{what}");
+        let common = found.start.index.max(intact.start.index) + 1..;
+        assert!(found.entries.range(common.clone()).eq(intact.entries.range(common)), "{what}");
+        check_runs(&found, &recovered.terms);
+        assert_eq!(recovered.marked, found.marked_after(applied), "{what}: marked entries");
+        self.oracle = Oracle::starting_from(found);
+        self.checkpoint = recovered.checkpoint;
+        self.model = self.model_at(applied);
+        recovered
+    }
+
     /// Like [`World::open_and_check`], but makes the next log write open a new segment, as after a
     /// torn write.
     pub fn open_and_roll(&mut self, what: &str) -> Recovered {

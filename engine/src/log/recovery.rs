@@ -10,6 +10,7 @@
 //! - A single read never causes truncation; see [`confirm`].
 //! - Frames that recovery does not read change neither the log's end nor any term; see
 //!   [`deferral`].
+//! - Either retained checkpoint suffices; see [`released`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,6 +34,7 @@ mod confirm;
 mod deferral;
 mod holes;
 mod marked;
+mod released;
 mod search;
 
 /// Read access to the slots, the preallocated files that store the log.
@@ -78,7 +80,7 @@ pub(crate) struct RecoveryInput<'a> {
     /// Entries of this kind are returned to the caller, in [`RecoveredLog::marked`].
     pub(crate) marked_kind: Option<u8>,
     /// See [`crate::Options::defers_verification`]. Requires: no checkpoint was found corrupt,
-    /// because the log start might then be too low, and the log might reach into reused slots.
+    /// because that checkpoint may have been the only evidence of a newer segment.
     pub(crate) defers_verification: bool,
 }
 
@@ -117,6 +119,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) holes: Vec<(Hole, HoleFate)>,
     /// Whether a checkpoint from a peer replaced the log.
     pub(crate) was_reset: bool,
+    /// See [`crate::Report::lost_segment`].
+    pub(crate) lost_segment: Option<u64>,
     /// The readable entries of kind [`RecoveryInput::marked_kind`] after the newest checkpoint, in
     /// index order.
     pub(crate) marked: Vec<Entry>,
@@ -252,6 +256,8 @@ struct Recovery<'a> {
     suspect: Option<(u32, u64)>,
     /// The scanned entries of kind [`RecoveryInput::marked_kind`], with their payload locations.
     marked: Vec<(Location, Entry)>,
+    /// See [`crate::Report::lost_segment`].
+    lost_segment: Option<u64>,
 }
 
 /// The content of a log file's first two blocks.
@@ -299,6 +305,7 @@ impl<'a> Recovery<'a> {
             unreadable: Vec::new(),
             suspect,
             marked: Vec::new(),
+            lost_segment: None,
         }
     }
 
@@ -354,26 +361,42 @@ impl<'a> Recovery<'a> {
         newest: SegmentHeader,
         segments: &mut VecDeque<Scanned>,
     ) -> Result<(), OpenError> {
+        self.lost_segment = None;
         let log_start = self.log_start(Some(newest));
+        let mut may_be_released = segments.iter().any(|it| self.reaches_sole_checkpoint(it));
         while let Some(oldest) = segments.front()
             && !oldest.covers(log_start)
         {
-            let ValidEnd { number, .. } = oldest.header.before;
-            let Some(header) = headers.get(&number) else {
-                return Err(OpenError::SegmentMissing {
-                    dir: self.input.dir.to_owned(),
-                    number,
-                    successor: oldest.header.number,
-                    log_start,
-                });
-            };
+            may_be_released = may_be_released || self.reaches_sole_checkpoint(oldest);
             let successor = oldest.header;
-            segments.push_front(match self.scan_start(*header, &successor) {
-                Some(scanned) => scanned,
-                None => self.scan_segment(*header, Some(successor))?,
-            });
+            let ValidEnd { number, .. } = successor.before;
+            let scanned = match headers.get(&number).copied() {
+                header if may_be_released => self.scan_if_retained(header, successor)?,
+                Some(header) => Some(self.scan_sealed(header, successor)?),
+                None => {
+                    let (dir, successor) = (self.input.dir.to_owned(), successor.number);
+                    return Err(OpenError::SegmentMissing { dir, number, successor, log_start });
+                }
+            };
+            let Some(scanned) = scanned else {
+                self.lost_segment = Some(number);
+                break;
+            };
+            segments.push_front(scanned);
         }
         Ok(())
+    }
+
+    /// Scans as much of the predecessor of `successor` as cannot be deferred.
+    fn scan_sealed(
+        &mut self,
+        header: SegmentHeader,
+        successor: SegmentHeader,
+    ) -> Result<Scanned, OpenError> {
+        match self.scan_start(header, &successor) {
+            Some(scanned) => Ok(scanned),
+            None => self.scan_segment(header, Some(successor)),
+        }
     }
 
     /// Returns the log start: only the entries after this position are still needed. The earlier
@@ -382,6 +405,7 @@ impl<'a> Recovery<'a> {
         let stated = newest.map(|header| header.log_start).unwrap_or_default();
         match self.input.checkpoints {
             [_, older] if older.keeps_after.index > stated.index => older.keeps_after,
+            [only] if self.lost_segment.is_some() => only.keeps_after,
             _ => stated,
         }
     }
@@ -553,6 +577,7 @@ impl<'a> Recovery<'a> {
             torn: self.torn,
             holes: Vec::new(),
             was_reset: false,
+            lost_segment: self.lost_segment,
             marked: Vec::new(),
         };
         if let Some(oldest) = segments.front() {
@@ -645,7 +670,12 @@ impl<'a> Recovery<'a> {
         let checkpoint = self.input.checkpoints.first().copied();
         let log_start = self.log_start(newest);
         let stored = log.index.start().index..=log.index.last().index;
-        if stored.contains(&log_start.index) {
+        // If the log starts at a peer's checkpoint, purging would replace the log's own term there,
+        // and so hide a conflict (pitfall P32).
+        let may_conflict = self.lost_segment.is_some()
+            && checkpoint.is_some_and(|info| info.installed)
+            && log.index.term_at(log_start.index) != Some(log_start.term);
+        if stored.contains(&log_start.index) && !may_conflict {
             log.index.purge_upto(log_start);
         }
         if let Some(CheckpointInfo { at, installed: true, .. }) = checkpoint

@@ -118,11 +118,10 @@ fn two_corrupt_checkpoints_with_reused_slots_fail_open_without_deleting() {
     assert_eq!(world.disk.files(), files);
 }
 
-/// A power loss tears the first write to a reused log file, and the newest checkpoint is also
-/// corrupt. Only an older segment header then records the log start, so the open fails.
-/// `docs/internals/durability.md` describes this exception.
+/// Regression: a power loss tore the first write to a reused log file, and the newest checkpoint
+/// was corrupt. The open failed, because an older header still named the file's old segment.
 #[test]
-fn torn_roll_into_reused_slot_with_corrupt_checkpoint_fails_open() {
+fn torn_roll_into_reused_slot_with_corrupt_checkpoint_falls_back() {
     let mut world = World::opened(51);
     world.append_entries(1, 1, 10);
     let opens = |unsynced: &Unsynced| match unsynced {
@@ -133,18 +132,18 @@ fn torn_roll_into_reused_slot_with_corrupt_checkpoint_fails_open() {
     while newest.index < 30 || !world.disk.unsynced().iter().any(opens) {
         assert!(newest.index < 60, "{:?}", world.disk.unsynced());
         newest = world.checkpoint_here().at;
+        world.turn_until("the deletion", |world| world.disk.in_flight() == 0);
         world.append_entries(1, 3, 200_000);
         world.turn_now().unwrap();
     }
     world.disk.crash_with(|_| Fate::Garbage);
     let torn = world.disk.snapshot();
-    world.disk.flip_bit(&path_of(newest), 5_000 * 8);
-    let files = world.disk.files();
-    let error = world.try_open().err().unwrap();
-    assert!(matches!(error, OpenError::SegmentMissing { .. }), "{error}");
-    assert_eq!(world.disk.files(), files);
-    world.disk.restore(&torn);
     assert_eq!(world.open_and_check("with an intact checkpoint").checkpoint.unwrap().at, newest);
+    let (intact, older) = (world.oracle.certain(), world.engine().checkpoints()[1]);
+    world.disk.restore(&torn);
+    world.disk.flip_bit(&path_of(newest), 5_000 * 8);
+    let recovered = world.open_degraded(&intact, "with a corrupt checkpoint");
+    assert_eq!((recovered.checkpoint, recovered.log_start), (Some(older), older.at));
 }
 
 #[test]

@@ -44,9 +44,15 @@ fn wait_for_disk(world: &mut World) {
 }
 
 /// Returns 190 entries in five segments, with their locations, and a checkpoint at entry 130. The
-/// first three segments end before the checkpoint.
+/// first three segments end before the checkpoint, which has values in them.
 fn checkpointed() -> (World, Vec<Location>) {
+    checkpointed_with(vec![0, 1, 2])
+}
+
+/// Like [`checkpointed`], with the checkpoint's values in `slots`.
+fn checkpointed_with(slots: Vec<u32>) -> (World, Vec<Location>) {
     let mut world = deferring();
+    world.slots = slots;
     let mut locations = write(&mut world, 1, 130);
     world.checkpoint_here();
     locations.extend(write(&mut world, 1, 60));
@@ -102,6 +108,7 @@ fn segment_is_read_up_to_its_last_replacement_or_term_change() {
     world.roll();
     // This replaces the last of the entries that recovery defers.
     world.append_after(15, 3, 2, 100);
+    world.slots = vec![0, 1, 2];
     world.checkpoint_here();
     let recovered = world.open_and_check("deferred");
     assert_eq!(recovered.terms, [(1, 1), (2, 13), (3, 16)]);
@@ -155,7 +162,7 @@ fn fallback_to_an_older_state_verifies_all_its_log() {
 /// Without the newest checkpoint, the log seems to start in a slot that the writer has reused.
 #[test]
 fn fallback_detects_a_lost_first_write_to_a_reused_slot() {
-    let (mut world, _) = checkpointed();
+    let (mut world, _) = checkpointed_with(Vec::new());
     write(&mut world, 1, 15);
     world.checkpoint_here();
     world.turn_until("the purge", |world| world.engine().status().log_start.index == 130);
@@ -165,6 +172,8 @@ fn fallback_detects_a_lost_first_write_to_a_reused_slot() {
     world.settle();
     assert_eq!(world.engine().location(206).unwrap().slot(), 0);
     world.disk.flip_bit(&checkpoint_path(205), 100);
+    assert!(matches!(world.try_open(), Err(OpenError::Damaged { .. })));
+    world.disk.remove_file(&checkpoint_path(205));
     assert!(matches!(world.try_open(), Err(OpenError::Damaged { .. })));
 }
 
@@ -181,6 +190,7 @@ fn repair_in_old_log_is_found_for_its_hole() {
     write(&mut world, 2, 2);
     world.roll();
     write(&mut world, 2, 1);
+    world.slots = vec![0, 1];
     world.checkpoint_here();
     world.options.on_damage = OnDamage::Refuse;
     world.open_and_check("repaired");

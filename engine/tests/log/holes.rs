@@ -1149,6 +1149,10 @@ fn random_corruption_is_reported_exactly_or_fails_open() {
                 }
                 3 if world.checkpoint.is_none_or(|info| info.at < world.oracle.newest().last()) => {
                     if world.oracle.newest().last().index > 0 {
+                        // A sole checkpoint vouches for the earlier log only by its list of slots.
+                        let is_first = world.checkpoint.is_none();
+                        let count = if is_first { world.engine().status().slots_live } else { 0 };
+                        world.slots = (0..).take(count).collect();
                         world.checkpoint_here();
                     }
                 }

@@ -1,7 +1,7 @@
 //! Checks recovery on a sample of crash images: the disk states that a power loss can leave. The
 //! example `engine/examples/crash_images.rs` checks millions.
 
-use engine::fuzzing::{Counters, crash_images};
+use engine::fuzzing::{Counters, crash_images, fallback_images};
 
 const IMAGES_PER_SCENARIO_MAX: u64 = 500;
 
@@ -9,7 +9,7 @@ const IMAGES_PER_SCENARIO_MAX: u64 = 500;
 /// `HOLDFAST_CRASH_IMAGES` overrides the default.
 fn images() -> u64 {
     let asked = std::env::var("HOLDFAST_CRASH_IMAGES").ok();
-    asked.and_then(|count| count.parse().ok()).unwrap_or(12_000)
+    asked.and_then(|count| count.parse().ok()).unwrap_or(9_000)
 }
 
 fn try_images(seed: u64) -> Counters {
@@ -23,6 +23,14 @@ fn try_images_of(mut scenarios: impl Iterator<Item = u64>, images: u64) -> Count
         if let Err(difference) = crash_images(scenario, IMAGES_PER_SCENARIO_MAX, &mut counters) {
             panic!("{difference:?}");
         }
+    }
+    counters
+}
+
+fn try_fallbacks(mut scenarios: impl Iterator<Item = u64>, fallbacks: u64) -> Counters {
+    let mut counters = Counters::default();
+    while counters.fallbacks < fallbacks {
+        fallback_images(scenarios.next().unwrap(), &mut counters).unwrap();
     }
     counters
 }
@@ -53,6 +61,22 @@ fn crash_images_with_cleaner_keep_all_checkpoint_values() {
     assert!(counters.scenarios_cleaned * 10 >= counters.scenarios * 9, "{counters:?}");
     assert!(counters.slots_cleaned > counters.scenarios * 5, "{counters:?}");
     assert!(counters.cleaned_reused > counters.scenarios, "{counters:?}");
+    assert!(counters.fallbacks > counters.images / 2, "{counters:?}");
     assert!(counters.deferred > counters.images / 20, "{counters:?}");
     assert!(counters.values_reused > counters.scenarios / 2, "{counters:?}");
+}
+
+/// Regression: after garbage collection had reused a slot, one lost checkpoint prevented the start.
+#[test]
+fn crash_images_with_cleaner_open_without_either_checkpoint() {
+    let counters = try_fallbacks((4_003..).step_by(4), images() / 2);
+    assert!(counters.cleaned_reused > 0, "{counters:?}");
+    assert!(counters.fallbacks_after_reuse > counters.fallbacks / 50, "{counters:?}");
+}
+
+#[test]
+#[ignore = "long: scripts/soak runs it"]
+fn crash_images_of_all_scenarios_open_without_either_checkpoint() {
+    let counters = try_fallbacks(5_000.., images() * 2);
+    assert!(counters.replaced > 0 && counters.fallbacks_after_reuse > 0, "{counters:?}");
 }

@@ -11,6 +11,7 @@ mod damage;
 mod deferral;
 mod disk;
 mod encryption;
+mod fallback;
 mod faults;
 mod forbidden_ring;
 mod holes;

@@ -101,6 +101,10 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::DeferredAfterFallback => {
             "deferral::fallback_detects_a_lost_first_write_to_a_reused_slot"
         }
+        Mutant::ReleasedLogRequired => "fallback::either_checkpoint_suffices_after_slot_reuse",
+        Mutant::FreedBeforeDeletion => {
+            "fallback::superseded_checkpoint_keeps_its_log_until_its_deletion_is_durable"
+        }
         Mutant::DeferredDamageIsAbsence => {
             "deferral::corruption_in_deferred_log_fails_only_its_entries"
         }

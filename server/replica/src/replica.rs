@@ -212,6 +212,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             events: Vec::new(),
             jobs,
         };
+        replica.restore_fallback();
         replica.publish_floors();
         replica.publish_members()?;
         Ok(replica)

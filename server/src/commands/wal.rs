@@ -93,6 +93,7 @@ impl State {
         match found {
             Ok(found) if !found.damaged.is_empty() || !found.rotten.is_empty() => State::Damaged,
             Ok(found) if found.recovered.report.holes.iter().any(is_unrepaired) => State::Damaged,
+            Ok(found) if found.recovered.report.lost_segment.is_some() => State::Damaged,
             Ok(found) if found.recovered.report.torn.is_some() => State::Torn,
             Ok(_) => State::Intact,
             Err(error) => State::of_error(error),

@@ -95,7 +95,8 @@ pub fn read(disk: &SimDisk, durable_seq: u64, is_encrypted: bool) -> Result<Foun
     }
     // Each segment's header names the previous segment and the last valid frame (log write) in it.
     // Follow this chain back from the newest segment. Segments outside the chain are obsolete, and
-    // frames after the last valid one were truncated.
+    // frames after the last valid one were truncated. The chain may end at a missing segment,
+    // whatever log start the headers record; the caller checks that it reaches the checkpoint.
     let newest = segments.iter().map(|segment| segment.number).max().unwrap_or(0);
     let mut chain = Vec::new();
     let mut wanted = (newest, durable_seq);

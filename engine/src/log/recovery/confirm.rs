@@ -78,7 +78,7 @@ impl Recovery<'_> {
         if is_confirmed { Ok(()) } else { Err(self.unsteady(slot, 0)) }
     }
 
-    fn unsteady(&self, slot: u32, offset: u64) -> OpenError {
+    pub(super) fn unsteady(&self, slot: u32, offset: u64) -> OpenError {
         OpenError::Unsteady { dir: self.input.dir.to_owned(), slot, offset }
     }
 }

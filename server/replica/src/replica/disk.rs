@@ -114,6 +114,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
+    /// Requests a checkpoint at startup if one of the two was lost, so that a quiet node does not
+    /// stay without a fallback.
+    pub(super) fn restore_fallback(&mut self) {
+        if let [only] = self.engine.checkpoints()
+            && !only.installed
+            && self.engine.status().log_start.index > 0
+        {
+            self.checkpointer.request();
+        }
+    }
+
     /// Handles a local checkpoint that has become durable.
     fn handle_checkpoint(&mut self) {
         if let [_, .., oldest] = self.engine.checkpoints() {

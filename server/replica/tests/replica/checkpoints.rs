@@ -1,6 +1,7 @@
 //! Checkpoint contents, timing and speed, under load and at shutdown.
 
 use bytes::Bytes;
+use engine::format::checkpoint_path;
 use protocol::MemberChange;
 use raft::RoleKind;
 use replica::{Answer, Input, MembersRequest};
@@ -75,6 +76,26 @@ fn shutdown_checkpoint_leaves_nothing_to_replay() {
     assert_eq!(newest_checkpoint(&mut cluster, follower), Some(applied.0));
     cluster.restart(follower);
     assert_eq!(cluster.node(follower).state().read().keys(), 200);
+}
+
+/// Regression: a quiet node that had lost its older checkpoint stayed without a fallback.
+#[test]
+fn lost_checkpoint_is_replaced_after_a_restart() {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    let follower = leader % 3 + 1;
+    let has_purged = |count: &usize| {
+        fill(&mut cluster, leader, *count);
+        cluster.node(follower).engine().status().log_start.index > 20
+    };
+    (20..4_000).step_by(20).find(has_purged).expect("the follower takes checkpoints");
+    stop(&mut cluster, follower);
+    cluster.restart(follower);
+    let &[newest, older] = cluster.node(follower).engine().checkpoints() else { panic!() };
+    cluster.disk(follower).remove_file(&checkpoint_path(older.at.index));
+    cluster.restart(follower);
+    assert_eq!(cluster.node(follower).engine().checkpoints(), [newest]);
+    cluster.put(leader);
+    time_until(&mut cluster, |it| it.node(follower).engine().checkpoints().len() == 2);
 }
 
 /// A partitioned leader appends a membership change and takes a checkpoint. The next leader

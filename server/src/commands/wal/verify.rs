@@ -156,6 +156,7 @@ fn inspection(found: &Inspection) -> Value {
         "torn": torn,
         "holes": report.holes.iter().map(hole).collect::<Value>(),
         "damaged_checkpoints": damaged.iter().map(failed).collect::<Value>(),
+        "lost_segment": report.lost_segment,
         "held": held.iter().map(held_object).collect::<Value>(),
         "rotten": rotten.iter().map(rot).collect::<Value>(),
         "unknown_files": report.unknown,

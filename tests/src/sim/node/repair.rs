@@ -44,8 +44,9 @@ impl Node {
         let disk = durable_copy(&self.disk).handle();
         let verified = engine::verify_with(disk, Path::new("simulated"), self.keyring());
         verified.is_ok_and(|found| {
-            let holes = &found.recovered.report.holes;
-            let is_intact = holes.iter().all(|(_, fate)| *fate == HoleFate::Repaired);
+            let report = &found.recovered.report;
+            let is_intact = report.holes.iter().all(|(_, fate)| *fate == HoleFate::Repaired)
+                && report.lost_segment.is_none();
             is_intact && found.damaged.is_empty() && found.rotten.is_empty()
         })
     }
