@@ -73,6 +73,7 @@ def project_checks() -> Iterator[Check]:
     tests = f"HOLDFAST_TEST_EXTRAS=1 {sizes} cargo test --workspace --no-fail-fast -- --include-ignored --skip {MUTANT_TEST}"
     yield Check("tests", f"{NEEDS_ROOT}; {tests}", 1500, ["faketime", "ip", "mkfs.ext4", "openssl", "redis-server", "strace", "xz"])
     yield Check("upgrade", 'scripts/upgrade --new "$HOLDFAST"', 180, ["etcdctl"])
+    yield Check("upgrade-from-0.1.3", 'scripts/upgrade --new "$HOLDFAST" --from 0.1.3', 500, ["etcdctl"])
     yield Check("upgrade-from-0.1.1", 'scripts/upgrade --new "$HOLDFAST" --from 0.1.1', 400)
     yield Check("client-features", 'scripts/check-features --run "$HOLDFAST"', 120)
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)

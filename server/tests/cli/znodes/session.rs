@@ -70,6 +70,13 @@ impl Session {
         self.call(1, &Request::get_data(path, false)).is_some_and(|reply| reply.code == code::OK)
     }
 
+    /// Tries to create a persistent znode with one byte of data, and returns the reply's code.
+    pub(super) fn try_create(&mut self, path: &str) -> i32 {
+        let request = Request::new(op::CREATE).string(path).buffer(Some(b"1"));
+        let request = request.acl(Request::OPEN_ACL).int(PERSISTENT);
+        self.call(1, &request).expect("the connection is open").code
+    }
+
     /// Reads the subtree at `path`.
     pub(super) fn tree(&mut self, path: &str) -> Vec<Seen> {
         let mut reply = self.ok(&Request::get_data(path, false));

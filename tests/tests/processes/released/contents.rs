@@ -1,5 +1,5 @@
-//! Opens the data directories and the backups written by releases 0.1.1 (commit 9c3d1a1) and
-//! 2b420b19, and checks them against `tests/golden/COMMIT/contents.json`.
+//! Opens the data directories and the backups written by releases 0.1.1 (commit 9c3d1a1), 0.1.3
+//! (2b420b19) and 0.1.4 (da75c5be), and checks them against `tests/golden/COMMIT/contents.json`.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
@@ -35,6 +35,9 @@ type Lock = (String, u32, u32, Vec<u64>);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Contents {
+    /// A description for readers of the file.
+    #[serde(default, rename = "about")]
+    _about: String,
     flags: Vec<String>,
     #[serde(rename = "password of root and app")]
     password: String,
@@ -46,7 +49,7 @@ struct Contents {
     /// The words that `user list` prints.
     users: Vec<String>,
     /// The words that `role show app` printed. The command's JSON output still uses the words of
-    /// release 0.1.1, and its plain output those of 2b420b19.
+    /// release 0.1.1, and its plain output those of later releases.
     role: Vec<String>,
     /// Whether the data contains a consumer offset saved by `tail --as`.
     reader: bool,
@@ -63,6 +66,11 @@ fn data_directories_of_2b420b19_open_with_all_their_contents() {
 }
 
 #[test]
+fn data_directories_of_da75c5be_open_with_all_their_contents() {
+    check_data_directories("da75c5be");
+}
+
+#[test]
 fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
     check_backup("9c3d1a1");
 }
@@ -70,6 +78,11 @@ fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
 #[test]
 fn backup_of_2b420b19_restores_keys_expiry_times_and_users() {
     check_backup("2b420b19");
+}
+
+#[test]
+fn backup_of_da75c5be_restores_keys_expiry_times_and_users() {
+    check_backup("da75c5be");
 }
 
 fn check_data_directories(commit: &str) {
