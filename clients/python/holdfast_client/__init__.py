@@ -75,6 +75,7 @@ from .errors import (
     SessionLost,
     TokenPassed,
     Unavailable,
+    WrongCluster,
 )
 
 Draft = OptimisticTxn
@@ -148,6 +149,7 @@ __all__ = [
     "Value",
     "Version",
     "Watcher",
+    "WrongCluster",
     "absent",
     "exists",
     "holds",

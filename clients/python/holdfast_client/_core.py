@@ -15,8 +15,8 @@ from ._frames import HEADER_BYTES, Body, encode_body
 from ._links import AdaptiveDeadline, Latency, Link
 from ._messages import Certainty, Error, NodeStatus, Welcome
 from ._queue import PERIOD_SECONDS, Queues, Ticket
-from ._retries import NO_ATTEMPTS, RETRYABLE, Attempts, failure, is_refusal, is_safe_to_retry
-from ._steps import Flow, Send, Signal, Unreachable, Wait
+from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, failure, is_refusal, is_safe_to_retry
+from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
 from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, STATE_READS, Lane
 from .errors import Code, HoldfastError, error_of
@@ -131,6 +131,11 @@ class Core:
         """Maps each address that had a connect timeout to the time at which the client may try it again."""
         self._unavailable: dict[str, float] = {}
         """Maps each address that was unavailable to the time until which the search for a leader prefers other nodes."""
+        self._rejection: Optional[Error] = None
+        """The last permanent rejection of a handshake, until a node accepts the client or serves a call.
+
+        It outlives its call, because the next call may use up its timeout on unreachable nodes.
+        """
         self._links: dict[str, Link] = {}
         self._latency = Latency()
         """How long the cluster takes to respond to a request that does not wait."""
@@ -188,7 +193,8 @@ class Core:
             self._probed.update(others)
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """Records the cluster ID from a node's handshake response."""
+        """Records that a node has accepted the client, and the node's cluster ID."""
+        self._rejection = None
         if self.cluster_id is None:
             self.cluster_id = welcome.cluster_id
 
@@ -274,11 +280,11 @@ class Core:
             extension = EXTENSION_SECONDS_MAX if attempts.was_answered and type(message) is messages.Watch else self._extension_seconds
             retry_until = until + extension if adapts else until
             if self.now >= retry_until:
-                if attempts.login_rejection:
-                    # A node rejected the credentials, and no other node served the call. Report the rejection, because a timeout
-                    # error would hide the cause.
-                    raise failure(type(message), attempts.login_rejection, attempts.may_have_applied)
-                problem = f"request timed out after {(self.now if adapts else until) - began:.3g} s; last error: {answer.message}"
+                if (rejection := self._rejection) and attempts.is_shut_out():
+                    # A timeout would hide the cause, and ask for a retry that cannot succeed.
+                    raise failure(type(message), rejection, attempts.may_have_applied)
+                errors = attempts.describe() or answer.message
+                problem = f"request timed out after {(self.now if adapts else until) - began:.3g} s; last error: {errors}"
                 raise failure(type(message), answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
 
             ticket = None
@@ -315,6 +321,7 @@ class Core:
                 began, until = began + held, until + held
             hold_seconds = 0.0
             if isinstance(answer, expected):
+                self._rejection = None
                 if self._unreachable:
                     self._unreachable.pop(address, None)
                 if self._discovered_from != address and not replica and not self.closed:
@@ -328,6 +335,7 @@ class Core:
 
             if attempts is NO_ATTEMPTS:
                 attempts = Attempts()
+            answer = self._note_rejection(address, answer)
             attempts.note(address, answer)
             nodes = self._endpoints if replica else self._nodes
             # Avoid an address only if connecting was slow. A quick failure, such as a node restart, is cheap to repeat.
@@ -425,6 +433,7 @@ class Core:
             status = yield self._request_status(address, self.now + DISCOVERY_SECONDS + self._latency.seconds, Lane.CONTROL)
         finally:
             self._probed.discard(address)
+        self._note_rejection(address, status)
         link = self._link(silent)
         if isinstance(status, NodeStatus) and status.role is messages.Role.LEADER and status.node != link.node:
             known_term = status.term if self._term is None else self._term
@@ -432,6 +441,14 @@ class Core:
                 link.replaced_at = self.now
             if status.term >= known_term:
                 link.bypassed_at, self._target, self._term = self.now, address, status.term
+
+    def _note_rejection(self, address: str, answer: Any) -> Any:
+        """Remembers `answer` if it is a permanent rejection of the handshake. Returns the answer to report."""
+        if isinstance(answer, Rejected) and answer.code in TRY_ELSEWHERE:
+            if answer.code == Code.WRONG_CLUSTER:
+                answer = answer._replace(message=f"{address}: {answer.message}; restart the client if the cluster was recovered")
+            self._rejection = answer
+        return answer
 
     def _record_latency(self, link: Link, message: Any, answer: Any, sent: float) -> None:
         if not isinstance(answer, Error) or answer.code == Code.NOT_LEADER:
@@ -466,7 +483,7 @@ class Core:
         An attempt to open a session gets only half of the remaining time if other nodes have not been tried yet. A lock acquire may
         allow little time to open its session, and one silent node must not use all of that time.
         """
-        if isinstance(message, messages.SessionOpen) and set(self._nodes) - attempts.tried - {self._target}:
+        if isinstance(message, messages.SessionOpen) and set(self._nodes) - attempts.errors.keys() - {self._target}:
             return self.now + (until - self.now) / 2
         return until
 

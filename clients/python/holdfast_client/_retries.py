@@ -6,7 +6,7 @@ from typing import Any, Optional
 
 from . import _messages as messages
 from ._messages import Certainty, Error
-from ._steps import Rejected, Unreachable
+from ._steps import Unreachable
 from ._traffic import READS
 from .errors import Code, HoldfastError, error_of
 
@@ -28,7 +28,8 @@ class Attempts:
 
     def __init__(self) -> None:
         self.failures = 0
-        self.tried: set[str] = set()
+        self.errors: dict[str, Error] = {}
+        """The last error from each address that the call has tried."""
         self.may_have_applied = False
         """Whether an attempt may have taken effect."""
         self.was_answered = False
@@ -39,16 +40,10 @@ class Attempts:
         """Addresses that refused the client or did not answer."""
         self.redirects: set[tuple[str, int]] = set()
         """The redirects received so far. Each is the address of a follower and the node ID of the leader that it reported."""
-        self.login_rejection: Optional[Error] = None
-        """The error with which a node last rejected the client's credentials. Cleared when any node accepts the credentials."""
 
     def note(self, address: str, answer: Error) -> None:
-        if isinstance(answer, Rejected) and answer.code == Code.UNAUTHENTICATED:
-            self.login_rejection = answer
-        elif not isinstance(answer, Unreachable) and answer.code != Code.UNAUTHENTICATED:
-            self.login_rejection = None
         self.failures += 1
-        self.tried.add(address)
+        self.errors[address] = answer
         self.was_answered |= not isinstance(answer, Unreachable) and answer.certainty is Certainty.NOT_DONE
         self.may_have_applied |= answer.certainty is Certainty.UNKNOWN
         if is_refusal(answer):
@@ -57,6 +52,14 @@ class Attempts:
             self.unusable.add(address)
         if answer.code == Code.NOT_LEADER and answer.leader:
             self.redirects.add((address, answer.leader.node))
+
+    def is_shut_out(self) -> bool:
+        """Whether every node that the call has tried is unreachable or refuses the client."""
+        return bool(self.errors) and all(isinstance(error, Unreachable) or is_refusal(error) for error in self.errors.values())
+
+    def describe(self) -> str:
+        """Lists the last error from each node, because the most recent one may be the least informative."""
+        return "; ".join(f"{address}: {error.message.removeprefix(f'{address}: ')}" for address, error in self.errors.items())
 
     def rules_out(self, leader: messages.Leader) -> bool:
         """Whether the client should avoid the leader's advertised address.
@@ -73,6 +76,11 @@ NO_ATTEMPTS = Attempts()
 def is_refusal(answer: Error) -> bool:
     """Whether the error means that one node will not serve this client, although another node may."""
     return answer.code in TRY_ELSEWHERE or (isinstance(answer, Unreachable) and answer.code not in RETRYABLE)
+
+
+def ends_race(error: Error, is_first: bool) -> bool:
+    """Whether the failure of one of several parallel connection attempts is the result. The first attempt may be slow but succeed."""
+    return is_first or is_refusal(error)
 
 
 def is_safe_to_retry(message: Any) -> bool:

@@ -127,6 +127,14 @@ class QuotaExceeded(HoldfastError):
     """The write would exceed a quota; the message gives its prefix, usage and limit. Nothing was changed, and deletes still work."""
 
 
+class WrongCluster(HoldfastError):
+    """The reachable nodes belong to another cluster, which the message names. The request did not take effect.
+
+    A disaster recovery creates a new cluster, which may lack acknowledged writes. A client never switches to it: discard the
+    sessions, locks and cached data, and create a new client.
+    """
+
+
 class PipelineFailed(HoldfastError):
     """At least one call of a `Pipeline` failed. The other calls are unaffected, so do not repeat the whole pipeline.
 
@@ -144,6 +152,7 @@ class PipelineFailed(HoldfastError):
 _CODES = frozenset(Code)
 _TYPES: dict[int, type[HoldfastError]] = {
     **dict.fromkeys(range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1), Unavailable),
+    Code.WRONG_CLUSTER: WrongCluster,
     Code.SESSION_UNKNOWN: SessionLost,
     Code.SESSION_EXPIRED: SessionLost,
     Code.NOT_HOLDER: NotHolder,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 import unittest
 
 from script import BROKEN, REFUSED, Script
 
-from holdfast_client import Code, ConditionFailed, HoldfastError, OutcomeUnknown, Unavailable
+from holdfast_client import Code, ConditionFailed, HoldfastError, OutcomeUnknown, Unavailable, WrongCluster
 from holdfast_client import _messages as m
 from holdfast_client._calls import RangeStream, Reads, Writes
 from holdfast_client._steps import Rejected, Unreachable
@@ -14,6 +15,7 @@ from holdfast_client._types import EVERYTHING, Consistency, Item, KeyRange, Orde
 
 ITEM = Item(2, 9, 3, 0, b"Bonn")
 NO_CONNECTION = Unreachable(Code.TIMEOUT, m.Certainty.NOT_DONE, "no connection in time")
+OTHER_CLUSTER = Rejected(Code.WRONG_CLUSTER, m.Certainty.NOT_DONE, "this is cluster 78")
 
 
 def refusal(code: Code, certainty: m.Certainty = m.Certainty.NOT_DONE, leader: str = "", retry_after_ms: int = 0) -> m.Error:
@@ -127,6 +129,26 @@ class Retries(unittest.TestCase):
         self.script = Script("a:1", "b:1")
         with self.assertRaises(HoldfastError) as caught:
             self.script.play(Writes(self.script.core).put("city", "Bonn", None), [foreign, foreign])
+        self.assertEqual(caught.exception.code, Code.WRONG_CLUSTER)
+
+    def test_new_cluster_is_reported_although_a_node_is_down(self) -> None:
+        # Regression: after a disaster recovery, every call raised `Unavailable`, which asks for a retry.
+        with self.assertRaisesRegex(WrongCluster, "a:1: this is cluster 78"):
+            self.put(OTHER_CLUSTER, self.script.after(5, NO_CONNECTION))
+        with self.assertRaises(WrongCluster, msg="a call that reaches only a lost node") as caught:
+            self.put(self.script.after(5, NO_CONNECTION))
+        self.assertNotIsInstance(caught.exception, (Unavailable, TimeoutError))
+
+    def test_other_cluster_is_not_reported_while_the_own_cluster_answers(self) -> None:
+        with self.assertRaisesRegex(Unavailable, "this is cluster 78.*b:1: NOT_LEADER.*c:1: no connection"):
+            self.put(OTHER_CLUSTER, refusal(Code.NOT_LEADER), self.script.after(5, NO_CONNECTION))
+        self.put(m.PutDone(9))
+        self.assertRaises(Unavailable, self.put, self.script.after(5, NO_CONNECTION))
+
+    def test_new_cluster_keeps_the_outcome_of_an_earlier_attempt_unknown(self) -> None:
+        session = self.script.open_session()
+        with self.assertRaises(OutcomeUnknown) as caught:
+            self.script.play(session.put("city", "Bonn", None), itertools.chain([BROKEN, OTHER_CLUSTER], itertools.repeat(NO_CONNECTION)))
         self.assertEqual(caught.exception.code, Code.WRONG_CLUSTER)
 
     def test_unexpected_response_type_is_an_internal_error(self) -> None:
