@@ -23,6 +23,8 @@ from ._queue import Queues
 from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
 from ._steps import Callback, Flow, Send
 from ._streams import Connections, wait_until
+from ._subscriptions import Subscription
+from ._turns import Turns
 from ._types import Consistency, Item
 from .errors import Code
 
@@ -55,6 +57,7 @@ class Runner(BaseRunner):
         super().__init__(core, name, credentials)
         core.caller, core.has_cancellation = asyncio.current_task, True
         self._loop: Optional[asyncio.AbstractEventLoop] = None
+        self._turns: Turns
         self._connections = Connections(name, credentials)
         self._jobs: set[Job] = set()
         self._deferred: list[Job] = []
@@ -65,9 +68,14 @@ class Runner(BaseRunner):
         self._listeners: set[asyncio.Task[None]] = set()
         """Strong references to the running listener tasks, because the event loop keeps only weak ones."""
 
+    def turns(self) -> Turns:
+        """The calls that wait for their turn on the running event loop. Background work, such as a keep-alive, never waits there."""
+        self._check_loop()
+        return self._turns
+
     async def run(self, flow: Flow[T]) -> T:
         """Runs one call's generator (flow) to completion and returns its result. Cancelling this task aborts the call."""
-        loop, core = self._check_loop(), self.core
+        loop, core, turns = self._check_loop(), self.core, self._turns
         cleanups: Cleanups = []
         outcome = None
         try:
@@ -81,6 +89,10 @@ class Runner(BaseRunner):
                     outcome = await self._connections.send(step, core.cluster_id, core.on_welcome)
                 else:
                     outcome = await self._execute(step)
+                # Only the flow can cancel a new watch stream, so no cancellation may come between the two.
+                if type(outcome) is not Subscription and (turn := turns.enqueue(is_new=False)):
+                    await turn
+                    await turns.await_slice()
                 if self._loop is not loop or not self.process.is_current():
                     self._check_loop()
         except BaseException:
@@ -116,7 +128,7 @@ class Runner(BaseRunner):
         with self.process.lock:
             if self._loop and self._loop.is_running():
                 raise RuntimeError("this client is in use by an event loop in another thread; create one client for each running loop")
-            self._loop = loop
+            self._loop, self._turns = loop, Turns(loop)
         self._connections.abandon()
         self._connections = Connections(self.name, self.credentials)
         self.core.queues = Queues()  # The calls of the previous loop may never finish.

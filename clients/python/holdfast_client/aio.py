@@ -43,10 +43,10 @@ if TYPE_CHECKING:
 
     class _awaited(Generic[P, T]):
         @overload
-        def __init__(self, method: Callable[Concatenate[Any, P], T]) -> None: ...
+        def __init__(self, method: Callable[Concatenate[Any, P], T], *, is_cleanup: bool = False) -> None: ...
         @overload
         def __init__(self, method: Callable[Concatenate[Any, P], object], kind: type[T]) -> None: ...
-        def __init__(self, method: Any, kind: Any = None) -> None: ...
+        def __init__(self, method: Any, kind: Any = None, *, is_cleanup: bool = False) -> None: ...
         def __get__(self, owner: object, kind: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
 
     class _returning(Generic[P, T]):
@@ -55,18 +55,32 @@ if TYPE_CHECKING:
 
 else:
 
-    def _awaited(method, kind=None):
-        """Wraps a method of the threaded client as a coroutine function. The asyncio runner makes its result awaitable."""
+    def _awaited(method, kind=None, *, is_cleanup=False):
+        """Wraps a method of the threaded client as a coroutine function. The asyncio runner makes its result awaitable.
+
+        A cleanup does not wait for its turn. It continues in the background if it is cancelled, but only once it has started.
+        """
 
         @functools.wraps(method)
-        async def awaited(*arguments, **options):
-            return await method(*arguments, **options)
+        async def awaited(self, *arguments, **options):
+            turns = self._runner.turns()
+            if not is_cleanup and (turn := turns.enqueue(is_new=True)):
+                await turn
+                await turns.await_slice()
+            return await method(self, *arguments, **options)
 
         return awaited
 
     def _returning(method, kind):
         """Reuses a method of the threaded client unchanged. `kind` is its asyncio return type, for type checkers."""
         return method
+
+
+async def _await_turn(runner: Runner) -> None:
+    turns = runner.turns()
+    if turn := turns.enqueue(is_new=True):
+        await turn
+        await turns.await_slice()
 
 
 class Items(ItemsHandle[T]):
@@ -86,6 +100,7 @@ class Items(ItemsHandle[T]):
         while not (taken := self._state.pop()):
             if not has_more:
                 raise StopAsyncIteration
+            await _await_turn(self._runner)
             has_more = await self._runner.run(self._state.fetch())
         return taken[0]
 
@@ -101,7 +116,7 @@ class Watcher(WatcherHandle, Items[Event]):
 
     next = _awaited(threads.Watcher.next)
     request_progress = _awaited(threads.Watcher.request_progress)
-    close = _awaited(threads.Watcher.close)
+    close = _awaited(threads.Watcher.close, is_cleanup=True)
 
     async def __aenter__(self) -> Self:
         return self
@@ -160,9 +175,10 @@ class Lock(LockHandle):
         return Session(self._runner, self._state.holder())
 
     acquire = _awaited(threads.Lock.acquire)
-    release = _awaited(threads.Lock.release)
+    release = _awaited(threads.Lock.release, is_cleanup=True)
 
     async def __aenter__(self) -> Self:
+        await _await_turn(self._runner)
         await self._runner.run(self._state.enter())
         return self
 
@@ -186,9 +202,10 @@ class Leadership(LockHandle):
     _state: LeadershipState
 
     proclaim = _awaited(threads.Leadership.proclaim)
-    resign = _awaited(threads.Leadership.resign)
+    resign = _awaited(threads.Leadership.resign, is_cleanup=True)
 
     async def __aenter__(self) -> Self:
+        await _await_turn(self._runner)
         await self._runner.run(self._state.enter())
         return self
 
@@ -237,7 +254,7 @@ class Session(SessionHandle, Writer):
     put_ephemeral = _awaited(threads.Session.put_ephemeral)
     lock = _returning(threads.Session.lock, Lock)
     campaign = _returning(threads.Session.campaign, Leadership)
-    close = _awaited(threads.Session.close)
+    close = _awaited(threads.Session.close, is_cleanup=True)
 
     async def __aenter__(self) -> Self:
         return self
@@ -280,7 +297,7 @@ class Client(ClientHandle, Writer):
     keep_place = commit_offset
     readers = _awaited(threads.Client.readers)
     compact = _awaited(threads.Client.compact)
-    close = _awaited(threads.Client.close)
+    close = _awaited(threads.Client.close, is_cleanup=True)
 
     async def __aenter__(self) -> Self:
         return self
