@@ -418,7 +418,7 @@ class Core:
     def _link(self, address: str) -> Link:
         if address not in self._links:
             self._forget_former_nodes()
-            self._links[address] = Link(functools.partial(self.on_silence, address))
+            self._links[address] = Link(functools.partial(self.on_silence, address), {address} == set(self._endpoints))
         return self._links[address]
 
     def _forget_former_nodes(self) -> None:

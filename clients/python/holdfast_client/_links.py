@@ -23,7 +23,9 @@ class Latency:
 class Link:
     """What all connections to one address share. Threads use it without a lock, because no update depends on another."""
 
-    def __init__(self, on_silence: Optional[Callable[[], object]] = None) -> None:
+    def __init__(self, on_silence: Optional[Callable[[], object]] = None, is_only_endpoint: bool = False) -> None:
+        self.is_only_endpoint = is_only_endpoint
+        """Whether the application has configured only this address."""
         self.on_silence = on_silence
         """Called repeatedly while the node does not answer a ping or a handshake."""
         self.round_trip = Latency()

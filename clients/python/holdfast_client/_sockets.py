@@ -8,25 +8,27 @@ Watch streams are the exception. The streams to one node share a connection, and
 from __future__ import annotations
 
 import _thread
+import functools
 import queue
 import select
 import selectors
 import socket
 import ssl
 import threading
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Callable, Optional, Union
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
-from ._links import Link
 from ._messages import Certainty, Error, Welcome
 from ._platform import CONNECT_SECONDS, new_mailbox, now, prepare, seconds_until, split_endpoint
 from ._process import current_process
 from ._protocol import ConnectionState
 from ._queue import Ticket
-from ._steps import Rejected, Send, Unreachable
+from ._races import race
+from ._steps import Rejected, Send, Signal, Unreachable
 from ._subscriptions import Action, Subscription
 from ._traffic import CONTROL, DATA
 from .errors import Code
@@ -35,11 +37,16 @@ READ_BYTES = 64 * 1024
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 IDLE_MAX = 16
 """The limit on idle connections per node, for control requests and again for all others."""
+CLOSED = Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
 
 
-def _connect(address: str, until: float) -> socket.socket:
-    """Connects to the first of a node's addresses that accepts. Each address gets an equal share of the remaining time."""
-    found = _resolve(*split_endpoint(address), until)
+def _connect(address: str, until: float, attempt: int) -> socket.socket:
+    """Connects to the first of a node's addresses that accepts. Each address gets an equal share of the remaining time.
+
+    Parallel attempts, which `attempt` numbers, begin with different addresses.
+    """
+    found = deque(_resolve(*split_endpoint(address), until))
+    found.rotate(-attempt)
     problem = OSError("the host name resolved to no addresses")
     for tried, place in enumerate(found):
         try:
@@ -79,12 +86,11 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
 class Connection:
     """A socket and its protocol state. Not thread-safe."""
 
-    def __init__(
-        self, address: str, client: str, cluster_id: Optional[int], until: float, credentials: Credentials, link: Optional[Link]
-    ) -> None:
-        """Connects to the node at `address`. Raises `OSError` if the node cannot be reached."""
+    def __init__(self, step: Send, client: str, cluster_id: Optional[int], credentials: Credentials, attempt: int) -> None:
+        """Connects to the node of `step`. Raises `OSError` if the node cannot be reached."""
+        address, until = step.address, _connect_until(step)
         self._process = current_process()
-        self._socket = _connect(address, until)
+        self._socket = _connect(address, until, attempt)
         prepare(self._socket)
         tls = credentials.context()
         if tls:
@@ -98,7 +104,7 @@ class Connection:
         """The number of requests that have timed out, and that the node may still execute."""
         self.received_bytes = 0
         """The bytes that arrived during the last call of `send`."""
-        self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), link)
+        self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), step.link)
         self._was_full = False
         """Whether the last send left bytes unsent."""
 
@@ -301,23 +307,50 @@ class Pool:
             return subscription
         key = step.address, step.lane is CONTROL
         if connection := self._take_idle(key):
-            return self._send_on(connection, key, step, on_welcome)
+            return self._send_on(connection, key, step)
         self._close_stale()
-        try:
-            connection = Connection(step.address, self._client, cluster_id, _connect_until(step), self._credentials, step.link)
-        except (OSError, ValueError) as problem:
-            return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
-        answer = self._send_on(connection, key, step, on_welcome)
+        dial, delay = functools.partial(self._dial, step, cluster_id, on_welcome), step.redial_seconds()
+        answer = race(dial, delay, step.cancel) if delay else dial(0, step.cancel)
+        if isinstance(answer, Connection):
+            return self._send_on(answer, key, step)
         if isinstance(answer, Rejected) and answer.code == Code.TOO_MANY_REQUESTS:
             # The node is at its connection limit, so borrow a connection of the other kind. Data borrows only if it has no connection
             # to wait for, and a request that may wait never borrows, because it would block the keep-alives.
             key = step.address, step.lane is not CONTROL
             may_borrow = step.lane is CONTROL or (step.lane is DATA and not self._busy)
             if may_borrow and (connection := self._take_idle(key)):
-                return self._send_on(connection, key, step, on_welcome)
+                return self._send_on(connection, key, step)
         return answer
 
-    def _send_on(self, connection: Connection, key: tuple[str, bool], step: Send, on_welcome: Callable[[Welcome], None]) -> Any:
+    def _dial(
+        self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None], attempt: int, cancel: Optional[Signal]
+    ) -> Union[Connection, Error]:
+        """Connects to the node of `step`, and completes the handshake."""
+        try:
+            connection = Connection(step, self._client, cluster_id, self._credentials, attempt)
+        except (OSError, ValueError) as problem:
+            return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
+        is_open = False
+        try:
+            self._busy.add(connection)
+            if cancel:
+                cancel.waiters.add(connection.shut_down)
+            if self._is_closed or (cancel and cancel.was_notified):
+                return CLOSED
+            hello_response = connection.handshake(_connect_until(step))
+            if not isinstance(hello_response, Welcome):
+                return Rejected(*hello_response)
+            on_welcome(hello_response)
+            is_open = True
+            return connection
+        finally:
+            if cancel:
+                cancel.waiters.discard(connection.shut_down)
+            self._busy.discard(connection)
+            if not is_open:
+                connection.close()
+
+    def _send_on(self, connection: Connection, key: tuple[str, bool], step: Send) -> Any:
         """Performs `step` on a connection, which then returns to the idle connections of `key` if it is reusable."""
         cancel, ticket = step.cancel, step.ticket
         is_reusable = is_handed_over = False
@@ -326,12 +359,7 @@ class Pool:
             if cancel:
                 cancel.waiters.add(connection.shut_down)
             if self._is_closed or (cancel and cancel.was_notified):
-                return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
-            if connection.state.welcome is None:
-                hello_response = connection.handshake(_connect_until(step))
-                if not isinstance(hello_response, Welcome):
-                    return Rejected(*hello_response)
-                on_welcome(hello_response)
+                return CLOSED
             if step.stream and connection.state.supports(step.stream):
                 if cancel:
                     cancel.waiters.discard(connection.shut_down)  # Other watchers may share the connection.

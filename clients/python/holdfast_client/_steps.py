@@ -17,6 +17,10 @@ from ._traffic import Lane
 
 T = TypeVar("T")
 
+REDIAL_SECONDS_MIN = 0.2
+REDIAL_SECONDS_MAX = 1.0
+"""The bounds on how long the first connection attempt to the only endpoint runs alone."""
+
 
 class Signal:
     """A notification that some state has changed. It wakes only the calls that wait on it, so other calls need not be polled."""
@@ -52,6 +56,14 @@ class Send(NamedTuple):
     """The request's place in its queue. The runner records the size of the reply there."""
     batch: Sequence[Body] = ()
     """Requests that replace `request`. The result is then a list with a reply or an `Error` for each, or one `Error` if none was sent."""
+
+    def redial_seconds(self) -> Optional[float]:
+        """How long to wait for a handshake before a parallel attempt starts; `None` for no further attempt.
+
+        The only endpoint of a client may be a load balancer, which chooses a node for each connection, and may choose a dead one.
+        """
+        may_be_balancer = self.link and self.link.is_only_endpoint
+        return min(max(REDIAL_SECONDS_MIN, self.connect_seconds), REDIAL_SECONDS_MAX) if may_be_balancer else None
 
 
 class Unreachable(Error):

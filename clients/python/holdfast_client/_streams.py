@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Callable, Optional, cast
 
@@ -15,6 +15,7 @@ from ._messages import Certainty, Error, Welcome
 from ._platform import CONNECT_SECONDS, now, prepare, split_endpoint
 from ._protocol import ConnectionState
 from ._queue import Ticket
+from ._retries import ends_race
 from ._steps import Rejected, Send, Unreachable
 from ._subscriptions import Action, Subscription
 from ._traffic import Lane
@@ -302,6 +303,7 @@ class Connections:
         self._closed = False
         self._open_connections: dict[Key, list[Connection]] = {}
         self._connecting: dict[Key, Attempt] = {}
+        self._dials: set[asyncio.Task[Optional[Error]]] = set()
 
     async def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
         """Performs a `Send` step, and returns its result. Passes a new connection's `Welcome` to `on_welcome`."""
@@ -323,7 +325,7 @@ class Connections:
 
     async def close(self) -> None:
         lost = [connection.lost for connection in self._all()]
-        connecting = [attempt.task for attempt in self._connecting.values()]
+        connecting = self._connecting_tasks()
         self.abandon()
         if lost or connecting:
             await asyncio.wait([*lost, *connecting])
@@ -331,12 +333,13 @@ class Connections:
     def abandon(self) -> None:
         """Closes the connections without waiting. Their event loop may have stopped."""
         self._closed = True
-        for attempt in self._connecting.values():
-            with suppress(RuntimeError):  # The event loop is closed.
-                attempt.task.cancel()
+        _cancel(self._connecting_tasks())
         for connection in self._all():
             connection.close()
         self._open_connections.clear()
+
+    def _connecting_tasks(self) -> list[asyncio.Task[Optional[Error]]]:
+        return [*(attempt.task for attempt in self._connecting.values()), *self._dials]
 
     def _all(self) -> list[Connection]:
         return [connection for connections in self._open_connections.values() for connection in connections]
@@ -374,11 +377,40 @@ class Connections:
         return None if attempt.task.cancelled() else attempt.task.result()
 
     async def _connect(self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Optional[Error]:
+        """Opens one connection for `key`. While that is slow, further attempts may start, and the first handshake wins."""
+
+        def dial() -> asyncio.Task[Optional[Error]]:
+            task = asyncio.create_task(self._dial(key, step, cluster_id, on_welcome))
+            self._dials.add(task)
+            task.add_done_callback(self._dials.discard)
+            return task
+
+        first, delay = dial(), step.redial_seconds()
+        pending = {first}
+        try:
+            while True:
+                done, pending = await asyncio.wait(pending, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
+                errors = {task: error for task in done if (error := task.result())}
+                if len(errors) < len(done):
+                    return None
+                for task, error in errors.items():
+                    if ends_race(error, task is first):
+                        return error
+                if delay and not done:
+                    pending.add(dial())
+                    delay *= 2
+        finally:
+            del self._connecting[key]
+            _cancel(pending)
+
+    async def _dial(self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Optional[Error]:
         address, seconds = step.address, max(CONNECT_SECONDS, step.connect_seconds)
+        opened: list[Connection] = []
 
         async def open_connection(state: ConnectionState) -> Connection:
             # Register the connection in this task, because `wait_for` can drop the result or swallow a cancellation.
             connection = await _open(state, self._credentials.context(), now() + seconds)
+            opened.append(connection)
             self._open_connections.setdefault(key, []).append(connection)
             connection.lost.add_done_callback(lambda _: self._on_lost(key, connection))
             if self._closed:
@@ -396,8 +428,17 @@ class Connections:
             return Rejected(*hello_response)
         except (OSError, ValueError, asyncio.TimeoutError) as problem:
             return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{address}: {str(problem) or 'timed out connecting'}")
-        finally:
-            del self._connecting[key]
+        except asyncio.CancelledError:
+            # A connection that has its `Welcome` may already carry calls.
+            if opened and not opened[0].state.welcome:
+                opened[0].close()
+            raise
+
+
+def _cancel(tasks: Iterable[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        with suppress(RuntimeError):  # The event loop is closed.
+            task.cancel()
 
 
 def _wake(future: asyncio.Future[None]) -> None:

@@ -107,6 +107,14 @@ class Connections(unittest.TestCase):
         with mock.patch("socket.getaddrinfo", look_up), self.assertRaisesRegex(Unavailable, "DNS lookup of .* timed out"):
             on_threads(["node.test:1"], "get", "city", timeout=0.2)
 
+    def test_only_endpoint_gets_further_attempts_while_the_first_is_unanswered(self) -> None:
+        # Regression: a client behind a load balancer waited for the connect timeout whenever the balancer chose a dead host.
+        for call, module in ((on_threads, "_sockets"), (on_tasks, "_streams")):
+            with self.subTest(module), mock.patch(f"holdfast_client.{module}.CONNECT_SECONDS", TIMEOUT):
+                node = Node(self)
+                node.dead_connections = 2
+                self.assertEqual(call([node.endpoint], "put", "city", "Bonn"), 9)
+
     def test_node_may_have_several_addresses(self) -> None:
         node = Node(self, lambda request: GOT)
         port = int(node.endpoint.rpartition(":")[2])
