@@ -63,6 +63,7 @@ pub(crate) use self::id_map::IdMap;
 use self::last_errors::LastErrors;
 use self::latency::Latency;
 use self::queue::SendQueue;
+pub(crate) use self::replies::rejects_client;
 use self::session::Session;
 use self::watches::Watches;
 pub use self::watches::{WatchId, WatchOutput, WatchSpec};
@@ -306,9 +307,9 @@ pub struct Core {
     last_errors: LastErrors,
     /// How long the cluster takes to complete a handshake or to respond to an ordinary request.
     latency: Latency,
-    /// The error with which a node last rejected the client's credentials. Cleared when any node
-    /// accepts the credentials.
-    login_rejection: Option<protocol::Error>,
+    /// The error with which a node last refused to serve this client at all. Cleared when any node
+    /// accepts the client, or the leader responds.
+    rejection: Option<protocol::Error>,
     outputs: VecDeque<Output>,
     next_ticket: u64,
     /// The next ID for a connection or a session.
@@ -358,7 +359,7 @@ impl Core {
             adopts_next_ready: false,
             last_errors: LastErrors::default(),
             latency: Latency::default(),
-            login_rejection: None,
+            rejection: None,
             outputs: VecDeque::new(),
             next_ticket: 1,
             next_id: 1,

@@ -88,9 +88,9 @@ impl Core {
                 continue;
             }
             let pending = self.call(ticket);
-            let error = match &self.login_rejection {
-                // A node rejected the credentials, and no node is connected. Report the rejection,
-                // because a timeout would hide the cause.
+            let error = match &self.rejection {
+                // A node rejected the client, and no node is connected. A timeout would hide the
+                // cause, and ask for a retry that cannot succeed.
                 Some(rejection) if !is_connected && pending.endpoint.is_none() => {
                     pending.final_error(rejection.clone())
                 }

@@ -95,6 +95,7 @@ impl Core {
         if endpoint == self.endpoints.leader() {
             self.leader_failures = 0;
             self.last_errors.clear();
+            self.rejection = None;
         }
     }
 

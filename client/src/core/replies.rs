@@ -24,10 +24,7 @@ impl Core {
         let welcome = match Welcome::decode(kind, Bytes::copy_from_slice(body)) {
             Ok(Ok(welcome)) => welcome,
             Ok(Err(refusal)) if is_permanent(refusal.code) => {
-                if refusal.code == ErrorCode::Unauthenticated {
-                    self.login_rejection = Some(refusal.clone());
-                }
-                return self.handle_permanent_rejection(now, conn, refusal);
+                return self.handle_refused_handshake(now, conn, refusal);
             }
             Ok(Err(refusal))
                 if refusal.code == ErrorCode::TooManyRequests && self.can_share_lane(conn) =>
@@ -46,11 +43,13 @@ impl Core {
         });
         if welcome.cluster_id != cluster_id {
             let found = welcome.cluster_id;
-            let why = format!("it belongs to cluster {found:032x}, not {cluster_id:032x}");
+            let why = format!(
+                "it belongs to cluster {found:032x}, not {cluster_id:032x}; check the endpoints"
+            );
             let refusal = Refusal::not_done(ErrorCode::WrongCluster, why);
-            return self.handle_permanent_rejection(now, conn, refusal);
+            return self.handle_refused_handshake(now, conn, refusal);
         }
-        self.login_rejection = None;
+        self.rejection = None;
         let link = self.conn_mut(conn);
         link.enter(Phase::Ready, now);
         link.node = welcome.node;
@@ -69,6 +68,20 @@ impl Core {
         {
             self.not_leader(now, conn, Some(&leader));
         }
+    }
+
+    /// Handles a handshake that no retry can complete. The calls that later time out report it,
+    /// because the other nodes may never respond.
+    fn handle_refused_handshake(&mut self, now: Micros, conn: ConnId, mut refusal: Refusal) {
+        if refusal.code == ErrorCode::WrongCluster {
+            refusal.message.push_str("; restart the client if the cluster was recovered");
+        }
+        if rejects_client(refusal.code) {
+            let addr = &self.endpoints.get(self.conn(conn).endpoint).addr;
+            let message = format!("{addr}: {}", refusal.message);
+            self.rejection = Some(Refusal { message, ..refusal.clone() });
+        }
+        self.handle_permanent_rejection(now, conn, refusal);
     }
 
     /// Handles a node's permanent rejection of this client. If all known nodes have rejected the
@@ -414,6 +427,12 @@ impl Core {
 /// case, the unanswered requests were not applied.
 fn is_graceful_shutdown(error: &Refusal) -> bool {
     (error.code, error.certainty) == (ErrorCode::ShuttingDown, Certainty::NotDone)
+}
+
+/// Returns whether `code` means that a node serves no request of this client.
+pub(crate) fn rejects_client(code: ErrorCode) -> bool {
+    use ErrorCode::{Unauthenticated, UnsupportedVersion, WrongCluster};
+    matches!(code, Unauthenticated | UnsupportedVersion | WrongCluster)
 }
 
 /// Returns whether `code` is a permanent error, so that a retry is pointless.

@@ -20,6 +20,7 @@ mod forwarding;
 mod lanes;
 mod leader_probe;
 mod locks;
+mod recovery;
 mod revisions;
 mod sessions;
 mod slow;

@@ -8,11 +8,11 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 use std::vec;
 
-use protocol::{Certainty, ErrorCode, Request, Response};
+use protocol::{Certainty, Request, Response};
 
 use super::reply::register;
 use super::{Phase, Shared, Timeout, Waiter, closed};
-use crate::core::{Call, CallOptions, Core, IdMap, Micros, SessionKey, Ticket};
+use crate::core::{Call, CallOptions, Core, IdMap, Micros, SessionKey, Ticket, rejects_client};
 use crate::{Error, Result};
 
 /// The maximum number of calls that a batch is fed per turn of the driver. The node then works on
@@ -234,9 +234,4 @@ fn error_for_unfed_calls(error: &Error) -> Option<Error> {
         | Error::Closed { .. }
         | Error::LockUnavailable { .. } => None,
     }
-}
-
-fn rejects_client(code: ErrorCode) -> bool {
-    use ErrorCode::{Unauthenticated, UnsupportedVersion, WrongCluster};
-    matches!(code, Unauthenticated | UnsupportedVersion | WrongCluster)
 }

@@ -1,8 +1,9 @@
 //! Tests of quorum loss, and of the recovery from it.
 
+use kit::wait;
 use support::clock::Clock;
 
-use crate::support::{Cluster, Process, holdfast, layout, run, words};
+use crate::support::{Cluster, Process, dead_endpoint, holdfast, layout, run, words};
 
 fn fencing_token(cluster: &Cluster) -> u64 {
     let printed = cluster.run(1, &["lock", "job", "--", "sh", "-c", "echo $HOLDFAST_FENCE"]);
@@ -29,6 +30,24 @@ fn last_surviving_node_forms_a_new_cluster_that_others_join() {
     cluster.rejoin(2);
     cluster.change_members(&["member", "add", "2"]);
     assert_eq!(cluster.run(2, &get).expect(0, &[]).text(), "yes\n");
+}
+
+/// Regression: while one of its endpoints was down, a command of the old cluster waited forever.
+#[test]
+fn running_command_exits_and_names_the_new_cluster() {
+    let mut cluster = Cluster::start(layout(1));
+    cluster.run(1, &["put", "key", "old"]).expect(0, &[]);
+    let endpoints = format!("{},{}", cluster.endpoint(1), dead_endpoint());
+    let mut watch = cluster.client(1, &["watch", "key", "--now"]);
+    let mut watch = Process::piped(watch.env("HOLDFAST_ENDPOINTS", endpoints));
+    watch.read_line();
+    cluster.kill_all();
+
+    let mut force = holdfast(&["member", "force-new-cluster", "--yes", "--output", "json"]);
+    let created = run(force.arg(cluster.data(1))).expect(0, &[]).json();
+    cluster.start_node(1);
+    wait::until("the command exits", || watch.0.try_wait().unwrap().is_some());
+    watch.finish().expect(1, &[created["cluster"].as_str().unwrap(), "restart the client"]);
 }
 
 /// Regression test: without a quorum, `backup save` waited for 60 s and `watch --revision` for 36
