@@ -7,9 +7,10 @@ use protocol::{
     BulkRequest, BulkResponse, Certainty, ClientLoad, ErrorCode, Hello, LeaseStatus, Quota,
     QuotaScope, QuotaStatus,
 };
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::core::is_loopback_endpoint;
+use crate::core::{REDIAL_US, is_loopback_endpoint, rejects_client};
 use crate::login::ReloadableLogin;
 use crate::{ClientOptions, Connection, Error};
 
@@ -167,7 +168,13 @@ impl BulkClient {
         // Log in only over TLS or loopback, so that no password or token leaves this machine
         // unencrypted.
         let login = login.as_ref().filter(|_| tls.is_some() || is_loopback_endpoint(addr));
-        let connection = Connection::log_in(addr, &hello, tls.as_ref(), login).await?;
+        let dial = || {
+            let (addr, hello, tls, login) =
+                (addr.clone(), hello.clone(), tls.clone(), login.cloned());
+            async move { Connection::log_in(&addr, &hello, tls.as_ref(), login.as_ref()).await }
+        };
+        let may_be_balancer = self.configured == 1 && index == 0;
+        let connection = if may_be_balancer { race(dial).await? } else { dial().await? };
         let welcome = connection.welcome();
         if welcome.version < BulkRequest::SINCE {
             let message = format!("{addr} runs a release without this request; upgrade it first");
@@ -196,6 +203,28 @@ impl BulkClient {
 impl fmt::Debug for BulkClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BulkClient").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+/// Starts further attempts to connect while the first is unanswered, because a load balancer may
+/// have chosen a dead node. The first handshake wins.
+async fn race<F>(dial: impl Fn() -> F) -> Result<Connection, Error>
+where
+    F: Future<Output = Result<Connection, Error>> + Send + 'static,
+{
+    let mut attempts = JoinSet::new();
+    let (first, mut delay) = (attempts.spawn(dial()).id(), Duration::from_micros(REDIAL_US));
+    loop {
+        match timeout(delay, attempts.join_next_with_id()).await {
+            // The first attempt may be slow, but still succeed.
+            Ok(Some(Ok((id, Err(error))))) if id != first && !rejects_client(error.code()) => {}
+            Ok(Some(Ok((_, result)))) => return result,
+            Ok(Some(Err(_)) | None) => return Err(Error::Closed { certainty: Certainty::NotDone }),
+            Err(_) => {
+                attempts.spawn(dial());
+                delay = delay.saturating_mul(2);
+            }
+        }
     }
 }
 

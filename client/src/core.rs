@@ -56,6 +56,7 @@ use self::backoff::Jitter;
 pub(crate) use self::calls::{CallOptions, is_control, reads_state};
 use self::class::Class;
 use self::conn::Conn;
+pub(crate) use self::conn::REDIAL_US;
 use self::deadlines::Deadlines;
 pub(crate) use self::deadlines::EXTENSION_US_MAX;
 use self::endpoints::Endpoints;

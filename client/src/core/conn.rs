@@ -20,6 +20,9 @@ pub(super) const SLOW_CONNECT_US: u64 = 1_000_000;
 /// This value replaces the longer `SLOW_CONNECT_US` if the node has failed before or another node
 /// is connected. The shorter wait helps to keep sessions from expiring.
 pub(super) const SLOW_CONNECT_SHORT_US: u64 = 200_000;
+/// How long an attempt to connect to the only configured endpoint may be silent before the client
+/// starts another one, in microseconds. The time doubles with each attempt in progress.
+pub(crate) const REDIAL_US: u64 = 200_000;
 /// The client pings a node that has requests in flight after this much silence, in microseconds.
 const PING_AFTER_US: u64 = 400_000;
 /// The maximum ping interval of a connection that carries only watches, in microseconds. Each ping
@@ -195,6 +198,10 @@ pub(super) struct Conn {
     /// The time after which an unfinished handshake counts as slow, so that the client also tries
     /// other nodes.
     slow_at: Micros,
+    /// How long a phase of connecting may take before the attempt is overdue, in microseconds. `None`
+    /// if the attempt never becomes overdue, or already is.
+    overdue_after_us: Option<u64>,
+    is_overdue: bool,
     phase_began_at: Micros,
     /// Whether the handshake is slow, so that other nodes are tried in parallel.
     is_slow: bool,
@@ -231,6 +238,7 @@ impl Conn {
         (estimate, window): (LinkEstimate, Window),
         now: Micros,
         slow_after_us: u64,
+        overdue_after_us: Option<u64>,
     ) -> Conn {
         Conn {
             endpoint,
@@ -251,6 +259,8 @@ impl Conn {
             streams: 0,
             estimate,
             slow_at: now.plus(slow_after_us),
+            overdue_after_us,
+            is_overdue: false,
             phase_began_at: now,
             is_slow: false,
             quiet_since: now,
@@ -285,6 +295,7 @@ impl Conn {
     /// Moves the connection to `phase` and restarts its timers.
     pub(super) fn enter(&mut self, phase: Phase, now: Micros) {
         if phase == Phase::Ready {
+            self.is_overdue = false;
             self.round_trip_us = now.since(self.phase_began_at);
             self.estimate.record_handshake(self.round_trip_us);
             self.window.record_handshake(self.round_trip_us);
@@ -298,6 +309,11 @@ impl Conn {
     /// Returns the latest round-trip time, in microseconds.
     pub(super) fn round_trip_us(&self) -> u64 {
         self.round_trip_us
+    }
+
+    /// Returns whether this attempt to connect is so slow that calls should start another one.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.is_overdue
     }
 
     /// Returns true if the connection has no requests in flight.
@@ -571,6 +587,9 @@ impl Conn {
 
     /// Returns the action that the connection's timers require at `now`.
     pub(super) fn due(&mut self, now: Micros) -> TimerAction {
+        if self.overdue_at() <= now {
+            (self.is_overdue, self.overdue_after_us) = (true, None);
+        }
         if now < self.liveness_wake_at() {
             let is_check_due = self.window_wake_at() <= now;
             return if is_check_due { TimerAction::CheckWindow } else { TimerAction::Nothing };
@@ -589,9 +608,16 @@ impl Conn {
         }
     }
 
-    /// Returns the earliest time at which [`Conn::due`] returns an action.
+    /// Returns the earliest time at which [`Conn::due`] has an effect.
     pub(super) fn wake_at(&self) -> Micros {
-        self.liveness_wake_at().min(self.window_wake_at())
+        self.liveness_wake_at().min(self.window_wake_at()).min(self.overdue_at())
+    }
+
+    fn overdue_at(&self) -> Micros {
+        match (self.phase, self.overdue_after_us) {
+            (Phase::Connecting | Phase::Handshaking, Some(us)) => self.phase_began_at.plus(us),
+            (Phase::Resolving | Phase::Ready, _) | (_, None) => Micros::NEVER,
+        }
     }
 
     fn window_wake_at(&self) -> Micros {

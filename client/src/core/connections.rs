@@ -5,8 +5,8 @@ use protocol::{Certainty, Error as Refusal, ErrorCode, Frame, FrameError, Header
 use super::backoff::RECONNECT_US_MAX;
 use super::class::Lane;
 use super::conn::{
-    CloseReason, Conn, HELLO_REQUEST_ID, Phase, SLOW_CONNECT_SHORT_US, SLOW_CONNECT_US, SentKind,
-    TimerAction,
+    CloseReason, Conn, HELLO_REQUEST_ID, Phase, REDIAL_US, SLOW_CONNECT_SHORT_US, SLOW_CONNECT_US,
+    SentKind, TimerAction,
 };
 use super::window::Window;
 use super::{ConnId, Core, Micros, Output, Ticket, is_loopback_endpoint};
@@ -19,6 +19,8 @@ const LOADED_SILENCE_US_MAX: u64 = 3_000_000;
 /// no caller wants, if they are also `UNWANTED_LATENCY_US` late.
 const UNWANTED_BYTES_MAX: usize = 256 << 10;
 const UNWANTED_LATENCY_US: u64 = 1_000_000;
+/// How often the wait before another parallel attempt to connect doubles at most.
+const REDIAL_DOUBLINGS_MAX: usize = 6;
 /// How long both lanes share a connection before the client tries for a second one, in microseconds.
 const UNSHARE_AFTER_US: u64 = 1_000_000;
 
@@ -122,9 +124,11 @@ impl Core {
     pub(super) fn connect(&mut self, now: Micros, endpoint: usize, lane: Lane) {
         let conn = ConnId(self.take_id());
         let slow_after_us = self.slow_connect_us(now, endpoint);
+        let overdue_after_us = self.redial_us(now, endpoint, lane);
         let known = self.endpoints.get_mut(endpoint);
         let estimates = (known.estimate, Window::new(known.reply_bytes));
-        self.conns.insert(conn, Conn::new((endpoint, lane), estimates, now, slow_after_us));
+        let link = Conn::new((endpoint, lane), estimates, now, slow_after_us, overdue_after_us);
+        self.conns.insert(conn, link);
         known.add_conn(lane, conn);
         self.outputs.push_back(Output::Connect { conn, addr: known.addr.clone() });
     }
@@ -133,6 +137,14 @@ impl Core {
     pub(super) fn ready_conn(&self, endpoint: usize, lane: Lane) -> Option<ConnId> {
         let first = self.endpoints.get(endpoint).conns(lane).first().copied();
         first.filter(|conn| self.conn(*conn).phase == Phase::Ready)
+    }
+
+    /// Closes the attempts that have raced `conn`, which has completed its handshake.
+    pub(super) fn end_race(&mut self, now: Micros, conn: ConnId) {
+        let Conn { endpoint, lane, .. } = *self.conn(conn);
+        for loser in self.attempts(endpoint, lane).collect::<Vec<ConnId>>() {
+            self.retire_conn(now, loser);
+        }
     }
 
     /// Returns whether the lane of `conn` has no other connection, but could use the other lane's.
@@ -240,17 +252,41 @@ impl Core {
     /// Returns how long a handshake with `endpoint` may take before other nodes are tried too, in
     /// microseconds.
     fn slow_connect_us(&self, now: Micros, endpoint: usize) -> u64 {
-        let known = self.endpoints.get(endpoint);
-        let mut siblings = known.all_conns().map(|conn| self.conn(conn));
-        match siblings.find(|link| link.phase == Phase::Ready) {
-            Some(link) if link.is_loaded(now) => LOADED_SILENCE_US_MAX,
-            // TCP, TLS and the handshake take one round trip each.
-            Some(link) => SLOW_CONNECT_SHORT_US.max(link.round_trip_us().saturating_mul(4)),
-            None if known.failures > 0 || self.other_ready_endpoint(endpoint).is_some() => {
+        self.further_connect_us(now, endpoint).unwrap_or_else(|| {
+            let has_failed = self.endpoints.get(endpoint).failures > 0;
+            if has_failed || self.other_ready_endpoint(endpoint).is_some() {
                 SLOW_CONNECT_SHORT_US
+            } else {
+                SLOW_CONNECT_US
             }
-            None => SLOW_CONNECT_US,
-        }
+        })
+    }
+
+    /// Returns how long a new attempt to connect may be silent before another one to the same
+    /// address starts, in microseconds. The only configured endpoint may be a load balancer, which
+    /// chooses a node for each connection, and may choose a dead one.
+    fn redial_us(&self, now: Micros, endpoint: usize, lane: Lane) -> Option<u64> {
+        self.endpoints.is_only_configured(endpoint).then(|| {
+            let doublings = self.attempts(endpoint, lane).count().min(REDIAL_DOUBLINGS_MAX);
+            let first_us = self.further_connect_us(now, endpoint).unwrap_or(REDIAL_US);
+            first_us.saturating_mul(1 << doublings)
+        })
+    }
+
+    /// Returns how long a further connection to `endpoint` should take, judging by an established
+    /// one, in microseconds.
+    fn further_connect_us(&self, now: Micros, endpoint: usize) -> Option<u64> {
+        let mut siblings = self.endpoints.get(endpoint).all_conns().map(|conn| self.conn(conn));
+        let link = siblings.find(|link| link.phase == Phase::Ready)?;
+        // TCP, TLS and the handshake take one round trip each.
+        let unloaded_us = SLOW_CONNECT_SHORT_US.max(link.round_trip_us().saturating_mul(4));
+        Some(if link.is_loaded(now) { LOADED_SILENCE_US_MAX } else { unloaded_us })
+    }
+
+    /// Returns the connections of `lane` to `endpoint` that are not established yet, oldest first.
+    fn attempts(&self, endpoint: usize, lane: Lane) -> impl Iterator<Item = ConnId> {
+        let conns = self.endpoints.get(endpoint).conns(lane).iter().copied();
+        conns.filter(|conn| self.conn(*conn).phase != Phase::Ready)
     }
 
     /// Returns an endpoint other than `endpoint` with a connection that has completed the handshake.
@@ -313,8 +349,11 @@ impl Core {
         self.last_errors.record(&endpoint.addr, why);
 
         self.retry_in_flight(&link, &problem);
-        let certainty = Certainty::NotDone;
-        self.fail_waiting_for(failed, &Error::Disconnected { certainty, problem });
+        // An earlier attempt to connect may be slow, but still succeed.
+        if !self.attempts(failed, link.lane).any(|other| other < conn) {
+            let certainty = Certainty::NotDone;
+            self.fail_waiting_for(failed, &Error::Disconnected { certainty, problem });
+        }
         if failed == self.endpoints.leader() {
             self.endpoints.rotate(now);
         }

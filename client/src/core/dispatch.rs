@@ -192,7 +192,7 @@ impl Core {
         let conns = self.endpoints.get(endpoint).conns(lane);
         for conn in conns {
             let link = self.conn(*conn);
-            if !class.may_wait() || link.accepts_waits() {
+            if !link.is_overdue() && (!class.may_wait() || link.accepts_waits()) {
                 let is_ready = link.phase == Phase::Ready && link.has_room(class);
                 return if is_ready { Route::Ready(*conn) } else { Route::Busy };
             }

@@ -200,6 +200,12 @@ impl Endpoints {
         refused
     }
 
+    /// Returns whether the application has configured no address but that of `endpoint`.
+    pub(super) fn is_only_configured(&self, endpoint: usize) -> bool {
+        let mut all = self.all.iter().enumerate();
+        all.all(|(index, known)| known.mentioned_at.is_none() == (index == endpoint))
+    }
+
     /// Whether more than one node is known.
     pub(super) fn has_alternatives(&self) -> bool {
         self.all.len() > 1

@@ -57,6 +57,7 @@ impl Core {
         link.limits = welcome.limits;
         let (endpoint, round_trip_us) = (link.endpoint, link.round_trip_us());
         self.latency.record(now, round_trip_us);
+        self.end_race(now, conn);
         let known = self.endpoints.get_mut(endpoint);
         (known.failures, known.is_slow, known.refusal) = (0, false, None);
         known.unshare_at = None;

@@ -15,6 +15,7 @@ use super::session::RESERVED_SEQUENCES;
 use super::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
 use crate::Error;
 
+mod balancer;
 mod discovery;
 mod forwarding;
 mod lanes;
