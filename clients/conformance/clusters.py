@@ -12,11 +12,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from harness.checks import Failure, require, wait_until
 from harness.cluster import Cluster, memory_directory
+from harness.link import Link
 from harness.network import private_host
 from harness.processes import TARGET, clear_settings
 from harness.servers import Port
 
-__all__ = ["TARGET", "Cluster", "Failure", "Port", "clear_settings", "memory_directory", "require", "wait_until"]
+__all__ = ["TARGET", "Cluster", "Failure", "Link", "Port", "clear_settings", "memory_directory", "require", "wait_until"]
 
 # All addresses have the same length, so that the proxy can replace one with another in a frame.
 HOST = private_host()

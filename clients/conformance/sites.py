@@ -16,10 +16,10 @@ import statistics
 import sys
 import time
 from collections.abc import Awaitable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from typing import Callable
 
-from clusters import HOST, TARGET, Cluster, Failure, Port, clear_settings, memory_directory, require, wait_until
+from clusters import HOST, TARGET, Cluster, Failure, Link, Port, clear_settings, memory_directory, require, wait_until
 from driver import Driver
 from run import HERE, driver_commands
 
@@ -33,57 +33,17 @@ Reader = Callable[[], Awaitable[bool]]
 """Makes one stale read, and returns whether it succeeded."""
 
 
-class Link:
-    """A TCP proxy that delays both directions. While it is cut, it holds all data, and closes no connection."""
-
-    def __init__(self) -> None:
-        self.is_up = asyncio.Event()
-        self.is_up.set()
-
-    async def listen(self, port: int) -> str:
-        """Returns a new address that leads to `port` over this link."""
-
-        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            with suppress(OSError, asyncio.CancelledError):
-                node_reader, node_writer = await asyncio.open_connection(HOST, port)
-                await asyncio.gather(self._carry(reader, node_writer), self._carry(node_reader, writer))
-            writer.close()
-
-        server = await asyncio.start_server(serve, HOST, 0)
-        return f"{HOST}:{server.sockets[0].getsockname()[1]}"
-
-    async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        chunks: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
-
-        async def receive() -> None:
-            with suppress(OSError):
-                while chunk := await reader.read(1 << 16):
-                    chunks.put_nowait((time.monotonic() + DELAY_SECONDS, chunk))
-            chunks.put_nowait((time.monotonic() + DELAY_SECONDS, b""))
-
-        async def deliver() -> None:
-            while True:
-                due, chunk = await chunks.get()
-                await asyncio.sleep(due - time.monotonic())
-                await self.is_up.wait()
-                if not chunk or writer.is_closing():
-                    return writer.close()
-                writer.write(chunk)
-
-        await asyncio.gather(receive(), deliver())
-
-
 class Sites(Cluster):
     """Nodes that reach each other, and advertise themselves, only over delayed links."""
 
     def __init__(self, program: str) -> None:
         flags = ["--heartbeat-ms=100", "--election-timeout-ms=1000", f"--stale-reads-max={BOUND_SECONDS}s", "--client-threads=1"]
         super().__init__(program, LEARNER, [*flags, "--slot-bytes=1MiB", "--value-bytes-max=16KiB"], [Port.ETCD], HOST, memory_directory())
-        self.learner_link = Link()
+        self.learner_link = Link(HOST, DELAY_SECONDS)
         self._routes: dict[int, list[str]] = {}
 
     async def connect(self) -> None:
-        backbone = Link()
+        backbone = Link(HOST, DELAY_SECONDS)
         for node in self.nodes:
             link = self.learner_link if node == LEARNER else backbone
             peers = [f"{peer}={await link.listen(self.port(peer, Port.PEER))}" for peer in sorted({*VOTERS, node})]
