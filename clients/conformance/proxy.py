@@ -106,6 +106,9 @@ class Proxy:
         """The highest protocol version that new connections can negotiate."""
         self.inflight_requests_max: Optional[int] = None
         """The limit that the nodes appear to have on the requests of one connection."""
+        self.dead_hosts = 0
+        """New connections lead to a dead host, unless the client already has this many such connections open."""
+        self._dead_ends: set[asyncio.StreamWriter] = set()
         self._up, self._down = Direction(), Direction()
         self._former_addresses: set[str] = set()
         self._nodes = nodes
@@ -152,6 +155,7 @@ class Proxy:
 
     def heal(self) -> None:
         self._faults.clear()
+        self.dead_hosts = 0
 
     def limit_rate(self, bits_per_second: float) -> None:
         self._up.bits_per_second = self._down.bits_per_second = bits_per_second
@@ -213,6 +217,13 @@ class Proxy:
     async def _serve(self, node: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if "{}:{}".format(*writer.get_extra_info("sockname")) in self._former_addresses:
             writer.transport.abort()
+            return
+        if len(self._dead_ends) < self.dead_hosts:
+            self._dead_ends.add(writer)
+            with suppress(OSError, asyncio.CancelledError):
+                await reader.read()
+            self._dead_ends.discard(writer)
+            writer.close()
             return
         connection = Connection(node, writer)
         self._connections.add(connection)

@@ -12,12 +12,14 @@ import sys
 import threading
 import traceback
 from collections.abc import Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
 
 import holdfast_client as holdfast
 from holdfast_client import aio
 
 Json = dict[str, Any]
+BURST_THREADS = 200
 
 
 async def done(result: Any) -> Any:
@@ -177,6 +179,20 @@ class Driver:
     async def do_transaction(self, on: Any, request: Json) -> Any:
         reply = await done(on.transaction([operation_of(operation) for operation in request["operations"]]))
         return [result_of(result) for result in reply.results]
+
+    async def do_burst(self, on: Any, request: Json) -> None:
+        operations = [operation_of(operation) for operation in request["operations"] * request["times"]]
+        if isinstance(on, aio.Client):
+            calls = asyncio.gather(*(on.transaction(operations) for _ in range(request["calls"])), return_exceptions=True)
+            await asyncio.sleep(request["seconds"])
+            calls.cancel()
+            await asyncio.gather(calls, return_exceptions=True)
+            return
+        pool = ThreadPoolExecutor(BURST_THREADS)
+        for _ in range(request["calls"]):
+            pool.submit(on.transaction, operations)
+        threading.Event().wait(request["seconds"])
+        pool.shutdown(cancel_futures=True)
 
     async def do_fence_advance(self, on: Any, request: Json) -> None:
         await done(on.fence_advance(request["key"], request["token"]))

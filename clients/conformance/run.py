@@ -58,7 +58,8 @@ class Suite:
                 return await self._passes(driver, scenario)
 
         try:
-            passed = sum(await asyncio.gather(*map(run, scenarios)))
+            passed = sum(await asyncio.gather(*(run(scenario) for scenario in scenarios if not scenario.get("alone"))))
+            passed += sum([await run(scenario) for scenario in scenarios if scenario.get("alone")])
         finally:
             await driver.stop()
         print(f"{name}: {passed} of {len(scenarios)} scenarios passed", flush=True)

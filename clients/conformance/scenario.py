@@ -30,6 +30,8 @@ def matches(expected: Any, actual: Any) -> bool:
             return any(matches(option, actual) for option in expected["any_of"])
         if "every" in expected:
             return isinstance(actual, list) and bool(actual) and all(matches(expected["every"], element) for element in actual)
+        if "contains" in expected:
+            return isinstance(actual, str) and expected["contains"] in actual
         if "above" in expected:
             return type(actual) is int and actual > expected["above"]
         if "below" in expected:
@@ -61,6 +63,7 @@ class Run:
             "count_watches": self._count_watches,
             "count_sessions": self._count_sessions,
             "move_node": self._move_node,
+            "force_new_cluster": self._force_new_cluster,
             "tally": self._tally,
             "repeat": self._repeat,
             "concurrently": self._concurrently,
@@ -74,6 +77,7 @@ class Run:
         self._instant_actions: dict[str, Callable[[Json], object]] = {
             "break_connections": lambda step: proxy.break_connections(step["fault"], self._nodes(step)),
             "partition": lambda step: proxy.partition(step["fault"], self._nodes(step)),
+            "balance_to_dead_hosts": lambda step: setattr(proxy, "dead_hosts", step["count"]),
             "limit_version": lambda step: setattr(proxy, "version_max", step["version"]),
             "limit_rate": lambda step: proxy.limit_rate(step["bits_per_second"]),
             "count_streams": lambda _: proxy.count_streams(),
@@ -173,6 +177,17 @@ class Run:
     async def _move_node(self, step: Json) -> Json:
         await self._proxy.move(*self._nodes(step))
         return {"result": None}
+
+    async def _force_new_cluster(self, step: Json) -> Json:
+        (survivor,) = self._nodes(step)
+
+        def recover() -> str:
+            self._cluster.kill(*self._cluster.processes)
+            created = self._cluster.force_new_cluster(survivor + 1)
+            self._cluster.launch(survivor + 1)
+            return created
+
+        return {"result": await asyncio.to_thread(recover)}
 
     async def _tally(self, step: Json) -> Json:
         counts = dict.fromkeys(("succeeded", "not_done", "unknown", "done", "expired_in_queue"), 0)

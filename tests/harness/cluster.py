@@ -82,6 +82,12 @@ class Cluster(Servers):
         """The parsed JSON output of a client command."""
         return json.loads(self.run(*arguments, "--output=json"))
 
+    def force_new_cluster(self, node: int) -> str:
+        """Makes a stopped node the only member of a new cluster, and returns the ID of that cluster."""
+        return str(
+            json.loads(run(self.server_program, "member", "force-new-cluster", "--yes", "--output=json", self.data(node)))["cluster"]
+        )
+
     def status(self) -> list[dict[str, Any]]:
         """The status of each node that responds."""
         output = attempt(*self.client_command("status", "--output=json")).stdout

@@ -16,6 +16,7 @@ use holdfast_client::{
 };
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio::task::JoinSet;
 
 #[derive(Clone)]
 enum Object {
@@ -170,6 +171,7 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
             client.get_many(keys).await?.items.into_iter().map(value_json).collect()
         }
         "pipeline" => run_pipeline(client.pipeline(), request).await,
+        "burst" => burst(client, request).await,
         "delete" if request["key"].is_string() => json!(client.delete(field("key")).await?.deleted),
         "delete" => json!(client.delete_range(keys(request)).await?.deleted),
         "range" => {
@@ -267,6 +269,19 @@ async fn on_draft(draft: &mut OptimisticTxn, operation: &str, request: &Value) -
         "commit" => json!(draft.commit().await?),
         _ => panic!("unknown operation {operation}"),
     })
+}
+
+/// Starts many transactions at once, each in its own task, and cancels those that outlast `seconds`.
+async fn burst(client: &Client, request: &Value) -> Value {
+    let operations = Arc::new(repeated(request, "operations").map(operation).collect::<Vec<_>>());
+    let mut calls = JoinSet::new();
+    for _ in 0..number(&request["calls"]) {
+        let (client, operations) = (client.clone(), operations.clone());
+        calls.spawn(async move { client.transaction(operations.to_vec()).await.is_ok() });
+    }
+    tokio::time::sleep(seconds(&request["seconds"]).expect("a burst has a duration")).await;
+    calls.shutdown().await;
+    Value::Null
 }
 
 async fn run_pipeline(mut pipeline: Pipeline, request: &Value) -> Value {
@@ -385,7 +400,11 @@ fn condition(fields: &Value) -> Condition {
 }
 
 fn operations(value: &Value) -> Vec<Operation> {
-    list(value, |fields| match text(&fields["do"]) {
+    list(value, operation)
+}
+
+fn operation(fields: &Value) -> Operation {
+    match text(&fields["do"]) {
         "if" => Operation::If {
             conditions: vec![condition(fields)],
             then: operations(&fields["then"]),
@@ -397,7 +416,7 @@ fn operations(value: &Value) -> Vec<Operation> {
         "delete" => Operation::Delete(keys(fields)),
         "range" => Operation::Read(Scan::new(keys(fields))),
         other => panic!("unknown operation {other}"),
-    })
+    }
 }
 
 fn text_json(bytes: &[u8]) -> Value {
