@@ -45,6 +45,7 @@ class Options:
     minutes: float
     scale: float
     bench: Path | None
+    driver: Path | None
 
 
 @dataclass(frozen=True)
