@@ -383,11 +383,11 @@ impl Raft {
         }
         let core = &mut self.core;
         core.peer_up(peer, link);
-        match &self.role {
+        match &mut self.role {
             Role::Leader(leader) => leader.peer_up(core, peer),
             Role::PreCandidate(candidate) => candidate.peer_up(core, peer),
             Role::Candidate(candidate) => candidate.peer_up(core, peer),
-            Role::Follower(_) => {}
+            Role::Follower(follower) => follower.resend_reads(peer),
         }
     }
 

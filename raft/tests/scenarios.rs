@@ -335,6 +335,20 @@ fn c3_every_read_of_a_leader_that_steps_down_is_answered_with_an_error() {
     assert_eq!(outcomes, [Err(ReadError::NotLeader { leader: None }); 2]);
 }
 
+/// Regression: the request was dropped for lack of a link, and the read then waited for 40 election
+/// timeouts, because the leader was alive.
+#[test]
+fn c3_read_between_two_links_to_the_leader_is_served_on_the_second() {
+    let mut world = with_leader();
+    world.cut(1, 2);
+    world.read(2).unwrap();
+    world.ready(2);
+    world.connect(1, 2);
+    world.settle();
+    let outcomes: Vec<_> = world.node(2).read.iter().map(|read| read.outcome.is_ok()).collect();
+    assert_eq!(outcomes, [true]);
+}
+
 #[test]
 fn c3_reads_above_the_limit_are_refused_at_once() {
     let mut world = with_leader_and(|config| config.reads_max = 2);

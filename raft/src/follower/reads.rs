@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::core::Core;
 use crate::follower::Follower;
-use crate::{LogIndex, Message, ReadError, ReadToken};
+use crate::{LogIndex, Message, NodeId, ReadError, ReadToken};
 
 /// One read-index request to the leader, with the reads that it serves.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -72,6 +72,14 @@ impl Follower {
         let tokens = std::mem::take(&mut self.reads.waiting);
         self.reads.in_flight.push_back(ReadRequest { request, sent_at: core.ticks(), tokens });
         core.send(leader, Message::Read { term: core.term(), request });
+    }
+
+    /// Handles a new connection to `peer`. Requests that were made without a connection to the
+    /// leader were never sent, so the next `Ready` repeats them.
+    pub(crate) fn resend_reads(&mut self, peer: NodeId) {
+        if self.leader == Some(peer) {
+            self.reads.waiting = self.reads.drain();
+        }
     }
 
     /// Completes the reads of `request`. A reply to an expired request is ignored.
