@@ -82,6 +82,15 @@ impl Phase {
     }
 }
 
+/// When an unfinished attempt to connect makes calls start another one to the same address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Redial {
+    Never,
+    /// Once a phase of connecting has taken this many microseconds.
+    After(u64),
+    Now,
+}
+
 /// A request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
@@ -198,10 +207,7 @@ pub(super) struct Conn {
     /// The time after which an unfinished handshake counts as slow, so that the client also tries
     /// other nodes.
     slow_at: Micros,
-    /// How long a phase of connecting may take before the attempt is overdue, in microseconds. `None`
-    /// if the attempt never becomes overdue, or already is.
-    overdue_after_us: Option<u64>,
-    is_overdue: bool,
+    redial: Redial,
     phase_began_at: Micros,
     /// Whether the handshake is slow, so that other nodes are tried in parallel.
     is_slow: bool,
@@ -259,8 +265,7 @@ impl Conn {
             streams: 0,
             estimate,
             slow_at: now.plus(slow_after_us),
-            overdue_after_us,
-            is_overdue: false,
+            redial: overdue_after_us.map_or(Redial::Never, Redial::After),
             phase_began_at: now,
             is_slow: false,
             quiet_since: now,
@@ -295,7 +300,7 @@ impl Conn {
     /// Moves the connection to `phase` and restarts its timers.
     pub(super) fn enter(&mut self, phase: Phase, now: Micros) {
         if phase == Phase::Ready {
-            self.is_overdue = false;
+            self.redial = Redial::Never;
             self.round_trip_us = now.since(self.phase_began_at);
             self.estimate.record_handshake(self.round_trip_us);
             self.window.record_handshake(self.round_trip_us);
@@ -313,7 +318,7 @@ impl Conn {
 
     /// Returns whether this attempt to connect is so slow that calls should start another one.
     pub(super) fn is_overdue(&self) -> bool {
-        self.is_overdue
+        self.redial == Redial::Now
     }
 
     /// Returns true if the connection has no requests in flight.
@@ -588,7 +593,7 @@ impl Conn {
     /// Returns the action that the connection's timers require at `now`.
     pub(super) fn due(&mut self, now: Micros) -> TimerAction {
         if self.overdue_at() <= now {
-            (self.is_overdue, self.overdue_after_us) = (true, None);
+            self.redial = Redial::Now;
         }
         if now < self.liveness_wake_at() {
             let is_check_due = self.window_wake_at() <= now;
@@ -614,9 +619,9 @@ impl Conn {
     }
 
     fn overdue_at(&self) -> Micros {
-        match (self.phase, self.overdue_after_us) {
-            (Phase::Connecting | Phase::Handshaking, Some(us)) => self.phase_began_at.plus(us),
-            (Phase::Resolving | Phase::Ready, _) | (_, None) => Micros::NEVER,
+        match self.redial {
+            Redial::After(us) if self.phase != Phase::Resolving => self.phase_began_at.plus(us),
+            Redial::After(_) | Redial::Never | Redial::Now => Micros::NEVER,
         }
     }
 
