@@ -317,8 +317,8 @@ impl<D: Disk> Engine<D> {
     /// The next frame carries the index, and no write waits for it. A lower index is ignored.
     ///
     /// Requires: those entries are durable, and will never be replaced.
-    pub fn set_committed(&mut self, index: u64) {
-        self.log.set_committed(index);
+    pub fn set_committed(&mut self, index: u64, now_us: u64) {
+        self.log.set_committed(index, now_us);
     }
 
     /// Announces a shutdown, so that [`Engine::is_idle`] holds as early as possible.

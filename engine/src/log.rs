@@ -197,6 +197,8 @@ pub(crate) struct Log {
     data_seq: u64,
     /// The caller's commit index.
     committed: u64,
+    /// When `committed` last rose.
+    committed_at_us: u64,
     /// The highest index in a commit mark so far.
     marked_committed: u64,
     in_flight: VecDeque<InFlight>,
@@ -261,6 +263,7 @@ impl Log {
             committed,
             marked_committed: committed,
             in_flight: VecDeque::new(),
+            committed_at_us: 0,
             idle_since_us: 0,
             pace: Pace::default(),
             chain,
@@ -500,8 +503,10 @@ impl Log {
         self.queue.push_back(Queued::Repair(entry));
     }
 
-    pub(crate) fn set_committed(&mut self, index: u64) {
-        self.committed = self.committed.max(index);
+    pub(crate) fn set_committed(&mut self, index: u64, now_us: u64) {
+        if index > self.committed {
+            (self.committed, self.committed_at_us) = (index, now_us);
+        }
     }
 
     /// Advances the log start to `start`, provided that the log is durable up to there. The entries
@@ -624,9 +629,14 @@ impl Log {
     }
 
     fn note_due_us(&self) -> u64 {
-        let delay_us = if self.lacks_watermark() { 0 } else { self.pace.commit_note_delay_us() };
-        let after_us = self.pace.note_after_us(&self.options).saturating_add(delay_us);
-        self.idle_since_us.saturating_add(after_us)
+        // A commit can arrive long after its write, and the client's next write follows it.
+        let commit_us = self.idle_since_us.max(self.committed_at_us);
+        let since_us = if self.lacks_watermark() {
+            self.idle_since_us
+        } else {
+            commit_us.saturating_add(self.pace.commit_note_delay_us())
+        };
+        since_us.saturating_add(self.pace.note_after_us(&self.options))
     }
 
     fn note_is_due(&self, now_us: u64) -> bool {

@@ -25,7 +25,7 @@ fn commit_index_is_recorded_by_the_next_frame_or_by_a_late_note() {
     world.vote(1, 1);
     world.append_entries(1, 3, 30);
     world.settle();
-    world.engine().set_committed(1);
+    world.engine().set_committed(1, 0);
     world.append_entries(1, 1, 30);
     world.turn_until("the write", |world| world.engine().durable().0.index == 4);
     assert_eq!(restart(&mut world), 1);
@@ -33,10 +33,12 @@ fn commit_index_is_recorded_by_the_next_frame_or_by_a_late_note() {
     // A NOTE frame that records only the commit index must not occupy the disk between two writes.
     lead_term(&mut world, 2);
     world.turn_until("idle", |world| world.engine().is_idle());
-    let idle_us = world.disk.now_us();
-    world.engine().set_committed(5);
+    // On a long round trip, the commit arrives when the disk has been idle for a while.
+    let committed_us = world.disk.now_us() + 100_000;
+    world.disk.advance(committed_us);
+    world.engine().set_committed(5, committed_us);
     world.turn_until("the note", |world| world.engine().is_idle());
-    assert!(world.disk.now_us() >= idle_us + 40_000);
+    assert!(world.disk.now_us() >= committed_us + 40_000);
     assert_eq!(restart(&mut world), 5);
 
     // A new segment keeps the index, although the caller does not repeat it.

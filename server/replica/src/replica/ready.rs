@@ -57,7 +57,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 break;
             }
         }
-        self.engine.set_committed(self.raft.commit_index().min(self.raft.durable_index()).0);
+        let committed = self.raft.commit_index().min(self.raft.durable_index());
+        self.engine.set_committed(committed.0, self.now.0);
         self.proposer.clear_pending_bytes();
         self.publish_floors();
         let (applied, latency_us) =
