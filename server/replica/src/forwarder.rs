@@ -52,7 +52,7 @@ const RESULTS_MAX: usize = 1 << 18;
 const RETRY_AFTER_MS: u32 = 20;
 /// The request ID that stands for every unanswered and every later request on a link. No request
 /// has this ID, so older releases ignore the response.
-const ALL_REQUESTS: u64 = 0;
+const ALL_REQUESTS: u64 = u64::MAX;
 
 /// A forwarded request that the leader has not answered yet.
 #[derive(Debug)]

@@ -173,8 +173,8 @@ pub enum PeerMessage {
     },
     /// The leader's response to a forwarded request.
     Relayed {
-        /// The request ID. A rejection with ID 0 and the code `ShuttingDown` covers all unanswered
-        /// and all later requests on the link.
+        /// The request ID. A rejection with the highest ID and the code `ShuttingDown` covers all
+        /// unanswered and all later requests on the link.
         id: u64,
         /// The response.
         relayed: ForwardReply,

@@ -21,7 +21,7 @@ pub(crate) const DRAIN: Micros = Micros(500_000);
 
 /// The longest wait for pending proposals on slow disks. Together with the earlier waits, it stays
 /// within the limit of container runtimes.
-const DRAIN_US_MAX: u64 = 4_000_000;
+const DRAIN_US_MAX: u64 = 3_000_000;
 
 /// The phase of a clean shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
