@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::disk::Disk;
 use protocol::{Certainty, MemberChange, Response};
-use raft::{Link, NodeId, RoleKind};
+use raft::{Link, NodeId, RoleKind, StepError};
 use state::{CommandRef, open_command};
 use support::availability::Availability;
 
@@ -19,6 +19,10 @@ use crate::repair::FetchReply;
 use crate::shutdown::Stop;
 use crate::snapshots::ChunkRequest;
 use crate::waiters::Waiter;
+
+/// A leader contradicts committed entries only if a forced vote has made the cluster lose them.
+const FORCED_VOTE_ADVICE: &str = ". If the cluster was recovered with `holdfast member force-vote`, \
+    this node has writes that the cluster has lost; stop it and run `holdfast member rebuild`";
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn handle_input(&mut self, input: Input) {
@@ -216,10 +220,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         match message {
             PeerMessage::Raft(message) => {
                 if let Err(error) = self.raft.step(from, link, message) {
+                    let is_conflict = matches!(
+                        error,
+                        StepError::ReplacesMatched { .. } | StepError::ContradictsMatched { .. }
+                    );
+                    let advice = if is_conflict { FORCED_VOTE_ADVICE } else { "" };
                     tracing::warn!(
                         %from,
                         %error,
-                        "peer violated the protocol; closing its connection"
+                        "peer violated the protocol; closing its connection{advice}"
                     );
                     self.out.close(from, link);
                 }

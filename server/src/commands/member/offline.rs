@@ -54,7 +54,8 @@ may have lost earlier votes and acknowledged entries. This command lifts that re
 with an empty log votes for other nodes, but never becomes the leader.
 
 Use this as a last resort, when no leader can be elected without this node's vote. Acknowledged \
-writes may be lost. Choose the node with the most complete log.";
+writes may be lost. Choose the node with the most complete log. Rebuild any absent member before it \
+returns, because it may still have the lost writes.";
 
 /// Flags of `member rebuild`.
 #[derive(Debug, clap::Args)]
