@@ -73,7 +73,7 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
             "scrub::bit_flip_in_sealed_segment_is_found_in_one_pass"
         }
         Mutant::ScrubStopsAtDamage => "scrub::pass_continues_after_corruption",
-        Mutant::ScrubAcrossLives => "scrub::slot_reused_during_pass_is_not_reported",
+        Mutant::ScrubAcrossLives => "scrub::slot_reused_between_two_reads_is_abandoned",
         Mutant::ScrubGivesPieceUp => "scrub::only_the_unreadable_block_is_reported",
         Mutant::ScrubUnpaced => "scrub::scrubber_respects_rate_and_pass_interval",
         Mutant::ReserveTaken => "space::entries_do_not_use_hard_state_reserve",

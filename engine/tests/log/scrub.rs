@@ -244,6 +244,22 @@ fn slot_reused_during_pass_is_not_reported() {
     }
 }
 
+#[test]
+fn slot_reused_between_two_reads_is_abandoned() {
+    // The scrubber reads one chunk per second, which leaves time to reuse every slot.
+    let mut world = scrubbed(101, CHUNK_BYTES);
+    world.append_entries(1, 30, 100_000);
+    world.settle();
+    world.try_open().unwrap();
+    world.turn_until("the first chunk", |world| status(world).bytes > 0);
+    for _ in 0..20 {
+        world.append_entries(1, 5, 100_000);
+        world.checkpoint_here();
+    }
+    assert!(status(&mut world).bytes <= 2 * CHUNK_BYTES, "the scrubber is still in its first slot");
+    assert_eq!(pass(&mut world), []);
+}
+
 /// Writes twelve 200 kB values outside the Raft log, as for an incoming snapshot. They fill more
 /// than one log file.
 fn place_large_values(world: &mut World) -> Vec<Location> {
