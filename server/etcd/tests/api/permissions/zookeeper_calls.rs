@@ -10,6 +10,7 @@ use zookeeper::{Options, Peer};
 use super::{Actor, Answer, Need, Row, Target, constants};
 
 const NO_AUTH: i32 = -102;
+const NOT_READ_ONLY: i32 = -119;
 const AUTHENTICATION_REQUIRED: i32 = -124;
 
 /// Returns the name of each operation. `ERROR` occurs only in replies.
@@ -101,6 +102,9 @@ pub(super) fn ask(target: &Target<'_>, actor: &Actor, request: &Request) -> Answ
     if reply.code == 0 && [op::MULTI, op::MULTI_READ].contains(&request.opcode) {
         // The code of the first operation follows its type and a flag.
         reply.code = reply.body.i32().and(reply.body.bool()).and(reply.body.i32()).unwrap();
+    }
+    if reply.code == NOT_READ_ONLY {
+        return Answer::Undecided("the node is read-only".to_owned());
     }
     let is_refused = [NO_AUTH, AUTHENTICATION_REQUIRED].contains(&reply.code);
     if is_refused { Answer::Refused } else { Answer::Served }
