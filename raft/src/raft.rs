@@ -134,7 +134,10 @@ impl Raft {
         if self.core.link_to(from) != Some(link) {
             return Ok(());
         }
-        self.core.end_silence(from);
+        // A read reply restarts no election timer, so it must not restart the leader's silence.
+        if !matches!(message, Message::ReadReply { .. }) {
+            self.core.end_silence(from);
+        }
         if !self.check_term(from, &message) {
             return Ok(());
         }
@@ -285,6 +288,7 @@ impl Raft {
             Role::Leader(leader) => leader.partial_message_received(core, from),
             Role::Follower(follower) if follower.leader() == Some(from) => {
                 core.wait_for_leader();
+                core.expect_message(from);
                 // Reply with round 0 and send time 0, so that the reply confirms no read and
                 // extends no lease.
                 core.send(from, core.heartbeat_reply(Round(0), Micros(0)));

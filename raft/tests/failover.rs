@@ -154,3 +154,20 @@ fn silent_leader_is_waited_for_between_one_election_timeout_and_one_and_a_half()
         assert_eq!(world.node(2).role(), RoleKind::PreCandidate);
     }
 }
+
+/// Regression: if a hung leader's last message was a read reply or part of an append, its successor
+/// did not know that it had been silent, and forwarded writes waited for their timeout.
+#[test]
+fn successor_knows_that_the_leader_fell_silent_whatever_it_sent_last() {
+    for is_partial in [false, true] {
+        let mut world = with_leader(3, 7);
+        if is_partial {
+            world.deliver_part(1, 2);
+        } else {
+            world.read(2).expect("node 2 knows its leader");
+            world.settle();
+        }
+        pass(&mut world, &[2, 3], 2 * ELECTION_TICKS);
+        assert!(world.raft(2).has_replaced_silent(NodeId(1)), "partial: {is_partial}");
+    }
+}
