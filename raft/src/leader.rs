@@ -28,7 +28,8 @@ use crate::{
     Batch, Event, Kind, LogId, LogIndex, NodeId, PeerStatus, ProposeError, ReadError, StepDownCause,
 };
 
-/// A leader steps down after this many election timeouts without hearing a quorum.
+/// A leader steps down after this many election timeouts without hearing a quorum, or after the
+/// longest timeout if that is sooner.
 const STEP_DOWN_TIMEOUTS: u64 = 3;
 
 /// The state of a leader.
@@ -87,7 +88,7 @@ impl Leader {
             core.stepped_down();
             return Some(Next::Follower { term: core.term() });
         }
-        if self.silent_since.is_none() && self.has_lost_quorum(core, 1) {
+        if self.silent_since.is_none() && self.has_lost_quorum(core, core.election_timeout()) {
             self.silent_since = Some(self.quorum_heard_at(core));
             core.stop_expecting_messages();
         }
@@ -299,16 +300,17 @@ impl Leader {
     /// first, unless the leader has lost its quorum.
     fn step_down_cause(&self, core: &Core) -> Option<StepDownCause> {
         let timeouts = if core.bugs().fixed_timeouts() { 1 } else { STEP_DOWN_TIMEOUTS };
-        if self.has_lost_quorum(core, timeouts) {
+        let ticks = (timeouts * core.election_timeout()).min(core.election_timeout_max());
+        if self.has_lost_quorum(core, ticks) {
             return Some(StepDownCause::QuorumSilent);
         }
         if self.transfer.is_some() { None } else { self.reason_to_resign(core) }
     }
 
-    /// Whether no commit quorum has replied for `timeouts` election timeouts.
-    fn has_lost_quorum(&self, core: &Core, timeouts: u64) -> bool {
+    /// Whether no commit quorum has replied for `ticks`.
+    fn has_lost_quorum(&self, core: &Core, ticks: u64) -> bool {
         let since = self.quorum_heard_at(core).max(self.replies_due_at);
-        core.ticks() >= since + timeouts * core.election_timeout() && !core.bugs().no_check_quorum()
+        core.ticks() >= since + ticks && !core.bugs().no_check_quorum()
     }
 
     /// Only replies end a suspension. A longer timeout does not, because the followers of a leader

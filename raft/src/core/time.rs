@@ -55,6 +55,10 @@ impl Core {
         if self.bugs().fixed_timeouts() { self.timeout.min() } else { self.timeout.current() }
     }
 
+    pub(crate) fn election_timeout_max(&self) -> u64 {
+        self.timeout.max()
+    }
+
     /// The time to add to a deadline that waits for writes, each of which takes `latency` ticks.
     pub(crate) fn allowance(&self, latency: u64) -> u64 {
         let allowance = (ALLOWANCE_WRITES * latency).min(self.allowance_max());

@@ -418,7 +418,7 @@ impl World {
             let raft = node.raft.as_ref().expect("the node is running");
             let adapted = raft.election_timeout().0 / node.config.tick.0;
             assert!((timeout..=8 * timeout).contains(&adapted));
-            let timeout = 3 * adapted;
+            let timeout = (3 * adapted).min(8 * timeout);
             // The first replies may take as long as the votes did.
             let election = node.led_since.1 - node.campaigned_since.1.min(node.led_since.1);
             let is_new = node.ticks - node.led_since.1 < timeout + election;
