@@ -141,7 +141,7 @@ fn stale_reads_stay_within_their_bound_across_partitioned_sites() {
 
 #[test]
 fn usage_stays_within_quotas_and_equals_the_data() {
-    let summary = run_seeds(Profile::Quota, 2);
+    let summary = run_seeds(Profile::Quota, 3);
     assert!(summary.requests("quota", "changed") > 0, "{summary}");
     assert!(summary.number("keys purged out of order") > 0, "{summary}");
     for outcome in ["applied", "rejected"] {
