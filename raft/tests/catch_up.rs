@@ -87,7 +87,7 @@ fn with_offer_after(probes: u64) -> World {
     deliver_all(&mut world, 1, 3);
     let is_rejection = |it: &InFlight| matches!(it.envelope.message, Message::AppendReply { .. });
     assert_eq!(world.wire.iter().filter(|it| is_rejection(it)).count() as u64, probes);
-    world.deliver_at(world.wire.iter().position(is_rejection).unwrap());
+    world.deliver_at(world.wire.iter().position(is_rejection).expect("a probe was rejected"));
     world.ready(1);
     world.offer_snapshots(1);
     world.ready(1);
