@@ -655,7 +655,7 @@ impl Node {
         let mut replica = replica.map_err(|error| exit_of(&fuse, &error))?;
         replica.resume(std::mem::take(&mut self.renewals));
         replica.remove_in_portions_of(self.plan.turn_keys);
-        catch_up::configure(&mut replica, &self.plan, self.id.0 + self.start);
+        catch_up::configure(&mut replica, &self.plan, self.id.0 + self.start, ctx);
         if self.plan.scenario.is_none() && self.plan.turn_keys.is_multiple_of(4) {
             // Small portions make the few clients of a run queue in the scheduler.
             replica.schedule_in_portions_of(64 * usize::try_from(self.plan.turn_keys).unwrap_or(1));

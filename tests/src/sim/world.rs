@@ -585,6 +585,7 @@ impl World {
             node.disk().set_faults(faults.clone());
             node.disk().clear_pending_faults();
             node.burn_fuse(u64::MAX);
+            node.stop_discarding();
         }
         self.revive();
         self.keep_partition();

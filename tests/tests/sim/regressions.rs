@@ -167,6 +167,12 @@ const ALL: &[Regression] = &[
         story: "the leader took rejected probes for failed installs, and canceled every snapshot \
                 offer; tested in raft/tests/catch_up.rs",
     },
+    Regression {
+        seed: 79_279_744_154,
+        profile: "chaos",
+        story: "the simulator made a voter discard its data after the faults had ended, although \
+                the lasting partition left no quorum without that voter",
+    },
 ];
 
 #[test]
