@@ -31,6 +31,9 @@ use super::trace::digest;
 /// microseconds. Several election timeouts, to allow for clock drift and scheduling delays.
 const STEP_DOWN_US_MAX: u64 = 3_000_000;
 
+/// A new leader's first replies may take as long as its votes did, up to this many microseconds.
+const ELECTION_US_MAX: u64 = 10_000_000;
+
 /// A voter is healthy if it has answered its leader within this time, and if its disk has made
 /// progress or was idle within this time, in microseconds.
 const HEALTHY_US_MAX: u64 = 250_000;
@@ -114,6 +117,8 @@ pub struct Oracle {
     /// For each `(receiver, sender)` pair, when the receiver last got a message from the sender.
     heard: BTreeMap<(NodeId, NodeId), u64>,
     begun: BTreeMap<NodeId, u64>,
+    /// When each candidate first requested votes in a term, until it leads that term.
+    campaigns: BTreeMap<(NodeId, u64), u64>,
     /// The newest term that each node has seen, and when it last heard from that term's leader.
     led: BTreeMap<NodeId, (u64, Option<u64>)>,
     /// Vote requests that must be rejected, because the voter had just heard from a leader. Maps
@@ -275,6 +280,9 @@ impl Oracle {
     pub fn observe(&mut self, view: NodeView) {
         if view.leads {
             self.leads(view.term, view.node);
+            if let Some(since_us) = self.campaigns.remove(&(view.node, view.term)) {
+                self.exempt(view.node, self.now_us + (self.now_us - since_us).min(ELECTION_US_MAX));
+            }
         }
         self.check_state(&view);
         let before = self.views.insert(view.node, view);
@@ -363,7 +371,10 @@ impl Oracle {
             | Message::Snapshot { .. }
             | Message::TimeoutNow { .. }
             | Message::ReadReply { index: Some(_), .. } => self.leads(term, from),
-            Message::Vote { .. } => self.voted(from, term, from),
+            Message::Vote { .. } => {
+                self.campaigns.entry((from, term)).or_insert(self.now_us);
+                self.voted(from, term, from);
+            }
             Message::VoteReply { granted: true, .. } => self.granted(from, to, term),
             Message::AppendReply { outcome: AppendOutcome::Accepted { match_index }, .. } => {
                 self.record_term(from, term);

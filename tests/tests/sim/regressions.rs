@@ -173,6 +173,12 @@ const ALL: &[Regression] = &[
         story: "the simulator made a voter discard its data after the faults had ended, although \
                 the lasting partition left no quorum without that voter",
     },
+    Regression {
+        seed: 79_279_745_252,
+        profile: "partition",
+        story: "a new leader waited for its first replies as long as for its votes, which the \
+                checker did not allow; tested in tests/src/sim/oracle/tests.rs",
+    },
 ];
 
 #[test]

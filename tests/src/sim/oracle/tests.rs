@@ -104,6 +104,21 @@ fn leader_without_quorum_contact_is_detected() {
     assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
 }
 
+#[test]
+fn new_leader_may_wait_for_its_first_replies_as_long_as_for_its_votes() {
+    let mut oracle = Oracle::new(3);
+    let vote = Message::Vote { term: Term(3), last: LogId::default(), transfer: false };
+    oracle.sent(NodeId(1), NodeId(2), &vote);
+    for at_us in [4_000_000, 8_000_000 + STEP_DOWN_US_MAX] {
+        oracle.advance(at_us);
+        oracle.observe(view(1, 3, true, 0, 1));
+        assert_eq!(oracle.failure(), None);
+    }
+    oracle.advance(8_000_001 + STEP_DOWN_US_MAX);
+    oracle.observe(view(1, 3, true, 0, 1));
+    assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
+}
+
 /// A leader with a frozen clock cannot notice that its peers are silent, so it is exempt from
 /// the step-down check. A second, shorter exemption must not end the first one early.
 #[test]
