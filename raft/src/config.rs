@@ -21,8 +21,8 @@ pub struct Config {
     /// The minimum of the election timeout E, which adapts; see
     /// [`Raft::election_timeout`](crate::Raft::election_timeout). A follower waits between E and 1.5 E
     /// ticks for a silent leader, and up to 2 E for an election to finish. A leader that hears no
-    /// quorum stops sending after E ticks, and steps down after 3 E. At least 3 heartbeat
-    /// intervals.
+    /// quorum stops sending after E ticks, and steps down after 3 E, or after 8 times this value if
+    /// that is sooner. At least 3 heartbeat intervals.
     pub election_ticks: u32,
     /// The limit on unacknowledged entries per peer, in bytes. At least `append_bytes_max`.
     pub window_bytes_max: u64,

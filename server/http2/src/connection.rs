@@ -223,7 +223,7 @@ impl Connection {
     }
 
     /// Begins a graceful shutdown. New streams are accepted until the client has seen this GOAWAY,
-    /// and [`Connection::refuse_new_streams`] then follows by itself.
+    /// and the connection then calls [`Connection::refuse_new_streams`].
     pub fn go_away(&mut self) {
         if self.shutdown == Shutdown::NotStarted && !matches!(self.phase, Phase::Failed(_)) {
             frame::put_go_away(self.output.frames(), STREAM_MAX, ErrorCode::NO_ERROR, b"");

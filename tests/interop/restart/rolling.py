@@ -43,7 +43,7 @@ class Writer(ABC):
         """Makes `BURST` puts, and records their results."""
 
     def wait_until_connected(self, cluster: Cluster) -> None:
-        """A stop tests nothing unless the client uses that node. A native client finds the leader by itself."""
+        """A stop tests nothing unless the client uses that node. A native client discovers the leader automatically."""
         self.nodes.clear()
         self.worker.wait_for_steps(2)
         if self.is_grpc:

@@ -169,7 +169,7 @@ impl HistoryReceiver {
         ended.filter(|fetch| fetch.before == missing.end)
     }
 
-    /// Records that a snapshot has replaced the history, so that the next tick begins anew.
+    /// Records that a snapshot has replaced the history, so that the next tick restarts the fetch.
     pub(super) fn snapshot_installed(&mut self) {
         self.is_needed = false;
     }

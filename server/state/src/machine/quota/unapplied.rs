@@ -81,7 +81,7 @@ impl Writes {
         self.keys.is_empty() && self.ranges.is_empty()
     }
 
-    /// Whether a key in the span is named, by itself or as part of a range.
+    /// Whether any of these keys or ranges overlaps the span.
     pub(super) fn overlaps(&self, (start, end): Span<'_>) -> bool {
         let is_below = |key: &[u8], end: Option<&[u8]>| end.is_none_or(|end| key < end);
         let mut keys = self.keys.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
