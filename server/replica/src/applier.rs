@@ -14,17 +14,15 @@ use state::{Applied, ApplyBudget, EntryReader, EntrySource, Progress, Record, St
 use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
+use crate::options::Tuning;
 use crate::successors::Successors;
 
 /// The start of the label of a session that stands for a token of the etcd API.
 pub const TOKEN_LABEL_PREFIX: &str = "etcd token ";
 
-/// Approximate limit on the entry bytes applied per event-loop turn. Turns must stay short, because
-/// the node can send heartbeats and read further log entries only between turns.
-const TURN_APPLY_BYTES: u64 = 1 << 20;
-
-/// Approximate limit on the keys deleted per event-loop turn: a few milliseconds of work.
-const TURN_KEYS: u64 = 4_096;
+/// A turn applies this many entry bytes for each key that it may delete. Turns must stay short,
+/// because the node can send heartbeats and read further log entries only between turns.
+const TURN_BYTES_PER_KEY: u64 = 256;
 
 /// A leader transfers leadership after an unreadable value has blocked it from applying entries for
 /// this long.
@@ -48,8 +46,6 @@ pub(crate) struct Applier {
     committed: VecDeque<Batch>,
     /// How many more keys may be deleted in this event-loop turn.
     budget: ApplyBudget,
-    /// How many keys may be deleted in each event-loop turn.
-    turn_budget: ApplyBudget,
     /// Entry bytes applied in this event-loop turn.
     turn_bytes: u64,
     turn_bytes_max: u64,
@@ -65,16 +61,15 @@ pub(crate) struct Applier {
 
 impl Applier {
     /// Creates the applier for a state at `applied` and a log that ends at `last_index`.
-    pub(crate) fn new(applied: LogId, last_index: LogIndex) -> Applier {
+    pub(crate) fn new(applied: LogId, last_index: LogIndex, tuning: &Tuning) -> Applier {
         Applier {
             applied,
             replay_upto: last_index,
             has_replayed: false,
             committed: VecDeque::new(),
-            budget: ApplyBudget::new(TURN_KEYS),
-            turn_budget: ApplyBudget::new(TURN_KEYS),
+            budget: ApplyBudget::new(tuning.turn_keys),
             turn_bytes: 0,
-            turn_bytes_max: TURN_APPLY_BYTES,
+            turn_bytes_max: turn_bytes_max(tuning),
             outcomes: Vec::new(),
             transfer_from: Micros(0),
             successors: Successors::default(),
@@ -114,22 +109,15 @@ impl Applier {
         self.replay_upto = self.replay_upto.min(from.prev());
     }
 
-    /// Sets the approximate number of keys deleted per event-loop turn, and scales the limit on
-    /// entry bytes with it.
-    pub(crate) fn set_turn_keys(&mut self, keys: u64) {
-        self.turn_budget = ApplyBudget::new(keys);
-        self.turn_bytes_max = keys.max(1).saturating_mul(TURN_APPLY_BYTES / TURN_KEYS);
-    }
-
     /// The approximate limit on the entry bytes that one event-loop turn processes.
     pub(crate) fn turn_bytes_max(&self) -> usize {
         usize::try_from(self.turn_bytes_max).unwrap_or(usize::MAX)
     }
 
     /// Resets the limits on apply work at the start of an event-loop turn.
-    pub(crate) fn begin_turn(&mut self) {
-        self.budget = self.turn_budget;
-        self.turn_bytes = 0;
+    pub(crate) fn begin_turn(&mut self, tuning: &Tuning) {
+        self.budget = ApplyBudget::new(tuning.turn_keys);
+        (self.turn_bytes, self.turn_bytes_max) = (0, turn_bytes_max(tuning));
     }
 
     /// The apply work that is still allowed in this event-loop turn.
@@ -264,6 +252,10 @@ pub(crate) fn is_etcd_token(state: &State, session: u64) -> bool {
     state.session(session).is_some_and(|it| it.label.starts_with(TOKEN_LABEL_PREFIX.as_bytes()))
 }
 
+fn turn_bytes_max(tuning: &Tuning) -> u64 {
+    tuning.turn_keys.max(1).saturating_mul(TURN_BYTES_PER_KEY)
+}
+
 #[cfg(test)]
 mod tests {
     use raft::{Kind, Term};
@@ -280,7 +272,7 @@ mod tests {
 
     #[test]
     fn turn_stops_at_its_byte_limit() {
-        let mut applier = Applier::new(entry(0), LogIndex(0));
+        let mut applier = Applier::new(entry(0), LogIndex(0), &Tuning::default());
         assert_eq!(
             applier.enqueue((1..=3).map(|index| batch(index, 600 << 10))),
             Some(LogIndex(3))
@@ -292,13 +284,13 @@ mod tests {
         }
         assert_eq!(applier.index(), LogIndex(2));
         assert!(applier.is_busy());
-        applier.begin_turn();
+        applier.begin_turn(&Tuning::default());
         assert_eq!(applier.next_batch().map(|batch| batch.last()), Some(LogIndex(3)));
     }
 
     #[test]
     fn truncation_shortens_the_replay() {
-        let mut applier = Applier::new(entry(4), LogIndex(9));
+        let mut applier = Applier::new(entry(4), LogIndex(9), &Tuning::default());
         applier.truncate(LogIndex(20));
         assert_eq!(applier.replay_upto(), LogIndex(9));
         assert!(applier.is_replaying());
@@ -309,6 +301,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "must not move the state back")]
     fn older_snapshot_is_a_bug() {
-        Applier::new(entry(4), LogIndex(4)).skip_to(entry(3));
+        Applier::new(entry(4), LogIndex(4), &Tuning::default()).skip_to(entry(3));
     }
 }

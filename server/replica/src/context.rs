@@ -12,6 +12,7 @@ use state::State;
 
 use crate::answers::not_leader;
 use crate::input::{Answer, Outbox, ReplyTo};
+use crate::options::Tuning;
 use crate::peer_message::{ForwardReply, PeerMessage};
 use crate::peers::Peers;
 use crate::shutdown::Stop;
@@ -26,6 +27,7 @@ pub(crate) struct Context<'a, D: Disk, O: Outbox> {
     pub(crate) out: &'a mut O,
     pub(crate) peers: &'a mut Peers,
     pub(crate) worker: &'a Worker,
+    pub(crate) tuning: &'a Tuning,
     /// The monotonic time of the current event-loop turn.
     pub(crate) now: Micros,
     /// The shutdown phase when the context was created.

@@ -13,7 +13,7 @@ use engine::disk::Disk;
 use protocol::ErrorCode;
 use raft::{Lane, Link, Micros, NodeId};
 use state::mutant::{self, Mutant};
-use state::{CREDENTIAL_LEVEL, FIRST_LEVEL, SUPPORTED_LEVEL, encode_raise, strip_credential};
+use state::{CREDENTIAL_LEVEL, FIRST_LEVEL, encode_raise, strip_credential};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -39,18 +39,13 @@ pub(crate) struct FeatureLevels {
 }
 
 impl FeatureLevels {
-    pub(crate) fn new() -> FeatureLevels {
+    pub(crate) fn new(supported: u16) -> FeatureLevels {
         FeatureLevels {
-            supported: SUPPORTED_LEVEL,
+            supported,
             reported: FIRST_LEVEL,
             reached: FIRST_LEVEL,
             next_attempt: Micros(0),
         }
-    }
-
-    /// Lowers the highest feature level that this node supports, to simulate an older release.
-    pub(crate) fn set_supported(&mut self, level: u16) {
-        self.supported = level;
     }
 
     /// The highest feature level that this node supports.
@@ -173,17 +168,18 @@ mod tests {
 
     #[test]
     fn node_stops_when_a_peer_reports_an_unsupported_level() {
-        let (mut node, mut levels) = (Fixture::follower(), FeatureLevels::new());
-        levels.observe(SUPPORTED_LEVEL);
+        let (mut node, mut levels) =
+            (Fixture::follower(), FeatureLevels::new(state::SUPPORTED_LEVEL));
+        levels.observe(state::SUPPORTED_LEVEL);
         levels.check(&mut node.cx(), 0).unwrap();
-        levels.observe(SUPPORTED_LEVEL + 1);
+        levels.observe(state::SUPPORTED_LEVEL + 1);
         assert!(matches!(levels.check(&mut node.cx(), 0), Err(ReplicaError::Level { .. })));
     }
 
     #[test]
     fn disconnected_member_holds_back_the_common_level() {
-        let (mut node, levels) = (Fixture::follower(), FeatureLevels::new());
-        assert_eq!(levels.common_level(&node.cx()), SUPPORTED_LEVEL);
+        let (mut node, levels) = (Fixture::follower(), FeatureLevels::new(state::SUPPORTED_LEVEL));
+        assert_eq!(levels.common_level(&node.cx()), state::SUPPORTED_LEVEL);
         node.peers.lost(NodeId(3), LINK);
         assert_eq!(levels.common_level(&node.cx()), FIRST_LEVEL);
     }
@@ -192,14 +188,14 @@ mod tests {
     /// the first command of a script could fail.
     #[test]
     fn missing_level_is_retryable_during_replay_or_if_all_members_support_it() {
-        let (mut node, levels) = (Fixture::follower(), FeatureLevels::new());
+        let (mut node, levels) = (Fixture::follower(), FeatureLevels::new(state::SUPPORTED_LEVEL));
         let code = |node: &mut Fixture, level, is_replaying| {
             Some(levels.rejection(&node.cx(), level, is_replaying)?.code)
         };
-        assert_eq!(code(&mut node, SUPPORTED_LEVEL, false), Some(ErrorCode::Unavailable));
+        assert_eq!(code(&mut node, state::SUPPORTED_LEVEL, false), Some(ErrorCode::Unavailable));
         node.peers.lost(NodeId(3), LINK);
         assert_eq!(code(&mut node, FIRST_LEVEL, false), None);
-        assert_eq!(code(&mut node, SUPPORTED_LEVEL, true), Some(ErrorCode::Unavailable));
-        assert_eq!(code(&mut node, SUPPORTED_LEVEL, false), Some(ErrorCode::UpgradePending));
+        assert_eq!(code(&mut node, state::SUPPORTED_LEVEL, true), Some(ErrorCode::Unavailable));
+        assert_eq!(code(&mut node, state::SUPPORTED_LEVEL, false), Some(ErrorCode::UpgradePending));
     }
 }

@@ -1,7 +1,12 @@
 //! The configuration of a replica.
 
+use raft::Micros;
+
 use crate::compactor::HistoryLimits;
+use crate::error::StateReloads;
+use crate::members::MemberPolicy;
 use crate::membership::ClusterId;
+use crate::memory::MemoryLimits;
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -19,4 +24,47 @@ pub struct ReplicaOptions {
     pub cluster_id: ClusterId,
     /// Seed for the Raft core's election timeouts.
     pub seed: u64,
+    /// The memory that the node may use.
+    pub memory: MemoryLimits,
+    /// The most memory for commands that wait for their turn.
+    pub queue_bytes_max: usize,
+    /// The policy for automatic membership changes. With `None`, only the operator changes members.
+    pub member_policy: Option<MemberPolicy>,
+    /// The bound on the age of the state that stale reads see.
+    pub stale_reads_max: Option<Micros>,
+    /// How often this process has already reloaded its state after a failed self-check.
+    pub reloads: StateReloads,
+    /// Step sizes and thresholds.
+    pub tuning: Tuning,
+}
+
+/// Step sizes and thresholds, which change when work is done but never its result. Production uses
+/// the defaults. The simulator also picks small values, so that short runs cross them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Tuning {
+    /// About how many keys one turn deletes. The log bytes that it applies are in proportion.
+    pub turn_keys: u64,
+    /// The most unapplied command bytes while clients compete. It must stay below Raft's limit on
+    /// uncommitted bytes, at which the leader rejects the commands of every client.
+    pub window_bytes_max: usize,
+    /// The lag below which a peer that has data always gets the log instead of a snapshot.
+    pub snapshot_lag_bytes_min: u64,
+    /// How many snapshots in a row must run out of space before the node asks to discard its data.
+    /// Between them, checkpoints and garbage collection free what they can.
+    pub discard_failures_min: u32,
+    /// The highest feature level that the node supports. A lower one simulates an older release.
+    pub level_max: u16,
+}
+
+impl Default for Tuning {
+    fn default() -> Tuning {
+        Tuning {
+            // A few milliseconds of work.
+            turn_keys: 4_096,
+            window_bytes_max: 48 << 20,
+            snapshot_lag_bytes_min: 32 << 20,
+            discard_failures_min: 3,
+            level_max: state::SUPPORTED_LEVEL,
+        }
+    }
 }

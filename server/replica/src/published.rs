@@ -16,74 +16,72 @@ use crate::freshness::Floors;
 
 mod audit;
 
-/// The values that the replica shares with client connections through atomics: whether this node is
-/// the only voter, from which index its state can be relied on, and a counter of permission changes.
-#[derive(Debug)]
-pub(crate) struct Published {
+/// The values that a replica shares with client connections. Only the replica writes them.
+#[derive(Clone, Debug, Default)]
+pub struct Signals {
     /// Whether this node is the only voter. If so, connections may serve linearizable reads without
     /// a quorum round trip, because nothing can be committed without this node.
-    sole_voter: Arc<AtomicBool>,
-    /// See [`Floors::known_from`].
-    known_from: Arc<AtomicU64>,
-    /// See [`Floors::decides_from`].
-    decides_from: Arc<AtomicU64>,
+    pub is_sole_voter: Arc<AtomicBool>,
+    /// Until the state has applied this index, it may lack entries that this node had applied
+    /// before it started.
+    pub known_from: Arc<AtomicU64>,
+    /// Until the state has applied this index, its access rules may be older than those that this
+    /// node has already enforced. It never exceeds `known_from`.
+    pub decides_from: Arc<AtomicU64>,
+    /// Until this time, on the clock of the turns, the state is within the bound on stale reads.
+    /// `u64::MAX` without a bound.
+    pub fresh_until: Arc<AtomicU64>,
+    /// How long a durable write or a commit has recently taken, in microseconds.
+    pub latency_us: Arc<AtomicU64>,
+    /// This node's estimate of the cluster time, in milliseconds since the Unix epoch.
+    pub time_ms: Arc<AtomicU64>,
+    /// Incremented when permissions may have changed, so that connections reauthorize.
+    pub permissions_version: Arc<AtomicU64>,
+    /// Whether the cluster metadata contains an alarm.
+    pub has_alarm: Arc<AtomicBool>,
+}
+
+/// Writes the [`Signals`].
+#[derive(Debug)]
+pub(crate) struct Published {
+    signals: Signals,
     floors: Floors,
-    /// How long a durable write or a commit has recently taken.
-    latency_us: Arc<AtomicU64>,
     /// Whether the state holds an unfinished restore or import.
     is_restoring: bool,
-    /// Incremented when permissions change, so that connections reauthorize.
-    permission_changes: Arc<AtomicU64>,
-    /// The state's access control version at the last increment of `permission_changes`.
+    /// The state's access control version at the last increment of `permissions_version`.
     access_control_version: u64,
     authentication: AuthenticationAudit,
-    /// Whether the cluster metadata contains an alarm.
-    has_alarm: Arc<AtomicBool>,
 }
 
 impl Published {
-    /// Creates the published values for a node that starts with `state`.
-    pub(crate) fn new(state: &State) -> Published {
+    /// Creates the published values for a node that starts with `state`. The clock writes `time_ms`.
+    pub(crate) fn new(state: &State, time_ms: Arc<AtomicU64>) -> Published {
+        let signals = Signals {
+            known_from: Arc::new(Floors::UNKNOWN.known_from.0.into()),
+            decides_from: Arc::new(Floors::UNKNOWN.decides_from.0.into()),
+            fresh_until: Arc::new(u64::MAX.into()),
+            time_ms,
+            has_alarm: Arc::new(state.metadata().has_alarm().into()),
+            ..Signals::default()
+        };
         Published {
-            sole_voter: Arc::default(),
-            known_from: Arc::new(AtomicU64::new(Floors::UNKNOWN.known_from.0)),
-            decides_from: Arc::new(AtomicU64::new(Floors::UNKNOWN.decides_from.0)),
+            signals,
             floors: Floors::UNKNOWN,
-            latency_us: Arc::default(),
             is_restoring: state.is_restoring(),
-            permission_changes: Arc::default(),
             access_control_version: 0,
             authentication: AuthenticationAudit::new(state.enforces_access_control()),
-            has_alarm: Arc::new(AtomicBool::new(state.metadata().has_alarm())),
         }
     }
 
-    /// Returns a shared flag that is set while this node is the only voter. Connections may then
-    /// serve linearizable reads without a quorum round trip.
-    pub(crate) fn sole_voter(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.sole_voter)
-    }
-
-    /// Returns the shared index from which the state has all that this node had applied before.
-    pub(crate) fn known_from(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.known_from)
-    }
-
-    /// The counter of permission changes.
-    pub(crate) fn permission_changes(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.permission_changes)
-    }
-
-    /// Returns a shared flag that is set while the cluster metadata contains an alarm.
-    pub(crate) fn has_alarm(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.has_alarm)
+    pub(crate) fn signals(&self) -> &Signals {
+        &self.signals
     }
 
     /// Publishes whether the cluster metadata in `state` contains an alarm.
     pub(crate) fn publish_alarm(&self, state: &State) {
         let has_alarm = state.metadata().has_alarm();
-        if self.has_alarm.load(Ordering::Relaxed) != has_alarm {
-            self.has_alarm.store(has_alarm, Ordering::Release);
+        if self.signals.has_alarm.load(Ordering::Relaxed) != has_alarm {
+            self.signals.has_alarm.store(has_alarm, Ordering::Release);
         }
     }
 
@@ -93,26 +91,16 @@ impl Published {
         if earlier == floors {
             return;
         }
-        self.known_from.store(floors.known_from.0, Ordering::SeqCst);
-        self.decides_from.store(floors.decides_from.0, Ordering::SeqCst);
+        self.signals.known_from.store(floors.known_from.0, Ordering::SeqCst);
+        self.signals.decides_from.store(floors.decides_from.0, Ordering::SeqCst);
         if floors.known_from > earlier.known_from || floors.decides_from > earlier.decides_from {
             // Connections must drop the decisions that they have cached.
-            self.permission_changes.fetch_add(1, Ordering::Release);
+            self.signals.permissions_version.fetch_add(1, Ordering::Release);
         }
     }
 
-    /// Returns the shared index from which connections may decide access.
-    pub(crate) fn decides_from(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.decides_from)
-    }
-
-    /// Returns the shared duration of a recent durable write or commit, in microseconds.
-    pub(crate) fn latency_us(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.latency_us)
-    }
-
     pub(crate) fn set_latency_us(&self, latency_us: u64) {
-        self.latency_us.store(latency_us, Ordering::Relaxed);
+        self.signals.latency_us.store(latency_us, Ordering::Relaxed);
     }
 
     /// Whether the state held an unfinished restore or import when permissions were last published.
@@ -145,14 +133,14 @@ impl Published {
     pub(crate) fn publish_permissions(&mut self, state: &State, is_replayed: bool) {
         self.access_control_version = state.access_control_version();
         self.is_restoring = state.is_restoring();
-        self.permission_changes.fetch_add(1, Ordering::Release);
+        self.signals.permissions_version.fetch_add(1, Ordering::Release);
         let revision = (!is_replayed).then(|| state.revision());
         self.authentication.update(state.enforces_access_control(), revision);
     }
 
     fn set_sole_voter(&self, is_sole_voter: bool) {
-        if self.sole_voter.load(Ordering::Relaxed) != is_sole_voter {
-            self.sole_voter.store(is_sole_voter, Ordering::SeqCst);
+        if self.signals.is_sole_voter.load(Ordering::Relaxed) != is_sole_voter {
+            self.signals.is_sole_voter.store(is_sole_voter, Ordering::SeqCst);
         }
     }
 }
@@ -173,8 +161,8 @@ mod tests {
     #[test]
     fn sole_voter_flag_needs_an_entry_of_the_current_term_and_is_cleared_on_drop() {
         let node = Fixture::leader();
-        let published = Published::new(&node.state.read());
-        let flag = published.sole_voter();
+        let published = Published::new(&node.state.read(), Arc::default());
+        let flag = Arc::clone(&published.signals.is_sole_voter);
         published.update_sole_voter(&node.raft, LogId::default());
         assert!(!flag.load(Ordering::SeqCst));
         published.update_sole_voter(&node.raft, node.last_entry());
@@ -185,10 +173,10 @@ mod tests {
 
     #[test]
     fn raising_a_floor_makes_connections_reauthorize() {
-        let mut published = Published::new(&State::new());
+        let mut published = Published::new(&State::new(), Arc::default());
         published.set_floors(Floors { known_from: LogIndex(7), decides_from: LogIndex(1) });
-        assert_eq!(published.permission_changes().load(Ordering::Relaxed), 0);
+        assert_eq!(published.signals.permissions_version.load(Ordering::Relaxed), 0);
         published.set_floors(Floors::UNKNOWN);
-        assert_eq!(published.permission_changes().load(Ordering::Relaxed), 1);
+        assert_eq!(published.signals.permissions_version.load(Ordering::Relaxed), 1);
     }
 }

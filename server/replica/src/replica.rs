@@ -4,7 +4,6 @@
 //! order of the calls; the components hold the state and the logic.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc::Receiver;
 
 use engine::disk::Disk;
@@ -23,7 +22,7 @@ use crate::checkpoint_body::{Loader, load_state};
 use crate::checkpointer::Checkpointer;
 use crate::clock::TurnClock;
 use crate::compactor::Compactor;
-use crate::error::{ReplicaError, StateReloads};
+use crate::error::ReplicaError;
 use crate::expiry::KeyExpiry;
 use crate::forwarder::Forwarder;
 use crate::freshness::Freshness;
@@ -31,14 +30,14 @@ use crate::input::Outbox;
 use crate::latency::StageTimes;
 use crate::levels::FeatureLevels;
 use crate::log_store::stored_of;
-use crate::members::{self, AutomaticChanges, MemberPolicy, Placement, Promoter};
+use crate::members::{self, AutomaticChanges, Placement, Promoter};
 use crate::membership::{ClusterId, LocalMembership};
-use crate::memory::{MemoryBudget, MemoryLimits};
+use crate::memory::MemoryBudget;
 use crate::notifier::Notifier;
-use crate::options::ReplicaOptions;
+use crate::options::{ReplicaOptions, Tuning};
 use crate::peers::Peers;
 use crate::proposer::Proposer;
-use crate::published::Published;
+use crate::published::{Published, Signals};
 use crate::quotas::QuotaGuard;
 use crate::readers::WaitingReaders;
 use crate::reads::Reads;
@@ -68,6 +67,7 @@ macro_rules! context {
             out: &mut $replica.out,
             peers: &mut $replica.peers,
             worker: &$replica.worker,
+            tuning: &$replica.tuning,
             now: $replica.now,
             stop: $replica.stop,
         }
@@ -76,6 +76,8 @@ macro_rules! context {
 
 mod apply;
 mod availability;
+#[doc(hidden)]
+mod compat;
 mod disk;
 mod inputs;
 mod ready;
@@ -98,6 +100,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     out: O,
     peers: Peers,
     worker: Worker,
+    tuning: Tuning,
     now: Micros,
     stop: Stop,
 
@@ -165,13 +168,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         raft.restore_commit_index(LogIndex(recovered.committed));
         let entry_bytes_max = options.raft.entry_bytes_max as usize;
         let (worker, jobs) = Worker::new();
+        let (tuning, clock) = (options.tuning, TurnClock::new(options.raft.tick, state.time_ms()));
+        let published = Published::new(&state, clock.published_ms());
+        let fresh_until = &published.signals().fresh_until;
+        let history_upto = raft.last_index().max(record.admitted);
         let mut replica = Replica {
-            published: Published::new(&state),
+            staleness: options.stale_reads_max.map(|bound| StalenessBound::new(bound, fresh_until)),
+            published,
             availability: AvailabilityMonitor::default(),
             freshness: Freshness::new(&raft),
-            staleness: None,
             cluster_id: options.cluster_id,
-            clock: TurnClock::new(options.raft.tick, state.time_ms()),
+            clock,
             snapshots: SnapshotTransfer::new(&mut engine, entry_bytes_max),
             raft,
             engine,
@@ -180,13 +187,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             out,
             peers: Peers::new(options.advertise),
             worker,
+            tuning,
             now: Micros(0),
             stop: Stop::No,
-            scheduler: Scheduler::new(),
+            scheduler: Scheduler::new(options.queue_bytes_max, tuning.window_bytes_max),
             proposer: Proposer::new(entry_bytes_max),
             quotas: QuotaGuard::default(),
             forwarder: Forwarder::new(entry_bytes_max),
-            applier: Applier::new(applied, last_index),
+            applier: Applier::new(applied, last_index, &tuning),
             waiters: Waiters::default(),
             reads: Reads::default(),
             values: Values::default(),
@@ -198,13 +206,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             repair: Repair::default(),
             disk_monitor: DiskMonitor::default(),
             timing_log: TimingLog::default(),
-            memory: MemoryBudget::new(MemoryLimits::NONE),
-            self_check: SelfCheck::default(),
+            memory: MemoryBudget::new(options.memory),
+            self_check: SelfCheck::new(options.reloads),
             promoter: Promoter::new(&options.raft),
             placement: Placement::default(),
-            automatic: AutomaticChanges::default(),
+            automatic: AutomaticChanges::new(options.member_policy, history_upto),
             recovery: Recovery::new(record.clone()),
-            levels: FeatureLevels::new(),
+            levels: FeatureLevels::new(tuning.level_max),
             stop_request: StopRequest::default(),
             stage_times: StageTimes::default(),
             counters: Counters::default(),
@@ -218,12 +226,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(replica)
     }
 
-    /// Tells a new replica how often this process has already reloaded its state after a failed
-    /// self-check.
-    pub fn resume(&mut self, renewals: StateReloads) {
-        self.self_check.set_reloads(renewals);
-    }
-
     /// Hands the replica's background jobs to the caller, who must run them in order. By default,
     /// the replica runs them between turns. The channel closes when the replica is dropped.
     ///
@@ -232,50 +234,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.jobs.take().expect("the jobs are taken only once")
     }
 
-    /// Limits the node's memory use, which is unlimited by default.
-    pub fn limit_memory(&mut self, limits: MemoryLimits) {
-        self.memory = MemoryBudget::new(limits);
-    }
-
-    /// Enables automatic membership changes, which are off by default.
-    ///
-    /// Must be called before the first event-loop turn.
-    pub fn manage_members(&mut self, policy: MemberPolicy) {
-        let history_upto = self.raft.last_index().max(self.recovery.admitted());
-        self.automatic = AutomaticChanges::new(policy, history_upto);
-    }
-
-    /// Makes the replica track the age of its state, which it does not by default. Returns the
-    /// shared time, on the clock of [`Replica::turn`], until which the state has every write that
-    /// was acknowledged more than `bound` earlier.
-    pub fn bound_staleness(&mut self, bound: Micros) -> Arc<AtomicU64> {
-        self.staleness.insert(StalenessBound::new(bound)).fresh_until()
-    }
-
-    /// Limits the supported feature level, to simulate an older release in upgrade tests.
-    ///
-    /// Must be called before the first event-loop turn.
-    pub fn support_levels_upto(&mut self, level: u16) {
-        self.levels.set_supported(level);
-    }
-
-    /// Sets the approximate number of keys deleted per event-loop turn, for tests. The log bytes
-    /// that a turn applies or examines shrink in proportion.
-    ///
-    /// Must be called before the first turn.
-    pub fn remove_in_portions_of(&mut self, keys: u64) {
-        self.applier.set_turn_keys(keys);
-    }
-
-    /// Sets the lag from which a peer may get a snapshot although the log has its entries, for tests.
-    pub fn prefer_snapshots_from(&mut self, lag_bytes: u64) {
-        self.snapshots.set_lag_bytes_min(lag_bytes);
-    }
-
-    /// Sets how many snapshots must run out of space before this node asks to discard its data, for
-    /// tests.
-    pub fn discard_after(&mut self, failures: u32) {
-        self.snapshots.set_discard_failures_min(failures);
+    /// Lets a test change the step sizes of a running replica. The window and the feature level are
+    /// fixed when the replica is created.
+    #[cfg(feature = "simulated")]
+    pub fn tuning_mut(&mut self) -> &mut Tuning {
+        &mut self.tuning
     }
 
     /// The state that connections read.
@@ -288,47 +251,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Arc::clone(&self.waiting_readers)
     }
 
-    /// This node's estimate of the cluster time, in milliseconds since the Unix epoch.
-    pub fn time_ms(&self) -> Arc<AtomicU64> {
-        self.clock.published_ms()
-    }
-
-    /// Returns the shared index below which the state may lack entries that this node had applied
-    /// before it started.
-    pub fn known_from(&self) -> Arc<AtomicU64> {
-        self.published.known_from()
-    }
-
-    /// Returns the shared index below which the state's access rules may be older than those that
-    /// this node has already enforced. It never exceeds [`Replica::known_from`].
-    pub fn decides_from(&self) -> Arc<AtomicU64> {
-        self.published.decides_from()
-    }
-
-    /// Returns the shared duration of a recent durable write or commit, in microseconds.
-    pub fn latency_us(&self) -> Arc<AtomicU64> {
-        self.published.latency_us()
+    /// The values that connections read without waiting for the event loop.
+    pub fn signals(&self) -> &Signals {
+        self.published.signals()
     }
 
     /// What this node can do for its clients.
     pub fn availability(&self) -> Availability {
         self.availability.current()
-    }
-
-    /// Returns a shared flag that is set while this node is the only voter. Connections may then
-    /// serve linearizable reads without a quorum round trip.
-    pub fn is_alone(&self) -> Arc<AtomicBool> {
-        self.published.sole_voter()
-    }
-
-    /// A counter that is incremented whenever permissions may have changed.
-    pub fn rights_changes(&self) -> Arc<AtomicU64> {
-        self.published.permission_changes()
-    }
-
-    /// Returns a shared flag that is set while the cluster metadata contains an alarm.
-    pub fn has_alarm(&self) -> Arc<AtomicBool> {
-        self.published.has_alarm()
     }
 
     /// The Raft core, for inspection.

@@ -99,32 +99,26 @@ struct Backlog {
 }
 
 impl Scheduler {
-    pub(crate) fn new() -> Scheduler {
+    pub(crate) fn new(queue_bytes_max: usize, window_bytes_max: usize) -> Scheduler {
+        let turn_bytes = TURN_BYTES.min(window_bytes_max);
         Scheduler {
             queue: Flow::new(),
             backlogs: BTreeMap::new(),
-            cost_max: usize::MAX,
+            cost_max: queue_bytes_max,
             waiting_since: Micros(0),
             has_dequeued: false,
-            turn_bytes: TURN_BYTES,
-            allowance: TURN_BYTES,
+            turn_bytes,
+            allowance: turn_bytes,
             light_allowance: 0,
-            window: Window::new(),
+            window: Window::new(window_bytes_max),
             leadership: (Term(0), None),
             last_sender: None,
             competing_until: Micros(0),
         }
     }
 
-    /// Limits the memory of the queued commands.
-    pub(crate) fn limit_queue(&mut self, bytes: usize) {
-        self.cost_max = bytes;
-    }
-
-    /// Limits both a turn and the window to `bytes`, so that small workloads are queued too.
-    pub(crate) fn limit_window(&mut self, bytes: usize) {
-        (self.turn_bytes, self.allowance) = (bytes, bytes);
-        self.window.set_bytes_max(bytes);
+    pub(crate) fn queue_bytes_max(&self) -> usize {
+        self.cost_max
     }
 
     /// Returns whether a command of `bytes` may go ahead at once, and charges it if so. If not, it
@@ -332,7 +326,8 @@ mod tests {
     /// no heartbeats during that turn, and the followers elected a new leader.
     #[test]
     fn command_burst_spans_several_turns() {
-        let (mut scheduler, sender) = (Scheduler::new(), Sender::Client(ClientId(1)));
+        let (mut scheduler, sender) =
+            (Scheduler::new(usize::MAX, usize::MAX), Sender::Client(ClientId(1)));
         for request in 0..5 {
             let passes = scheduler.passes(Micros(0), sender, TURN_BYTES / 2, || 0);
             assert_eq!(passes, request < 2);
@@ -353,7 +348,7 @@ mod tests {
     /// Regression test: a small put waited for a full window to open, and then for all of it.
     #[test]
     fn few_light_commands_pass_a_full_window() {
-        let mut scheduler = Scheduler::new();
+        let mut scheduler = Scheduler::new(usize::MAX, usize::MAX);
         let passes = |scheduler: &mut Scheduler, client, bytes, weight| {
             scheduler.passes(Micros(0), Sender::Client(ClientId(client)), bytes, || weight)
         };
@@ -376,7 +371,7 @@ mod tests {
 
     #[test]
     fn user_with_many_connections_gets_no_more_than_a_user_with_one() {
-        let mut scheduler = Scheduler::new();
+        let mut scheduler = Scheduler::new(usize::MAX, usize::MAX);
         for request in 0..200 {
             scheduler.push_local(put(1 + request % 10, 7, request, 8 << 10)).unwrap();
             scheduler.push_local(put(0, 8, request, 8 << 10)).unwrap();
@@ -388,7 +383,7 @@ mod tests {
 
     #[test]
     fn commands_of_a_connection_keep_their_order_when_its_user_changes() {
-        let mut scheduler = Scheduler::new();
+        let mut scheduler = Scheduler::new(usize::MAX, usize::MAX);
         for (request, user) in (0..).zip([7, 7, 7, 0, 8]) {
             let bytes = if user == 7 { 60 << 10 } else { 1 };
             scheduler.push_local(put(1, user, request, bytes)).unwrap();
@@ -399,8 +394,7 @@ mod tests {
 
     #[test]
     fn commands_of_closed_connections_are_bounded_and_leave_room_for_light_ones() {
-        let mut scheduler = Scheduler::new();
-        scheduler.limit_queue(1 << 20);
+        let mut scheduler = Scheduler::new(1 << 20, usize::MAX);
         let heavy = (0..100).filter(|it| scheduler.push_local(put(*it, 0, 0, 64 << 10)).is_ok());
         assert_eq!(heavy.count(), 16);
         let release = Proposal { room: SpaceNeed::Frees, ..put(0, 0, 1, 1) };

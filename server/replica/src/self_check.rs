@@ -111,6 +111,11 @@ pub(crate) struct SelfCheck {
 }
 
 impl SelfCheck {
+    /// `renewals` counts the reloads of the state by this process.
+    pub(crate) fn new(renewals: StateReloads) -> SelfCheck {
+        SelfCheck { renewals, ..SelfCheck::default() }
+    }
+
     /// Records the state hash after the entry at `index`, if one is due. None is recorded while a
     /// large delete is being purged, because computing it would visit the unpurged keys.
     pub(crate) fn applied(&mut self, index: LogIndex, state: &State) {
@@ -149,11 +154,6 @@ impl SelfCheck {
     /// reloads of the state from disk.
     pub(crate) fn figures(&self) -> [(&'static str, u64); 2] {
         [("state_passes", self.passes), ("state_renewals", self.renewals.count)]
-    }
-
-    /// Sets how often this process has already reloaded its state after a failed self-check.
-    pub(crate) fn set_reloads(&mut self, renewals: StateReloads) {
-        self.renewals = renewals;
     }
 
     /// Returns an error if the state has failed verification. The error tells the caller whether to

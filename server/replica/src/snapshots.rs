@@ -109,16 +109,6 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Sets the lag below which a peer that has data always gets the log.
-    pub(crate) fn set_lag_bytes_min(&mut self, bytes: u64) {
-        self.choice.lag_bytes_min = bytes;
-    }
-
-    /// Sets how many snapshots must run out of space before this node asks to discard its data.
-    pub(crate) fn set_discard_failures_min(&mut self, failures: u32) {
-        self.discard.failures_min = failures;
-    }
-
     /// Executes the Raft core's order to start or stop sending or installing a snapshot.
     pub(crate) fn handle_order(
         &mut self,
@@ -130,11 +120,8 @@ impl SnapshotTransfer {
             SnapshotOrder::Send { id, peer, link } => {
                 self.history_copies.forget(peer);
                 // A leader that cannot commit yet must not wait for a newer checkpoint.
-                let index_min = if cx.raft.is_leader_ready() {
-                    self.choice.checkpoint_index_min(cx.engine, &cx.state.read())
-                } else {
-                    0
-                };
+                let index_min =
+                    if cx.raft.is_leader_ready() { choice::checkpoint_index_min(cx) } else { 0 };
                 let order = Order { send: id, peer, link, index_min, since: cx.now };
                 if !self.offer(cx, order) {
                     // If the running checkpoint is too old, its completion requests another.

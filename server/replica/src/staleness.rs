@@ -33,18 +33,15 @@ pub(crate) struct StalenessBound {
 }
 
 impl StalenessBound {
-    pub(crate) fn new(bound: Micros) -> StalenessBound {
+    /// Takes over [`Signals::fresh_until`](crate::Signals::fresh_until).
+    pub(crate) fn new(bound: Micros, fresh_until: &Arc<AtomicU64>) -> StalenessBound {
+        fresh_until.store(0, Ordering::Release);
         StalenessBound {
             bound_us: bound.0,
             request_at: Micros(0),
             confirmed: VecDeque::new(),
-            fresh_until: Arc::default(),
+            fresh_until: Arc::clone(fresh_until),
         }
-    }
-
-    /// Returns the shared time from which the state may be older than the bound, in microseconds.
-    pub(crate) fn fresh_until(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.fresh_until)
     }
 
     /// Requests a read index if one is due. Requests overlap, so that neither a long round trip nor
@@ -91,8 +88,8 @@ mod tests {
 
     #[test]
     fn deadline_counts_from_the_request_and_needs_its_index_applied() {
-        let mut bound = StalenessBound::new(Micros(1_000));
-        let fresh_until = bound.fresh_until();
+        let fresh_until = Arc::default();
+        let mut bound = StalenessBound::new(Micros(1_000), &fresh_until);
         for (token, outcome) in [
             (TOKEN_FLAG + 100, Ok(LogIndex(5))),
             (TOKEN_FLAG + 200, Err(ReadError::Unanswered)),

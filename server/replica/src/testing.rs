@@ -13,6 +13,7 @@ use state::{
 
 use crate::context::Context;
 use crate::input::{Answer, ClientId, ReplyTo};
+use crate::options::Tuning;
 use crate::peers::Peers;
 use crate::shutdown::Stop;
 use crate::simulated::{Recorder, Settings, charter, member};
@@ -43,6 +44,7 @@ pub(crate) struct Fixture {
     pub(crate) peers: Peers,
     pub(crate) worker: Worker,
     pub(crate) jobs: JobQueue,
+    tuning: Tuning,
     pub(crate) now: Micros,
 }
 
@@ -82,12 +84,22 @@ impl Fixture {
         let engine = Settings::default().open(1, &disk).0.engine;
         let (state, peers) = (RwLock::new(State::new()), Peers::default());
         let (out, (worker, jobs)) = (Recorder::default(), Worker::new());
-        Fixture { raft, engine, state, out, peers, worker, jobs, now: Micros(0) }
+        Fixture {
+            raft,
+            engine,
+            state,
+            out,
+            peers,
+            worker,
+            jobs,
+            tuning: Tuning::default(),
+            now: Micros(0),
+        }
     }
 
     pub(crate) fn cx(&mut self) -> Context<'_, SimHandle, Recorder> {
-        let Fixture { raft, engine, state, out, peers, worker, now, .. } = self;
-        Context { raft, engine, state, out, peers, worker, now: *now, stop: Stop::No }
+        let Fixture { raft, engine, state, out, peers, worker, tuning, now, .. } = self;
+        Context { raft, engine, state, out, peers, worker, tuning, now: *now, stop: Stop::No }
     }
 
     /// Delivers a heartbeat from node 2. The heartbeat claims that this node has acknowledged the

@@ -222,7 +222,7 @@ impl<'a> Cluster<'a> {
     /// costs one atomic load.
     #[inline]
     pub fn stored_alarms(self) -> Vec<Alarm> {
-        if !self.service.replica.has_alarm.load(Ordering::Acquire) {
+        if !self.service.replica.signals.has_alarm.load(Ordering::Acquire) {
             return Vec::new();
         }
         let state = self.service.replica.read_state();

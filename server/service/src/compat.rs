@@ -6,11 +6,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::BytesMut;
 use engine::{Pin, ValueRequest};
 use parking_lot::RwLock;
 use protocol::{Error, ErrorCode, ItemRef, LeaderHint, Login, Request, Response, Watch};
+use raft::Micros;
 use replica::{Answer, ClientId, ReplyTo};
 use state::State;
 use support::certificates::Certificate;
@@ -142,6 +144,8 @@ pub fn check_admin(service: &Service, caller: Caller) -> Result<(), Error> {
 
 #[doc(hidden)]
 impl Service {
+    pub fn bound_stale_reads(&self, _: Arc<AtomicU64>, _: impl Fn() -> Micros + Send + Sync) {}
+
     pub async fn identify(
         &self,
         login: Option<Login>,

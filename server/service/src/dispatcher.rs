@@ -513,7 +513,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn cluster_time_ms(&self) -> u64 {
-        self.service.replica.time_ms.load(Ordering::Relaxed)
+        self.service.replica.signals.time_ms.load(Ordering::Relaxed)
     }
 }
 

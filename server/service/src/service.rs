@@ -1,6 +1,6 @@
 //! The [`Service`] type, which holds the resources shared by a node's client connections.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use raft::Micros;
 use replica::bootstrap::MembershipGate;
 use replica::membership::ClusterId;
 use replica::{
-    Answer, Input, KnownNodes, MembersRequest, Outbox, Replica, ReplyTo, Report, WaitingReaders,
+    Answer, Input, KnownNodes, MembersRequest, Outbox, Replica, ReplyTo, Report, Signals,
+    WaitingReaders,
 };
 use state::State;
 use support::clock::Clock;
@@ -43,22 +44,8 @@ pub struct ReplicaView {
     pub waiting_readers: Arc<WaitingReaders>,
     /// Reads values from the log's in-memory cache.
     pub reader: Reader,
-    /// Until the state has applied this index, it may lack committed data.
-    pub known_from: Arc<AtomicU64>,
-    /// Until the state has applied this index, its access rules may be older than those that this
-    /// node has already enforced.
-    pub decides_from: Arc<AtomicU64>,
-    /// How long a durable write or a commit has recently taken, in microseconds.
-    pub latency_us: Arc<AtomicU64>,
-    /// Whether this node is the sole voter, so that linearizable reads need no read-index
-    /// confirmation.
-    pub is_sole_voter: Arc<AtomicBool>,
-    /// The cluster time, in milliseconds since the Unix epoch.
-    pub time_ms: Arc<AtomicU64>,
-    /// Incremented when permissions may have changed, so that connections reauthorize.
-    pub permissions_version: Arc<AtomicU64>,
-    /// Whether the cluster metadata contains an alarm.
-    pub has_alarm: Arc<AtomicBool>,
+    /// The values that the replica publishes.
+    pub signals: Signals,
 }
 
 impl ReplicaView {
@@ -68,13 +55,7 @@ impl ReplicaView {
             state: replica.state(),
             waiting_readers: replica.waiting_readers(),
             reader: replica.reader(),
-            known_from: replica.known_from(),
-            decides_from: replica.decides_from(),
-            latency_us: replica.latency_us(),
-            is_sole_voter: replica.is_alone(),
-            time_ms: replica.time_ms(),
-            permissions_version: replica.rights_changes(),
-            has_alarm: replica.has_alarm(),
+            signals: replica.signals().clone(),
         }
     }
 
@@ -98,6 +79,8 @@ pub struct ServiceOptions {
     pub gate: Arc<Mutex<MembershipGate>>,
     /// Lets a few native connections run on the replica's thread.
     pub inline_slots: InlineSlots,
+    /// Reads the clock of the replica's turns.
+    pub clock: Box<dyn Fn() -> Micros + Send + Sync>,
     /// The limits on requests.
     pub limits: Limits,
     /// The ID of the cluster.
@@ -139,8 +122,7 @@ pub struct Service {
     pub(crate) authenticator: Authenticator,
     /// See [`Service::set_initial_admin`].
     pub(crate) initial_admin: OnceLock<String>,
-    /// See [`Service::bound_stale_reads`].
-    stale_reads: OnceLock<staleness::Deadline>,
+    clock: Box<dyn Fn() -> Micros + Send + Sync>,
     /// A lock that is held while a change to users and roles is planned and committed.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
     /// Caches [`Service::has_history`], which locks the state, once it is true.
@@ -153,8 +135,17 @@ pub struct Service {
 impl Service {
     /// Creates the service of a replica.
     pub fn new(replica: ReplicaView, options: ServiceOptions) -> Arc<Service> {
-        let ServiceOptions { inbox, clients, budget, gate, inline_slots, limits, cluster_id, node } =
-            options;
+        let ServiceOptions {
+            inbox,
+            clients,
+            budget,
+            gate,
+            inline_slots,
+            clock,
+            limits,
+            cluster_id,
+            node,
+        } = options;
         clients.watches.limit_memory(budget.bytes_max());
         Arc::new(Service {
             replica,
@@ -166,7 +157,7 @@ impl Service {
             inline_slots,
             authenticator: Authenticator::default(),
             initial_admin: OnceLock::new(),
-            stale_reads: OnceLock::new(),
+            clock,
             user_changes: tokio::sync::Mutex::default(),
             has_history: AtomicBool::new(false),
             limits,
@@ -245,7 +236,7 @@ impl Service {
 
     /// Whether this node is the only voter.
     pub fn is_sole_voter(&self) -> bool {
-        self.replica.is_sole_voter.load(Ordering::SeqCst)
+        self.replica.signals.is_sole_voter.load(Ordering::SeqCst)
     }
 
     /// The size of the current keys and values of all APIs, in bytes.

@@ -29,7 +29,7 @@ pub struct Cluster {
     nodes: simulated::Cluster<Network>,
     services: BTreeMap<u64, Arc<Service>>,
     is_hub_paused: bool,
-    /// The simulated time, for the nodes that bound their stale reads.
+    /// The simulated time, as the services read it.
     now_us: Arc<AtomicU64>,
     /// An empty buffer, reused for the inputs of each event-loop iteration.
     inputs: Vec<Input>,
@@ -135,17 +135,9 @@ impl Cluster {
         self.is_hub_paused = is_paused;
     }
 
-    /// Bounds the staleness of a node's reads, until the node restarts.
-    pub fn bound_stale_reads(&mut self, id: u64, bound: Micros) {
-        let (fresh_until, now_us) =
-            (self.nodes.node(id).bound_staleness(bound), Arc::clone(&self.now_us));
-        self.service(id)
-            .bound_stale_reads(fresh_until, move || Micros(now_us.load(Ordering::Relaxed)));
-    }
-
     /// Makes a node work in small steps, until it restarts.
     pub fn use_small_steps(&mut self, id: u64) {
-        self.nodes.node(id).remove_in_portions_of(1);
+        self.nodes.node(id).tuning_mut().turn_keys = 1;
     }
 
     /// The number of snapshots that leaders have offered.
@@ -249,7 +241,9 @@ impl Cluster {
         let outbox = ClientOutbox::new(Arc::clone(&clients));
         let network = Network { clients: outbox, gate: Arc::clone(&gate), messages: Vec::new() };
         self.nodes.start(id, network);
+        let now_us = Arc::clone(&self.now_us);
         let options = ServiceOptions {
+            clock: Box::new(move || Micros(now_us.load(Ordering::Relaxed))),
             inbox: Arc::default(),
             clients,
             budget: Arc::new(Budget::new(budget_bytes)),

@@ -7,6 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine::disk::simulated::{SimDisk, SimFaults, SimImage};
 use engine::format::META_PATH;
@@ -22,8 +23,8 @@ use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::{ClusterId, LocalMembership, Member, MemberTable};
 use replica::peer_message::PeerMessage;
 use replica::{
-    Answer, Finding, HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions,
-    ReplyTo, StateReloads,
+    Answer, Finding, HistoryLimits, Input, Loader, MemoryLimits, Outbox, Replica, ReplicaError,
+    ReplicaOptions, ReplyTo, StateReloads,
 };
 use service::budget::Budget;
 use service::clients::Clients;
@@ -59,6 +60,7 @@ mod leases;
 mod local_watches;
 mod memory;
 mod repair;
+mod tuning;
 mod znodes;
 
 /// Maximum number of inputs in a replica's inbox. A longer queue fails the run. The limit allows
@@ -177,6 +179,8 @@ enum Phase {
 struct Process {
     fuse: Fuse,
     clock: Clock,
+    /// The reading of `clock` that the service sees.
+    service_clock: Arc<AtomicU64>,
     links: Links,
     connections: Connections,
     lease_client: Option<LeaseClient>,
@@ -509,6 +513,7 @@ impl Node {
                 rate_ppm: 1_000_000 - self.plan.drift_ppm
                     + self.random.below(2 * self.plan.drift_ppm + 1),
             },
+            service_clock: Arc::default(),
             local_watch_client: None,
             stale_reader: None,
             znode_client: None,
@@ -649,20 +654,17 @@ impl Node {
             advertise: address_of(self.id),
             cluster_id: membership.founding.cluster_id(),
             seed: self.random.number(),
+            memory: MemoryLimits::NONE,
+            queue_bytes_max: usize::MAX,
+            member_policy: self.plan.healing_plan.as_ref().map(|healing| healing.policy.clone()),
+            stale_reads_max: self.plan.stale_reads_us_max.map(Micros),
+            reloads: std::mem::take(&mut self.renewals),
+            tuning: tuning::pick(&self.plan, self.id.0 + self.start, ctx),
         };
         let stored = (recovered.as_ref(), loader);
         let replica = Replica::new(options, *engine, stored, membership, SimOutbox::default());
         let mut replica = replica.map_err(|error| exit_of(&fuse, &error))?;
-        replica.resume(std::mem::take(&mut self.renewals));
-        replica.remove_in_portions_of(self.plan.turn_keys);
-        catch_up::configure(&mut replica, &self.plan, self.id.0 + self.start, ctx);
-        if self.plan.scenario.is_none() && self.plan.turn_keys.is_multiple_of(4) {
-            // Small portions make the few clients of a run queue in the scheduler.
-            replica.schedule_in_portions_of(64 * usize::try_from(self.plan.turn_keys).unwrap_or(1));
-        }
-        if let Some(healing) = &self.plan.healing_plan {
-            replica.manage_members(healing.policy.clone());
-        }
+        let service_clock = Arc::clone(&process.service_clock);
         let options = ServiceOptions {
             // The inbox needs no waker, because the simulator's event queue wakes the process.
             inbox: Arc::default(),
@@ -672,15 +674,16 @@ impl Node {
             // member list request with the currently known peers.
             gate: Arc::new(Mutex::new(process.links.gate().clone())),
             inline_slots: InlineSlots::default(),
+            clock: Box::new(move || Micros(service_clock.load(Ordering::Relaxed))),
             limits: Limits::default(),
             cluster_id: membership.founding.cluster_id(),
             node: self.id.0,
         };
         let serving = Service::new(ReplicaView::of(&replica), options);
-        process.stale_reader = self.plan.stale_reads_us_max.map(|bound_us| {
-            let bound = (replica.bound_staleness(Micros(bound_us)), bound_us);
-            StaleReader::new(&serving, bound, self.random.split())
-        });
+        process.stale_reader = self
+            .plan
+            .stale_reads_us_max
+            .map(|bound_us| StaleReader::new(&serving, bound_us, self.random.split()));
         process.phase = Phase::Serving { replica: Box::new(replica), serving };
         process.busy_us = process.busy_us.max(self.disk.now_us());
         process.open_us = process.busy_us;

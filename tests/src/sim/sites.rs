@@ -5,10 +5,8 @@
 //! every revision that some node had applied more than the bound before the read.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use protocol::{BulkRequest, Consistency, Request, Response};
-use raft::Micros;
 use service::{Op, OpResult, Service};
 
 use super::context::Context;
@@ -24,35 +22,23 @@ pub struct StaleReader {
     /// A second connection, on which the process changes its own priority.
     administrator: ServiceClient<()>,
     service: Arc<Service>,
-    /// The process's monotonic clock, as the service sees it.
-    clock: Arc<AtomicU64>,
     bound_us: u64,
 }
 
 impl StaleReader {
-    /// Bounds the stale reads of `service`, whose replica has returned `fresh_until` for `bound_us`.
-    pub fn new(
-        service: &Arc<Service>,
-        (fresh_until, bound_us): (Arc<AtomicU64>, u64),
-        mut random: Random,
-    ) -> StaleReader {
-        let clock = Arc::new(AtomicU64::new(0));
-        let shared = Arc::clone(&clock);
-        service.bound_stale_reads(fresh_until, move || Micros(shared.load(Ordering::Relaxed)));
+    /// Creates a reader of `service`, whose stale reads have the bound `bound_us`.
+    pub fn new(service: &Arc<Service>, bound_us: u64, mut random: Random) -> StaleReader {
         StaleReader {
             administrator: ServiceClient::new(service, random.split()),
             client: ServiceClient::new(service, random),
             service: Arc::clone(service),
-            clock,
             bound_us,
         }
     }
 
-    /// Records the node's revision, and makes and checks a read if one is due. `now` is the
-    /// process's monotonic time.
-    pub fn run(&mut self, now: Micros, ctx: &mut Context) -> Result<(), String> {
+    /// Records the node's revision, and makes and checks a read if one is due.
+    pub fn run(&mut self, ctx: &mut Context) -> Result<(), String> {
         let now_us = ctx.now_us();
-        self.clock.store(now.0, Ordering::Relaxed);
         let revision = self.service.revision();
         if ctx.first_applied.last().is_none_or(|(_, newest)| *newest < revision) {
             ctx.first_applied.push((now_us, revision));

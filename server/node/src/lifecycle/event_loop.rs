@@ -79,7 +79,6 @@ async fn run_loop(
     mut waiter: Waiter,
     clock: Clock,
 ) -> Result<(), NodeError> {
-    replica.limit_queued_bytes(usize::try_from(budget.bytes_max()).unwrap_or(usize::MAX));
     let (mut batching, mut inputs, mut next_warning) = (Batching::default(), Vec::new(), Micros(0));
     loop {
         inbox.take(&mut inputs);

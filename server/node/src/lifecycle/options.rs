@@ -1,13 +1,14 @@
 //! Derives the options of the engine and the replica from the configuration.
 
 use std::io;
+use std::time::Duration;
 
 use engine::bytes_reader::length_u32;
 use engine::{Identity, OnDamage};
 use raft::{Micros, NodeId};
 use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::LocalMembership;
-use replica::{MemberPolicy, ReplicaOptions};
+use replica::{MemberPolicy, ReplicaOptions, StateReloads, Tuning};
 use service::cluster::Attributes;
 use support::random::random;
 
@@ -87,8 +88,8 @@ pub(super) fn entry_bytes_max(
 }
 
 /// The policy for automatic membership changes; `None` if they are disabled.
-pub(super) fn member_policy(config: &NodeConfig) -> Option<MemberPolicy> {
-    let after = Micros(u64::try_from(config.replace_wiped_after?.as_micros()).unwrap_or(u64::MAX));
+fn member_policy(config: &NodeConfig) -> Option<MemberPolicy> {
+    let after = micros(config.replace_wiped_after?);
     let add_address = config.auto_add_address.clone();
     Some(MemberPolicy { add_address, ..MemberPolicy::replacing_after(after) })
 }
@@ -97,6 +98,7 @@ pub(super) fn replica_options(
     config: &NodeConfig,
     record: &LocalMembership,
     entry_bytes_max: u32,
+    reloads: StateReloads,
 ) -> io::Result<ReplicaOptions> {
     let ticks = |ms: u64| u32::try_from((ms / config.tick_ms).max(1)).unwrap_or(u32::MAX);
     let mut raft = raft::Config {
@@ -115,5 +117,15 @@ pub(super) fn replica_options(
         advertise: config.advertise.clone(),
         cluster_id: record.founding.cluster_id(),
         seed: u64::from_le_bytes(random()?),
+        memory: config.memory,
+        queue_bytes_max: usize::try_from(config.client_bytes_max).unwrap_or(usize::MAX),
+        member_policy: member_policy(config),
+        stale_reads_max: config.stale_reads_max.map(micros),
+        reloads,
+        tuning: Tuning::default(),
     })
+}
+
+fn micros(duration: Duration) -> Micros {
+    Micros(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }

@@ -31,8 +31,7 @@ use tokio::sync::{Notify, mpsc};
 use super::bootstrap::{become_member, check_peers, new_gate};
 use super::error::NodeError;
 use super::options::{
-    attributes, engine_options, entry_bytes_max, identity, member_policy, recovery_threads,
-    replica_options,
+    attributes, engine_options, entry_bytes_max, identity, recovery_threads, replica_options,
 };
 use super::spin::Spin;
 use super::{directory_monitor, event_loop, force_new_cluster, worker_thread};
@@ -179,15 +178,10 @@ impl Startup {
         }
         let ClientSide { runtime, budget, counters, jwt_keys, .. } = self.client_side;
         let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links).with_limits(&self.config);
-        let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
+        let options = replica_options(&self.config, &record, self.entry_bytes_max, self.reloads)?;
         let outbox = outbox.waking_on(runtime.clone());
         let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
         worker_thread::start(replica.take_jobs(), Arc::clone(&self.inbox))?;
-        replica.resume(self.reloads);
-        replica.limit_memory(self.config.memory);
-        if let Some(policy) = member_policy(&self.config) {
-            replica.manage_members(policy);
-        }
         if replica.raft().membership_index() >= record.admitted {
             check_peers(&self.config, &record, &gate.lock(), replica.raft().membership())?;
         }
@@ -202,7 +196,9 @@ impl Startup {
         counters.requests.begin_turn(self.clock.now());
         let monitor = system_memory::monitor(Arc::clone(&self.inbox), Arc::clone(&budget));
         let monitor = runtime.spawn(monitor);
+        let clock = self.clock;
         let options = ServiceOptions {
+            clock: Box::new(move || clock.now()),
             inbox: Arc::clone(&self.inbox),
             clients: self.clients,
             budget: Arc::clone(&budget),
@@ -213,11 +209,6 @@ impl Startup {
             node: self.config.id,
         };
         let service = Service::new(ReplicaView::of(&replica), options);
-        if let Some(bound) = self.config.stale_reads_max {
-            let bound = raft::Micros(u64::try_from(bound.as_micros()).unwrap_or(u64::MAX));
-            let clock = self.clock;
-            service.bound_stale_reads(replica.bound_staleness(bound), move || clock.now());
-        }
         let rule = CertificateRule::of_cluster(&record.founding);
         service.set_certificate_rule(self.config.certificate_rule.unwrap_or(rule));
         if let Some(name) = &self.config.initial_admin {

@@ -121,8 +121,8 @@ pub(crate) struct AutomaticChanges {
 impl AutomaticChanges {
     /// `history_upto` is the last index of this node's log at startup, or its admission index if
     /// that is higher.
-    pub(crate) fn new(policy: MemberPolicy, history_upto: LogIndex) -> AutomaticChanges {
-        AutomaticChanges { policy: Some(policy), history_upto, ..AutomaticChanges::default() }
+    pub(crate) fn new(policy: Option<MemberPolicy>, history_upto: LogIndex) -> AutomaticChanges {
+        AutomaticChanges { policy, history_upto, ..AutomaticChanges::default() }
     }
 
     pub(crate) fn is_enabled(&self) -> bool {

@@ -18,16 +18,6 @@ use crate::shutdown::Stop;
 use crate::space::cluster_space_level;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Limits the memory of the commands that wait for their turn, which is unlimited by default.
-    pub fn limit_queued_bytes(&mut self, bytes: usize) {
-        self.scheduler.limit_queue(bytes);
-    }
-
-    /// Limits the command bytes per turn, and the unapplied bytes while clients compete, for tests.
-    pub fn schedule_in_portions_of(&mut self, bytes: usize) {
-        self.scheduler.limit_window(bytes);
-    }
-
     /// Returns whether commands of earlier turns were proposed or forwarded since the last call.
     pub fn take_has_dequeued(&mut self) -> bool {
         self.scheduler.take_has_dequeued()

@@ -134,7 +134,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.applier.budget().is_spent() {
             self.waiting_readers.let_pass();
         }
-        self.applier.begin_turn();
+        self.applier.begin_turn(&self.tuning);
         // Update the Raft core's time for lease reads. All inputs arrived before `now`, so a lease
         // that is valid at `now` covers every read among them.
         self.raft.set_now(now);

@@ -26,9 +26,6 @@ const TARGET_US_MIN: u64 = 12_000;
 const TARGET_PERCENT: u64 = 250;
 /// The smallest window: two full entries.
 const BYTES_MIN: usize = 512 << 10;
-/// The largest window. It stays below Raft's limit on uncommitted bytes, at which the leader
-/// rejects the commands of every client.
-const BYTES_MAX: usize = 48 << 20;
 /// The assumed throughput until a measurement replaces it. It errs on the side of a large window.
 const BYTES_PER_SECOND_INITIAL: u64 = 128 << 20;
 /// The shortest interval over which the throughput is measured.
@@ -98,7 +95,8 @@ struct Round {
 }
 
 impl Window {
-    pub(super) fn new() -> Window {
+    /// `bytes_max` caps the window, also below its usual minimum.
+    pub(super) fn new(bytes_max: usize) -> Window {
         Window {
             entries: VecDeque::new(),
             placed_bytes: 0,
@@ -111,13 +109,8 @@ impl Window {
             emptied_at: Some(Micros(0)),
             probe_at: Micros(0),
             drain: None,
-            bytes_max: BYTES_MAX,
+            bytes_max,
         }
-    }
-
-    /// Caps the window, also below its usual minimum.
-    pub(super) fn set_bytes_max(&mut self, bytes: usize) {
-        self.bytes_max = bytes;
     }
 
     /// Counts `weight` as further bytes of the commands that leave in this turn.
@@ -307,7 +300,8 @@ mod tests {
 
     impl Pipeline {
         fn new(entry_bytes: usize) -> Pipeline {
-            let (window, commits) = (Window::new(), VecDeque::new());
+            let (window, commits) =
+                (Window::new(crate::Tuning::default().window_bytes_max), VecDeque::new());
             let (now_us, last, flushed, flush_ends_us, busy_until_us, applied) = Default::default();
             Pipeline {
                 window,

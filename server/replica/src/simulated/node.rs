@@ -8,7 +8,10 @@ use raft::{Link, LogIndex, Micros, NodeId};
 
 use crate::log_store::MEMBERSHIP_KIND;
 use crate::membership::{ClusterView, InitialMembership, LocalMembership, Member, MemberTable};
-use crate::{HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions};
+use crate::{
+    HistoryLimits, Input, Loader, MemberPolicy, MemoryLimits, Outbox, Replica, ReplicaError,
+    ReplicaOptions, StateReloads, Tuning,
+};
 
 /// Returns the test member with this ID. Its incarnation (data directory identity) equals the ID.
 pub fn member(id: u64) -> Member {
@@ -33,6 +36,18 @@ pub struct Settings {
     pub entry_bytes_max: Option<u32>,
     /// The history retention limits.
     pub history: HistoryLimits,
+    /// The memory that the node may use.
+    pub memory: MemoryLimits,
+    /// The most memory for commands that wait for their turn.
+    pub queue_bytes_max: usize,
+    /// The policy for automatic membership changes.
+    pub member_policy: Option<MemberPolicy>,
+    /// The bound on the age of the state that stale reads see.
+    pub stale_reads_max: Option<Micros>,
+    /// The earlier reloads of the node's state.
+    pub reloads: StateReloads,
+    /// Step sizes and thresholds.
+    pub tuning: Tuning,
 }
 
 impl Default for Settings {
@@ -45,8 +60,18 @@ impl Default for Settings {
             on_damage: OnDamage::HandUp,
             ..Options::default()
         };
-        let history = HistoryLimits::default();
-        Settings { engine, checkpoint_interval_bytes: 1 << 20, entry_bytes_max: None, history }
+        Settings {
+            engine,
+            checkpoint_interval_bytes: 1 << 20,
+            entry_bytes_max: None,
+            history: HistoryLimits::default(),
+            memory: MemoryLimits::NONE,
+            queue_bytes_max: usize::MAX,
+            member_policy: None,
+            stale_reads_max: None,
+            reloads: StateReloads::default(),
+            tuning: Tuning::default(),
+        }
     }
 }
 
@@ -94,6 +119,12 @@ impl<O: Outbox> Node<O> {
             advertise: client_address(NodeId(id)),
             cluster_id: charter.founding.cluster_id(),
             seed: id,
+            memory: settings.memory,
+            queue_bytes_max: settings.queue_bytes_max,
+            member_policy: settings.member_policy.clone(),
+            stale_reads_max: settings.stale_reads_max,
+            reloads: settings.reloads,
+            tuning: settings.tuning,
         };
         let replica = Replica::new(options, engine, (&recovered, loader), &charter, out);
         let LocalMembership { founding, admitted, .. } = charter;

@@ -7,19 +7,17 @@
 //!
 //! A node that lacks history avoids sending snapshots, because the receiver may have the last copy.
 
+use engine::SpaceLevel;
 use engine::disk::Disk;
-use engine::{Engine, SpaceLevel};
 use raft::{LogIndex, Micros, RoleKind};
 use state::mutant::{self, Mutant};
 use state::{SCALE_LEVEL, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
+use crate::options::Tuning;
 
 const INTERVAL_US: u64 = 500_000;
-
-/// The default lag below which a peer always gets the log.
-const LAG_BYTES_MIN: u64 = 32 << 20;
 
 /// An empty peer gets a snapshot from this fraction (1/N) of the minimum lag on.
 const EMPTY_PEER_DIVISOR: u64 = 8;
@@ -33,16 +31,9 @@ const KEY_RECORD_BYTES: u64 = 96;
 /// The most log that a node keeps for its peers while it lacks history.
 const KEPT_BYTES_MAX: u64 = 2 << 30;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Choice {
-    pub(super) lag_bytes_min: u64,
     next_at: Micros,
-}
-
-impl Default for Choice {
-    fn default() -> Choice {
-        Choice { lag_bytes_min: LAG_BYTES_MIN, next_at: Micros(0) }
-    }
 }
 
 impl Choice {
@@ -69,41 +60,44 @@ impl Choice {
         let state = cx.state.read();
         let costs = [snapshot_bytes(&state), state.data_bytes()].map(|bytes| bytes / 2 * 3);
         drop(state);
-        let below = self.snapshot_below(costs, applied.0, |index| cx.engine.log_bytes_after(index));
+        let below =
+            snapshot_below(cx.tuning, costs, applied.0, |index| cx.engine.log_bytes_after(index));
         cx.raft.prefer_snapshot_below(LogIndex(below));
     }
+}
 
-    /// Returns the lowest next index at which a peer gets the log, given the cost of a snapshot for
-    /// an empty peer and for any other.
-    fn snapshot_below(
-        &self,
-        [empty_cost, cost]: [u64; 2],
-        applied: u64,
-        bytes_after: impl Fn(u64) -> u64,
-    ) -> u64 {
-        let unapplied = bytes_after(applied);
-        let lag_bytes = |last: u64| bytes_after(last).saturating_sub(unapplied);
-        if lag_bytes(0) <= empty_cost.max(self.lag_bytes_min / EMPTY_PEER_DIVISOR) {
-            return 0;
-        }
-        let (mut lagging, mut close) = (0, applied);
-        while close - lagging > 1 {
-            let middle = lagging.midpoint(close);
-            let lags = lag_bytes(middle) > cost.max(self.lag_bytes_min);
-            *(if lags { &mut lagging } else { &mut close }) = middle;
-        }
-        close + 1
+/// Returns the lowest next index at which a peer gets the log, given the cost of a snapshot for
+/// an empty peer and for any other.
+fn snapshot_below(
+    tuning: &Tuning,
+    [empty_cost, cost]: [u64; 2],
+    applied: u64,
+    bytes_after: impl Fn(u64) -> u64,
+) -> u64 {
+    let unapplied = bytes_after(applied);
+    let lag_bytes = |last: u64| bytes_after(last).saturating_sub(unapplied);
+    if lag_bytes(0) <= empty_cost.max(tuning.snapshot_lag_bytes_min / EMPTY_PEER_DIVISOR) {
+        return 0;
     }
+    let (mut lagging, mut close) = (0, applied);
+    while close - lagging > 1 {
+        let middle = lagging.midpoint(close);
+        let lags = lag_bytes(middle) > cost.max(tuning.snapshot_lag_bytes_min);
+        *(if lags { &mut lagging } else { &mut close }) = middle;
+    }
+    close + 1
+}
 
-    /// Returns the index of the oldest checkpoint that is worth sending: the newest one, unless so
-    /// much log follows it that writing another is cheaper.
-    pub(super) fn checkpoint_index_min(&self, engine: &Engine<impl Disk>, state: &State) -> u64 {
-        let Some(newest) = engine.checkpoints().first().map(|info| info.at.index) else { return 0 };
-        let tail_bytes_max =
-            snapshot_bytes(state).max(self.lag_bytes_min / EMPTY_PEER_DIVISOR) / TAIL_DIVISOR;
-        let is_old = engine.log_bytes_after(newest) > tail_bytes_max;
-        if is_old { state.applied_index().min(newest + 1) } else { newest }
-    }
+/// Returns the index of the oldest checkpoint that is worth sending: the newest one, unless so
+/// much log follows it that writing another is cheaper.
+pub(super) fn checkpoint_index_min(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {
+    let (engine, state) = (&*cx.engine, cx.state.read());
+    let Some(newest) = engine.checkpoints().first().map(|info| info.at.index) else { return 0 };
+    let tail_bytes_max = snapshot_bytes(&state)
+        .max(cx.tuning.snapshot_lag_bytes_min / EMPTY_PEER_DIVISOR)
+        / TAIL_DIVISOR;
+    let is_old = engine.log_bytes_after(newest) > tail_bytes_max;
+    if is_old { state.applied_index().min(newest + 1) } else { newest }
 }
 
 /// Returns the start of the log, unless the log is too long to keep. A follower keeps it too,
@@ -140,7 +134,9 @@ mod tests {
 
     /// Each entry has 1 MiB.
     fn below(cost_mib: u64, applied: u64, last: u64) -> u64 {
-        Choice::default().snapshot_below([cost_mib << 20; 2], applied, |index| (last - index) << 20)
+        snapshot_below(&Tuning::default(), [cost_mib << 20; 2], applied, |index| {
+            (last - index) << 20
+        })
     }
 
     #[test]

@@ -16,28 +16,16 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
 
-/// The number of consecutive attempts that must run out of space. Between them, checkpoints and
-/// garbage collection free what they can.
-const FAILURES_MIN: u32 = 3;
-
 /// How long the leader's view of the other voters counts as current.
 const PERMIT_TIMEOUT: Micros = Micros(1_000_000);
 
 /// The log files that an empty node needs besides those for the snapshot.
 const SPARE_SLOTS: u64 = 2;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Discard {
-    /// [`FAILURES_MIN`], except in tests.
-    pub(super) failures_min: u32,
     /// The leader that was asked, and when its answer is too late.
     asked: Option<(NodeId, Micros)>,
-}
-
-impl Default for Discard {
-    fn default() -> Discard {
-        Discard { failures_min: FAILURES_MIN, asked: None }
-    }
 }
 
 impl Discard {
@@ -50,7 +38,7 @@ impl Discard {
         failures: u32,
     ) {
         let has_data = cx.raft.last_index().0 > 0;
-        if failures >= self.failures_min
+        if failures >= cx.tuning.discard_failures_min
             && has_data
             && let Some(link) = cx.peers.link_supporting(leader, SCALE_LEVEL)
         {

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use protocol::ErrorCode;
 use raft::{Message, NodeId, PeerState};
 use replica::peer_message::PeerMessage;
-use replica::simulated::Recorder;
 use replica::{Answer, Input, MembersRequest};
 use state::mutant::Mutant;
 use state::{Command, Origin, Outcome, PRIORITY_LEVEL, RevisionError, SCALE_LEVEL};
@@ -164,16 +163,13 @@ fn snapshot_over_a_long_link_takes_few_round_trips() {
 #[test]
 fn snapshot_below_the_feature_level_includes_the_history() {
     let mut cluster = Cluster::stopped(1..=3);
-    for id in 1..=3 {
-        cluster.start(id, Recorder::default());
-        cluster.node(id).support_levels_upto(PRIORITY_LEVEL);
-    }
-    cluster.reconnect_all();
+    cluster.settings.tuning.level_max = PRIORITY_LEVEL;
+    cluster.start_all();
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
     cluster.await_state(follower, |state| state.level() == PRIORITY_LEVEL);
     cluster.isolate(follower);
-    cluster.node(leader).prefer_snapshots_from(0);
+    cluster.node(leader).tuning_mut().snapshot_lag_bytes_min = 0;
     overwrite(&mut cluster, leader, 10);
     // Small entries take a whole block of the log each.
     for _ in 0..600 {
@@ -243,7 +239,7 @@ fn follower_gets_the_log_if_its_history_would_cost_more() {
     let (mut cluster, leader) = Cluster::led();
     let follower = leader % 3 + 1;
     cluster.await_state(leader, |state| state.level() >= SCALE_LEVEL);
-    cluster.node(leader).prefer_snapshots_from(0);
+    cluster.node(leader).tuning_mut().snapshot_lag_bytes_min = 0;
     overwrite(&mut cluster, leader, 30);
     cluster.assert_converges();
     cluster.isolate(follower);

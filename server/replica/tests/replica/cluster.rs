@@ -52,13 +52,6 @@ impl Cluster {
         Cluster { nodes, last_request: 0, if_not_leader: IfNotLeader::Refuse }
     }
 
-    /// Creates three connected nodes without a leader.
-    pub(crate) fn new() -> Cluster {
-        let mut cluster = Cluster::stopped(1..=3);
-        cluster.start_all();
-        cluster
-    }
-
     /// Returns a cluster of three nodes and its leader, once the leader is ready.
     pub(crate) fn led() -> (Cluster, u64) {
         Cluster::led_with(|_| ())
@@ -111,8 +104,9 @@ impl Cluster {
     pub(crate) fn reload(&mut self, id: u64) -> Finding {
         let ended = self.node(id).ended().expect_err("the replica is quarantined");
         let ReplicaError::Quarantined { finding, renewals } = ended else { panic!("{ended}") };
+        let others = std::mem::replace(&mut self.settings.reloads, renewals);
         self.restart(id);
-        self.node(id).resume(renewals);
+        self.settings.reloads = others;
         finding
     }
 

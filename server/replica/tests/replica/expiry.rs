@@ -13,8 +13,8 @@ use crate::cluster::Cluster;
 const BATCH_KEYS: u64 = 20;
 
 fn cluster() -> (Cluster, u64) {
-    let (mut cluster, leader) = Cluster::led();
-    (1..=3).for_each(|id| cluster.node(id).remove_in_portions_of(2 * BATCH_KEYS));
+    let (mut cluster, leader) =
+        Cluster::led_with(|settings| settings.tuning.turn_keys = 2 * BATCH_KEYS);
     cluster.await_state(leader, |state| state.level() >= EXPIRY_BATCH_LEVEL);
     (cluster, leader)
 }

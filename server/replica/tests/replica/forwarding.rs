@@ -322,9 +322,7 @@ fn keep_alive_through_a_follower_costs_no_entry() {
 /// A leader of an older release would reject a forwarded request as malformed and close the link.
 #[test]
 fn nothing_is_forwarded_to_an_older_leader() {
-    let mut cluster = Cluster::new();
-    (1..=3).for_each(|id| cluster.node(id).support_levels_upto(0));
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::led_with(|settings| settings.tuning.level_max = 0);
     cluster.relay();
     let follower = leader % 3 + 1;
     let request = cluster.put(follower);

@@ -127,8 +127,14 @@ fn absent_member_that_may_have_the_last_copy_is_removed_only_after_a_compaction(
 /// Regression: an empty node automatically took the place of the only member with the history.
 #[test]
 fn automatic_replacement_waits_while_the_member_may_have_the_last_copy() {
-    let (mut cluster, absent, leader) = with_absent_copy();
-    cluster.node(leader).manage_members(MemberPolicy::replacing_after(Micros(1_000)));
+    let (mut cluster, absent, others) = with_one_copy();
+    cluster.crash(absent);
+    cluster.close_links(absent);
+    cluster.settings.member_policy = Some(MemberPolicy::replacing_after(Micros(1_000)));
+    for node in others {
+        cluster.restart(node);
+    }
+    let leader = cluster.leader();
     let ask_to_join = |cluster: &mut Cluster| {
         let (member, address) = (Member { id: NodeId(absent), incarnation: 99 }, "n:1".to_owned());
         let known_addresses = vec![address.clone()];

@@ -24,8 +24,7 @@ fn unpurged(cluster: &mut Cluster, id: u64) -> u64 {
 }
 
 fn cluster() -> (Cluster, u64) {
-    let (mut cluster, leader) = Cluster::led();
-    (1..=3).for_each(|id| cluster.node(id).remove_in_portions_of(8));
+    let (mut cluster, leader) = Cluster::led_with(|settings| settings.tuning.turn_keys = 8);
     cluster.await_state(leader, |state| state.level() >= HISTORY_LEVEL);
     for first in (0..KEYS).step_by(100) {
         let put = |at| Operation::put_for(Lifetime::Millis(3_600_000), key(at), "");

@@ -275,10 +275,10 @@ fn only_a_sole_voter_skips_the_read_round() {
             cluster.push(leader, Input::Members { reply_to, ask, nodes });
             let Answer::Error(error) = cluster.answer(leader, reply_to.request) else { break };
             assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
-            assert!(!cluster.node(leader).is_alone().load(Ordering::SeqCst));
+            assert!(!cluster.node(leader).signals().is_sole_voter.load(Ordering::SeqCst));
         }
     }
-    let is_alone = cluster.node(leader).is_alone();
+    let is_alone = cluster.node(leader).signals().is_sole_voter.clone();
     cluster.run_until(|cluster| {
         let is_sole = cluster.node(leader).raft().membership().is_sole_voter(NodeId(leader));
         assert!(is_sole || !is_alone.load(Ordering::SeqCst));

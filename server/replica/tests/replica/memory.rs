@@ -24,8 +24,7 @@ fn put(cluster: &mut Cluster, leader: u64, number: u32) -> bool {
 
 #[test]
 fn leader_near_its_limit_rejects_new_keys_until_keys_are_deleted() {
-    let (mut cluster, leader) = Cluster::led();
-    cluster.node(leader).limit_memory(LIMITS);
+    let (mut cluster, leader) = Cluster::led_with(|settings| settings.memory = LIMITS);
     let accepted = (0..2_000).find(|number| !put(&mut cluster, leader, *number)).unwrap();
     assert!(accepted > 150, "{accepted}");
     let delete = Command::DeleteRange { start: key(0), end: Some(key(accepted)) };

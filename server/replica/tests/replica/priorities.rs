@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::RoleKind;
-use replica::{Input, MemoryLimits};
+use replica::{Input, MemoryLimits, MemorySample};
 use state::mutant::Mutant;
 use state::{Command, Metadata, MetadataChange, MetadataKey, MetadataKind, PRIORITY_LEVEL};
 
@@ -84,14 +84,18 @@ fn preferred_node_with_a_hung_disk_gets_no_transfer_in_an_idle_cluster() {
 /// Regression: leadership moved to a voter that stored every entry, but had no memory for new data.
 #[test]
 fn preferred_node_that_runs_out_of_memory_while_it_waits_gets_no_transfer() {
-    let (mut cluster, leader, preferred) = with_preferred_follower();
+    let memory = MemoryLimits { limit_bytes: 1, is_strict: false, ..MemoryLimits::NONE };
+    let (mut cluster, leader) = Cluster::led_with(|settings| settings.memory = memory);
+    let preferred = leader % 3 + 1;
+    set_priority(&mut cluster, preferred, 10);
+    let sample = |spare_bytes| Input::Memory(MemorySample { client_bytes: 0, spare_bytes });
     cluster.put(leader);
     for _ in 0..25 * SECOND_US / STEP_US {
         cluster.step_by(STEP_US).expect("no fault is fatal");
     }
-    cluster.node(preferred).limit_memory(MemoryLimits::strict(1));
+    cluster.push(preferred, sample(-1));
     assert_eq!(seconds_until_led_by(&mut cluster, preferred), None);
-    cluster.node(preferred).limit_memory(MemoryLimits::NONE);
+    cluster.push(preferred, sample(1 << 30));
     let seconds = seconds_until_led_by(&mut cluster, preferred);
     assert!(matches!(seconds, Some(30..40)), "{seconds:?}");
 }

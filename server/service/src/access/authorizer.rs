@@ -93,7 +93,7 @@ impl Authorizer {
     /// Reloads the permissions if they have changed.
     #[inline]
     pub(crate) fn refresh(&mut self, service: &Service) {
-        let newest = Some(service.replica.permissions_version.load(Ordering::Acquire));
+        let newest = Some(service.replica.signals.permissions_version.load(Ordering::Acquire));
         if self.version != newest || self.trust != Trust::Full {
             self.version = newest;
             if !self.needs_enforcement && service.needs_authentication_enabled(&self.caller) {

@@ -183,7 +183,7 @@ impl Service {
     /// which clients do not retry, only if this node is up to date with the leader. Otherwise
     /// returns a retryable error, because a lagging node may lack a new user or token.
     pub(crate) async fn confirm_rejection(&self, rejection: Error) -> Error {
-        let version = || self.replica.permissions_version.load(Ordering::Acquire);
+        let version = || self.replica.signals.permissions_version.load(Ordering::Acquire);
         let before = version();
         if !self.catches_up(CONFIRMATION_TIMEOUT).await {
             let message = format!(

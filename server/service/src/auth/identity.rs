@@ -259,5 +259,5 @@ impl fmt::Debug for Claims<'_> {
 }
 
 fn permissions_version(service: &Service) -> u64 {
-    service.replica.permissions_version.load(Ordering::Acquire)
+    service.replica.signals.permissions_version.load(Ordering::Acquire)
 }

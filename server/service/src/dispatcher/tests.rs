@@ -53,16 +53,15 @@ fn node_within(
     let location = log.location(1).unwrap();
     state.apply(1, &entry, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
     let replica = ReplicaView {
-        has_alarm: Arc::default(),
         state: Arc::new(RwLock::new(state)),
         waiting_readers: Arc::default(),
         reader: log.reader(),
-        known_from: Arc::new(AtomicU64::new(1)),
-        decides_from: Arc::new(AtomicU64::new(1)),
-        latency_us: Arc::default(),
-        is_sole_voter: Arc::default(),
-        time_ms: Arc::default(),
-        permissions_version: Arc::default(),
+        signals: replica::Signals {
+            known_from: Arc::new(AtomicU64::new(1)),
+            decides_from: Arc::new(AtomicU64::new(1)),
+            fresh_until: Arc::new(AtomicU64::new(u64::MAX)),
+            ..replica::Signals::default()
+        },
     };
     let options = ServiceOptions {
         inbox: Arc::default(),
@@ -70,6 +69,7 @@ fn node_within(
         budget,
         gate: gate(),
         inline_slots: InlineSlots::default(),
+        clock: Box::new(|| raft::Micros(0)),
         limits: Limits::default(),
         cluster_id: ClusterId(1),
         node: 1,
@@ -172,9 +172,15 @@ fn request_unanswered_by_a_stopped_replica_fails_as_not_done() {
 fn stale_read_reports_no_key_as_absent_before_log_replay() {
     let mut connection = connection(10);
     let read = |key| Request::Get { consistency: Consistency::Stale, key };
-    connection.dispatcher.service.replica.known_from.store(3, Ordering::Relaxed);
+    connection.dispatcher.service.replica.signals.known_from.store(3, Ordering::Relaxed);
     let mut answer = |committed, key: &'static [u8]| {
-        connection.dispatcher.service.replica.decides_from.store(committed, Ordering::Relaxed);
+        connection
+            .dispatcher
+            .service
+            .replica
+            .signals
+            .decides_from
+            .store(committed, Ordering::Relaxed);
         submit(&mut connection, [read(Bytes::from_static(key))]);
         take_reply(&mut connection).unwrap().1
     };

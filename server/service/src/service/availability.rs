@@ -2,18 +2,16 @@
 //! the latency of its disks and links. The replica computes both.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::Error;
-use raft::Micros;
 use replica::{Availability, AvailabilityReport, ELECTION_FLUSHES};
 use state::State;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::staleness::Deadline;
+use super::staleness::too_stale;
 use crate::service::Service;
 
 impl Service {
@@ -61,7 +59,7 @@ impl Service {
     /// Extends a time limit that suits fast disks and links by what an election would take at the
     /// observed latency.
     pub fn extend(&self, limit: Duration) -> Duration {
-        let latency_us = self.replica.latency_us.load(Ordering::Relaxed);
+        let latency_us = self.replica.signals.latency_us.load(Ordering::Relaxed);
         limit + Duration::from_micros(ELECTION_FLUSHES * latency_us)
     }
 
@@ -77,34 +75,27 @@ impl Service {
         }
     }
 
-    /// Makes stale reads fail from the time in `fresh_until` on, which comes from
-    /// [`Replica::bound_staleness`](replica::Replica::bound_staleness). `clock` must be the clock of
-    /// the replica's turns. Only the first call has an effect.
-    pub fn bound_stale_reads(
-        &self,
-        fresh_until: Arc<AtomicU64>,
-        clock: impl Fn() -> Micros + Send + Sync + 'static,
-    ) {
-        self.stale_reads.get_or_init(|| Deadline { fresh_until, clock: Box::new(clock) });
-    }
-
     /// Fails if the state may be older than the staleness bound. Call this before locking the state
     /// or while holding the lock, because a state that was read earlier may predate the deadline.
     #[inline]
     pub(crate) fn check_staleness(&self) -> Result<(), Error> {
-        self.stale_reads.get().filter(|_| !self.is_sole_voter()).map_or(Ok(()), Deadline::check)
+        let fresh_until = self.replica.signals.fresh_until.load(Ordering::Acquire);
+        if fresh_until == u64::MAX || self.is_sole_voter() || (self.clock)().0 < fresh_until {
+            return Ok(());
+        }
+        Err(too_stale())
     }
 
     /// Whether `state` has everything that this node had applied before it started. Until then, it
     /// may lack keys, users and sessions.
     #[inline]
     pub(crate) fn is_known(&self, state: &State) -> bool {
-        state.applied_index() >= self.replica.known_from.load(Ordering::SeqCst)
+        state.applied_index() >= self.replica.signals.known_from.load(Ordering::SeqCst)
     }
 
     /// Whether the users, permissions, tokens and ACLs in `state` are at least as new as any that
     /// this node has enforced. This holds for every [known](Service::is_known) state.
     pub(crate) fn may_decide_access(&self, state: &State) -> bool {
-        state.applied_index() >= self.replica.decides_from.load(Ordering::SeqCst)
+        state.applied_index() >= self.replica.signals.decides_from.load(Ordering::SeqCst)
     }
 }

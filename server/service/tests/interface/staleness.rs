@@ -4,7 +4,7 @@ use protocol::{Consistency, Error, ErrorCode, KeyRange, Request};
 use raft::Micros;
 use service::authenticator::Caller;
 use service::kv::{Keys, KvOp, Range};
-use service::simulated::Cluster;
+use service::simulated::{Cluster, Settings};
 use service::znodes::ZnodeOp;
 use service::{Output, Retry, Source, ZnodeConnection, Znodes, is_too_stale};
 
@@ -17,9 +17,10 @@ fn read_stale(cluster: &mut Cluster, node: u64) -> Result<(), Error> {
 
 /// Returns a cluster whose `node` serves stale reads within a bound of `bound_ms`.
 fn bounded(node: fn(&Cluster) -> u64, bound_ms: u64) -> (Cluster, u64) {
-    let mut cluster = Cluster::start(3);
+    let stale_reads_max = Some(Micros(bound_ms * 1_000));
+    let mut cluster =
+        Cluster::with_settings(3, Settings { stale_reads_max, ..Settings::default() });
     let node = node(&cluster);
-    cluster.bound_stale_reads(node, Micros(bound_ms * 1_000));
     cluster.run_until(|cluster| read_stale(cluster, node).ok());
     (cluster, node)
 }

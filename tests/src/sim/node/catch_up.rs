@@ -1,47 +1,23 @@
-//! The settings of a node's catch-up, and the start of a node that discards its data.
+//! The start of a node that discards its data.
 
 use std::path::Path;
 
 use engine::OpenError;
+use replica::ReplicaError;
 use replica::membership::LocalMembership;
-use replica::{Outbox, Replica, ReplicaError};
 
 use super::{Exit, Node, Phase, exit_of};
 use crate::sim::context::Context;
 use crate::sim::power::{Fuse, Power, durable_copy};
-use crate::sim::profile::degraded::{Condition, Scenario};
-use crate::sim::profile::{Plan, Profile};
 
 const DIRECTORY: &str = "simulated";
-
-/// Makes the replicas with some values of `variant` prefer snapshots to the short logs of a run, or
-/// discard their data for every snapshot, which is rarely too large for a disk.
-pub(super) fn configure(
-    replica: &mut Replica<Power, impl Outbox>,
-    plan: &Plan,
-    variant: u64,
-    ctx: &Context,
-) {
-    let rebuilds = |it: Scenario| matches!(it.condition, Condition::DistantRebuild(_));
-    if plan.scenario.map_or(variant.is_multiple_of(3), rebuilds) {
-        replica.prefer_snapshots_from(16 << 10);
-    }
-    // The other runs destroy or rebuild nodes without counting one that has discarded its data.
-    let may_discard =
-        matches!(plan.profile, Profile::Disk | Profile::Chaos) && plan.healing_plan.is_none();
-    if !may_discard || ctx.faults_stopped {
-        replica.discard_after(u32::MAX);
-    } else if variant.is_multiple_of(2) {
-        replica.discard_after(0);
-    }
-}
 
 impl Node {
     /// Ends the discards of the running process, which stand for a full disk and so are faults.
     pub fn stop_discarding(&mut self) {
         if let Some(Phase::Serving { replica, .. }) = self.process.as_mut().map(|it| &mut it.phase)
         {
-            replica.discard_after(u32::MAX);
+            replica.tuning_mut().discard_failures_min = u32::MAX;
         }
     }
 

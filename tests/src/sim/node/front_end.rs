@@ -1,6 +1,7 @@
 //! Direct access to a process's service, for clients that stand in for a protocol front end.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use raft::NodeId;
 use service::Service;
@@ -73,8 +74,9 @@ impl Node {
 impl Process {
     /// Makes and checks a stale read, if the run bounds them and one is due.
     pub(super) fn read_stale(&mut self, node: NodeId, ctx: &mut Context) {
+        self.service_clock.store(self.clock.now(ctx.now_us()).0, Ordering::Relaxed);
         if let Some(reader) = &mut self.stale_reader
-            && let Err(reason) = reader.run(self.clock.now(ctx.now_us()), ctx)
+            && let Err(reason) = reader.run(ctx)
         {
             ctx.oracle.fail(|| format!("node {node}: {reason}"));
         }

@@ -28,7 +28,7 @@ impl Leader {
         let add_address = Some("n{id}:1".to_owned());
         let policy =
             MemberPolicy { add_address, ..MemberPolicy::replacing_after(Micros(60 * SECOND)) };
-        let mut changes = AutomaticChanges::new(policy, LogIndex(0));
+        let mut changes = AutomaticChanges::new(Some(policy), LogIndex(0));
         changes.last_seen = (1..=count).map(|id| (NodeId(id), Micros(0))).collect();
         changes.observe_committed(&membership, Micros(0));
         let connected = (1..=count).filter(|id| !lost.contains(id)).map(|id| (NodeId(id), true));

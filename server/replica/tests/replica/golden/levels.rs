@@ -14,8 +14,8 @@ const NEXT_LEVEL: u16 = HISTORY_LEVEL;
 
 /// Starts a node as a release that supports feature levels up to `supported`.
 fn start(nodes: &mut Cluster, id: u64, supported: u16) {
+    nodes.settings.tuning.level_max = supported;
     nodes.start(id, Recorder::default());
-    nodes.node(id).support_levels_upto(supported);
     nodes.reconnect(id);
 }
 

@@ -38,7 +38,7 @@ fn send(connection: &mut Dispatcher<OutputQueue>, request: Request) {
 /// the replica would.
 fn apply(connection: &Dispatcher<OutputQueue>, key: &[u8]) {
     change(connection, key, 1);
-    connection.service.replica.permissions_version.fetch_add(1, Ordering::Release);
+    connection.service.replica.signals.permissions_version.fetch_add(1, Ordering::Release);
 }
 
 fn error_code(connection: &mut Dispatcher<OutputQueue>) -> ErrorCode {
