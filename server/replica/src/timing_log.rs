@@ -1,12 +1,10 @@
 //! Logs why this node has become slower: a changed election timeout, or a write that is stuck.
 
 use raft::{Micros, Raft};
+use support::rate_limiter::RateLimiter;
 
 /// How long a write may be pending without disk progress before the node logs a warning.
 const STALL_US_MIN: u64 = 1_000_000;
-
-/// The minimum interval between two warnings about a stalled disk.
-const WARNING_INTERVAL_US: u64 = 10_000_000;
 
 /// A change in the node's timing that the operator should know about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +18,7 @@ enum Change {
 #[derive(Debug, Default)]
 pub(crate) struct TimingLog {
     election_timeout: Option<Micros>,
-    next_warning_at: Micros,
+    stall_warnings: RateLimiter,
 }
 
 impl TimingLog {
@@ -50,10 +48,7 @@ impl TimingLog {
         now: Micros,
     ) -> impl Iterator<Item = Change> + use<> {
         let previous = self.election_timeout.replace(timeout).unwrap_or(timeout);
-        let is_stalled = stall.0 >= STALL_US_MIN && now >= self.next_warning_at;
-        if is_stalled {
-            self.next_warning_at = Micros(now.0 + WARNING_INTERVAL_US);
-        }
+        let is_stalled = stall.0 >= STALL_US_MIN && self.stall_warnings.try_acquire(now).is_some();
         let changes = [
             (timeout > previous).then_some(Change::TimeoutRaised(timeout)),
             (timeout < previous).then_some(Change::TimeoutLowered(timeout)),

@@ -1,6 +1,4 @@
-//! Small, self-contained modules that both the server and the command line use.
-//!
-//! A module belongs here only if both the server's crates and the command line's crates need it.
+//! Small, self-contained modules that several crates of the server and the command line use.
 
 pub mod address;
 pub mod availability;
@@ -17,6 +15,7 @@ pub mod latency;
 pub mod password;
 pub mod process;
 pub mod random;
+pub mod rate_limiter;
 pub mod readiness_probe;
 pub mod text;
 pub mod toml_syntax;

@@ -3,16 +3,13 @@
 use std::fmt::Display;
 use std::sync::LazyLock;
 
-use service::counters::RateLimiter;
 use support::clock::Clock;
+use support::rate_limiter::RateLimiter;
 
 use crate::connection::Connection;
 
-/// The process logs at most one rejection in this many microseconds.
-const INTERVAL_US: u64 = 10_000_000;
-
 static LIMITER: LazyLock<(RateLimiter, Clock)> =
-    LazyLock::new(|| (RateLimiter::new(INTERVAL_US), Clock::start()));
+    LazyLock::new(|| (RateLimiter::default(), Clock::start()));
 
 /// Logs that a request or a connection was rejected because of `reason`.
 pub(super) fn log_rejection(connection: &Connection, reason: &dyn Display) {

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use protocol::{Error, ErrorCode};
 use raft::Micros;
 use replica::ClientId;
+use support::rate_limiter::RateLimiter;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
@@ -21,7 +22,7 @@ use self::activity::Activity;
 pub use self::activity::InUse;
 pub use self::table::EvictionClass;
 use self::table::{Entry, Table};
-use crate::limits::counters::{ClientCounters, RateLimiter, Rejection};
+use crate::limits::counters::{ClientCounters, Rejection};
 
 mod activity;
 mod table;
@@ -34,8 +35,6 @@ const RESERVED_MAX: usize = 16;
 const GUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection that must log in may stay idle without a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Minimum interval between two warnings about the limit.
-const WARNING_INTERVAL_US: u64 = 10_000_000;
 
 /// Enforces a node's connection limit: each admitted connection holds one slot.
 #[derive(Debug)]
@@ -69,7 +68,7 @@ pub struct SlotHandle {
 impl ConnectionSlots {
     /// Creates `max` free slots.
     pub fn new(max: usize, counters: Arc<ClientCounters>) -> ConnectionSlots {
-        let (table, warnings) = (Mutex::new(Table::new()), RateLimiter::new(WARNING_INTERVAL_US));
+        let (table, warnings) = (Mutex::new(Table::new()), RateLimiter::default());
         ConnectionSlots { max, counters, table, created: Instant::now(), warnings }
     }
 

@@ -7,12 +7,10 @@ use support::latency::latency_stats;
 use support::process::resident_bytes;
 
 mod latencies;
-mod rate_limiter;
 mod requests;
 mod slow;
 
 pub use latencies::AtomicLatencies;
-pub use rate_limiter::RateLimiter;
 pub use requests::{LatencyClass, RequestCount, Requests};
 pub use slow::SlowLog;
 pub use support::process::Process;

@@ -1,6 +1,6 @@
 //! Threshold and rate limit of the slow-request log.
 
-use super::RateLimiter;
+use support::rate_limiter::RateLimiter;
 
 /// Minimum interval between slow-request lines: at most 10 lines/s.
 const INTERVAL_US: u64 = 100_000;

@@ -4,6 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft::Micros;
 
+/// The minimum interval between two warnings about the same condition.
+const WARNING_INTERVAL_US: u64 = 10_000_000;
+
 /// Allows one event per interval, and counts the suppressed events.
 #[derive(Debug)]
 pub struct RateLimiter {
@@ -11,6 +14,13 @@ pub struct RateLimiter {
     interval_us: u64,
     next_us: AtomicU64,
     suppressed: AtomicU64,
+}
+
+impl Default for RateLimiter {
+    /// Creates a limiter for a recurring warning, which allows one event every 10 s.
+    fn default() -> RateLimiter {
+        RateLimiter::new(WARNING_INTERVAL_US)
+    }
 }
 
 impl RateLimiter {
