@@ -19,12 +19,11 @@ use crate::limits::budget::Work;
 use crate::read::{Count, Query, ReadOnlyTxn, abort_error};
 
 mod bulk;
-mod guards;
 mod kv;
 mod reserved_keys;
 
 pub(crate) use bulk::plan_bulk;
-pub(crate) use kv::{GuardedWrite, KvPlan, plan_kv, sheddable_kv_work};
+pub(crate) use kv::{KvPlan, plan_kv, sheddable_kv_work};
 use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::hide_reserved_keys;
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use protocol::{BulkRequest, BulkResponse, Error, ErrorCode, IfNotLeader, Operation, Response};
+use protocol::{BulkRequest, BulkResponse, Error, ErrorCode, Operation, Response};
 use raft::Micros;
 use replica::{Answer, LatencyBreakdown, ReplyTo};
-use state::{AbortReason, Outcome, TreeOutcome};
+use state::{Outcome, TreeOutcome};
 
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
@@ -17,7 +17,7 @@ use crate::authenticator::permissions_changed;
 use crate::limits::counters::Requests;
 use crate::read::{KvQuery, Query, TxnRecord};
 use crate::service::shutting_down;
-use crate::write::{GuardedWrite, reply_for};
+use crate::write::reply_for;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Drains the connection's queue and handles its messages: answers from the replica, and
@@ -78,10 +78,6 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Some(Slot::KvWrite { pending, query }) => {
                 self.complete_kv_write(pending.since(to.since), query, answer);
-            }
-            Some(Slot::Guarded { pending, if_not_leader, write, .. }) => {
-                let pending = if pending.since.0 == 0 { pending.since(to.since) } else { pending };
-                self.continue_guarded(pending, if_not_leader, write, answer);
             }
             Some(Slot::Denial { pending, error, generation }) => {
                 self.complete_denial(pending, *error, generation, answer);
@@ -180,37 +176,6 @@ impl<S: ReplySink> Dispatcher<S> {
             (None, _) => return self.complete(pending, answer),
         };
         self.reply_value(pending, OpResult::Kv(result));
-    }
-
-    /// Handles the fetched values or the outcome of a transaction that compares values by order.
-    fn continue_guarded(
-        &mut self,
-        pending: PendingRequest,
-        if_not_leader: IfNotLeader,
-        mut write: Box<GuardedWrite>,
-        answer: Answer,
-    ) {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "any other answer is final")]
-        match answer {
-            Answer::Values(values) => write.guards.finish_fetch(values),
-            Answer::Outcome(Outcome::TransactionUndone {
-                why: AbortReason::ConditionFailed,
-                ..
-            }) if !write.guards.is_empty() => {
-                write.guards.retry(&self.service.replica.read_state());
-            }
-            // Guards count against the limit on visited keys.
-            Answer::Outcome(Outcome::TransactionUndone {
-                why: AbortReason::TooManyKeys, ..
-            }) if !write.guards.is_empty() => {
-                write.guards.clear();
-            }
-            answer => {
-                let query = Some(Box::new(KvQuery::new(write.op)));
-                return self.complete_kv_write(pending, query, answer);
-            }
-        }
-        self.advance_guarded(pending, if_not_leader, write);
     }
 
     /// Completes a request that was denied locally, now that this node has caught up with the

@@ -12,7 +12,7 @@ use state::mutant::{self, Mutant};
 use state::{HISTORY_LEVEL, Origin, encode_command_ref, set_principal};
 
 use super::inflight::{PendingRequest, Read, Route, Slot};
-use super::{Dispatcher, RETRY_AFTER_MS, canceled, no_memory};
+use super::{Dispatcher, RETRY_AFTER_MS};
 use crate::api::kv::KvOp;
 use crate::api::op::{Envelope, Op};
 use crate::api::sink::ReplySink;
@@ -22,8 +22,7 @@ use crate::limits::budget::Work;
 use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
 use crate::write::{
-    GuardedWrite, KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work,
-    sheddable_work,
+    KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
 };
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -93,49 +92,8 @@ impl<S: ReplySink> Dispatcher<S> {
                     (room, level),
                 );
             }
-            Ok(KvPlan::Guarded(write)) => self.advance_guarded(pending, if_not_leader, write),
             Err(error) => self.reject(pending, error),
         }
-    }
-
-    /// Fetches the next values that a transaction compares, or proposes it if it needs no more.
-    pub(super) fn advance_guarded(
-        &mut self,
-        pending: PendingRequest,
-        if_not_leader: IfNotLeader,
-        mut write: Box<GuardedWrite>,
-    ) {
-        if let Err(error) = self.admit(None) {
-            return self.reject(pending, error);
-        }
-        if self.abandoned.contains(&pending.id) {
-            return self.fail(pending, canceled());
-        }
-        let (wanted, pin) = {
-            let state = self.service.replica.read_state();
-            (write.guards.start_fetch(&state), self.service.replica.reader.pin())
-        };
-        let bytes: usize = wanted.iter().map(|it| it.value_bytes as usize).sum();
-        let lacks_memory = bytes > 0 && !self.has_memory_for(bytes);
-        if lacks_memory && write.op.stores() {
-            return self.fail(pending, no_memory());
-        }
-        if lacks_memory {
-            // Deletes always work.
-            write.guards.clear();
-        }
-        if wanted.is_empty() || lacks_memory {
-            return match write.encode(&self.service.limits, &self.authorizer, &mut self.commands) {
-                Ok(needs) => {
-                    let slot = Slot::Guarded { pending, if_not_leader, write, fetch_bytes: 0 };
-                    self.propose_encoded(slot, if_not_leader, needs);
-                }
-                Err(error) => self.reject(pending, error),
-            };
-        }
-        let slot = Slot::Guarded { pending, if_not_leader, write, fetch_bytes: bytes as u64 };
-        let reply_to = self.register(slot);
-        self.inputs.push(Input::Fetch { reply_to, wanted, pin });
     }
 
     fn start_bulk(

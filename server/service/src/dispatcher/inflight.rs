@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use engine::Reader;
-use protocol::{Error, IfNotLeader, Operation, Tally, Watch};
+use protocol::{Error, Operation, Tally, Watch};
 use raft::Micros;
 use state::State;
 
@@ -14,7 +14,6 @@ use crate::limits::admission::Claim;
 use crate::limits::budget::Work;
 use crate::queue::WatchKey;
 use crate::read::{Fetch, KvQuery, Query};
-use crate::write::GuardedWrite;
 
 /// Which [`ReplySink`](crate::ReplySink) method receives the result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,14 +69,6 @@ pub(super) enum Slot {
     Transaction { pending: PendingRequest, operations: Arc<[Operation]>, is_read_only: bool },
     /// A key-value write. `query` is set unless the outcome is the result.
     KvWrite { pending: PendingRequest, query: Option<Box<KvQuery>> },
-    /// A key-value transaction that waits for compared values, for which it holds `fetch_bytes` of
-    /// memory, or for its outcome.
-    Guarded {
-        pending: PendingRequest,
-        if_not_leader: IfNotLeader,
-        write: Box<GuardedWrite>,
-        fetch_bytes: u64,
-    },
     /// A request that this node denied with possibly stale permissions. The node first catches up
     /// with the leader. The denial is final only if the permissions are then unchanged.
     Denial {
@@ -368,7 +359,6 @@ impl Slot {
             | Slot::LocalWatch { pending, .. }
             | Slot::Transaction { pending, .. }
             | Slot::KvWrite { pending, .. }
-            | Slot::Guarded { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Quota { pending, .. }
             | Slot::Lease { pending, .. }
@@ -394,7 +384,6 @@ impl Slot {
             | Slot::Lease { .. }
             | Slot::Znode { .. }
             | Slot::KvWrite { .. }
-            | Slot::Guarded { .. }
             | Slot::Acquire(_) => 0,
         }
     }
@@ -409,7 +398,6 @@ impl Slot {
             // canceled, so it counts as a separate request.
             Slot::Watches(keys) => (1, size_of_val(&keys[..]) as u64),
             Slot::Reads(reads) => (reads.len(), reads.iter().map(|read| read.pending.bytes).sum()),
-            Slot::Guarded { pending, fetch_bytes, .. } => (1, pending.bytes + fetch_bytes),
             _ => (1, self.pending().map_or(0, |pending| pending.bytes)),
         }
     }

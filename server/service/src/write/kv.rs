@@ -4,7 +4,7 @@
 //! native one.
 
 use bytes::{Bytes, BytesMut};
-use protocol::{Consistency, Error, ErrorCode, KeyRange, Lifetime, Limits, Property, Relation};
+use protocol::{Consistency, Error, ErrorCode, KeyRange, Lifetime, Limits};
 use replica::SpaceNeed;
 use smallvec::SmallVec;
 use state::{
@@ -13,14 +13,13 @@ use state::{
     encode_transaction,
 };
 
-use super::guards::Guards;
 use crate::access::authorizer::Authorizer;
 use crate::api::kv::{Condition, Delete, Keys, KvOp, Operand, Put, Range, Transaction};
 use crate::limits::budget::Work;
 use crate::read::{KvQuery, Query};
 
 /// The maximum number of less-than and greater-than comparisons of single values in one
-/// transaction. Every member loads the values that [`Guards`] do not cover.
+/// transaction. Every member loads the compared values while later entries wait.
 const ORDERED_COMPARISONS_MAX: usize = 128;
 
 /// How a connection executes a key-value operation.
@@ -37,35 +36,6 @@ pub(crate) enum KvPlan {
         /// result.
         query: Option<Box<KvQuery>>,
     },
-    /// Load the compared values that are large, and then encode and propose the transaction.
-    Guarded(Box<GuardedWrite>),
-}
-
-/// A valid transaction that writes, and that compares values by order.
-#[derive(Debug)]
-pub(crate) struct GuardedWrite {
-    pub(crate) op: KvOp,
-    pub(crate) guards: Guards,
-}
-
-impl GuardedWrite {
-    /// Checks permissions and encodes the command into `out`. Returns its need for space and its
-    /// feature level.
-    pub(crate) fn encode(
-        &mut self,
-        limits: &Limits,
-        authorizer: &Authorizer,
-        out: &mut BytesMut,
-    ) -> Result<(SpaceNeed, u16), Error> {
-        let encoder = Encoder::new(authorizer, Some(&self.guards));
-        let mut level = encoder.encode(&self.op, limits, authorizer, out);
-        if level.is_err() && !self.guards.is_empty() {
-            // The guards may have taken the transaction beyond its size limit.
-            self.guards.clear();
-            level = Encoder::new(authorizer, None).encode(&self.op, limits, authorizer, out);
-        }
-        Ok((space_need(&self.op), level?))
-    }
 }
 
 /// Returns the kind of work that `op` needs, or `None` if it is exempt from admission control; see
@@ -84,18 +54,11 @@ pub(crate) fn plan_kv(
     authorizer: &Authorizer,
     out: &mut BytesMut,
 ) -> Result<KvPlan, Error> {
-    let mut validator = Validator { limits, ordered: 0 };
-    validator.validate(&mut op, 0)?;
+    Validator { limits, ordered: 0 }.validate(&mut op, 0)?;
     if let Some(consistency) = op.read_consistency() {
         return Ok(KvPlan::Read(Query::kv(op), consistency));
     }
-    let encoder = Encoder::new(authorizer, None);
-    if validator.ordered > 0 {
-        // Check the permissions and the size before any value is loaded.
-        encoder.encode(&op, limits, authorizer, &mut BytesMut::new())?;
-        let guards = Guards::of(&op);
-        return Ok(KvPlan::Guarded(Box::new(GuardedWrite { op, guards })));
-    }
+    let encoder = Encoder { authorizes_reads: !authorizer.is_open() };
     let simple_command = encoder.simple_command(&op);
     let level = if let Some(command) = &simple_command {
         check_command(command, authorizer)?;
@@ -104,17 +67,13 @@ pub(crate) fn plan_kv(
     } else {
         encoder.encode(&op, limits, authorizer, out)?
     };
-    let room = space_need(&op);
+    let room = if op.stores() { SpaceNeed::Needs } else { SpaceNeed::Frees };
     let needs_query = match &op {
         KvOp::Put(put) => put.returns_previous,
         KvOp::Delete(delete) => delete.returns_previous || simple_command.is_none(),
         KvOp::Range(_) | KvOp::Transaction(_) => true,
     };
     Ok(KvPlan::Write { room, level, query: needs_query.then(|| Box::new(KvQuery::new(op))) })
-}
-
-fn space_need(op: &KvOp) -> SpaceNeed {
-    if op.stores() { SpaceNeed::Needs } else { SpaceNeed::Frees }
 }
 
 /// Checks the client's permissions for `command`, and the state machine's limits.
@@ -242,18 +201,13 @@ fn confined_bound(bound: &Bytes) -> Bytes {
 
 /// Translates a validated operation into a command.
 #[derive(Clone, Copy)]
-struct Encoder<'a> {
+struct Encoder {
     /// Whether the command lists the keys of every read, so that each replica checks the read
     /// permissions before the writes take effect.
     authorizes_reads: bool,
-    guards: Option<&'a Guards>,
 }
 
-impl<'a> Encoder<'a> {
-    fn new(authorizer: &Authorizer, guards: Option<&'a Guards>) -> Encoder<'a> {
-        Encoder { authorizes_reads: !authorizer.is_open(), guards }
-    }
-
+impl Encoder {
     /// Appends `op` to `out` as a transaction if it passes the checks. Returns its feature level.
     fn encode(
         self,
@@ -263,12 +217,8 @@ impl<'a> Encoder<'a> {
         out: &mut BytesMut,
     ) -> Result<u16, Error> {
         let start = out.len();
-        let operations = encode_transaction(out, self.bytes_max(op), |writer| {
-            for (key, revision) in self.guards.into_iter().flat_map(Guards::revisions) {
-                write_guard(key, revision, writer);
-            }
-            self.write(op, writer);
-        });
+        let operations =
+            encode_transaction(out, self.bytes_max(op), |writer| self.write(op, writer));
         check_transaction(operations, limits, authorizer).inspect_err(|_| {
             // Copy what precedes the rejected command, so that its memory is freed.
             *out = BytesMut::from(&out[..start]);
@@ -350,24 +300,10 @@ impl<'a> Encoder<'a> {
             KvOp::Transaction(transaction) => {
                 let Transaction { conditions, then, otherwise, .. } = &**transaction;
                 writer.write_if(
-                    |writer| conditions.iter().for_each(|it| self.write_undecided(it, writer)),
+                    |writer| conditions.iter().for_each(|it| write_condition(it, writer)),
                     |writer| then.iter().for_each(|op| self.write(op, writer)),
                     |writer| otherwise.iter().for_each(|op| self.write(op, writer)),
                 );
-            }
-        }
-    }
-
-    /// Writes a condition, unless the guards imply it. If they contradict it, writes a condition
-    /// that is always false and needs no value.
-    fn write_undecided(self, condition: &Condition, writer: &mut OperationWriter) {
-        match self.guards.and_then(|guards| guards.verdict(condition)) {
-            None => write_condition(condition, writer),
-            Some(true) => {}
-            Some(false) => {
-                let (keys, operand) =
-                    (condition.keys.clone(), Operand::Number(Property::Version, 0));
-                write_condition(&Condition { keys, relation: Relation::Less, operand }, writer);
             }
         }
     }
@@ -381,16 +317,6 @@ impl<'a> Encoder<'a> {
             });
         }
     }
-}
-
-/// Writes the requirement that `key` was last modified at `revision`. No other requirement occurs
-/// in a key-value write, and the client never sees its failure, so it needs no operation number.
-fn write_guard(key: &Bytes, revision: u64, writer: &mut OperationWriter) {
-    let (property, relation) = (Property::ModRevision, Relation::Equal);
-    with_bounds(&Keys::One(key.clone()), |start, end| {
-        let condition = ConditionRef::Number { start, end, property, relation, number: revision };
-        writer.write(&Operation::Require { condition, number: 0 });
-    });
 }
 
 fn write_condition(condition: &Condition, writer: &mut OperationWriter) {

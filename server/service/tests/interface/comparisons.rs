@@ -55,42 +55,17 @@ fn outcome(cluster: &mut Cluster, client: &mut Client) -> (u64, bool) {
     (revision, succeeded)
 }
 
-/// Regression test: later writes waited while every replica loaded the compared values.
 #[test]
-fn later_write_does_not_wait_for_compared_values() {
-    let (mut cluster, mut client) = start();
-    for (relation, holds) in [(Relation::Greater, true), (Relation::Less, false)] {
-        client.submit(compare(relation));
-        client.dispatcher.process();
-        (0..50).for_each(|_| cluster.step());
-        let quiet = execute(&mut cluster, [put("quiet", 1)]);
-        assert_eq!(outcome(&mut cluster, &mut client), (quiet + 1, holds));
-    }
-}
-
-#[test]
-fn value_that_changes_after_its_comparison_is_compared_again() {
+fn every_replica_compares_the_values_as_of_the_transaction() {
     let delete = Request::Delete { origin: protocol::Origin::NONE, key: "c".into() };
     for (change, holds) in [(put("c", 2), false), (put("c", 3), true), (delete, false)] {
         let (mut cluster, mut client) = start();
-        client.submit(compare(Relation::Greater));
-        client.dispatcher.process();
+        client.submit(compare(Relation::Less));
+        assert!(!outcome(&mut cluster, &mut client).1);
         let changed = execute(&mut cluster, [change]);
+        client.submit(compare(Relation::Greater));
         assert_eq!(outcome(&mut cluster, &mut client), (changed + 1, holds));
     }
-}
-
-#[test]
-fn transaction_completes_although_its_values_keep_changing() {
-    let (mut cluster, mut client) = start();
-    client.submit(compare(Relation::Greater));
-    let output = (0..8).find_map(|_| {
-        let output = client.dispatcher.poll();
-        execute(&mut cluster, large_puts());
-        output
-    });
-    let found = result(output.expect("the attempts are limited")).1;
-    assert!(matches!(found, Ok(KvResult::Transaction { succeeded: true, .. })), "{found:?}");
 }
 
 /// Regression test: a delete failed because the node had no memory for the compared values.
