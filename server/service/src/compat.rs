@@ -264,7 +264,12 @@ impl View<'_> {
             return QueryStep::Waits(Watch { after: Some(at), ..watch.clone() });
         }
         let failed = |error| QueryStep::Found(Response::Error(error));
-        match self.step((request_id, query.clone()), sink, &mut Usage::default()) {
+        let mut step = self.step(request_id, query.clone(), sink, &mut Usage::default());
+        if let Ok(Step::Unlocked(work)) = step {
+            step = Ok(work.run(self.reader).map(Reply::Result));
+        }
+        match step {
+            Ok(Step::Unlocked(_)) => unreachable!("unlocked work leaves no further such work"),
             Ok(Step::Done(Reply::Written)) => QueryStep::Answered,
             Ok(Step::Done(Reply::Result(OpResult::Response(reply)))) => QueryStep::Found(reply),
             Ok(Step::Done(Reply::Result(result))) => {

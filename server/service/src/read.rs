@@ -4,7 +4,7 @@
 //! A query runs in [steps](Step), each under one state lock and without I/O. The connection
 //! (`dispatcher/reads.rs`) checks permissions and memory, runs the steps, and fetches the values
 //! that are not in memory. A step of a large key-value read only lists keys, and the connection
-//! [copies](copy_listing) their values after it has released the lock. A long read that the history
+//! [copies](Unlocked) their values after it has released the lock. A long read that the history
 //! cannot continue, such as the keys of a lease, runs on a [frozen](State::freeze_keys) state
 //! without the lock.
 //!
@@ -15,8 +15,8 @@
 //! - The error for a write that has been applied has the certainty `Done`.
 
 use bytes::Bytes;
+use engine::Reader;
 use engine::tree::Hint;
-use engine::{Pin, Reader};
 use protocol::{
     ConsumerOffset, Error, ErrorCode, Filter, HistoryReply, Item, ItemRef, KeyChange, KeyRange,
     RangeReply, Response, Scan, Watch,
@@ -41,6 +41,7 @@ mod packed;
 mod page;
 mod range;
 mod transaction;
+mod unlocked;
 mod walker;
 mod znodes;
 
@@ -54,11 +55,16 @@ pub(crate) use kv::KvQuery;
 use page::Page;
 pub(crate) use transaction::ReadOnlyTxn;
 pub use transaction::TxnRecord;
+pub(crate) use unlocked::Unlocked;
 pub(crate) use znodes::{ZnodeReads, ZnodeStep};
 
 /// Limit on the work that a query does while it holds the state lock, counted in visited versions,
 /// changes and skipped keys. It amounts to a few milliseconds.
 const STEP_COST_MAX: usize = 8_192;
+
+/// The state lock is released after about this many bytes of replies, so that the replica never
+/// waits long to apply entries.
+pub(crate) const LOCKED_BYTES: usize = 64 << 10;
 
 /// A read of the state. Revision 0 means the current revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -136,6 +142,8 @@ pub(crate) enum Step<T> {
     NeedsValues(Box<Fetch>),
     /// The read reached the limit on work under one state lock, and continues with this query.
     Unfinished(Query),
+    /// The read continues once the state is unlocked.
+    Unlocked(Box<Unlocked>),
 }
 
 /// How a query ends.
@@ -166,6 +174,21 @@ impl<T> Step<T> {
             Step::Done(result) => Step::Done(convert(result)),
             Step::NeedsValues(fetch) => Step::NeedsValues(fetch),
             Step::Unfinished(query) => Step::Unfinished(query),
+            Step::Unlocked(work) => Step::Unlocked(work),
+        }
+    }
+}
+
+impl Step<Reply> {
+    /// Returns the memory of a key-value result after this step. The size of any other result is
+    /// [checked](answer_exceeds) before its step.
+    pub(crate) fn result_bytes(&self) -> usize {
+        match self {
+            Step::Done(Reply::Result(OpResult::Kv(result))) => result.estimated_bytes(),
+            Step::Done(_) => 0,
+            Step::NeedsValues(fetch) => fetch.result_bytes(),
+            Step::Unfinished(query) => query.result_bytes(),
+            Step::Unlocked(work) => work.result_bytes(),
         }
     }
 }
@@ -230,6 +253,18 @@ impl Query {
         matches!(self, Query::Lease(query) if !Usage::BUDGET.covers(query.cost(state)))
     }
 
+    /// Returns whether the query continues a linearizable read, so that no staleness bound applies.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        matches!(self, Query::Kv(query) if query.is_confirmed())
+    }
+
+    /// Returns whether the query has all of its values, and goes ahead of the waiting reads. Those
+    /// would otherwise all load their values before the first result reaches the output, whose size
+    /// limit pauses further reads. A long range waits, because its next fetch may fill the output.
+    pub(crate) fn should_run_next(&self) -> bool {
+        matches!(self, Query::Kv(query) if query.is_range_complete())
+    }
+
     /// Returns the revision of the write whose results the query builds, if it builds any.
     pub(crate) fn applied_revision(&self) -> Option<u64> {
         if let Query::Kv(query) = self {
@@ -262,7 +297,8 @@ impl View<'_> {
     #[inline]
     pub(crate) fn step(
         &self,
-        (request_id, query): (u64, Query),
+        request_id: u64,
+        query: Query,
         sink: &mut impl ReplySink,
         usage: &mut Usage,
     ) -> Result<Step<Reply>, Error> {
@@ -271,7 +307,7 @@ impl View<'_> {
         let done = |reply: Response| Step::Done(Reply::of(reply));
         Ok(match query {
             Query::Get { key, revision, hint } => {
-                self.get(request_id, (&key, hint), revision, (sink, usage)).map_err(unreadable)?
+                self.get(request_id, &key, hint, revision, sink, usage).map_err(unreadable)?
             }
             Query::Scan(scan) => self.scan((request_id, &scan), sink, usage).map_err(unreadable)?,
             Query::Count(count) => self.count(count, usage).map_err(unreadable)?.map(Reply::of),
@@ -349,9 +385,11 @@ impl View<'_> {
     fn get(
         &self,
         request_id: u64,
-        (key, hint): (&[u8], Hint),
+        key: &[u8],
+        hint: Hint,
         revision: u64,
-        (sink, usage): (&mut impl ReplySink, &mut Usage),
+        sink: &mut impl ReplySink,
+        usage: &mut Usage,
     ) -> Result<Step<Reply>, RevisionError> {
         let revision = self.state.readable(revision)?;
         let (item, cost) = self.state.get_with_cost(key, hint, revision);
@@ -372,13 +410,18 @@ impl View<'_> {
     }
 
     fn kv(&self, mut query: Box<KvQuery>, usage: &mut Usage) -> Result<Step<Reply>, Error> {
-        let mut page = Page::new(0);
+        let (mut page, is_large) = (Page::new(0), query.bytes() > LOCKED_BYTES);
         let result = query.advance(self, &mut page, &mut usage.pin)?;
         usage.spend(page.cost);
-        if let Some(result) = result {
-            return Ok(Step::Done(Reply::of(OpResult::Kv(result))));
+        match result {
+            Some(result) if is_large => return Ok(Step::Unlocked(Unlocked::Reply(result).into())),
+            Some(result) => return Ok(Step::Done(Reply::of(OpResult::Kv(result)))),
+            None => {}
         }
         Ok(match page.into_missing(self.reader) {
+            None if query.has_listing() => {
+                Step::Unlocked(Unlocked::Copy(query, self.reader.pin()).into())
+            }
             None => Step::Unfinished(Query::Kv(query)),
             Some(missing) => Step::NeedsValues(Fetch::new(Partial::Kv(query), missing)),
         })
@@ -425,17 +468,6 @@ impl View<'_> {
             |(name, revision)| ConsumerOffset { name: Bytes::copy_from_slice(name), revision };
         let readers = self.state.consumers().map(offset).collect();
         Response::Readers { revision: self.state.revision(), readers }
-    }
-}
-
-/// Copies the values of the keys that the last step of `query` has [listed](KvQuery::has_listing).
-/// The state need not be locked, but `pin` must have been taken under the lock of that step.
-pub(crate) fn copy_listing(mut query: Box<KvQuery>, reader: &Reader, pin: Pin) -> Step<OpResult> {
-    let mut page = Page::new(0);
-    query.copy_listing(reader, &mut page);
-    match page.into_missing_with(|| pin) {
-        None => Step::Unfinished(Query::Kv(query)),
-        Some(missing) => Step::NeedsValues(Fetch::new(Partial::Kv(query), missing)),
     }
 }
 
@@ -527,7 +559,7 @@ mod tests {
             (0..).zip(values).map(|(number, bytes)| (format!("{number:04}"), vec![7; bytes]));
         apply(&mut state, &entry_of(0, puts));
         let view = View { state: &state, reader: &reader, now_ms: 0 };
-        let step = view.step((9, query), &mut OutputQueue::default(), &mut Usage::default());
+        let step = view.step(9, query, &mut OutputQueue::default(), &mut Usage::default());
         let Ok(Step::NeedsValues(fetch)) = step else {
             panic!("values are not in memory: {step:?}")
         };
@@ -573,7 +605,7 @@ mod tests {
         ] {
             let (view, mut usage) =
                 (View { state: &state, reader: &reader, now_ms: 0 }, Usage::default());
-            view.step((9, query.clone()), &mut OutputQueue::default(), &mut usage).unwrap();
+            view.step(9, query.clone(), &mut OutputQueue::default(), &mut usage).unwrap();
             assert!(usage.budget.is_spent(), "{query:?}");
         }
     }

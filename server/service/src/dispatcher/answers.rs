@@ -90,7 +90,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 // If the read skipped the read-index confirmation, this disk fetch was its first
                 // contact with the replica. Measure its latency from the fetch.
                 let pending = if pending.since.0 == 0 { pending.since(to.since) } else { pending };
-                self.finish_fetch(pending, *fetch, (answer, to.since));
+                self.finish_fetch(pending, *fetch, answer, to.since);
             }
             Some(Slot::Progress(pending)) => {
                 if let Answer::Error(error) = answer {

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{Pin, ReadError, Reader};
+use engine::{ReadError, Reader};
 use protocol::{Certainty, Error, ErrorCode, Response};
 use raft::Micros;
 use replica::{Answer, Input};
@@ -13,31 +13,24 @@ use state::State;
 
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
-use crate::api::kv::KvResult;
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::limits::budget::SMALL_BYTES;
 use crate::read::{
-    Fetch, KvQuery, Query, Reply, Step, Usage, View, answer_exceeds, copy_listing, explain,
+    Fetch, LOCKED_BYTES, Reply, Step, Unlocked, Usage, View, answer_exceeds, explain,
 };
 
-/// The state lock is released after about this many bytes of replies, so that the replica never
-/// waits long to apply entries.
-pub(super) const LOCKED_BYTES: usize = 64 << 10;
 /// A connection lets other tasks run after about this many bytes of replies.
 const YIELD_BYTES: usize = 256 << 10;
 /// The number of gets whose keys are searched in the index together.
 const PREFETCHED_GETS: usize = 64;
 
-/// Work that follows a step and grows with the size of the result, so that it must not run under
-/// the state lock.
-enum Unlocked {
-    /// Copy the values of the listed keys. The pin keeps their log files from being reused.
-    Copy(PendingRequest, Box<KvQuery>, Pin),
-    /// Pass a large result to the sink, which may sort or measure it.
-    Reply(PendingRequest, KvResult),
-    /// Run the read on this frozen copy of the state.
-    Frozen(Read, Box<State>),
+/// A read that continues once the state is unlocked.
+enum Deferred {
+    /// The rest of a step.
+    Rest(PendingRequest, Box<Unlocked>),
+    /// A whole read with its permission check, on a frozen copy of the state.
+    Frozen(Box<(Read, State)>),
 }
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -121,7 +114,7 @@ impl<S: ReplySink> Dispatcher<S> {
         while let Some(read) = self.confirmed.pop() {
             if let Some(work) = self.answer_from(&reader, &state, read) {
                 drop(state);
-                return self.run_unlocked(*work);
+                return self.run_deferred(work);
             }
             self.is_unfinished |= self.read_budget.is_spent();
             if self.is_unfinished || self.unwritten_bytes() >= end {
@@ -138,8 +131,9 @@ impl<S: ReplySink> Dispatcher<S> {
         let service = Arc::clone(&self.service);
         let state = service.replica.read_state();
         if service.may_decide_access(&state) {
-            let is_confirmed = matches!(&read.query, Query::Kv(query) if query.is_confirmed());
-            if !is_confirmed && let Err(error) = service.check_staleness() {
+            if !read.query.is_confirmed()
+                && let Err(error) = service.check_staleness()
+            {
                 return self.fail(read.pending, error);
             }
             // A long pipeline of scans waits with the other reads, between which other tasks run.
@@ -149,7 +143,7 @@ impl<S: ReplySink> Dispatcher<S> {
             let reader = &service.replica.reader;
             if let Some(work) = self.answer_from(reader, &state, read) {
                 drop(state);
-                self.run_unlocked(*work);
+                self.run_deferred(work);
             }
             return;
         }
@@ -160,19 +154,19 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Runs one step of a read, if the client has the permission and the node has the memory.
     /// Returns the work that the caller must run once it has released the state lock.
-    fn answer_from(&mut self, reader: &Reader, state: &State, read: Read) -> Option<Box<Unlocked>> {
+    fn answer_from(&mut self, reader: &Reader, state: &State, read: Read) -> Option<Deferred> {
         self.authorizer.refresh_from(state);
         if read.query.needs_frozen_state(state) && !state.is_quarantined() {
-            return Some(Box::new(Unlocked::Frozen(read, Box::new(state.freeze_keys()))));
+            return Some(Deferred::Frozen(Box::new((read, state.freeze_keys()))));
         }
         self.run_step(reader, state, read)
     }
 
     /// Like [`Dispatcher::answer_from`], with the permissions that the connection has now.
     #[inline]
-    fn run_step(&mut self, reader: &Reader, state: &State, read: Read) -> Option<Box<Unlocked>> {
+    fn run_step(&mut self, reader: &Reader, state: &State, read: Read) -> Option<Deferred> {
         let Read { pending, query } = read;
-        let (applied, is_large) = (query.applied_revision(), query.result_bytes() > LOCKED_BYTES);
+        let applied = query.applied_revision();
         if let Err(error) = self
             .authorizer
             .check_query(&query)
@@ -192,7 +186,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         let view = View { state, reader, now_ms: self.cluster_time_ms() };
         let mut usage = Usage { budget: self.read_budget, pin: None };
-        let step = view.step((pending.id, query), &mut self.out, &mut usage);
+        let step = view.step(pending.id, query, &mut self.out, &mut usage);
         self.read_budget = usage.budget;
         if let Some(revision) = usage.pin {
             self.inputs.push(Input::Scan { revision });
@@ -200,54 +194,41 @@ impl<S: ReplySink> Dispatcher<S> {
         match step {
             // A get ends here. Handling it first saves moving the step.
             Ok(Step::Done(Reply::Written)) => self.count_done(pending),
-            Ok(step) if is_short && result_bytes(&step) > result_bytes_max(applied) => {
-                self.fail(pending, explain(applied, self.no_memory_for(result_bytes(&step))));
+            Ok(step) if is_short && step.result_bytes() > result_bytes_max(applied) => {
+                self.fail(pending, explain(applied, self.no_memory_for(step.result_bytes())));
             }
-            Ok(Step::Unfinished(Query::Kv(query))) if query.has_listing() => {
-                return Some(Box::new(Unlocked::Copy(pending, query, reader.pin())));
-            }
-            Ok(Step::Done(Reply::Result(OpResult::Kv(result)))) if is_large => {
-                return Some(Box::new(Unlocked::Reply(pending, result)));
-            }
+            Ok(Step::Unlocked(work)) => return Some(Deferred::Rest(pending, work)),
             Ok(step) => self.finish_step(pending, step),
             Err(error) => self.fail(pending, explain(applied, error)),
         }
         None
     }
 
-    fn run_unlocked(&mut self, work: Unlocked) {
+    fn run_deferred(&mut self, deferred: Deferred) {
         // Other tasks run before the next step.
         self.is_unfinished = true;
-        match work {
-            Unlocked::Copy(pending, query, pin) => {
-                let reader = self.service.replica.reader.for_batch();
-                match copy_listing(query, &reader, pin) {
-                    Step::Unfinished(query) => self.requeue(Read { pending, query }),
-                    step @ (Step::Done(_) | Step::NeedsValues(_)) => {
-                        self.finish_step(pending, step.map(Reply::Result));
-                    }
-                }
+        match deferred {
+            Deferred::Rest(pending, work) => {
+                let step = work.run(&self.service.replica.reader.for_batch());
+                self.resume(pending, step);
             }
-            Unlocked::Reply(pending, result) => self.reply_value(pending, OpResult::Kv(result)),
-            Unlocked::Frozen(read, state) => {
-                let service = Arc::clone(&self.service);
-                let work = self.run_step(&service.replica.reader, &state, read);
-                assert!(work.is_none(), "a read of a frozen state ends in one step");
+            Deferred::Frozen(frozen) => {
+                let ((read, state), service) = (*frozen, Arc::clone(&self.service));
+                let rest = self.run_step(&service.replica.reader, &state, read);
+                assert!(rest.is_none(), "a read of a frozen state ends in one step");
             }
         }
     }
 
-    /// Queues the next step of a read that has got the values of its last step.
-    fn requeue(&mut self, read: Read) {
-        if matches!(&read.query, Query::Kv(query) if query.is_range_complete()) {
-            // Queue a complete range ahead of the reads that have not started. Otherwise all of
-            // those reads would load their values before the first result reaches the output,
-            // whose size limit pauses further reads.
-            self.confirmed.push_front(read);
+    /// Continues a read that has got the values of its last step.
+    fn resume(&mut self, pending: PendingRequest, step: Step<OpResult>) {
+        let Step::Unfinished(query) = step else {
+            return self.finish_step(pending, step.map(Reply::Result));
+        };
+        if query.should_run_next() {
+            self.confirmed.push_front(Read { pending, query });
         } else {
-            // A long range lets the waiting reads run between its steps, because its next fetch may
-            // fill the output limit again.
-            self.confirmed.push(read);
+            self.confirmed.push(Read { pending, query });
         }
     }
 
@@ -261,6 +242,9 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.propose_read_only(pending, &transaction);
             }
             Step::NeedsValues(fetch) => self.fetch(Waiter::Request(pending), fetch),
+            Step::Unlocked(_) => {
+                unreachable!("the caller has unlocked the state, and done the work")
+            }
             // The other reads and other tasks run first.
             Step::Unfinished(query) => {
                 self.confirmed.push(Read { pending, query });
@@ -297,14 +281,16 @@ impl<S: ReplySink> Dispatcher<S> {
         &mut self,
         pending: PendingRequest,
         fetch: Fetch,
-        (answer, since): (Answer, Micros),
+        answer: Answer,
+        since: Micros,
     ) {
         let values = fetched_values(answer).map_err(|error| fetch.explain(error));
         match values.and_then(|values| fetch.complete(values)) {
-            Ok(Step::Unfinished(query)) => self.requeue(Read { pending, query }),
             Ok(step) => {
-                self.log_slow_fetch(pending, since);
-                self.finish_step(pending, step.map(Reply::Result));
+                if !matches!(step, Step::Unfinished(_)) {
+                    self.log_slow_fetch(pending, since);
+                }
+                self.resume(pending, step);
             }
             Err(error) => self.fail(pending, error),
         }
@@ -318,17 +304,6 @@ pub(super) fn fetched_values(answer: Answer) -> Result<Vec<Result<Bytes, ReadErr
     }
     let Answer::Values(values) = answer else { unreachable!("a fetch returns values") };
     Ok(values)
-}
-
-/// Returns the memory of a key-value result after `step`. The size of any other result is checked
-/// before its step.
-fn result_bytes(step: &Step<Reply>) -> usize {
-    match step {
-        Step::Done(Reply::Result(OpResult::Kv(result))) => result.estimated_bytes(),
-        Step::Done(_) => 0,
-        Step::NeedsValues(fetch) => fetch.result_bytes(),
-        Step::Unfinished(query) => query.result_bytes(),
-    }
 }
 
 /// Returns the size limit of a result while memory is short. A write that was `applied` has a

@@ -12,12 +12,12 @@ use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::membership::{ClusterId, Member};
 use state::{HISTORY_LEVEL, LoadedValues, encode_raise};
 
-use super::reads::LOCKED_BYTES;
 use super::*;
 use crate::api::watch_policy::WatchPolicy;
 use crate::limits::budget::{Budget, Work};
 use crate::limits::inline_slots::InlineSlots;
 use crate::native::{Connection, STALLS_MAX};
+use crate::read::LOCKED_BYTES;
 use crate::service::{ReplicaView, ServiceOptions};
 use crate::testing::{self, empty_log, entry_of};
 use protocol::{Consistency, Watch};

@@ -377,7 +377,9 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.cursors.push_ready(key);
                 self.is_unfinished = true;
             }
-            Ok(Step::Unfinished(_)) => unreachable!("a watch continues as a watch"),
+            Ok(Step::Unfinished(_) | Step::Unlocked(_)) => {
+                unreachable!("a watch continues as a watch")
+            }
             Err(error) if is_history_missing(&error) => {
                 let revision = watch.after.unwrap_or_default().revision + 1;
                 let reply_to = self.register(Slot::Watches(vec![key]));

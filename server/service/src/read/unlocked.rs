@@ -1,0 +1,43 @@
+//! The work of a read that grows with the size of its result, and so must not hold the state lock.
+
+use engine::{Pin, Reader};
+
+use super::fetch::{Fetch, Partial};
+use super::kv::KvQuery;
+use super::page::Page;
+use super::{Query, Step};
+use crate::api::kv::KvResult;
+use crate::api::op_result::OpResult;
+
+/// What a step leaves to be done once the state is unlocked.
+#[derive(Debug)]
+pub(crate) enum Unlocked {
+    /// Copy the values of the listed keys. The pin keeps their log files from being reused.
+    Copy(Box<KvQuery>, Pin),
+    /// Pass a large result to the sink, which may sort or measure it.
+    Reply(KvResult),
+}
+
+impl Unlocked {
+    /// The estimated memory of the result so far.
+    pub(crate) fn result_bytes(&self) -> usize {
+        match self {
+            Unlocked::Copy(query, _) => query.bytes(),
+            Unlocked::Reply(result) => result.estimated_bytes(),
+        }
+    }
+
+    /// Does the work, and returns how the read continues.
+    pub(crate) fn run(self, reader: &Reader) -> Step<OpResult> {
+        let (mut query, pin) = match self {
+            Unlocked::Copy(query, pin) => (query, pin),
+            Unlocked::Reply(result) => return Step::Done(OpResult::Kv(result)),
+        };
+        let mut page = Page::new(0);
+        query.copy_listing(reader, &mut page);
+        match page.into_missing_with(|| pin) {
+            None => Step::Unfinished(Query::Kv(query)),
+            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Kv(query), missing)),
+        }
+    }
+}
