@@ -15,6 +15,7 @@ fn put(request: u64) -> Input {
         room: SpaceNeed::Needs,
         wait: None,
         level: 0,
+        party: 0,
     })
 }
 

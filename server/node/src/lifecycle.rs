@@ -272,6 +272,7 @@ mod tests {
             room: SpaceNeed::Needs,
             wait: None,
             level: 0,
+            party: 0,
         }));
         while !service.state().write().flip(BitFlip::Value, 0) {
             std::thread::yield_now();

@@ -191,6 +191,7 @@ impl Linked {
             room: SpaceNeed::Needs,
             wait: None,
             level: 0,
+            party: 0,
         };
         self.node.inputs.push(Input::Propose(proposal));
     }

@@ -201,6 +201,14 @@ pub struct Proposal {
     pub wait: Option<AcquireWait>,
     /// The minimum feature level (cluster-wide format version) that the command needs.
     pub level: u16,
+    /// The client whose share of the queue the command uses; 0 for the node's own commands.
+    pub party: u64,
+}
+
+impl Proposal {
+    /// What a waiting command costs in addition to its bytes: memory, and work that does not depend
+    /// on its size.
+    pub const OVERHEAD_BYTES: usize = 256;
 }
 
 /// How long a lock acquire may stay in the lock's queue.

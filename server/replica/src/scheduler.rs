@@ -2,10 +2,11 @@
 //!
 //! A command passes straight through unless the turn or the [window](self::window) is full. It then
 //! waits in a [fair queue](self::round_robin) with three levels: the node that received it, its
-//! user and its connection. The anonymous connections count as one user. The commands that one peer
-//! has forwarded form one flow, because that peer has already scheduled them. A few light commands
-//! of flows without a backlog pass even a full window, which may take long to open after large
-//! commands.
+//! [party](Proposal::party) and its connection. The commands that one peer has forwarded form one
+//! flow, because that peer has already scheduled them. A few light commands of flows without a
+//! backlog pass even a full window, which may take long to open after large commands.
+//!
+//! The size of this queue is the only limit on waiting writes.
 //!
 //! A command counts with its bytes, and with the [weight](state::State::weigh) of the keys and values
 //! that it will visit.
@@ -33,8 +34,6 @@ mod window;
 /// turn's commands during the next turn. A much longer turn could also delay the leader's
 /// heartbeats enough to start an election.
 const TURN_BYTES: usize = 256 << 10;
-/// The cost of a command in addition to its bytes, for the work that does not depend on its size.
-const COMMAND_COST: usize = 256;
 /// The highest cost and weight of a light command.
 const LIGHT_COST_MAX: usize = 2 << 10;
 /// Flows count as competing for this long after commands of two of them have followed each other.
@@ -73,8 +72,8 @@ pub(crate) struct Scheduler {
     queue: Flow<Queued>,
     /// The connections that have queued commands.
     backlogs: BTreeMap<ClientId, Backlog>,
-    /// The cost at which the queue rejects commands. The client memory budget usually keeps the
-    /// queue smaller, but does not count a closed connection that has left only a few commands.
+    /// The cost of local commands at which the queue rejects them. The client memory budget usually
+    /// keeps the queue smaller, but does not count a closed connection that has left only a few.
     cost_max: usize,
     /// Since when no command has left the queue.
     waiting_since: Micros,
@@ -93,8 +92,8 @@ pub(crate) struct Scheduler {
 /// The queued commands of one connection.
 #[derive(Clone, Copy, Debug)]
 struct Backlog {
-    /// The user of the first command. Later ones share its flow, so that they stay in order.
-    user: u64,
+    /// The party of the first command. Later ones share its flow, so that they stay in order.
+    party: u64,
     cost: usize,
 }
 
@@ -142,14 +141,14 @@ impl Scheduler {
                 return true;
             }
         }
-        self.overtakes(sender, bytes + COMMAND_COST, weigh)
+        self.overtakes(sender, bytes + Proposal::OVERHEAD_BYTES, weigh)
     }
 
     /// Returns whether a command is light enough to pass the queue and a full window.
     fn overtakes(&mut self, sender: Sender, cost: usize, weigh: impl FnOnce() -> usize) -> bool {
         let has_backlog = || match sender {
             Sender::Client(client) => self.backlogs.contains_key(&client),
-            Sender::Peer(peer) => self.queue.has_child(peer.0),
+            Sender::Peer(peer) => self.queue.child_cost(peer.0) > 0,
         };
         if cost > self.light_allowance.min(LIGHT_COST_MAX) || has_backlog() {
             return false;
@@ -165,7 +164,7 @@ impl Scheduler {
     fn charge(&mut self, now: Micros, weight: usize) {
         // Raft's limit on uncommitted bytes does not bound such work, so even a lone flow needs the
         // window.
-        if weight > COMMAND_COST {
+        if weight > Proposal::OVERHEAD_BYTES {
             self.competing_until = Micros(now.0 + COMPETITION_US);
         }
         self.allowance = self.allowance.saturating_sub(weight);
@@ -175,24 +174,25 @@ impl Scheduler {
     /// Queues a client's command, unless the queue is full. A further quarter of the limit is
     /// reserved for light connections and for commands that free space.
     pub(crate) fn push_local(&mut self, proposal: Proposal) -> Result<(), protocol::Error> {
-        let (client, cost) = (proposal.reply_to.client, proposal.command.len() + COMMAND_COST);
-        if let Some(excess) = self.queue.cost().checked_sub(self.cost_max) {
+        let (client, cost) =
+            (proposal.reply_to.client, proposal.command.len() + Proposal::OVERHEAD_BYTES);
+        if let Some(excess) = self.queue.child_cost(LOCAL).checked_sub(self.cost_max) {
             let own = self.backlogs.get(&client).map_or(0, |backlog| backlog.cost) + cost;
             let is_exempt = own <= NEW_QUANTUM || proposal.room == SpaceNeed::Frees;
             if !is_exempt || excess >= self.cost_max / 4 {
                 return Err(queue_full(self.cost_max));
             }
         }
-        let first = || Backlog { user: state::user_of(&proposal.command), cost: 0 };
+        let first = || Backlog { party: proposal.party, cost: 0 };
         let backlog = self.backlogs.entry(client).or_insert_with(first);
         backlog.cost += cost;
-        self.queue.push(&[LOCAL, backlog.user, client.0], cost, Queued::Local(proposal));
+        self.queue.push(&[LOCAL, backlog.party, client.0], cost, Queued::Local(proposal));
         Ok(())
     }
 
     /// Queues a forwarded command. The peer limits how many it has in flight.
     pub(crate) fn push_forwarded(&mut self, requester: Requester, relay: Forward) {
-        let cost = relay.command_bytes() + COMMAND_COST;
+        let cost = relay.command_bytes() + Proposal::OVERHEAD_BYTES;
         self.queue.push(&[requester.peer.0], cost, Queued::Forwarded(requester, relay));
     }
 
@@ -224,7 +224,7 @@ impl Scheduler {
             Queued::Forwarded(_, relay) => weigh(relay.command()),
         });
         self.charge(now, weight);
-        self.allowance = self.allowance.saturating_sub(cost - run.len() * COMMAND_COST);
+        self.allowance = self.allowance.saturating_sub(cost - run.len() * Proposal::OVERHEAD_BYTES);
         (self.waiting_since, self.has_dequeued) = (now, true);
         if let Some(Queued::Local(proposal)) = run.first() {
             let client = proposal.reply_to.client;
@@ -284,27 +284,20 @@ fn queue_full(bytes_max: usize) -> protocol::Error {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
     use protocol::IfNotLeader;
-    use state::{Command, Credential, Origin, encode_command, set_principal};
 
     use super::*;
     use crate::input::ReplyTo;
 
-    fn put(client: u64, user: u64, request: u64, bytes: usize) -> Proposal {
-        let (put, mut command) =
-            (Command::Put { key: "k".into(), value: vec![7; bytes].into() }, BytesMut::new());
-        encode_command(Origin::NONE, &put, &mut command);
-        if user != 0 {
-            set_principal(user, Credential::NONE, &mut command);
-        }
+    fn put(client: u64, party: u64, request: u64, bytes: usize) -> Proposal {
         Proposal {
             reply_to: ReplyTo::new(ClientId(client), request),
             if_not_leader: IfNotLeader::Refuse,
-            command: command.freeze(),
+            command: vec![7; bytes].into(),
             room: SpaceNeed::Needs,
             wait: None,
             level: 0,
+            party,
         }
     }
 
@@ -370,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn user_with_many_connections_gets_no_more_than_a_user_with_one() {
+    fn party_with_many_connections_gets_no_more_than_a_party_with_one() {
         let mut scheduler = Scheduler::new(usize::MAX, usize::MAX);
         for request in 0..200 {
             scheduler.push_local(put(1 + request % 10, 7, request, 8 << 10)).unwrap();
@@ -382,14 +375,25 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_a_connection_keep_their_order_when_its_user_changes() {
+    fn commands_of_a_connection_keep_their_order_when_its_party_changes() {
         let mut scheduler = Scheduler::new(usize::MAX, usize::MAX);
-        for (request, user) in (0..).zip([7, 7, 7, 0, 8]) {
-            let bytes = if user == 7 { 60 << 10 } else { 1 };
-            scheduler.push_local(put(1, user, request, bytes)).unwrap();
+        for (request, party) in (0..).zip([7, 7, 7, 0, 8]) {
+            let bytes = if party == 7 { 60 << 10 } else { 1 };
+            scheduler.push_local(put(1, party, request, bytes)).unwrap();
         }
         assert_eq!(turn(&mut scheduler), [(1, 0), (1, 1), (1, 2), (1, 3), (1, 4)]);
         assert!(scheduler.backlogs.is_empty());
+    }
+
+    /// Regression test: a follower's backlog filled the leader's queue, which then rejected the
+    /// writes of the leader's own light clients.
+    #[test]
+    fn forwarded_commands_do_not_count_toward_the_limit() {
+        let mut scheduler = Scheduler::new(1 << 20, usize::MAX);
+        let requester = Requester { peer: NodeId(2), link: raft::Link(1), id: 1 };
+        let (room, command) = (SpaceNeed::Needs, vec![7; 2 << 20].into());
+        scheduler.push_forwarded(requester, Forward::Command { room, wait_ms: 0, command });
+        scheduler.push_local(put(1, 0, 0, 1)).unwrap();
     }
 
     #[test]

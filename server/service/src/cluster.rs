@@ -310,7 +310,15 @@ impl<'a> Cluster<'a> {
         // operators need to change it most when a disk is full.
         let (room, if_not_leader) = (SpaceNeed::Frees, IfNotLeader::Relay);
         let answer = self.service.call(|reply_to| {
-            Input::Propose(Proposal { reply_to, if_not_leader, command, room, wait: None, level })
+            Input::Propose(Proposal {
+                reply_to,
+                if_not_leader,
+                command,
+                room,
+                wait: None,
+                level,
+                party: 0,
+            })
         });
         match self.service.timeout(REQUEST_TIMEOUT, answer).await {
             Some(Answer::Outcome(outcome)) => existed(outcome),

@@ -32,7 +32,8 @@ use crate::listener::{Acceptor, Phase};
 use crate::native::{self, Connection};
 pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
 use crate::read::{Events, PageEnd, Reply, Step, Usage, explain};
-pub use crate::write::{Plan, plan, reply_for, sheddable_work};
+use crate::write::is_sheddable;
+pub use crate::write::{Plan, plan, reply_for};
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 
 /// Carries the bytes that followed a client's hello to [`Connection::begin`].
@@ -302,6 +303,34 @@ impl Budget {
     pub fn held(&self) -> u64 {
         self.held_bytes()
     }
+
+    pub fn waiting(&self, work: Work) -> u64 {
+        if work == Work::Read { self.reads() } else { self.requests().saturating_sub(self.reads()) }
+    }
+
+    pub fn waiting_max(&self, work: Work) -> u64 {
+        if work == Work::Read { self.reads_max() } else { u64::MAX }
+    }
+
+    pub fn set_waiting_max(&self, work: Work, waiting_max: u64) {
+        if work == Work::Read {
+            self.set_reads_max(waiting_max);
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Work {
+    Read,
+    Write,
+}
+
+impl Work {
+    pub const ALL: [Work; 2] = [Work::Read, Work::Write];
+}
+
+pub fn sheddable_work(request: &Request) -> Option<Work> {
+    is_sheddable(request).then_some(Work::Read)
 }
 
 #[doc(hidden)]

@@ -14,7 +14,7 @@ use std::task::Waker;
 
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, IfNotLeader, Request, Response, kind};
-use replica::{Answer, Input, ReplyTo};
+use replica::{Answer, Input, Proposal, ReplyTo};
 use state::ApplyBudget;
 
 use self::cursors::Cursors;
@@ -82,6 +82,8 @@ pub struct Dispatcher<S> {
     service: Arc<Service>,
     registration: ClientRegistration,
     authorizer: Authorizer,
+    /// The number of the [party](crate::limits::party) whose share of the queues this client uses.
+    party: u64,
     /// Whether the client's credential has become invalid.
     is_logged_out: bool,
     /// Whether a write in flight was proposed while no restore kept this client from the data.
@@ -142,6 +144,7 @@ impl Service {
         let dispatcher = Dispatcher {
             service: Arc::clone(self),
             registration: self.clients.register(),
+            party: holder.party_of(caller.user_name()).number(),
             authorizer: Authorizer::new(caller),
             is_logged_out: false,
             has_ordinary_writes: false,
@@ -175,6 +178,7 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(crate) fn set_source(&mut self, source: Source) {
         self.authorizer.set_source(source);
         self.holder().set_source(source);
+        self.party = self.holder().party_of(self.authorizer.user_name()).number();
     }
 
     /// The connection to which the dispatcher's memory is charged.
@@ -535,8 +539,14 @@ impl<S: ReplySink> Dispatcher<S> {
         // Partial results count against the node's budget, but not against the connection's limits,
         // so that a large read delays no other call.
         let results = self.inflight.result_bytes + self.confirmed.result_bytes;
+        // Writes cost as much as in the replica's queue, so that the budget slows a connection
+        // before that queue rejects its writes.
+        let writes = (self.inflight.requests - self.inflight.reads) * Proposal::OVERHEAD_BYTES;
         let held = Held {
-            in_flight: to_usize(self.inflight.bytes) + self.inflight.fetch_bytes + busy_tables,
+            in_flight: to_usize(self.inflight.bytes)
+                + writes
+                + self.inflight.fetch_bytes
+                + busy_tables,
             buffers: to_usize(self.confirmed.bytes) + results + self.out.held_bytes() + input_bytes,
             watches: self.watch_bytes() + kept_tables,
         };
@@ -545,11 +555,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.share.memory.count_watches(self.inflight.waiting_watches + znode_watches);
         let traffic = std::mem::take(&mut self.traffic);
         self.holder().count(traffic);
-        let reads = self.inflight.reads;
-        self.share.count(
-            [reads, self.inflight.requests - reads],
-            self.confirmed.len() + self.inflight.local,
-        );
+        let requests = self.inflight.requests + self.confirmed.len() + self.inflight.local;
+        self.share.count(requests, self.inflight.reads);
         self.watch_output.observe(self.out.unwritten_bytes());
     }
 

@@ -205,6 +205,7 @@ mod tests {
             room: SpaceNeed::Needs,
             wait: None,
             level: 0,
+            party: 0,
         })
     }
 

@@ -115,8 +115,8 @@ pub struct Service {
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) budget: Arc<Budget>,
-    /// The connections that compete for the read queue and for the write queue.
-    pub(crate) shares: [Arc<Shares>; 2],
+    /// The connections that compete for a full read queue.
+    pub(crate) shares: Arc<Shares>,
     pub(crate) gate: Arc<Mutex<MembershipGate>>,
     pub(crate) inline_slots: InlineSlots,
     pub(crate) authenticator: Authenticator,
@@ -152,7 +152,7 @@ impl Service {
             inbox,
             clients,
             budget,
-            shares: Default::default(),
+            shares: Arc::default(),
             gate,
             inline_slots,
             authenticator: Authenticator::default(),

@@ -15,7 +15,6 @@ use state::{
 use support::text::counted;
 
 use crate::access::authorizer::Authorizer;
-use crate::limits::budget::Work;
 use crate::read::{Count, Query, ReadOnlyTxn, abort_error};
 
 mod bulk;
@@ -23,7 +22,7 @@ mod kv;
 mod reserved_keys;
 
 pub(crate) use bulk::plan_bulk;
-pub(crate) use kv::{KvPlan, plan_kv, sheddable_kv_work};
+pub(crate) use kv::{KvPlan, plan_kv};
 use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::hide_reserved_keys;
 
@@ -66,52 +65,21 @@ pub enum Plan {
     Ping,
 }
 
-/// Returns the kind of work that `request` needs, or `None` if the request is exempt from admission
-/// control.
-///
-/// Keep-alives, deletes, lock releases, session closes and cluster administration are exempt,
-/// because rejecting them would make an overload worse. Stale reads are exempt because they do not
-/// wait for the replica. Watches, change feed offsets, pings, status requests and transactions that
-/// store nothing are also exempt.
-pub fn sheddable_work(request: &Request) -> Option<Work> {
-    let is_sheddable = match request {
-        Request::Get { consistency, .. }
-        | Request::GetAt { consistency, .. }
-        | Request::Range { consistency, .. }
-        | Request::Scan(Scan { consistency, .. })
-        | Request::Count { consistency, .. }
-        | Request::History { consistency, .. }
-        | Request::Locks { consistency, .. }
-        | Request::LockQuery { consistency, .. } => {
-            return (*consistency == Consistency::Linearizable).then_some(Work::Read);
-        }
-        Request::Put { .. }
-        | Request::CompareAndSet { value: Some(_), .. }
-        | Request::SessionOpen { .. } => true,
-        Request::Transaction { operations, .. } => operations.iter().any(Operation::stores),
-        Request::LockAcquire { wait, .. } | Request::LockClaim { wait, .. } => {
-            *wait != protocol::Wait::NO_LONGER
-        }
-        Request::Ping
-        | Request::Status
-        | Request::Figures
-        | Request::Members
-        | Request::ChangeMembers(_)
-        | Request::Transfer { .. }
-        | Request::Delete { .. }
-        | Request::DeleteRange { .. }
-        | Request::CompareAndSet { value: None, .. }
-        | Request::Compact { .. }
-        | Request::JumpAhead { .. }
-        // A waiting watch costs nothing until a change occurs.
-        | Request::Watch(_)
-        | Request::KeepPlace { .. }
-        | Request::Readers { .. }
-        | Request::SessionKeepAlive { .. }
-        | Request::SessionClose { .. }
-        | Request::LockRelease { .. } => false,
+/// Returns whether `request` is a linearizable read of keys or locks, to which admission control
+/// applies. A stale read does not wait for the replica, and a waiting watch costs nothing.
+pub(crate) fn is_sheddable(request: &Request) -> bool {
+    let (Request::Get { consistency, .. }
+    | Request::GetAt { consistency, .. }
+    | Request::Range { consistency, .. }
+    | Request::Scan(Scan { consistency, .. })
+    | Request::Count { consistency, .. }
+    | Request::History { consistency, .. }
+    | Request::Locks { consistency, .. }
+    | Request::LockQuery { consistency, .. }) = request
+    else {
+        return false;
     };
-    is_sheddable.then_some(Work::Write)
+    *consistency == Consistency::Linearizable
 }
 
 /// Decides how to execute `request`. For a write, checks permissions and encodes the command into

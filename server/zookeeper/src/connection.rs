@@ -21,7 +21,7 @@ use znode::jute::Decoder;
 use znode::{Failure, Overflow, Write};
 
 use self::admission::Awaited;
-use self::backoff::{RETRY_MS, Reaction};
+use self::backoff::Reaction;
 use self::handshake::Handshake;
 use self::heartbeat::Heartbeat;
 use self::login::Authentication;
@@ -117,8 +117,6 @@ pub struct Connection {
     deadline_ms: u64,
     /// The buffers at the end of the last [`Connection::process`].
     previous: Buffers,
-    /// When to check again whether an overloaded node accepts requests.
-    throttled_until_ms: Option<u64>,
     /// Keeps a draining node serving, until the requests that were read have their replies.
     drain_guard: Option<DrainGuard>,
 }
@@ -194,7 +192,6 @@ impl Connection {
             timeout_ms: HANDSHAKE_MS,
             deadline_ms: now_ms + HANDSHAKE_MS,
             previous: Buffers::default(),
-            throttled_until_ms: None,
             drain_guard: Some(service.drain().guard()),
         };
         connection.publish_identities();
@@ -238,7 +235,7 @@ impl Connection {
         let handshake = self.handshake.as_ref().and_then(Handshake::due_ms);
         let retry = self.pipeline.retry_at_ms().filter(|_| self.may_start());
         let login = self.awaited_login.as_ref().and_then(Awaited::due_ms);
-        let timers = [handshake, login, self.heartbeat.due_ms(), self.throttled_until_ms.or(retry)];
+        let timers = [handshake, login, self.heartbeat.due_ms(), retry];
         timers.into_iter().chain([self.upload.due_ms()]).flatten().fold(self.deadline_ms, u64::min)
     }
 
@@ -474,17 +471,11 @@ impl Connection {
         if self.heartbeat.take_due(now_ms) {
             submit(&mut self.znodes, KEEP_ALIVE_ID, ZnodeOp::KeepAlive);
         }
-        self.throttled_until_ms = None;
         if self.pipeline.has_waiting() {
             self.znodes.expect_batch(self.pipeline.waiting_write_bytes());
         }
         let is_stale = self.znodes.is_read_only();
         while self.pipeline.has_waiting() && self.may_start() {
-            // ZooKeeper's clients cannot retry, so an overloaded node delays them instead.
-            if self.pipeline.is_next_write() && self.znodes.is_overloaded() {
-                self.throttled_until_ms = Some(now_ms + RETRY_MS);
-                break;
-            }
             let Some((id, op)) = self.pipeline.start_next(now_ms, is_stale) else { break };
             submit(&mut self.znodes, id, op);
         }

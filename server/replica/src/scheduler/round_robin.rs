@@ -55,18 +55,13 @@ impl<T> Flow<T> {
         Flow { items, children, new, old, lead: LEAD_MAX, cost: 0, deficit: NEW_QUANTUM, debt: 0 }
     }
 
-    /// The cost of all queued items.
-    pub(super) fn cost(&self) -> usize {
-        self.cost
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.cost == 0
     }
 
-    /// Whether the child `key` has queued items.
-    pub(super) fn has_child(&self, key: u64) -> bool {
-        self.children.contains_key(&key)
+    /// The cost of the queued items of the child `key`.
+    pub(super) fn child_cost(&self, key: u64) -> usize {
+        self.children.get(&key).map_or(0, |child| child.cost)
     }
 
     /// Appends an item to the flow at `path`.

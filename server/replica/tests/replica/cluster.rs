@@ -172,7 +172,15 @@ impl Cluster {
         let if_not_leader = self.if_not_leader;
         self.push(
             id,
-            Input::Propose(Proposal { reply_to, if_not_leader, command, room, wait, level: 0 }),
+            Input::Propose(Proposal {
+                reply_to,
+                if_not_leader,
+                command,
+                room,
+                wait,
+                level: 0,
+                party: 0,
+            }),
         );
         reply_to.request
     }

@@ -25,6 +25,7 @@ fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
             room,
             wait,
             level,
+            party: 0,
         }),
     );
     cluster.answer(leader, reply_to.request)

@@ -157,6 +157,10 @@ impl Authorizer {
         if self.is_open() { 0 } else { self.user }
     }
 
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        self.caller.user_name()
+    }
+
     pub(crate) fn source(&self) -> Source {
         self.source
     }

@@ -171,6 +171,7 @@ async fn open_session(
         room: SpaceNeed::Frees,
         wait: None,
         level: HISTORY_LEVEL,
+        party: 0,
     };
     let answer = service.call(|reply_to| Input::Propose(proposal(reply_to))).await;
     if let Answer::Outcome(Outcome::SessionOpened { session, .. }) = answer {

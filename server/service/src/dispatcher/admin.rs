@@ -30,7 +30,7 @@ impl<S: ReplySink> Dispatcher<S> {
             self.list_clients(pending, limit)
         } else if let BulkRequest::Quotas = request {
             let plan = Plan::Read(Query::Quotas, Consistency::Linearizable);
-            self.admit(None).map(|()| self.execute(pending, IfNotLeader::Relay, plan))
+            self.admit(false).map(|()| self.execute(pending, IfNotLeader::Relay, plan))
         } else {
             return false;
         };
@@ -67,7 +67,7 @@ impl<S: ReplySink> Dispatcher<S> {
         scope: &QuotaScope,
         quota: Option<&Quota>,
     ) -> Result<(), Error> {
-        self.admit(None)?;
+        self.admit(false)?;
         self.authorizer.check_admin()?;
         if let Some(problem) = quota_scope_problem(scope).or_else(|| self.quota_problem(quota?)) {
             return Err(Error::not_done(ErrorCode::BadRequest, problem));
@@ -89,7 +89,7 @@ impl<S: ReplySink> Dispatcher<S> {
         };
         // The record is small, and a full disk is a reason to set a quota.
         let slot = Slot::Quota { pending, change: change.into() };
-        self.propose_encoded(slot, IfNotLeader::Relay, (SpaceNeed::Frees, SCALE_LEVEL));
+        self.propose_encoded(slot, IfNotLeader::Relay, SpaceNeed::Frees, SCALE_LEVEL);
         Ok(())
     }
 
@@ -104,7 +104,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn list_clients(&mut self, pending: PendingRequest, limit: u32) -> Result<(), Error> {
-        self.admit(None)?;
+        self.admit(false)?;
         let limit = if limit == 0 { HEAVIEST_CLIENTS_MAX } else { limit.min(HEAVIEST_CLIENTS_MAX) };
         let clients = self.client_loads(limit as usize)?;
         self.reply_value(pending, OpResult::Bulk(BulkResponse::Clients(clients)));

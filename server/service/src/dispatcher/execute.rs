@@ -18,12 +18,9 @@ use crate::api::op::{Envelope, Op};
 use crate::api::sink::ReplySink;
 use crate::clients::Closing;
 use crate::jwt::login_ended;
-use crate::limits::budget::Work;
 use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
-use crate::write::{
-    KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
-};
+use crate::write::{KvPlan, Plan, is_sheddable, plan, plan_bulk, plan_hide_history, plan_kv};
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Starts an operation with the ID, size and forwarding policy in `envelope`.
@@ -57,7 +54,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if_not_leader: IfNotLeader,
         request: Request,
     ) {
-        if let Err(error) = self.admit(sheddable_work(&request)) {
+        if let Err(error) = self.admit(is_sheddable(&request)) {
             return self.fail(pending, error);
         }
         let valid = request.validate(&self.service.limits);
@@ -68,7 +65,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn hide_history(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, revision: u64) {
-        let admitted = self.admit(None);
+        let admitted = self.admit(false);
         match admitted
             .and_then(|()| plan_hide_history(revision, &self.authorizer, &mut self.commands))
         {
@@ -78,7 +75,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn start_kv(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, op: KvOp) {
-        let admitted = self.admit(sheddable_kv_work(&op));
+        let admitted = self.admit(op.read_consistency() == Some(Consistency::Linearizable));
         match admitted
             .and_then(|()| plan_kv(op, &self.service.limits, &self.authorizer, &mut self.commands))
         {
@@ -86,11 +83,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.execute(pending, if_not_leader, Plan::Read(query, consistency));
             }
             Ok(KvPlan::Write { room, level, query }) => {
-                self.propose_encoded(
-                    Slot::KvWrite { pending, query },
-                    if_not_leader,
-                    (room, level),
-                );
+                self.propose_encoded(Slot::KvWrite { pending, query }, if_not_leader, room, level);
             }
             Err(error) => self.reject(pending, error),
         }
@@ -102,8 +95,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if_not_leader: IfNotLeader,
         request: &BulkRequest,
     ) {
-        let is_read = matches!(request, BulkRequest::Leases { .. });
-        let admitted = self.admit(Some(if is_read { Work::Read } else { Work::Write }));
+        let admitted = self.admit(matches!(request, BulkRequest::Leases { .. }));
         let (limits, authorizer) = (&self.service.limits, &self.authorizer);
         match admitted.and_then(|()| plan_bulk(request, limits, authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
@@ -111,11 +103,11 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Fails if the node is stopping, the client is not logged in, or the node has no capacity for
-    /// `work`. Otherwise prepares the authorizer to check the operation.
+    /// Fails if the node is stopping, the client is not logged in, or the operation `is_read` and
+    /// the read queue is full. Otherwise prepares the authorizer to check the operation.
     #[expect(clippy::inline_always, reason = "the call costs 2 % of the instructions of a get")]
     #[inline(always)]
-    pub(super) fn admit(&mut self, work: Option<Work>) -> Result<(), Error> {
+    pub(super) fn admit(&mut self, is_read: bool) -> Result<(), Error> {
         if self.closing != Closing::No {
             return Err(shutting_down());
         }
@@ -123,31 +115,25 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.refresh(&self.service);
         self.is_logged_out = self.authorizer.is_logged_out();
         self.authorizer.check_user()?;
-        if work.is_some_and(|work| self.is_overloaded(work)) {
-            return Err(overloaded());
-        }
-        if work != Some(Work::Read) {
+        if !is_read {
             self.authorizer.refresh_leader(&self.service);
+        } else if self.is_overloaded() {
+            return Err(overloaded());
         }
         Ok(())
     }
 
-    /// Returns true if the node's queue is full, and this connection has used its share of it.
-    /// `work` selects the read queue or the write queue.
+    /// Returns whether the node's read queue is full, and this connection has used its share of it.
     #[inline]
-    pub(crate) fn is_overloaded(&mut self, work: Work) -> bool {
-        let waiting = match work {
-            Work::Read => self.inflight.reads + self.unconfirmed.len(),
-            Work::Write => self.inflight.requests - self.inflight.reads,
-        };
-        self.share.is_queue_full(work, waiting) && self.has_used_share(work, waiting)
+    fn is_overloaded(&mut self) -> bool {
+        let reads = self.inflight.reads + self.unconfirmed.len();
+        self.share.is_queue_full(reads) && self.has_used_share(reads)
     }
 
     #[cold]
-    fn has_used_share(&mut self, work: Work, waiting: usize) -> bool {
-        let (user, limit) = (self.authorizer.user(), self.service.budget.waiting_max(work));
-        let claim = &mut self.inflight.claims[work as usize];
-        self.service.shares[work as usize].is_exceeded(claim, user, waiting as u64, limit)
+    fn has_used_share(&mut self, reads: usize) -> bool {
+        let (claim, limit) = (&mut self.inflight.claim, self.service.budget.reads_max());
+        self.service.shares.is_exceeded(claim, self.party, reads as u64, limit)
     }
 
     /// Whether the connection has no unanswered request and no watch.
@@ -175,11 +161,20 @@ impl<S: ReplySink> Dispatcher<S> {
         &mut self,
         slot: Slot,
         if_not_leader: IfNotLeader,
-        (room, level): (SpaceNeed, u16),
+        room: SpaceNeed,
+        level: u16,
     ) {
         let (command, level) = self.take_command(level);
         let reply_to = self.register(slot);
-        let proposal = Proposal { reply_to, if_not_leader, command, room, wait: None, level };
+        let proposal = Proposal {
+            reply_to,
+            if_not_leader,
+            command,
+            room,
+            wait: None,
+            level,
+            party: self.party,
+        };
         self.inputs.push(Input::Propose(proposal));
     }
 
@@ -188,7 +183,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let (command, operations) = (transaction.command(), Arc::clone(&transaction.operations));
         encode_command_ref(Origin::NONE, &command, &mut self.commands);
         let slot = Slot::Transaction { pending, operations, is_read_only: true };
-        self.propose_encoded(slot, transaction.if_not_leader, (SpaceNeed::Frees, command.level()));
+        self.propose_encoded(slot, transaction.if_not_leader, SpaceNeed::Frees, command.level());
     }
 
     /// Rejects a request that failed a check against this node's state. That state may lag, so a
@@ -223,7 +218,15 @@ impl<S: ReplySink> Dispatcher<S> {
                     Slot::One(pending)
                 };
                 let reply_to = self.register(slot);
-                let proposal = Proposal { reply_to, if_not_leader, command, room, wait, level };
+                let proposal = Proposal {
+                    reply_to,
+                    if_not_leader,
+                    command,
+                    room,
+                    wait,
+                    level,
+                    party: self.party,
+                };
                 self.inputs.push(Input::Propose(proposal));
             }
             Plan::Read(Query::Watch(watch), consistency) => {
@@ -234,7 +237,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 transaction.if_not_leader = if_not_leader;
                 // Only the log orders a transaction after the connection's unanswered writes.
                 // It is never shed, so it must not overfill the node's read queue either.
-                if self.inflight.has_non_reads() || self.is_overloaded(Work::Read) {
+                if self.inflight.has_non_reads() || self.is_overloaded() {
                     return self.propose_read_only(pending, &transaction);
                 }
                 self.queue_read(Read { pending, query: Query::ReadOnly(transaction) });

@@ -11,7 +11,6 @@ use state::State;
 use crate::api::lease::Stage;
 use crate::clients::Closing;
 use crate::limits::admission::Claim;
-use crate::limits::budget::Work;
 use crate::queue::WatchKey;
 use crate::read::{Fetch, KvQuery, Query};
 
@@ -219,8 +218,8 @@ pub(super) struct Inflight {
     pub(super) waiting_watches: usize,
     /// The total size of the requests counted in `waiting`.
     pub(super) waiting_bytes: u64,
-    /// The connection's claims on a full read queue and a full write queue, indexed by [`Work`].
-    pub(super) claims: [Option<Claim>; 2],
+    /// The connection's claim on a full read queue.
+    pub(super) claim: Option<Claim>,
 }
 
 impl Inflight {
@@ -272,10 +271,7 @@ impl Inflight {
         assert!(self.reads <= self.requests, "every read is a request");
         assert!(self.reads > 0 || self.fetch_bytes == 0, "only a read reserves memory for values");
         if self.reads == 0 {
-            self.claims[Work::Read as usize] = None;
-        }
-        if self.reads == self.requests {
-            self.claims[Work::Write as usize] = None;
+            self.claim = None;
         }
         Some(slot)
     }

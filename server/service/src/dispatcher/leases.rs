@@ -11,20 +11,14 @@ use crate::api::lease::{LeaseOp, Stage, Step};
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::clients::Closing;
-use crate::limits::budget::Work;
 use crate::read::Query;
 use crate::service::shutting_down;
 use crate::write::{Plan, plan_lease_command};
 
 impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_lease(&mut self, pending: PendingRequest, op: LeaseOp) {
-        // Keep-alives and revocations are exempt from load shedding, like those of sessions.
-        let work = match op {
-            LeaseOp::Grant { .. } => Some(Work::Write),
-            LeaseOp::TimeToLive { .. } | LeaseOp::List => Some(Work::Read),
-            LeaseOp::Revoke { .. } | LeaseOp::KeepAlive { .. } => None,
-        };
-        let admitted = self.admit(work).and_then(|()| self.authorizer.check_current());
+        let is_read = matches!(op, LeaseOp::TimeToLive { .. } | LeaseOp::List);
+        let admitted = self.admit(is_read).and_then(|()| self.authorizer.check_current());
         if let Err(error) = admitted.and_then(|()| self.authorizer.check_restored()) {
             return self.fail(pending, error);
         }
@@ -90,7 +84,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Ok(plan) => unreachable!("a command is planned as a write, not as {plan:?}"),
             Err(error) => return self.fail(pending, error),
         };
-        self.propose_encoded(Slot::Lease { pending, stage }, IfNotLeader::Relay, (room, level));
+        self.propose_encoded(Slot::Lease { pending, stage }, IfNotLeader::Relay, room, level);
     }
 
     /// Fails unless the client may write all keys of the lease.

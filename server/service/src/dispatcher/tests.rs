@@ -14,7 +14,7 @@ use state::{HISTORY_LEVEL, LoadedValues, encode_raise};
 
 use super::*;
 use crate::api::watch_policy::WatchPolicy;
-use crate::limits::budget::{Budget, Work};
+use crate::limits::budget::Budget;
 use crate::limits::inline_slots::InlineSlots;
 use crate::native::{Connection, STALLS_MAX};
 use crate::read::LOCKED_BYTES;
@@ -280,15 +280,12 @@ fn trickling_client_is_disconnected_but_slow_client_is_not() {
     }
 }
 
-/// Keep-alives, deletes, stale reads and pings are exempt from load shedding. That lets an
-/// overloaded node recover, and keeps clients from losing their locks during the overload.
+/// A full read queue must not cost clients their writes or their locks.
 #[test]
-fn overloaded_node_rejects_only_sheddable_requests() {
+fn overloaded_node_rejects_only_linearizable_reads() {
     let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
     let mut connection = connection_within(10, &budget);
-    for work in Work::ALL {
-        budget.set_waiting_max(work, 0);
-    }
+    budget.set_reads_max(0);
     let (origin, key) = (protocol::Origin::NONE, Bytes::from_static(b"k"));
     let put = Request::Put { origin, key: key.clone(), value: key.clone() };
     let requests = [
@@ -308,8 +305,8 @@ fn overloaded_node_rejects_only_sheddable_requests() {
         }
     }
     let busy = ErrorCode::TooManyRequests;
-    assert_eq!(rejected, [(1, busy), (2, busy)]);
-    assert_eq!(connection.dispatcher.inflight.requests, 2);
+    assert_eq!(rejected, [(2, busy)]);
+    assert_eq!(connection.dispatcher.inflight.requests, 3);
 }
 
 #[test]
@@ -319,7 +316,7 @@ fn read_only_transaction_goes_through_the_log_while_the_read_queue_is_full() {
         let mut connection = connection_within(10, &budget);
         begin_history(&connection.dispatcher);
         if is_full {
-            budget.set_waiting_max(Work::Read, 0);
+            budget.set_reads_max(0);
         }
         let (origin, operations) = (protocol::Origin::NONE, vec![protocol::Operation::get("k")]);
         submit(&mut connection, [Request::Transaction { origin, operations }]);
@@ -431,7 +428,7 @@ fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
     confirm(&mut connection);
     connection.process();
     connection.account(0);
-    assert_eq!((connection.requests(), service.budget.waiting(Work::Read)), (10, 0));
+    assert_eq!((connection.requests(), service.budget.reads()), (10, 0));
 }
 
 /// Regression test: a cluster that znodes had filled refused new sessions, so no client could

@@ -231,7 +231,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let is_admitted = self.is_logged_in() || self.link().client.may_be_anonymous;
         self.link().awaits_login &= !is_admitted;
         if is_admitted && self.holder().is_guest() {
-            self.holder().admit(None);
+            self.holder().admit(false);
         }
         is_admitted
     }
@@ -272,7 +272,15 @@ impl<S: ReplySink> Dispatcher<S> {
         };
         let reply_to = self.register(Slot::Znode { pending, stage });
         let if_not_leader = IfNotLeader::Relay;
-        let proposal = Proposal { reply_to, if_not_leader, command, room, wait: None, level };
+        let proposal = Proposal {
+            reply_to,
+            if_not_leader,
+            command,
+            room,
+            wait: None,
+            level,
+            party: self.party,
+        };
         self.inputs.push(Input::Propose(proposal));
     }
 

@@ -1,29 +1,20 @@
 //! The memory budget that all clients of a node share.
 //!
-//! Memory is charged to its [`Holder`], which is one connection, and to that connection's *party*:
-//! its user, or its host if it is anonymous. It comes from one of two [`Pool`]s, so that idle
-//! watches cannot use up what requests need. The fuller a pool, the smaller a holder must be to get
-//! more:
+//! Memory is charged to its [`Holder`], which is one connection, and to that connection's
+//! [party](super::party). It comes from one of two [`Pool`]s, so that idle watches cannot use up what
+//! requests need. A holder gets more if any of three rules allows it:
 //!
-//! | The pool fills up to | For |
-//! |---|---|
-//! | 28/32 | Anything |
-//! | 29/32 | A small request, or a connection that stays below 1/32 of the pool |
-//! | 31/32 | A party that stays below 1/8 of the pool |
-//! | 36/32 | A small request of a connection that stays below 256 KiB |
-//! | 38/32 | A party that stays below 1/8 of the pool, and below 1/4 of a dominant party |
-//! | 40/32 | A small request of a connection below 256 KiB with at most 8 KiB in flight |
-//! | Any size | 8 KiB for such a connection |
+//! 1. **Any client** may fill the pool to 7/8.
+//! 2. **A light party** may grow to 1/8 of the pool, while the pool has room. For this rule, no other
+//!    party counts with more than 1/8, so heavier parties cannot take this room away.
+//! 3. **A small request** fits until the pool is 29/32 full, and always on a connection that stays
+//!    below 64 KiB, or 32 KiB of watches.
 //!
-//! Beyond the limit, 1/32 is at most 2 MiB. A holder is dominant with more than 1/4 of the pool.
-//! Watches do not drain, so for them a small connection stops at the limit or at 32 KiB, and a
-//! dominant connection yields to any that stays below half its size.
+//! Clients that have yet to log in are one party, which gets no more than 1/8 of the pool for
+//! requests. `reclaim` closes the connections of the largest holders, which keeps a pool within
+//! 4 MiB of its limit.
 //!
-//! Clients that have yet to log in share an eighth of the pool for requests. `reclaim` closes the
-//! connections of the largest holders, which keeps a pool within 4 MiB of its limit.
-//!
-//! While a pool is less than 28/32 full, a check reads only atomics, and a charge is updated at
-//! most once per batch.
+//! While rule 1 applies, a check reads only atomics, and a charge is updated at most once per batch.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,12 +23,14 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 pub use self::buffer::BufferPeak;
-use self::holder::{Group, Party};
+use self::holder::Group;
 pub use self::holder::{Held, Holder, Traffic};
 use self::queued::QueuedCharge;
+pub use self::reclaim::REVIEW_INTERVAL;
 use self::reclaim::Reclaim;
 pub use self::usage::ClientUsage;
 use crate::api::source::Source;
+use crate::limits::party::Party;
 
 mod buffer;
 mod holder;
@@ -103,28 +96,6 @@ impl From<Pool> for Limit {
     }
 }
 
-/// The kind of work that a request needs. Each kind has a separate limit, because read and write
-/// throughput can differ widely.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Work {
-    /// A query of the state.
-    Read,
-    /// A request that goes through the Raft log.
-    Write,
-}
-
-impl Work {
-    /// Both kinds of work, reads and writes, in discriminant order.
-    pub const ALL: [Work; 2] = [Work::Read, Work::Write];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Work::Read => "reads",
-            Work::Write => "writes",
-        }
-    }
-}
-
 /// Accounts for the memory and the pending requests of all clients of a process.
 #[derive(Debug)]
 pub struct Budget {
@@ -136,19 +107,15 @@ pub struct Budget {
     last_holder: AtomicU64,
     parties: Mutex<BTreeMap<Party, Weak<Group>>>,
     guests: Arc<Group>,
-    /// The most bytes that one party has had in each [`Pool`] since the last review.
-    largest_party: [AtomicU64; 2],
-    /// The most bytes that one connection has had in [`Pool::Watches`] since the last review.
-    largest_watcher: AtomicU64,
+    /// For each [`Pool`], the bytes that parties hold beyond the size of a light party.
+    heavy: [AtomicU64; 2],
     reclaim: Reclaim,
-    /// Requests waiting for the replica, indexed by [`Work`].
-    waiting: [AtomicU64; 2],
-    /// The number of requests whose replies are deferred until the client has read its earlier
-    /// replies.
-    deferred: AtomicU64,
-    /// The most requests that may wait for the replica, indexed by [`Work`]. Set by
-    /// [`admission`](super::admission).
-    waiting_max: [AtomicU64; 2],
+    /// The unanswered requests.
+    requests: AtomicU64,
+    /// How many of the unanswered requests are reads that wait for the replica.
+    reads: AtomicU64,
+    /// The limit on `reads`, set by [`admission`](super::admission).
+    reads_max: AtomicU64,
 }
 
 impl Budget {
@@ -165,12 +132,11 @@ impl Budget {
             last_holder: 0.into(),
             parties: Mutex::default(),
             guests: Arc::default(),
-            largest_party: Default::default(),
-            largest_watcher: 0.into(),
+            heavy: Default::default(),
             reclaim: Reclaim::default(),
-            waiting: Default::default(),
-            deferred: 0.into(),
-            waiting_max: [u64::MAX; 2].map(AtomicU64::new),
+            requests: 0.into(),
+            reads: 0.into(),
+            reads_max: u64::MAX.into(),
         }
     }
 
@@ -211,24 +177,23 @@ impl Budget {
 
     /// Returns the number of unanswered requests.
     pub fn requests(&self) -> u64 {
-        let waiting: u64 = Work::ALL.into_iter().map(|work| self.waiting(work)).sum();
-        waiting + self.deferred.load(Ordering::Relaxed)
+        self.requests.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of requests of one kind that wait for the replica. Requests blocked by a
-    /// slow client do not count.
-    pub fn waiting(&self, work: Work) -> u64 {
-        self.waiting[work as usize].load(Ordering::Relaxed)
+    /// Returns the number of reads that wait for the replica. Reads blocked by a slow client do not
+    /// count.
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
     }
 
-    /// Returns the limit on waiting requests of one kind.
-    pub fn waiting_max(&self, work: Work) -> u64 {
-        self.waiting_max[work as usize].load(Ordering::Relaxed)
+    /// Returns the limit on waiting reads.
+    pub fn reads_max(&self) -> u64 {
+        self.reads_max.load(Ordering::Relaxed)
     }
 
-    /// Sets the limit on waiting requests of one kind.
-    pub fn set_waiting_max(&self, work: Work, waiting_max: u64) {
-        self.waiting_max[work as usize].store(waiting_max, Ordering::Relaxed);
+    /// Sets the limit on waiting reads.
+    pub fn set_reads_max(&self, reads_max: u64) {
+        self.reads_max.store(reads_max, Ordering::Relaxed);
     }
 
     /// Returns the part of a pool that any holder may use. The rest is reserved for small ones.
@@ -237,8 +202,9 @@ impl Budget {
         self.pool_bytes_max(pool) / 8 * 7
     }
 
-    fn guest_bytes_max(&self) -> u64 {
-        self.bytes_max() / 8
+    /// Returns the most that a light party holds of a pool.
+    fn light_bytes_max(&self, pool: Pool) -> u64 {
+        self.pool_bytes_max(pool) / 8
     }
 
     #[inline]
@@ -246,7 +212,7 @@ impl Budget {
         match limit {
             Limit::Requests => self.pool_bytes_max(Pool::Requests),
             Limit::Watches => self.pool_bytes_max(Pool::Watches),
-            Limit::Guests => self.guest_bytes_max(),
+            Limit::Guests => self.light_bytes_max(Pool::Requests),
         }
     }
 
@@ -344,8 +310,8 @@ pub struct BudgetShare {
     budget: Arc<Budget>,
     pub(crate) memory: Reservation,
     pub(crate) queued: QueuedCharge,
-    waiting: [u64; 2],
-    deferred: u64,
+    requests: u64,
+    reads: u64,
 }
 
 impl BudgetShare {
@@ -353,18 +319,15 @@ impl BudgetShare {
     pub fn new(holder: Arc<Holder>) -> BudgetShare {
         let budget = Arc::clone(&holder.budget);
         let (memory, queued) = (Reservation::of(holder), QueuedCharge::default());
-        BudgetShare { budget, memory, queued, waiting: [0; 2], deferred: 0 }
+        BudgetShare { budget, memory, queued, requests: 0, reads: 0 }
     }
 
-    /// Reports this connection's request counts to the node's budget. `waiting` counts the reads
-    /// and the writes that wait for the replica. `deferred` counts the requests whose replies wait
-    /// until the client reads earlier replies.
+    /// Reports this connection's unanswered `requests` to the node's budget, and how many of them
+    /// are `reads` that wait for the replica.
     #[inline]
-    pub fn count(&mut self, waiting: [usize; 2], deferred: usize) {
-        for (work, waiting) in waiting.into_iter().enumerate() {
-            count(&self.budget.waiting[work], &mut self.waiting[work], waiting as u64);
-        }
-        count(&self.budget.deferred, &mut self.deferred, deferred as u64);
+    pub fn count(&mut self, requests: usize, reads: usize) {
+        count(&self.budget.requests, &mut self.requests, requests as u64);
+        count(&self.budget.reads, &mut self.reads, reads as u64);
     }
 
     /// See [`Budget::requests`].
@@ -372,13 +335,11 @@ impl BudgetShare {
         self.budget.requests()
     }
 
-    /// Returns true if the node has reached its limit on queued reads or writes, as selected by
-    /// `work`. `waiting` is this connection's current number of such requests.
+    /// Returns whether the node has reached its limit on waiting reads, of which this connection
+    /// now has `reads`.
     #[inline]
-    pub fn is_queue_full(&self, work: Work, waiting: usize) -> bool {
-        let others = self.budget.waiting(work).saturating_sub(self.waiting[work as usize]);
-        let limit = self.budget.waiting_max[work as usize].load(Ordering::Relaxed);
-        others + waiting as u64 >= limit
+    pub fn is_queue_full(&self, reads: usize) -> bool {
+        self.budget.reads().saturating_sub(self.reads) + reads as u64 >= self.budget.reads_max()
     }
 
     /// See [`Reservation::room`].
@@ -395,13 +356,12 @@ impl BudgetShare {
 
 impl Drop for BudgetShare {
     fn drop(&mut self) {
-        self.count([0; 2], 0);
+        self.count(0, 0);
         self.queued.take_over(&mut self.memory);
     }
 }
 
-/// Sets one connection's request count `own` to `now`, and adjusts the node-wide total `sum` by the
-/// difference.
+/// Sets `own`, a part of `sum`, to `now`, and adjusts `sum` by the difference.
 fn count(sum: &AtomicU64, own: &mut u64, now: u64) {
     if now != *own {
         // A decrease wraps around, and the wrapping addition then subtracts it.

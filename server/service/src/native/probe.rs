@@ -99,7 +99,8 @@ async fn write(service: &Service) -> Response {
         unreachable!("the test write is a valid write")
     };
     let (command, if_not_leader) = (command.freeze(), IfNotLeader::Relay);
-    let proposal = |reply_to| Proposal { reply_to, if_not_leader, command, room, wait, level };
+    let proposal =
+        |reply_to| Proposal { reply_to, if_not_leader, command, room, wait, level, party: 0 };
     let answer = service.call(|reply_to| Input::Propose(proposal(reply_to))).await;
     if let Answer::Error(error) = answer {
         return Response::Error(error);

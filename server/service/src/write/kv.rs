@@ -15,7 +15,6 @@ use state::{
 
 use crate::access::authorizer::Authorizer;
 use crate::api::kv::{Condition, Delete, Keys, KvOp, Operand, Put, Range, Transaction};
-use crate::limits::budget::Work;
 use crate::read::{KvQuery, Query};
 
 /// The maximum number of less-than and greater-than comparisons of single values in one
@@ -36,15 +35,6 @@ pub(crate) enum KvPlan {
         /// result.
         query: Option<Box<KvQuery>>,
     },
-}
-
-/// Returns the kind of work that `op` needs, or `None` if it is exempt from admission control; see
-/// [`sheddable_work`](super::sheddable_work).
-pub(crate) fn sheddable_kv_work(op: &KvOp) -> Option<Work> {
-    match op.read_consistency() {
-        Some(consistency) => (consistency == Consistency::Linearizable).then_some(Work::Read),
-        None => op.stores().then_some(Work::Write),
-    }
 }
 
 /// Decides how to execute `op`. For a write, checks permissions and encodes the command into `out`.

@@ -5,7 +5,7 @@ use protocol::{
     Response,
 };
 use service::Output;
-use service::budget::{Pool, Work};
+use service::budget::Pool;
 use service::simulated::{Cluster, Settings};
 
 use crate::client::{Client, catch_up, execute, get, put, transaction};
@@ -103,14 +103,22 @@ fn connection_without_a_competitor_is_not_limited() {
 /// Regression test: at the limit on waiting requests, the node rejected every client.
 #[test]
 fn full_queue_rejects_only_the_connections_that_have_used_their_share() {
-    let mut cluster = start(1);
-    cluster.budget(1).set_waiting_max(Work::Write, 100);
-    let mut clients = [150, 150, 1].map(|depth| (pipeline(&cluster, 1, depth, 10), depth));
+    let mut cluster = start(3);
+    cluster.budget(1).set_reads_max(100);
+    let mut clients = [150, 150, 1].map(|depth| {
+        let mut client = Client::of(&cluster, 1);
+        for _ in 0..depth {
+            client.submit(get("key"));
+        }
+        client.dispatcher.process();
+        client.dispatcher.account(0);
+        (client, depth)
+    });
     let accepted = clients.each_mut().map(|(client, depth)| {
-        let results = results(&mut cluster, client, *depth);
-        let mut errors = results.iter().filter_map(|result| result.as_ref().err());
-        assert!(errors.all(|error| error.code == ErrorCode::TooManyRequests));
-        results.iter().flatten().count()
+        let replies = (0..*depth).map(|_| client.reply(&mut cluster));
+        replies
+            .filter(|it| it.as_ref().err().is_none_or(|it| it.code != ErrorCode::TooManyRequests))
+            .count()
     });
     assert_eq!(accepted, [100, 50, 1]);
 }

@@ -119,7 +119,7 @@ impl Pipeline {
     }
 
     /// Returns whether the next request to start is a write.
-    pub(super) fn is_next_write(&self) -> bool {
+    fn is_next_write(&self) -> bool {
         self.calls.get(self.started).is_some_and(|it| matches!(it.request, Some(Request::Write(_))))
     }
 

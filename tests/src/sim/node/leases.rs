@@ -68,5 +68,6 @@ fn metadata_change(random: &mut Random) -> Input {
         room: SpaceNeed::Frees,
         wait: None,
         level: change.level(),
+        party: 0,
     })
 }

@@ -17,7 +17,7 @@ use crate::authenticator::Caller;
 use crate::clients::Closing;
 use crate::dispatcher::Dispatcher;
 use crate::dispatcher::inflight::{PendingRequest, Route};
-use crate::limits::budget::{Holder, Pool, Work};
+use crate::limits::budget::{Holder, Pool};
 use crate::queue::ClientQueue;
 use crate::service::Service;
 use crate::service::znodes::Znodes;
@@ -104,11 +104,6 @@ impl ZnodeConnection {
     /// its session has ended or moved, or because this node's availability has changed.
     pub fn is_ended(&self) -> bool {
         self.subscription().is_some_and(|it| it.is_ended())
-    }
-
-    /// Returns whether the node's write queue is full, and this connection has used its share.
-    pub fn is_overloaded(&mut self) -> bool {
-        self.dispatcher.is_overloaded(Work::Write)
     }
 
     /// Announces that writes of about `bytes` follow, so that their commands can share allocations.

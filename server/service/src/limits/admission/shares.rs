@@ -1,8 +1,8 @@
 //! Divides a full queue among the clients that fill it.
 //!
-//! Each user gets an equal part of the limit, and its connections divide that part equally. The
-//! anonymous connections count as one user. A connection is counted only from when it meets a full
-//! queue until all its requests are answered, so nothing is counted without an overload.
+//! Each [party](crate::limits::party) gets an equal part of the limit, and its connections divide
+//! that part equally. A connection is counted only from when it meets a full queue until all its
+//! reads are answered, so nothing is counted without an overload.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 /// The waiting requests that a connection may always have.
 const SHARE_MIN: u64 = 4;
 
-/// The number of connections of each user that compete for one queue.
+/// The number of connections of each party that compete for one queue.
 #[derive(Debug, Default)]
 pub(crate) struct Shares(Mutex<BTreeMap<u64, u64>>);
 
@@ -20,38 +20,38 @@ pub(crate) struct Shares(Mutex<BTreeMap<u64, u64>>);
 #[derive(Debug)]
 pub(crate) struct Claim {
     shares: Arc<Shares>,
-    user: u64,
+    party: u64,
 }
 
 impl Shares {
-    /// Returns whether a connection of `user` with `waiting` requests has used its share of
+    /// Returns whether a connection of `party` with `waiting` requests has used its share of
     /// `limit`. The connection must keep `claim` until it has no waiting request.
     pub(crate) fn is_exceeded(
         self: &Arc<Self>,
         claim: &mut Option<Claim>,
-        user: u64,
+        party: u64,
         waiting: u64,
         limit: u64,
     ) -> bool {
         if waiting < SHARE_MIN {
             return waiting >= limit;
         }
-        let mut users = self.0.lock();
+        let mut parties = self.0.lock();
         let claim = claim.get_or_insert_with(|| {
-            *users.entry(user).or_default() += 1;
-            Claim { shares: Arc::clone(self), user }
+            *parties.entry(party).or_default() += 1;
+            Claim { shares: Arc::clone(self), party }
         });
-        waiting >= limit / users.len() as u64 / users[&claim.user]
+        waiting >= limit / parties.len() as u64 / parties[&claim.party]
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut users = self.shares.0.lock();
-        let connections = users.get_mut(&self.user).expect("the claim was counted");
+        let mut parties = self.shares.0.lock();
+        let connections = parties.get_mut(&self.party).expect("the claim was counted");
         *connections -= 1;
         if *connections == 0 {
-            users.remove(&self.user);
+            parties.remove(&self.party);
         }
     }
 }
@@ -61,10 +61,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limit_is_divided_among_users_and_then_among_their_connections() {
+    fn limit_is_divided_among_parties_and_then_among_their_connections() {
         let shares = Arc::new(Shares::default());
-        let share = |claim: &mut Option<Claim>, user| {
-            (0..2_000).find(|waiting| shares.is_exceeded(claim, user, *waiting, 1_000)).unwrap()
+        let share = |claim: &mut Option<Claim>, party| {
+            (0..2_000).find(|waiting| shares.is_exceeded(claim, party, *waiting, 1_000)).unwrap()
         };
         let (mut bulk, mut other) = ([None, None, None, None], None);
         assert_eq!(bulk.each_mut().map(|claim| share(claim, 1)), [1_000, 500, 333, 250]);

@@ -1,6 +1,5 @@
 //! One client connection as the budget sees it: what it holds, and how much more it may take.
 
-use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
@@ -9,15 +8,12 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use protocol::{Error, ErrorCode};
 
-use super::{Budget, Limit, OVERSHOOT_BYTES, Pool, SMALL_BYTES};
+use super::{Budget, Limit, Pool, SMALL_BYTES, count};
 use crate::api::source::Source;
+use crate::limits::party::Party;
 
-/// A connection that holds at most this much of a pool is small.
-pub(super) const SMALL_HOLDER_BYTES: u64 = 256 << 10;
-/// A small connection with at most this much in flight gets this much more, however full the pool.
-pub(super) const GUARANTEED_BYTES: u64 = 8 << 10;
-/// Every connection may have this much in watches.
-const GUARANTEED_WATCH_BYTES: u64 = 32 << 10;
+/// What a connection may hold of each [`Pool`], however full that pool is.
+const GUARANTEED_BYTES: [u64; 2] = [SMALL_BYTES as u64, 32 << 10];
 
 /// Memory by its use, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -50,8 +46,8 @@ pub struct Holder {
 pub(super) struct Record {
     pub(super) source: Source,
     pub(super) held: Held,
-    /// The connections of the same party. An anonymous one without an address stands alone.
-    pub(super) group: Option<Arc<Group>>,
+    /// The connections of the same party.
+    pub(super) group: Arc<Group>,
     /// The limit at which the connection was evicted.
     eviction: Option<Limit>,
     waker: Option<Waker>,
@@ -61,17 +57,6 @@ pub(super) struct Record {
     pub(super) stalls: u32,
     /// The traffic at the start of the previous and of the current interval of the client list.
     pub(super) marks: [Traffic; 2],
-}
-
-/// Who is responsible for a connection.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(super) enum Party {
-    /// All clients that must log in and have not yet.
-    #[default]
-    Guests,
-    User(String),
-    /// The anonymous clients with one address.
-    Host(IpAddr),
 }
 
 /// The connections of one party.
@@ -122,11 +107,15 @@ impl Traffic {
 impl Budget {
     /// Registers a connection. A guest is a client that must log in and has not yet.
     pub fn holder(self: &Arc<Self>, source: Source, is_guest: bool) -> Arc<Holder> {
-        let group =
-            if is_guest { Some(Arc::clone(&self.guests)) } else { self.group_of(None, source) };
+        let id = self.last_holder.fetch_add(1, Relaxed) + 1;
+        let group = if is_guest {
+            Arc::clone(&self.guests)
+        } else {
+            self.group_of(Party::of(None, source, id))
+        };
         let holder = Arc::new(Holder {
             budget: Arc::clone(self),
-            id: self.last_holder.fetch_add(1, Relaxed) + 1,
+            id,
             is_guest: is_guest.into(),
             is_evicted: false.into(),
             requests: 0.into(),
@@ -140,15 +129,24 @@ impl Budget {
         holder
     }
 
-    fn group_of(&self, user: Option<&str>, source: Source) -> Option<Arc<Group>> {
-        let party = user.map(|user| Party::User(user.to_owned()));
-        let party = party.or_else(|| source.host().map(Party::Host))?;
+    fn group_of(&self, party: Party) -> Arc<Group> {
         let mut parties = self.parties.lock();
-        Some(parties.get(&party).and_then(Weak::upgrade).unwrap_or_else(|| {
+        parties.get(&party).and_then(Weak::upgrade).unwrap_or_else(|| {
             let group = Arc::new(Group { party: party.clone(), held: Mutex::default() });
             parties.insert(party, Arc::downgrade(&group));
             group
-        }))
+        })
+    }
+
+    /// Replaces the part `before` of a party's memory with `after`.
+    fn charge_group(&self, group: &Group, before: Held, after: Held) {
+        let mut held = group.held.lock();
+        let earlier = *held;
+        held.replace(before, after);
+        for pool in Pool::ALL {
+            let heavy = |held: Held| held.of(pool).saturating_sub(self.light_bytes_max(pool));
+            count(&self.heavy[pool as usize], &mut heavy(earlier), heavy(*held));
+        }
     }
 }
 
@@ -165,9 +163,13 @@ impl Holder {
         let mut record = self.record.lock();
         let was_guest = self.is_guest.swap(false, Relaxed);
         if was_guest || user.is_some() && user != record.user() {
-            let group = self.budget.group_of(user, record.source);
-            record.join(group);
+            self.join(&mut record, user);
         }
+    }
+
+    /// Returns the party of this connection's calls as `user`.
+    pub(crate) fn party_of(&self, user: Option<&str>) -> Party {
+        Party::of(user, self.record.lock().source, self.id)
     }
 
     /// Adds the traffic of one batch to the connection's counters.
@@ -228,8 +230,16 @@ impl Holder {
             && record.user().is_none()
             && !self.is_guest()
         {
-            record.join(self.budget.group_of(None, source));
+            self.join(&mut record, None);
         }
+    }
+
+    /// Moves the connection's memory to the party that it has as `user`.
+    fn join(&self, record: &mut Record, user: Option<&str>) {
+        let group = self.budget.group_of(Party::of(user, record.source, self.id));
+        self.budget.charge_group(&record.group, record.held, Held::default());
+        self.budget.charge_group(&group, Held::default(), record.held);
+        record.group = group;
     }
 
     /// Returns whether the connection may take `bytes` more from `pool`.
@@ -241,70 +251,40 @@ impl Holder {
         is_free && !self.is_guest() || self.has_reserved_room(pool, bytes)
     }
 
-    /// Returns how many bytes the connection may take from `pool`, by the table in the
+    /// Returns how many bytes the connection may take from `pool`, by the rules in the
     /// [parent module](super).
     pub(super) fn room(&self, pool: Pool) -> u64 {
         if self.is_evicted() {
             return 0;
         }
         let budget = &*self.budget;
-        let (held, group) = self.record.lock().with_group();
-        let (own, bytes_max) = (held.of(pool), budget.pool_bytes_max(pool));
-        let (used, part) = (budget.pool_bytes(pool), bytes_max / 32);
-        let below = |limit: u64| limit.saturating_sub(used);
-        let party_below = |limit: u64| limit.min(4 * part).saturating_sub(group.of(pool));
-        let beyond = |steps: u64| below(bytes_max + steps * OVERSHOOT_BYTES.min(2 * part));
-        let if_dominant = |largest: &AtomicU64| {
-            let bytes = largest.load(Relaxed);
-            if bytes > 8 * part { bytes } else { 0 }
-        };
-        let largest_party = if_dominant(&budget.largest_party[pool as usize]);
-        let mut room = below(budget.common_bytes_max(pool))
-            .max(below(29 * part).min(part.saturating_sub(own).max(SMALL_BYTES as u64)))
-            .max(below(31 * part).min(party_below(u64::MAX)))
-            .max(beyond(3).min(party_below(largest_party / 4)));
-        let small = SMALL_HOLDER_BYTES.saturating_sub(own).min(SMALL_BYTES as u64);
-        let guaranteed = match pool {
-            Pool::Requests => {
-                let is_idle = held.in_flight as u64 <= GUARANTEED_BYTES;
-                room = room.max(beyond(if is_idle { 4 } else { 2 }).min(small));
-                if is_idle { small.min(GUARANTEED_BYTES) } else { 0 }
-            }
-            Pool::Watches => {
-                let yielded = (if_dominant(&budget.largest_watcher) / 2).saturating_sub(own);
-                room = room.max(below(bytes_max).min(small)).max(yielded);
-                GUARANTEED_WATCH_BYTES.saturating_sub(own)
-            }
-        };
+        let (own, party) = self.record.lock().with_group();
+        let (used, bytes_max) = (budget.pool_bytes(pool), budget.pool_bytes_max(pool));
+        let light_used = used.saturating_sub(budget.heavy[pool as usize].load(Relaxed));
+        let common = budget.common_bytes_max(pool).saturating_sub(used);
+        let light = budget.light_bytes_max(pool).saturating_sub(party.of(pool));
+        let light = light.min(bytes_max.saturating_sub(light_used));
+        let small = (bytes_max / 32 * 29).saturating_sub(used).min(SMALL_BYTES as u64);
+        let (room, guaranteed) = (common.max(light).max(small), GUARANTEED_BYTES[pool as usize]);
         if self.is_guest() {
-            room = room.min(budget.guest_bytes_max().saturating_sub(group.total()));
+            let left = budget.limit_bytes(Limit::Guests).saturating_sub(party.total());
+            return room.min(left).max(guaranteed.saturating_sub(own.total()));
         }
-        room.max(guaranteed)
+        room.max(guaranteed.saturating_sub(own.of(pool)))
     }
 
     /// Replaces one reservation's charge, and evicts the largest holders if that exceeds a limit.
     pub(super) fn replace(&self, before: Held, after: Held) {
         let mut record = self.record.lock();
         record.held.replace(before, after);
-        if let Some(group) = &record.group {
-            group.held.lock().replace(before, after);
-        }
-        let (own, party) = record.with_group();
-        drop(record);
         let budget = &*self.budget;
+        budget.charge_group(&record.group, before, after);
+        drop(record);
         for pool in Pool::ALL {
-            let (before, after) = (before.of(pool), after.of(pool));
-            if after != before {
-                // A decrease wraps around, and the wrapping addition then subtracts it.
-                budget.held[pool as usize].fetch_add(after.wrapping_sub(before), Relaxed);
-            }
-            if after > before {
-                raise(&budget.largest_party[pool as usize], party.of(pool));
+            count(&budget.held[pool as usize], &mut before.of(pool), after.of(pool));
+            if after.of(pool) > before.of(pool) {
                 budget.enforce(pool.into());
             }
-        }
-        if after.watches > before.watches {
-            raise(&budget.largest_watcher, own.of(Pool::Watches));
         }
         if self.is_guest() && after.total() > before.total() {
             budget.enforce(Limit::Guests);
@@ -360,23 +340,13 @@ impl Holder {
 
 impl Record {
     pub(super) fn user(&self) -> Option<&str> {
-        let Party::User(user) = &self.group.as_ref()?.party else { return None };
+        let Party::User(user) = &self.group.party else { return None };
         Some(user)
-    }
-
-    /// Moves the connection's memory to another group.
-    fn join(&mut self, group: Option<Arc<Group>>) {
-        if let Some(old) = std::mem::replace(&mut self.group, group) {
-            old.held.lock().replace(self.held, Held::default());
-        }
-        if let Some(new) = &self.group {
-            new.held.lock().replace(Held::default(), self.held);
-        }
     }
 
     /// Returns the memory of the connection, and that of its group.
     pub(super) fn with_group(&self) -> (Held, Held) {
-        (self.held, self.group.as_ref().map_or(self.held, |group| *group.held.lock()))
+        (self.held, *self.group.held.lock())
     }
 }
 
@@ -387,12 +357,5 @@ impl Drop for Holder {
         if self.is_evicted() {
             self.budget.rearm();
         }
-    }
-}
-
-/// Raises a maximum, without a write to the shared value unless it changes.
-fn raise(maximum: &AtomicU64, value: u64) {
-    if value > maximum.load(Relaxed) {
-        maximum.fetch_max(value, Relaxed);
     }
 }

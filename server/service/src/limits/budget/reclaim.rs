@@ -20,10 +20,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::holder::{GUARANTEED_BYTES, Held, Holder, SMALL_HOLDER_BYTES};
+use super::holder::{Held, Holder};
 use super::{Budget, Limit, OVERSHOOT_BYTES, Pool, SMALL_BYTES};
 
-const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which the limits on memory and on reads are reviewed.
+pub const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// A connection that holds at most this much is never evicted.
+const SPARED_BYTES: u64 = 8 << 10;
 /// Buffers are stalled if less than 1/N of their size moves between two reviews.
 const STALL_DIVISOR: u64 = 64;
 /// The number of reviews after which stalled buffers yield to a client of their size, and to any.
@@ -108,7 +111,6 @@ impl Budget {
             self.all_holders().iter().for_each(|holder| holder.check_stall());
             self.evict_stalled(&claims);
         }
-        self.measure_largest();
     }
 
     /// Evicts the largest holders if `limit` is exceeded by more than its overshoot.
@@ -143,23 +145,6 @@ impl Budget {
     pub(super) fn all_holders(&self) -> Vec<Arc<Holder>> {
         // The result outlives the lock, which dropping a holder takes.
         self.holders.lock().values().filter_map(Weak::upgrade).collect()
-    }
-
-    /// Lowers the sizes of the largest holders to their current values, if one was dominant.
-    fn measure_largest(&self) {
-        let sizes = || self.largest_party.iter().chain([&self.largest_watcher]);
-        let bounds =
-            [Pool::Requests, Pool::Watches, Pool::Watches].map(|it| self.pool_bytes_max(it));
-        if sizes().zip(bounds).all(|(size, bytes_max)| size.load(Relaxed) < bytes_max / 4) {
-            return;
-        }
-        let mut largest = [0; 3];
-        for holder in self.all_holders() {
-            let (own, party) = holder.record.lock().with_group();
-            let own = [party.of(Pool::Requests), party.of(Pool::Watches), own.of(Pool::Watches)];
-            largest = std::array::from_fn(|at| largest[at].max(own[at]));
-        }
-        sizes().zip(largest).for_each(|(size, bytes)| size.store(bytes, Relaxed));
     }
 
     #[cold]
@@ -228,13 +213,13 @@ impl Budget {
             let (bytes, group_bytes) = (evictable(own), evictable(group));
             if holder.is_evicted() {
                 leaving += bytes;
-            } else if bytes > GUARANTEED_BYTES {
+            } else if bytes > SPARED_BYTES {
                 candidates.push(Candidate { holder, bytes, group_bytes });
             }
         }
         let small_party_bytes = self.limit_bytes(limit) / 8;
         candidates.sort_by_key(|&Candidate { bytes, group_bytes, .. }| {
-            let are_large = (group_bytes > small_party_bytes, bytes > SMALL_HOLDER_BYTES);
+            let are_large = (group_bytes > small_party_bytes, bytes > SMALL_BYTES as u64);
             Reverse((are_large, group_bytes, bytes))
         });
         (candidates, leaving)

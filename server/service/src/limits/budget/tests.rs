@@ -86,6 +86,25 @@ fn anonymous_connections_count_toward_their_host() {
 }
 
 #[test]
+fn light_parties_alone_never_exceed_the_limit() {
+    let budget = budget();
+    let parties = fill(&budget, None, MIB);
+    assert_eq!((parties.len(), budget.evictions()), (64, 0));
+}
+
+#[test]
+fn party_stops_counting_as_heavy_when_its_connections_log_in_or_close() {
+    let budget = budget();
+    let heavy = || budget.heavy[Pool::Requests as usize].load(Ordering::Relaxed) >> 20;
+    let clients = [20, 10].map(|mib| client(&budget, Some("a"), buffers(mib * MIB)));
+    assert_eq!(heavy(), 22);
+    clients[1].holder().admit(Some("b"));
+    assert_eq!(heavy(), 14);
+    drop(clients);
+    assert_eq!(heavy(), 0);
+}
+
+#[test]
 fn excess_evicts_the_largest_connection_of_the_largest_user() {
     let budget = budget();
     let mut clients = [("a", 20), ("b", 18), ("b", 19), ("c", 1)]
@@ -140,8 +159,8 @@ fn watches_have_their_own_limit_at_which_the_largest_watcher_yields() {
     let large = client(&budget, None, watches(62 * MIB));
     assert!(!large.has_room(Pool::Watches, 1) && large.has_room(Pool::Requests, 14 * MIB));
     let mut smaller = Reservation::new(&budget);
-    assert_eq!(smaller.room(Pool::Watches), 31 * MIB);
-    smaller.set(watches(10 * MIB));
+    assert_eq!(smaller.room(Pool::Watches), 8 * MIB);
+    smaller.set(watches(8 * MIB));
     assert!(is_evicted(&large) && !is_evicted(&smaller));
 }
 
@@ -182,13 +201,12 @@ fn requests_blocked_by_their_client_do_not_fill_the_queue() {
     let budget = budget();
     let share = || BudgetShare::new(budget.holder(Source::default(), false));
     let (mut first, second) = (share(), share());
-    first.count([7, 9], 1_000);
-    assert_eq!((budget.requests(), budget.waiting(Work::Read)), (1_016, 7));
-    assert!(!second.is_queue_full(Work::Write, 1_000_000));
-    budget.set_waiting_max(Work::Write, 10);
-    assert!(!second.is_queue_full(Work::Write, 0) && second.is_queue_full(Work::Write, 1));
-    assert!(!first.is_queue_full(Work::Write, 9) && first.is_queue_full(Work::Write, 10));
-    assert!(!second.is_queue_full(Work::Read, 1_000_000));
+    first.count(1_016, 9);
+    assert_eq!((budget.requests(), budget.reads()), (1_016, 9));
+    assert!(!second.is_queue_full(1_000_000));
+    budget.set_reads_max(10);
+    assert!(!second.is_queue_full(0) && second.is_queue_full(1));
+    assert!(!first.is_queue_full(9) && first.is_queue_full(10));
     drop(first);
     assert_eq!(budget.requests(), 0);
 }

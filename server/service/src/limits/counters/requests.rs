@@ -11,7 +11,6 @@ use protocol::{ErrorCode, kind};
 use raft::Micros;
 
 use super::latencies::AtomicLatencies;
-use crate::limits::budget::Work;
 
 /// Number of counter shards; usually more than the number of I/O threads.
 const SHARDS: usize = 8;
@@ -219,16 +218,15 @@ impl Requests {
         done.chain(failed).collect()
     }
 
-    /// Returns how many reads or writes, as selected by `work`, have completed, successfully or
-    /// not. Every request other than a read of keys or locks counts as a write. Requests rejected
+    /// Returns how many reads of keys or locks have completed, successfully or not. Reads rejected
     /// for overload do not count.
-    pub(crate) fn answered(&self, work: Work) -> u64 {
+    pub(crate) fn reads_answered(&self) -> u64 {
         let codes = ErrorCode::all().count() + 1;
         let overload_column = column_of(ErrorCode::TooManyRequests);
-        let of_work = |(_, (_, _, class)): &(usize, &(u8, &str, Option<LatencyClass>))| {
-            (*class == Some(LatencyClass::Read)) == (work == Work::Read)
+        let is_read = |(_, (_, _, class)): &(usize, &(u8, &str, Option<LatencyClass>))| {
+            *class == Some(LatencyClass::Read)
         };
-        let counts = KINDS.iter().enumerate().filter(of_work).flat_map(|(at, (kind, ..))| {
+        let counts = KINDS.iter().enumerate().filter(is_read).flat_map(|(at, (kind, ..))| {
             let failed = self.failed.iter().skip(at * codes).take(codes).enumerate();
             let failed =
                 failed.filter_map(move |(code, count)| (code != overload_column).then_some(count));
@@ -290,8 +288,8 @@ mod tests {
             ]
         );
         requests.done(1, kind::GET, Micros(0));
-        requests.failed(kind::PUT, ErrorCode::TooManyRequests);
-        assert_eq!((requests.answered(Work::Read), requests.answered(Work::Write)), (1, 23));
+        requests.failed(kind::GET, ErrorCode::TooManyRequests);
+        assert_eq!(requests.reads_answered(), 1);
         let latencies = requests.latencies(LatencyClass::Write);
         assert_eq!((latencies.count(), latencies.sum_us()), (20, 20_000));
     }
