@@ -1,6 +1,5 @@
 //! Runs a node: binds the listeners, starts the replica thread, and shuts both down.
 
-mod batching;
 mod bootstrap;
 mod directory_monitor;
 mod error;

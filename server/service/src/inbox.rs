@@ -11,6 +11,10 @@ use replica::Input;
 use replica::peer_message::PeerMessage;
 use tokio::sync::Notify;
 
+pub use self::batching::Batching;
+
+mod batching;
+
 /// Commands of this total size are not held, because a larger batch would save little.
 const BATCH_BYTES: usize = 64 << 10;
 

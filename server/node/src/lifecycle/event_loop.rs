@@ -18,7 +18,7 @@ use raft::Micros;
 use replica::Replica;
 use service::budget::Budget;
 use service::counters::ClientCounters;
-use service::inbox::{Inbox, Kinds};
+use service::inbox::{Batching, Inbox, Kinds};
 use support::clock::Clock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -27,7 +27,6 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::batching::Batching;
 use super::error::NodeError;
 use super::spin::Spin;
 use crate::outbox::NetworkOutbox;
@@ -99,9 +98,7 @@ async fn run_loop(
             return Ok(replica.ended()?);
         }
         let held = batching.held();
-        let in_flight =
-            Kinds { commands: replica.is_committing(), reads: replica.is_confirming_reads() };
-        batching.update(ended, taken, in_flight, budget.requests());
+        batching.update(ended, taken, Kinds::in_flight(replica), budget.requests());
         if batching.held() != held {
             inbox.hold(batching.held());
         }

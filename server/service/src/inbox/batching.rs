@@ -7,8 +7,11 @@
 //! Invariant: a hold ends at most [`HOLD_US_MAX`] after the replica last took requests of its kind.
 //! A sleeping event loop notices that late, because its timer has a resolution of 1 ms.
 
+use engine::disk::Disk;
 use raft::Micros;
-use service::inbox::Kinds;
+use replica::{Outbox, Replica};
+
+use super::Kinds;
 
 /// Bounds the added latency. With a slower disk or network, batches are pipelined at this interval.
 const HOLD_US_MAX: u64 = 1_000;
@@ -16,22 +19,42 @@ const HOLD_US_MAX: u64 = 1_000;
 const REQUESTS_MIN: u64 = 16;
 
 /// The batching policy of the event loop.
-#[derive(Debug, Default)]
-pub(super) struct Batching {
+#[derive(Debug)]
+pub struct Batching {
+    requests_min: u64,
     commands_until: Micros,
     reads_until: Micros,
     held: Kinds,
 }
 
+impl Default for Batching {
+    fn default() -> Batching {
+        Batching::new(REQUESTS_MIN)
+    }
+}
+
+impl Kinds {
+    /// Returns the kinds of requests of which `replica` has a batch in flight.
+    pub fn in_flight(replica: &Replica<impl Disk, impl Outbox>) -> Kinds {
+        Kinds { commands: replica.is_committing(), reads: replica.is_confirming_reads() }
+    }
+}
+
 impl Batching {
+    /// Creates a policy that holds requests while the node has at least `requests_min` of them.
+    pub fn new(requests_min: u64) -> Batching {
+        let (commands_until, reads_until, held) = Default::default();
+        Batching { requests_min, commands_until, reads_until, held }
+    }
+
     /// Updates the hold after a turn. The turn received the `taken` kinds of requests and left
     /// batches of the `in_flight` kinds, and the node has `requests` unanswered requests.
-    pub(super) fn update(&mut self, now: Micros, taken: Kinds, in_flight: Kinds, requests: u64) {
+    pub fn update(&mut self, now: Micros, taken: Kinds, in_flight: Kinds, requests: u64) {
         let holds = |until: &mut Micros, was_taken: bool, is_in_flight: bool| {
             if was_taken {
                 *until = Micros(now.0 + HOLD_US_MAX);
             }
-            is_in_flight && now < *until && requests >= REQUESTS_MIN
+            is_in_flight && now < *until && requests >= self.requests_min
         };
         self.held = Kinds {
             commands: holds(&mut self.commands_until, taken.commands, in_flight.commands),
@@ -40,12 +63,12 @@ impl Batching {
     }
 
     /// Returns the kinds of requests that must wait.
-    pub(super) fn held(&self) -> Kinds {
+    pub fn held(&self) -> Kinds {
         self.held
     }
 
     /// Returns `due`, or the time at which a hold ends if that is earlier.
-    pub(super) fn limit_sleep(&self, due: Micros) -> Micros {
+    pub fn limit_sleep(&self, due: Micros) -> Micros {
         let ends = [
             self.held.commands.then_some(self.commands_until),
             self.held.reads.then_some(self.reads_until),
