@@ -309,7 +309,7 @@ impl View<'_> {
             Query::Get { key, revision, hint } => {
                 self.get(request_id, &key, hint, revision, sink, usage).map_err(unreadable)?
             }
-            Query::Scan(scan) => self.scan((request_id, &scan), sink, usage).map_err(unreadable)?,
+            Query::Scan(scan) => self.scan(request_id, &scan, sink, usage).map_err(unreadable)?,
             Query::Count(count) => self.count(count, usage).map_err(unreadable)?.map(Reply::of),
             Query::History { key, before, limit } => {
                 // The search for an old version may visit much of the history.
@@ -498,7 +498,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         Query::Scan(scan) => {
             let mut limit = if scan.limit == 0 { u32::MAX } else { scan.limit };
             if let Ok(revision) = state.readable(scan.revision) {
-                range::walk_range(state, (scan, revision.into()), &mut 0, |key, item| {
+                range::walk_range(state, scan, revision.into(), &mut 0, |key, item| {
                     limit -= 1;
                     let value_bytes = if scan.keys_only { 0 } else { item.value_bytes as usize };
                     take(RangeReply::item_bytes(key, value_bytes)) && limit > 0

@@ -147,7 +147,7 @@ impl<S: ReplySink> Dispatcher<S> {
             ZnodeOp::Close => {
                 // Unlike a native close, an expiry needs no user and names the generation.
                 let expire = CommandRef::SessionExpire { session, generation };
-                self.propose(pending, ZnodeStage::Session, (&expire, SpaceNeed::Frees));
+                self.propose(pending, ZnodeStage::Session, &expire, SpaceNeed::Frees);
             }
             ZnodeOp::Write { sequence, writes } => {
                 let bytes_max = self.service.limits.value_bytes_max as usize;
@@ -231,7 +231,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let is_admitted = self.is_logged_in() || self.link().client.may_be_anonymous;
         self.link().awaits_login &= !is_admitted;
         if is_admitted && self.holder().is_guest() {
-            self.holder().admit(false);
+            self.holder().admit(None);
         }
         is_admitted
     }
@@ -251,7 +251,7 @@ impl<S: ReplySink> Dispatcher<S> {
             );
             return self.fail(pending, Error::not_done(ErrorCode::TooLarge, message));
         }
-        self.propose(pending, stage, (&CommandRef::Tree { command: &command }, room));
+        self.propose(pending, stage, &CommandRef::Tree { command: &command }, room);
         if command.capacity() <= ENCODED_BYTES_KEPT {
             self.link().encoded = command;
         }
@@ -261,7 +261,8 @@ impl<S: ReplySink> Dispatcher<S> {
         &mut self,
         pending: PendingRequest,
         stage: ZnodeStage,
-        (command, room): (&CommandRef<'_>, SpaceNeed),
+        command: &CommandRef<'_>,
+        room: SpaceNeed,
     ) {
         encode_command_ref(Origin::NONE, command, &mut self.commands);
         // Only writes carry the user, so that a revoked login does not affect the session.

@@ -74,7 +74,7 @@ impl Count {
         self.method = match method {
             Method::UndoChanges { undone, upto } if undone.revision == upto => None,
             Method::UndoChanges { undone, upto } => {
-                let undone = self.undo_changes(state, (undone, upto), cost)?;
+                let undone = self.undo_changes(state, undone, upto, cost)?;
                 undone.map(|undone| Method::UndoChanges { undone, upto })
             }
             Method::WalkKeys => (!self.walk_keys(state, at, cost)).then_some(method),
@@ -98,7 +98,8 @@ impl Count {
     fn undo_changes(
         &mut self,
         state: &State,
-        (mut undone, upto): (ChangePosition, u64),
+        mut undone: ChangePosition,
+        upto: u64,
         cost: &mut usize,
     ) -> Result<Option<ChangePosition>, RevisionError> {
         let changes = state.changes_after(undone)?.take_while(|change| change.revision <= upto);
@@ -121,7 +122,7 @@ impl Count {
 
     /// Counts the next keys. Returns whether it reached the end of the range.
     fn walk_keys(&mut self, state: &State, at: ChangePosition, cost: &mut usize) -> bool {
-        let end = walk_range(state, (&Scan::new(self.range.clone()), at), cost, |_, _| {
+        let end = walk_range(state, &Scan::new(self.range.clone()), at, cost, |_, _| {
             self.counted += 1;
             true
         });

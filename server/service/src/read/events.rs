@@ -181,7 +181,7 @@ impl View<'_> {
         loop {
             let (mut changes, mut page) = (Selected::new(), Page::new(events_max));
             let stopped_at =
-                self.select_changes((watch, policy), (after, end), &mut page, &mut changes)?;
+                self.select_changes(watch, policy, after, end, &mut page, &mut changes)?;
             match self.build_events(watch, &changes, policy, &mut page) {
                 Ok(events) => return Ok(Collected { events, page, stopped_at }),
                 Err(fitting) => events_max = fitting,
@@ -193,8 +193,10 @@ impl View<'_> {
     /// [`Collected::stopped_at`].
     fn select_changes<'c>(
         &'c self,
-        (watch, policy): (&Watch, WatchPolicy),
-        (after, end): (ChangePosition, PageEnd),
+        watch: &Watch,
+        policy: WatchPolicy,
+        after: ChangePosition,
+        end: PageEnd,
         page: &mut Page,
         changes: &mut Selected<'c>,
     ) -> Result<Option<ChangePosition>, RevisionError> {

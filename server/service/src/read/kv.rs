@@ -245,7 +245,7 @@ impl KvResultBuilder<'_> {
         let Some(view) = self.view else { return Ok(None) };
         let revision = self.progress.position.revision;
         let mut decision = self.progress.decision.take().map_or_else(Decision::default, |it| *it);
-        let held = decision.advance((conditions, revision), view, self.page);
+        let held = decision.advance(conditions, revision, view, self.page);
         let held = held.map_err(interrupted)?;
         if held.is_none() {
             (self.progress.decision, *self.pin) = (Some(Box::new(decision)), Some(revision));

@@ -26,12 +26,13 @@ impl View<'_> {
     #[inline]
     pub(super) fn read_range(
         &self,
-        (scan, at): (&Scan, ChangePosition),
+        scan: &Scan,
+        at: ChangePosition,
         page: &mut Page,
         mut emit: impl FnMut(&[u8], &StoredItem<'_>, Bytes),
     ) -> RangeEnd {
         let mut cost = page.cost;
-        let end = walk_range(self.state, (scan, at), &mut cost, |key, item| {
+        let end = walk_range(self.state, scan, at, &mut cost, |key, item| {
             let value = self.add_item(key, &item, scan.keys_only, page);
             value.map(|value| emit(key, &item, value)).is_some()
         });
@@ -57,11 +58,12 @@ impl View<'_> {
     /// Like [`View::read_range`], but returns the items in the native format.
     pub(super) fn read_items(
         &self,
-        from: (&Scan, ChangePosition),
+        scan: &Scan,
+        at: ChangePosition,
         page: &mut Page,
     ) -> (Vec<RangeItem>, RangeEnd) {
         let mut items = Vec::new();
-        let end = self.read_range(from, page, |key, item, value| {
+        let end = self.read_range(scan, at, page, |key, item, value| {
             items.push(RangeItem { key: Bytes::copy_from_slice(key), item: to_item(item, value) });
         });
         (items, end)
@@ -70,12 +72,13 @@ impl View<'_> {
     /// Reads one page of a native scan. Keys without values are written directly to `sink`.
     pub(super) fn scan(
         &self,
-        (request_id, scan): (u64, &Scan),
+        request_id: u64,
+        scan: &Scan,
         sink: &mut impl ReplySink,
         usage: &mut Usage,
     ) -> Result<Step<Reply>, RevisionError> {
         let revision = self.state.readable(scan.revision)?;
-        let (from, mut page) = ((scan, revision.into()), Page::new(scan.limit));
+        let (at, mut page) = (revision.into(), Page::new(scan.limit));
         // A client continues after a page's last key, so an empty page cannot report more keys.
         let rest = |end: &RangeEnd, page: &Page| match end {
             RangeEnd::CostLimit(key) if page.is_empty() => Some(scan.after_page(revision, key)),
@@ -85,7 +88,7 @@ impl View<'_> {
             let mut unread = None;
             sink.keys(request_id, revision, |emit| {
                 let end =
-                    self.read_range(from, &mut page, |key, it, _| emit(key, item_ref(it, &[])));
+                    self.read_range(scan, at, &mut page, |key, it, _| emit(key, item_ref(it, &[])));
                 unread = rest(&end, &page);
                 unread.is_none().then_some(end != RangeEnd::Exhausted)
             });
@@ -94,7 +97,7 @@ impl View<'_> {
                 .map(Query::Scan)
                 .map_or(Step::Done(Reply::Written), Step::Unfinished));
         }
-        let (items, end) = self.read_items(from, &mut page);
+        let (items, end) = self.read_items(scan, at, &mut page);
         usage.spend(page.cost);
         if let Some(unread) = rest(&end, &page) {
             return Ok(Step::Unfinished(Query::Scan(unread)));
@@ -109,7 +112,8 @@ impl View<'_> {
 /// the scans that share the limit.
 pub(super) fn walk_range(
     state: &State,
-    (scan, at): (&Scan, ChangePosition),
+    scan: &Scan,
+    at: ChangePosition,
     cost: &mut usize,
     mut take: impl FnMut(&[u8], StoredItem<'_>) -> bool,
 ) -> RangeEnd {

@@ -257,7 +257,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
         };
         view.state.readable(at.revision).map_err(|error| revision_error(&error))?;
         self.page.limit(scan.limit);
-        let (items, end) = view.read_items((scan, at), &mut self.page);
+        let (items, end) = view.read_items(scan, at, &mut self.page);
         Ok(OperationResult::Read { items, more: end != RangeEnd::Exhausted })
     }
 }

@@ -28,7 +28,8 @@ impl Decision {
     /// exhausted.
     pub(super) fn advance(
         &mut self,
-        (conditions, revision): (&[Condition], u64),
+        conditions: &[Condition],
+        revision: u64,
         view: &View<'_>,
         page: &mut Page,
     ) -> Result<Option<bool>, RevisionError> {
@@ -40,7 +41,7 @@ impl Decision {
             if !self.is_walked && page.cost <= STEP_COST_MAX {
                 view.state.readable(revision)?;
                 let keys = self.rest.take().unwrap_or_else(|| condition.keys.to_range());
-                if !self.compare_keys(comparison, (keys, revision), view, page) {
+                if !self.compare_keys(comparison, keys, revision, view, page) {
                     // The values that were to be fetched no longer matter.
                     page.truncate(0);
                     return Ok(Some(false));
@@ -62,14 +63,15 @@ impl Decision {
     fn compare_keys(
         &mut self,
         comparison: Comparison<'_>,
-        (keys, revision): (KeyRange, u64),
+        keys: KeyRange,
+        revision: u64,
         view: &View<'_>,
         page: &mut Page,
     ) -> bool {
         let (scan, mut cost, mut holds) = (Scan::new(keys), page.cost + 1, true);
         let is_on_values = matches!(comparison.operand, Operand::Value(_));
         let mut compared_cost = 0;
-        let end = walk_range(view.state, (&scan, revision.into()), &mut cost, |key, item| {
+        let end = walk_range(view.state, &scan, revision.into(), &mut cost, |key, item| {
             let value_bytes = if is_on_values { item.value_bytes as usize } else { 0 };
             if !page.try_add(RangeReply::item_bytes(key, value_bytes)) {
                 let (start, end) = (Bytes::copy_from_slice(key), scan.range.end.clone());

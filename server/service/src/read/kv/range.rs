@@ -198,7 +198,7 @@ impl RangeRead {
         let limit = if limit == 0 || self.top.is_some() { u64::MAX } else { limit };
         page.allow(limit - self.count);
         let (mut listing, mut cost) = (Listing::new(limit - self.count), page.cost);
-        let end = walk_range(view.state, (&scan, at), &mut cost, |key, item| {
+        let end = walk_range(view.state, &scan, at, &mut cost, |key, item| {
             let value_bytes = if keys_only { 0 } else { item.value_bytes as usize };
             let fits = listing.has_room() && page.try_add(RangeReply::item_bytes(key, value_bytes));
             if fits {
