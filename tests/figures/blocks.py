@@ -239,7 +239,6 @@ def features(results: Results) -> str:
     rows = [
         ["TLS", *ratios(tls, "holdfast TLS", "holdfast")],
         ["Encryption at rest", *ratios(variants, "holdfast 2", "holdfast 1")],
-        ["Busy polling", *ratios(variants, "holdfast 3", "holdfast 1")],
     ]
     return table(["Throughput with ÷ without", *map(work_label, tls)], rows)
 

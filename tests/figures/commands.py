@@ -53,7 +53,7 @@ def degraded(name: str, flags: str, conditions: Iterable[str]) -> Command:
 
 ALL_APIS = "--api native,etcd,zookeeper --rivals etcd,zookeeper --zookeeper jars"
 SCALE = f"{BENCH} scale --seconds 1 --warmup 0.3 --settle 0.2"
-VARIANTS = "--holdfast plain/holdfast --holdfast encrypted/holdfast --holdfast polling/holdfast"
+VARIANTS = "--holdfast plain/holdfast --holdfast encrypted/holdfast"
 SECTIONS = {
     "apis": [
         compare("apis", f"{ALL_APIS} --library --work put:1x1,put:64x1,put:30x33,get:1x1,get:30x33 --svg plots/three-nodes.svg"),

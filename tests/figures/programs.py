@@ -49,7 +49,7 @@ def prepare(directory: Path) -> dict[str, str]:
     if not key.exists():
         tools.output(holdfast, "backup", "keygen", key)
     # `compare` alternates between binaries, so each setting gets a script that stands for one.
-    for name, setting in {"plain": [], "encrypted": [f"HOLDFAST_DATA_KEY_FILE={key}"], "polling": ["HOLDFAST_SPIN_US=400"]}.items():
+    for name, setting in {"plain": [], "encrypted": [f"HOLDFAST_DATA_KEY_FILE={key}"]}.items():
         script = directory / name / "holdfast"
         script.parent.mkdir(exist_ok=True)
         script.write_text(f'#!/bin/sh\nexec {shlex.join(["env", *setting, str(holdfast)])} "$@"\n')

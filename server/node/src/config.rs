@@ -250,7 +250,7 @@ pub struct NodeConfig {
     pub election_timeout_ms: u64,
     /// Number of threads that serve clients. 0 means one per core, up to 8.
     pub client_threads: usize,
-    /// How long the replica thread busy-polls after an input arrives, before it sleeps.
+    /// Has no effect.
     pub spin_us: u64,
     /// Number of threads that decode the checkpoint at startup. 0 means one per core, up to 8.
     pub recovery_threads: usize,

@@ -9,7 +9,6 @@ mod listeners;
 mod options;
 pub mod preflight;
 mod replica_thread;
-mod spin;
 mod startup;
 mod worker_thread;
 

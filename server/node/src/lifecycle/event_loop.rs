@@ -20,6 +20,7 @@ use service::budget::Budget;
 use service::counters::ClientCounters;
 use service::inbox::{Batching, Inbox, Kinds};
 use support::clock::Clock;
+use support::rate_limiter::RateLimiter;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::{Builder, Runtime};
@@ -28,13 +29,10 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::error::NodeError;
-use super::spin::Spin;
 use crate::outbox::NetworkOutbox;
 
 /// An iteration that takes at least this long is logged, because it delays heartbeats.
 const SLOW_ITERATION_US: u64 = 100_000;
-/// Minimum interval between two warnings about slow iterations.
-const WARNING_INTERVAL_US: u64 = 10_000_000;
 /// A busy loop polls its sockets between iterations, once it has run for this long.
 const POLL_INTERVAL_US: u64 = 200;
 /// After an input, the [`Alarm`] is set at most this far ahead. The deadlines that the input leads
@@ -53,62 +51,62 @@ pub(super) fn runtime() -> io::Result<(Runtime, Arc<Notify>)> {
     Ok((runtime, unparked))
 }
 
-/// Runs the event loop until the replica stops, and returns the result and the log. `completed`
-/// signals disk completions, and `unparked` comes from [`runtime`].
-pub(super) async fn drive(
-    mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
-    (inbox, counters, budget): (Arc<Inbox>, Arc<ClientCounters>, Arc<Budget>),
-    (completed, unparked): (Signal, Arc<Notify>),
-    spin: Spin,
-    clock: Clock,
-) -> (Result<(), NodeError>, Engine<AnyDisk>) {
-    let result = match Waiter::new(completed, unparked, spin, clock) {
-        Ok(waiter) => run_loop(&mut replica, (&inbox, &counters, &budget), waiter, clock).await,
-        Err(error) => Err(error.into()),
-    };
-    // Yield, so that the peer links can send their last messages before the replica is dropped.
-    // Dropping a large state is slow.
-    yield_now().await;
-    (result, replica.into_engine())
+/// What the event loop needs besides its replica.
+pub(super) struct EventLoop {
+    pub(super) inbox: Arc<Inbox>,
+    pub(super) counters: Arc<ClientCounters>,
+    pub(super) budget: Arc<Budget>,
+    pub(super) waiter: Waiter,
 }
 
-async fn run_loop(
-    replica: &mut Replica<AnyDisk, NetworkOutbox>,
-    (inbox, counters, budget): (&Inbox, &ClientCounters, &Budget),
-    mut waiter: Waiter,
-    clock: Clock,
-) -> Result<(), NodeError> {
-    let (mut batching, mut inputs, mut next_warning) = (Batching::default(), Vec::new(), Micros(0));
-    loop {
-        inbox.take(&mut inputs);
-        let (began, taken) = (clock.now(), Kinds::of(&inputs));
-        counters.requests.begin_turn(began);
-        if !inputs.is_empty() {
-            waiter.record_input(began);
+impl EventLoop {
+    /// Runs the loop until the replica stops, and returns the result and the log.
+    pub(super) async fn drive(
+        self,
+        mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
+    ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
+        let result = self.run(&mut replica).await;
+        // Yield, so that the peer links can send their last messages before the replica is dropped.
+        // Dropping a large state is slow.
+        yield_now().await;
+        (result, replica.into_engine())
+    }
+
+    async fn run(self, replica: &mut Replica<AnyDisk, NetworkOutbox>) -> Result<(), NodeError> {
+        let EventLoop { inbox, counters, budget, mut waiter } = self;
+        let (clock, warnings) = (waiter.clock, RateLimiter::default());
+        let (mut batching, mut inputs) = (Batching::default(), Vec::new());
+        loop {
+            inbox.take(&mut inputs);
+            let (began, taken) = (clock.now(), Kinds::of(&inputs));
+            counters.requests.begin_turn(began);
+            if !inputs.is_empty() {
+                waiter.active_until = Micros(began.0 + ACTIVE_US);
+            }
+            replica.process(began, clock.wall_ms(), &mut inputs)?;
+            if replica.take_has_dequeued() || taken.commands {
+                // Send a new entry before writing it, because a follower's copy takes longer.
+                run_woken_tasks().await;
+            }
+            replica.submit(clock.now())?;
+            let ended = clock.now();
+            warn_if_slow(began, ended, &warnings);
+            if replica.is_stopped() {
+                return Ok(replica.ended()?);
+            }
+            let held = batching.held();
+            batching.update(ended, taken, Kinds::in_flight(replica), budget.requests());
+            if batching.held() != held {
+                inbox.hold(batching.held());
+            }
+            if held.commands && !batching.held().commands && !inbox.is_empty() {
+                // Propose the next entry before the link tasks run, so that it shares a socket write
+                // with the commit of the previous entry.
+                continue;
+            }
+            let due = |now| replica.rest(now).map(|due| batching.limit_sleep(due));
+            waiter.wait(&inbox, due, ended).await?;
         }
-        replica.process(began, clock.wall_ms(), &mut inputs)?;
-        if replica.take_has_dequeued() || taken.commands {
-            // Send a new entry before writing it, because a follower's copy takes longer.
-            run_woken_tasks().await;
-        }
-        replica.submit(clock.now())?;
-        let ended = clock.now();
-        warn_if_slow(began, ended, &mut next_warning);
-        if replica.is_stopped() {
-            return Ok(replica.ended()?);
-        }
-        let held = batching.held();
-        batching.update(ended, taken, Kinds::in_flight(replica), budget.requests());
-        if batching.held() != held {
-            inbox.hold(batching.held());
-        }
-        if held.commands && !batching.held().commands && !inbox.is_empty() {
-            // Propose the next entry before the link tasks run, so that it shares a socket write
-            // with the commit of the previous entry.
-            continue;
-        }
-        let due = |now| replica.rest(now).map(|due| batching.limit_sleep(due));
-        waiter.wait(inbox, due, ended).await?;
     }
 }
 
@@ -127,11 +125,10 @@ async fn run_woken_tasks() {
 }
 
 /// Spends the time between two iterations, with as few system calls as possible.
-struct Waiter {
+pub(super) struct Waiter {
     completed: AsyncFd<Signal>,
     unparked: Arc<Notify>,
     alarm: Alarm,
-    spin: Spin,
     clock: Clock,
     active_until: Micros,
     /// When the loop last gave the runtime a chance to poll its sockets.
@@ -139,10 +136,10 @@ struct Waiter {
 }
 
 impl Waiter {
-    fn new(
+    /// `completed` signals disk completions, and `unparked` comes from [`runtime`].
+    pub(super) fn new(
         completed: Signal,
         unparked: Arc<Notify>,
-        spin: Spin,
         clock: Clock,
     ) -> io::Result<Waiter> {
         #[expect(
@@ -151,12 +148,7 @@ impl Waiter {
         )]
         let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
         let (alarm, active_until, polled_at) = (Alarm::new(), Micros(0), Micros(0));
-        Ok(Waiter { completed, unparked, alarm, spin, clock, active_until, polled_at })
-    }
-
-    fn record_input(&mut self, now: Micros) {
-        self.spin.record_input(now);
-        self.active_until = Micros(now.0 + ACTIVE_US);
+        Ok(Waiter { completed, unparked, alarm, clock, active_until, polled_at })
     }
 
     /// Lets the other tasks run, and returns once the next iteration has work. `due` polls the disk,
@@ -179,7 +171,6 @@ impl Waiter {
                 ready = self.completed.readable() => ready?.retain_ready(),
                 () = inbox.filled() => {}
                 () = self.alarm.wait_until(due, now) => {}
-                never = self.spin.run(self.clock), if self.spin.is_active(now) => match never {},
             }
             now = self.clock.now();
             (has_slept, self.polled_at) = (true, now);
@@ -197,10 +188,9 @@ impl Waiter {
     }
 }
 
-fn warn_if_slow(began: Micros, ended: Micros, next_warning: &mut Micros) {
+fn warn_if_slow(began: Micros, ended: Micros, warnings: &RateLimiter) {
     let took_us = ended.0 - began.0;
-    if took_us >= SLOW_ITERATION_US && ended >= *next_warning {
-        *next_warning = Micros(ended.0 + WARNING_INTERVAL_US);
+    if took_us >= SLOW_ITERATION_US && warnings.try_acquire(ended).is_some() {
         tracing::warn!(
             took_ms = took_us / 1000,
             "event loop stalled: peers received no messages from this node during the stall; the \
@@ -277,7 +267,7 @@ mod tests {
         let (runtime, unparked) = runtime().unwrap();
         let task = runtime.spawn(async {
             let (completed, clock) = (Signal::new().unwrap(), Clock::start());
-            let mut waiter = Waiter::new(completed, unparked, Spin::new(0), clock).unwrap();
+            let mut waiter = Waiter::new(completed, unparked, clock).unwrap();
             let other = tokio::spawn(sleep(Duration::from_millis(1)));
             let due = |_| (!other.is_finished()).then_some(NEVER);
             waiter.wait(&Inbox::default(), due, clock.now()).await.unwrap();

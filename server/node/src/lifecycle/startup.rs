@@ -30,11 +30,11 @@ use tokio::sync::{Notify, mpsc};
 
 use super::bootstrap::{become_member, check_peers, new_gate};
 use super::error::NodeError;
+use super::event_loop::{EventLoop, Waiter};
 use super::options::{
     attributes, engine_options, entry_bytes_max, identity, recovery_threads, replica_options,
 };
-use super::spin::Spin;
-use super::{directory_monitor, event_loop, force_new_cluster, worker_thread};
+use super::{directory_monitor, force_new_cluster, worker_thread};
 use crate::config::NodeConfig;
 use crate::encryption::Encryption;
 use crate::jwt_keys::JwtKeys;
@@ -221,16 +221,11 @@ impl Startup {
         runtime.spawn(Upkeep::new(Arc::clone(&service), attributes(&self.config)).run());
         *self.phase.write() = Phase::Serving(service);
         notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
-        let spin = Spin::new(self.config.spin_us);
         // Run the event loop as a spawned task. The runtime then schedules the loop after the peer
         // link tasks that deliver its input.
-        let event_loop = tokio::spawn(event_loop::drive(
-            Box::new(replica),
-            (self.inbox, counters, budget),
-            (completed, self.unparked),
-            spin,
-            self.clock,
-        ));
+        let waiter = Waiter::new(completed, self.unparked, self.clock)?;
+        let event_loop = EventLoop { inbox: self.inbox, counters, budget, waiter };
+        let event_loop = tokio::spawn(event_loop.drive(Box::new(replica)));
         let (result, engine) =
             event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         monitor.abort();

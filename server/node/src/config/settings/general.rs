@@ -376,9 +376,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "spin-us",
         value_name: "N",
-        help: "Busy-poll for this many microseconds after a request or peer message, unless other \
-               threads need the core. About 400 lowers the latency of a single client and uses up \
-               to one full core [default: 0]",
+        help: "Has no effect; accepted because earlier releases used it for busy polling [default: 0]",
         set: |draft, text| number(text, 0..=10_000).map(|us| draft.config.spin_us = us),
     },
     Setting {
