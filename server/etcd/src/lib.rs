@@ -38,6 +38,8 @@ mod multiplexer;
 mod options;
 mod route;
 mod routes;
+#[cfg(feature = "simulated")]
+pub mod simulated;
 mod snapshot;
 mod status;
 mod transport;

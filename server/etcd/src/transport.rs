@@ -28,7 +28,7 @@ mod grpc;
 mod gzip;
 mod handlers;
 mod http1;
-mod http2;
+pub(crate) mod http2;
 mod inbound;
 mod outgoing;
 mod parts;
@@ -37,7 +37,7 @@ mod rejections;
 mod responder;
 mod slots;
 mod socket;
-mod wire;
+pub(crate) mod wire;
 
 /// The time limit for the first bytes after the TLS handshake.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -143,14 +143,13 @@ impl Server {
             Connection::new(service, options, metrics, client, certificate.as_ref())
         });
         let _open = self.connections.subscribe();
+        // Small replies cannot overtake the bytes in the kernel's buffer.
+        limit_unsent_bytes(stream.socket());
         match connection {
             Ok(connection) if protocol == Protocol::Http2 => {
                 Box::pin(http2::serve(stream, input, connection)).await
             }
-            _ => {
-                limit_unsent_bytes(stream.socket());
-                Box::pin(http1::serve(Socket::new(stream, input.freeze()), connection)).await
-            }
+            _ => Box::pin(http1::serve(Socket::new(stream, input.freeze()), connection)).await,
         }
     }
 }

@@ -136,14 +136,16 @@ impl WatchStream {
             let request = self.requests.as_mut().filter(|_| may_submit).map(StreamExt::next);
             let tick = self.ticker.as_mut().filter(|_| may_submit).map(Interval::tick);
             tokio::select! {
-                output = or_never(self.handle.as_mut().map(Handle::next)) => {
-                    self.handle_output(output)?;
-                }
+                // A steady flow of events must not keep a cancellation waiting.
+                biased;
                 request = or_never(request) => match request {
                     Some(request) => self.handle_request(request?).await?,
                     None => self.requests = None,
                 },
                 _ = or_never(tick) => self.request_progress(Pending::PeriodicProgress),
+                output = or_never(self.handle.as_mut().map(Handle::next)) => {
+                    self.handle_output(output)?;
+                }
             }
         }
     }

@@ -4,8 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tls::Stream;
-use tokio::io::{AsyncRead, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -43,7 +42,10 @@ const LAST_PART_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_PART_BYTES: usize = 64 << 10;
 
 /// Writes the last bytes of a connection, and closes it.
-pub async fn finish(stream: &mut Stream, output: &[u8]) -> io::Result<()> {
+pub async fn finish(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    output: &[u8],
+) -> io::Result<()> {
     for part in output.chunks(LAST_PART_BYTES) {
         timeout(LAST_PART_TIMEOUT, stream.write_all(part)).await??;
     }

@@ -18,7 +18,6 @@ use http2::frame::WINDOW_BYTES_MAX;
 use http2::{ErrorCode, Event, Limits, StreamId, Window};
 use service::drain::DrainGuard;
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
-use tls::Stream;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
@@ -29,7 +28,7 @@ use super::parts;
 use super::rejections::log_rejection;
 use super::responder::Responder;
 use super::socket::DRAIN_TIMEOUT;
-use super::wire::Wire;
+use super::wire::{ByteStream, Wire};
 use crate::connection::Connection;
 use crate::memory::{Charge, Usage};
 
@@ -49,9 +48,9 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// A response that stays blocked for this long is reset if other calls need its memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Task {
+struct Task<S> {
     connection: Arc<Connection>,
-    wire: Wire,
+    wire: Wire<S>,
     responder: Responder,
     direct: Direct,
     handlers: Handlers,
@@ -76,8 +75,8 @@ enum Turn {
 
 /// Serves a connection until the client closes it, its login is overdue, or the node drains its
 /// connections. `input` holds the bytes that were already read.
-pub(super) async fn serve(
-    stream: Stream,
+pub(crate) async fn serve(
+    stream: impl ByteStream,
     input: BytesMut,
     connection: Arc<Connection>,
 ) -> io::Result<()> {
@@ -132,8 +131,8 @@ pub(super) async fn serve(
     task.close().await
 }
 
-impl Task {
-    fn new(wire: Wire, connection: Arc<Connection>) -> Task {
+impl<S: ByteStream> Task<S> {
+    fn new(wire: Wire<S>, connection: Arc<Connection>) -> Task<S> {
         let http2 = http2::Connection::new(Limits {
             streams_max: connection.options.streams_max,
             header_list_bytes_max: HEADERS_BYTES_MAX,
@@ -169,7 +168,7 @@ impl Task {
     }
 
     /// Serves the connection on the replica's thread, until it ends or must move back.
-    async fn run_inline(mut self: Box<Self>) -> io::Result<(Box<Task>, Move)> {
+    async fn run_inline(mut self: Box<Self>) -> io::Result<(Box<Self>, Move)> {
         self.settle(Placement::Inline);
         let drain = Arc::clone(self.connection.service.drain());
         let next = tokio::select! {
@@ -184,7 +183,7 @@ impl Task {
     /// Records that the connection has moved to the current thread.
     fn settle(&mut self, placement: Placement) {
         self.placement = placement;
-        self.wire.adopt();
+        self.wire.stream.adopt();
     }
 
     /// Cancels the remaining calls. If this side ends the connection, also writes its last frames.
@@ -205,7 +204,7 @@ impl Task {
     }
 
     /// Writes GOAWAY as far as the socket takes it at once, and frees everything but the socket.
-    fn into_aborted_wire(mut self, reason: &str) -> Wire {
+    fn into_aborted_wire(mut self, reason: &str) -> Wire<S> {
         self.responder.http2.abort(ErrorCode::ENHANCE_YOUR_CALM, reason);
         let (mut cx, output) = (Context::from_waker(Waker::noop()), self.responder.http2.output());
         while let Poll::Ready(Ok(1..)) = self.wire.poll_write(&mut cx, output) {}

@@ -6,9 +6,9 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use service::budget::Traffic;
-use service::socket::{finish, limit_unsent_bytes};
+use service::socket::finish;
 use tls::Stream;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The bounds of the read size, which follows the amount that the client sends.
 const READ_BYTES_MIN: usize = 2 << 10;
@@ -16,9 +16,23 @@ const READ_BYTES_MAX: usize = 64 << 10;
 /// The most slices of one vectored write.
 const SLICES_MAX: usize = 64;
 
+/// The bytes between a client and the node: a socket, or a pipe of the simulator.
+pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+    /// Registers the stream with the current runtime.
+    fn adopt(&mut self) {}
+}
+
+impl ByteStream for Stream {
+    fn adopt(&mut self) {
+        if let Err(error) = self.move_here() {
+            tracing::debug!(%error, "cannot move the client socket to another thread");
+        }
+    }
+}
+
 /// A client's socket.
-pub(super) struct Wire {
-    stream: Stream,
+pub(super) struct Wire<S> {
+    pub(super) stream: S,
     /// The bytes that were read but not parsed.
     pub(super) input: BytesMut,
     /// The size of the allocation behind `input`, which `BytesMut` does not report after a split.
@@ -32,10 +46,8 @@ pub(super) struct Wire {
     traffic: Traffic,
 }
 
-impl Wire {
-    pub(super) fn new(stream: Stream, input: BytesMut) -> Wire {
-        // Small replies cannot overtake the bytes in the kernel's buffer.
-        limit_unsent_bytes(stream.socket());
+impl<S: ByteStream> Wire<S> {
+    pub(super) fn new(stream: S, input: BytesMut) -> Wire<S> {
         let input_bytes = input.capacity();
         let (retired, read_bytes) = (Vec::new(), READ_BYTES_MIN);
         Wire {
@@ -68,13 +80,6 @@ impl Wire {
     pub(super) fn shrink(&mut self) {
         self.read_bytes = READ_BYTES_MIN;
         self.replace_input(0);
-    }
-
-    /// Registers the socket with the current runtime.
-    pub(super) fn adopt(&mut self) {
-        if let Err(error) = self.stream.move_here() {
-            tracing::debug!(%error, "cannot move the client socket to another thread");
-        }
     }
 
     /// Appends the bytes that have arrived to `input`. Returns `Ready` if more may have arrived, so
