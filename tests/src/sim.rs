@@ -14,6 +14,7 @@
 //! - [`watch_checker`]: checks watch events against the applied changes;
 //! - [`access`]: the credential rotation workload of the `access` profile;
 //! - [`outsiders`]: clients that must never get a value, in the `outsider` profile;
+//! - [`overload`]: greedy, slow and quiet clients of small nodes, in the `overload` profile;
 //! - [`quotas`]: writes under quotas, in the `quota` profile;
 //! - [`sites`]: the staleness bound and leader priorities, in the `sites` profile;
 //! - [`degraded`]: lasting faults and bounds on the service during them;
@@ -63,6 +64,7 @@ pub mod old_terms;
 pub mod operator;
 pub mod oracle;
 pub mod outsiders;
+pub mod overload;
 pub mod power;
 pub mod profile;
 pub mod quotas;

@@ -128,6 +128,22 @@ fn client_without_a_control_connection_or_load_shedding_is_caught() {
     }
 }
 
+/// Each rule that delays or rejects requests must run in the simulator. The soak searches for the
+/// bugs that take more seeds.
+#[test]
+fn bugs_of_overload_control_and_of_the_etcd_front_end_are_caught() {
+    for (mutant, symptom) in [
+        ("CanceledReplyDelivered", "the etcd call"),
+        ("HeldCommandOvertaken", "reordered"),
+        ("LightClientRefusedMemory", "refused memory"),
+    ] {
+        let Catch { profile, seeds, .. } =
+            *tests::sim::catches::of(mutant).expect("the mutant is listed");
+        let found = failure(profile, (1, seeds), Some(mutant)).unwrap_or_default();
+        assert!(found.contains(symptom), "{mutant}: {found}");
+    }
+}
+
 #[test]
 fn every_listed_mutant_exists_and_is_listed_once() {
     let mut names: Vec<&str> = ALL.iter().map(|catch| catch.mutant).collect();

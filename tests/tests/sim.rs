@@ -150,8 +150,23 @@ fn usage_stays_within_quotas_and_equals_the_data() {
 }
 
 #[test]
+fn every_limit_is_reached_and_falls_only_on_the_greedy_clients() {
+    let summary = run_seeds(Profile::Overload, 2);
+    for (kind, outcome) in [
+        ("bulk-write", "shed"),
+        ("bulk-read", "shed"),
+        ("filler", "no-memory"),
+        ("etcd-call", "canceled"),
+        ("etcd-call", "refused"),
+        ("etcd-response", "watch"),
+    ] {
+        assert!(summary.requests(kind, outcome) > 0, "no {kind} was {outcome}: {summary}");
+    }
+}
+
+#[test]
 fn trace_is_determined_by_the_seed() {
-    let trace = |seed| run_seed(Profile::Chaos, seed).trace_hash;
+    let trace = |seed| run_seed(Profile::Overload, seed).trace_hash;
     let first = trace(100);
     assert_ne!(first, trace(101));
     assert_eq!(first, trace(100));

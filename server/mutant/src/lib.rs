@@ -169,6 +169,20 @@ mutants! {
     LeaseRenewalNotCounted,
     /// The keep-alive of a lease with a TTL above 60 s is acknowledged without being logged.
     LeaseRenewalNotLogged,
+    /// A command passes an earlier one of its connection that is held in the inbox.
+    HeldCommandOvertaken,
+    /// A full read queue rejects every connection, whatever its share.
+    ReadSharesIgnored,
+    /// A full write queue rejects light connections too.
+    FullQueueRejectsAll,
+    /// A leader accepts new data beyond its memory limit.
+    MemoryLimitIgnored,
+    /// A light client gets no memory once heavier ones have filled the common part of the pool.
+    LightClientRefusedMemory,
+    /// The reply to a canceled etcd call goes to the next call of its connection.
+    CanceledReplyDelivered,
+    /// An etcd response stays blocked after its slow client has opened the stream's window.
+    BlockedResponseForgotten,
     /// The ACL of a znode permits everything.
     AclNotChecked,
     /// A write of a ZooKeeper session is executed although an earlier write of its connection was

@@ -16,6 +16,7 @@ use engine::disk::Disk;
 use protocol::ErrorCode;
 use raft::Micros;
 use state::MemoryUsage;
+use state::mutant::{self, Mutant};
 
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
@@ -132,7 +133,7 @@ impl MemoryBudget {
 
     /// Returns the error for a command that adds data, if there is no memory for it.
     pub(crate) fn rejection(&self, need: SpaceNeed) -> Option<protocol::Error> {
-        (self.is_full && need == SpaceNeed::Needs).then(|| {
+        (self.is_full && need == SpaceNeed::Needs && !mutant::is(Mutant::MemoryLimitIgnored)).then(|| {
             let message = format!(
                 "no memory for new data on the leader: keys, sessions and locks use {} MiB of its \
                  {} MiB; delete keys in small ranges, or raise --memory-max or the memory limit",

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use protocol::ErrorCode;
 use raft::{LogIndex, Micros, NodeId, Term};
+use state::mutant::{self, Mutant};
 
 use self::round_robin::{Flow, NEW_QUANTUM, Served};
 pub(crate) use self::window::Placed;
@@ -179,7 +180,8 @@ impl Scheduler {
         if let Some(excess) = self.queue.child_cost(LOCAL).checked_sub(self.cost_max) {
             let own = self.backlogs.get(&client).map_or(0, |backlog| backlog.cost) + cost;
             let is_exempt = own <= NEW_QUANTUM || proposal.room == SpaceNeed::Frees;
-            if !is_exempt || excess >= self.cost_max / 4 {
+            if !is_exempt || excess >= self.cost_max / 4 || mutant::is(Mutant::FullQueueRejectsAll)
+            {
                 return Err(queue_full(self.cost_max));
             }
         }

@@ -9,6 +9,7 @@
 use parking_lot::Mutex;
 use replica::Input;
 use replica::peer_message::PeerMessage;
+use state::mutant::{self, Mutant};
 use tokio::sync::Notify;
 
 pub use self::batching::Batching;
@@ -144,6 +145,9 @@ impl Queue {
                 held.commands && command_bytes(input) > 0 || held.reads && is_read(input)
             };
             into.extend(self.inputs.extract_if(.., |input| !is_held(input)));
+            if mutant::is(Mutant::HeldCommandOvertaken) && held.commands {
+                self.inputs.rotate_left(1);
+            }
         }
         let command_bytes = if held.commands { self.totals.command_bytes } else { 0 };
         self.totals = Totals { command_bytes, has_reads: held.reads, ..Totals::default() };

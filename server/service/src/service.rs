@@ -344,6 +344,11 @@ impl Service {
         &self.inbox
     }
 
+    /// The memory budget and the request counters, which the node reviews regularly.
+    pub fn load(&self) -> (&Budget, &crate::counters::ClientCounters) {
+        (&self.budget, &self.clients.counters)
+    }
+
     /// The connection table.
     pub fn clients(&self) -> &Arc<Clients> {
         &self.clients

@@ -39,8 +39,8 @@ struct Args {
     /// import (chaos, during an import), heal (chaos, with lost disks and automatic replacement),
     /// terms (messages from earlier terms), degraded (bounds on the service during lasting faults),
     /// outsider (clients without permissions, with crashes and lost disks), sites (partitions
-    /// and crashes across three sites, with bounded stale reads), or quota (chaos with writers at
-    /// their quotas).
+    /// and crashes across three sites, with bounded stale reads), quota (chaos with writers at
+    /// their quotas), or overload (chaos on small nodes, with greedy and slow clients).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.

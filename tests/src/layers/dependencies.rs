@@ -38,7 +38,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ]),
     ("server/etcd", &[
         "protocol", "tls", "server/etcd-api", "server/etcd-snapshot", "server/http2",
-        "server/service", "server/support",
+        "server/service", "server/support", "server/mutant",
     ]),
     ("server/zookeeper", &["protocol", "tls", "server/znode", "server/service"]),
     ("server/node", &[

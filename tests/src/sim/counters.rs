@@ -16,6 +16,8 @@ pub struct Counters {
     pub turns: u64,
     /// Event-loop iterations after which the node held a leader lease.
     pub turns_under_lease: u64,
+    /// Event-loop iterations after which the node held back new requests.
+    pub turns_with_hold: u64,
     /// Snapshots that were offered to a peer.
     pub snapshots_offered: u64,
     /// Number of snapshot chunks that nodes sent to their peers.

@@ -82,6 +82,7 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
             ("snapshot chunks", 40),
             ("lease operations", 3_000),
             ("key-value operations", 3_000),
+            ("turns that held requests", 30_000),
             ("ZooKeeper replies", 3_000),
             ("ZooKeeper events", 300),
             ("requests forwarded", 5_000),

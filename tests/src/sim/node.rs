@@ -23,15 +23,17 @@ use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::{ClusterId, LocalMembership, Member, MemberTable};
 use replica::peer_message::PeerMessage;
 use replica::{
-    Answer, Finding, HistoryLimits, Input, Loader, MemoryLimits, Outbox, Replica, ReplicaError,
-    ReplicaOptions, ReplyTo, StateReloads,
+    Answer, Finding, HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions,
+    ReplyTo, StateReloads,
 };
 use service::budget::Budget;
 use service::clients::Clients;
+use service::inbox::Kinds;
 use service::inline_slots::InlineSlots;
 use service::{ReplicaView, Service, ServiceOptions};
 use state::State;
 
+use self::limits::{Controls, Sizes};
 use self::memory::Bounds;
 use super::connections::Connections;
 use super::context::{Context, Event};
@@ -44,6 +46,7 @@ use super::mutant::Mutant;
 use super::network::{ConnId, Host, NetOutput, Port, Power as NetPower};
 use super::oracle::NodeView;
 use super::outsiders::Outsiders;
+use super::overload::Overload;
 use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::quotas::QuotaClient;
@@ -57,6 +60,7 @@ mod healing;
 mod import;
 mod kv;
 mod leases;
+mod limits;
 mod local_watches;
 mod memory;
 mod repair;
@@ -191,6 +195,8 @@ struct Process {
     znode_client: Option<ZnodeClient>,
     outsiders: Option<Outsiders>,
     quota_client: Option<QuotaClient>,
+    overload: Option<Overload>,
+    controls: Controls,
     stale_reader: Option<StaleReader>,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
@@ -209,6 +215,14 @@ struct Process {
 }
 
 impl Process {
+    /// Queues inputs behind the requests that the service's inbox may be holding, as in production.
+    fn push_inputs(&mut self, mut inputs: Vec<Input>) {
+        match &self.phase {
+            Phase::Serving { serving, .. } => serving.inbox().push_all(&mut inputs),
+            Phase::Founding { .. } | Phase::Ended => self.inbox.append(&mut inputs),
+        }
+    }
+
     /// Moves new client requests to the replica's inbox. Member list requests are filled in with
     /// the peers that this node knows. For a request to read a value from the log, `late_us` may
     /// return a time until which to delay it.
@@ -224,7 +238,7 @@ impl Process {
                 *nodes = self.links.gate().nodes();
             }
             let is_read = matches!(input, Input::Fetch { .. });
-            match late_us().filter(|_| is_read) {
+            match is_read.then(&mut late_us).flatten() {
                 Some(until_us) => self.late.push((until_us, input)),
                 None => self.inbox.push(input),
             }
@@ -455,7 +469,9 @@ impl Node {
 
     /// Number of client requests outstanding at this node.
     pub fn requests(&self) -> usize {
-        self.process.as_ref().map_or(0, |process| process.connections.requests())
+        self.process.as_ref().map_or(0, |process| {
+            process.connections.requests() + process.overload.as_ref().map_or(0, Overload::requests)
+        })
     }
 
     /// The node's replica, if it is running.
@@ -519,6 +535,8 @@ impl Node {
             znode_client: None,
             outsiders: None,
             quota_client: None,
+            overload: None,
+            controls: Controls::pick(&self.plan, self.id.0 + self.start),
             links,
             connections: Connections::new(host, self.plan.has_users),
             lease_client: None,
@@ -647,6 +665,8 @@ impl Node {
         if let Some(mutant) = self.mutant {
             mutant.arm(&mut raft);
         }
+        let variant = self.id.0 + self.start;
+        let sizes = Sizes::pick(&self.plan, variant);
         let options = ReplicaOptions {
             raft,
             checkpoint_interval_bytes: self.plan.checkpoint_interval_bytes,
@@ -654,12 +674,12 @@ impl Node {
             advertise: address_of(self.id),
             cluster_id: membership.founding.cluster_id(),
             seed: self.random.number(),
-            memory: MemoryLimits::NONE,
-            queue_bytes_max: usize::MAX,
+            memory: sizes.memory,
+            queue_bytes_max: sizes.queue_bytes_max,
             member_policy: self.plan.healing_plan.as_ref().map(|healing| healing.policy.clone()),
             stale_reads_max: self.plan.stale_reads_us_max.map(Micros),
             reloads: std::mem::take(&mut self.renewals),
-            tuning: tuning::pick(&self.plan, self.id.0 + self.start, ctx),
+            tuning: tuning::pick(&self.plan, variant, ctx),
         };
         let stored = (recovered.as_ref(), loader);
         let replica = Replica::new(options, *engine, stored, membership, SimOutbox::default());
@@ -669,7 +689,7 @@ impl Node {
             // The inbox needs no waker, because the simulator's event queue wakes the process.
             inbox: Arc::default(),
             clients: Arc::clone(&replica.outbox().clients),
-            budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
+            budget: Arc::new(Budget::new(sizes.client_bytes_max)),
             // This copy of the membership is never updated. Instead, `take_requests` fills in each
             // member list request with the currently known peers.
             gate: Arc::new(Mutex::new(process.links.gate().clone())),
@@ -718,7 +738,8 @@ impl Node {
     pub fn stop(&mut self, ctx: &mut Context) {
         if let Some(process) = &mut self.process {
             process.is_stopping = true;
-            process.inbox.push(Input::Stop);
+            process.push_inputs(vec![Input::Stop]);
+            process.take_requests(|| None);
             self.wake_at(ctx.now_us(), ctx);
         }
     }
@@ -786,7 +807,8 @@ impl Node {
                 ctx.oracle.leader_gone(id, *peer);
             }
         }
-        process.inbox.append(&mut process.links.inputs);
+        let inputs = std::mem::take(&mut process.links.inputs);
+        process.push_inputs(inputs);
         self.take_requests(ctx.now_us());
         self.check_session_events(ctx);
         let Some(process) = &mut self.process else { return Ok(()) };
@@ -845,7 +867,7 @@ impl Node {
         }
         // A connection's thread may run before the event loop, also after a pause.
         process.read_stale(self.id, ctx);
-        let Phase::Serving { replica, .. } = &mut process.phase else { return Ok(()) };
+        let Phase::Serving { replica, serving } = &mut process.phase else { return Ok(()) };
         self.disk.advance(now_us);
         let wall_ms = self.wall_ms + now_us / 1_000;
         let inputs = process.inbox.len();
@@ -858,7 +880,10 @@ impl Node {
         let due = process.late.extract_if(.., |(until_us, _)| *until_us <= now_us);
         process.inbox.extend(due.map(|(_, input)| input));
         let (led, last) = (replica.raft().role() == RoleKind::Leader, replica.raft().last_index());
-        let turned = replica.turn(process.clock.now(now_us), wall_ms, &mut process.inbox);
+        let (now, taken) = (process.clock.now(now_us), Kinds::of(&process.inbox));
+        let turned = replica.turn(now, wall_ms, &mut process.inbox);
+        ctx.counters.turns_with_hold +=
+            u64::from(process.controls.after_turn(now, taken, replica, serving));
         if led || replica.raft().role() == RoleKind::Leader {
             let appended = last.0 + 1..=replica.raft().last_index().0;
             ctx.cluster_time.proposed(appended, wall_ms, now_us);
@@ -903,6 +928,9 @@ impl Node {
         self.run_znode_workload(ctx);
         self.run_outsiders(ctx);
         self.run_site_workload(ctx);
+        self.run_overload_workload(ctx);
+        // The turn may have ended a hold.
+        self.take_requests(now_us);
         self.close_links(ctx)?;
         self.plan_next_turn(ctx);
         Ok(())
@@ -945,7 +973,7 @@ impl Node {
             self.random.below(15) + 1
         };
         process.busy_us = (now_us + cost_us).max(self.disk.now_us());
-        let due_us = process.clock.world_us(replica.next_due());
+        let due_us = process.clock.world_us(process.controls.limit_sleep(replica.next_due()));
         let disk_us = self.disk.next_due().unwrap_or(u64::MAX);
         ctx.trace
             .log(now_us, format_args!("node {}: next turn due {due_us}, disk {disk_us}", self.id));

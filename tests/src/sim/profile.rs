@@ -73,11 +73,13 @@ pub enum Profile {
     Sites,
     /// The faults of `Chaos`, with writers at their [quotas](super::quotas).
     Quota,
+    /// The faults of `Chaos`, on nodes with small limits and [greedy clients](super::overload).
+    Overload,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 19] = [
+    pub const ALL: [(&'static str, Profile); 20] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -97,6 +99,7 @@ impl Profile {
         ("outsider", Profile::Outsider),
         ("sites", Profile::Sites),
         ("quota", Profile::Quota),
+        ("overload", Profile::Overload),
     ];
 
     /// Looks up a profile by name.
@@ -129,6 +132,7 @@ impl Profile {
             | Profile::Access
             | Profile::Import
             | Profile::Quota
+            | Profile::Overload
             | Profile::Heal => [CRASH_FAULTS, PARTITION_FAULTS, DISK_FAULTS].concat(),
         }
     }
@@ -356,6 +360,8 @@ pub struct Plan {
     pub has_import: bool,
     /// Whether the nodes run the [quota workload](super::quotas).
     pub has_quotas: bool,
+    /// Whether the nodes have small limits, and run the [overload workload](super::overload).
+    pub has_overload: bool,
     /// The bound on the staleness of reads, in microseconds, if the run has one.
     pub stale_reads_us_max: Option<u64>,
 }
@@ -371,6 +377,9 @@ impl Plan {
         }
         if profile == Profile::Quota {
             return Plan { has_quotas: true, ..Plan::new(Profile::Chaos, seed) };
+        }
+        if profile == Profile::Overload {
+            return Plan::new(Profile::Chaos, seed).with_overload();
         }
         if profile == Profile::Import {
             return Plan::new(Profile::Chaos, seed).with_import();
@@ -436,6 +445,7 @@ impl Plan {
             scenario: None,
             has_import: false,
             has_quotas: false,
+            has_overload: false,
             stale_reads_us_max: None,
             has_local_watch_workload: seed % 3 == 1,
             has_znode_workload: seed % 3 == 2,
@@ -464,6 +474,16 @@ impl Plan {
             has_znode_workload: false,
             ..self
         }
+    }
+
+    /// Adds the [overload](super::overload) workload. The other clients become light, so that it
+    /// alone reaches the limits. No clock freezes, because that suspends the check of the memory.
+    fn with_overload(mut self) -> Plan {
+        self.ops.retain(|(kind, _)| !matches!(kind, OpKind::Ballast | OpKind::DropBallast));
+        self.faults.retain(|(fault, _)| *fault != Fault::Machine(Machine::Freeze));
+        // The workload costs several times as much as the others, so the run is short.
+        let (duration_us, requests) = (self.duration_us / 3, self.requests / 3);
+        Plan { has_overload: true, value_bytes: 8..=64, duration_us, requests, ..self }
     }
 
     /// Adds automatic membership changes. No client is pinned to one node, which might be wiped.
@@ -646,6 +666,7 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Degraded
         | Profile::Outsider
         | Profile::Quota
+        | Profile::Overload
         | Profile::Sites => 0,
     }
 }
@@ -785,7 +806,7 @@ impl Plan {
         if self.scenario.is_some() {
             // A scenario has its own bounds on progress.
             MinimumActivity { ops: 0, faults: 0 }
-        } else if self.has_outsiders {
+        } else if self.has_outsiders || self.has_overload {
             MinimumActivity { ops: 300, faults: 3 }
         } else {
             MinimumActivity { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }

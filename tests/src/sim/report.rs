@@ -187,6 +187,7 @@ impl Summary {
             ("nodes that discarded their data", counters.discards),
             ("appends rejected", counters.appends_rejected),
             ("lease operations", counters.lease_results),
+            ("turns that held requests", counters.turns_with_hold),
             ("key-value operations", counters.kv_results),
             ("import batches", counters.import_batches),
             ("sessions", counters.sessions),

@@ -37,6 +37,11 @@ impl<S> ServiceClient<S> {
         is_due
     }
 
+    /// The number of unanswered operations.
+    pub fn pending(&self) -> usize {
+        self.pending.len()
+    }
+
     /// Submits an operation, unless the connection is busy.
     pub fn send(&mut self, op: impl Into<Op>, submitted: S) {
         self.last_id += 1;

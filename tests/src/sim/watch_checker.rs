@@ -246,10 +246,22 @@ impl WatchChecker {
         })
     }
 
+    /// The first revision after `revision` that has changed a key with this `prefix`.
+    pub fn next_change(&self, prefix: &str, revision: u64) -> Option<u64> {
+        let first = self.changes.partition_point(|(_, change)| change.revision <= revision);
+        let mut later = self.changes[first..].iter().map(|(_, change)| change);
+        later.find(|change| change.key.starts_with(prefix.as_bytes())).map(|change| change.revision)
+    }
+
     /// Whether `revision` set `key` to `value`, or deleted it for `None`. Also true if the
     /// revision's changes could not be recorded.
     pub fn has(&self, key: &str, revision: u64, value: Option<&String>) -> bool {
-        let value = value.map(|name| digest(&expand(name)));
+        self.has_value(key.as_bytes(), revision, value.map(|name| expand(name)).as_deref())
+    }
+
+    /// Like [`WatchChecker::has`], for any bytes.
+    pub fn has_value(&self, key: &[u8], revision: u64, value: Option<&[u8]>) -> bool {
+        let value = value.map(digest);
         let first = self.changes.partition_point(|(_, change)| change.revision < revision);
         let mut own = self.changes.iter().skip(first);
         let is_known = self.changes.first().is_some_and(|(_, first)| first.revision <= revision);
@@ -258,7 +270,7 @@ impl WatchChecker {
             || self.is_untrusted(revision)
             || own.any(|(_, change)| {
                 change.revision == revision
-                    && *change.key == *key.as_bytes()
+                    && *change.key == *key
                     && change.after.map(|held| held.value) == value
             })
     }

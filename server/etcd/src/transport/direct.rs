@@ -15,6 +15,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use etcd_api::ResponseHeader;
 use http2::StreamId;
+use mutant::Mutant;
 use protocol::Error;
 use service::auth::Identity;
 use service::kv::KvOp;
@@ -322,7 +323,9 @@ impl Direct {
     ) {
         let slot = usize::try_from(id >> u32::BITS).expect("the ID holds a slot");
         // The call may have been canceled, and its slot reused.
-        let Some(stream) = self.calls.stream_at(slot).filter(|it| operation_id(*it) == id) else {
+        let is_own =
+            |it: &StreamId| operation_id(*it) == id || mutant::is(Mutant::CanceledReplyDelivered);
+        let Some(stream) = self.calls.stream_at(slot).filter(is_own) else {
             return;
         };
         let result = match reply {

@@ -127,7 +127,8 @@ impl<S: ReplySink> Dispatcher<S> {
     #[inline]
     fn is_overloaded(&mut self) -> bool {
         let reads = self.inflight.reads + self.unconfirmed.len();
-        self.share.is_queue_full(reads) && self.has_used_share(reads)
+        self.share.is_queue_full(reads)
+            && (self.has_used_share(reads) || mutant::is(Mutant::ReadSharesIgnored))
     }
 
     #[cold]

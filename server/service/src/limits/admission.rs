@@ -47,6 +47,12 @@ pub struct Admission {
     warnings: RateLimiter,
 }
 
+impl Default for Admission {
+    fn default() -> Admission {
+        Admission::new(READS_MIN)
+    }
+}
+
 impl Admission {
     /// Creates a controller whose limit is never below `reads_min`.
     pub fn new(reads_min: u64) -> Admission {
@@ -94,7 +100,7 @@ impl Admission {
 
 /// Calls [`Admission::tick`] at its interval. Never returns.
 pub async fn adjust_limits(budget: Arc<Budget>, counters: Arc<ClientCounters>, clock: Clock) {
-    let (mut admission, mut ticks) = (Admission::new(READS_MIN), interval(REVIEW_INTERVAL));
+    let (mut admission, mut ticks) = (Admission::default(), interval(REVIEW_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -119,7 +125,7 @@ mod tests {
 
     #[test]
     fn busy_node_admits_half_a_second_of_work_and_idle_node_has_no_limit() {
-        let (mut admission, all) = (Admission::new(READS_MIN), u64::MAX);
+        let (mut admission, all) = (Admission::default(), u64::MAX);
         assert_eq!(run(&mut admission, &[(9_000, 12_500); 4]), [all, all, 25_000, 25_000]);
         assert_eq!(run(&mut admission, &[(100, 1_000), (20_000, 9), (9, 9)]), [all, all, all]);
     }
@@ -130,13 +136,13 @@ mod tests {
     fn clients_waiting_for_one_slow_write_are_not_rejected() {
         let samples: Vec<(u64, u64)> =
             (0..40).map(|sample| (3_000, if sample % 3 == 2 { 3_000 } else { 0 })).collect();
-        let limits = run(&mut Admission::new(READS_MIN), &samples);
+        let limits = run(&mut Admission::default(), &samples);
         assert!(limits.iter().all(|limit| *limit > 4_500), "{limits:?}");
     }
 
     #[test]
     fn limit_survives_a_brief_disk_stall_and_drops_in_a_long_one() {
-        let mut admission = Admission::new(READS_MIN);
+        let mut admission = Admission::default();
         run(&mut admission, &[(9_000, 12_500); 4]);
         let stalled = run(&mut admission, &[(9_000, 0); 40]);
         assert!(stalled[1] > 15_000 && stalled[39] == READS_MIN, "{stalled:?}");

@@ -9,6 +9,7 @@ use service::Service;
 use super::{Node, Phase, Process};
 use crate::sim::context::Context;
 use crate::sim::outsiders::Outsiders;
+use crate::sim::overload::Overload;
 use crate::sim::quotas::QuotaClient;
 
 impl Node {
@@ -52,6 +53,19 @@ impl Node {
             ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
         self.take_requests(ctx.now_us());
+    }
+
+    /// Runs the [workload of the `overload` profile](crate::sim::overload).
+    pub(super) fn run_overload_workload(&mut self, ctx: &mut Context) {
+        let Some(process) = self.process.as_mut().filter(|_| self.plan.has_overload) else {
+            return;
+        };
+        let Phase::Serving { serving, .. } = &process.phase else { return };
+        let clients =
+            process.overload.get_or_insert_with(|| Overload::new(serving, self.random.split()));
+        if let Err(reason) = clients.run(ctx) {
+            ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
+        }
     }
 
     /// Runs the [clients without permissions](crate::sim::outsiders) of this process.

@@ -13,6 +13,9 @@ pub(super) fn pick(plan: &Plan, variant: u64, ctx: &Context) -> Tuning {
         // A small window makes the few clients of a run queue in the scheduler.
         tuning.window_bytes_max = 64 * usize::try_from(plan.turn_keys).unwrap_or(1);
     }
+    if plan.has_overload {
+        tuning.window_bytes_max = 4 << 10;
+    }
     let rebuilds = |it: Scenario| matches!(it.condition, Condition::DistantRebuild(_));
     if plan.scenario.map_or(variant.is_multiple_of(3), rebuilds) {
         // The logs of a run are short.

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 use protocol::{Error, ErrorCode};
+use state::mutant::{self, Mutant};
 
 use super::{Budget, Limit, Pool, SMALL_BYTES, count};
 use crate::api::source::Source;
@@ -266,6 +267,9 @@ impl Holder {
         let light = light.min(bytes_max.saturating_sub(light_used));
         let small = (bytes_max / 32 * 29).saturating_sub(used).min(SMALL_BYTES as u64);
         let (room, guaranteed) = (common.max(light).max(small), GUARANTEED_BYTES[pool as usize]);
+        if mutant::is(Mutant::LightClientRefusedMemory) {
+            return common;
+        }
         if self.is_guest() {
             let left = budget.limit_bytes(Limit::Guests).saturating_sub(party.total());
             return room.min(left).max(guaranteed.saturating_sub(own.total()));
