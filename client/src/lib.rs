@@ -94,6 +94,8 @@ pub use client::{
 pub use connection::{Connection, Reply};
 pub use election::{Leader, Leadership, Observer};
 pub use error::Error;
+#[doc(hidden)]
+pub use login::SECRET_BYTES_MAX;
 pub use login::{secret_in, secret_of, token_of};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;

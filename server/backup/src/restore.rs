@@ -4,13 +4,13 @@
 //! because etcd's locks and elections order their waiters by create revision.
 
 use std::env;
-use std::time::Duration;
 
 use client::{Client, Condition, Error, Expect, Operation, Session};
 use ctl::access::ReservedKeys;
 use ctl::connect::{ConnectArgs, block_on, escaped, needs_upgrade};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
+use ctl::timing::POLL_INTERVAL;
 use ctl::tree::count_znodes;
 use protocol::{ErrorCode, Quota, Tally};
 use serde_json::json;
@@ -44,9 +44,6 @@ const REQUESTS_MAX: usize = 512;
 const REQUESTS_BYTES_MAX: usize = 8 << 20;
 /// Number of backup blocks that the reader thread may read ahead of the puts.
 const BLOCKS_AHEAD: usize = 2;
-
-/// Delay between retries while a new cluster is still forming.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const NOT_EMPTY_HINT: &str = "restore into a new cluster; to get data back into this one, \
     preview the change with `--into-live --dry-run` and --prefix P or --znode PATH";
@@ -322,7 +319,7 @@ async fn bump_revision(client: &Client, number: u64) -> Result<u64, Failure> {
             // A new cluster refuses to advance its revision and token counters until all its
             // members have connected, so retry.
             Err(error) if is_cluster_forming(&error) && begun.elapsed() < client.timeout() => {
-                sleep(RETRY_DELAY).await;
+                sleep(POLL_INTERVAL).await;
             }
             Err(error) => break error,
         }

@@ -1,7 +1,6 @@
 //! Formats watch events as text and JSON, and keeps a watch running across outages.
 
 use std::io::Write;
-use std::time::Duration;
 
 use client::{Client, Error, ErrorCode, Event, Watch, Watcher};
 use protocol::{Item, KeyRange};
@@ -12,9 +11,7 @@ use support::json::item_json;
 
 use crate::connect::escaped;
 use crate::outcome::{Exit, Failure};
-
-/// Delay before a retry while the cluster is unavailable.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+use crate::timing::OUTAGE_PAUSE;
 
 const COMPACTED_HINT: &str = "resynchronize from the current state: run `holdfast watch --now`, or \
     run `holdfast range -o json` and resume after the revision that it reports";
@@ -165,7 +162,7 @@ pub async fn wait_if_unavailable(failure: Failure) -> Result<(), Failure> {
     }
     // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr(), "warning: {}; still waiting", failure.message).ok();
-    tokio::time::sleep(RETRY_DELAY).await;
+    tokio::time::sleep(OUTAGE_PAUSE).await;
     Ok(())
 }
 

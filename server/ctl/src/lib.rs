@@ -36,6 +36,7 @@ pub mod status;
 pub mod table;
 pub mod tail;
 pub mod terminal;
+pub mod timing;
 pub mod top;
 pub mod tree;
 pub mod txn;

@@ -6,13 +6,12 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use client::{secret_of, token_of};
+use client::{SECRET_BYTES_MAX, secret_of, token_of};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr};
 
 use crate::outcome::Failure;
 use crate::output::notice;
 
-const BYTES_MAX: u64 = 2_048;
 /// The file name that stands for standard input.
 pub const STDIN: &str = "-";
 
@@ -110,7 +109,7 @@ fn prompt(question: &str, input: &File, mut output: &File) -> io::Result<String>
     let echo_off = EchoOff::begin(input)?;
     output.write_all(format!("{question}: ").as_bytes())?;
     let mut line = String::new();
-    let read = BufReader::new(input).take(BYTES_MAX).read_line(&mut line);
+    let read = BufReader::new(input).take(SECRET_BYTES_MAX).read_line(&mut line);
     drop(echo_off);
     writeln!(output)?;
     read.map(|_| line)

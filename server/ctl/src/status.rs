@@ -1,12 +1,11 @@
 //! `holdfast status`: shows the state of every node, and checks readiness.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
 use crate::connect::{ConnectArgs, block_on};
 use crate::outcome::{AUTH_HINT, Exit, Failure};
 use crate::output::{ListFormat, ListOutputArgs, Output};
+use crate::timing::RESPONSE_TIMEOUT;
 
 mod json;
 mod node_ready;
@@ -48,10 +47,6 @@ Examples:
 
 const NODE_READY_HELP: &str =
     "Check the readiness of the node with this metrics port [env: HOLDFAST_METRICS_LISTEN]";
-
-/// A node that does not respond within this time counts as unreachable. Connecting with TLS and
-/// asking takes four round trips, which may last a second each.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Show the status and replication lag of each node
 #[derive(Debug, clap::Args)]

@@ -22,13 +22,7 @@ use crate::leases::LeaseCache;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Output, OutputArgs, json_text, notice, reader_gone, unread_bytes};
 use crate::signals::{Signals, exit_of};
-
-/// Interval at which `tail --as NAME` saves its position in the change feed to the cluster.
-const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often to check whether the stdout pipe is empty. The kernel sends no notification when a
-/// pipe becomes empty.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+use crate::timing::{CURSOR_INTERVAL, LOCAL_POLL_INTERVAL};
 
 /// How long `tail --as` waits for a stalled consumer after a signal or an error. If the consumer
 /// reads nothing from the stdout pipe for this long, `tail` exits.
@@ -242,7 +236,7 @@ impl Tail {
 
     async fn run(mut self) -> Result<Exit, Failure> {
         let mut tasks =
-            PeriodicTasks { signals: Signals::catch()?, commit_timer: interval(COMMIT_INTERVAL) };
+            PeriodicTasks { signals: Signals::catch()?, commit_timer: interval(CURSOR_INTERVAL) };
         let written = tokio::select! {
             biased;
             () = reader_gone() => Ok(()),
@@ -331,7 +325,7 @@ impl Tail {
     async fn drain(&mut self, tasks: &mut PeriodicTasks) -> Result<(), Stop> {
         self.finish_line(tasks).await?;
         while self.position.reader.is_some() && unread_bytes() > 0 {
-            tasks.during(sleep(DRAIN_POLL_INTERVAL), &mut self.position).await?;
+            tasks.during(sleep(LOCAL_POLL_INTERVAL), &mut self.position).await?;
         }
         Ok(())
     }

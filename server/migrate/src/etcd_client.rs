@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use backup::RETRY_TIMEOUT;
 use ctl::outcome::{Exit, Failure};
+use ctl::timing::POLL_INTERVAL;
 use etcd_api::client::Error;
 use tokio::time::{Instant, sleep};
 
@@ -18,8 +19,6 @@ pub(crate) use self::error::EtcdError;
 mod args;
 mod channel;
 mod error;
-
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(crate) struct EtcdClient {
     settings: Settings,
@@ -78,7 +77,7 @@ impl EtcdClient {
         }
         self.channel = None;
         self.failures += 1;
-        sleep(RETRY_DELAY).await;
+        sleep(POLL_INTERVAL).await;
         Ok(())
     }
 

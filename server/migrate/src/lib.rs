@@ -6,4 +6,5 @@ mod connect;
 mod etcd_client;
 pub mod export;
 pub mod import;
+mod timing;
 mod zookeeper_client;

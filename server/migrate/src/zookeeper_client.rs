@@ -9,6 +9,7 @@ use std::time::Duration;
 use backup::RETRY_TIMEOUT;
 use bytes::Bytes;
 use ctl::outcome::{Exit, Failure};
+use ctl::timing::POLL_INTERVAL;
 use tokio::time::{Instant, sleep};
 
 use self::args::Settings;
@@ -21,7 +22,6 @@ mod args;
 mod connection;
 mod message;
 
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The number of consecutive failures after which the client stops asking for a watch.
 const WATCH_ATTEMPTS: u32 = 3;
 /// The number of znodes in one multi-read.
@@ -152,7 +152,7 @@ impl ZooKeeperClient {
             if !may_retry {
                 return Err(Failure::new(Exit::Unavailable, message));
             }
-            sleep(RETRY_DELAY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

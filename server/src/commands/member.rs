@@ -7,6 +7,7 @@ use client::{Client, MemberChange, MemberRole, MemberStatus, Members};
 use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs, notice};
+use ctl::timing::POLL_INTERVAL;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -75,12 +76,9 @@ Examples:
   holdfast member rebuild --yes DIR             rebuild a corrupt node from its peers
   holdfast member force-new-cluster --yes DIR   recover from permanent quorum loss";
 
-/// How often to check whether a membership change has completed.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How long to wait for a joining node to contact the leader. Such a node retries at least every
-/// 500 ms.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node that has just started may take to contact the leader, before it counts as
+/// missing. Such a node retries at least every 500 ms.
+const CONNECT_GRACE: Duration = Duration::from_secs(3);
 
 /// Delay before a leadership transfer is requested again. The leader aborts an unfinished transfer
 /// after one election timeout in a healthy cluster, which by default is shorter than this delay.
@@ -457,11 +455,11 @@ async fn replace(
             json: json!({ "node": new, "replaced": old }),
         });
     }
-    // The replacement reuses the id. Wait up to `JOIN_TIMEOUT` until it is waiting to join, and
+    // The replacement reuses the id. Wait up to `CONNECT_GRACE` until it is waiting to join, and
     // only then remove the old member. Otherwise a typo could remove a healthy member.
     let begun = Instant::now();
     let is_waiting = |members: &Members| members.waiting.contains(&old);
-    let members = wait(client, |members| is_waiting(members) || begun.elapsed() > JOIN_TIMEOUT);
+    let members = wait(client, |members| is_waiting(members) || begun.elapsed() > CONNECT_GRACE);
     let members = members.await?;
     if !is_waiting(&members) {
         return Err(Failure::failed(format!(

@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, CompareAndSetReply, Error, ErrorCode, Expect, NodeStatus};
+use ctl::timing::POLL_INTERVAL;
 use protocol::Role;
 use tokio::time::{Interval, MissedTickBehavior, interval};
-
-/// Interval between status polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A local node that does not respond within this time counts as down.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -5,9 +5,11 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ctl::date;
 use ctl::outcome::{Exit, Failure};
+use ctl::timing::CURSOR_INTERVAL;
 use protocol::ErrorCode;
 
 use super::cluster::{Cluster, Status};
@@ -27,8 +29,6 @@ use crate::stored;
 const FILE_BYTES: usize = 16 << 20;
 /// How long a stopping agent keeps reading if it cannot catch up.
 const STOP_READING_MS: u64 = 5_000;
-/// The least time between two updates of the reader cursor, each of which is a replicated write.
-const CURSOR_INTERVAL_MS: u64 = 1_000;
 /// The time between two comparisons of the cluster time with the local clock.
 const CLOCK_INTERVAL_MS: u64 = 1_000;
 /// How much later than in the archive a revision must be stamped to belong to another history. A
@@ -98,7 +98,7 @@ impl<C: Cluster> Worker for Reader<C> {
                     let status = self.cluster.status().map_err(Fault::of_cluster)?;
                     self.track_offset(&status);
                 }
-                if now_ms.abs_diff(self.cursor_ms) >= CURSOR_INTERVAL_MS {
+                if Duration::from_millis(now_ms.abs_diff(self.cursor_ms)) >= CURSOR_INTERVAL {
                     self.move_cursor(now_ms)?;
                 }
                 Ok(step)

@@ -16,10 +16,11 @@ use client::{Client, KeyRange, Session, Wait};
 use ctl::connect::{ConnectArgs, unexpected};
 use ctl::outcome::Failure;
 use ctl::signals::Signals;
+use ctl::timing::{CLEANUP_TIMEOUT, OUTAGE_PAUSE, POLL_INTERVAL};
 use ctl::tree::count_znodes;
 use objects::Store;
 use parking_lot::Mutex;
-use protocol::{ErrorCode, Request, Response};
+use protocol::{ErrorCode, Request, Response, SESSION_TTL_MS_DEFAULT};
 use rustix::process::Signal;
 use state::RESERVED_KEYS;
 use support::clock::Clock;
@@ -37,14 +38,6 @@ use super::uploader::Uploader;
 use super::worker::{Fault, Step, Worker};
 use crate::import::{AGENT_LOCKS, Unfinished};
 
-/// How long a spare waits after the active agent has died.
-const SESSION_TTL: Duration = Duration::from_secs(10);
-/// The pause of an idle worker. It determines the size of the reader's pages.
-const IDLE: Duration = Duration::from_millis(100);
-/// The longest pause after a failure, for the jobs on which the restorable point depends.
-const SHORT_BACKOFF: Duration = Duration::from_secs(1);
-/// The time between two checks whether an empty cluster has data.
-const WAIT_FOR_DATA: Duration = Duration::from_millis(250);
 /// How long an agent waits for its last uploads after a signal.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The least time between two log lines about the failures of one job.
@@ -162,7 +155,7 @@ impl Supervisor {
     /// restore of an earlier release refuses a cluster with locks, so an agent leaves an empty
     /// cluster alone.
     async fn prepare(&self) -> Result<Arc<Shared>, Failure> {
-        let mut retries = Retries::new("starting", &self.state, SHORT_BACKOFF);
+        let mut retries = Retries::new("starting", &self.state, OUTAGE_PAUSE);
         let shared = loop {
             match self.open_archive().await {
                 Ok(shared) => break shared,
@@ -181,7 +174,7 @@ impl Supervisor {
                             "waiting for the cluster's first key or znode, and for any import"
                         );
                     }
-                    sleep(WAIT_FOR_DATA).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 Err(failure) => sleep(retries.fail(&Fault::of_cluster(failure))?).await,
             }
@@ -230,16 +223,11 @@ impl Supervisor {
             });
             spawned.map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))
         };
-        spawn("reading", SHORT_BACKOFF, 0, Box::new(Reader::new(shared(), remote()?)))?;
-        spawn("uploading", SHORT_BACKOFF, 0, Box::new(Uploader(shared())))?;
+        spawn("reading", OUTAGE_PAUSE, 0, Box::new(Reader::new(shared(), remote()?)))?;
+        spawn("uploading", OUTAGE_PAUSE, 0, Box::new(Uploader(shared())))?;
         let bases = Box::new(BaseTaker::new(shared(), remote()?));
-        spawn("taking a base", 10 * SHORT_BACKOFF, 0, bases)?;
-        spawn(
-            "maintenance",
-            300 * SHORT_BACKOFF,
-            KEEPER_NICENESS,
-            Box::new(Keeper::new(shared())),
-        )?;
+        spawn("taking a base", 10 * OUTAGE_PAUSE, 0, bases)?;
+        spawn("maintenance", 300 * OUTAGE_PAUSE, KEEPER_NICENESS, Box::new(Keeper::new(shared())))?;
         Ok(ended)
     }
 
@@ -249,7 +237,7 @@ impl Supervisor {
     /// active until it sees that another one holds the lock. For the same reason, an agent works
     /// without the lock while the cluster has no space to store it.
     async fn compete(&self, session: &mut Option<Session>) -> Result<Infallible, Failure> {
-        let mut retries = Retries::new("locking", &self.state, SHORT_BACKOFF);
+        let mut retries = Retries::new("locking", &self.state, OUTAGE_PAUSE);
         loop {
             match self.hold_lock(session).await {
                 Ok(reason) => tracing::warn!("lost the lock: {reason}"),
@@ -269,7 +257,9 @@ impl Supervisor {
             // A new leader restarts the TTL, so the lost session may still hold the lock.
             self.client.call(Request::SessionClose { session: previous.id() }).await?;
         }
-        let session = session.insert(self.client.session(SESSION_TTL, "backup follow").await?);
+        // A spare waits for this long after the active agent has died.
+        let ttl = Duration::from_millis(SESSION_TTL_MS_DEFAULT);
+        let session = session.insert(self.client.session(ttl, "backup follow").await?);
         let mut wait = Wait::Try;
         loop {
             if let Some(lock) = session.lock(self.name(), wait).await? {
@@ -285,7 +275,7 @@ impl Supervisor {
 async fn close(session: Option<Session>) {
     if let Some(session) = session {
         // If the close fails, the session expires.
-        timeout(SHORT_BACKOFF, session.close()).await.ok();
+        timeout(CLEANUP_TIMEOUT, session.close()).await.ok();
     }
 }
 
@@ -298,11 +288,12 @@ fn work(worker: &mut dyn Worker, mut retries: Retries, end: &mpsc::UnboundedSend
             Ok(Step::Finished) => return end.send(Ok(())).unwrap_or(()),
             Ok(step) => {
                 retries.succeed();
-                if step == Step::Busy { Duration::ZERO } else { IDLE }
+                // The pause of an idle reader determines the size of its pages.
+                if step == Step::Busy { Duration::ZERO } else { POLL_INTERVAL }
             }
             Err(fault) => retries.fail(&fault).unwrap_or_else(|failure| {
                 end.send(Err(failure)).ok();
-                SHORT_BACKOFF
+                OUTAGE_PAUSE
             }),
         };
         thread::park_timeout(pause);
@@ -324,7 +315,7 @@ impl Retries {
             tracing::warn!("{} failed, and will be retried: {message}{hint}", self.job);
         }
         self.failures = self.failures.saturating_add(1);
-        Ok(IDLE.saturating_mul(2_u32.saturating_pow(self.failures)).min(self.backoff_max))
+        Ok(POLL_INTERVAL.saturating_mul(2_u32.saturating_pow(self.failures)).min(self.backoff_max))
     }
 
     fn succeed(&mut self) {

@@ -30,16 +30,7 @@ use crate::locks::blocked_without_holder;
 use crate::outcome::{Exit, Failure};
 use crate::output::notice;
 use crate::signals::Signals;
-
-/// How often to check whether the child command's processes have exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// How long to wait for killed processes after the session is lost. A process that is blocked in
-/// the kernel dies only when its system call returns.
-const KILL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Timeout of the final attempt to close a lost session.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+use crate::timing::{CLEANUP_TIMEOUT, LOCAL_POLL_INTERVAL};
 
 pub(super) fn run(
     resource: &impl Resource,
@@ -233,7 +224,7 @@ async fn hold<H: Resource>(
             // whose lock has a lock delay is left open, because the delay applies only after an
             // expiry.
             if let Some(held) = unless_delayed(held, resource) {
-                timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
+                timeout(CLEANUP_TIMEOUT, held.session.close()).await.ok();
             }
             return Err(lost(resource, Loss::CommandStopped));
         }
@@ -279,12 +270,13 @@ async fn stop(descendants: &Descendants, left: Duration) {
         descendants.signal(Signal::CONT);
         let ended = async {
             while descendants.is_running() {
-                sleep(POLL_INTERVAL).await;
+                sleep(LOCAL_POLL_INTERVAL).await;
             }
         };
         timeout(left, ended).await.ok();
     }
-    timeout(KILL_TIMEOUT, kill(descendants)).await.ok();
+    // A process that is blocked in the kernel dies only when its system call returns.
+    timeout(CLEANUP_TIMEOUT, kill(descendants)).await.ok();
 }
 
 /// Sends SIGKILL until no process remains. A single round can miss a process that is just creating
@@ -292,7 +284,7 @@ async fn stop(descendants: &Descendants, left: Duration) {
 async fn kill(descendants: &Descendants) {
     while descendants.is_running() {
         descendants.signal(Signal::KILL);
-        sleep(POLL_INTERVAL).await;
+        sleep(LOCAL_POLL_INTERVAL).await;
     }
 }
 
@@ -320,7 +312,7 @@ async fn acquire_failure(
 async fn close(session: Session) {
     let seconds = session.ttl().as_secs_f32();
     // After a loss, the cluster is probably unreachable, and waiting for it would delay the exit.
-    let limit = if session.is_lost() { CLOSE_TIMEOUT } else { Duration::MAX };
+    let limit = if session.is_lost() { CLEANUP_TIMEOUT } else { Duration::MAX };
     let problem = match timeout(limit, session.close()).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),

@@ -17,11 +17,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::connect::ConnectArgs;
 use crate::outcome::{Exit, Failure};
+use crate::timing::{POLL_INTERVAL, RESPONSE_TIMEOUT};
 
 const SESSION_LABEL: &str = "holdfast status --ready";
-
-/// The pause between attempts to commit the test write.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The minimum duration of a write attempt whose timeout shows that the cluster is unavailable. The
 /// last attempt before `--timeout` expires can get less time than this. If such an attempt times
@@ -48,7 +46,7 @@ pub(super) async fn wait(connect: &ConnectArgs, allows_restoring: bool) -> Resul
             if allows_restoring || is_probe || !is_restoring(&client, &endpoints).await {
                 return Ok(Exit::Done);
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             if Instant::now() + ATTEMPT_MIN >= deadline {
                 let reason = Availability::Restoring.description();
                 let message = format!("the cluster is not ready: {reason}");
@@ -71,7 +69,7 @@ pub(super) async fn wait(connect: &ConnectArgs, allows_restoring: bool) -> Resul
         if Instant::now() >= deadline {
             return Err(if was_full { disk_full() } else { unavailable(message) });
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -79,7 +77,7 @@ pub(super) async fn wait(connect: &ConnectArgs, allows_restoring: bool) -> Resul
 async fn is_restoring(client: &Client, endpoints: &[String]) -> bool {
     let mut requests = JoinSet::new();
     for address in endpoints {
-        let (client, address) = (client.with_timeout(super::RESPONSE_TIMEOUT), address.clone());
+        let (client, address) = (client.with_timeout(RESPONSE_TIMEOUT), address.clone());
         requests.spawn(async move { client.figures(&address).await });
     }
     while let Some(response) = requests.join_next().await {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ctl::timing::RESPONSE_TIMEOUT;
 use etcd_api::client::method::{self, Method};
 use etcd_api::client::{self, Error, HeaderValue, Scheme};
 use etcd_api::{
@@ -15,11 +16,8 @@ use tokio::time::timeout;
 use super::args::{Endpoint, Settings};
 use super::error::EtcdError;
 use crate::connect::dial;
+use crate::timing::REPLY_TIMEOUT;
 
-/// The time limit of one call. It allows for a large page from a busy member.
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long [`tls_refusal`] waits for an alert.
-const ALERT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2's flow control window of a stream, which limits the unread events of a watch.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 
@@ -97,7 +95,7 @@ impl Channel {
     pub(crate) async fn watch(self, start_revision: u64) -> Result<Watch, EtcdError> {
         let all = WatchCreateRequest::new(ZERO_BYTE, ZERO_BYTE);
         let create = WatchCreateRequest { start_revision: start_revision.cast_signed(), ..all };
-        let events = within(CALL_TIMEOUT, self.0.watch(create)).await?;
+        let events = within(REPLY_TIMEOUT, self.0.watch(create)).await?;
         Ok(Watch { channel: self, events })
     }
 
@@ -106,7 +104,7 @@ impl Channel {
         method: Method,
         request: &impl Message,
     ) -> Result<T, EtcdError> {
-        within(CALL_TIMEOUT, self.0.call(method, request)).await
+        within(REPLY_TIMEOUT, self.0.call(method, request)).await
     }
 }
 
@@ -116,7 +114,7 @@ impl Channel {
 pub(super) async fn tls_refusal(endpoint: &Endpoint, settings: &Settings) -> Option<EtcdError> {
     let tls = settings.tls.as_ref()?;
     let probe = async { dial(endpoint.authority.as_str(), Some(tls)).await?.read_u8().await };
-    within(ALERT_TIMEOUT, probe).await.err().filter(|error| matches!(error, EtcdError::Tls(_)))
+    within(RESPONSE_TIMEOUT, probe).await.err().filter(|error| matches!(error, EtcdError::Tls(_)))
 }
 
 async fn within<T, E: Into<EtcdError>>(

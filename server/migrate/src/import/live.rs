@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use ctl::output::notice;
+use ctl::timing::PROGRESS_INTERVAL;
 use etcd_api::event::EventType;
 use etcd_api::{KeyValue, LeaseTimeToLiveResponse, RangeRequest, WatchResponse};
 use etcd_snapshot::Change;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, interval, sleep_until};
 
 use super::screen::Screen;
 use crate::etcd_client::{Channel, EtcdClient, EtcdError, Watch, all_keys};
+use crate::timing::{FOLLOW_INTERVAL, QUIET_PERIOD};
 
 /// The intended size of a page, in bytes. etcd limits pages only by key count, so the import adapts
 /// the count to reach this size.
@@ -27,16 +29,9 @@ const PAGE_BYTES: usize = 16 << 20;
 const FIRST_PAGE_KEYS: usize = 64;
 const PAGE_KEYS_MAX: usize = 10_000;
 
-/// How often the followed changes are written to the target, and the lag is measured.
-const TICK: Duration = Duration::from_millis(200);
-/// How often the lag is logged if stderr is not a terminal.
-const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a lagging watch may go without an event before the import requests a progress report.
 /// If the source is holdfast's own etcd port, some revisions have no event.
 const IDLE_MAX: Duration = Duration::from_secs(3);
-
-/// The switchover waits until no client has written to etcd for this long.
-const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// The number of concurrent requests for the TTLs of leases.
 const LEASES_PER_CALL: usize = 64;
@@ -203,7 +198,7 @@ impl LiveCluster {
         interrupts: &Interrupts,
     ) -> Result<(), Failure> {
         let mut lag = Lag::new();
-        let mut ticks = interval(TICK);
+        let mut ticks = interval(FOLLOW_INTERVAL);
         let mut watch = self.watch().await?;
         while lag.last_revision.is_none_or(|last| self.revision < last) {
             let result = tokio::select! {
@@ -377,7 +372,9 @@ impl Lag {
         let lag = newest.saturating_sub(revision);
         let text = format!("etcd at revision {revision}, lag {}", counted(lag, "revision"));
         self.progress.show_text(&text);
-        if !stderr().is_terminal() && self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        if !stderr().is_terminal()
+            && self.logged_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL)
+        {
             self.logged_at = Some(Instant::now());
             notice(&format!("following {text}"));
         }

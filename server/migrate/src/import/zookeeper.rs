@@ -8,12 +8,11 @@
 //! It ends after a walk that finds no write: each znode was then unchanged between its last two
 //! reads, so the copy is the tree as it was between those two walks.
 
-use std::time::Duration;
-
 use backup::{ImportScope, ImportTarget, Importer, Interrupts, with_restart_hint};
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
+use ctl::timing::LOCAL_POLL_INTERVAL;
 use serde_json::json;
 use support::text::counted;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,6 +23,7 @@ use self::walk::{Survey, Walk};
 use super::limits::Limits;
 use super::revisions::{RevisionArgs, Rule, Start};
 use super::target::check_target;
+use crate::timing::{FOLLOW_INTERVAL, QUIET_PERIOD};
 use crate::zookeeper_client::{ZooKeeperArgs, ZooKeeperClient};
 
 mod mirror;
@@ -35,19 +35,8 @@ mod walk;
 /// can see later zxids than the import, because sessions and leader elections also use them. The
 /// gap is 256 epochs.
 const ZXID_GAP: u64 = 1 << 40;
-/// How long ZooKeeper must have had no writes before the import finishes.
-const QUIET: Duration = Duration::from_secs(3);
-/// The pause between two reads of the watch's events.
-const REFRESH_PAUSE: Duration = Duration::from_millis(200);
-/// The minimum pause between two walks while the import follows ZooKeeper without a watch.
-const WALK_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// How often a pause checks whether the switchover was requested.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of walks with changes after which `--once` gives up.
 const ONCE_WALKS_MAX: u32 = 3;
-/// The number of lost watches after which the switch relies on walks alone. The session is idle
-/// during a comparison, so it may expire in every pass over a large tree.
-const LOST_WATCHES_MAX: u32 = 1;
 
 const LONG_ABOUT: &str = "\
 Copies the znode tree of a live ZooKeeper ensemble into an empty cluster. Znodes keep their data, \
@@ -204,11 +193,10 @@ async fn copy(
     }
     loop {
         // Without a watch, pause for as long as the last walk took, which halves ZooKeeper's load.
-        let pause =
-            if mirror.can_watch() { REFRESH_PAUSE } else { started.elapsed().max(WALK_PAUSE_MIN) };
-        let resume = Instant::now() + pause;
+        let pause = if mirror.can_watch() { FOLLOW_INTERVAL } else { started.elapsed() };
+        let resume = Instant::now() + pause.max(FOLLOW_INTERVAL);
         while Instant::now() < resume && !is_switching() {
-            sleep(POLL_INTERVAL).await;
+            sleep(LOCAL_POLL_INTERVAL).await;
         }
         if is_switching() {
             break;
@@ -226,21 +214,22 @@ async fn copy(
     Ok((survey, quotas, importer.finish(&[]).await?))
 }
 
-/// Follows the source until it has had no writes for [`QUIET`], nor during a walk of its tree.
+/// Follows the source until it has had no writes for [`QUIET_PERIOD`], nor during a walk.
 async fn wait_until_quiet(mirror: &mut Mirror<'_>, is_once: bool) -> Result<Survey, Failure> {
-    let (mut walks, mut lost_watches) = (0, 0);
+    let (mut walks, mut has_lost_watch) = (0, false);
     mirror.refresh().await?;
     loop {
-        // With a watch, the walk and the comparison overlap the quiet period.
-        let is_watched = mirror.can_watch() && lost_watches < LOST_WATCHES_MAX;
+        // With a watch, the walk and the comparison overlap the quiet period. The session is idle
+        // during a comparison, so a watch that was lost once may be lost in every pass.
+        let is_watched = mirror.can_watch() && !has_lost_watch;
         if !is_watched {
-            sleep_until(mirror.written_at() + QUIET).await;
+            sleep_until(mirror.written_at() + QUIET_PERIOD).await;
         }
         mirror.take_change();
         let started = Instant::now();
         let survey = mirror.walk().await?;
         mirror.compare_target(Depth::Metadata).await?;
-        sleep_until(mirror.written_at() + QUIET).await;
+        sleep_until(mirror.written_at() + QUIET_PERIOD).await;
         let is_complete = !is_watched || mirror.refresh().await?;
         let message = match mirror.take_change() {
             None if is_complete => return Ok(survey),
@@ -250,13 +239,13 @@ async fn wait_until_quiet(mirror: &mut Mirror<'_>, is_once: bool) -> Result<Surv
             }
         };
         walks += 1;
-        lost_watches += u32::from(!is_complete);
+        has_lost_watch |= !is_complete;
         if is_once && walks == ONCE_WALKS_MAX {
             return Err(Failure::failed(message).hint("stop the clients that write to ZooKeeper"));
         }
         notice(&message);
         // Only two walks that are this far apart show that no client is still changing ACLs.
-        sleep_until(started + QUIET).await;
+        sleep_until(started + QUIET_PERIOD).await;
     }
 }
 

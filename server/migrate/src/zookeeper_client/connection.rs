@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, split};
@@ -14,9 +13,8 @@ use znode::jute::{Decoder, Malformed};
 use super::args::Settings;
 use super::message::{Read, Reply};
 use crate::connect::dial;
+use crate::timing::REPLY_TIMEOUT;
 
-/// The time limit for one reply.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 const SESSION_TIMEOUT_MS: u32 = 30_000;
 /// The size limit for a reply. It allows for a znode with millions of children.
 const PACKET_BYTES_MAX: u32 = 256 << 20;

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
+use ctl::timing::RESPONSE_TIMEOUT;
 use engine::disk::open::{Backend, Mount, durability_warning, lacks_inodes, mount};
 use node::config::NodeConfig;
 use node::descriptors::connections_allowed;
@@ -28,8 +28,6 @@ const MEMLOCK_BYTES_MIN: u64 = 8 << 20;
 /// The expected maximum size of the log, in checkpoint intervals. The log is retained across two
 /// checkpoints, so it can grow to four intervals.
 const LOG_CHECKPOINT_INTERVALS: u64 = 4;
-
-const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that the file system is durable, measures the write latency, and reports whether
 /// `io_uring` is available.
@@ -221,7 +219,7 @@ pub(super) async fn clock() -> Finding {
     let mut command = Command::new("timedatectl");
     command.args(["show", "--property=NTPSynchronized", "--value"]);
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let answer = match timeout(CLOCK_TIMEOUT, command.output()).await {
+    let answer = match timeout(RESPONSE_TIMEOUT, command.output()).await {
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         Ok(Err(_)) | Err(_) => String::new(),
     };

@@ -8,12 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use ctl::connect::Cluster;
+use ctl::timing::RESPONSE_TIMEOUT;
 use node::config::NodeConfig;
 use support::clock::Clock;
 
 use super::finding::Finding;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The round-trip time from which a peer counts as being at another site.
 const REMOTE_ROUND_TRIP: Duration = Duration::from_millis(50);
@@ -49,7 +48,7 @@ fn peer(id: u64, address: &str) -> Finding {
     let mut last = io::Error::other("the host name resolves to no address");
     for address in found {
         let began = Clock::start();
-        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
+        match TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT) {
             Ok(_) => {
                 return reachable(
                     &format!("node {id} at {address}"),

@@ -1,23 +1,19 @@
 //! Waits until a new member has stored the history, which it fetches after its snapshot.
 
-use std::time::Duration;
-
 use client::{Client, MemberStatus};
 use ctl::connect::{needs_upgrade, unexpected};
 use ctl::outcome::Failure;
+use ctl::timing::{POLL_INTERVAL, PROGRESS_INTERVAL};
 use protocol::{PeerState, Request, Response};
 use tokio::time::{Instant, sleep};
 
+use super::member;
 use super::progress::Progress;
-use super::{POLL_INTERVAL, member};
-
-/// How long the command waits before it says why, also without a terminal.
-const NOTICE_AFTER: Duration = Duration::from_secs(10);
 
 /// Waits until `node` has stored the whole history, so that another member may lose its data.
 pub(super) async fn wait_until_stored(client: &Client, node: u64) -> Result<(), Failure> {
     let mut progress = Progress::new(node);
-    let mut notice_at = Some(Instant::now() + NOTICE_AFTER);
+    let mut notice_at = Some(Instant::now() + PROGRESS_INTERVAL);
     loop {
         // The member list comes first, because it makes the client find the leader.
         let members = client.members().await?;

@@ -7,14 +7,11 @@
 //! since it started.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use ctl::connect::Cluster;
+use ctl::timing::POLL_INTERVAL;
 use protocol::{NodeStatus, Role};
 use tokio::time::{Instant, sleep};
-
-/// Interval between status polls of the other nodes.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether another node is known to have a complete, intact copy of the data.
 #[derive(Clone, PartialEq, Eq, Debug)]

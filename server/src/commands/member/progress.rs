@@ -9,9 +9,7 @@ use protocol::PeerState;
 use support::text::counted;
 use tokio::time::Instant;
 
-/// How long a node may stay disconnected before a warning. A newly added node connects well within
-/// this time.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
+use super::CONNECT_GRACE;
 
 /// A progress line on stderr. It is hidden if stderr is not a terminal.
 pub(super) struct Progress {
@@ -28,7 +26,7 @@ impl Progress {
         let bar = ProgressBar::new_spinner();
         bar.set_style(style.expect("the template is valid"));
         bar.enable_steady_tick(Duration::from_millis(100));
-        Progress { node, bar, warn_at: Some(Instant::now() + UNREACHABLE_AFTER) }
+        Progress { node, bar, warn_at: Some(Instant::now() + CONNECT_GRACE) }
     }
 
     pub(super) fn show(&mut self, members: &Members, member: Option<&MemberStatus>) {
@@ -66,7 +64,7 @@ impl Progress {
     fn warn_if_unreachable(&mut self, member: Option<&MemberStatus>) {
         let (node, now) = (self.node, Instant::now());
         if member.is_none_or(|member| member.peer.connected) {
-            self.warn_at = Some(now + UNREACHABLE_AFTER);
+            self.warn_at = Some(now + CONNECT_GRACE);
         } else if self.warn_at.take_if(|at| *at <= now).is_some() {
             self.notice(&format!(
                 "warning: node {node} is unreachable; still waiting for it (`holdfast member remove {node}` cancels the change)"

@@ -5,19 +5,13 @@
 //! them, and makes them work against older nodes. Member removals are checked by the leader
 //! instead.
 
-use std::time::Duration;
-
 use client::{Client, MemberRole, MemberStatus, Members};
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use raft::{Quorums, VOTERS_MAX};
 use tokio::time::Instant;
 
-use super::{member, wait};
-
-/// How long to wait for missing voters before rejecting a change. A voter that has just started
-/// needs time to connect to the leader.
-const CONNECT_GRACE: Duration = Duration::from_secs(1);
+use super::{CONNECT_GRACE, member, wait};
 
 /// The `--force` flag that skips the reachability check.
 #[derive(Clone, Copy, Debug, clap::Args)]
