@@ -10,12 +10,12 @@ use protocol::{
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::core::{REDIAL_US, is_loopback_endpoint, rejects_client};
+use crate::core::{
+    HEDGE_AFTER_US, LEADER_SEARCH_US_MAX, is_loopback_endpoint, is_permanent, rejects_client,
+};
 use crate::login::ReloadableLogin;
 use crate::{ClientOptions, Connection, Error};
 
-/// The delay before a failed attempt is repeated on the next node.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time after which the first attempt is abandoned, so that one stalled node cannot use up the
 /// whole timeout. Each attempt that times out doubles the time for the next one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,7 +139,7 @@ impl BulkClient {
             if !may_retry || is_late {
                 return Err(error);
             }
-            sleep(RETRY_DELAY).await;
+            sleep(Duration::from_micros(LEADER_SEARCH_US_MAX)).await;
         }
     }
 
@@ -213,7 +213,7 @@ where
     F: Future<Output = Result<Connection, Error>> + Send + 'static,
 {
     let mut attempts = JoinSet::new();
-    let (first, mut delay) = (attempts.spawn(dial()).id(), Duration::from_micros(REDIAL_US));
+    let (first, mut delay) = (attempts.spawn(dial()).id(), Duration::from_micros(HEDGE_AFTER_US));
     loop {
         match timeout(delay, attempts.join_next_with_id()).await {
             // The first attempt may be slow, but still succeed.
@@ -260,16 +260,6 @@ fn too_old_for(request: &BulkRequest) -> Error {
 
 /// Returns whether a later attempt, possibly on another node, may succeed.
 fn is_transient(error: &Error) -> bool {
-    matches!(
-        error.code(),
-        ErrorCode::NotLeader
-            | ErrorCode::Unavailable
-            | ErrorCode::Timeout
-            | ErrorCode::LeadershipLost
-            | ErrorCode::ShuttingDown
-            | ErrorCode::TooManyRequests
-            // Retry `UpgradePending`, because a new cluster raises its feature level once all
-            // members have connected.
-            | ErrorCode::UpgradePending
-    )
+    // A new cluster raises its feature level once all members have connected.
+    !is_permanent(error.code()) || error.code() == ErrorCode::UpgradePending
 }

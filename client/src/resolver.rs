@@ -14,10 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long to wait for a lookup before falling back to the cached addresses.
-const CACHE_FALLBACK_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a connection attempt runs before the node's next address is tried in parallel.
-const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+use crate::core::HEDGE_AFTER_US;
 
 /// The number of cached lookups at which the completed ones are forgotten.
 const LOOKUPS_MAX: usize = 1_024;
@@ -103,7 +100,7 @@ impl Lookup {
         let state = if cached.is_empty() {
             ended.await
         } else {
-            match timeout(CACHE_FALLBACK_TIMEOUT, ended).await {
+            match timeout(Duration::from_micros(HEDGE_AFTER_US), ended).await {
                 Ok(state) => state,
                 Err(_) => return Ok(cached),
             }
@@ -153,7 +150,7 @@ pub(crate) async fn connect(addrs: Vec<SocketAddr>) -> io::Result<TcpStream> {
             attempts.spawn(TcpStream::connect(addr));
         }
         let ended = if addrs.len() > 0 {
-            match timeout(CONNECTION_ATTEMPT_DELAY, attempts.join_next()).await {
+            match timeout(Duration::from_micros(HEDGE_AFTER_US), attempts.join_next()).await {
                 Ok(ended) => ended,
                 Err(_) => continue,
             }

@@ -8,10 +8,7 @@ const WAIT_US_MIN: u64 = 10_000;
 pub(super) const RECONNECT_US_MAX: u64 = 500_000;
 /// The maximum backoff between attempts to find the leader, in microseconds. It is well below the
 /// election timeout, so that clients find a new leader promptly.
-pub(super) const LEADER_SEARCH_US_MAX: u64 = 80_000;
-/// The maximum number of times that a backoff doubles. This is enough for every backoff to reach
-/// its upper limit.
-const DOUBLINGS_MAX: u32 = 8;
+pub(crate) const LEADER_SEARCH_US_MAX: u64 = 80_000;
 
 /// A seeded `SplitMix64` random number generator, which is good enough for jitter.
 #[derive(Clone, Debug)]
@@ -41,8 +38,8 @@ impl Jitter {
     ///
     /// Requires: `wait_us_max` is at least 2.
     pub(super) fn retry_at(&mut self, now: Micros, failures: u32, wait_us_max: u64) -> Micros {
-        let doublings = failures.saturating_sub(1).min(DOUBLINGS_MAX);
-        let wait = (WAIT_US_MIN << doublings).min(wait_us_max);
+        let factor = 2_u64.saturating_pow(failures.saturating_sub(1));
+        let wait = WAIT_US_MIN.saturating_mul(factor).min(wait_us_max);
         now.plus(wait / 2 + self.next() % (wait / 2))
     }
 }
@@ -54,9 +51,9 @@ mod tests {
     #[test]
     fn backoff_grows_and_stays_within_bounds() {
         let mut jitter = Jitter::new(7);
-        for failures in 1..40 {
+        for failures in (1..100).chain([u32::MAX]) {
             let wait = jitter.retry_at(Micros(0), failures, RECONNECT_US_MAX).0;
-            let full = (WAIT_US_MIN << (failures - 1).min(DOUBLINGS_MAX)).min(RECONNECT_US_MAX);
+            let full = (WAIT_US_MIN << (failures - 1).min(8)).min(RECONNECT_US_MAX);
             assert!((full / 2..full).contains(&wait), "{failures}: {wait}");
         }
     }

@@ -14,15 +14,13 @@ use super::{Micros, Ticket};
 /// The DNS resolution timeout, in microseconds. A resolver may query several servers, for a few
 /// seconds each.
 const RESOLVING_US_MAX: u64 = 30_000_000;
-/// How long the client waits for a handshake before it also tries other nodes, in microseconds.
+/// How long a step of connecting may be silent before the client tries an alternative in parallel,
+/// in microseconds: the cached addresses, the next address, another node, or the same load balancer
+/// again. A short wait helps to keep sessions from expiring.
+pub(crate) const HEDGE_AFTER_US: u64 = 200_000;
+/// Replaces `HEDGE_AFTER_US` before other nodes are tried, if the node has not failed before and no
+/// other node is connected.
 pub(super) const SLOW_CONNECT_US: u64 = 1_000_000;
-/// How long the client waits for a handshake before it also tries other nodes, in microseconds.
-/// This value replaces the longer `SLOW_CONNECT_US` if the node has failed before or another node
-/// is connected. The shorter wait helps to keep sessions from expiring.
-pub(super) const SLOW_CONNECT_SHORT_US: u64 = 200_000;
-/// How long an attempt to connect to the only configured endpoint may be silent before the client
-/// starts another one, in microseconds. The time doubles with each attempt in progress.
-pub(crate) const REDIAL_US: u64 = 200_000;
 /// The client pings a node that has requests in flight after this much silence, in microseconds.
 const PING_AFTER_US: u64 = 400_000;
 /// The maximum ping interval of a connection that carries only watches, in microseconds. Each ping

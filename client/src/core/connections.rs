@@ -5,8 +5,8 @@ use protocol::{Certainty, Error as Refusal, ErrorCode, Frame, FrameError, Header
 use super::backoff::RECONNECT_US_MAX;
 use super::class::Lane;
 use super::conn::{
-    CloseReason, Conn, HELLO_REQUEST_ID, Phase, REDIAL_US, SLOW_CONNECT_SHORT_US, SLOW_CONNECT_US,
-    SentKind, TimerAction,
+    CloseReason, Conn, HEDGE_AFTER_US, HELLO_REQUEST_ID, Phase, SLOW_CONNECT_US, SentKind,
+    TimerAction,
 };
 use super::window::Window;
 use super::{ConnId, Core, Micros, Output, Ticket, is_loopback_endpoint};
@@ -19,8 +19,6 @@ const LOADED_SILENCE_US_MAX: u64 = 3_000_000;
 /// no caller wants, if they are also `UNWANTED_LATENCY_US` late.
 const UNWANTED_BYTES_MAX: usize = 256 << 10;
 const UNWANTED_LATENCY_US: u64 = 1_000_000;
-/// How often the wait before another parallel attempt to connect doubles at most.
-const REDIAL_DOUBLINGS_MAX: usize = 6;
 /// How long both lanes share a connection before the client tries for a second one, in microseconds.
 const UNSHARE_AFTER_US: u64 = 1_000_000;
 
@@ -255,7 +253,7 @@ impl Core {
         self.further_connect_us(now, endpoint).unwrap_or_else(|| {
             let has_failed = self.endpoints.get(endpoint).failures > 0;
             if has_failed || self.other_ready_endpoint(endpoint).is_some() {
-                SLOW_CONNECT_SHORT_US
+                HEDGE_AFTER_US
             } else {
                 SLOW_CONNECT_US
             }
@@ -264,12 +262,12 @@ impl Core {
 
     /// Returns how long a new attempt to connect may be silent before another one to the same
     /// address starts, in microseconds. The only configured endpoint may be a load balancer, which
-    /// chooses a node for each connection, and may choose a dead one.
+    /// chooses a node for each connection, and may choose a dead one. The time doubles with each
+    /// attempt in progress.
     fn redial_us(&self, now: Micros, endpoint: usize, lane: Lane) -> Option<u64> {
         self.endpoints.is_only_configured(endpoint).then(|| {
-            let doublings = self.attempts(endpoint, lane).count().min(REDIAL_DOUBLINGS_MAX);
-            let first_us = self.further_connect_us(now, endpoint).unwrap_or(REDIAL_US);
-            first_us.saturating_mul(1 << doublings)
+            let first_us = self.further_connect_us(now, endpoint).unwrap_or(HEDGE_AFTER_US);
+            self.attempts(endpoint, lane).fold(first_us, |wait_us, _| wait_us.saturating_mul(2))
         })
     }
 
@@ -279,7 +277,7 @@ impl Core {
         let mut siblings = self.endpoints.get(endpoint).all_conns().map(|conn| self.conn(conn));
         let link = siblings.find(|link| link.phase == Phase::Ready)?;
         // TCP, TLS and the handshake take one round trip each.
-        let unloaded_us = SLOW_CONNECT_SHORT_US.max(link.round_trip_us().saturating_mul(4));
+        let unloaded_us = HEDGE_AFTER_US.max(link.round_trip_us().saturating_mul(4));
         Some(if link.is_loaded(now) { LOADED_SILENCE_US_MAX } else { unloaded_us })
     }
 

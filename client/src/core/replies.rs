@@ -437,7 +437,7 @@ pub(crate) fn rejects_client(code: ErrorCode) -> bool {
 }
 
 /// Returns whether `code` is a permanent error, so that a retry is pointless.
-fn is_permanent(code: ErrorCode) -> bool {
+pub(crate) fn is_permanent(code: ErrorCode) -> bool {
     let is_retryable = is_node_failure(code) || code == ErrorCode::NotLeader;
     !is_retryable && code != ErrorCode::TooManyRequests
 }
