@@ -145,7 +145,12 @@ fn hint_of(error: &Error) -> Option<&'static str> {
             "check the addresses in --endpoints or HOLDFAST_ENDPOINTS; `holdfast status` shows \
              which nodes are reachable, and the cluster needs a majority of them",
         ),
-        ErrorCode::UnsupportedVersion | ErrorCode::BadFrame => Some(
+        // Only a node reports this code, and a login is the only part of a handshake that can grow.
+        ErrorCode::BadFrame => Some(
+            "if you log in with a JWT, request one with fewer claims, because a handshake holds at \
+             most 4 KiB; otherwise check that the node runs this release",
+        ),
+        ErrorCode::UnsupportedVersion => Some(
             "check that the endpoint is the client port of a holdfast node, and that the node \
              runs this release",
         ),
@@ -213,6 +218,16 @@ mod tests {
     fn permanent_errors_exit_with_1() {
         let refused = protocol::Error::not_done(ErrorCode::TooLarge, "value of 9 B, at most 8 B");
         assert_eq!(Failure::from(Error::Refused(refused)).exit, Exit::Failed);
+    }
+
+    /// Regression: the hint for a JWT that exceeded the handshake's limit blamed the endpoint.
+    #[test]
+    fn oversized_handshake_suggests_a_smaller_jwt() {
+        let max = protocol::HANDSHAKE_BODY_BYTES_MAX;
+        let refusal = protocol::FrameError::TooLong { length: max + 1, max };
+        let hint = Failure::from(Error::Refused(refusal.into())).hint.unwrap();
+        assert!(hint.contains("JWT") && hint.contains(&format!("{} KiB", max >> 10)), "{hint}");
+        assert!(!hint.contains("endpoint"), "{hint}");
     }
 
     #[test]
