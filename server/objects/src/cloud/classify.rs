@@ -69,11 +69,6 @@ pub(super) fn lacks_checksum(error: &Error) -> bool {
     ["content-md5", "contentmd5", "x-amz-checksum"].iter().any(|name| detail.contains(name))
 }
 
-/// Returns true if the store does not know a multipart upload, which may already be complete.
-pub(super) fn is_unknown_upload(error: &Error) -> bool {
-    matches!(error, Error::Unavailable { detail, .. } if detail.starts_with("NoSuchUpload"))
-}
-
 /// Returns the message of the innermost error, such as `Connection refused`.
 pub(super) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let innermost = iter::successors(Some(error), |error| error.source()).last();

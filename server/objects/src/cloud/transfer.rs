@@ -195,8 +195,8 @@ impl Pending for Uploader {
         self.await_part()?;
         let multipart = self.multipart.as_mut().expect("a part has been sent");
         if let Err(error) = self.cloud.wait(&self.name, PART_BYTES, multipart.complete()) {
-            // If a response was lost, the client's retry finds the upload already completed.
-            if !(classify::is_unknown_upload(&error) && self.is_stored().unwrap_or(false)) {
+            // If a response was lost, the upload is complete, and the store no longer knows it.
+            if !(matches!(error, Error::Unavailable { .. }) && self.is_stored().unwrap_or(false)) {
                 return Err(error);
             }
         }
