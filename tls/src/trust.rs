@@ -82,7 +82,8 @@ impl Trust {
     /// remote side holds the private key.
     pub(crate) fn verify(
         &self,
-        (leaf, position): (&CertificateDer<'_>, Position),
+        leaf: &CertificateDer<'_>,
+        position: Position,
         intermediates: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
@@ -121,8 +122,8 @@ impl Trust {
 
     /// Like [`Trust::verify`], for either purpose. `chain` starts with the leaf.
     pub(crate) fn links(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Link>, Error> {
-        let (leaf, now) = ((&chain[0], Position::Leaf), UnixTime::now());
-        let verify = |purpose| self.verify(leaf, &chain[1..], purpose, now);
+        let (leaf, now) = (&chain[0], UnixTime::now());
+        let verify = |purpose| self.verify(leaf, Position::Leaf, &chain[1..], purpose, now);
         verify(Purpose::Client).or_else(|_| verify(Purpose::Server))
     }
 
@@ -159,11 +160,12 @@ impl Trust {
 /// Returns whether a certificate is valid for `host`, a DNS name or an IP address.
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     ServerName::try_from(host)
-        .is_ok_and(|name| verify_name((certificate, Position::Leaf), &name).is_ok())
+        .is_ok_and(|name| verify_name(certificate, Position::Leaf, &name).is_ok())
 }
 
 pub(crate) fn verify_name(
-    (leaf, position): (&CertificateDer<'_>, Position),
+    leaf: &CertificateDer<'_>,
+    position: Position,
     name: &ServerName<'_>,
 ) -> Result<(), Error> {
     verify_server_name(&ParsedCertificate::try_from(&View::new(leaf, position)?.der)?, name)
@@ -332,9 +334,7 @@ mod tests {
     fn verify(trust: &Trust, leaf: &[u8], issuer: &[u8], year: i32) -> Result<(), Error> {
         let seconds = date_time_ymd(year, 6, 1).unix_timestamp().cast_unsigned();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        trust
-            .verify((&leaf.into(), Position::Leaf), &[issuer.into()], Purpose::Client, now)
-            .map(drop)
+        trust.verify(&leaf.into(), Position::Leaf, &[issuer.into()], Purpose::Client, now).map(drop)
     }
 
     #[test]

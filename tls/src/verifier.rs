@@ -84,8 +84,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verify =
-            |purpose| self.trust.verify((leaf, Position::Leaf), intermediates, purpose, now);
+        let verify = |purpose| self.trust.verify(leaf, Position::Leaf, intermediates, purpose, now);
         let chain = match verify(Purpose::Client) {
             // A node uses one certificate in both directions, and many CAs issue only for servers.
             Err(error) if self.auth == ClientAuth::Peer => {
@@ -131,12 +130,11 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain =
-            self.trust.verify((leaf, self.position), intermediates, Purpose::Server, now)?;
+        let chain = self.trust.verify(leaf, self.position, intermediates, Purpose::Server, now)?;
         if let Some(revocations) = &self.revocations {
             revocations.check(&chain)?;
         }
-        verify_name((leaf, self.position), name)?;
+        verify_name(leaf, self.position, name)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -186,12 +186,8 @@ pub fn verify_issued_server(
 ///
 /// The error is a phrase that follows "the certificate".
 pub fn verify_issued_client(certificate: &Certificate, ca: &Certificate) -> Result<(), String> {
-    let result = root_store(ca)?.verify(
-        (certificate, Position::Leaf),
-        &[],
-        Purpose::Client,
-        UnixTime::now(),
-    );
+    let result =
+        root_store(ca)?.verify(certificate, Position::Leaf, &[], Purpose::Client, UnixTime::now());
     result.map(drop).map_err(|error| describe(&error))
 }
 
@@ -204,9 +200,7 @@ fn root_store(ca: &Certificate) -> Result<Trust, String> {
 /// Verifies a certificate for use by a server. `chain` holds the leaf certificate, followed by any
 /// intermediate certificates.
 fn verify(chain: &[Certificate], roots: &Trust) -> Result<(), Error> {
-    roots
-        .verify((&chain[0], Position::Leaf), &chain[1..], Purpose::Server, UnixTime::now())
-        .map(drop)
+    roots.verify(&chain[0], Position::Leaf, &chain[1..], Purpose::Server, UnixTime::now()).map(drop)
 }
 
 /// Returns a defect that makes the chain invalid whichever CAs are trusted, such as expiry.
@@ -226,7 +220,7 @@ fn has_supported_signature(certificate: &Certificate) -> bool {
 /// error, which lists them.
 fn host_names(certificate: &Certificate) -> Vec<String> {
     let unmatched = ServerName::try_from("unmatched").expect("the server name is valid");
-    match verify_name((certificate, Position::Leaf), &unmatched) {
+    match verify_name(certificate, Position::Leaf, &unmatched) {
         Ok(()) => vec![unmatched.to_str().into_owned()],
         Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             presented,

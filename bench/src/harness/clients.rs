@@ -259,11 +259,13 @@ impl RemoteNode {
         held: Duration,
     ) -> Result<LockRound, Error> {
         let link = Link::start(self.addr, self.node.endpoint(0), LOCKS_BITS_PER_SECOND)?;
-        let (prefix, load) = (format!("bench/{round}/"), (options.tasks, LOCKS_VALUE_BYTES));
+        let (prefix, tasks) = (format!("bench/{round}/"), options.tasks);
         let outcome = runtime(options.harness.threads)?.block_on(async {
             let tls = self.node.servers.common.tls.as_ref();
             let client = library::holdfast(&[self.addr.to_string()], tls)?;
-            saturation::hold_locks(&client, &self.node.client()?, &prefix, load, held).await
+            let observer = self.node.client()?;
+            saturation::hold_locks(&client, &observer, &prefix, tasks, LOCKS_VALUE_BYTES, held)
+                .await
         })?;
         self.node.servers.sandbox.require_alive()?;
         Ok(LockRound {

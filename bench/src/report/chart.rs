@@ -77,8 +77,8 @@ impl fmt::Display for Chart {
         writeln!(f, "<rect width='100%' height='100%' fill='white'/>")?;
         for (index, (name, colour)) in self.legend.iter().zip(COLOURS.iter().cycle()).enumerate() {
             let (x, y) = corner(index, LEGEND_LINE_HEIGHT);
-            dot(f, (x + LEFT, y + LEGEND_LINE_HEIGHT), colour)?;
-            text(f, (x + LEFT + 10.0, y + LEGEND_LINE_HEIGHT), "start", name)?;
+            dot(f, x + LEFT, y + LEGEND_LINE_HEIGHT, colour)?;
+            text(f, x + LEFT + 10.0, y + LEGEND_LINE_HEIGHT, "start", name)?;
         }
         for (index, panel) in self.panels.iter().enumerate() {
             let (x, y) = corner(index, PANEL_HEIGHT);
@@ -94,24 +94,24 @@ impl fmt::Display for Panel {
         let points = self.lines.iter().flatten().filter(is_shown);
         let x_axis = Axis::new(&self.x, points.clone().map(|point| point.0), (LEFT, RIGHT));
         let y_axis = Axis::new(&self.y, points.map(|point| point.1), (BOTTOM, TOP));
-        text(f, (LEFT.midpoint(RIGHT), TOP - 16.0), "middle", &self.title)?;
-        text(f, (LEFT.midpoint(RIGHT), BOTTOM + 34.0), "middle", &self.caption)?;
+        text(f, LEFT.midpoint(RIGHT), TOP - 16.0, "middle", &self.title)?;
+        text(f, LEFT.midpoint(RIGHT), BOTTOM + 34.0, "middle", &self.caption)?;
         for (value, name) in &x_axis.ticks {
             let x = x_axis.position(*value);
             line(f, &[(x, TOP), (x, BOTTOM)], "#ddd")?;
-            text(f, (x, BOTTOM + 14.0), "middle", name)?;
+            text(f, x, BOTTOM + 14.0, "middle", name)?;
         }
         for (value, name) in &y_axis.ticks {
             let y = y_axis.position(*value);
             line(f, &[(LEFT, y), (RIGHT, y)], "#ddd")?;
-            text(f, (LEFT - 8.0, y), "end", name)?;
+            text(f, LEFT - 8.0, y, "end", name)?;
         }
         for (points, colour) in self.lines.iter().zip(COLOURS.iter().cycle()) {
             let points = points.iter().filter(is_shown);
             let points: Vec<_> =
                 points.map(|(x, y)| (x_axis.position(*x), y_axis.position(*y))).collect();
             line(f, &points, colour)?;
-            points.iter().try_for_each(|point| dot(f, *point, colour))?;
+            points.iter().try_for_each(|(x, y)| dot(f, *x, *y, colour))?;
         }
         Ok(())
     }
@@ -125,7 +125,8 @@ struct Axis {
 
 impl Axis {
     fn new(ticks: &Ticks, values: impl Iterator<Item = f64>, ends: (f64, f64)) -> Axis {
-        let round = round_values_around(min_max(values)).into_iter();
+        let (low, high) = min_max(values);
+        let round = round_values_around(low, high).into_iter();
         let tick = |value, name: String| (value, name.replace(".00 ", " ").replace(".0 ", " "));
         let ticks = match ticks {
             Ticks::Counts => round.map(|value| tick(value, short(value))).collect(),
@@ -144,7 +145,7 @@ impl Axis {
 
 /// Returns round tick values for an axis that must cover `low..=high`. The first value is at most
 /// `low`, and the last is at least `high`.
-fn round_values_around((low, high): (f64, f64)) -> Vec<f64> {
+fn round_values_around(low: f64, high: f64) -> Vec<f64> {
     let steps: &[f64] = if high / low > 100.0 { &[1.0] } else { &[1.0, 2.0, 5.0] };
     let all = (-3..12).flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)));
     let all: Vec<f64> = all.collect();
@@ -153,7 +154,7 @@ fn round_values_around((low, high): (f64, f64)) -> Vec<f64> {
     all.into_iter().take(end).skip(start).collect()
 }
 
-fn text(f: &mut fmt::Formatter<'_>, (x, y): (f64, f64), anchor: &str, words: &str) -> fmt::Result {
+fn text(f: &mut fmt::Formatter<'_>, x: f64, y: f64, anchor: &str, words: &str) -> fmt::Result {
     let words = words.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     writeln!(f, "<text x='{x:.1}' y='{y:.1}' dy='4' text-anchor='{anchor}'>{words}</text>")
 }
@@ -163,7 +164,7 @@ fn line(f: &mut fmt::Formatter<'_>, points: &[(f64, f64)], colour: &str) -> fmt:
     writeln!(f, "<polyline points='{}' fill='none' stroke='{colour}'/>", points.join(" "))
 }
 
-fn dot(f: &mut fmt::Formatter<'_>, (x, y): (f64, f64), colour: &str) -> fmt::Result {
+fn dot(f: &mut fmt::Formatter<'_>, x: f64, y: f64, colour: &str) -> fmt::Result {
     writeln!(f, "<circle cx='{x:.1}' cy='{y:.1}' r='3.5' fill='{colour}'/>")
 }
 
@@ -173,8 +174,8 @@ mod tests {
 
     #[test]
     fn ticks_are_round_and_enclose_the_values() {
-        assert_eq!(round_values_around((30.0, 200.0)), [20.0, 50.0, 100.0, 200.0]);
-        assert_eq!(round_values_around((3.0, 900.0)), [1.0, 10.0, 100.0, 1000.0]);
+        assert_eq!(round_values_around(30.0, 200.0), [20.0, 50.0, 100.0, 200.0]);
+        assert_eq!(round_values_around(3.0, 900.0), [1.0, 10.0, 100.0, 1000.0]);
     }
 
     #[test]

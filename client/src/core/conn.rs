@@ -238,8 +238,10 @@ pub(super) struct Conn {
 
 impl Conn {
     pub(super) fn new(
-        (endpoint, lane): (usize, Lane),
-        (estimate, window): (LinkEstimate, Window),
+        endpoint: usize,
+        lane: Lane,
+        estimate: LinkEstimate,
+        window: Window,
         now: Micros,
         slow_after_us: u64,
         overdue_after_us: Option<u64>,

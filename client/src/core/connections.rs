@@ -124,8 +124,9 @@ impl Core {
         let slow_after_us = self.slow_connect_us(now, endpoint);
         let overdue_after_us = self.redial_us(now, endpoint, lane);
         let known = self.endpoints.get_mut(endpoint);
-        let estimates = (known.estimate, Window::new(known.reply_bytes));
-        let link = Conn::new((endpoint, lane), estimates, now, slow_after_us, overdue_after_us);
+        let (estimate, window) = (known.estimate, Window::new(known.reply_bytes));
+        let link =
+            Conn::new(endpoint, lane, estimate, window, now, slow_after_us, overdue_after_us);
         self.conns.insert(conn, link);
         known.add_conn(lane, conn);
         self.outputs.push_back(Output::Connect { conn, addr: known.addr.clone() });

@@ -126,7 +126,7 @@ impl Core {
             StreamResponse::decode(kind, Bytes::copy_from_slice(body))
                 .map(|response| self.handle_stream_response(now, conn, request_id, response))
         } else {
-            self.handle_response_frame(now, conn, (kind, request_id), body)
+            self.handle_response_frame(now, conn, kind, request_id, body)
         };
         if let Err(error) = handled {
             self.close_conn(now, conn, &error.to_string());
@@ -165,7 +165,7 @@ impl Core {
             // The stream is being canceled, and the node sent this batch before it read the cancel
             // request.
             None if is_stream => {}
-            _ => self.handle_response_frame(now, conn, (kind::EVENTS, request_id), body)?,
+            _ => self.handle_response_frame(now, conn, kind::EVENTS, request_id, body)?,
         }
         Ok(())
     }
@@ -201,7 +201,8 @@ impl Core {
         &mut self,
         now: Micros,
         conn: ConnId,
-        (kind, request_id): (u8, u64),
+        kind: u8,
+        request_id: u64,
         body: &[u8],
     ) -> Result<(), DecodeError> {
         let bytes = frame::HEADER_BYTES + body.len();

@@ -273,7 +273,8 @@ impl Reduction<'_> {
     }
 }
 
-fn set_sort_key(out: &mut Vec<u8>, (space, key): &(u8, Bytes)) {
+fn set_sort_key(out: &mut Vec<u8>, position: &(u8, Bytes)) {
+    let (space, key) = position;
     out.clear();
     out.push(*space);
     out.extend_from_slice(key);

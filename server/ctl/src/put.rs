@@ -97,7 +97,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         let cluster = args.connect.cluster()?;
         match args.condition.expect() {
             None => put(&cluster, key, value, life, format).await,
-            Some(expect) => put_if(&cluster, key, expect, (value, life), format).await,
+            Some(expect) => put_if(&cluster, key, expect, value, life, format).await,
         }
     })
 }
@@ -140,7 +140,8 @@ async fn put_if(
     cluster: &Cluster,
     key: Bytes,
     expect: Expect,
-    (value, life): (Bytes, Lifetime),
+    value: Bytes,
+    life: Lifetime,
     format: Format,
 ) -> Result<Exit, Failure> {
     let reply = match life {
@@ -148,7 +149,7 @@ async fn put_if(
             cluster.client.compare_and_set(key.clone(), expect, Some(value)).await?
         }
         Lifetime::Session(_) | Lifetime::Millis(_) => {
-            let put = put_for_if(&cluster.client, &key, expect, (value, life)).await;
+            let put = put_for_if(&cluster.client, &key, expect, value, life).await;
             put.map_err(|error| put_failure(error, life))?
         }
     };
@@ -167,7 +168,8 @@ async fn put_for_if(
     client: &Client,
     key: &Bytes,
     expect: Expect,
-    (value, life): (Bytes, Lifetime),
+    value: Bytes,
+    life: Lifetime,
 ) -> client::Result<CompareAndSetReply> {
     let condition = match expect {
         Expect::Absent => Condition::absent(key.clone()),

@@ -223,7 +223,8 @@ pub(crate) fn entry_of(item: &Item) -> Entry<'_> {
     Entry { value: &item.value, expiry: item.end() }
 }
 
-pub(crate) fn range_of((start, end): (Key, Key)) -> KeyRange {
+pub(crate) fn range_of(bounds: (Key, Key)) -> KeyRange {
+    let (start, end) = bounds;
     KeyRange::between(start.into_vec(), end.into_vec())
 }
 

@@ -10,7 +10,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
 use engine::disk::offline::OfflineDisk;
 use engine::keyring::Keyring;
-use engine::{Hole, HoleFate, InspectLock, Inspection, LockWait, OpenError, SegmentKind};
+use engine::{HoleFate, InspectLock, Inspection, LockWait, OpenError, SegmentKind};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
@@ -92,7 +92,11 @@ impl State {
     fn of(found: &Result<Inspection, OpenError>) -> State {
         match found {
             Ok(found) if !found.damaged.is_empty() || !found.rotten.is_empty() => State::Damaged,
-            Ok(found) if found.recovered.report.holes.iter().any(is_unrepaired) => State::Damaged,
+            Ok(found)
+                if found.recovered.report.holes.iter().any(|(_, fate)| is_unrepaired(*fate)) =>
+            {
+                State::Damaged
+            }
             Ok(found) if found.recovered.report.lost_segment.is_some() => State::Damaged,
             Ok(found) if found.recovered.report.torn.is_some() => State::Torn,
             Ok(_) => State::Intact,
@@ -145,8 +149,8 @@ fn kind_name(kind: SegmentKind) -> &'static str {
 
 /// Whether a hole still needs repair. A hole is a corrupt stretch in the middle of the log. It
 /// counts as repaired once the log contains later copies of its entries.
-fn is_unrepaired((_, fate): &(Hole, HoleFate)) -> bool {
-    *fate != HoleFate::Repaired
+fn is_unrepaired(fate: HoleFate) -> bool {
+    fate != HoleFate::Repaired
 }
 
 /// Returns the result of `wal verify` as JSON, for a debug bundle. Fails immediately if the

@@ -127,7 +127,8 @@ pub fn claim_json(claim: &LockClaimant) -> Map<String, Value> {
 /// replaces the status fields. The `lag` field is null; the caller fills it in if it has the
 /// leader's status.
 pub fn node_json(
-    (id, address): (Option<u64>, &str),
+    id: Option<u64>,
+    address: &str,
     status: Result<&NodeStatus, &str>,
     counters: &BTreeMap<String, u64>,
 ) -> Value {

@@ -176,7 +176,8 @@ impl Pki {
     async fn visit_with_key(
         &self,
         connector: &Connector,
-        (name, key): (&str, &str),
+        name: &str,
+        key: &str,
         version: &'static SupportedProtocolVersion,
     ) -> Result<(), String> {
         let config = ServerConfig::builder_with_provider(default_provider().into())
@@ -361,7 +362,7 @@ async fn wrong_usage_and_unknown_critical_extension_are_rejected() {
             pki.issue("leaf", issuer, extensions);
             assert_rejected(pki.present_with_key("leaf", "leaf", &TLS13).await, reason);
             let connector = pki.connector("root", None);
-            assert_rejected(pki.visit_with_key(&connector, ("leaf", "leaf"), &TLS13).await, reason);
+            assert_rejected(pki.visit_with_key(&connector, "leaf", "leaf", &TLS13).await, reason);
         }
     }
 }
@@ -381,7 +382,7 @@ async fn certificate_without_its_private_key_is_rejected() {
         assert_rejected(pki.present_with_key("root", "server", version).await, "private key");
     }
     pki.issue("node", "node", &[CA, HOST]);
-    let verdict = pki.visit_with_key(&pki.connector("node", None), ("node", "root"), &TLS13).await;
+    let verdict = pki.visit_with_key(&pki.connector("node", None), "node", "root", &TLS13).await;
     assert_rejected(verdict, "private key");
     let mismatched = IdentityFiles { key: pki.files("server").key, ..pki.files("client") };
     pki.issue("client", "root", &[]);
@@ -399,7 +400,7 @@ async fn weak_key_or_signature_is_rejected_with_its_reason() {
     let reason = "has an RSA key of 1024 bits";
     assert_rejected(pki.present_with_key("weak", "server", &TLS13).await, reason);
     let connector = pki.connector("root", None);
-    assert_rejected(pki.visit_with_key(&connector, ("weak", "server"), &TLS13).await, reason);
+    assert_rejected(pki.visit_with_key(&connector, "weak", "server", &TLS13).await, reason);
     let error = Connector::new(&pki.files("root").cert, Some(&pki.files("weak"))).unwrap_err();
     assert!(error.problem.contains(reason), "{error}");
     pki.issue("client", "weak", &[]);
@@ -449,7 +450,7 @@ async fn common_name_is_a_host_name_only_for_zookeeper_and_within_name_constrain
     let zookeeper = pki.connector("root", None).for_zookeeper();
     pki.issue("localhost", "root", &[]);
     for version in [&TLS12, &TLS13] {
-        let visit = |key| pki.visit_with_key(&zookeeper, ("localhost", key), version);
+        let visit = |key| pki.visit_with_key(&zookeeper, "localhost", key, version);
         assert_eq!(visit("localhost").await, Ok(()));
         assert_rejected(visit("server").await, "private key");
     }

@@ -21,18 +21,14 @@ pub(super) fn entry_points(pid: u32) -> io::Result<Vec<u64>> {
 /// Adds the load address of the position-independent executable `path` to its symbols' values.
 fn addresses(symbols: &str, maps: &str, path: &str) -> io::Result<Vec<u64>> {
     let first_number = |text: &str, suffix: &str| {
-        let line = text.lines().find(|line| line.rsplit_once(suffix).is_some_and(ends_line));
+        let line =
+            text.lines().find(|line| line.strip_suffix(suffix).is_some_and(|it| it.ends_with(' ')));
         let number = line.and_then(|line| line.split([' ', '-']).next());
         let number = number.and_then(|digits| u64::from_str_radix(digits, 16).ok());
         number.ok_or_else(|| io::Error::other(format!("cannot find {suffix} in the server")))
     };
     let base = first_number(maps, path)?;
     FUNCTIONS.iter().map(|name| Ok(base + first_number(symbols, name)?)).collect()
-}
-
-/// Whether the text between `before` and `after` is the whole last field of a line.
-fn ends_line((before, after): (&str, &str)) -> bool {
-    before.ends_with(' ') && after.is_empty()
 }
 
 #[cfg(test)]

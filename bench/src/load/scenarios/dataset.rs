@@ -311,10 +311,10 @@ async fn process(options: &DatasetOptions, action: Action) -> Result<DatasetRepo
     keys.abort();
     let ended = shared.clock.now_ns();
     let tenths = tenths.await.expect("the progress task does not panic");
-    Ok(report(&dataset, (began, ended), &tenths))
+    Ok(report(&dataset, began, ended, &tenths))
 }
 
-fn report(dataset: &Dataset, (began, ended): (u64, u64), tenths: &[u64]) -> DatasetReport {
+fn report(dataset: &Dataset, began: u64, ended: u64, tenths: &[u64]) -> DatasetReport {
     let (keys, seconds) = (to_f64(dataset.keys), to_f64(ended - began) / 1e9);
     let wrong = dataset.wrong.load(Ordering::Relaxed);
     let bytes = keys * to_f64((key(0).len() + dataset.value_bytes) as u64);

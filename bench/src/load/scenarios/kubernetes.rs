@@ -88,7 +88,7 @@ async fn simulate(plan: &KubernetesPlan) -> io::Result<KubernetesReport> {
         // Spread the API servers' full lists over the first three quarters of each period.
         let (first, period) = (plan.period * number / (API_SERVERS + 1), plan.period);
         tasks.spawn(list_consistently(Arc::clone(caches), Arc::clone(&measurements)));
-        tasks.spawn(verify_caches(Arc::clone(caches), (first, period), Arc::clone(&measurements)));
+        tasks.spawn(verify_caches(Arc::clone(caches), first, period, Arc::clone(&measurements)));
     }
     tasks.spawn(compact(storage, plan.period, Arc::clone(&measurements)));
 
@@ -127,7 +127,8 @@ async fn list_consistently(caches: Arc<[WatchCache]>, measurements: Arc<Measurem
 /// Compares the busy caches of one API server with full lists: after `first`, then every `period`.
 async fn verify_caches(
     caches: Arc<[WatchCache]>,
-    (first, period): (Duration, Duration),
+    first: Duration,
+    period: Duration,
     measurements: Arc<Measurements>,
 ) {
     let mut ticks = interval(period);

@@ -76,7 +76,8 @@ pub async fn hold_locks(
     client: &Client,
     observer: &Client,
     prefix: &str,
-    (tasks, value_bytes): (u32, usize),
+    tasks: u32,
+    value_bytes: usize,
     duration: Duration,
 ) -> Result<LockOutcome, Error> {
     let mut value = Vec::new();

@@ -139,7 +139,7 @@ async fn measure(options: &SessionsOptions) -> Result<SessionsReport, Error> {
     send_all(&mut connection, ending.into_iter().map(keep_alive_request)).await?;
     let all = others + u64::from(options.ending);
     let deadline_ns = clock.now_ns() + ending_ttl_ms * 1_000_000 + EXPIRY_GRACE_S * 1_000_000_000;
-    let ending = put_until_expired(&client, &leader, (all, others), (clock, deadline_ns)).await?;
+    let ending = put_until_expired(&client, &leader, all, others, clock, deadline_ns).await?;
     let close = |session| Request::SessionClose { session };
     send_all(&mut connection, long_lived.into_iter().map(close)).await?;
     Ok(SessionsReport { sessions: options.sessions, opened_per_s, keep_alive_cores, ending })
@@ -227,8 +227,10 @@ fn cpu_seconds(pid: u32) -> Result<f64, Error> {
 async fn put_until_expired(
     client: &Client,
     leader: &str,
-    (all, others): (u64, u64),
-    (clock, deadline_ns): (Clock, u64),
+    all: u64,
+    others: u64,
+    clock: Clock,
+    deadline_ns: u64,
 ) -> Result<EndingReport, Error> {
     let (mut put_ms_max, mut put_beside_ms_max, mut first_ended_ns) = (0.0_f64, 0.0_f64, None);
     while clock.now_ns() < deadline_ns {

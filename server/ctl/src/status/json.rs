@@ -8,7 +8,7 @@ use super::survey::Node;
 /// Converts one node's status to a JSON object, and adds the node's replication lag.
 pub(super) fn node(node: &Node) -> Value {
     let status = node.status.as_ref().map_err(|failure| failure.why.as_str());
-    let mut object = node_json((node.id, &node.address), status, &node.figures);
+    let mut object = node_json(node.id, &node.address, status, &node.figures);
     object["lag"] = Value::from(node.lag().map(|(entries, _)| entries));
     object
 }

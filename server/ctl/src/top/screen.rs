@@ -88,7 +88,8 @@ impl Screen {
     pub(super) fn show(&mut self, text: &str) {
         let size = tcgetwinsize(&self.0.terminal).ok().filter(|size| size.ws_col > 0);
         let size = size.map(|size| (usize::from(size.ws_col), usize::from(size.ws_row)));
-        let page = page(text, size.unwrap_or(SIZE_DEFAULT));
+        let (columns, rows) = size.unwrap_or(SIZE_DEFAULT);
+        let page = page(text, columns, rows);
         // Ignore errors: if the terminal is closed, SIGHUP ends this process.
         (&self.0.terminal).write_all(page.as_bytes()).ok();
     }
@@ -116,7 +117,7 @@ impl Keys {
 
 /// Builds the text and escape sequences that redraw the screen. Lines and columns that do not fit
 /// are cut off. Assumes one column per character.
-fn page(text: &str, (columns, rows): (usize, usize)) -> String {
+fn page(text: &str, columns: usize, rows: usize) -> String {
     let mut page = HOME.to_owned();
     for line in text.lines().take(rows.saturating_sub(1)) {
         page.extend(line.chars().take(columns));
@@ -131,6 +132,6 @@ mod tests {
 
     #[test]
     fn page_is_no_larger_than_the_terminal() {
-        assert_eq!(page("abcdef\ngh\nij\n", (4, 3)), "\x1b[Habcd\x1b[K\r\ngh\x1b[K\r\n\x1b[J");
+        assert_eq!(page("abcdef\ngh\nij\n", 4, 3), "\x1b[Habcd\x1b[K\r\ngh\x1b[K\r\n\x1b[J");
     }
 }

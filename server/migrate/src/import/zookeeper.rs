@@ -122,7 +122,7 @@ async fn import(
     let start = args.revisions.start(Rule::clock_if_above(source.zxid()), source.zxid())?;
     if args.dry_run {
         let quotas = Quotas::read(source).await?;
-        return report((&survey, &quotas), source.zxid(), None, args.output.format);
+        return report(&survey, &quotas, source.zxid(), None, args.output.format);
     }
     if !args.once {
         interrupts.allow_switch();
@@ -138,7 +138,7 @@ async fn import(
     // A znode may have grown or stopped fitting since the first survey.
     last.report_problems();
     warn(&last);
-    report((&last, &quotas), source.zxid(), Some(revision), args.output.format)
+    report(&last, &quotas, source.zxid(), Some(revision), args.output.format)
 }
 
 /// Fails unless the cluster is empty, or holds an unfinished import of znodes and `may_restart` is
@@ -251,7 +251,8 @@ async fn wait_until_quiet(mirror: &mut Mirror<'_>, is_once: bool) -> Result<Surv
 
 /// Reports the result of an import, or of a dry run if there is no `revision`.
 fn report(
-    (survey, quotas): (&Survey, &Quotas),
+    survey: &Survey,
+    quotas: &Quotas,
     zxid: u64,
     revision: Option<u64>,
     format: Format,

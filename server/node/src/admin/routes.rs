@@ -100,7 +100,7 @@ impl Admin {
         };
         let figures = figures.into_iter().map(|figure| (figure.name, figure.value)).collect();
         let report = report.as_ref().map_err(String::as_str);
-        Page::json(status, &node_json((Some(self.id), &self.address), report, &figures))
+        Page::json(status, &node_json(Some(self.id), &self.address, report, &figures))
     }
 
     pub(super) async fn report(&self) -> Result<Box<Report>, String> {

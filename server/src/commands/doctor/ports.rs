@@ -29,12 +29,12 @@ pub(super) fn ports(config: &NodeConfig) -> Vec<Finding> {
     let listeners = [parse(&table("tcp")), parse(&table("tcp6"))].concat();
     let finding = |(flag, address): (&str, &str)| {
         let wanted: Vec<SocketAddr> = address.to_socket_addrs().ok()?.collect();
-        Some(port((flag, address), &wanted, &listeners))
+        Some(port(flag, address, &wanted, &listeners))
     };
     config.listeners().into_iter().filter_map(finding).collect()
 }
 
-fn port((flag, address): (&str, &str), wanted: &[SocketAddr], listeners: &[Listener]) -> Finding {
+fn port(flag: &str, address: &str, wanted: &[SocketAddr], listeners: &[Listener]) -> Finding {
     let is_taken =
         |listener: &&Listener| wanted.iter().any(|wanted| overlap(*wanted, listener.address));
     let Some(taken) = listeners.iter().find(is_taken) else {
@@ -130,9 +130,9 @@ mod tests {
         let wanted = [taken.local_addr().unwrap()];
         let address = wanted[0].to_string();
         let listeners = parse(&fs::read_to_string("/proc/net/tcp").unwrap());
-        let found = port(("--listen", &address), &wanted, &listeners);
+        let found = port("--listen", &address, &wanted, &listeners);
         assert_eq!(found.grade, Grade::Bad, "{found:?}");
         assert!(found.text.contains(&format!("process {}", std::process::id())), "{found:?}");
-        assert_eq!(port(("--listen", &address), &wanted, &[]).grade, Grade::Ok);
+        assert_eq!(port("--listen", &address, &wanted, &[]).grade, Grade::Ok);
     }
 }

@@ -141,7 +141,7 @@ fn feed(session: &mut Session<u32>, frames: impl FnOnce(&mut BytesMut)) -> Vec<(
 }
 
 /// Appends a response whose data has one frame per byte, and whose trailers have one field.
-fn respond(out: &mut BytesMut, id: u32, data: &[u8], (name, value): (&str, &str)) {
+fn respond(out: &mut BytesMut, id: u32, data: &[u8], name: &str, value: &str) {
     for byte in data {
         frame::put_data(out, id, false, 16_384, |out| out.put_u8(*byte));
     }
@@ -156,7 +156,7 @@ fn go_away_fails_only_the_calls_that_the_server_will_not_process() {
     assert_eq!(feed(&mut session, go_away(u32::MAX >> 1)), [(7, unavailable())]);
     assert_eq!(feed(&mut session, go_away(3)), [(5, unavailable())]);
     session.start(method::PUT, &(), true, 9);
-    let ended = feed(&mut session, |out| respond(out, 3, b"\0\0\0\0\x02ok", ("grpc-status", "0")));
+    let ended = feed(&mut session, |out| respond(out, 3, b"\0\0\0\0\x02ok", "grpc-status", "0"));
     assert_eq!(ended, [(3, "ok".to_owned()), (9, unavailable())]);
     assert!(session.output().is_empty());
 }
@@ -176,7 +176,7 @@ fn ping_is_answered_and_a_reset_makes_room_for_a_waiting_call() {
 #[test]
 fn invalid_response_is_never_a_success() {
     let ok = ("grpc-status", "0");
-    for (data, trailer, error) in [
+    for (data, (name, value), error) in [
         (&b""[..], ok, "ended unexpectedly"),
         (b"\0\0\0\0\x02o", ok, "ended unexpectedly"),
         (b"\0\0\0\0\0\0", ok, "ended unexpectedly"),
@@ -187,7 +187,7 @@ fn invalid_response_is_never_a_success() {
         (b"\x01\0\0\0\0", ok, "compressed"),
         (b"\0\x7f\0\0\0", ok, "exceed the limit"),
     ] {
-        let ended = feed(&mut session(), |out| respond(out, 1, data, trailer));
+        let ended = feed(&mut session(), |out| respond(out, 1, data, name, value));
         assert!(ended[0].1.contains(error), "{ended:?}");
     }
     let ended = feed(&mut session(), |out| out.put_slice(b"HTTP/1.1 400 Bad Request\r\n"));
