@@ -83,6 +83,21 @@ pub struct Link(pub u64);
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Micros(pub u64);
 
+impl Micros {
+    /// Returns the time `us` microseconds later. Saturates instead of overflowing.
+    #[inline]
+    #[must_use]
+    pub const fn plus(self, us: u64) -> Micros {
+        Micros(self.0.saturating_add(us))
+    }
+
+    /// Returns the microseconds that have passed since `earlier`, or 0 if `earlier` is later.
+    #[inline]
+    pub const fn since(self, earlier: Micros) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
 /// Identifies one of the caller's reads. It is returned in [`Ready::reads`](crate::Ready::reads).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReadToken(pub u64);

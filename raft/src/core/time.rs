@@ -40,7 +40,7 @@ impl Core {
         self.ticks += 1;
         // A late tick means that this node was paused. Its peers probably pause in the same way.
         if let Some(previous) = self.ticked_at.replace(self.now) {
-            self.timeout.record_silence((self.now.0 - previous.0) / self.config.tick.0, self.ticks);
+            self.timeout.record_silence(self.now.since(previous) / self.config.tick.0, self.ticks);
         }
         self.timeout.tick(self.ticks);
     }

@@ -220,11 +220,11 @@ impl Applier {
         blocked_since: Option<Micros>,
     ) {
         let Some(since) = blocked_since else { return };
-        let waits = !self.committed.is_empty() && cx.now.0 >= since.0 + BLOCKED_TIMEOUT_US;
+        let waits = !self.committed.is_empty() && cx.now >= since.plus(BLOCKED_TIMEOUT_US);
         if !waits || cx.now < self.transfer_from {
             return;
         }
-        self.transfer_from = Micros(cx.now.0 + TRANSFER_RETRY_US);
+        self.transfer_from = cx.now.plus(TRANSFER_RETRY_US);
         let index = self.applied.index.next();
         tracing::warn!(
             %index,

@@ -104,7 +104,7 @@ impl AvailabilityMonitor {
     /// Asks the leader for its commit index, if this node is a follower and a probe is due.
     pub(crate) fn probe(&mut self, raft: &mut Raft, now: Micros) {
         if self.probe_at <= now && raft.role() == RoleKind::Follower && raft.read(PROBE).is_ok() {
-            self.probe_at = Micros(now.0 + PROBE_RETRY_US);
+            self.probe_at = now.plus(PROBE_RETRY_US);
             self.unanswered = self.unanswered.map(|count| count + 1);
         }
     }
@@ -112,7 +112,7 @@ impl AvailabilityMonitor {
     /// Records the result of a read index request, whether for a probe or for clients.
     pub(crate) fn observe_read(&mut self, read: &ReadReady, now: Micros) {
         if read.token == PROBE {
-            self.probe_at = Micros(now.0 + PROBE_INTERVAL_US);
+            self.probe_at = now.plus(PROBE_INTERVAL_US);
         }
         match read.outcome {
             Ok(_) => self.unanswered = Some(0),
@@ -132,7 +132,7 @@ impl AvailabilityMonitor {
         }
         let since = self.idle.filter(|(index, _)| *index == commit).map_or(now, |(_, since)| since);
         self.idle = Some((commit, since));
-        if now.0 < since.0 + WITNESS_AFTER_US {
+        if now < since.plus(WITNESS_AFTER_US) {
             return false;
         }
         let is_missed = raft.peers().any(|peer| peer.active && peer.match_index < commit);
@@ -198,7 +198,7 @@ impl AvailabilityMonitor {
         let is_suspect = |it: &&mut Outage| it.had_quorum && !it.is_partitioned;
         let Some(outage) = self.outage.as_mut().filter(is_suspect) else { return false };
         let since = *outage.leaderless_since.get_or_insert(now);
-        outage.is_partitioned = now.0 >= since.0 + PARTITIONED_AFTER_US;
+        outage.is_partitioned = now >= since.plus(PARTITIONED_AFTER_US);
         if outage.is_partitioned {
             tracing::warn!(
                 "this node sends its etcd watchers and lock waiters to other nodes, because it has \
@@ -212,7 +212,7 @@ impl AvailabilityMonitor {
     fn is_leaderless(&mut self, raft: &Raft, now: Micros) -> bool {
         let was_leaderless = self.current == Availability::Leaderless;
         if raft.leader().is_some() && raft.hears_a_leader() {
-            self.outage.take_if(|it| was_leaderless || now.0 >= it.until.0 + STABLE_LEADER_US);
+            self.outage.take_if(|it| was_leaderless || now >= it.until.plus(STABLE_LEADER_US));
             return false;
         }
         self.unanswered = None;
@@ -225,7 +225,7 @@ impl AvailabilityMonitor {
             is_partitioned: false,
         });
         outage.until = now;
-        if now.0 < outage.since.0 + LEADERLESS_AFTER_US {
+        if now < outage.since.plus(LEADERLESS_AFTER_US) {
             outage.had_quorum = raft.has_links_to_quorum();
         }
         // A slow disk prolongs an election, but a disconnected node takes part in none.
@@ -233,6 +233,6 @@ impl AvailabilityMonitor {
         let flush_us = if is_disconnected { 0 } else { raft.disk_latency().0.min(LATENCY_US_MAX) };
         let election_us =
             LEADERLESS_AFTER_US.max(2 * outage.election_timeout.0) + ELECTION_FLUSHES * flush_us;
-        was_leaderless || now.0 >= outage.since.0 + election_us
+        was_leaderless || now >= outage.since.plus(election_us)
     }
 }

@@ -318,7 +318,7 @@ impl Checkpointer {
 
     /// Records that the checkpoint failed, and starts the backoff.
     pub(crate) fn failed(&mut self, now: Micros) {
-        self.retry_at = Micros(now.0 + RETRY_US);
+        self.retry_at = now.plus(RETRY_US);
         self.phase = Phase::Idle;
     }
 

@@ -61,7 +61,7 @@ impl TurnClock {
     pub(crate) fn take_tick(&mut self) -> bool {
         let is_due = self.turn_start >= self.next_tick;
         if is_due {
-            self.next_tick = Micros(self.turn_start.0 + self.tick.0);
+            self.next_tick = self.turn_start.plus(self.tick.0);
         }
         is_due
     }

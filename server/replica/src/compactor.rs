@@ -182,9 +182,9 @@ impl Compactor {
         if !(is_regular || is_early) || successor_with_space(cx.raft, cx.engine).is_some() {
             return None;
         }
-        self.next_early_check = Micros(cx.now.0 + EARLY_CHECK_INTERVAL_US);
+        self.next_early_check = cx.now.plus(EARLY_CHECK_INTERVAL_US);
         if is_regular {
-            self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
+            self.next_check = cx.now.plus(CHECK_INTERVAL_US);
         }
         let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
         let is_short = cx.engine.is_short_of_slots();
@@ -260,7 +260,7 @@ impl Compactor {
         let keys_max = budget.keys_max().div_ceil(PURGE_BUDGET_DIVISOR);
         let pause_us =
             if is_limited { keys_max.min(unpurged) * purge_limiter::US_PER_KEY } else { 0 };
-        self.next_reclaim = Some(Micros(now.0 + pause_us));
+        self.next_reclaim = Some(now.plus(pause_us));
         let mut state = state.write();
         self.purge_limiter.purge(&mut state, keys_max, is_limited);
         state.trim((untrimmed / TURN_BACKLOG_DIVISOR).clamp(TURN_CHANGES_MIN, TURN_CHANGES_MAX));
@@ -388,7 +388,7 @@ mod tests {
         let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
         node.apply(&entry_of(0, &Command::HideHistory { revision: 15 }));
         let mut check = |compactor: &mut Compactor| {
-            node.now = Micros(node.now.0 + CHECK_INTERVAL_US);
+            node.now = node.now.plus(CHECK_INTERVAL_US);
             compactor.due_compaction(&node.cx(), 0, &unlimited())
         };
         assert_eq!(check(&mut compactor), None);
@@ -405,7 +405,7 @@ mod tests {
         let puts: Vec<_> = (0..50).map(|at| Operation::put(format!("z{at}"), "")).collect();
         node.apply(&entry_of(0, &Command::Transaction { operations: encode_operations(&puts) }));
         let mut check = |compactor: &mut Compactor| {
-            node.now = Micros(node.now.0 + CHECK_INTERVAL_US);
+            node.now = node.now.plus(CHECK_INTERVAL_US);
             compactor.due_compaction(&node.cx(), 1 << 50, &unlimited())
         };
         assert_eq!(check(&mut compactor), None);

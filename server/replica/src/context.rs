@@ -62,7 +62,7 @@ impl<D: Disk, O: Outbox> Context<'_, D, O> {
     /// Whether the request has taken long enough to count as slow. The reply to a slow request
     /// comes with a latency breakdown.
     pub(crate) fn is_slow(&self, reply_to: ReplyTo) -> bool {
-        self.now.0 - reply_to.since.0 >= self.out.slow_us() && reply_to.since.0 > 0
+        self.now.since(reply_to.since) >= self.out.slow_us() && reply_to.since.0 > 0
     }
 
     /// Responds to a request that a peer forwarded.

@@ -93,7 +93,7 @@ impl KeyExpiry {
                 Some(Micros(wait_ms.saturating_mul(1_000).saturating_add(cx.now.0)));
             return None;
         }
-        self.next_round = Micros(cx.now.0 + ROUND_INTERVAL_US);
+        self.next_round = cx.now.plus(ROUND_INTERVAL_US);
         let index = cx.raft.last_index().next();
         // A full disk accepts few entries and no client writes, so one entry deletes all due keys.
         if state.level() < EXPIRY_BATCH_LEVEL
@@ -119,7 +119,7 @@ impl KeyExpiry {
         }
         let ttl_keys_left = (due > deleted).then(|| ttl_keys - deleted);
         if ttl_keys_left.is_some() {
-            self.next_round = Micros(cx.now.0 + keys_max * BACKLOG_US_PER_KEY);
+            self.next_round = cx.now.plus(keys_max * BACKLOG_US_PER_KEY);
         }
         self.in_flight = Some(Round { index, ttl_keys_left });
         let batches = usize::try_from(batches).expect("a round has few batches");

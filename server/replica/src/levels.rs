@@ -100,7 +100,7 @@ impl FeatureLevels {
         if !may_raise || cx.now < self.next_attempt {
             return Ok(());
         }
-        self.next_attempt = Micros(cx.now.0 + RAISE_RETRY_US);
+        self.next_attempt = cx.now.plus(RAISE_RETRY_US);
         let common = self.common_level(cx);
         if common > state
             && let Err(error) = cx.raft.propose(encode_raise(timestamp_ms, common))

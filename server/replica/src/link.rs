@@ -209,7 +209,7 @@ impl LinkManager {
             };
             let next_us = max_us.min(min_us * self.options.first_backoff_factor);
             self.dials.insert(peer, Backoff { min_us, max_us, next_us, failures: 0 });
-            ScheduledDial { peer, at: Micros(now.0 + delay_us) }
+            ScheduledDial { peer, at: now.plus(delay_us) }
         };
         peers.into_iter().map(schedule).collect()
     }
@@ -352,10 +352,9 @@ impl LinkManager {
         }
         if let Some(attempt) = connection.attempt() {
             let backoff = self.dials.get_mut(&attempt.peer).expect("the dial is in flight");
-            let lasted_us = now.0.saturating_sub(attempt.started_at.0);
+            let lasted_us = now.since(attempt.started_at);
             let delay_us = backoff.advance(connection.link().is_some(), lasted_us);
-            closed.redial =
-                Some(ScheduledDial { peer: attempt.peer, at: Micros(now.0 + delay_us) });
+            closed.redial = Some(ScheduledDial { peer: attempt.peer, at: now.plus(delay_us) });
         }
         closed
     }
@@ -376,7 +375,7 @@ impl LinkManager {
     /// Returns the peers that this node should dial. Peers without a known address are omitted.
     fn dial_targets(&mut self, gate: &MembershipGate, now: Micros) -> Vec<NodeId> {
         self.observe_leader(now);
-        let scope = if now.0 < self.leader_linked_at.0 + SEARCH_AFTER_US {
+        let scope = if now < self.leader_linked_at.plus(SEARCH_AFTER_US) {
             DialScope::Nobody
         } else if self.leader == Some(gate.me().id) {
             DialScope::Members

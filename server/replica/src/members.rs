@@ -176,7 +176,7 @@ pub(crate) fn report(
     let report = |member: Member| MemberReport {
         member,
         role: role_of(membership, &table, member.id),
-        connected_for: peers.linked_since(member.id).map(|since| Micros(now.0 - since.0)),
+        connected_for: peers.linked_since(member.id).map(|since| Micros(now.since(since))),
         level_max: peers.level(member.id),
     };
     table.members().iter().map(|info| report(info.member)).collect()

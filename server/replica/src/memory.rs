@@ -114,7 +114,7 @@ impl MemoryBudget {
         if cx.now < self.next_check {
             return;
         }
-        self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
+        self.next_check = cx.now.plus(CHECK_INTERVAL_US);
         let state = cx.state.read();
         self.set_state(state.memory_bytes());
         self.measured_changes = state.retained().map_or(0, |it| it.changes) + state.untrimmed();

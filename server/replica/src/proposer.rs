@@ -172,7 +172,7 @@ impl Proposer {
     /// Proposes an empty entry if the log has been idle for `EMPTY_AFTER_US`. Does nothing on a
     /// follower or during shutdown.
     pub(crate) fn propose_empty_if_idle(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        let is_due = cx.now.0 >= self.last_entry.0 + EMPTY_AFTER_US;
+        let is_due = cx.now >= self.last_entry.plus(EMPTY_AFTER_US);
         if is_due && cx.is_running() && cx.raft.propose_noop().is_ok() {
             self.last_entry = cx.now;
         }

@@ -154,7 +154,7 @@ impl QuotaGuard {
             return self.ledgers.clear();
         }
         self.observe_term(cx);
-        self.tracker.take_if(|tracker| cx.now.0 > tracker.needed_at.0 + TRACKING_US);
+        self.tracker.take_if(|tracker| cx.now > tracker.needed_at.plus(TRACKING_US));
         if let Some(tracker) = &mut self.tracker {
             tracker.settle(cx.raft.last_index(), LogIndex(applied));
         }

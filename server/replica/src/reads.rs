@@ -235,7 +235,7 @@ fn report_latency(
 ) {
     if cx.is_slow(reply_to) {
         let peers = confirmed.0.saturating_sub(reply_to.since.0);
-        let applying = cx.now.0 - confirmed.0;
+        let applying = cx.now.since(confirmed);
         cx.out.answer(
             reply_to,
             Answer::Took(LatencyBreakdown { peers, applying, ..LatencyBreakdown::default() }),

@@ -162,7 +162,7 @@ impl Recovery {
                         "no disk space to record that this node may vote; it cannot vote yet"
                     );
                 }
-                self.retry_at = Some(Micros(cx.now.0 + RETRY_US));
+                self.retry_at = Some(cx.now.plus(RETRY_US));
             }
             stored => {
                 stored?;

@@ -132,13 +132,13 @@ impl Counters {
 
     pub(crate) fn checkpoint_is_durable(&mut self, now: Micros) {
         self.checkpoints += 1;
-        self.checkpoint_took = Micros(now.0.saturating_sub(self.checkpoint_begun.0));
+        self.checkpoint_took = Micros(now.since(self.checkpoint_begun));
         self.checkpoint_done = now;
     }
 
     /// The time since the last checkpoint became durable, or since the replica started.
     pub(crate) fn checkpoint_age(&self, now: Micros) -> Micros {
-        Micros(now.0.saturating_sub(self.checkpoint_done.0))
+        Micros(now.since(self.checkpoint_done))
     }
 }
 

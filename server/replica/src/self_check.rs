@@ -255,7 +255,7 @@ impl SelfCheck {
         if cx.now < self.next_round || !cx.raft.is_leader_ready() {
             return;
         }
-        self.next_round = Micros(cx.now.0 + ROUND_US);
+        self.next_round = cx.now.plus(ROUND_US);
         if let Some((index, hash)) = self.hashes.back().copied()
             && index > self.last_started
         {
@@ -284,7 +284,7 @@ impl SelfCheck {
                     && !round.hashes.contains_key(id)
                     && cx.peers.link_supporting(*id, HISTORY_LEVEL).is_some()
             };
-            let age_us = now.0 - round.since.0;
+            let age_us = now.since(round.since);
             let waits = age_us < ROUND_TIMEOUT_US
                 || age_us < CONNECTED_TIMEOUT_US && cx.peers.linked().iter().any(is_expected);
             (*index, round.verdict(me, membership, waits))

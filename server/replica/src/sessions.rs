@@ -108,7 +108,7 @@ impl Deadlines {
             && cx.raft.is_leader_ready()
             && !mutant::is(Mutant::DeadlinesForgotten)
         {
-            let leaderless_ms = self.available_at.map(|at| cx.now.0.saturating_sub(at.0) / 1_000);
+            let leaderless_ms = self.available_at.map(|at| cx.now.since(at) / 1_000);
             self.leases.begin(state, (now_ms, leaderless_ms), self.clock_at(cx.now));
             self.available_at = Some(cx.now);
         }
@@ -137,7 +137,7 @@ impl Deadlines {
     }
 
     fn step_us(&self, now: Micros) -> u64 {
-        self.last_tick.map_or(0, |last| now.0.saturating_sub(last.0)).min(STEP_US_MAX)
+        self.last_tick.map_or(0, |last| now.since(last)).min(STEP_US_MAX)
     }
 
     fn open(&mut self, from_us: u64, (session, generation, ttl_ms): (u64, u64, u64)) {
@@ -260,7 +260,7 @@ impl Deadlines {
         }
         if !is_stalled && self.leases.is_started() {
             let since = self.available_at.replace(cx.now).unwrap_or(cx.now);
-            self.leases.resume(cx.now.0.saturating_sub(since.0) / 1_000);
+            self.leases.resume(cx.now.since(since) / 1_000);
             let has_room = || cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
             due.extend(self.leases.take_stamp(self.ttl_clock_us()).filter(|_| has_room()));
         }

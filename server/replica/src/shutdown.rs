@@ -76,7 +76,7 @@ impl StopRequest {
     pub(crate) fn set(&mut self, now: Micros) -> bool {
         let is_first = !self.is_set();
         if is_first {
-            *self = StopRequest::Checkpoint { until: Micros(now.0 + CHECKPOINT_US) };
+            *self = StopRequest::Checkpoint { until: now.plus(CHECKPOINT_US) };
         }
         is_first
     }
@@ -88,7 +88,7 @@ impl StopRequest {
 
     /// Ends the wait for the checkpoint, and begins the wait for the clients.
     pub(crate) fn await_clients(&mut self, now: Micros) {
-        *self = StopRequest::Clients { until: Micros(now.0 + CLIENT_DRAIN_US) };
+        *self = StopRequest::Clients { until: now.plus(CLIENT_DRAIN_US) };
     }
 }
 

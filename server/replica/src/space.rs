@@ -107,12 +107,12 @@ impl DiskMonitor {
             self.hand_over_at = None;
             return;
         }
-        let due = self.hand_over_at.get_or_insert(Micros(cx.now.0 + HAND_OVER_AFTER_US));
+        let due = self.hand_over_at.get_or_insert(cx.now.plus(HAND_OVER_AFTER_US));
         if cx.now >= *due
             && let Some(successor) = successor_with_space(cx.raft, cx.engine)
             && cx.raft.transfer(Some(successor)).is_ok()
         {
-            *due = Micros(cx.now.0 + HAND_OVER_RETRY_US);
+            *due = cx.now.plus(HAND_OVER_RETRY_US);
             let is_missing = cx.engine.health().is_missing_files;
             let cause = if is_missing { "files are missing" } else { "the disk is full" };
             tracing::warn!(to = %successor, "{cause}: transferring leadership");

@@ -49,7 +49,7 @@ impl StalenessBound {
     pub(crate) fn tick(&mut self, raft: &mut Raft, now: Micros) {
         if self.request_at <= now && raft.read(ReadToken(TOKEN_FLAG | now.0)).is_ok() {
             let interval_us = (self.bound_us / REQUESTS_PER_BOUND).min(INTERVAL_US_MAX);
-            self.request_at = Micros(now.0 + interval_us);
+            self.request_at = now.plus(interval_us);
         }
         while self.confirmed.pop_front_if(|(_, deadline)| *deadline <= now).is_some() {}
         if mutant::is(Mutant::HeartbeatBoundsStaleness) && raft.hears_a_leader() {

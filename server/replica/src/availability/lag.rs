@@ -103,7 +103,7 @@ impl Lag {
             let first = Target { index: committed, since: now, overtaken_at: None, commit_us };
             let target = self.target.get_or_insert(first);
             target.commit_us = target.commit_us.max(commit_us);
-            if has_committed && now.0 >= target.since.0 + LATER_US {
+            if has_committed && now >= target.since.plus(LATER_US) {
                 target.overtaken_at.get_or_insert(now);
             }
             let is_lagging = now.0 >= target.since.0 + RECOVERED_LAG_US + 2 * self.commit_us;
@@ -111,7 +111,7 @@ impl Lag {
             cause = target.cause(now, progress).or(cause).or(earlier);
         }
         self.behind = cause.map(|cause| (cause, now)).or(self.behind);
-        self.behind.take_if(|(_, at)| now.0 >= at.0 + RECOVERED_FOR_US);
+        self.behind.take_if(|(_, at)| now >= at.plus(RECOVERED_FOR_US));
         self.behind.map(|(cause, _)| cause)
     }
 
@@ -121,13 +121,13 @@ impl Lag {
         let Progress { committed, received, role, .. } = progress;
         self.uncommitted.take_if(|(index, _)| role.is_none() || *index > received);
         if let Some((_, since)) = self.uncommitted.take_if(|(index, _)| *index <= committed) {
-            self.commit_us = now.0 - since.0;
+            self.commit_us = now.since(since);
         }
         if received <= committed {
             return self.commit_us;
         }
         let (_, since) = self.uncommitted.get_or_insert((received, now));
-        self.commit_us.max(now.0 - since.0)
+        self.commit_us.max(now.since(since))
     }
 }
 

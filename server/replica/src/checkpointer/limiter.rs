@@ -41,7 +41,7 @@ impl RateLimiter {
         let share = |part: u64, whole: u64| {
             u128::from(self.bytes) * u128::from(part) / u128::from(whole.max(1))
         };
-        let passed_us = now.0 - self.began.0;
+        let passed_us = now.since(self.began);
         let by_time = share(passed_us, STREAMING_US_MAX).max((passed_us * BYTES_PER_US_MIN).into());
         let by_log = share(log_bytes.saturating_sub(self.log_bytes), self.share_bytes);
         u64::try_from(by_time + by_log).unwrap_or(u64::MAX)

@@ -64,7 +64,7 @@ impl PurgeLimiter {
         let (_, since) = *self.applied.insert(unchanged.unwrap_or((index, now)));
         let overdue_ms = clock.timestamp_ms().saturating_sub(EXPIRY_DELAY_MS_MAX);
         !self.is_awaited
-            && now.0 < since.0 + QUIET_US
+            && now < since.plus(QUIET_US)
             && !is_urgent()
             && !state.has_expiry_by(overdue_ms)
     }

@@ -48,14 +48,14 @@ impl RevisionPins {
     /// Whether this node has been the leader for long enough that every active scan has reported
     /// its revision.
     pub(crate) fn are_known(&self, now: Micros) -> bool {
-        now.0 >= self.leads_since.0 + NEXT_PAGE_US
+        now >= self.leads_since.plus(NEXT_PAGE_US)
     }
 
     /// The oldest revision that is being read. Must be called regularly, because it also expires
     /// scans.
     pub(crate) fn oldest(&mut self, now: Micros) -> Option<u64> {
         if now >= self.period_ends {
-            self.period_ends = Micros(now.0 + PERIOD_US);
+            self.period_ends = now.plus(PERIOD_US);
             self.previous = self.current.take();
         }
         self.current.into_iter().chain(self.previous).min()

@@ -54,7 +54,7 @@ impl Connection {
     }
 
     pub(super) fn new(attempt: Option<Attempt>, now: Micros) -> Connection {
-        let deadline = Micros(now.0 + HANDSHAKE_TIMEOUT_US);
+        let deadline = now.plus(HANDSHAKE_TIMEOUT_US);
         Connection { attempt, linked: None, buffer: BytesMut::new(), deadline }
     }
 
@@ -84,7 +84,7 @@ impl Connection {
     pub fn receive(&mut self, now: Micros, inputs: &mut Vec<Input>) -> Result<Probed, LinkError> {
         let linked = self.linked.as_mut().expect("the link is established");
         let (from, link, count) = (linked.peer, linked.link, inputs.len());
-        self.deadline = Micros(now.0 + SILENCE_US_MAX);
+        self.deadline = now.plus(SILENCE_US_MAX);
         let mut probed = Probed::default();
         while let Some(message) =
             decode_with_probes(&mut self.buffer, BODY_BYTES_MAX, |probe| probed.record(probe, now))?
@@ -107,7 +107,7 @@ impl Connection {
     }
 
     pub(super) fn start_handshake(&mut self, now: Micros) {
-        self.deadline = Micros(now.0 + HANDSHAKE_TIMEOUT_US);
+        self.deadline = now.plus(HANDSHAKE_TIMEOUT_US);
     }
 
     /// Decodes the peer's first message, which must be a hello.
@@ -130,7 +130,7 @@ impl Connection {
     ) {
         assert!(self.linked.is_none(), "a connection carries only one link");
         self.linked = Some(Linked { peer, link, progress_interval_us, notified_at: now });
-        self.deadline = Micros(now.0 + SILENCE_US_MAX);
+        self.deadline = now.plus(SILENCE_US_MAX);
     }
 }
 
@@ -153,7 +153,7 @@ impl KeepAlive {
 
     /// When the next keep-alive is due.
     pub fn due(&self) -> Micros {
-        Micros(self.sent_at.0 + KEEP_ALIVE_US)
+        self.sent_at.plus(KEEP_ALIVE_US)
     }
 
     /// Returns a keep-alive frame to send, if one is due.

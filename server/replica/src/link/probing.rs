@@ -34,7 +34,7 @@ impl PingTimer {
     /// once. An idle link writes keep-alives, so pings need no timer of their own.
     pub fn poll(&mut self, now: Micros) -> Option<Probe> {
         (now >= self.due).then(|| {
-            self.due = Micros(now.0 + PING_INTERVAL_US);
+            self.due = now.plus(PING_INTERVAL_US);
             Probe::Ping(stamp(now))
         })
     }

@@ -163,7 +163,7 @@ impl AutomaticChanges {
                 *seen = cx.now;
             }
         }
-        self.waiting.retain(|_, node| cx.now.0 - node.asked.0 < REQUEST_US_MAX);
+        self.waiting.retain(|_, node| cx.now.since(node.asked) < REQUEST_US_MAX);
     }
 
     /// Records that a link has opened or closed, which a tick may not get to see.
@@ -361,7 +361,7 @@ impl Situation<'_> {
     }
 
     fn is_within(&self, since: Option<&Micros>, span: Micros) -> bool {
-        since.is_some_and(|since| self.now.0 - since.0 < span.0)
+        since.is_some_and(|since| self.now.since(*since) < span.0)
     }
 
     /// Checks that the connected voters other than `id` are healthy, and are a quorum. A majority

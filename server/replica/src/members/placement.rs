@@ -80,7 +80,7 @@ impl Placement {
             return;
         };
         let candidate = self.candidates.get_mut(&best).expect("a successor is a candidate");
-        let is_proven = candidate.healthy_since.is_some_and(|it| cx.now.0 >= it.0 + HEALTHY_FOR_US);
+        let is_proven = candidate.healthy_since.is_some_and(|it| cx.now >= it.plus(HEALTHY_FOR_US));
         if !is_proven || !cx.is_running() || !is_stable(cx.raft) {
             candidate.probe = None;
             return;
@@ -114,7 +114,7 @@ impl Placement {
         let priority_max = if is_backing_off { self.priority(raft.id()) } else { u32::MAX };
         let healthy = self.candidates.iter().filter_map(|(id, it)| Some((*id, it.healthy_since?)));
         let eligible = healthy.filter(|(id, _)| self.priority(*id) <= priority_max);
-        let best = eligible.max_by_key(|(id, since)| (self.priority(*id), now.0 - since.0));
+        let best = eligible.max_by_key(|(id, since)| (self.priority(*id), now.since(*since)));
         best.map(|(id, _)| id)
     }
 
@@ -154,7 +154,7 @@ impl Placement {
     /// On a follower with a priority, sends a report if the last one is outdated or due again.
     fn report_readiness(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, can_lead: bool) {
         let is_current =
-            |(sent, at): (bool, Micros)| sent == can_lead && cx.now.0 < at.0 + REPORT_INTERVAL_US;
+            |(sent, at): (bool, Micros)| sent == can_lead && cx.now < at.plus(REPORT_INTERVAL_US);
         if self.priority(cx.raft.id()) == 0 || self.reported.is_some_and(is_current) {
             return;
         }
@@ -175,7 +175,7 @@ impl Placement {
             return;
         }
         self.moves.rotate_left(1);
-        self.moves[MOVES_MAX - 1] = Micros(now.0 + MOVES_PERIOD_US);
+        self.moves[MOVES_MAX - 1] = now.plus(MOVES_PERIOD_US);
         if let backoff_s @ 1.. = self.backoff_us(now) / 1_000_000 {
             tracing::warn!(
                 backoff_s,
@@ -191,7 +191,7 @@ impl Placement {
         let next = (raft.commit_index(), now);
         let voters = &raft.membership().voters.ids;
         self.candidates.retain(|id, _| voters.contains(id));
-        self.ready_at.retain(|_, at| now.0 <= at.0 + lag_us_max);
+        self.ready_at.retain(|_, at| now <= at.plus(lag_us_max));
         for peer in raft.peers().filter(|peer| voters.contains(&peer.id)) {
             let is_ready = self.ready_at.contains_key(&peer.id);
             if self.priority(peer.id) == 0 || !is_ready || !is_replicating(&peer) {

@@ -59,7 +59,7 @@ impl Promoter {
         let fresh =
             |node| CatchUp { node, target: cx.raft.commit_index(), begun: cx.now, quick_rounds: 0 };
         let round_max = cx.raft.adapt(Micros(self.round_us_max));
-        let is_in_time = |round: &CatchUp| cx.now.0 - round.begun.0 <= round_max.0;
+        let is_in_time = |round: &CatchUp| cx.now.since(round.begun) <= round_max.0;
         let round =
             self.catching_up.filter(|round| is_in_time(round) && joining.contains(&round.node));
         let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));

@@ -79,8 +79,7 @@ impl LogRepair {
         let free: Vec<_> = linked.filter(|to| self.outstanding.is_free(*to, id, now)).collect();
         let (peer, link) = *free.iter().find(|(peer, _)| *peer > before).or(free.first())?;
         self.last_id = id;
-        self.request =
-            Some(Request { id: Some(id), peer, until: Micros(now.0 + RESPONSE_TIMEOUT_US) });
+        self.request = Some(Request { id: Some(id), peer, until: now.plus(RESPONSE_TIMEOUT_US) });
         self.outstanding.sent((peer, link), id, now);
         Some((id, peer, link))
     }

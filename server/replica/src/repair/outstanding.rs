@@ -34,7 +34,7 @@ impl Outstanding {
     /// Records a sent request, and forgets the peer's requests on earlier links.
     pub(crate) fn sent(&mut self, (peer, link): (NodeId, Link), id: u64, now: Micros) {
         self.requests.retain(|(of, _), (sent_on, _)| *of != peer || *sent_on == link);
-        self.requests.insert((peer, id), (link, Micros(now.0 + RESPONSE_TIMEOUT_US)));
+        self.requests.insert((peer, id), (link, now.plus(RESPONSE_TIMEOUT_US)));
     }
 
     /// Records a response. Returns whether the request was outstanding.

@@ -139,7 +139,7 @@ impl ValueFetches {
                 read.results[at] = Ok(value);
                 return self.fetch_from(at + 1, read, if is_repair { cx.now } else { since }, cx);
             }
-            FetchReply::Later if !is_repair || cx.now.0 < since.0 + REPAIR_RETRIES_US => {}
+            FetchReply::Later if !is_repair || cx.now < since.plus(REPAIR_RETRIES_US) => {}
             FetchReply::Value(_) | FetchReply::Refusal | FetchReply::Later => {
                 refused.insert(from);
             }
@@ -209,7 +209,7 @@ impl ValueFetches {
         let purpose = &fetch.read.purpose;
         let is_repair = matches!(purpose, Purpose::Repair);
         let is_in_time =
-            purpose.is_needed() || is_repair || cx.now.0 < fetch.since.0 + READ_TIMEOUT_US;
+            purpose.is_needed() || is_repair || cx.now < fetch.since.plus(READ_TIMEOUT_US);
         let wanted = &fetch.read.wanted[fetch.at];
         let revision = revision_of(cx.state, wanted).filter(|_| is_in_time);
         let is_candidate = |peer: &NodeId| !fetch.refused.contains(peer);
@@ -236,7 +236,7 @@ impl ValueFetches {
             self.outstanding.sent((peer, link), id, cx.now);
         }
         let pause_us = if free.is_some() { RESPONSE_TIMEOUT_US } else { RETRY_US };
-        fetch.until = Micros(cx.now.0 + pause_us);
+        fetch.until = cx.now.plus(pause_us);
         self.open.insert(id, fetch);
         None
     }

@@ -27,7 +27,7 @@ impl StallDetector {
             (self.index, self.since) = (last, Some(now));
         }
         let Some(since) = self.since else { return false };
-        let waited_us = now.0.saturating_sub(since.0);
+        let waited_us = now.since(since);
         if applied >= self.index {
             self.recent_us.rotate_right(1);
             (self.recent_us[0], self.since) = (waited_us, None);

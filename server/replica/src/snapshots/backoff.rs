@@ -25,7 +25,7 @@ impl Backoff {
     /// started for a long time after the delay, the backoff also resets. A long-running attempt
     /// does not reset it.
     pub(crate) fn is_over(&mut self, now: Micros) -> bool {
-        if now.0 >= self.until.0 + DELAY_US_MAX {
+        if now >= self.until.plus(DELAY_US_MAX) {
             self.delay_us = 0;
         }
         now >= self.until
@@ -37,7 +37,7 @@ impl Backoff {
         let is_first = self.delay_us == 0;
         self.failures = if is_first { 1 } else { self.failures.saturating_add(1) };
         self.delay_us = (self.delay_us * 2).clamp(DELAY_US_MIN, DELAY_US_MAX);
-        self.until = Micros(now.0 + self.delay_us);
+        self.until = now.plus(self.delay_us);
         is_first
     }
 
@@ -59,9 +59,9 @@ mod tests {
     /// Simulates a failed attempt that starts `after_us` after the backoff and takes `takes_us`.
     /// Returns the next delay, and whether it was the first failure.
     fn attempt(backoff: &mut Backoff, after_us: u64, takes_us: u64) -> (u64, bool) {
-        let now = Micros(backoff.until.0 + after_us);
+        let now = backoff.until.plus(after_us);
         assert!(backoff.is_over(now));
-        let end = Micros(now.0 + takes_us);
+        let end = now.plus(takes_us);
         let is_first = backoff.begin(end);
         assert!(!backoff.is_over(Micros(backoff.until.0 - 1)));
         (backoff.until.0 - end.0, is_first)

@@ -56,7 +56,7 @@ impl Choice {
         if cx.now < self.next_at {
             return;
         }
-        self.next_at = Micros(cx.now.0 + INTERVAL_US);
+        self.next_at = cx.now.plus(INTERVAL_US);
         let state = cx.state.read();
         let costs = [snapshot_bytes(&state), state.data_bytes()].map(|bytes| bytes / 2 * 3);
         drop(state);

@@ -99,7 +99,7 @@ impl HistoryCopies {
             if let Stage::Asking { id_min, next_at } = &mut copy.stage
                 && cx.now >= *next_at
             {
-                *next_at = Micros(cx.now.0 + RETRY_US);
+                *next_at = cx.now.plus(RETRY_US);
                 own.probe(cx, (*id, copy.contact.1), *id_min);
             }
         }
@@ -151,7 +151,7 @@ impl HistoryCopies {
         if !cx.raft.peers().all(is_lacking) {
             return None;
         }
-        self.compact_at = Micros(cx.now.0 + RETRY_US);
+        self.compact_at = cx.now.plus(RETRY_US);
         tracing::warn!("no member has the history below revision {revision}; compacting it");
         Some(Command::Compact { revision, by_leader: true })
     }
@@ -245,7 +245,7 @@ impl HistoryCopies {
     /// Transfers leadership to a voter that has the whole history, because most clients read from
     /// the leader.
     fn hand_over(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        let due = *self.hand_over_at.get_or_insert(Micros(cx.now.0 + HAND_OVER_AFTER_US));
+        let due = *self.hand_over_at.get_or_insert(cx.now.plus(HAND_OVER_AFTER_US));
         if cx.now < due || self.hand_overs >= HAND_OVERS_MAX {
             return;
         }
@@ -255,7 +255,7 @@ impl HistoryCopies {
                 && self.members.get(&peer.id).is_some_and(|copy| copy.stage == Stage::Stored)
         };
         if let Some(to) = self.successors.transfer(cx.raft, is_suitable) {
-            self.hand_over_at = Some(Micros(cx.now.0 + HAND_OVER_RETRY_US));
+            self.hand_over_at = Some(cx.now.plus(HAND_OVER_RETRY_US));
             self.hand_overs += 1;
             tracing::info!(%to, "this node lacks history: transferring leadership");
         }

@@ -143,15 +143,15 @@ impl HistoryReceiver {
                 tracing::info!("this node has the whole history");
                 self.abandon(cx.engine);
                 self.timeout_us = TIMEOUT_US_MIN;
-                self.awaited_until = Micros(cx.now.0 + AWAITED_CHECKPOINT_US);
+                self.awaited_until = cx.now.plus(AWAITED_CHECKPOINT_US);
             }
             return None;
         };
         if !was_needed {
             let (first, last) = (missing.start, missing.end - 1);
             tracing::info!(first, last, "fetching the history of older revisions from peers");
-            self.warn_at = Some(Micros(cx.now.0 + WARN_AFTER_US));
-            self.awaited_until = Micros(cx.now.0 + AWAITED_FETCH_US);
+            self.warn_at = Some(cx.now.plus(WARN_AFTER_US));
+            self.awaited_until = cx.now.plus(AWAITED_FETCH_US);
         }
         if self.warn_at.take_if(|at| cx.now >= *at).is_some() {
             let advice = compaction_advice(&cx.state.read());
@@ -204,7 +204,7 @@ impl HistoryReceiver {
             fetch.active_at = cx.now;
             return None;
         }
-        let is_silent = cx.now.0 - fetch.active_at.0 >= self.timeout_us;
+        let is_silent = cx.now.since(fetch.active_at) >= self.timeout_us;
         if is_silent {
             self.timeout_us = TIMEOUT_US_MAX.min(2 * self.timeout_us);
         }
@@ -215,7 +215,7 @@ impl HistoryReceiver {
         let ended =
             EmptyFetch { peer: fetch.peer, id: fetch.id, before: fetch.before, is_peer_lacking };
         self.abandon(cx.engine);
-        self.retry_at = Micros(cx.now.0 + RETRY_US);
+        self.retry_at = cx.now.plus(RETRY_US);
         Some(ended)
     }
 
@@ -290,7 +290,7 @@ impl HistoryReceiver {
             let from = self.last_peer.map(|peer| peer.0);
             tracing::warn!(from, reason, "history rejected; asking another peer");
             self.abandon(cx.engine);
-            self.retry_at = Micros(cx.now.0 + TIMEOUT_US_MIN);
+            self.retry_at = cx.now.plus(TIMEOUT_US_MIN);
         }
     }
 
@@ -303,8 +303,8 @@ impl HistoryReceiver {
             let added = cx.state.write().backfill(&mut fetch.backfill, TURN_CHANGES_MAX);
             added.map_err(|error| error.to_string())?;
             fetch.commit(cx.engine, fetch.backfill.finished_batches());
-            self.warn_at = Some(Micros(cx.now.0 + WARN_AFTER_US));
-            self.awaited_until = Micros(cx.now.0 + AWAITED_FETCH_US);
+            self.warn_at = Some(cx.now.plus(WARN_AFTER_US));
+            self.awaited_until = cx.now.plus(AWAITED_FETCH_US);
         }
         if fetch.can_decode(cx.engine)
             && let Some(page) = fetch.pages.pop_front()

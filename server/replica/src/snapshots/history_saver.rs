@@ -73,7 +73,7 @@ impl HistorySaver {
                 } else if has_entry {
                     checkpointer.expedite();
                 } else if cx.now >= *ask_at {
-                    *ask_at = Micros(cx.now.0 + ENTRY_RETRY_US);
+                    *ask_at = cx.now.plus(ENTRY_RETRY_US);
                     request_entry(cx);
                 }
             }

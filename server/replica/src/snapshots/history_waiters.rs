@@ -20,7 +20,7 @@ pub(super) struct HistoryWaiters(Vec<(ReplyTo, u64, Micros)>);
 
 impl HistoryWaiters {
     pub(super) fn push(&mut self, reply_to: ReplyTo, revision: u64, now: Micros) {
-        self.0.push((reply_to, revision, Micros(now.0 + TIMEOUT_US)));
+        self.0.push((reply_to, revision, now.plus(TIMEOUT_US)));
     }
 
     /// Answers the waiters whose history has arrived, whose time is up, or whose node is stopping.

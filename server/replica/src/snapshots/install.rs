@@ -191,7 +191,7 @@ impl SnapshotTransfer {
         applied: LogIndex,
     ) {
         let Some(Receiver { attempt: None, meta, .. }) = &self.receiver else { return };
-        let fresh = Micros(cx.now.0 + RESUME_TIMEOUT_US);
+        let fresh = cx.now.plus(RESUME_TIMEOUT_US);
         if cx.now >= *self.resume_until.get_or_insert(fresh)
             || applied >= meta.last.index
             || lack_of_room(cx.engine).is_some()

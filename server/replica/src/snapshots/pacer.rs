@@ -86,18 +86,18 @@ impl Pacer {
     ) {
         self.is_awaited = false;
         if has_snapshot {
-            self.active_until = Micros(now.0 + ACTIVE_US);
+            self.active_until = now.plus(ACTIVE_US);
         }
         if let Some((_, since)) =
             self.sample.take_if(|(index, _)| *index <= commit || *index > last)
         {
             self.interval.commits += 1;
-            self.interval.total_us += now.0 - since.0;
+            self.interval.total_us += now.since(since);
         }
         if self.sample.is_none() && commit < last {
             self.sample = Some((last, now));
         }
-        let elapsed_us = now.0 - self.interval.start.0;
+        let elapsed_us = now.since(self.interval.start);
         if elapsed_us >= INTERVAL_US {
             let next = Interval { start: now, last, ..Interval::default() };
             let Interval { start, last, commits, total_us, sent_bytes } =
@@ -164,7 +164,7 @@ impl Pacer {
     }
 
     pub(super) fn sent(&mut self, bytes: usize, now: Micros) {
-        self.active_until = Micros(now.0 + ACTIVE_US);
+        self.active_until = now.plus(ACTIVE_US);
         self.interval.sent_bytes += bytes as u64;
         let start = self.next_at.0.max(now.0.saturating_sub(CHUNK_US));
         self.next_at = Micros(start + bytes as u64 * 1_000_000 / self.rate);
@@ -172,7 +172,7 @@ impl Pacer {
 
     /// Records that a snapshot, rather than history, has sent a chunk.
     pub(super) fn snapshot_advanced(&mut self, now: Micros) {
-        self.snapshot_until = Micros(now.0 + ACTIVE_US);
+        self.snapshot_until = now.plus(ACTIVE_US);
     }
 
     /// Charges the disk reads for a page of history, whose values are scattered over the log. They

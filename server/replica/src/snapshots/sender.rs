@@ -62,7 +62,7 @@ impl Senders {
         let Order { send, peer, link, index_min, since } = order;
         let begun = self.interrupted.remove(&peer).map(|(index, _)| index);
         let may_wait =
-            now.0 - since.0 < CHECKPOINT_TIMEOUT_US && engine.space_level() == SpaceLevel::Plenty;
+            now.since(since) < CHECKPOINT_TIMEOUT_US && engine.space_level() == SpaceLevel::Plenty;
         let newest = engine.checkpoints().first().map(|info| info.at.index);
         let newest = newest.filter(|index| *index >= index_min || !may_wait);
         let may_retry = self.backoff.is_over(now);
@@ -87,7 +87,7 @@ impl Senders {
 
     /// Whether an order has waited too long for a checkpoint.
     pub(super) fn is_overdue(&self, now: Micros) -> bool {
-        self.waiting.iter().any(|order| now.0 - order.since.0 >= CHECKPOINT_TIMEOUT_US)
+        self.waiting.iter().any(|order| now.since(order.since) >= CHECKPOINT_TIMEOUT_US)
     }
 
     /// Removes and returns the snapshot transfers that wait for a checkpoint.
@@ -110,7 +110,7 @@ impl Senders {
         if peers.link(peer) == Some(link) || offset == 0 {
             return engine.unpin_checkpoint(info.at.index);
         }
-        let kept = (info.at.index, Micros(now.0 + RESUME_TIMEOUT_US));
+        let kept = (info.at.index, now.plus(RESUME_TIMEOUT_US));
         if let Some((before, _)) = self.interrupted.insert(peer, kept) {
             engine.unpin_checkpoint(before);
         }

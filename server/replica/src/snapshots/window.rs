@@ -68,7 +68,7 @@ impl Window {
         while let Some(Sent { bytes, at, .. }) = self.in_flight.pop_front_if(|it| it.end <= offset)
         {
             self.bytes -= bytes;
-            let round_trip_us = now.0 - at.0;
+            let round_trip_us = now.since(at);
             self.round_trip_us_min = self.round_trip_us_min.min(round_trip_us);
             let delay_us = round_trip_us - self.round_trip_us_min;
             self.bytes_max = if delay_us <= DELAY_US_MIN.max(self.round_trip_us_min / 2) {
