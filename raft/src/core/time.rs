@@ -69,6 +69,11 @@ impl Core {
         ALLOWANCE_TIMEOUTS_MAX * self.timeout.min()
     }
 
+    /// The latency at which the allowance reaches its limit.
+    pub(crate) fn latency_max(&self) -> u64 {
+        self.allowance_max().div_ceil(ALLOWANCE_WRITES)
+    }
+
     /// Records a message from `peer`. If the message ends a long silence, the timeout rises.
     pub(crate) fn end_silence(&mut self, peer: NodeId) {
         if let Some(since) = self.timeout.forget(peer) {

@@ -108,6 +108,12 @@ impl Raft {
         self.core.duration(self.core.disk_latency())
     }
 
+    /// The highest latency of a durable write that the core's own deadlines allow for. It is
+    /// proportional to the configured election timeout.
+    pub fn latency_max(&self) -> Micros {
+        self.core.duration(self.core.latency_max())
+    }
+
     /// How long a write has been pending without any disk progress.
     pub fn disk_stall(&self) -> Micros {
         self.core.duration(self.core.disk_stall_ticks())

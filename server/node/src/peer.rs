@@ -23,8 +23,8 @@ use raft::{Link, LogIndex, NodeId};
 use replica::Input;
 use replica::bootstrap::{MembershipGate, Refusal};
 use replica::link::{
-    Closed, Connection, Established, HANDSHAKE_TIMEOUT_US, Handshake, HandshakeEvent, KeepAlive,
-    LinkError, LinkManager, LinkOptions, SEARCH_AFTER_US, ScheduledDial,
+    Closed, Connection, Established, Handshake, HandshakeEvent, KeepAlive, LinkError, LinkManager,
+    LinkOptions, SEARCH_AFTER_US, SILENCE_US_MAX, ScheduledDial,
 };
 use replica::membership::{LocalMembership, MemberTable};
 use replica::peer_message::Hello;
@@ -46,7 +46,7 @@ use self::transport::Epoch;
 use crate::ports::{Dialler, Ports, host_of};
 
 /// Timeout for the TCP and TLS handshakes together.
-const CONNECT_TIMEOUT: Duration = Duration::from_micros(HANDSHAKE_TIMEOUT_US);
+const CONNECT_TIMEOUT: Duration = Duration::from_micros(SILENCE_US_MAX);
 /// Maximum number of inbound connections, including those still in the handshake. Further
 /// connections are closed.
 const ACCEPTED_MAX: usize = 64;

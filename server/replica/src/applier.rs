@@ -10,12 +10,14 @@ use std::collections::VecDeque;
 use engine::disk::Disk;
 use raft::{Batch, LogId, LogIndex, Micros, RoleKind};
 use state::{Applied, ApplyBudget, EntryReader, EntrySource, Progress, Record, State};
+use support::rate_limiter::RateLimiter;
 
 use crate::context::Context;
 use crate::error::ReplicaError;
+use crate::handover::Handover;
 use crate::input::Outbox;
 use crate::options::Tuning;
-use crate::successors::Successors;
+use crate::timing::HANDOVER_AFTER_US;
 
 /// The start of the label of a session that stands for a token of the etcd API.
 pub const TOKEN_LABEL_PREFIX: &str = "etcd token ";
@@ -23,13 +25,6 @@ pub const TOKEN_LABEL_PREFIX: &str = "etcd token ";
 /// A turn applies this many entry bytes for each key that it may delete. Turns must stay short,
 /// because the node can send heartbeats and read further log entries only between turns.
 const TURN_BYTES_PER_KEY: u64 = 256;
-
-/// A leader transfers leadership after an unreadable value has blocked it from applying entries for
-/// this long.
-const BLOCKED_TIMEOUT_US: u64 = 1_000_000;
-/// Minimum time between two leadership transfers that an unreadable value causes. Such a value
-/// blocks the leader from applying entries.
-const TRANSFER_RETRY_US: u64 = 5_000_000;
 
 /// Applies committed entries to the state machine. Holds the queue of those entries, the applied
 /// position, and the work budget of the current event-loop turn.
@@ -51,10 +46,9 @@ pub(crate) struct Applier {
     turn_bytes_max: u64,
     /// The outcomes of the commands in the entry that is being applied.
     outcomes: Vec<Applied>,
-    /// The earliest time for another leadership transfer while an unreadable value blocks this node
-    /// from applying entries.
-    transfer_from: Micros,
-    successors: Successors,
+    /// Never canceled, so that a series of unreadable values causes no series of attempts.
+    handover: Handover,
+    blocked_warnings: RateLimiter,
     /// The last entry that was found to change access; see [`Applier::needs_durability`].
     access_change: LogIndex,
 }
@@ -71,8 +65,8 @@ impl Applier {
             turn_bytes: 0,
             turn_bytes_max: turn_bytes_max(tuning),
             outcomes: Vec::new(),
-            transfer_from: Micros(0),
-            successors: Successors::default(),
+            handover: Handover::default(),
+            blocked_warnings: RateLimiter::default(),
             access_change: LogIndex(0),
         }
     }
@@ -220,19 +214,20 @@ impl Applier {
         blocked_since: Option<Micros>,
     ) {
         let Some(since) = blocked_since else { return };
-        let waits = !self.committed.is_empty() && cx.now >= since.plus(BLOCKED_TIMEOUT_US);
-        if !waits || cx.now < self.transfer_from {
+        if self.committed.is_empty() || cx.now.since(since) < HANDOVER_AFTER_US {
             return;
         }
-        self.transfer_from = cx.now.plus(TRANSFER_RETRY_US);
         let index = self.applied.index.next();
-        tracing::warn!(
-            %index,
-            "an entry compares a value that this node cannot read; waiting for a member that has \
-             a copy"
-        );
-        if cx.is_running() && cx.raft.role() == RoleKind::Leader {
-            self.successors.transfer(cx.raft, |peer| peer.match_index >= index);
+        if self.blocked_warnings.try_acquire(cx.now).is_some() {
+            tracing::warn!(
+                %index,
+                "an entry compares a value that this node cannot read; waiting for a member that \
+                 has a copy"
+            );
+        }
+        let is_leading = cx.is_running() && cx.raft.role() == RoleKind::Leader;
+        if is_leading && self.handover.is_due(cx.now, since) {
+            self.handover.attempt(cx.raft, cx.now, |peer| peer.match_index >= index);
         }
     }
 }

@@ -7,29 +7,17 @@ use raft::{LogIndex, Micros, Raft, ReadError, ReadReady, ReadToken, RoleKind};
 use support::availability::Availability;
 
 use self::lag::{Lag, Progress};
+use crate::timing::{
+    CUT_OFF_AFTER_US, ELECTION, ELECTION_FLUSHES, PEER_RESPONSE, POLL_INTERVAL_US, Timing,
+};
 
 mod lag;
 
 /// The token of probes. The tokens of clients' reads start at 1.
 const PROBE: ReadToken = ReadToken(0);
-const PROBE_INTERVAL_US: u64 = 100_000;
-/// An unanswered probe is repeated after this long.
-const PROBE_RETRY_US: u64 = 1_000_000;
-/// A follower is behind once a leader that it hears has stopped answering for this long, plus the
-/// few election timeouts after which a leader without a quorum steps down.
-const UNANSWERED_US_MAX: u64 = 3_000_000;
 
-/// A node with a fast disk and network is leaderless after this long without a leader.
-pub const LEADERLESS_AFTER_US: u64 = 1_500_000;
 /// A leader that lasts less than this does not restart the count toward the leaderless state.
 const STABLE_LEADER_US: u64 = 500_000;
-/// A leaderless node whose peers have not exited counts as partitioned after this long. Streams that
-/// require a leader have ended by then, with their own error.
-const PARTITIONED_AFTER_US: u64 = 3_000_000;
-/// The number of durable writes that an election and the first commit may take in sequence.
-pub const ELECTION_FLUSHES: u64 = 8;
-/// The highest latency that extends deadlines. A hung disk must not extend them forever.
-const LATENCY_US_MAX: u64 = 4_000_000;
 
 /// An idle leader commits an empty entry once a follower has missed a commit for this long.
 const WITNESS_AFTER_US: u64 = 500_000;
@@ -96,15 +84,15 @@ impl AvailabilityMonitor {
         self.outage.is_some_and(|it| it.is_partitioned)
     }
 
-    /// How long a durable write here, or a commit in the cluster, has recently taken.
-    pub(crate) fn latency_us(&self, raft: &Raft) -> u64 {
-        raft.disk_latency().0.max(self.lag.commit_us()).min(LATENCY_US_MAX)
+    /// The delays by which timeouts grow.
+    pub(crate) fn timing(&self, raft: &Raft) -> Timing {
+        Timing::observe(raft, self.lag.commit_us())
     }
 
     /// Asks the leader for its commit index, if this node is a follower and a probe is due.
     pub(crate) fn probe(&mut self, raft: &mut Raft, now: Micros) {
         if self.probe_at <= now && raft.role() == RoleKind::Follower && raft.read(PROBE).is_ok() {
-            self.probe_at = now.plus(PROBE_RETRY_US);
+            self.probe_at = now.plus(PEER_RESPONSE.base_us);
             self.unanswered = self.unanswered.map(|count| count + 1);
         }
     }
@@ -112,7 +100,7 @@ impl AvailabilityMonitor {
     /// Records the result of a read index request, whether for a probe or for clients.
     pub(crate) fn observe_read(&mut self, read: &ReadReady, now: Micros) {
         if read.token == PROBE {
-            self.probe_at = now.plus(PROBE_INTERVAL_US);
+            self.probe_at = now.plus(POLL_INTERVAL_US);
         }
         match read.outcome {
             Ok(_) => self.unanswered = Some(0),
@@ -155,8 +143,9 @@ impl AvailabilityMonitor {
             durable: raft.durable_index(),
             applied: conditions.applied,
             role: raft.leader().map(|_| raft.role()),
+            // A leader without a quorum steps down within a few election timeouts.
             is_cut_off: self.unanswered.is_some_and(|count| {
-                count * PROBE_RETRY_US > UNANSWERED_US_MAX + 4 * raft.election_timeout().0
+                count * PEER_RESPONSE.base_us > CUT_OFF_AFTER_US + 4 * raft.election_timeout().0
             }),
         };
         let cause = self.lag.observe(now, progress);
@@ -198,7 +187,8 @@ impl AvailabilityMonitor {
         let is_suspect = |it: &&mut Outage| it.had_quorum && !it.is_partitioned;
         let Some(outage) = self.outage.as_mut().filter(is_suspect) else { return false };
         let since = *outage.leaderless_since.get_or_insert(now);
-        outage.is_partitioned = now >= since.plus(PARTITIONED_AFTER_US);
+        // Streams that require a leader have ended by then, with their own error.
+        outage.is_partitioned = now >= since.plus(CUT_OFF_AFTER_US);
         if outage.is_partitioned {
             tracing::warn!(
                 "this node sends its etcd watchers and lock waiters to other nodes, because it has \
@@ -225,14 +215,14 @@ impl AvailabilityMonitor {
             is_partitioned: false,
         });
         outage.until = now;
-        if now < outage.since.plus(LEADERLESS_AFTER_US) {
+        if now < outage.since.plus(ELECTION.base_us) {
             outage.had_quorum = raft.has_links_to_quorum();
         }
         // A slow disk prolongs an election, but a disconnected node takes part in none.
         let is_disconnected = raft.peers().next().is_some() && raft.peers().all(|it| !it.active);
-        let flush_us = if is_disconnected { 0 } else { raft.disk_latency().0.min(LATENCY_US_MAX) };
-        let election_us =
-            LEADERLESS_AFTER_US.max(2 * outage.election_timeout.0) + ELECTION_FLUSHES * flush_us;
+        let timing = if is_disconnected { Timing::default() } else { Timing::of_disk(raft) };
+        let election_us = ELECTION.base_us.max(2 * outage.election_timeout.0)
+            + timing.allowance_us(ELECTION_FLUSHES);
         was_leaderless || now >= outage.since.plus(election_us)
     }
 }

@@ -19,14 +19,11 @@ use crate::checkpoint_body::encode_head;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::report::Counters;
+use crate::timing::SPACE_RETRY_US;
 
 mod encoder;
 mod limiter;
 mod rotation;
-
-/// Backoff after a failed checkpoint. The usual cause is a full disk, so an immediate retry would
-/// fail too.
-const RETRY_US: u64 = 1_000_000;
 
 /// The interval is at least this multiple of the last checkpoint's size. A higher factor makes
 /// checkpoints cheaper per write, and the replay after a crash longer.
@@ -318,7 +315,7 @@ impl Checkpointer {
 
     /// Records that the checkpoint failed, and starts the backoff.
     pub(crate) fn failed(&mut self, now: Micros) {
-        self.retry_at = now.plus(RETRY_US);
+        self.retry_at = now.plus(SPACE_RETRY_US);
         self.phase = Phase::Idle;
     }
 
@@ -486,7 +483,7 @@ mod tests {
         checkpointer.failed(node.now);
         checkpointer.request();
         assert!(!checkpointer.should_start(&node.cx(), ready));
-        node.now.0 += RETRY_US;
+        node.now.0 += SPACE_RETRY_US;
         assert!(checkpointer.should_start(&node.cx(), ready));
     }
 }

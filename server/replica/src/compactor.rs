@@ -23,14 +23,13 @@ use crate::input::Outbox;
 use crate::memory::MemoryBudget;
 use crate::peer_message::{Forward, PeerMessage};
 use crate::space::{cluster_space_level, successor_with_space};
+use crate::timing::CHECK_INTERVAL_US;
 
 mod purge_limiter;
 mod revision_pins;
 
-/// How often the leader checks the retention limits.
-const CHECK_INTERVAL_US: u64 = 1_000_000;
-/// How often it checks while the history is far above its limit on changes. Large transactions can
-/// add more changes in one second than a small node has memory for.
+/// How often the leader checks the retention limits while the history is far above its limit on
+/// changes. Large transactions can add more changes in one second than a small node has memory for.
 const EARLY_CHECK_INTERVAL_US: u64 = 50_000;
 /// The smallest excess of changes that causes early checks.
 const EARLY_EXCESS_CHANGES_MIN: u64 = 32_768;

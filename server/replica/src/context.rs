@@ -16,6 +16,7 @@ use crate::options::Tuning;
 use crate::peer_message::{ForwardReply, PeerMessage};
 use crate::peers::Peers;
 use crate::shutdown::Stop;
+use crate::timing::{Timeout, Timing};
 use crate::worker::Worker;
 
 /// What a replica component borrows for one call: the Raft core, the storage engine, the state, the
@@ -30,6 +31,8 @@ pub(crate) struct Context<'a, D: Disk, O: Outbox> {
     pub(crate) tuning: &'a Tuning,
     /// The monotonic time of the current event-loop turn.
     pub(crate) now: Micros,
+    /// The delays by which timeouts grow, as of the last tick.
+    pub(crate) timing: Timing,
     /// The shutdown phase when the context was created.
     pub(crate) stop: Stop,
 }
@@ -47,6 +50,16 @@ impl<D: Disk, O: Outbox> Context<'_, D, O> {
     /// Whether the replica still accepts new requests. Returns `false` once a shutdown has begun.
     pub(crate) fn is_running(&self) -> bool {
         self.stop == Stop::No
+    }
+
+    /// When a wait that begins now times out.
+    pub(crate) fn deadline(&self, timeout: Timeout) -> Micros {
+        self.timing.deadline(self.now, timeout)
+    }
+
+    /// Whether a wait that began at `since` has timed out.
+    pub(crate) fn is_overdue(&self, since: Micros, timeout: Timeout) -> bool {
+        self.now >= self.timing.deadline(since, timeout)
     }
 
     /// The error for a request that only the leader serves.

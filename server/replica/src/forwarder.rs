@@ -28,14 +28,9 @@ use crate::input::{Answer, Outbox, Proposal, ReplyTo};
 use crate::latency::StageTimes;
 use crate::peer_message::{Forward, ForwardReply, LeaseTimerRequest, PeerMessage};
 use crate::scheduler::Placed;
+use crate::timing::{PEER_REQUEST, PEER_RESPONSE, RETRY_AFTER_MS};
 use crate::waiters::{Waiter, Waiters};
 
-/// Timeout for a forwarded request while the leader stays the same. It covers the leader's response
-/// and the replication of the command's entry. Both timeouts grow while disks or links are slow.
-const TIMEOUT_US: u64 = 5_000_000;
-/// The timeout for a forwarded request after a leader change. It is shorter than `TIMEOUT_US`, but
-/// still lets a response from the former leader arrive.
-const LEADER_LOST_TIMEOUT_US: u64 = 1_000_000;
 /// At this total size of the forwarded commands in flight, further commands wait in the scheduler.
 /// Raft append responses share the link to the leader, and would be delayed by a long queue.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
@@ -48,8 +43,6 @@ const OUTCOMES_MAX: usize = 65_536;
 /// Maximum number of retained results of znode writes. They have their own limit, so that one
 /// client's large `multi` requests do not displace the outcomes of other commands.
 const RESULTS_MAX: usize = 1 << 18;
-/// The retry delay suggested to a client when too many requests are in flight.
-const RETRY_AFTER_MS: u32 = 20;
 /// The request ID that stands for every unanswered and every later request on a link. No request
 /// has this ID, so older releases ignore the response.
 const ALL_REQUESTS: u64 = u64::MAX;
@@ -144,11 +137,6 @@ impl Forwarder {
     /// The size of the commands whose clients wait for the leader to report a log position.
     pub(crate) fn unplaced_bytes(&self) -> usize {
         self.in_flight_bytes - self.late_bytes
-    }
-
-    /// The timeout of a forwarded request while the leader stays the same.
-    pub(crate) fn timeout(raft: &Raft) -> Micros {
-        raft.adapt(Micros(TIMEOUT_US))
     }
 
     fn insert(&mut self, in_flight: InFlight) -> u64 {
@@ -424,16 +412,15 @@ impl Forwarder {
         applied: LogIndex,
         waiters: &mut Waiters,
     ) {
-        let (now, current_leader) = (cx.now.0, cx.raft.leader());
+        let current_leader = cx.raft.leader();
         let committed = cx.raft.commit_index();
         let last = cx.raft.last_index();
-        let timeout = Forwarder::timeout(cx.raft);
-        let lost_timeout = cx.raft.adapt(Micros(LEADER_LOST_TIMEOUT_US));
-        let is_over = |since: Micros, leader| {
+        // After a leader change, a request waits only for the former leader's response.
+        let is_over = |since, leader| {
             if current_leader == Some(leader) {
-                now >= since.0 + timeout.0
+                cx.is_overdue(since, PEER_REQUEST)
             } else {
-                now >= since.0 + lost_timeout.0 || cx.raft.has_replaced_silent(leader)
+                cx.is_overdue(since, PEER_RESPONSE) || cx.raft.has_replaced_silent(leader)
             }
         };
         let mut late = self.late(|in_flight| is_over(in_flight.since, in_flight.leader));
@@ -596,7 +583,7 @@ mod tests {
         let (mut node, mut forwarder) = with_request();
         // The term of the first heartbeat starts a write, which never completes.
         let _more = node.raft.ready(&mut raft::Ready::default());
-        while node.now.0 <= TIMEOUT_US {
+        while node.now.0 <= PEER_REQUEST.base_us {
             node.now.0 += node.raft.config().tick.0;
             node.raft.tick(node.now);
             node.heartbeat(LogIndex(0));
@@ -626,7 +613,7 @@ mod tests {
     #[test]
     fn timed_out_request_fails_once_and_stays_in_flight() {
         let (mut node, mut forwarder) = with_request();
-        node.now.0 += TIMEOUT_US;
+        node.now.0 += PEER_REQUEST.base_us;
         forwarder.tick(&mut node.cx(), LogIndex(0), &mut Waiters::default());
         assert_eq!(forwarder.in_flight.len(), 1);
         forwarder.fail_link(&mut node.cx(), NodeId(2), LINK);

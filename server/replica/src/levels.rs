@@ -19,10 +19,7 @@ use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
-
-/// Interval between the leader's attempts to raise the cluster's feature level. Raising is
-/// idempotent, so a lost proposal is simply repeated.
-const RAISE_RETRY_US: u64 = 1_000_000;
+use crate::timing::PROPOSAL_RETRY_US;
 
 /// Tracks the cluster's feature level (format version), and raises it once all members support a
 /// higher one.
@@ -100,7 +97,7 @@ impl FeatureLevels {
         if !may_raise || cx.now < self.next_attempt {
             return Ok(());
         }
-        self.next_attempt = cx.now.plus(RAISE_RETRY_US);
+        self.next_attempt = cx.now.plus(PROPOSAL_RETRY_US);
         let common = self.common_level(cx);
         if common > state
             && let Err(error) = cx.raft.propose(encode_raise(timestamp_ms, common))

@@ -32,6 +32,7 @@ mod forwarder;
 mod freshness;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;
+mod handover;
 mod input;
 mod latency;
 mod levels;
@@ -64,16 +65,15 @@ pub mod simulated;
 mod snapshots;
 mod space;
 mod staleness;
-mod successors;
 #[cfg(test)]
 mod testing;
+mod timing;
 mod timing_log;
 mod values;
 mod waiters;
 mod worker;
 
 pub use applier::TOKEN_LABEL_PREFIX;
-pub use availability::{ELECTION_FLUSHES, LEADERLESS_AFTER_US};
 pub use checkpoint_body::{BodyError, BodyReader, Loader};
 pub use cleanable::Cleanable;
 pub use compactor::HistoryLimits;
@@ -96,4 +96,5 @@ pub use report::{
     AutomaticReport, Check, Counters, LeaseCounters, MemberReport, Obstacle, Report, ReportTo,
 };
 pub use support::availability::Availability;
+pub use timing::{ELECTION, ELECTION_FLUSHES, Timeout, Timing};
 pub use worker::Job;

@@ -43,16 +43,14 @@ use std::collections::BTreeMap;
 use raft::{Link, Micros, NodeId};
 
 use self::connection::Attempt;
-pub use self::connection::{Connection, HANDSHAKE_TIMEOUT_US, KeepAlive};
+pub use self::connection::{Connection, KeepAlive};
 pub use self::error::LinkError;
 pub use self::probing::{PingTimer, Probed};
 use crate::Input;
 use crate::bootstrap::{DialScope, HelloOutcome, MembershipGate, Refusal};
 use crate::membership::LocalMembership;
 use crate::peer_message::{Hello, Parts, PeerFrameError, PeerMessage, encode, encode_refusal};
-
-/// A link that receives no bytes for this long is closed.
-pub const SILENCE_US_MAX: u64 = 5_000_000;
+pub use crate::timing::SILENCE_US_MAX;
 
 /// If a node has had no link to a leader for this long, it dials additional peers; see
 /// [`DialScope`]. The driver must call [`LinkManager::schedule_dials`] at least this often.

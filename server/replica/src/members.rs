@@ -20,6 +20,7 @@ use crate::peers::Peers;
 use crate::report::MemberReport;
 use crate::sessions::Deadlines;
 use crate::snapshots::SnapshotTransfer;
+use crate::timing::PEER_RESPONSE;
 
 mod automatic;
 mod changes;
@@ -75,7 +76,8 @@ pub(crate) fn disconnect_replaced(cx: &mut Context<'_, impl Disk, impl Outbox>) 
 /// see its removal in the log. It learns of the removal from the handshake when it reconnects.
 pub(crate) fn disconnect_removed(cx: &mut Context<'_, impl Disk, impl Outbox>, index: LogIndex) {
     let Some(applied) = cx.raft.membership_at(index) else { return };
-    for (peer, link) in cx.peers.removed(applied, index, cx.now) {
+    for (peer, link) in cx.peers.removed(applied, index, cx.now, cx.timing.limit_us(PEER_RESPONSE))
+    {
         tracing::info!(
             %peer,
             "peer was removed from the cluster but has not learned of it; closing its \

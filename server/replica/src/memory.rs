@@ -21,9 +21,8 @@ use state::mutant::{self, Mutant};
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
 use crate::peer_message::SpaceNeed;
+use crate::timing::POLL_INTERVAL_US;
 
-/// How often the budget is divided.
-const CHECK_INTERVAL_US: u64 = 100_000;
 /// Memory that nothing accounts for: code, stacks, peer queues and the garbage collector's batch.
 const OVERHEAD_BYTES: u64 = 128 << 20;
 /// The caches leave this fraction (1/N) of the state's size free, for the tree nodes that are
@@ -114,7 +113,7 @@ impl MemoryBudget {
         if cx.now < self.next_check {
             return;
         }
-        self.next_check = cx.now.plus(CHECK_INTERVAL_US);
+        self.next_check = cx.now.plus(POLL_INTERVAL_US);
         let state = cx.state.read();
         self.set_state(state.memory_bytes());
         self.measured_changes = state.retained().map_or(0, |it| it.changes) + state.untrimmed();

@@ -8,10 +8,6 @@ use state::mutant::{self, Mutant};
 
 use crate::membership::{ClusterView, Member, MemberTable};
 
-/// How long a removed node's link stays open, so that the node can learn of its removal from the
-/// log.
-const REMOVAL_GRACE_US: u64 = 1_000_000;
-
 #[derive(Debug)]
 struct Peer {
     link: Option<Link>,
@@ -95,20 +91,21 @@ impl Peers {
         others.map(|(id, link, _)| (id, link)).collect()
     }
 
-    /// Returns the links to nodes that were removed at least `REMOVAL_GRACE_US` ago. `membership`
-    /// is the membership at `index`. Nodes admitted after `index` are skipped.
+    /// Returns the links to nodes that were removed at least `grace_us` ago, in which they could
+    /// learn of that. `membership` is the membership at `index`. Nodes admitted later are skipped.
     pub(crate) fn removed(
         &mut self,
         membership: &Membership,
         index: LogIndex,
         now: Micros,
+        grace_us: u64,
     ) -> Vec<(NodeId, Link)> {
         let mut removed = Vec::new();
         for (id, peer) in &mut self.seen {
             let Some(link) = peer.link else { continue };
             if peer.admitted > index || membership.contains(*id) {
                 peer.removed = None;
-            } else if now.0 - peer.removed.get_or_insert(now).0 >= REMOVAL_GRACE_US
+            } else if now.since(*peer.removed.get_or_insert(now)) >= grace_us
                 && !mutant::is(Mutant::RemovedNotTold)
             {
                 removed.push((*id, link));
@@ -290,9 +287,9 @@ mod tests {
         peers.up(member(3, 30), None, Link(6), String::new());
         peers.up(member(4, 40), Some(known(9, 0, &[])), Link(7), String::new());
         let membership = Membership::of_voters([1, 2].map(NodeId));
-        let mut at = |us| peers.removed(&membership, LogIndex(8), Micros(us));
-        assert_eq!((at(5), at(4 + REMOVAL_GRACE_US)), (vec![], vec![]));
-        assert_eq!(at(5 + REMOVAL_GRACE_US), [(NodeId(3), Link(6))]);
+        let mut at = |us| peers.removed(&membership, LogIndex(8), Micros(us), 100);
+        assert_eq!((at(5), at(104)), (vec![], vec![]));
+        assert_eq!(at(105), [(NodeId(3), Link(6))]);
     }
 
     #[test]

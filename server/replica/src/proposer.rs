@@ -18,14 +18,11 @@ use crate::latency::StageTimes;
 use crate::peer_message::{ForwardReply, SpaceNeed};
 use crate::scheduler::Placed;
 use crate::space::space_rejection;
+use crate::timing::PROPOSAL_RETRY_US;
 use crate::waiters::{Waiter, Waiters, clients};
 
 /// An entry is proposed once it holds this many bytes. Further commands start a new entry.
 const ENTRY_BYTES_TARGET: usize = 256 << 10;
-
-/// When the leader needs empty entries to free disk space, it proposes one after the log has been
-/// idle for this long.
-const EMPTY_AFTER_US: u64 = 1_000_000;
 
 /// Accepts or rejects commands on the leader, and batches the accepted ones into the next log
 /// entry.
@@ -169,10 +166,10 @@ impl Proposer {
         self.pending_bytes = 0;
     }
 
-    /// Proposes an empty entry if the log has been idle for `EMPTY_AFTER_US`. Does nothing on a
+    /// Proposes an empty entry if the log has been idle for `PROPOSAL_RETRY_US`. Does nothing on a
     /// follower or during shutdown.
     pub(crate) fn propose_empty_if_idle(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        let is_due = cx.now >= self.last_entry.plus(EMPTY_AFTER_US);
+        let is_due = cx.now >= self.last_entry.plus(PROPOSAL_RETRY_US);
         if is_due && cx.is_running() && cx.raft.propose_noop().is_ok() {
             self.last_entry = cx.now;
         }
@@ -259,7 +256,7 @@ mod tests {
     fn empty_entry_is_proposed_only_after_the_idle_time() {
         let (mut node, mut proposer) = (Fixture::leader(), Proposer::new(1 << 20));
         let before = node.raft.last_index();
-        for now in [EMPTY_AFTER_US, 2 * EMPTY_AFTER_US - 1] {
+        for now in [PROPOSAL_RETRY_US, 2 * PROPOSAL_RETRY_US - 1] {
             node.now = Micros(now);
             proposer.propose_empty_if_idle(&mut node.cx());
             assert_eq!(node.raft.last_index(), before.next());

@@ -13,6 +13,7 @@ use state::mutant::{self, Mutant};
 
 use self::audit::AuthenticationAudit;
 use crate::freshness::Floors;
+use crate::timing::Timing;
 
 mod audit;
 
@@ -33,12 +34,22 @@ pub struct Signals {
     pub fresh_until: Arc<AtomicU64>,
     /// How long a durable write or a commit has recently taken, in microseconds.
     pub latency_us: Arc<AtomicU64>,
+    /// How far the election timeout is above the configured one, in microseconds.
+    pub timeout_rise_us: Arc<AtomicU64>,
     /// This node's estimate of the cluster time, in milliseconds since the Unix epoch.
     pub time_ms: Arc<AtomicU64>,
     /// Incremented when permissions may have changed, so that connections reauthorize.
     pub permissions_version: Arc<AtomicU64>,
     /// Whether the cluster metadata contains an alarm.
     pub has_alarm: Arc<AtomicBool>,
+}
+
+impl Signals {
+    /// The delays by which timeouts grow.
+    pub fn timing(&self) -> Timing {
+        let rise_us = self.timeout_rise_us.load(Ordering::Relaxed);
+        Timing { rise_us, latency_us: self.latency_us.load(Ordering::Relaxed) }
+    }
 }
 
 /// Writes the [`Signals`].
@@ -99,8 +110,9 @@ impl Published {
         }
     }
 
-    pub(crate) fn set_latency_us(&self, latency_us: u64) {
-        self.signals.latency_us.store(latency_us, Ordering::Relaxed);
+    pub(crate) fn set_timing(&self, timing: Timing) {
+        self.signals.timeout_rise_us.store(timing.rise_us, Ordering::Relaxed);
+        self.signals.latency_us.store(timing.latency_us, Ordering::Relaxed);
     }
 
     /// Whether the state held an unfinished restore or import when permissions were last published.

@@ -31,9 +31,7 @@ use state::{
 
 use crate::context::Context;
 use crate::input::Outbox;
-
-/// The suggested delay before the retry of a write that cannot be decided yet.
-const RETRY_AFTER_MS: u32 = 10;
+use crate::timing::RETRY_AFTER_MS;
 
 /// The index of a reservation whose entry has not been proposed yet.
 const UNPROPOSED: LogIndex = LogIndex(u64::MAX);

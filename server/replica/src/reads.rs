@@ -14,10 +14,7 @@ use crate::input::{Answer, Outbox, ReplyTo};
 use crate::latency::LatencyBreakdown;
 use crate::peer_message::{ForwardReply, LeaseTimerRequest};
 use crate::sessions::Deadlines;
-
-/// How long a read on a follower waits for the follower to apply up to the read index, in
-/// addition to a few flushes. If the leader is unreachable, the read fails without this wait.
-const ENTRIES_TIMEOUT_US: u64 = 2_000_000;
+use crate::timing::CATCH_UP;
 
 /// A request that must wait until a heartbeat round has confirmed the leader.
 #[derive(Clone, Copy, Debug)]
@@ -142,12 +139,11 @@ impl Reads {
     }
 
     /// Replies to every read that is ready or has failed. A read is ready once its read index has
-    /// been applied. `latency_us` is the recent duration of a durable write.
+    /// been applied.
     pub(crate) fn serve(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         applied: LogIndex,
-        latency_us: u64,
         deadlines: &mut Deadlines,
     ) {
         for (reader, confirmed) in self.served(applied) {
@@ -166,8 +162,8 @@ impl Reads {
             reply(cx, reader, answer);
         }
         if cx.raft.role() != RoleKind::Leader {
-            let timeout_us = ENTRIES_TIMEOUT_US + 3 * latency_us;
-            let timeout_us = if cx.raft.hears_a_leader() { timeout_us } else { 0 };
+            let timeout_us =
+                if cx.raft.hears_a_leader() { cx.timing.limit_us(CATCH_UP) } else { 0 };
             self.fail_confirmed_upto(Micros(cx.now.0.saturating_sub(timeout_us)));
         }
         let failed = self.failed();

@@ -20,9 +20,7 @@ use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
 use crate::membership::LocalMembership;
-
-/// Retry delay after the disk was too full to record the end of recovery.
-const RETRY_US: u64 = 1_000_000;
+use crate::timing::SPACE_RETRY_US;
 
 /// Persists whether this node is recovering, and so cannot vote. The status is stored in the node's
 /// membership record.
@@ -162,7 +160,7 @@ impl Recovery {
                         "no disk space to record that this node may vote; it cannot vote yet"
                     );
                 }
-                self.retry_at = Some(cx.now.plus(RETRY_US));
+                self.retry_at = Some(cx.now.plus(SPACE_RETRY_US));
             }
             stored => {
                 stored?;

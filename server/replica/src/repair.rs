@@ -39,7 +39,7 @@ pub(crate) struct Repair {
 impl Repair {
     /// Requests the first range of corrupt log entries from a peer, if a request is due.
     pub(crate) fn request_entries(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        self.log.tick(&cx.raft.faulty(), cx.peers, cx.out, cx.now);
+        self.log.tick(&cx.raft.faulty(), cx.peers, cx.out, cx.now, cx.timing);
     }
 
     /// Serves a peer's request for log entries. `run` is their term, first index and last index.
@@ -230,6 +230,7 @@ impl Repair {
                 peers: cx.peers,
                 out: cx.out,
                 now: cx.now,
+                timing: cx.timing,
             },
         );
         for (wanted, value) in self.fetches.take_fetched() {

@@ -51,6 +51,7 @@ use crate::shutdown::{Stop, StopRequest};
 use crate::snapshots::SnapshotTransfer;
 use crate::space::{DiskMonitor, cluster_space_level};
 use crate::staleness::StalenessBound;
+use crate::timing::Timing;
 use crate::timing_log::TimingLog;
 use crate::values::Values;
 use crate::waiters::Waiters;
@@ -69,6 +70,7 @@ macro_rules! context {
             worker: &$replica.worker,
             tuning: &$replica.tuning,
             now: $replica.now,
+            timing: $replica.timing,
             stop: $replica.stop,
         }
     };
@@ -126,6 +128,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     snapshots: SnapshotTransfer,
     repair: Repair,
     disk_monitor: DiskMonitor,
+    timing: Timing,
     timing_log: TimingLog,
     memory: MemoryBudget,
     self_check: SelfCheck,
@@ -205,6 +208,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             compactor: Compactor::new(options.history),
             repair: Repair::default(),
             disk_monitor: DiskMonitor::default(),
+            timing: Timing::default(),
             timing_log: TimingLog::default(),
             memory: MemoryBudget::new(options.memory),
             self_check: SelfCheck::new(options.reloads),

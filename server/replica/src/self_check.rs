@@ -24,6 +24,7 @@ use crate::context::Context;
 use crate::error::{Finding, ReplicaError, StateReloads};
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
+use crate::timing::{CHECK_INTERVAL_US, HASH_REPORT, SILENCE_US_MAX};
 
 /// Minimum number of items verified per tick: a few hundredths of a millisecond of work.
 const TICK_ITEMS_MIN: usize = 256;
@@ -33,19 +34,9 @@ const TICK_ITEMS_DIVISOR: usize = 50_000;
 
 /// The state hash is recorded at every index that is a multiple of this.
 const HASH_INTERVAL_ENTRIES: u64 = 64;
-/// Maximum number of recorded state hashes. A node cannot join a hash comparison for an entry that
-/// is older than these records.
+/// Maximum number of entries for which a node keeps its own hash, or its peers' hashes. It cannot
+/// join the comparison for an older entry.
 const HASHES_MAX: usize = 256;
-
-/// How often the leader starts a hash comparison.
-const ROUND_US: u64 = 1_000_000;
-/// How long a comparison of state hashes waits for a disconnected voter's hash.
-const ROUND_TIMEOUT_US: u64 = 5_000_000;
-/// How long a comparison waits while a connected voter has not reported. That voter may be purging
-/// a large delete or installing a snapshot, and can break the tie in a later comparison.
-const CONNECTED_TIMEOUT_US: u64 = 20_000_000;
-/// Maximum number of undecided hash comparisons. A lagging follower may have several.
-const ROUNDS_MAX: usize = 64;
 
 /// One hash comparison: the state hashes that members have reported for one log index.
 #[derive(Debug)]
@@ -136,7 +127,7 @@ impl SelfCheck {
     fn record(&mut self, index: LogIndex, from: NodeId, hash: u128, now: Micros) {
         let fresh = || Round { since: now, hashes: BTreeMap::new() };
         self.rounds.entry(index).or_insert_with(fresh).hashes.insert(from, hash);
-        while self.rounds.len() > ROUNDS_MAX {
+        while self.rounds.len() > HASHES_MAX {
             self.rounds.pop_first();
         }
     }
@@ -255,7 +246,7 @@ impl SelfCheck {
         if cx.now < self.next_round || !cx.raft.is_leader_ready() {
             return;
         }
-        self.next_round = cx.now.plus(ROUND_US);
+        self.next_round = cx.now.plus(CHECK_INTERVAL_US);
         if let Some((index, hash)) = self.hashes.back().copied()
             && index > self.last_started
         {
@@ -285,8 +276,9 @@ impl SelfCheck {
                     && cx.peers.link_supporting(*id, HISTORY_LEVEL).is_some()
             };
             let age_us = now.since(round.since);
-            let waits = age_us < ROUND_TIMEOUT_US
-                || age_us < CONNECTED_TIMEOUT_US && cx.peers.linked().iter().any(is_expected);
+            let waits = age_us < SILENCE_US_MAX
+                || age_us < cx.timing.limit_us(HASH_REPORT)
+                    && cx.peers.linked().iter().any(is_expected);
             (*index, round.verdict(me, membership, waits))
         });
         let decided = verdicts.into_iter().find(|(_, verdict)| *verdict != Verdict::Open);
@@ -347,9 +339,9 @@ mod tests {
         check.record(LogIndex(64), NodeId(1), 7, Micros(0));
         check.record(LogIndex(64), NodeId(2), 8, Micros(0));
         let split = Some(Finding::Split(LogIndex(64)));
-        node.now = Micros(CONNECTED_TIMEOUT_US);
+        node.now = node.cx().deadline(HASH_REPORT);
         assert_eq!(check.compare_hashes(&node.cx()), split);
-        node.now = Micros(ROUND_TIMEOUT_US);
+        node.now = Micros(SILENCE_US_MAX);
         assert_eq!(check.compare_hashes(&node.cx()), None);
         node.peers.lost(NodeId(3), LINK);
         assert_eq!(check.compare_hashes(&node.cx()), split);

@@ -3,7 +3,7 @@
 //! Deadlines are not replicated. When one passes, the leader proposes a command that names the
 //! exact session or acquire (pitfall P42). The deadline takes effect when that command is applied.
 //!
-//! Deadlines use a private clock that advances by at most [`STEP_US_MAX`] per tick. A process pause
+//! Deadlines use a private clock that advances by at most [`PAUSE_US_MAX`] per tick. A process pause
 //! therefore delays them instead of expiring every session. The TTLs of sessions and leases also
 //! pause while the leader cannot commit or confirm a renewal. A deadline is only ever
 //! postponed, so no client can believe in a session that has expired.
@@ -25,21 +25,18 @@ use crate::input::{Answer, Outbox};
 use crate::peer_message::LeaseTimerRequest;
 use crate::report::LeaseCounters;
 use crate::space::cluster_space_level;
+use crate::timing::PROPOSAL_RETRY_US;
 
 mod leases;
 mod stall;
 
-/// The clock for session deadlines advances by at most this much per tick. A process pause
-/// therefore does not expire every session.
-const STEP_US_MAX: u64 = 100_000;
+/// The longest pause of the leader that counts against sessions: between two ticks, or until a
+/// usually fast commit. A longer pause therefore does not expire every session.
+const PAUSE_US_MAX: u64 = 100_000;
 
 /// A leader counts as without a quorum once this many heartbeats in a row are unanswered. It may
 /// stay the leader much longer, because its election timeout adapts.
 const SILENT_HEARTBEATS_MAX: u64 = 3;
-
-/// Retry interval for the commands that expire a session or time out a lock acquire. The first
-/// proposal may have been rejected because the log was full.
-const RETRY_US: u64 = 1_000_000;
 
 /// Maximum number of sessions expired per tick.
 const TICK_EXPIRED_MAX: usize = 1_000;
@@ -137,7 +134,7 @@ impl Deadlines {
     }
 
     fn step_us(&self, now: Micros) -> u64 {
-        self.last_tick.map_or(0, |last| now.since(last)).min(STEP_US_MAX)
+        self.last_tick.map_or(0, |last| now.since(last)).min(PAUSE_US_MAX)
     }
 
     fn open(&mut self, from_us: u64, (session, generation, ttl_ms): (u64, u64, u64)) {
@@ -217,7 +214,7 @@ impl Deadlines {
     }
 
     fn expire(&mut self, session: u64, propose: &mut impl FnMut(Command)) {
-        let retry_us = self.ttl_clock_us() + RETRY_US;
+        let retry_us = self.ttl_clock_us() + PROPOSAL_RETRY_US;
         let Some(deadline) = self.sessions.get_mut(&session) else { return };
         self.expiring.insert(session);
         deadline.deadline_us = retry_us;
@@ -227,7 +224,7 @@ impl Deadlines {
 
     fn cancel(&mut self, (session, sequence): (u64, u64), propose: &mut impl FnMut(Command)) {
         let Some((deadline_us, name)) = self.waits.get_mut(&(session, sequence)) else { return };
-        *deadline_us = self.clock_us + RETRY_US;
+        *deadline_us = self.clock_us + PROPOSAL_RETRY_US;
         self.due_waits.insert((*deadline_us, session, sequence));
         propose(Command::LockCancel { name: name.clone(), session, sequence });
     }

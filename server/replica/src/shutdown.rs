@@ -16,9 +16,6 @@ const CHECKPOINT_US: u64 = 5_000_000;
 /// How long shutdown may wait for the client connections to drain.
 const CLIENT_DRAIN_US: u64 = 1_000_000;
 
-/// How long shutdown waits for pending proposals in a healthy cluster.
-pub(crate) const DRAIN: Micros = Micros(500_000);
-
 /// The longest wait for pending proposals on slow disks. Together with the earlier waits, it stays
 /// within the limit of container runtimes.
 const DRAIN_US_MAX: u64 = 3_000_000;
@@ -38,12 +35,12 @@ pub(crate) enum Stop {
 
 impl Stop {
     /// Enters the drain phase, in which new requests are rejected and pending proposals may
-    /// complete within `drain`. Returns `false` if shutdown has already begun.
-    pub(crate) fn begin(&mut self, now: Micros, drain: Micros) -> bool {
+    /// complete within `drain_us`. Returns `false` if shutdown has already begun.
+    pub(crate) fn begin(&mut self, now: Micros, drain_us: u64) -> bool {
         if *self != Stop::No {
             return false;
         }
-        *self = Stop::Draining { until: Micros(now.0 + drain.0.min(DRAIN_US_MAX)) };
+        *self = Stop::Draining { until: now.plus(drain_us.min(DRAIN_US_MAX)) };
         true
     }
 
@@ -98,10 +95,10 @@ mod tests {
 
     #[test]
     fn drain_ends_when_idle_or_after_its_timeout() {
-        for (now, is_busy, ends) in [(1, false, true), (1, true, false), (DRAIN.0, true, true)] {
+        for (now, is_busy, ends) in [(1, false, true), (1, true, false), (500, true, true)] {
             let mut stop = Stop::No;
             assert!(!stop.finish_drain(Micros(0), || false));
-            assert!(stop.begin(Micros(0), DRAIN) && !stop.begin(Micros(1), DRAIN));
+            assert!(stop.begin(Micros(0), 500) && !stop.begin(Micros(1), 500));
             assert_eq!(stop.finish_drain(Micros(now), || is_busy), ends);
             assert_eq!(stop == Stop::Settling, ends);
         }
@@ -110,7 +107,7 @@ mod tests {
     #[test]
     fn drain_waits_longer_for_slow_disks_up_to_a_limit() {
         let mut stop = Stop::No;
-        stop.begin(Micros(0), Micros(2 * DRAIN_US_MAX));
+        stop.begin(Micros(0), 2 * DRAIN_US_MAX);
         assert!(!stop.finish_drain(Micros(DRAIN_US_MAX - 1), || true));
         assert!(stop.finish_drain(Micros(DRAIN_US_MAX), || true));
     }

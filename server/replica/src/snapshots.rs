@@ -57,9 +57,9 @@ mod window;
 pub(crate) use self::install::Installed;
 pub(crate) use self::outgoing::Request as ChunkRequest;
 
-/// How long the sender and the receiver keep an interrupted snapshot transfer, so that it can
-/// resume.
-const RESUME_TIMEOUT_US: u64 = 60_000_000;
+/// Backpressure for received snapshots and history: the most batches of values that may wait for
+/// the disk.
+const BATCHES_MAX: usize = 4;
 
 /// The largest size of a snapshot chunk, the unit in which a snapshot is transferred. A chunk is
 /// larger if a single value needs more space.
@@ -129,7 +129,7 @@ impl SnapshotTransfer {
                 }
             }
             SnapshotOrder::StopSending { id } => {
-                self.senders.end(cx.engine, id, (cx.peers, cx.now));
+                self.senders.end(cx, id);
             }
             SnapshotOrder::Install { id, meta, from, send } => {
                 self.install(cx, Attempt { id, from, send }, meta);
@@ -140,7 +140,7 @@ impl SnapshotTransfer {
 
     /// Offers a snapshot. Returns `false` if the order has to wait for a checkpoint.
     fn offer(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, order: Order) -> bool {
-        let Some(info) = self.senders.begin(cx.engine, order, cx.now) else { return false };
+        let Some(info) = self.senders.begin(cx, order) else { return false };
         let last = log_id_of(info.at);
         let membership = cx.raft.membership_at(last.index).cloned();
         let membership = membership.expect("the log has the checkpoint's membership");
@@ -174,7 +174,7 @@ impl SnapshotTransfer {
         checkpointer: &mut Checkpointer,
     ) {
         // A replay may need the lagging peer to commit its last entries, and precedes any checkpoint.
-        self.choice.tick(cx, applied, is_replaying || self.senders.is_overdue(cx.now));
+        self.choice.tick(cx, applied, is_replaying || self.senders.is_overdue(cx));
         self.expire_partial(cx, applied);
         self.senders.tick(cx.engine, cx.now);
         if self.offer_waiting(cx) && checkpointer.is_idle() {
@@ -392,7 +392,9 @@ mod tests {
             &mut checkpointer,
         );
         assert!(!snapshots.is_receiving());
-        for (elapsed_us, is_kept) in [(0, true), (RESUME_TIMEOUT_US - 1, true), (1, false)] {
+        for (elapsed_us, is_kept) in
+            [(0, true), (crate::timing::STALLED_TRANSFER.base_us - 1, true), (1, false)]
+        {
             node.now.0 += elapsed_us;
             snapshots.tick(&mut node.cx(), (LogIndex(0), false), &mut checkpointer);
             assert_eq!(snapshots.receiver.is_some(), is_kept);

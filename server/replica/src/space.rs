@@ -23,13 +23,15 @@
 use engine::disk::{Disk, Health, Shortage};
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
-use raft::{LogIndex, Micros, NodeId, Raft};
+use raft::{LogIndex, NodeId, Raft};
 use state::State;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
 use crate::context::Context;
+use crate::handover::Handover;
 use crate::input::Outbox;
 use crate::peer_message::SpaceNeed;
+use crate::timing::{FULL_HANDOVER_AFTER_US, RETRY_AFTER_MS};
 
 /// The largest replication credit: the entry bytes that a node allows its leader to send.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
@@ -43,16 +45,6 @@ const CREDIT_LOW_BYTES: u32 = 64 << 10;
 /// entry.
 const CREDIT_NEXT_BYTES: u32 = 4 << 10;
 
-/// The retry delay suggested to a client whose write waits for a checkpoint.
-const RETRY_AFTER_MS: u32 = 50;
-
-/// How long a leader's disk must be full before the leader hands over. Equal disks fill at almost
-/// the same time, and the followers must first be able to report that.
-const HAND_OVER_AFTER_US: u64 = 500_000;
-
-/// The interval between two attempts to hand over, each of which blocks writes briefly.
-const HAND_OVER_RETRY_US: u64 = 5_000_000;
-
 /// Why a node whose files are missing rejects writes and is not ready.
 pub(crate) const MISSING_FILES: &str = "files of this node's data directory were deleted, moved or \
     replaced, so it accepts no writes; see its log";
@@ -65,8 +57,7 @@ pub(crate) struct DiskMonitor {
     sized_at: Option<u64>,
     /// The disk's progress counter at the last tick.
     progress: u64,
-    /// When this leader next tries to hand over; `None` unless it leads with a full disk.
-    hand_over_at: Option<Micros>,
+    handover: Handover,
 }
 
 impl DiskMonitor {
@@ -104,15 +95,12 @@ impl DiskMonitor {
     /// Transfers leadership if this leader's disk is full and the other voters can do without it.
     pub(crate) fn hand_over_if_full(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         if !cx.raft.is_leader_ready() || accepts_data(cx.engine) {
-            self.hand_over_at = None;
-            return;
+            return self.handover.cancel();
         }
-        let due = self.hand_over_at.get_or_insert(cx.now.plus(HAND_OVER_AFTER_US));
-        if cx.now >= *due
+        if self.handover.is_due(cx.now, cx.now.plus(FULL_HANDOVER_AFTER_US))
             && let Some(successor) = successor_with_space(cx.raft, cx.engine)
-            && cx.raft.transfer(Some(successor)).is_ok()
+            && self.handover.attempt(cx.raft, cx.now, |peer| peer.id == successor).is_some()
         {
-            *due = cx.now.plus(HAND_OVER_RETRY_US);
             let is_missing = cx.engine.health().is_missing_files;
             let cause = if is_missing { "files are missing" } else { "the disk is full" };
             tracing::warn!(to = %successor, "{cause}: transferring leadership");

@@ -14,12 +14,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use raft::{LogIndex, Micros, Raft, ReadReady, ReadToken};
 use state::mutant::{self, Mutant};
 
+use crate::timing::CHECK_INTERVAL_US;
+
 /// Marks the tokens of this module's requests, whose other bits are the time of the request. The
 /// tokens of clients' reads count up from 1.
 const TOKEN_FLAG: u64 = 1 << 63;
 /// The number of requests per bound. The interval between two requests is lost from the bound.
 const REQUESTS_PER_BOUND: u64 = 10;
-const INTERVAL_US_MAX: u64 = 1_000_000;
 
 /// Tracks until when the state is within the staleness bound.
 #[derive(Debug)]
@@ -48,7 +49,7 @@ impl StalenessBound {
     /// a lost request delays the next one.
     pub(crate) fn tick(&mut self, raft: &mut Raft, now: Micros) {
         if self.request_at <= now && raft.read(ReadToken(TOKEN_FLAG | now.0)).is_ok() {
-            let interval_us = (self.bound_us / REQUESTS_PER_BOUND).min(INTERVAL_US_MAX);
+            let interval_us = (self.bound_us / REQUESTS_PER_BOUND).min(CHECK_INTERVAL_US);
             self.request_at = now.plus(interval_us);
         }
         while self.confirmed.pop_front_if(|(_, deadline)| *deadline <= now).is_some() {}

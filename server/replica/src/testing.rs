@@ -17,6 +17,7 @@ use crate::options::Tuning;
 use crate::peers::Peers;
 use crate::shutdown::Stop;
 use crate::simulated::{Recorder, Settings, charter, member};
+use crate::timing::Timing;
 use crate::worker::{JobQueue, Worker};
 
 /// The link to every peer of a fixture.
@@ -99,7 +100,8 @@ impl Fixture {
 
     pub(crate) fn cx(&mut self) -> Context<'_, SimHandle, Recorder> {
         let Fixture { raft, engine, state, out, peers, worker, tuning, now, .. } = self;
-        Context { raft, engine, state, out, peers, worker, tuning, now: *now, stop: Stop::No }
+        let (now, timing) = (*now, Timing::observe(raft, 0));
+        Context { raft, engine, state, out, peers, worker, tuning, now, timing, stop: Stop::No }
     }
 
     /// Delivers a heartbeat from node 2. The heartbeat claims that this node has acknowledged the

@@ -3,8 +3,7 @@
 use raft::{Micros, Raft};
 use support::rate_limiter::RateLimiter;
 
-/// How long a write may be pending without disk progress before the node logs a warning.
-const STALL_US_MIN: u64 = 1_000_000;
+use crate::timing::WRITE_LAG;
 
 /// A change in the node's timing that the operator should know about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +47,8 @@ impl TimingLog {
         now: Micros,
     ) -> impl Iterator<Item = Change> + use<> {
         let previous = self.election_timeout.replace(timeout).unwrap_or(timeout);
-        let is_stalled = stall.0 >= STALL_US_MIN && self.stall_warnings.try_acquire(now).is_some();
+        let is_stalled =
+            stall.0 >= WRITE_LAG.base_us && self.stall_warnings.try_acquire(now).is_some();
         let changes = [
             (timeout > previous).then_some(Change::TimeoutRaised(timeout)),
             (timeout < previous).then_some(Change::TimeoutLowered(timeout)),

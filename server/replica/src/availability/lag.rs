@@ -14,14 +14,11 @@
 
 use raft::{LogIndex, Micros, RoleKind};
 
+use crate::timing::{APPLY_LAG, RECOVERED_LAG, Timing, WRITE_LAG};
+
 /// A commit shows that the quorum is unaffected only if it comes this long after the target's.
 const LATER_US: u64 = 300_000;
-const WRITE_US_MAX: u64 = 1_000_000;
-/// Longer than `WRITE_US_MAX`, because an entry that is slow to apply is slow on every node.
-const APPLY_US_MAX: u64 = 5_000_000;
-/// A node stops being behind once its lag has stayed below `RECOVERED_LAG_US` + 2c for
-/// `RECOVERED_FOR_US`.
-const RECOVERED_LAG_US: u64 = 500_000;
+/// A node stops being behind once its lag has stayed within [`RECOVERED_LAG`] for this long.
 const RECOVERED_FOR_US: u64 = 2_000_000;
 
 /// How far the cluster and this node have come.
@@ -86,7 +83,7 @@ impl Lag {
 
     /// Whether committed entries have waited for a while, and none has been applied.
     pub(super) fn is_stuck(&self, now: Micros) -> bool {
-        now.0 >= self.applied.1.0 + WRITE_US_MAX
+        now.since(self.applied.1) >= WRITE_LAG.base_us
     }
 
     /// Records the progress at `now`. Returns the cause if the node is behind.
@@ -106,7 +103,8 @@ impl Lag {
             if has_committed && now >= target.since.plus(LATER_US) {
                 target.overtaken_at.get_or_insert(now);
             }
-            let is_lagging = now.0 >= target.since.0 + RECOVERED_LAG_US + 2 * self.commit_us;
+            let timing = Timing::with_latency(self.commit_us);
+            let is_lagging = now >= timing.deadline(target.since, RECOVERED_LAG);
             let earlier = self.behind.filter(|_| is_lagging).map(|(cause, _)| cause);
             cause = target.cause(now, progress).or(cause).or(earlier);
         }
@@ -133,13 +131,13 @@ impl Lag {
 
 impl Target {
     fn cause(&self, now: Micros, progress: Progress) -> Option<Cause> {
-        let is_past = |since: Micros, us: u64| now.0 >= since.0 + us + 2 * self.commit_us;
+        let is_past = |since, lag| now >= Timing::with_latency(self.commit_us).deadline(since, lag);
         if progress.durable >= self.index {
             let is_follower = progress.role == Some(RoleKind::Follower);
-            return (is_follower && is_past(self.since, APPLY_US_MAX)).then_some(Cause::Apply);
+            return (is_follower && is_past(self.since, APPLY_LAG)).then_some(Cause::Apply);
         }
         let cause = if progress.received > progress.durable { Cause::Disk } else { Cause::Link };
-        is_past(self.overtaken_at?, WRITE_US_MAX).then_some(cause)
+        is_past(self.overtaken_at?, WRITE_LAG).then_some(cause)
     }
 }
 

@@ -12,10 +12,7 @@ use crate::peer_message::{
     decode_with_probes, keep_alive,
 };
 
-/// Timeout for each of the two setup stages of a peer connection: opening the transport, and
-/// receiving the peer's hello message.
-pub const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
-const KEEP_ALIVE_US: u64 = KEEP_ALIVE_AFTER.as_secs() * 1_000_000;
+pub(super) const KEEP_ALIVE_US: u64 = KEEP_ALIVE_AFTER.as_secs() * 1_000_000;
 
 const _: () = assert!(0 < KEEP_ALIVE_US && 2 * KEEP_ALIVE_US < SILENCE_US_MAX);
 
@@ -54,7 +51,7 @@ impl Connection {
     }
 
     pub(super) fn new(attempt: Option<Attempt>, now: Micros) -> Connection {
-        let deadline = now.plus(HANDSHAKE_TIMEOUT_US);
+        let deadline = now.plus(SILENCE_US_MAX);
         Connection { attempt, linked: None, buffer: BytesMut::new(), deadline }
     }
 
@@ -107,7 +104,7 @@ impl Connection {
     }
 
     pub(super) fn start_handshake(&mut self, now: Micros) {
-        self.deadline = now.plus(HANDSHAKE_TIMEOUT_US);
+        self.deadline = now.plus(SILENCE_US_MAX);
     }
 
     /// Decodes the peer's first message, which must be a hello.

@@ -5,9 +5,8 @@
 
 use raft::Micros;
 
+use super::connection::KEEP_ALIVE_US;
 use crate::peer_message::{Probe, Release};
-
-const PING_INTERVAL_US: u64 = 1_000_000;
 
 /// Decides when a link sends its next ping.
 #[derive(Debug, Default)]
@@ -34,7 +33,7 @@ impl PingTimer {
     /// once. An idle link writes keep-alives, so pings need no timer of their own.
     pub fn poll(&mut self, now: Micros) -> Option<Probe> {
         (now >= self.due).then(|| {
-            self.due = now.plus(PING_INTERVAL_US);
+            self.due = now.plus(KEEP_ALIVE_US);
             Probe::Ping(stamp(now))
         })
     }
@@ -67,7 +66,7 @@ mod tests {
         peer.record(timer.poll(Micros(sent)).unwrap(), Micros(5));
         own.record(peer.reply.unwrap(), Micros(sent + 300));
         assert_eq!(own, Probed { round_trip_us: Some(300), ..Probed::default() });
-        assert_eq!(timer.poll(Micros(sent + PING_INTERVAL_US - 1)), None);
-        assert!(timer.poll(Micros(sent + PING_INTERVAL_US)).is_some());
+        assert_eq!(timer.poll(Micros(sent + KEEP_ALIVE_US - 1)), None);
+        assert!(timer.poll(Micros(sent + KEEP_ALIVE_US)).is_some());
     }
 }

@@ -210,7 +210,7 @@ fn first_message_must_be_a_hello_and_arrive_in_time() {
     let [_, mut two] = cluster();
     let (mut inbound, frame) = (Connection::inbound(START), chunk());
     assert!(two.feed(&mut inbound, &frame[..100]).is_none());
-    assert_eq!(inbound.deadline(), Micros(HANDSHAKE_TIMEOUT_US));
+    assert_eq!(inbound.deadline(), Micros(SILENCE_US_MAX));
     let handshake = two.feed(&mut inbound, &frame[100..]);
     assert!(matches!(handshake, Some(Handshake { reply: None, result: Err(LinkError::NoHello) })));
 }

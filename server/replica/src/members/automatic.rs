@@ -35,9 +35,7 @@ use crate::input::Outbox;
 use crate::membership::{JoinRequest, MemberTable};
 use crate::report::{AutomaticReport, Obstacle};
 use crate::snapshots::SnapshotTransfer;
-
-/// A waiting node that has sent no request for this long is forgotten.
-const REQUEST_US_MAX: u64 = 5_000_000;
+use crate::timing::SILENCE_US_MAX;
 
 /// The settings for automatic membership changes. The leader's settings apply.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -163,7 +161,7 @@ impl AutomaticChanges {
                 *seen = cx.now;
             }
         }
-        self.waiting.retain(|_, node| cx.now.since(node.asked) < REQUEST_US_MAX);
+        self.waiting.retain(|_, node| cx.now.since(node.asked) < SILENCE_US_MAX);
     }
 
     /// Records that a link has opened or closed, which a tick may not get to see.
@@ -320,7 +318,7 @@ impl AutomaticChanges {
     ) -> Result<(), Obstacle> {
         let is_in_progress = |other: NodeId| {
             !self.is_silent(policy, situation, other)
-                || situation.is_within(self.stepped.get(&other), Micros(REQUEST_US_MAX))
+                || situation.is_within(self.stepped.get(&other), Micros(SILENCE_US_MAX))
         };
         let mut others = joining(situation.membership, table).filter(|other| *other != id);
         if situation.is_changing || others.any(is_in_progress) {

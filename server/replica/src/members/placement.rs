@@ -21,13 +21,10 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
 use crate::space::has_space;
+use crate::timing::{PEER_RESPONSE, POLL_INTERVAL_US};
 
 /// How long a voter must have been healthy before leadership moves to it.
 const HEALTHY_FOR_US: u64 = 30_000_000;
-/// How long a healthy voter may take to store a committed entry, unless the leader's disk is slow.
-const LAG_MAX: Micros = Micros(1_000_000);
-/// How often a follower repeats its readiness report. A report expires after [`LAG_MAX`].
-const REPORT_INTERVAL_US: u64 = 200_000;
 const MOVES_MAX: usize = 2;
 const MOVES_PERIOD_US: u64 = 3_600_000_000;
 
@@ -73,7 +70,7 @@ impl Placement {
         if self.priorities.is_empty() || !cx.raft.is_leader_ready() {
             return self.candidates.clear();
         }
-        self.observe_voters(cx.raft, cx.now);
+        self.observe_voters(cx.raft, cx.now, cx.timing.limit_us(PEER_RESPONSE));
         let own = self.priority(cx.raft.id());
         let Some(best) = self.successor(cx.raft, cx.now).filter(|it| self.priority(*it) > own)
         else {
@@ -154,7 +151,7 @@ impl Placement {
     /// On a follower with a priority, sends a report if the last one is outdated or due again.
     fn report_readiness(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, can_lead: bool) {
         let is_current =
-            |(sent, at): (bool, Micros)| sent == can_lead && cx.now < at.plus(REPORT_INTERVAL_US);
+            |(sent, at): (bool, Micros)| sent == can_lead && cx.now < at.plus(POLL_INTERVAL_US);
         if self.priority(cx.raft.id()) == 0 || self.reported.is_some_and(is_current) {
             return;
         }
@@ -185,8 +182,8 @@ impl Placement {
         }
     }
 
-    fn observe_voters(&mut self, raft: &Raft, now: Micros) {
-        let lag_us_max = raft.adapt(LAG_MAX).0;
+    /// A healthy voter stores a committed entry, and repeats its report, within `lag_us_max`.
+    fn observe_voters(&mut self, raft: &Raft, now: Micros, lag_us_max: u64) {
         // The probe commits like any entry, so a voter that does not store it stops being healthy.
         let next = (raft.commit_index(), now);
         let voters = &raft.membership().voters.ids;

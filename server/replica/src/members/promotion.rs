@@ -9,6 +9,7 @@ use super::check_reachable;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::membership::MemberTable;
+use crate::timing::REQUEST_FLUSHES;
 
 /// The number of consecutive catch-up rounds that a learner must complete before it is promoted. In
 /// each round, the learner has one election timeout to reach the commit index from the start of the
@@ -30,7 +31,7 @@ struct CatchUp {
 #[derive(Debug)]
 pub(crate) struct Promoter {
     /// The configured election timeout. In each catch-up round, a learner has this long to reach
-    /// the commit index from the start of the round, and longer while the leader's disk is slow.
+    /// the commit index from the start of the round, and longer while the cluster is slow.
     round_us_max: u64,
     catching_up: Option<CatchUp>,
 }
@@ -58,8 +59,8 @@ impl Promoter {
 
         let fresh =
             |node| CatchUp { node, target: cx.raft.commit_index(), begun: cx.now, quick_rounds: 0 };
-        let round_max = cx.raft.adapt(Micros(self.round_us_max));
-        let is_in_time = |round: &CatchUp| cx.now.since(round.begun) <= round_max.0;
+        let round_us_max = self.round_us_max + cx.timing.allowance_us(REQUEST_FLUSHES);
+        let is_in_time = |round: &CatchUp| cx.now.since(round.begun) <= round_us_max;
         let round =
             self.catching_up.filter(|round| is_in_time(round) && joining.contains(&round.node));
         let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));

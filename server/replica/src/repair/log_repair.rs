@@ -10,14 +10,12 @@ use engine::disk::Disk;
 use engine::{Engine, Entry, ReadError};
 use raft::{Batch, Lane, Link, LogIndex, Micros, NodeId, Term};
 
-use super::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
+use super::outstanding::Outstanding;
 use crate::input::Outbox;
 use crate::log_store::batches_of;
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
-
-/// Delay before asking the next peer, after one peer has responded that it lacks the entries.
-const RETRY_US: u64 = 100_000;
+use crate::timing::{PEER_RESPONSE, PEER_RETRY_US, Timing};
 
 /// Maximum bytes of entries in one response, unless a single entry is larger.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -38,6 +36,7 @@ struct Request {
     /// The request ID; `None` once the request is answered.
     id: Option<u64>,
     peer: NodeId,
+    sent_at: Micros,
     /// When the next request may be sent.
     until: Micros,
 }
@@ -62,25 +61,33 @@ impl LogRepair {
         peers: &Peers,
         out: &mut impl Outbox,
         now: Micros,
+        timing: Timing,
     ) {
         let Some(&(term, first, last)) = faulty.first() else { return };
-        let Some((id, peer, link)) = self.next_request(peers, now) else { return };
+        let Some((id, peer, link)) = self.next_request(peers, now, timing) else { return };
         out.send(peer, link, Lane::Bulk, PeerMessage::EntriesPull { id, term, first, last });
     }
 
     /// Picks the ID, peer and link for the next request, if one is due.
-    fn next_request(&mut self, peers: &Peers, now: Micros) -> Option<(u64, NodeId, Link)> {
+    fn next_request(
+        &mut self,
+        peers: &Peers,
+        now: Micros,
+        timing: Timing,
+    ) -> Option<(u64, NodeId, Link)> {
         if self.request.as_ref().is_some_and(|request| now < request.until) {
             return None;
         }
         let before = self.request.as_ref().map_or(NodeId(0), |request| request.peer);
         let linked = peers.linked().into_iter().filter_map(|peer| Some((peer, peers.link(peer)?)));
         let id = self.last_id + 1;
-        let free: Vec<_> = linked.filter(|to| self.outstanding.is_free(*to, id, now)).collect();
+        let free: Vec<_> =
+            linked.filter(|to| self.outstanding.is_free(to.0, to.1, id, now)).collect();
         let (peer, link) = *free.iter().find(|(peer, _)| *peer > before).or(free.first())?;
         self.last_id = id;
-        self.request = Some(Request { id: Some(id), peer, until: now.plus(RESPONSE_TIMEOUT_US) });
-        self.outstanding.sent((peer, link), id, now);
+        let until = timing.deadline(now, PEER_RESPONSE);
+        self.request = Some(Request { id: Some(id), peer, sent_at: now, until });
+        self.outstanding.sent(peer, link, id, until);
         Some((id, peer, link))
     }
 
@@ -93,15 +100,12 @@ impl LogRepair {
         let Some(request) = self.request.as_mut().filter(is_open) else { return };
         // If the peer returned no entries, ask the next peer after a delay. Otherwise ask the same
         // peer again immediately.
-        *request = if batches.is_empty() {
-            Request {
-                id: None,
-                peer: from,
-                until: Micros(request.until.0 - RESPONSE_TIMEOUT_US + RETRY_US),
-            }
+        request.id = None;
+        if batches.is_empty() {
+            request.until = request.sent_at.plus(PEER_RETRY_US);
         } else {
-            Request { id: None, peer: NodeId(from.0 - 1), until: Micros(0) }
-        };
+            (request.peer, request.until) = (NodeId(from.0 - 1), Micros(0));
+        }
     }
 
     /// Serves a peer's request for log entries by starting a disk read. Sends an empty response
@@ -152,12 +156,12 @@ mod tests {
     /// time underflowed and the node crashed.
     #[test]
     fn duplicate_response_is_ignored() {
-        let (from, until) = (NodeId(2), Micros(RESPONSE_TIMEOUT_US));
-        let request = Some(Request { id: Some(1), peer: from, until });
+        let (from, until) = (NodeId(2), Micros(PEER_RESPONSE.base_us));
+        let request = Some(Request { id: Some(1), peer: from, sent_at: Micros(0), until });
         let mut log_repair = LogRepair { request, last_id: 1, ..LogRepair::default() };
         log_repair.answered(from, 1, &[]);
         log_repair.answered(from, 1, &[]);
-        assert_eq!(log_repair.request.map(|request| request.until), Some(Micros(RETRY_US)));
+        assert_eq!(log_repair.request.map(|request| request.until), Some(Micros(PEER_RETRY_US)));
     }
 
     /// Regression: on links with more than a second of latency, a new request was queued every
@@ -168,13 +172,14 @@ mod tests {
         let member = |id| Member { id: NodeId(id), incarnation: 1 };
         peers.up(member(2), None, Link(5), String::new());
         peers.up(member(3), None, Link(6), String::new());
-        let at = |second| Micros(second * RESPONSE_TIMEOUT_US);
-        assert_eq!(log_repair.next_request(&peers, at(1)), Some((1, NodeId(2), Link(5))));
-        assert_eq!(log_repair.next_request(&peers, at(2)), Some((2, NodeId(3), Link(6))));
-        assert_eq!(log_repair.next_request(&peers, at(3)), None);
+        let at = |second| Micros(second * PEER_RESPONSE.base_us);
+        let fast = Timing::default();
+        assert_eq!(log_repair.next_request(&peers, at(1), fast), Some((1, NodeId(2), Link(5))));
+        assert_eq!(log_repair.next_request(&peers, at(2), fast), Some((2, NodeId(3), Link(6))));
+        assert_eq!(log_repair.next_request(&peers, at(3), fast), None);
         peers.up(member(2), None, Link(7), String::new());
-        assert_eq!(log_repair.next_request(&peers, at(3)), Some((3, NodeId(2), Link(7))));
+        assert_eq!(log_repair.next_request(&peers, at(3), fast), Some((3, NodeId(2), Link(7))));
         log_repair.answered(NodeId(3), 2, &[]);
-        assert_eq!(log_repair.next_request(&peers, at(4)), Some((4, NodeId(3), Link(6))));
+        assert_eq!(log_repair.next_request(&peers, at(4), fast), Some((4, NodeId(3), Link(6))));
     }
 }

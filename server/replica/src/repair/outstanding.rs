@@ -9,9 +9,6 @@ use std::collections::BTreeMap;
 use raft::{Link, Micros, NodeId};
 use state::mutant::{self, Mutant};
 
-/// How long a peer may take to respond before another peer is asked.
-pub(crate) const RESPONSE_TIMEOUT_US: u64 = 1_000_000;
-
 /// The requests that peers have not answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outstanding {
@@ -23,7 +20,7 @@ pub(crate) struct Outstanding {
 impl Outstanding {
     /// Whether request `id` may be sent to the peer over this link. Returns `false` if the same
     /// request is already outstanding on the link, or if any response on the link is overdue.
-    pub(crate) fn is_free(&self, (peer, link): (NodeId, Link), id: u64, now: Micros) -> bool {
+    pub(crate) fn is_free(&self, peer: NodeId, link: Link, id: u64, now: Micros) -> bool {
         let mut outstanding = self.requests.range((peer, 0)..=(peer, u64::MAX));
         let is_blocked = outstanding.any(|((_, sent_id), (sent_on, overdue_at))| {
             *sent_on == link && (*sent_id == id || *overdue_at <= now)
@@ -32,9 +29,9 @@ impl Outstanding {
     }
 
     /// Records a sent request, and forgets the peer's requests on earlier links.
-    pub(crate) fn sent(&mut self, (peer, link): (NodeId, Link), id: u64, now: Micros) {
+    pub(crate) fn sent(&mut self, peer: NodeId, link: Link, id: u64, deadline: Micros) {
         self.requests.retain(|(of, _), (sent_on, _)| *of != peer || *sent_on == link);
-        self.requests.insert((peer, id), (link, now.plus(RESPONSE_TIMEOUT_US)));
+        self.requests.insert((peer, id), (link, deadline));
     }
 
     /// Records a response. Returns whether the request was outstanding.

@@ -20,22 +20,12 @@ use engine::{Location, ValueRequest};
 use raft::{Lane, Micros, NodeId};
 use state::{ItemRef, State, ValueRef};
 
-use super::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
+use super::outstanding::Outstanding;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
+use crate::timing::{PEER_REQUEST, PEER_RESPONSE, PEER_RETRY_US, STALLED_TRANSFER, Timing};
 use crate::values::{Purpose, Read, is_wanted};
-
-/// Timeout for fetching all unreadable values of one disk read from peers. It applies to client
-/// reads and outgoing snapshots.
-const READ_TIMEOUT_US: u64 = 5_000_000;
-
-/// How long a peer may ask for retries before the repair of a corrupt log file continues without
-/// that peer. The repair handles one value at a time.
-const REPAIR_RETRIES_US: u64 = 60_000_000;
-
-/// Retry delay when no peer could be asked for a value.
-const RETRY_US: u64 = 100_000;
 
 /// Maximum number of concurrent value fetches from peers. The limit does not apply to a value that
 /// is needed to apply a log entry.
@@ -75,6 +65,7 @@ pub(crate) struct FetchContext<'a, O> {
     pub(crate) peers: &'a Peers,
     pub(crate) out: &'a mut O,
     pub(crate) now: Micros,
+    pub(crate) timing: Timing,
 }
 
 /// The value fetches in progress.
@@ -139,7 +130,9 @@ impl ValueFetches {
                 read.results[at] = Ok(value);
                 return self.fetch_from(at + 1, read, if is_repair { cx.now } else { since }, cx);
             }
-            FetchReply::Later if !is_repair || cx.now < since.plus(REPAIR_RETRIES_US) => {}
+            // A repair handles one value at a time, so it must not wait for one peer forever.
+            FetchReply::Later
+                if !is_repair || cx.now < cx.timing.deadline(since, STALLED_TRANSFER) => {}
             FetchReply::Value(_) | FetchReply::Refusal | FetchReply::Later => {
                 refused.insert(from);
             }
@@ -208,8 +201,9 @@ impl ValueFetches {
     ) -> Option<Read> {
         let purpose = &fetch.read.purpose;
         let is_repair = matches!(purpose, Purpose::Repair);
-        let is_in_time =
-            purpose.is_needed() || is_repair || cx.now < fetch.since.plus(READ_TIMEOUT_US);
+        let is_in_time = purpose.is_needed()
+            || is_repair
+            || cx.now < cx.timing.deadline(fetch.since, PEER_REQUEST);
         let wanted = &fetch.read.wanted[fetch.at];
         let revision = revision_of(cx.state, wanted).filter(|_| is_in_time);
         let is_candidate = |peer: &NodeId| !fetch.refused.contains(peer);
@@ -225,18 +219,18 @@ impl ValueFetches {
             return if is_repair { self.fetch_from(at + 1, read, cx.now, cx) } else { Some(read) };
         };
         let free = std::iter::from_fn(|| fetch.remaining.pop_front()).find_map(|peer| {
-            let to = (peer, cx.peers.link(peer)?);
+            let link = cx.peers.link(peer)?;
             let is_free =
-                !fetch.refused.contains(&peer) && self.outstanding.is_free(to, id, cx.now);
-            is_free.then_some(to)
+                !fetch.refused.contains(&peer) && self.outstanding.is_free(peer, link, id, cx.now);
+            is_free.then_some((peer, link))
         });
+        fetch.until = cx.now.plus(PEER_RETRY_US);
         if let Some((peer, link)) = free {
             let request_value = PeerMessage::ValuePull { id, key: wanted.key.clone(), revision };
             cx.out.send(peer, link, Lane::Bulk, request_value);
-            self.outstanding.sent((peer, link), id, cx.now);
+            fetch.until = cx.timing.deadline(cx.now, PEER_RESPONSE);
+            self.outstanding.sent(peer, link, id, fetch.until);
         }
-        let pause_us = if free.is_some() { RESPONSE_TIMEOUT_US } else { RETRY_US };
-        fetch.until = cx.now.plus(pause_us);
         self.open.insert(id, fetch);
         None
     }
@@ -356,7 +350,17 @@ mod tests {
         ) -> R {
             let Fixture { state, fetches, peers, requests, now } = self;
             let others = &[2, 3].map(NodeId);
-            act(fetches, &mut FetchContext { state, others, peers, out: requests, now: *now })
+            act(
+                fetches,
+                &mut FetchContext {
+                    state,
+                    others,
+                    peers,
+                    out: requests,
+                    now: *now,
+                    timing: Timing::default(),
+                },
+            )
         }
 
         fn answer(&mut self, from: u64, value: Option<Bytes>) -> Option<Read> {
@@ -410,12 +414,12 @@ mod tests {
         assert!(fixture.requests.0.is_empty());
         let mut fixture = Fixture::new(&[2, 3]);
         fixture.begin();
-        for second in 1..READ_TIMEOUT_US / RESPONSE_TIMEOUT_US {
-            fixture.now.0 += RESPONSE_TIMEOUT_US;
+        for second in 1..PEER_REQUEST.base_us / PEER_RESPONSE.base_us {
+            fixture.now.0 += PEER_RESPONSE.base_us;
             assert!(fixture.act(ValueFetches::tick).is_empty(), "after {second} s");
         }
         assert_eq!(fixture.requests.0, [(2, 1, 2), (3, 1, 2)]);
-        fixture.now.0 += RESPONSE_TIMEOUT_US;
+        fixture.now.0 += PEER_RESPONSE.base_us;
         let ended = fixture.act(ValueFetches::tick);
         assert_eq!(found(&ended[0]), [None, Some(value(2)), None]);
     }
@@ -428,7 +432,7 @@ mod tests {
             let mut fixture = Fixture::new(&[2, 3]);
             assert!(fixture.begin_for(purpose).is_none());
             for _ in 0..100 {
-                fixture.now.0 += RESPONSE_TIMEOUT_US;
+                fixture.now.0 += PEER_RESPONSE.base_us;
                 assert!(fixture.act(ValueFetches::tick).is_empty());
             }
             assert_eq!(fixture.requests.0, [(2, 1, 2), (3, 1, 2)]);
@@ -448,7 +452,7 @@ mod tests {
             fixture.act(|fetches, cx| fetches.answered(later, FetchReply::Later, cx)).is_none()
         );
         assert_eq!(fixture.requests.0.len(), 1);
-        fixture.now.0 += RETRY_US;
+        fixture.now.0 += PEER_RETRY_US;
         assert!(fixture.act(ValueFetches::tick).is_empty());
         assert_eq!(fixture.requests.0, [(2, 1, 2); 2]);
     }
@@ -461,13 +465,13 @@ mod tests {
         assert!(fixture.begin_for(Purpose::Compare(Location::new(1, 4096))).is_none());
         assert!(fixture.answer(2, None).is_none(), "node 3 may have it");
         for _ in 0..100 {
-            fixture.now.0 += READ_TIMEOUT_US;
+            fixture.now.0 += PEER_REQUEST.base_us;
             assert!(fixture.act(ValueFetches::tick).is_empty());
         }
         assert_eq!(fixture.requests.0.len(), 1, "a peer that refused is not asked again");
         let member = Member { id: NodeId(3), incarnation: 1 };
         fixture.peers.up(member, None, LINK, String::new());
-        fixture.now.0 += RETRY_US;
+        fixture.now.0 += PEER_RETRY_US;
         assert!(fixture.act(ValueFetches::tick).is_empty());
         assert!(fixture.answer(3, None).is_some());
     }
@@ -490,9 +494,9 @@ mod tests {
         let mut fixture = Fixture::new(&[2]);
         fixture.begin_for(Purpose::Repair);
         for _ in 0..100 {
-            fixture.now.0 += RESPONSE_TIMEOUT_US;
+            fixture.now.0 += PEER_RESPONSE.base_us;
             fixture.act(|fetches, cx| fetches.answered((NodeId(2), 1), FetchReply::Later, cx));
-            fixture.now.0 += RETRY_US;
+            fixture.now.0 += PEER_RETRY_US;
             assert!(fixture.act(ValueFetches::tick).is_empty());
         }
         assert_eq!(fixture.requests.0.last(), Some(&(2, 2, 4)));
@@ -502,7 +506,7 @@ mod tests {
     fn one_timeout_covers_all_values_of_a_read() {
         let mut fixture = Fixture::new(&[2]);
         fixture.begin();
-        fixture.now.0 += READ_TIMEOUT_US;
+        fixture.now.0 += PEER_REQUEST.base_us;
         let read = fixture.answer(2, Some(value(1))).unwrap();
         assert_eq!(found(&read), [Some(value(1)), Some(value(2)), None]);
     }

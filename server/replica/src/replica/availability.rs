@@ -60,7 +60,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Runs the periodic work that depends on the availability.
     pub(super) fn tick_availability(&mut self) {
-        self.published.set_latency_us(self.availability.latency_us(&self.raft));
         if self.stop != Stop::No {
             return;
         }

@@ -61,9 +61,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.engine.set_committed(committed.0, self.now.0);
         self.proposer.clear_pending_bytes();
         self.publish_floors();
-        let (applied, latency_us) =
-            (self.applier.index(), self.availability.latency_us(&self.raft));
-        self.reads.serve(&mut context!(self), applied, latency_us, &mut self.deadlines);
+        self.reads.serve(&mut context!(self), self.applier.index(), &mut self.deadlines);
         Ok(())
     }
 

@@ -10,12 +10,12 @@ use state::{CommandWork, State};
 
 use super::Replica;
 use crate::context::Requester;
-use crate::forwarder::Forwarder;
 use crate::input::{Outbox, Proposal};
 use crate::peer_message::Forward;
 use crate::scheduler::{Progress, Queued, Sender};
 use crate::shutdown::Stop;
 use crate::space::cluster_space_level;
+use crate::timing::PEER_REQUEST;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Returns whether commands of earlier turns were proposed or forwarded since the last call.
@@ -82,7 +82,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// commit.
     pub(super) fn expire_queued_commands(&mut self) {
         let Some(since) = self.scheduler.waiting_since() else { return };
-        if self.is_leading() || self.now.0 < since.0 + Forwarder::timeout(&self.raft).0 {
+        if self.is_leading() || self.now < self.timing.deadline(since, PEER_REQUEST) {
             return;
         }
         let message = "the writes that this node has forwarded to the leader are not completing";

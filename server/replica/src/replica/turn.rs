@@ -15,7 +15,8 @@ use crate::error::{Finding, ReplicaError};
 use crate::forwarder::Forwarder;
 use crate::input::{Answer, Input, Notice, Outbox};
 use crate::members;
-use crate::shutdown::{DRAIN, Stop, StopRequest};
+use crate::shutdown::{Stop, StopRequest};
+use crate::timing::DRAIN;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Runs one iteration of the event loop at monotonic time `now`, draining `inputs`. `wall_ms`
@@ -151,6 +152,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.disk_monitor.check_progress(&mut context!(self));
         self.disk_monitor.hand_over_if_full(&mut context!(self));
         self.raft.tick(self.now);
+        self.timing = self.availability.timing(&self.raft);
+        self.published.set_timing(self.timing);
         self.timing_log.tick(&self.raft, self.now);
         self.promoter.tick(&mut context!(self));
         let can_lead = self.can_lead();
@@ -312,7 +315,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Begins the shutdown: rejects new requests, transfers leadership, and gives pending proposals
     /// a short time to complete.
     pub(super) fn begin_shutdown(&mut self) {
-        if !self.stop.begin(self.now, self.raft.adapt(DRAIN)) {
+        if !self.stop.begin(self.now, self.timing.limit_us(DRAIN)) {
             return;
         }
         self.checkpointer.cancel_last();

@@ -17,8 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use state::mutant::{self, Mutant};
 use state::{Command, Lease, LeaseCommand, LeaseOutcome, State};
 
-use super::{RETRY_US, TICK_EXPIRED_MAX, pop_first_if};
+use super::{TICK_EXPIRED_MAX, pop_first_if};
 use crate::peer_message::{LeaseTimer, LeaseTimerRequest};
+use crate::timing::PROPOSAL_RETRY_US;
 
 /// The minimum time that a new leader leaves to a lease with a TTL above 60 s, so that a holder
 /// that could not reach the cluster can still renew it.
@@ -175,7 +176,7 @@ impl LeaseTimers {
                 |&(due_us, session): &(u64, u64)| due_us <= clock_us && may_expire(session);
             let Some((_, session)) = pop_first_if(&mut self.due, is_due) else { break };
             let timer = self.timers.get_mut(&session).expect("a due entry has a timer");
-            (timer.due_us, timer.is_expiring) = (clock_us + RETRY_US, true);
+            (timer.due_us, timer.is_expiring) = (clock_us + PROPOSAL_RETRY_US, true);
             self.due.insert((timer.due_us, session));
             let deadline_ms = timer.deadline_ms;
             propose(Command::Lease(LeaseCommand::Expire { session, deadline_ms }));

@@ -5,8 +5,7 @@
 
 use raft::{LogIndex, Micros};
 
-/// The minimum time for which an entry must wait before the leader counts as stalled.
-const STALL_US_MIN: u64 = 100_000;
+use super::PAUSE_US_MAX;
 
 /// Measures the time from the proposal of an entry until it is applied, for one entry at a time.
 #[derive(Debug, Default)]
@@ -34,7 +33,7 @@ impl StallDetector {
             return false;
         }
         let usual_us = self.recent_us.into_iter().min().unwrap_or(0);
-        waited_us > STALL_US_MIN.max(2 * usual_us)
+        waited_us > PAUSE_US_MAX.max(2 * usual_us)
     }
 }
 

@@ -6,8 +6,8 @@
 
 use raft::Micros;
 
-/// The delay after the first failure.
-const DELAY_US_MIN: u64 = 1_000_000;
+use crate::timing::SPACE_RETRY_US;
+
 const DELAY_US_MAX: u64 = 30_000_000;
 
 /// The backoff between two snapshot attempts.
@@ -36,7 +36,7 @@ impl Backoff {
     pub(crate) fn begin(&mut self, now: Micros) -> bool {
         let is_first = self.delay_us == 0;
         self.failures = if is_first { 1 } else { self.failures.saturating_add(1) };
-        self.delay_us = (self.delay_us * 2).clamp(DELAY_US_MIN, DELAY_US_MAX);
+        self.delay_us = (self.delay_us * 2).clamp(SPACE_RETRY_US, DELAY_US_MAX);
         self.until = now.plus(self.delay_us);
         is_first
     }
@@ -80,10 +80,10 @@ mod tests {
     fn delay_resets_after_a_success_or_a_long_idle_time() {
         let mut backoff = Backoff::default();
         for _ in 0..3 {
-            assert_eq!(attempt(&mut backoff, DELAY_US_MAX, 5), (DELAY_US_MIN, true));
-            assert_eq!(attempt(&mut backoff, 5, 5), (2 * DELAY_US_MIN, false));
+            assert_eq!(attempt(&mut backoff, DELAY_US_MAX, 5), (SPACE_RETRY_US, true));
+            assert_eq!(attempt(&mut backoff, 5, 5), (2 * SPACE_RETRY_US, false));
         }
         backoff.end();
-        assert_eq!(attempt(&mut backoff, 5, 5), (DELAY_US_MIN, true));
+        assert_eq!(attempt(&mut backoff, 5, 5), (SPACE_RETRY_US, true));
     }
 }

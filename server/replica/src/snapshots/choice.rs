@@ -16,8 +16,7 @@ use state::{SCALE_LEVEL, State};
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::options::Tuning;
-
-const INTERVAL_US: u64 = 500_000;
+use crate::timing::POLL_INTERVAL_US;
 
 /// An empty peer gets a snapshot from this fraction (1/N) of the minimum lag on.
 const EMPTY_PEER_DIVISOR: u64 = 8;
@@ -56,7 +55,7 @@ impl Choice {
         if cx.now < self.next_at {
             return;
         }
-        self.next_at = cx.now.plus(INTERVAL_US);
+        self.next_at = cx.now.plus(POLL_INTERVAL_US);
         let state = cx.state.read();
         let costs = [snapshot_bytes(&state), state.data_bytes()].map(|bytes| bytes / 2 * 3);
         drop(state);

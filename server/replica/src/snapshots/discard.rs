@@ -15,9 +15,7 @@ use super::choice::snapshot_bytes;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
-
-/// How long the leader's view of the other voters counts as current.
-const PERMIT_TIMEOUT: Micros = Micros(1_000_000);
+use crate::timing::PEER_RESPONSE;
 
 /// The log files that an empty node needs besides those for the snapshot.
 const SPARE_SLOTS: u64 = 2;
@@ -42,7 +40,7 @@ impl Discard {
             && has_data
             && let Some(link) = cx.peers.link_supporting(leader, SCALE_LEVEL)
         {
-            self.asked = Some((leader, Micros(cx.now.0 + cx.raft.adapt(PERMIT_TIMEOUT).0)));
+            self.asked = Some((leader, cx.deadline(PEER_RESPONSE)));
             cx.out.send(leader, link, Lane::Bulk, PeerMessage::DiscardRequest);
         }
     }

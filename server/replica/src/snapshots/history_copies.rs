@@ -20,20 +20,10 @@ use state::{Command, SCALE_LEVEL, State};
 
 use super::history_receiver::{EmptyFetch, HistoryReceiver, compaction_advice};
 use crate::context::Context;
+use crate::handover::Handover;
 use crate::input::Outbox;
 use crate::space::has_space;
-use crate::successors::Successors;
-
-/// The interval between two questions to a member, and between two attempts to compact.
-const RETRY_US: u64 = 500_000;
-
-/// How long every member must have lacked a revision before it counts as lost. A member also sends
-/// nothing after a failed read, and releases before 0.1.5 do so while they replay their log.
-const LOST_AFTER_US: u64 = 10_000_000;
-
-/// How long a leader may lack history before it hands over, and the pause between two attempts.
-const HAND_OVER_AFTER_US: u64 = 1_000_000;
-const HAND_OVER_RETRY_US: u64 = 5_000_000;
+use crate::timing::{HANDOVER_AFTER_US, HISTORY_PROGRESS, PEER_RESPONSE, PROPOSAL_RETRY_US};
 
 /// The attempts to hand over until the history is complete. Each blocks writes briefly.
 const HAND_OVERS_MAX: u32 = 3;
@@ -43,9 +33,8 @@ pub(super) struct HistoryCopies {
     /// The connected members. Empty unless this node leads.
     members: BTreeMap<NodeId, MemberCopy>,
     compact_at: Micros,
-    hand_over_at: Option<Micros>,
     hand_overs: u32,
-    successors: Successors,
+    handover: Handover,
 }
 
 #[derive(Debug)]
@@ -88,10 +77,11 @@ impl HistoryCopies {
             (state.level() >= SCALE_LEVEL, state.missing_history().is_none());
         drop(state);
         if is_complete {
-            (self.hand_over_at, self.hand_overs) = (None, 0);
+            self.handover.cancel();
+            self.hand_overs = 0;
         }
         if !may_be_missing || !cx.raft.is_leader_ready() {
-            self.hand_over_at = None;
+            self.handover.cancel();
             return self.members.clear();
         }
         self.observe(cx, own.next_id());
@@ -99,7 +89,7 @@ impl HistoryCopies {
             if let Stage::Asking { id_min, next_at } = &mut copy.stage
                 && cx.now >= *next_at
             {
-                *next_at = cx.now.plus(RETRY_US);
+                *next_at = cx.deadline(PEER_RESPONSE);
                 own.probe(cx, (*id, copy.contact.1), *id_min);
             }
         }
@@ -145,13 +135,14 @@ impl HistoryCopies {
         let revision = cx.state.read().missing_history()?.end;
         let is_lacking = |peer: PeerStatus| {
             self.current(cx, peer.id).and_then(|copy| copy.lack).is_some_and(|lack| {
-                lack.before == revision && lack.last_at.0 >= lack.first_at.0 + LOST_AFTER_US
+                lack.before == revision
+                    && lack.last_at >= cx.timing.deadline(lack.first_at, HISTORY_PROGRESS)
             })
         };
         if !cx.raft.peers().all(is_lacking) {
             return None;
         }
-        self.compact_at = cx.now.plus(RETRY_US);
+        self.compact_at = cx.now.plus(PROPOSAL_RETRY_US);
         tracing::warn!("no member has the history below revision {revision}; compacting it");
         Some(Command::Compact { revision, by_leader: true })
     }
@@ -245,8 +236,8 @@ impl HistoryCopies {
     /// Transfers leadership to a voter that has the whole history, because most clients read from
     /// the leader.
     fn hand_over(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        let due = *self.hand_over_at.get_or_insert(cx.now.plus(HAND_OVER_AFTER_US));
-        if cx.now < due || self.hand_overs >= HAND_OVERS_MAX {
+        let is_due = self.handover.is_due(cx.now, cx.now.plus(HANDOVER_AFTER_US));
+        if !is_due || self.hand_overs >= HAND_OVERS_MAX {
             return;
         }
         // A voter without space would hand the leadership back.
@@ -254,8 +245,7 @@ impl HistoryCopies {
             has_space(peer.credit_bytes)
                 && self.members.get(&peer.id).is_some_and(|copy| copy.stage == Stage::Stored)
         };
-        if let Some(to) = self.successors.transfer(cx.raft, is_suitable) {
-            self.hand_over_at = Some(cx.now.plus(HAND_OVER_RETRY_US));
+        if let Some(to) = self.handover.attempt(cx.raft, cx.now, is_suitable) {
             self.hand_overs += 1;
             tracing::info!(%to, "this node lacks history: transferring leadership");
         }

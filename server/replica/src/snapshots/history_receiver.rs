@@ -14,31 +14,16 @@ use engine::{Engine, Location, SpaceLevel};
 use raft::{Lane, Link, Micros, NodeId};
 use state::{Backfill, SCALE_LEVEL, State};
 
+use super::BATCHES_MAX;
 use super::history_saver::HistorySaver;
 use crate::checkpointer::Checkpointer;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
+use crate::timing::{CHECKPOINT, HISTORY_PAGE, HISTORY_PROGRESS, PEER_RETRY_US, STALLED_TRANSFER};
 
 /// Changes added to the state per turn: about a millisecond of work.
 const TURN_CHANGES_MAX: usize = 1_024;
-
-/// No page is decoded while this many batches of values wait for the disk.
-const BATCHES_MAX: usize = 4;
-
-/// The pause before the next peer is asked.
-const RETRY_US: u64 = 100_000;
-
-/// How long a peer may stay silent. The timeout doubles each time it expires, for slow links.
-const TIMEOUT_US_MIN: u64 = 2_000_000;
-const TIMEOUT_US_MAX: u64 = 64_000_000;
-
-/// How long no peer may supply anything before the operator is warned.
-const WARN_AFTER_US: u64 = 60_000_000;
-
-/// How long readiness waits for a fetch that does not advance, and for the checkpoint after a fetch.
-const AWAITED_FETCH_US: u64 = 10_000_000;
-const AWAITED_CHECKPOINT_US: u64 = 60_000_000;
 
 #[derive(Debug)]
 pub(super) struct HistoryReceiver {
@@ -50,7 +35,8 @@ pub(super) struct HistoryReceiver {
     last_id: u64,
     last_peer: Option<NodeId>,
     retry_at: Micros,
-    timeout_us: u64,
+    /// What slow links have added to [`HISTORY_PAGE`].
+    backoff_us: u64,
     /// The unwritten batches of abandoned fetches, which are committed as garbage.
     abandoned: Vec<u64>,
     saver: HistorySaver,
@@ -104,7 +90,7 @@ impl HistoryReceiver {
             last_id: 0,
             last_peer: None,
             retry_at: Micros(0),
-            timeout_us: TIMEOUT_US_MIN,
+            backoff_us: 0,
             abandoned: Vec::new(),
             saver: HistorySaver::default(),
             warn_at: None,
@@ -142,16 +128,16 @@ impl HistoryReceiver {
             if was_needed {
                 tracing::info!("this node has the whole history");
                 self.abandon(cx.engine);
-                self.timeout_us = TIMEOUT_US_MIN;
-                self.awaited_until = cx.now.plus(AWAITED_CHECKPOINT_US);
+                self.backoff_us = 0;
+                self.awaited_until = cx.deadline(CHECKPOINT);
             }
             return None;
         };
         if !was_needed {
             let (first, last) = (missing.start, missing.end - 1);
             tracing::info!(first, last, "fetching the history of older revisions from peers");
-            self.warn_at = Some(cx.now.plus(WARN_AFTER_US));
-            self.awaited_until = cx.now.plus(AWAITED_FETCH_US);
+            self.warn_at = Some(cx.deadline(STALLED_TRANSFER));
+            self.awaited_until = cx.deadline(HISTORY_PROGRESS);
         }
         if self.warn_at.take_if(|at| cx.now >= *at).is_some() {
             let advice = compaction_advice(&cx.state.read());
@@ -204,9 +190,9 @@ impl HistoryReceiver {
             fetch.active_at = cx.now;
             return None;
         }
-        let is_silent = cx.now.since(fetch.active_at) >= self.timeout_us;
-        if is_silent {
-            self.timeout_us = TIMEOUT_US_MAX.min(2 * self.timeout_us);
+        let is_silent = cx.is_overdue(fetch.active_at.plus(self.backoff_us), HISTORY_PAGE);
+        if is_silent && self.backoff_us < STALLED_TRANSFER.base_us {
+            self.backoff_us = 2 * self.backoff_us + HISTORY_PAGE.base_us;
         }
         if !is_silent && !fetch.is_ended && cx.peers.link(fetch.peer) == Some(fetch.link) {
             return None;
@@ -215,7 +201,7 @@ impl HistoryReceiver {
         let ended =
             EmptyFetch { peer: fetch.peer, id: fetch.id, before: fetch.before, is_peer_lacking };
         self.abandon(cx.engine);
-        self.retry_at = cx.now.plus(RETRY_US);
+        self.retry_at = cx.now.plus(PEER_RETRY_US);
         Some(ended)
     }
 
@@ -290,7 +276,7 @@ impl HistoryReceiver {
             let from = self.last_peer.map(|peer| peer.0);
             tracing::warn!(from, reason, "history rejected; asking another peer");
             self.abandon(cx.engine);
-            self.retry_at = cx.now.plus(TIMEOUT_US_MIN);
+            self.retry_at = cx.now.plus(HISTORY_PAGE.base_us);
         }
     }
 
@@ -303,8 +289,8 @@ impl HistoryReceiver {
             let added = cx.state.write().backfill(&mut fetch.backfill, TURN_CHANGES_MAX);
             added.map_err(|error| error.to_string())?;
             fetch.commit(cx.engine, fetch.backfill.finished_batches());
-            self.warn_at = Some(cx.now.plus(WARN_AFTER_US));
-            self.awaited_until = cx.now.plus(AWAITED_FETCH_US);
+            self.warn_at = Some(cx.deadline(STALLED_TRANSFER));
+            self.awaited_until = cx.deadline(HISTORY_PROGRESS);
         }
         if fetch.can_decode(cx.engine)
             && let Some(page) = fetch.pages.pop_front()

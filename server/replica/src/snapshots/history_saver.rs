@@ -12,12 +12,10 @@ use crate::checkpointer::{Checkpointer, newest_checkpoint};
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
+use crate::timing::PROPOSAL_RETRY_US;
 
 /// A checkpoint stores the progress after at least this many log files of history.
 const CHECKPOINT_SLOTS: u64 = 8;
-
-/// The interval between two requests for an entry.
-const ENTRY_RETRY_US: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum HistorySaver {
@@ -73,7 +71,7 @@ impl HistorySaver {
                 } else if has_entry {
                     checkpointer.expedite();
                 } else if cx.now >= *ask_at {
-                    *ask_at = cx.now.plus(ENTRY_RETRY_US);
+                    *ask_at = cx.now.plus(PROPOSAL_RETRY_US);
                     request_entry(cx);
                 }
             }

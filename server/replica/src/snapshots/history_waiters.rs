@@ -11,16 +11,15 @@ use state::RevisionError;
 use crate::answers::shutting_down;
 use crate::context::Context;
 use crate::input::{Answer, Outbox, ReplyTo};
+use crate::timing::CATCH_UP;
 
-const TIMEOUT_US: u64 = 2_000_000;
-
-/// Each waiter has the first revision that it needs, and its deadline.
+/// Each waiter has the first revision that it needs, and the time at which it began to wait.
 #[derive(Debug, Default)]
 pub(super) struct HistoryWaiters(Vec<(ReplyTo, u64, Micros)>);
 
 impl HistoryWaiters {
     pub(super) fn push(&mut self, reply_to: ReplyTo, revision: u64, now: Micros) {
-        self.0.push((reply_to, revision, now.plus(TIMEOUT_US)));
+        self.0.push((reply_to, revision, now));
     }
 
     /// Answers the waiters whose history has arrived, whose time is up, or whose node is stopping.
@@ -29,12 +28,12 @@ impl HistoryWaiters {
             return;
         }
         let held_from = cx.state.read().missing_history().map_or(0, |missing| missing.end);
-        self.0.retain(|&(reply_to, revision, deadline)| {
+        self.0.retain(|&(reply_to, revision, since)| {
             if revision >= held_from {
                 cx.out.answer(reply_to, Answer::ReadNow);
             } else if !cx.is_running() {
                 cx.fail(reply_to, shutting_down(Certainty::NotDone));
-            } else if cx.now >= deadline {
+            } else if cx.is_overdue(since, CATCH_UP) {
                 let message = RevisionError::Missing { revision }.to_string();
                 cx.fail(reply_to, Error::not_done(ErrorCode::Unavailable, message));
             } else {

@@ -10,12 +10,13 @@ use raft::{InstallId, LogId, LogIndex, Micros, NodeId, SendId, SnapshotMeta};
 use state::mutant::{self, Mutant};
 use state::{ReusableValues, SCALE_LEVEL, State};
 
+use super::SnapshotTransfer;
 use super::receiver::{Attempt, Progress, Receiver, lack_of_room};
-use super::{RESUME_TIMEOUT_US, SnapshotTransfer};
 use crate::checkpointer::newest_checkpoint;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
+use crate::timing::STALLED_TRANSFER;
 
 /// A received snapshot whose checkpoint is durable and verified.
 pub(crate) struct Installed {
@@ -191,7 +192,7 @@ impl SnapshotTransfer {
         applied: LogIndex,
     ) {
         let Some(Receiver { attempt: None, meta, .. }) = &self.receiver else { return };
-        let fresh = cx.now.plus(RESUME_TIMEOUT_US);
+        let fresh = cx.deadline(STALLED_TRANSFER);
         if cx.now >= *self.resume_until.get_or_insert(fresh)
             || applied >= meta.last.index
             || lack_of_room(cx.engine).is_some()

@@ -18,15 +18,12 @@ use engine::{
 use raft::{InstallId, LogId, NodeId, SendId, SnapshotMeta};
 use state::{ReusableValues, State};
 
+use super::BATCHES_MAX;
 use super::CHUNK_BYTES;
 use super::resume::ResumeWriter;
 use crate::checkpoint_body::{BodyReader, encode_head};
 use crate::checkpointer::{Encoder, Encoding};
 use crate::worker::Worker;
-
-/// Backpressure for a snapshot download. The receiver acknowledges no further chunk while more than
-/// this many batches of values are waiting for the disk.
-const BATCHES_MAX: usize = 4;
 
 /// The next step of a snapshot download.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,18 +10,14 @@ use engine::disk::Disk;
 use engine::{CheckpointInfo, Engine, ReadError, SpaceLevel};
 use raft::{Lane, Link, Micros, NodeId, SendId};
 
-use super::RESUME_TIMEOUT_US;
 use super::backoff::Backoff;
 use super::outgoing::{Outgoing, READ_ID_BIT, Request};
 use super::pacer::Pacer;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
-use crate::peers::Peers;
+use crate::timing::{CHECKPOINT, STALLED_TRANSFER};
 use crate::values::Values;
-
-/// How long a snapshot waits for a recent checkpoint before it uses an older one.
-const CHECKPOINT_TIMEOUT_US: u64 = 60_000_000;
 
 /// A snapshot that the Raft core has ordered.
 #[derive(Clone, Copy, Debug)]
@@ -53,24 +49,23 @@ impl Senders {
     /// Chooses a checkpoint to send as a snapshot, and pins it against deletion. Prefers a
     /// checkpoint that the peer has partly received, and otherwise takes the newest. If no
     /// checkpoint can be sent, queues the order and returns `None`.
-    pub(super) fn begin<D: Disk>(
+    pub(super) fn begin(
         &mut self,
-        engine: &mut Engine<D>,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
         order: Order,
-        now: Micros,
     ) -> Option<CheckpointInfo> {
         let Order { send, peer, link, index_min, since } = order;
         let begun = self.interrupted.remove(&peer).map(|(index, _)| index);
         let may_wait =
-            now.since(since) < CHECKPOINT_TIMEOUT_US && engine.space_level() == SpaceLevel::Plenty;
-        let newest = engine.checkpoints().first().map(|info| info.at.index);
+            !cx.is_overdue(since, CHECKPOINT) && cx.engine.space_level() == SpaceLevel::Plenty;
+        let newest = cx.engine.checkpoints().first().map(|info| info.at.index);
         let newest = newest.filter(|index| *index >= index_min || !may_wait);
-        let may_retry = self.backoff.is_over(now);
+        let may_retry = self.backoff.is_over(cx.now);
         let may_send = |index: &u64| may_retry || *index > self.unreadable_index;
         let index = begun.filter(may_send).or(newest.filter(may_send));
-        let pinned = index.and_then(|index| engine.pin_checkpoint(index));
+        let pinned = index.and_then(|index| cx.engine.pin_checkpoint(index));
         if let Some(index) = begun {
-            engine.unpin_checkpoint(index);
+            cx.engine.unpin_checkpoint(index);
         }
         let Some(info) = pinned else {
             self.waiting.push(order);
@@ -86,8 +81,8 @@ impl Senders {
     }
 
     /// Whether an order has waited too long for a checkpoint.
-    pub(super) fn is_overdue(&self, now: Micros) -> bool {
-        self.waiting.iter().any(|order| now.since(order.since) >= CHECKPOINT_TIMEOUT_US)
+    pub(super) fn is_overdue(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
+        self.waiting.iter().any(|order| cx.is_overdue(order.since, CHECKPOINT))
     }
 
     /// Removes and returns the snapshot transfers that wait for a checkpoint.
@@ -97,22 +92,17 @@ impl Senders {
 
     /// Ends an attempt to send a snapshot. If its link was lost, the checkpoint stays pinned for a
     /// while so that the receiver can resume.
-    pub(super) fn end<D: Disk>(
-        &mut self,
-        engine: &mut Engine<D>,
-        send: SendId,
-        (peers, now): (&Peers, Micros),
-    ) {
+    pub(super) fn end(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, send: SendId) {
         self.waiting.retain(|order| order.send != send);
         let Some(Outgoing { peer, link, info, offset, .. }) = self.sending.remove(&send.0) else {
             return;
         };
-        if peers.link(peer) == Some(link) || offset == 0 {
-            return engine.unpin_checkpoint(info.at.index);
+        if cx.peers.link(peer) == Some(link) || offset == 0 {
+            return cx.engine.unpin_checkpoint(info.at.index);
         }
-        let kept = (info.at.index, now.plus(RESUME_TIMEOUT_US));
+        let kept = (info.at.index, cx.deadline(STALLED_TRANSFER));
         if let Some((before, _)) = self.interrupted.insert(peer, kept) {
-            engine.unpin_checkpoint(before);
+            cx.engine.unpin_checkpoint(before);
         }
     }
 

@@ -57,10 +57,9 @@ impl Service {
     }
 
     /// Extends a time limit that suits fast disks and links by what an election would take at the
-    /// observed latency.
+    /// observed delays.
     pub fn extend(&self, limit: Duration) -> Duration {
-        let latency_us = self.replica.signals.latency_us.load(Ordering::Relaxed);
-        limit + Duration::from_micros(ELECTION_FLUSHES * latency_us)
+        limit + Duration::from_micros(self.replica.signals.timing().allowance_us(ELECTION_FLUSHES))
     }
 
     /// Awaits `future` for at most the [extended](Service::extend) `limit`. Latency that appears

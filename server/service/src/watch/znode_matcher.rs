@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use protocol::ChangePosition;
 use raft::Micros;
-use replica::{Availability, LEADERLESS_AFTER_US};
+use replica::{Availability, ELECTION};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ChangeSlice, ItemRef, Order, State};
 use znode::{Entry, Event, Identities, NodeChange, Overflow, Tree, WatchUsage, Watches};
@@ -261,7 +261,7 @@ impl Matching<ZnodeMatcher> {
             session.is_none_or(|session| match availability {
                 Availability::Starting | Availability::Serving => false,
                 Availability::Leaderless => {
-                    now.0 - since.0 + LEADERLESS_AFTER_US >= session.ttl_ms * 1_000 / 3
+                    now.0 - since.0 + ELECTION.base_us >= session.ttl_ms * 1_000 / 3
                 }
                 Availability::Restoring | Availability::Behind | Availability::Stopping => true,
             })
