@@ -7,6 +7,7 @@ use raft::{LogIndex, Micros, Raft, ReadError, ReadReady, ReadToken, RoleKind};
 use support::availability::Availability;
 
 use self::lag::{Lag, Progress};
+use crate::commit_timer::Commits;
 use crate::timing::{
     CUT_OFF_AFTER_US, ELECTION, ELECTION_FLUSHES, PEER_RESPONSE, POLL_INTERVAL_US, Timing,
 };
@@ -86,7 +87,12 @@ impl AvailabilityMonitor {
 
     /// The delays by which timeouts grow.
     pub(crate) fn timing(&self, raft: &Raft) -> Timing {
-        Timing::observe(raft, self.lag.commit_us())
+        Timing::observe(raft, self.lag.commit_timer().last_us())
+    }
+
+    /// The commits that this node has timed.
+    pub(crate) fn commits(&self) -> Commits {
+        self.lag.commit_timer().commits()
     }
 
     /// Asks the leader for its commit index, if this node is a follower and a probe is due.

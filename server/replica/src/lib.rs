@@ -22,6 +22,7 @@ mod checkpoint_body;
 mod checkpointer;
 mod cleanable;
 mod clock;
+mod commit_timer;
 mod compactor;
 #[doc(hidden)]
 mod compat;

@@ -30,6 +30,7 @@ use self::pacer::Pacer;
 use self::receiver::{Attempt, Receiver};
 use self::sender::{Order, Senders};
 use crate::checkpointer::Checkpointer;
+use crate::commit_timer::Commits;
 use crate::context::{Context, Requester};
 use crate::input::{Outbox, ReplyTo};
 use crate::log_store::log_id_of;
@@ -228,10 +229,11 @@ impl SnapshotTransfer {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         values: &mut Values,
+        commits: Commits,
     ) {
-        let log = (cx.raft.commit_index(), cx.raft.last_index());
-        let has_snapshot = self.senders.is_active();
-        self.pacer.observe(cx.now, log, has_snapshot, |index| cx.engine.log_bytes_after(index.0));
+        let (last, has_snapshot) = (cx.raft.last_index(), self.senders.is_active());
+        let bytes_after = |index: LogIndex| cx.engine.log_bytes_after(index.0);
+        self.pacer.observe(cx.now, commits, last, has_snapshot, bytes_after);
         if !cx.is_running() {
             self.history_waiters.answer(cx);
             return self.history.abandon(cx.engine);

@@ -14,6 +14,7 @@
 
 use raft::{LogIndex, Micros, RoleKind};
 
+use crate::commit_timer::CommitTimer;
 use crate::timing::{APPLY_LAG, RECOVERED_LAG, Timing, WRITE_LAG};
 
 /// A commit shows that the quorum is unaffected only if it comes this long after the target's.
@@ -56,10 +57,7 @@ pub(super) struct Lag {
     committed: LogIndex,
     /// The applied index, and the last time at which the node applied an entry or had none to apply.
     applied: (LogIndex, Micros),
-    /// An entry that is not known to be committed, and when this node received it.
-    uncommitted: Option<(LogIndex, Micros)>,
-    /// How long the last measured entry took from its arrival to its commit.
-    commit_us: u64,
+    timer: CommitTimer,
     target: Option<Target>,
     /// Why the node is behind, and when its lag was last too high to recover.
     behind: Option<(Cause, Micros)>,
@@ -76,9 +74,8 @@ struct Target {
 }
 
 impl Lag {
-    /// How long the cluster has recently needed to commit an entry.
-    pub(super) fn commit_us(&self) -> u64 {
-        self.commit_us
+    pub(super) fn commit_timer(&self) -> &CommitTimer {
+        &self.timer
     }
 
     /// Whether committed entries have waited for a while, and none has been applied.
@@ -92,7 +89,11 @@ impl Lag {
         if applied > self.applied.0 || applied >= committed {
             self.applied = (applied, now);
         }
-        let commit_us = self.time_commit(now, progress);
+        if progress.role.is_none() {
+            // Time without a leader does not count.
+            self.timer.cancel();
+        }
+        let commit_us = self.timer.observe(now, committed, progress.received);
         let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
         self.target.take_if(|target| target.index <= applied);
         let mut cause = progress.is_cut_off.then_some(Cause::Unanswered);
@@ -103,7 +104,7 @@ impl Lag {
             if has_committed && now >= target.since.plus(LATER_US) {
                 target.overtaken_at.get_or_insert(now);
             }
-            let timing = Timing::with_latency(self.commit_us);
+            let timing = Timing::with_latency(self.timer.last_us());
             let is_lagging = now >= timing.deadline(target.since, RECOVERED_LAG);
             let earlier = self.behind.filter(|_| is_lagging).map(|(cause, _)| cause);
             cause = target.cause(now, progress).or(cause).or(earlier);
@@ -111,21 +112,6 @@ impl Lag {
         self.behind = cause.map(|cause| (cause, now)).or(self.behind);
         self.behind.take_if(|(_, at)| now >= at.plus(RECOVERED_FOR_US));
         self.behind.map(|(cause, _)| cause)
-    }
-
-    /// Returns the duration of the last commit, or the age of a pending one if that is longer. Time
-    /// without a leader does not count.
-    fn time_commit(&mut self, now: Micros, progress: Progress) -> u64 {
-        let Progress { committed, received, role, .. } = progress;
-        self.uncommitted.take_if(|(index, _)| role.is_none() || *index > received);
-        if let Some((_, since)) = self.uncommitted.take_if(|(index, _)| *index <= committed) {
-            self.commit_us = now.since(since);
-        }
-        if received <= committed {
-            return self.commit_us;
-        }
-        let (_, since) = self.uncommitted.get_or_insert((received, now));
-        self.commit_us.max(now.since(since))
     }
 }
 

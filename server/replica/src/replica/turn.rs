@@ -63,7 +63,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.recovery.is_discarding() && self.stop == Stop::No {
             self.begin_shutdown();
         }
-        self.snapshots.advance_streams(&mut context!(self), &mut self.values);
+        let commits = self.availability.commits();
+        self.snapshots.advance_streams(&mut context!(self), &mut self.values, commits);
         self.publish_availability();
         self.update_scheduler();
         self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);

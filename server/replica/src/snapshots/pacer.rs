@@ -8,11 +8,13 @@
 
 use raft::{LogIndex, Micros};
 
+use crate::commit_timer::Commits;
+
 const INTERVAL_US: u64 = 100_000;
 
 /// The lowest rate in bytes per second, to which a snapshot adds the growth of the log.
 const RATE_MIN: u64 = 8 << 20;
-/// The rate at which a node that is committing entries begins to send.
+/// The highest rate at which a node that is committing entries begins to send.
 const RATE_INITIAL: u64 = 32 << 20;
 const RATE_MAX: u64 = 4 << 30;
 
@@ -37,8 +39,6 @@ pub(super) struct Pacer {
     next_at: Micros,
     /// Whether a sender waits for `next_at`.
     is_awaited: bool,
-    /// The entry whose commit is being timed, and when it was first seen.
-    sample: Option<(LogIndex, Micros)>,
     interval: Interval,
     /// The average commit latency without a transfer; 0 until it is known.
     baseline_us: u64,
@@ -53,9 +53,8 @@ struct Interval {
     start: Micros,
     /// The last index of the log at the start.
     last: LogIndex,
-    /// The number of timed commits, and the sum of their latencies.
-    commits: u64,
-    total_us: u64,
+    /// The commits that were timed before the start.
+    commits: Commits,
     sent_bytes: u64,
 }
 
@@ -65,7 +64,6 @@ impl Default for Pacer {
             rate: RATE_MAX,
             next_at: Micros(0),
             is_awaited: false,
-            sample: None,
             interval: Interval::default(),
             baseline_us: 0,
             snapshot_until: Micros(0),
@@ -80,7 +78,8 @@ impl Pacer {
     pub(super) fn observe(
         &mut self,
         now: Micros,
-        (commit, last): (LogIndex, LogIndex),
+        commits: Commits,
+        last: LogIndex,
         has_snapshot: bool,
         bytes_after: impl FnOnce(LogIndex) -> u64,
     ) {
@@ -88,25 +87,21 @@ impl Pacer {
         if has_snapshot {
             self.active_until = now.plus(ACTIVE_US);
         }
-        if let Some((_, since)) =
-            self.sample.take_if(|(index, _)| *index <= commit || *index > last)
-        {
-            self.interval.commits += 1;
-            self.interval.total_us += now.since(since);
-        }
-        if self.sample.is_none() && commit < last {
-            self.sample = Some((last, now));
-        }
         let elapsed_us = now.since(self.interval.start);
         if elapsed_us >= INTERVAL_US {
-            let next = Interval { start: now, last, ..Interval::default() };
-            let Interval { start, last, commits, total_us, sent_bytes } =
-                std::mem::replace(&mut self.interval, next);
+            let next = Interval { start: now, last, commits, sent_bytes: 0 };
+            let ended = std::mem::replace(&mut self.interval, next);
             let per_second = |bytes: u64| bytes.saturating_mul(1_000_000) / elapsed_us;
-            let log_rate = if has_snapshot { per_second(bytes_after(last)) } else { 0 };
-            let (latency_us, is_active) = (total_us / commits.max(1), now < self.active_until);
-            let was_delayed = self.next_at > start;
-            self.adjust(latency_us, per_second(sent_bytes), log_rate, is_active, was_delayed);
+            let log_rate = if has_snapshot { per_second(bytes_after(ended.last)) } else { 0 };
+            let rate_min = RATE_MIN.saturating_add(log_rate / 2 * 3);
+            let latency_us = commits.mean_us_since(ended.commits);
+            let sent_rate = per_second(ended.sent_bytes);
+            if latency_us > 0 {
+                let sent_at_rate_min = sent_rate > 0 && self.rate <= rate_min;
+                self.update_baseline(latency_us, now < self.active_until, sent_at_rate_min);
+            }
+            let rate = self.next_rate(latency_us, sent_rate, self.next_at > ended.start);
+            self.rate = rate.max(rate_min).min(RATE_MAX);
         }
     }
 
@@ -125,31 +120,16 @@ impl Pacer {
     }
 
     /// `was_delayed` tells whether the pacer held back chunks during the interval.
-    fn adjust(
-        &mut self,
-        latency_us: u64,
-        sent_rate: u64,
-        log_rate: u64,
-        is_active: bool,
-        was_delayed: bool,
-    ) {
-        let rate_min = RATE_MIN.saturating_add(log_rate / 2 * 3);
-        if latency_us > 0 {
-            self.update_baseline(latency_us, is_active, sent_rate > 0 && self.rate <= rate_min);
-        }
+    fn next_rate(&self, latency_us: u64, sent_rate: u64, was_delayed: bool) -> u64 {
         let is_slow = latency_us > self.baseline_us * 3 / 2;
-        let rate = match (latency_us, sent_rate) {
-            (0, 0) => RATE_MAX,
-            (0, _) => self.rate * 2,
+        match sent_rate {
+            _ if latency_us == 0 => self.rate * 2,
+            0 if !was_delayed => self.rate.min(RATE_INITIAL),
             // The read charge of one page can span several intervals.
-            (_, 0) if was_delayed && is_slow => self.rate / 2,
-            (_, 0) if was_delayed => self.rate,
-            (_, 0) if is_active => self.rate.min(RATE_INITIAL),
-            (_, 0) => RATE_INITIAL,
+            0 => self.rate / if is_slow { 2 } else { 1 },
             _ if is_slow => self.rate.min(sent_rate) / 2,
             _ => self.rate + self.rate / 4,
-        };
-        self.rate = rate.max(rate_min).min(RATE_MAX);
+        }
     }
 
     /// Whether a chunk may be started now. If not, [`Pacer::next_due`] tells when.
@@ -191,6 +171,7 @@ impl Pacer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commit_timer::CommitTimer;
 
     /// A transfer that is ordered after one second.
     #[derive(Clone, Copy)]
@@ -209,15 +190,18 @@ mod tests {
     /// a given millisecond. Returns the MiB sent in the last second.
     fn last_rate(transfer: Transfer, commit_ms: impl Fn(u64) -> u64) -> u64 {
         let (mut pacer, mut sent, mut commit, mut commit_at) = (Pacer::default(), 0, 0, 0);
+        let mut timer = CommitTimer::default();
         for ms in 0..transfer.end_ms {
             let now = Micros(ms * 1_000);
             if ms == commit_at {
                 commit += 1;
                 commit_at += commit_ms(ms);
             }
-            let log = (LogIndex(commit), LogIndex(commit + 1));
-            pacer
-                .observe(now, log, transfer.is_snapshot && ms >= 1_000, |_| transfer.log_rate / 10);
+            let last = LogIndex(commit + 1);
+            timer.observe(now, last.prev(), last);
+            pacer.observe(now, timer.commits(), last, transfer.is_snapshot && ms >= 1_000, |_| {
+                transfer.log_rate / 10
+            });
             while ms >= transfer.first_chunk_ms && pacer.admits(now) {
                 pacer.sent(64 << 10, now);
                 sent += if ms + 1_000 >= transfer.end_ms { 64 << 10 } else { 0 };
@@ -291,9 +275,11 @@ mod tests {
             let mut pacer = Pacer { rate: 128 << 20, baseline_us: 2_000, ..Pacer::default() };
             // The charge takes 500 ms.
             pacer.charge_history_reads(16_384, Micros(0));
+            let mut timer = CommitTimer::default();
             for ms in 0..=300 {
-                let log = (LogIndex(ms / commit_ms), LogIndex(ms / commit_ms + 1));
-                pacer.observe(Micros(ms * 1_000), log, false, |_| 0);
+                let (now, last) = (Micros(ms * 1_000), LogIndex(ms / commit_ms + 1));
+                timer.observe(now, last.prev(), last);
+                pacer.observe(now, timer.commits(), last, false, |_| 0);
             }
             assert_eq!(pacer.rate >> 20, mib_per_s);
         }
@@ -303,7 +289,7 @@ mod tests {
     #[test]
     fn waiting_snapshot_does_not_waive_the_read_charge() {
         let mut pacer = Pacer { rate: RATE_MIN, ..Pacer::default() };
-        pacer.observe(Micros(0), (LogIndex(0), LogIndex(0)), true, |_| 0);
+        pacer.observe(Micros(0), Commits::default(), LogIndex(0), true, |_| 0);
         pacer.charge_history_reads(1_024, Micros(0));
         assert_eq!(pacer.next_at, Micros(500_000));
     }
