@@ -120,7 +120,8 @@ impl Follower {
     pub(crate) fn handle_append(
         &mut self,
         core: &mut Core,
-        (prev, commit): (LogId, LogIndex),
+        prev: LogId,
+        commit: LogIndex,
         batches: &[Batch],
     ) -> Result<(), StepError> {
         if !core.log.contains(prev) {
@@ -169,8 +170,10 @@ impl Follower {
     pub(crate) fn handle_heartbeat(
         &mut self,
         core: &mut Core,
-        (commit, match_index): (LogIndex, LogIndex),
-        (round, sent_at): (Round, Micros),
+        commit: LogIndex,
+        match_index: LogIndex,
+        round: Round,
+        sent_at: Micros,
     ) {
         core.detect_data_loss(match_index);
         core.commit_to(commit.min(self.committable_index(core)));

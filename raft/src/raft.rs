@@ -188,19 +188,19 @@ impl Raft {
                 leader.handle_append_reply(core, from, outcome, report)?;
             }
             (Role::Leader(leader), Message::HeartbeatReply { round, sent_at, report, .. }) => {
-                leader.handle_heartbeat_reply(core, from, (round, sent_at), report);
+                leader.handle_heartbeat_reply(core, from, round, sent_at, report);
             }
             (Role::Leader(leader), Message::Read { request, .. }) => {
                 leader.handle_read(core, from, request);
             }
             (Role::Follower(follower), Message::Append { prev, commit, batches, .. }) => {
-                follower.handle_append(core, (prev, commit), &batches)?;
+                follower.handle_append(core, prev, commit, &batches)?;
             }
             (
                 Role::Follower(follower),
                 Message::Heartbeat { commit, match_index, round, sent_at, .. },
             ) => {
-                follower.handle_heartbeat(core, (commit, match_index), (round, sent_at));
+                follower.handle_heartbeat(core, commit, match_index, round, sent_at);
             }
             (Role::Follower(follower), Message::Snapshot { meta, send, .. }) => {
                 follower.handle_snapshot(core, from, meta, send)?;

@@ -36,7 +36,8 @@ impl Leader {
         &mut self,
         core: &mut Core,
         from: NodeId,
-        (round, sent_at): (Round, Micros),
+        round: Round,
+        sent_at: Micros,
         report: PeerReport,
     ) {
         let Some(progress) = self.hear(core, from, report) else { return };
@@ -273,7 +274,7 @@ impl Progress {
         let prev = self.next_index.prev();
         let earlier = if self.probes.0 == prev { self.probes.1 } else { 0 };
         self.probes = (prev, earlier.saturating_add(1));
-        self.send_append(core, (prev, commit), Vec::new());
+        self.send_append(core, prev, commit, Vec::new());
     }
 
     /// Starts a snapshot transfer.
@@ -293,7 +294,7 @@ impl Progress {
             let prev = self.next_index.prev();
             let last = batches.last().expect("never empty").last();
             self.next_index = last.next();
-            self.send_append(core, (prev, commit), batches);
+            self.send_append(core, prev, commit, batches);
             has_sent = true;
             if core.log.term(last).is_none() {
                 // The log was purged past these entries after they were read from disk. The next
@@ -304,10 +305,10 @@ impl Progress {
         let (known, sent) = (self.match_index, self.next_index.prev());
         let State::Replicate(replicate) = &mut self.state else { return };
         if std::mem::take(&mut replicate.needs_reprobe) {
-            self.send_append(core, (sent, commit), Vec::new());
+            self.send_append(core, sent, commit, Vec::new());
         } else if !has_sent && self.commit_sent < commit.min(sent) && core.log.term(known).is_some()
         {
-            self.send_append(core, (known, commit), Vec::new());
+            self.send_append(core, known, commit, Vec::new());
         }
     }
 
@@ -363,7 +364,8 @@ impl Progress {
     fn send_append(
         &mut self,
         core: &mut Core,
-        (prev, commit): (LogIndex, LogIndex),
+        prev: LogIndex,
+        commit: LogIndex,
         batches: Vec<Batch>,
     ) {
         let prev = core.log.id(prev).expect("the caller checked that the log contains this index");

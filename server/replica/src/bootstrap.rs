@@ -440,7 +440,7 @@ impl MembershipGate {
         }
         match (&self.view, &hello.known) {
             (Some(ours), Some(theirs)) => {
-                check_members((ours, self.local.me), (theirs, hello.from))?;
+                check_members(ours, self.local.me, theirs, hello.from)?;
                 self.observe_membership(theirs.index, &theirs.roster);
                 if self.local.listed.get(&hello.from.id) == Some(&hello.address) {
                     // The peer's advertised address matches its entry in `--peers`, so prefer that
@@ -586,8 +586,10 @@ fn recovery_id(me: Member) -> RecoveryId {
 /// Checks that this node and a peer belong to the same cluster, and that neither was removed or
 /// replaced. Uses the newer of their two memberships.
 fn check_members(
-    (ours, me): (&ClusterView, Member),
-    (theirs, peer): (&ClusterView, Member),
+    ours: &ClusterView,
+    me: Member,
+    theirs: &ClusterView,
+    peer: Member,
 ) -> Result<(), Refusal> {
     if ours.founding != theirs.founding {
         return Err(Refusal::WrongCluster {

@@ -231,10 +231,11 @@ impl Checkpointer {
             state.view()
         };
         let (bytes, period_bytes) = (view.bytes_max(), self.period_bytes(cx.engine));
-        let began = (cx.now, cx.engine.log_bytes_since_checkpoint());
+        let log_bytes = cx.engine.log_bytes_since_checkpoint();
         let share_bytes =
             self.rotation.share_bytes(period_bytes).min(period_bytes / OVERLAP_DIVISOR);
-        self.limiter = (!self.is_urgent()).then(|| RateLimiter::new(bytes, began, share_bytes));
+        self.limiter =
+            (!self.is_urgent()).then(|| RateLimiter::new(bytes, cx.now, log_bytes, share_bytes));
         self.rotation.began(self.is_urgent());
         self.is_requested = false;
         self.needs_space = false;

@@ -70,7 +70,8 @@ impl KeyExpiry {
     pub(crate) fn take_due(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
-        (applied, budget): (LogIndex, &ApplyBudget),
+        applied: LogIndex,
+        budget: &ApplyBudget,
         timestamp_ms: u64,
     ) -> Option<RepeatN<Command>> {
         let previous = self.in_flight.take();
@@ -159,7 +160,7 @@ mod tests {
     }
 
     fn due(expiry: &mut KeyExpiry, node: &mut Fixture, applied: LogIndex, ms: u64) -> Vec<Command> {
-        let round = expiry.take_due(&node.cx(), (applied, &ApplyBudget::new(4)), ms);
+        let round = expiry.take_due(&node.cx(), applied, &ApplyBudget::new(4), ms);
         round.into_iter().flatten().collect()
     }
 

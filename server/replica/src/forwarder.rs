@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use engine::disk::Disk;
 use protocol::{Certainty, ErrorCode, Response};
-use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId, Raft};
+use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{
     Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, EntryResults, HISTORY_LEVEL, LEASE_LEVEL,
@@ -46,6 +46,21 @@ const RESULTS_MAX: usize = 1 << 18;
 /// The request ID that stands for every unanswered and every later request on a link. No request
 /// has this ID, so older releases ignore the response.
 const ALL_REQUESTS: u64 = u64::MAX;
+
+/// A peer's response to the forwarded request `id`.
+pub(crate) struct PeerResponse {
+    pub(crate) from: NodeId,
+    pub(crate) id: u64,
+    pub(crate) relayed: ForwardReply,
+}
+
+/// Where the leader has put the command of the forwarded request `id`.
+#[derive(Clone, Copy)]
+struct Placement {
+    id: u64,
+    entry: LogId,
+    position: u32,
+}
 
 /// A forwarded request that the leader has not answered yet.
 #[derive(Debug)]
@@ -331,19 +346,25 @@ impl Forwarder {
     pub(crate) fn handle_reply(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (from, id): (NodeId, u64),
-        relayed: ForwardReply,
+        response: PeerResponse,
         applied: LogIndex,
         waiters: &mut Waiters,
         times: &StageTimes,
     ) -> Option<Placed> {
+        let PeerResponse { from, id, relayed } = response;
         let &InFlight { reply_to, leader, since, bytes, .. } = self.in_flight.get(&id)?;
         if leader != from {
             return None;
         }
         match relayed {
             ForwardReply::Placed { entry, position } => {
-                self.handle_position(cx, id, (entry, position), applied, waiters, times);
+                self.handle_position(
+                    cx,
+                    Placement { id, entry, position },
+                    applied,
+                    waiters,
+                    times,
+                );
                 let is_current = cx.raft.leader() == Some(from) && cx.raft.term() == entry.term;
                 let is_awaited = is_current && reply_to.is_some();
                 return is_awaited.then_some(Placed { index: entry.index, bytes, since });
@@ -484,12 +505,12 @@ impl Forwarder {
     fn handle_position(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        id: u64,
-        (entry, position): (LogId, u32),
+        placement: Placement,
         applied: LogIndex,
         waiters: &mut Waiters,
         times: &StageTimes,
     ) {
+        let Placement { id, entry, position } = placement;
         let past_outcome = self.past_outcome(entry, position);
         let Some(InFlight { reply_to: Some(reply_to), leader, since, .. }) = self.take(id) else {
             return;
@@ -509,7 +530,8 @@ impl Forwarder {
                 waiters.complete_command(
                     cx,
                     entry,
-                    (applied, results.as_ref()),
+                    applied,
+                    results.as_ref(),
                     Some(reply_to),
                     times,
                 );
@@ -565,8 +587,7 @@ mod tests {
             let (reply, times) = (ForwardReply::Alive { ttl_ms: 9 }, StageTimes::default());
             forwarder.handle_reply(
                 &mut node.cx(),
-                (NodeId(from), 1),
-                reply,
+                PeerResponse { from: NodeId(from), id: 1, relayed: reply },
                 LogIndex(0),
                 &mut Waiters::default(),
                 &times,

@@ -126,7 +126,7 @@ impl QuotaGuard {
             return None;
         }
         self.observe_term(cx);
-        self.check(&cx.state.read(), command, (cx.raft.last_index(), cx.now)).err()
+        self.check(&cx.state.read(), command, cx.raft.last_index(), cx.now).err()
     }
 
     /// Records a command that the leader itself proposes before the next step.
@@ -196,7 +196,8 @@ impl QuotaGuard {
         &mut self,
         state: &State,
         command: &[u8],
-        (last_index, now): (LogIndex, Micros),
+        last_index: LogIndex,
+        now: Micros,
     ) -> Result<(), Error> {
         let Some(largest) = state.estimate_quotas(command, None) else { return Ok(()) };
         let refusal = match self.decide_all(state, &largest) {
@@ -249,7 +250,7 @@ impl QuotaGuard {
                 let position = net.binary_search_by_key(&charge.quota, |it| it.quota);
                 position.map_or(charge.growth, |position| net[position].growth)
             };
-            match self.decide(state, (&state.quota(charge.quota), charge), net_growth) {
+            match self.decide(state, &state.quota(charge.quota), charge, net_growth) {
                 Ok(is_swap) => admission.swaps.extend(is_swap.then_some(charge.quota)),
                 Err(refusal @ Refusal::Undecided(_)) => undecided = Some(refusal),
                 Err(refusal @ Refusal::Exceeds(..)) => return Err(refusal),
@@ -288,7 +289,8 @@ impl QuotaGuard {
     fn decide(
         &self,
         state: &State,
-        (quota, charge): (&QuotaUse<'_>, &QuotaCharge),
+        quota: &QuotaUse<'_>,
+        charge: &QuotaCharge,
         net_growth: impl FnOnce() -> Amount,
     ) -> Result<bool, Refusal> {
         let undecided = Refusal::Undecided(charge.quota);

@@ -46,10 +46,10 @@ impl Repair {
     pub(crate) fn serve_entries(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        Requester { peer, link, id }: Requester,
+        requester: Requester,
         run: Run,
     ) {
-        self.log.serve(cx.engine, cx.out, (peer, link, id), run);
+        self.log.serve(cx.engine, cx.out, requester, run);
     }
 
     /// Passes the entries from a peer's response to the Raft core. A late response is still valid,
@@ -57,7 +57,8 @@ impl Repair {
     pub(crate) fn handle_entries_reply(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (from, id): (NodeId, u64),
+        from: NodeId,
+        id: u64,
         batches: &[Batch],
     ) {
         self.log.answered(from, id, batches);
@@ -136,10 +137,11 @@ impl Repair {
     pub(crate) fn handle_value_reply(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        request: (NodeId, u64),
+        from: NodeId,
+        id: u64,
         reply: FetchReply,
     ) -> Option<Read> {
-        self.with_fetches(cx, |fetches, cx| fetches.answered(request, reply, cx))
+        self.with_fetches(cx, |fetches, cx| fetches.answered(from, id, reply, cx))
     }
 
     /// Retries each overdue value fetch with the next peer. Returns the disk reads that have failed
@@ -207,7 +209,7 @@ impl Repair {
     ) -> bool {
         let is_rewrite = self.values.writes(id);
         if is_rewrite {
-            self.values.placed(cx.engine, &mut cx.state.write(), (id, location));
+            self.values.placed(cx.engine, &mut cx.state.write(), id, location);
         }
         is_rewrite
     }
@@ -266,7 +268,7 @@ mod tests {
     #[test]
     fn empty_response_records_that_peers_lack_the_entries() {
         let mut node = Fixture::follower();
-        Repair::default().handle_entries_reply(&mut node.cx(), (NodeId(2), 1), &[]);
+        Repair::default().handle_entries_reply(&mut node.cx(), NodeId(2), 1, &[]);
         assert!(node.peers.lacks_entries());
     }
 
@@ -282,7 +284,7 @@ mod tests {
         for peer in [2, 3] {
             assert_eq!(repair.blocked_since(), Some(node.now));
             let read =
-                repair.handle_value_reply(&mut node.cx(), (NodeId(peer), 1), FetchReply::Refusal);
+                repair.handle_value_reply(&mut node.cx(), NodeId(peer), 1, FetchReply::Refusal);
             assert_eq!(read.is_some(), peer == 3);
         }
         assert_eq!(repair.blocked_since(), None);

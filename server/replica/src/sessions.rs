@@ -87,7 +87,7 @@ impl Deadlines {
     /// the current term.
     pub(crate) fn begin(&mut self, sessions: impl Iterator<Item = (u64, u64, u64)>) {
         for (session, generation, ttl_ms) in sessions {
-            self.open(self.ttl_clock_us(), (session, generation, ttl_ms));
+            self.open(self.ttl_clock_us(), session, generation, ttl_ms);
         }
     }
 
@@ -106,7 +106,7 @@ impl Deadlines {
             && !mutant::is(Mutant::DeadlinesForgotten)
         {
             let leaderless_ms = self.available_at.map(|at| cx.now.since(at) / 1_000);
-            self.leases.begin(state, (now_ms, leaderless_ms), self.clock_at(cx.now));
+            self.leases.begin(state, now_ms, leaderless_ms, self.clock_at(cx.now));
             self.available_at = Some(cx.now);
         }
     }
@@ -118,8 +118,8 @@ impl Deadlines {
     }
 
     /// Starts the TTL of a newly opened session.
-    fn opened(&mut self, now: Micros, session: (u64, u64, u64)) {
-        self.open(self.clock_at(now), session);
+    fn opened(&mut self, now: Micros, session: u64, generation: u64, ttl_ms: u64) {
+        self.open(self.clock_at(now), session, generation, ttl_ms);
     }
 
     /// Converts `now` to the private clock that session deadlines use. The result includes the time
@@ -137,7 +137,7 @@ impl Deadlines {
         self.last_tick.map_or(0, |last| now.since(last)).min(PAUSE_US_MAX)
     }
 
-    fn open(&mut self, from_us: u64, (session, generation, ttl_ms): (u64, u64, u64)) {
+    fn open(&mut self, from_us: u64, session: u64, generation: u64, ttl_ms: u64) {
         self.ended(session);
         let lifetime_us = ttl_ms.saturating_mul(1000);
         let deadline_us = from_us.saturating_add(lifetime_us);
@@ -209,7 +209,7 @@ impl Deadlines {
         }
         self.leases.tick(ttl_clock_us, may_expire, &mut propose);
         while let Some(wait) = pop_first_if(&mut self.due_waits, |key| key.0 <= self.clock_us) {
-            self.cancel((wait.1, wait.2), &mut propose);
+            self.cancel(wait.1, wait.2, &mut propose);
         }
     }
 
@@ -222,7 +222,7 @@ impl Deadlines {
         propose(Command::SessionExpire { session, generation: deadline.generation });
     }
 
-    fn cancel(&mut self, (session, sequence): (u64, u64), propose: &mut impl FnMut(Command)) {
+    fn cancel(&mut self, session: u64, sequence: u64, propose: &mut impl FnMut(Command)) {
         let Some((deadline_us, name)) = self.waits.get_mut(&(session, sequence)) else { return };
         *deadline_us = self.clock_us + PROPOSAL_RETRY_US;
         self.due_waits.insert((*deadline_us, session, sequence));
@@ -281,11 +281,11 @@ impl Deadlines {
             return;
         }
         if let Outcome::SessionOpened { session, generation, ttl_ms } = outcome {
-            self.opened(cx.now, (*session, *generation, *ttl_ms));
+            self.opened(cx.now, *session, *generation, *ttl_ms);
         }
         // A closing session is due at once, so the next tick deletes more of its znodes.
         if let Outcome::SessionClosing { session, generation } = outcome {
-            self.opened(cx.now, (*session, *generation, 0));
+            self.opened(cx.now, *session, *generation, 0);
         }
         if let Outcome::SessionClosed { session, existed: true } = outcome {
             self.ended(*session);
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn session_expires_once_after_its_time_to_live() {
         let mut deadlines = Deadlines::default();
-        deadlines.opened(Micros(0), (1, 1, 1000));
+        deadlines.opened(Micros(0), 1, 1, 1000);
         assert_eq!(run(&mut deadlines, 0, 990_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 1_000_000, 1_500_000), [1]);
         assert_eq!(deadlines.keep_alive(Micros(1_500_000), 1), None);
@@ -389,14 +389,14 @@ mod tests {
     #[test]
     fn sessions_beyond_the_limit_of_one_tick_expire_in_the_next() {
         let (mut deadlines, sessions) = (Deadlines::default(), 1..=TICK_EXPIRED_MAX as u64 + 5);
-        sessions.clone().for_each(|session| deadlines.opened(Micros(0), (session, 1, 1000)));
+        sessions.clone().for_each(|session| deadlines.opened(Micros(0), session, 1, 1000));
         assert_eq!(run(&mut deadlines, 0, 1_100_000), sessions.collect::<Vec<_>>());
     }
 
     #[test]
     fn expiry_that_was_not_applied_is_proposed_again_until_it_is() {
         let mut deadlines = Deadlines::default();
-        deadlines.opened(Micros(0), (1, 1, 1000));
+        deadlines.opened(Micros(0), 1, 1, 1000);
         assert_eq!(run(&mut deadlines, 0, 2_500_000), [1, 1]);
         deadlines.ended(1);
         assert_eq!(run(&mut deadlines, 2_510_000, 9_000_000), [0; 0]);
@@ -405,7 +405,7 @@ mod tests {
     #[test]
     fn keep_alive_restores_the_full_ttl() {
         let mut deadlines = Deadlines::default();
-        deadlines.opened(Micros(0), (1, 1, 1000));
+        deadlines.opened(Micros(0), 1, 1, 1000);
         run(&mut deadlines, 0, 900_000);
         assert_eq!(deadlines.keep_alive(Micros(900_000), 1), Some(1000));
         assert_eq!(run(&mut deadlines, 910_000, 1_890_000), [0; 0]);
@@ -417,7 +417,7 @@ mod tests {
     #[test]
     fn keep_alive_between_ticks_counts_from_its_arrival() {
         let mut deadlines = Deadlines::default();
-        deadlines.opened(Micros(0), (1, 1, 1000));
+        deadlines.opened(Micros(0), 1, 1, 1000);
         run(&mut deadlines, 0, 900_000);
         assert_eq!(deadlines.keep_alive(Micros(909_000), 1), Some(1000));
         assert_eq!(run(&mut deadlines, 910_000, 1_900_000), [0; 0]);
@@ -429,7 +429,7 @@ mod tests {
     #[test]
     fn expiring_session_cannot_be_renewed() {
         let mut deadlines = Deadlines::default();
-        deadlines.opened(Micros(0), (7, 1, 1_000));
+        deadlines.opened(Micros(0), 7, 1, 1_000);
         assert_eq!(run(&mut deadlines, 0, 1_100_000), [7]);
         assert_eq!(deadlines.keep_alive(Micros(1_100_000), 7), None);
     }
@@ -439,7 +439,7 @@ mod tests {
     #[test]
     fn process_pause_delays_deadlines() {
         let mut deadlines = Deadlines::default();
-        deadlines.opened(Micros(0), (1, 1, 1000));
+        deadlines.opened(Micros(0), 1, 1, 1000);
         run(&mut deadlines, 0, 500_000);
         assert_eq!(expired(&mut deadlines, 60_000_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 60_010_000, 60_390_000), [0; 0]);
@@ -449,7 +449,7 @@ mod tests {
     #[test]
     fn stall_delays_deadlines_by_its_duration() {
         let mut deadlines = Deadlines::default();
-        deadlines.opened(Micros(0), (1, 1, 1000));
+        deadlines.opened(Micros(0), 1, 1, 1000);
         run(&mut deadlines, 0, 500_000);
         for now in (510_000..=4_500_000).step_by(10_000) {
             deadlines.tick(Micros(now), true, |_| true, |command| panic!("{command:?}"));

@@ -57,6 +57,7 @@ mod window;
 
 pub(crate) use self::install::Installed;
 pub(crate) use self::outgoing::Request as ChunkRequest;
+pub(crate) use self::receiver::ReceivedChunk;
 
 /// Backpressure for received snapshots and history: the most batches of values that may wait for
 /// the disk.
@@ -171,7 +172,8 @@ impl SnapshotTransfer {
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (applied, is_replaying): (LogIndex, bool),
+        applied: LogIndex,
+        is_replaying: bool,
         checkpointer: &mut Checkpointer,
     ) {
         // A replay may need the lagging peer to commit its last entries, and precedes any checkpoint.
@@ -252,11 +254,12 @@ impl SnapshotTransfer {
     pub(crate) fn handle_request(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (from, link): (NodeId, Link),
+        from: NodeId,
+        link: Link,
         send: SendId,
         request: ChunkRequest,
     ) {
-        if !self.senders.request(cx, (from, send), request) {
+        if !self.senders.request(cx, from, send, request) {
             cx.out.send(from, link, Lane::Bulk, PeerMessage::SnapshotGone { send });
         }
     }
@@ -282,8 +285,14 @@ impl SnapshotTransfer {
     }
 
     /// Handles a peer's request for the history below a revision, of which it has some bytes.
-    pub(crate) fn handle_history_pull(&mut self, from: Requester, pull: (u64, u64), now: Micros) {
-        self.history_senders.request(from, pull, now);
+    pub(crate) fn handle_history_pull(
+        &mut self,
+        from: Requester,
+        before: u64,
+        received: u64,
+        now: Micros,
+    ) {
+        self.history_senders.request(from, before, received, now);
     }
 
     /// Handles a completed read of values for an outgoing page of history.
@@ -303,12 +312,14 @@ impl SnapshotTransfer {
     /// Handles a received page of history.
     pub(crate) fn handle_history_page(
         &mut self,
-        sender: (NodeId, u64),
-        page: (bool, Bytes),
+        from: NodeId,
+        id: u64,
+        is_complete: bool,
+        bytes: Bytes,
         now: Micros,
     ) {
-        self.history_copies.page_arrived(sender, page.0);
-        self.history.page_arrived(sender, page, now);
+        self.history_copies.page_arrived(from, id, is_complete);
+        self.history.page_arrived(from, id, is_complete, bytes, now);
     }
 
     /// Records that a batch of received values is durable.
@@ -398,7 +409,7 @@ mod tests {
             [(0, true), (crate::timing::STALLED_TRANSFER.base_us - 1, true), (1, false)]
         {
             node.now.0 += elapsed_us;
-            snapshots.tick(&mut node.cx(), (LogIndex(0), false), &mut checkpointer);
+            snapshots.tick(&mut node.cx(), LogIndex(0), false, &mut checkpointer);
             assert_eq!(snapshots.receiver.is_some(), is_kept);
         }
     }
@@ -407,22 +418,22 @@ mod tests {
     fn stale_events_of_other_transfers_do_not_affect_a_download() {
         let (mut node, mut snapshots) = follower();
         install(&mut snapshots, &mut node, 1);
-        snapshots.handle_gone(&mut node.cx(), (NodeId(2), SendId(6)));
+        snapshots.handle_gone(&mut node.cx(), NodeId(2), SendId(6));
         assert!(!snapshots.is_receiving());
         install(&mut snapshots, &mut node, 2);
-        let chunk = |offset| (offset, 100, Bytes::from_static(&[1]));
-        for sender in [(NodeId(2), SendId(5)), (NodeId(3), SendId(6))] {
-            snapshots.handle_chunk(&mut node.cx(), sender, chunk(0));
-            snapshots.handle_gone(&mut node.cx(), sender);
+        let chunk = |offset| ReceivedChunk { offset, total: 100, bytes: Bytes::from_static(&[1]) };
+        for (from, send) in [(NodeId(2), SendId(5)), (NodeId(3), SendId(6))] {
+            snapshots.handle_chunk(&mut node.cx(), from, send, chunk(0));
+            snapshots.handle_gone(&mut node.cx(), from, send);
         }
         // The aborted download had the same sender, and was at another offset.
-        snapshots.handle_chunk(&mut node.cx(), (NodeId(2), SendId(6)), chunk(50));
+        snapshots.handle_chunk(&mut node.cx(), NodeId(2), SendId(6), chunk(50));
         snapshots.stop_installing(&mut node.engine, InstallId(1));
         let earlier = LogId { term: Term(1), index: LogIndex(8) };
         assert!(snapshots.take_installed(&mut node.engine, earlier).is_none());
         assert!(snapshots.is_receiving());
         assert_eq!(snapshots.receiver.as_ref().map(Receiver::offset), Some(0));
-        snapshots.handle_chunk(&mut node.cx(), (NodeId(2), SendId(6)), chunk(0));
+        snapshots.handle_chunk(&mut node.cx(), NodeId(2), SendId(6), chunk(0));
         assert_eq!(snapshots.receiver.as_ref().map(Receiver::offset), Some(1));
     }
 
@@ -430,7 +441,7 @@ mod tests {
     fn pull_for_an_unknown_transfer_is_answered_with_gone() {
         let (mut node, mut snapshots) = follower();
         let pull = ChunkRequest::Pull { offset: 0 };
-        snapshots.handle_request(&mut node.cx(), (NodeId(3), LINK), SendId(4), pull);
+        snapshots.handle_request(&mut node.cx(), NodeId(3), LINK, SendId(4), pull);
         assert_eq!(node.out.messages, [(NodeId(3), PeerMessage::SnapshotGone { send: SendId(4) })]);
     }
 }

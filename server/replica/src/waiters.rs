@@ -53,6 +53,14 @@ pub(crate) struct Waiters {
     closing: BTreeMap<u64, Vec<ReplyTo>>,
 }
 
+/// An entry that was just applied, with the results of its znode writes.
+#[derive(Clone, Copy)]
+pub(crate) struct AppliedEntry<'a> {
+    pub(crate) entry: LogId,
+    pub(crate) payload: &'a [u8],
+    pub(crate) results: Option<&'a Arc<EntryResults>>,
+}
+
 impl Waiters {
     /// Registers the waiters of an entry that this node proposed.
     pub(crate) fn proposed(&mut self, id: LogId, waiters: Vec<Option<Waiter>>) {
@@ -138,11 +146,12 @@ impl Waiters {
     pub(crate) fn complete_entry(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (entry, payload): (LogId, &[u8]),
-        (outcomes, results): (impl Iterator<Item = Applied>, Option<&Arc<EntryResults>>),
+        applied: AppliedEntry<'_>,
+        outcomes: impl Iterator<Item = Applied>,
         deadlines: &mut Deadlines,
         times: &StageTimes,
     ) -> u64 {
+        let AppliedEntry { entry, payload, results } = applied;
         let Decided { applied: mut waiters, replaced } = self.committed(entry);
         for reply_to in replaced {
             cx.fail(reply_to, cx.not_leader());
@@ -169,7 +178,7 @@ impl Waiters {
             commands += 1;
             let waiter = waiters.get_mut(position as usize).and_then(Option::take);
             let Waiter { reply_to, wait } = waiter.unwrap_or(Waiter { reply_to: None, wait: None });
-            if self.complete_command(cx, entry, (applied, results), reply_to, times)
+            if self.complete_command(cx, entry, applied, results, reply_to, times)
                 && let Some(AcquireWait { name, wait_ms: Some(wait_ms), .. }) = wait
             {
                 deadlines.wait(session, sequence, name, wait_ms);
@@ -206,7 +215,8 @@ impl Waiters {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         entry: LogId,
-        (mut applied, results): (Applied, Option<&Arc<EntryResults>>),
+        mut applied: Applied,
+        results: Option<&Arc<EntryResults>>,
         reply_to: Option<ReplyTo>,
         times: &StageTimes,
     ) -> bool {

@@ -27,11 +27,7 @@ pub(super) struct RateLimiter {
 impl RateLimiter {
     /// Creates the limiter for a checkpoint of at most `bytes` bytes, given the time and log size
     /// at its start.
-    pub(super) fn new(
-        bytes: u64,
-        (began, log_bytes): (Micros, u64),
-        share_bytes: u64,
-    ) -> RateLimiter {
+    pub(super) fn new(bytes: u64, began: Micros, log_bytes: u64, share_bytes: u64) -> RateLimiter {
         RateLimiter { bytes, began, log_bytes, share_bytes }
     }
 
@@ -56,7 +52,7 @@ mod tests {
 
     /// Returns the milliseconds needed to stream `bytes` while the log grows at the given rate.
     fn streaming_ms(bytes: u64, log_bytes_per_ms: u64) -> u64 {
-        let limiter = RateLimiter::new(bytes, (Micros(7), 11), SHARE_BYTES);
+        let limiter = RateLimiter::new(bytes, Micros(7), 11, SHARE_BYTES);
         let is_done = |ms: &u64| {
             limiter.allowance(Micros(7 + ms * 1000), 11 + ms * log_bytes_per_ms) >= bytes
         };

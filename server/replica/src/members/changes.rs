@@ -17,7 +17,7 @@ pub(super) fn next_membership(
 ) -> Result<Option<Membership>, String> {
     let table = with_addresses(table, &nodes.addresses);
     match change {
-        MemberChange::Add { node, votes } => add(current, &table, (NodeId(node), votes), nodes),
+        MemberChange::Add { node, votes } => add(current, &table, NodeId(node), votes, nodes),
         MemberChange::Promote { node } => promote(current, &table, NodeId(node)),
         MemberChange::Remove { node } => remove(current, NodeId(node)),
         MemberChange::Quorum { election } => with_quorum(current, usize::from(election)),
@@ -52,7 +52,8 @@ pub(super) fn keep_removed(current: &Membership, next: Membership) -> Membership
 fn add(
     current: &Membership,
     table: &MemberTable,
-    (node, votes): (NodeId, bool),
+    node: NodeId,
+    votes: bool,
     nodes: &KnownNodes,
 ) -> Result<Option<Membership>, String> {
     let waiting = waiting(table, nodes).find(|info| info.member.id == node);

@@ -11,6 +11,7 @@ use engine::{Engine, Entry, ReadError};
 use raft::{Batch, Lane, Link, LogIndex, Micros, NodeId, Term};
 
 use super::outstanding::Outstanding;
+use crate::context::Requester;
 use crate::input::Outbox;
 use crate::log_store::batches_of;
 use crate::peer_message::PeerMessage;
@@ -114,9 +115,10 @@ impl LogRepair {
         &mut self,
         engine: &mut Engine<D>,
         out: &mut impl Outbox,
-        (peer, link, id): (NodeId, Link, u64),
+        requester: Requester,
         run: Run,
     ) {
+        let Requester { peer, link, id } = requester;
         let (_, first, last) = run;
         let holds = first <= last && first.0 > engine.status().log_start.index;
         if !holds || last.0 > engine.status().last.index || self.peer_reads.len() >= PEER_READS_MAX

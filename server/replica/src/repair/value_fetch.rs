@@ -103,7 +103,8 @@ impl ValueFetches {
     /// left to ask.
     pub(crate) fn answered<O: Outbox>(
         &mut self,
-        (from, id): (NodeId, u64),
+        from: NodeId,
+        id: u64,
         reply: FetchReply,
         cx: &mut FetchContext<'_, O>,
     ) -> Option<Read> {
@@ -366,7 +367,7 @@ mod tests {
         fn answer(&mut self, from: u64, value: Option<Bytes>) -> Option<Read> {
             let (_, id, _) = *self.requests.0.last().unwrap();
             let reply = value.map_or(FetchReply::Refusal, FetchReply::Value);
-            self.act(|fetches, cx| fetches.answered((NodeId(from), id), reply, cx))
+            self.act(|fetches, cx| fetches.answered(NodeId(from), id, reply, cx))
         }
     }
 
@@ -449,7 +450,9 @@ mod tests {
         fixture.begin();
         let later = (NodeId(2), 1);
         assert!(
-            fixture.act(|fetches, cx| fetches.answered(later, FetchReply::Later, cx)).is_none()
+            fixture
+                .act(|fetches, cx| fetches.answered(later.0, later.1, FetchReply::Later, cx))
+                .is_none()
         );
         assert_eq!(fixture.requests.0.len(), 1);
         fixture.now.0 += PEER_RETRY_US;
@@ -495,7 +498,7 @@ mod tests {
         fixture.begin_for(Purpose::Repair);
         for _ in 0..100 {
             fixture.now.0 += PEER_RESPONSE.base_us;
-            fixture.act(|fetches, cx| fetches.answered((NodeId(2), 1), FetchReply::Later, cx));
+            fixture.act(|fetches, cx| fetches.answered(NodeId(2), 1, FetchReply::Later, cx));
             fixture.now.0 += PEER_RETRY_US;
             assert!(fixture.act(ValueFetches::tick).is_empty());
         }

@@ -78,7 +78,8 @@ impl ValueRepair {
         &mut self,
         engine: &mut Engine<D>,
         state: &mut State,
-        (id, place): (u64, Location),
+        id: u64,
+        place: Location,
     ) {
         let Some(Rewrite { wanted, start }) = self.rewrites.remove(&id) else { return };
         let ValueRequest { location, key, checksum, .. } = wanted;

@@ -2,6 +2,7 @@
 //! components.
 
 use crate::notifier::Notifier;
+use crate::waiters::AppliedEntry;
 use std::sync::Arc;
 
 use engine::disk::Disk;
@@ -125,8 +126,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.counters.commands += self.waiters.complete_entry(
             &mut context!(self),
-            (entry, payload),
-            (self.applier.drain_outcomes(), results.as_ref()),
+            AppliedEntry { entry, payload, results: results.as_ref() },
+            self.applier.drain_outcomes(),
             &mut self.deadlines,
             &self.stage_times,
         );

@@ -10,14 +10,14 @@ use support::availability::Availability;
 use super::Replica;
 use crate::answers::shutting_down;
 use crate::context::Requester;
-use crate::forwarder::Forwarder;
+use crate::forwarder::{Forwarder, PeerResponse};
 use crate::input::{AcquireWait, Answer, Input, MembersRequest, Outbox, Proposal, ReplyTo};
 use crate::members;
 use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
 use crate::repair::FetchReply;
 use crate::shutdown::Stop;
-use crate::snapshots::ChunkRequest;
+use crate::snapshots::{ChunkRequest, ReceivedChunk};
 use crate::waiters::Waiter;
 
 /// A leader contradicts committed entries only if a forced vote has made the cluster lose them.
@@ -235,24 +235,24 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             PeerMessage::SnapshotPull { send, offset } => {
                 let request = ChunkRequest::Pull { offset };
-                self.snapshots.handle_request(&mut context!(self), (from, link), send, request);
+                self.snapshots.handle_request(&mut context!(self), from, link, send, request);
             }
             PeerMessage::SnapshotAck { send, offset, reuse_upto } => {
                 let request = ChunkRequest::Ack { offset, reuse_upto };
-                self.snapshots.handle_request(&mut context!(self), (from, link), send, request);
+                self.snapshots.handle_request(&mut context!(self), from, link, send, request);
             }
             PeerMessage::SnapshotChunk { send, offset, total, bytes } => {
                 // On a slow link, heartbeats wait behind the chunks.
                 self.raft.partial_message_received(from, link);
-                let chunk = (offset, total, bytes);
-                self.snapshots.handle_chunk(&mut context!(self), (from, send), chunk);
+                let chunk = ReceivedChunk { offset, total, bytes };
+                self.snapshots.handle_chunk(&mut context!(self), from, send, chunk);
             }
             PeerMessage::HistoryPull { id, before, received } => {
-                self.snapshots.handle_history_pull(requester(id), (before, received), self.now);
+                self.snapshots.handle_history_pull(requester(id), before, received, self.now);
             }
             PeerMessage::HistoryPage { id, is_complete, bytes } => {
                 self.raft.partial_message_received(from, link);
-                self.snapshots.handle_history_page((from, id), (is_complete, bytes), self.now);
+                self.snapshots.handle_history_page(from, id, is_complete, bytes, self.now);
             }
             PeerMessage::DiscardRequest => {
                 self.snapshots.handle_discard_request(&mut context!(self), from, link);
@@ -263,23 +263,23 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 }
             }
             PeerMessage::SnapshotGone { send } => {
-                self.snapshots.handle_gone(&mut context!(self), (from, send));
+                self.snapshots.handle_gone(&mut context!(self), from, send);
             }
             PeerMessage::ValuePull { id, key, revision } => {
                 self.values.serve(&mut context!(self), requester(id), &key, revision);
             }
             PeerMessage::Value { id, value } => {
                 let reply = value.map_or(FetchReply::Refusal, FetchReply::Value);
-                self.handle_value_reply((from, id), reply);
+                self.handle_value_reply(from, id, reply);
             }
             PeerMessage::ValueLater { id } => {
-                self.handle_value_reply((from, id), FetchReply::Later);
+                self.handle_value_reply(from, id, FetchReply::Later);
             }
             PeerMessage::EntriesPull { id, term, first, last } => {
                 self.repair.serve_entries(&mut context!(self), requester(id), (term, first, last));
             }
             PeerMessage::Entries { id, batches } => {
-                self.repair.handle_entries_reply(&mut context!(self), (from, id), &batches);
+                self.repair.handle_entries_reply(&mut context!(self), from, id, &batches);
             }
             PeerMessage::Levels { state, supported } => {
                 self.levels.observe(state);
@@ -298,8 +298,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             PeerMessage::Relayed { id, relayed } => {
                 let placed = self.forwarder.handle_reply(
                     &mut context!(self),
-                    (from, id),
-                    relayed,
+                    PeerResponse { from, id, relayed },
                     self.applier.index(),
                     &mut self.waiters,
                     &self.stage_times,
@@ -317,8 +316,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    fn handle_value_reply(&mut self, request: (NodeId, u64), reply: FetchReply) {
-        if let Some(read) = self.repair.handle_value_reply(&mut context!(self), request, reply) {
+    fn handle_value_reply(&mut self, from: NodeId, id: u64, reply: FetchReply) {
+        if let Some(read) = self.repair.handle_value_reply(&mut context!(self), from, id, reply) {
             self.deliver(read);
         }
     }

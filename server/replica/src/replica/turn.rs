@@ -147,8 +147,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let (applied, timestamp_ms) = (self.applier.index(), self.clock.timestamp_ms());
         self.check_space();
         self.repair.check_unreadable(&mut context!(self), &mut self.checkpointer);
-        let progress = (applied, self.applier.is_replaying());
-        self.snapshots.tick(&mut context!(self), progress, &mut self.checkpointer);
+        let is_replaying = self.applier.is_replaying();
+        self.snapshots.tick(&mut context!(self), applied, is_replaying, &mut self.checkpointer);
         self.tick_repairs();
         self.disk_monitor.check_progress(&mut context!(self));
         self.disk_monitor.hand_over_if_full(&mut context!(self));
@@ -180,8 +180,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Adds the next round of key expiry to the entry being built, if a round is due.
     fn expire_keys(&mut self) {
-        let progress = (self.applier.index(), self.applier.budget());
-        let round = self.key_expiry.take_due(&context!(self), progress, self.clock.timestamp_ms());
+        let (applied, budget) = (self.applier.index(), self.applier.budget());
+        let round =
+            self.key_expiry.take_due(&context!(self), applied, budget, self.clock.timestamp_ms());
         for command in round.into_iter().flatten() {
             self.push_own(&command);
         }

@@ -66,7 +66,8 @@ impl LeaseTimers {
     pub(super) fn begin(
         &mut self,
         state: &State,
-        (now_ms, leaderless_ms): (u64, Option<u64>),
+        now_ms: u64,
+        leaderless_ms: Option<u64>,
         clock_us: u64,
     ) {
         // The outage began after the last entry, and before the next stamp was due.
@@ -251,7 +252,7 @@ mod tests {
 
         fn begin(&mut self, seconds: u64, leaderless_ms: Option<u64>) {
             self.timers = LeaseTimers::default();
-            self.timers.begin(&self.state, (seconds * 1_000, leaderless_ms), seconds * SECOND_US);
+            self.timers.begin(&self.state, seconds * 1_000, leaderless_ms, seconds * SECOND_US);
         }
 
         /// Runs until `seconds`, and then changes the leader without an outage.

@@ -90,7 +90,7 @@ impl HistoryCopies {
                 && cx.now >= *next_at
             {
                 *next_at = cx.deadline(PEER_RESPONSE);
-                own.probe(cx, (*id, copy.contact.1), *id_min);
+                own.probe(cx, *id, copy.contact.1, *id_min);
             }
         }
         if !is_complete {
@@ -104,7 +104,7 @@ impl HistoryCopies {
     }
 
     /// Records what a member's page says about its history.
-    pub(super) fn page_arrived(&mut self, (peer, id): (NodeId, u64), is_complete: bool) {
+    pub(super) fn page_arrived(&mut self, peer: NodeId, id: u64, is_complete: bool) {
         if let Some(copy) = self.members.get_mut(&peer).filter(|it| is_complete && it.awaits(id)) {
             (copy.stage, copy.lack) = (Stage::Stored, None);
         }

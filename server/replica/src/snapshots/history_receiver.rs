@@ -170,7 +170,8 @@ impl HistoryReceiver {
     pub(super) fn probe(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (peer, link): (NodeId, Link),
+        peer: NodeId,
+        link: Link,
         id_min: u64,
     ) {
         // A peer serves one request of this node at a time.
@@ -239,11 +240,13 @@ impl HistoryReceiver {
     /// Queues a page. An empty one ends the fetch.
     pub(super) fn page_arrived(
         &mut self,
-        sender: (NodeId, u64),
-        (is_complete, bytes): (bool, Bytes),
+        from: NodeId,
+        id: u64,
+        is_complete: bool,
+        bytes: Bytes,
         now: Micros,
     ) {
-        let Some(fetch) = self.fetch.as_mut().filter(|it| (it.peer, it.id) == sender) else {
+        let Some(fetch) = self.fetch.as_mut().filter(|it| (it.peer, it.id) == (from, id)) else {
             return;
         };
         (fetch.active_at, fetch.is_peer_complete) = (now, is_complete);

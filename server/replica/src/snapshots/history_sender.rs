@@ -53,7 +53,7 @@ enum Step {
 
 impl HistorySenders {
     /// Starts a stream of the revisions below `before`, or handles its acknowledgement.
-    pub(super) fn request(&mut self, from: Requester, (before, received): (u64, u64), now: Micros) {
+    pub(super) fn request(&mut self, from: Requester, before: u64, received: u64, now: Micros) {
         let Requester { peer, link, id } = from;
         match self.streams.get_mut(&peer) {
             Some(stream) if (stream.link, stream.id) == (link, id) => {

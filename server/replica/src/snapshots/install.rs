@@ -3,15 +3,14 @@
 //!
 //! If the sender disappears, the partial snapshot is kept for a while, even across a restart.
 
-use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{CheckpointError, Engine};
-use raft::{InstallId, LogId, LogIndex, Micros, NodeId, SendId, SnapshotMeta};
+use raft::{InstallId, LogId, LogIndex, NodeId, SendId, SnapshotMeta};
 use state::mutant::{self, Mutant};
 use state::{ReusableValues, SCALE_LEVEL, State};
 
 use super::SnapshotTransfer;
-use super::receiver::{Attempt, Progress, Receiver, lack_of_room};
+use super::receiver::{Attempt, Progress, ReceivedChunk, Receiver, lack_of_room};
 use crate::checkpointer::newest_checkpoint;
 use crate::context::Context;
 use crate::input::Outbox;
@@ -46,17 +45,17 @@ impl SnapshotTransfer {
         self.handle_progress(cx, progress);
     }
 
-    /// Handles a received snapshot chunk, given as its offset, the snapshot's total size and the
-    /// data.
+    /// Handles a received snapshot chunk.
     pub(crate) fn handle_chunk(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        sender: (NodeId, SendId),
-        chunk: (u64, u64, Bytes),
+        from: NodeId,
+        send: SendId,
+        chunk: ReceivedChunk,
     ) {
         let progress = self
-            .receiver_from(sender)
-            .map(|receiver| receiver.chunk((cx.engine, cx.worker), chunk));
+            .receiver_from(from, send)
+            .map(|receiver| receiver.chunk(cx.engine, cx.worker, chunk));
         self.handle_progress(cx, progress);
     }
 
@@ -64,9 +63,10 @@ impl SnapshotTransfer {
     pub(crate) fn handle_gone(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        sender: (NodeId, SendId),
+        from: NodeId,
+        send: SendId,
     ) {
-        if self.receiver_from(sender).is_some() {
+        if self.receiver_from(from, send).is_some() {
             let reason = "the sender discarded the snapshot".to_owned();
             self.handle_progress(cx, Some(Progress::Failed(reason)));
         }
@@ -202,7 +202,7 @@ impl SnapshotTransfer {
     }
 
     /// Returns the incoming snapshot, if node `from` is sending it under the transfer ID `send`.
-    fn receiver_from(&mut self, (from, send): (NodeId, SendId)) -> Option<&mut Receiver> {
+    fn receiver_from(&mut self, from: NodeId, send: SendId) -> Option<&mut Receiver> {
         let is_same = |attempt: Attempt| (attempt.from, attempt.send) == (from, send);
         self.receiver.as_mut().filter(|receiver| receiver.attempt.is_some_and(is_same))
     }

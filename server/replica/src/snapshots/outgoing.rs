@@ -73,10 +73,7 @@ enum Flow {
 }
 
 impl Outgoing {
-    pub(super) fn new(
-        (send, peer, link): (SendId, NodeId, Link),
-        info: CheckpointInfo,
-    ) -> Outgoing {
+    pub(super) fn new(send: SendId, peer: NodeId, link: Link, info: CheckpointInfo) -> Outgoing {
         let flow = Flow::Pulled { is_wanted: false, last: None };
         Outgoing { send, peer, link, info, offset: 0, step: Step::Offered, flow }
     }
@@ -154,7 +151,7 @@ impl Outgoing {
             },
             Step::Assembling(task) => match task.take() {
                 Some((stream, chunk)) if chunk.holes.wanted.is_empty() => {
-                    self.send(cx, (stream, chunk), pacer)
+                    self.send(cx, stream, chunk, pacer)
                 }
                 Some((stream, mut chunk)) => {
                     let wanted = std::mem::take(&mut chunk.holes.wanted);
@@ -163,7 +160,7 @@ impl Outgoing {
                 }
                 None => Step::Assembling(task),
             },
-            Step::Assembled(stream, chunk) => self.send(cx, (stream, chunk), pacer),
+            Step::Assembled(stream, chunk) => self.send(cx, stream, chunk, pacer),
             Step::Idle(stream) => self.start_next(cx, stream, pacer),
             step @ (Step::Offered
             | Step::ReadingBody(_)
@@ -203,7 +200,8 @@ impl Outgoing {
     fn send(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (stream, chunk): (Box<Stream>, Chunk),
+        stream: Box<Stream>,
+        chunk: Chunk,
         pacer: &mut Pacer,
     ) -> Step {
         let (send, offset, total) = (self.send, self.offset, stream.total());

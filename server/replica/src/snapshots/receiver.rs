@@ -25,6 +25,13 @@ use crate::checkpoint_body::{BodyReader, encode_head};
 use crate::checkpointer::{Encoder, Encoding};
 use crate::worker::Worker;
 
+/// The `bytes` at `offset` of a snapshot of `total` bytes.
+pub(crate) struct ReceivedChunk {
+    pub(crate) offset: u64,
+    pub(crate) total: u64,
+    pub(crate) bytes: Bytes,
+}
+
 /// The next step of a snapshot download.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
@@ -203,9 +210,11 @@ impl Receiver {
     /// Handles a received chunk.
     pub(crate) fn chunk<D: Disk>(
         &mut self,
-        (engine, worker): (&mut Engine<D>, &Worker),
-        (offset, total, bytes): (u64, u64, Bytes),
+        engine: &mut Engine<D>,
+        worker: &Worker,
+        chunk: ReceivedChunk,
     ) -> Progress {
+        let ReceivedChunk { offset, total, bytes } = chunk;
         if offset != self.offset || !matches!(self.phase, Phase::Receiving { .. }) {
             return Progress::Wait; // Ignore a duplicate response.
         }
@@ -268,12 +277,12 @@ impl Receiver {
                         (engine.value_slots(view.slots().to_vec()), view.bytes_max());
                     encode_head(&self.meta, &mut head);
                     let encoder = Encoder::new(worker, CheckpointOrigin::Installed, head, view);
-                    return self.begin(engine, (state, encoder), slots, bytes);
+                    return self.begin(engine, state, encoder, slots, bytes);
                 }
                 Err(reason) => return Progress::Failed(reason),
             },
             Phase::Beginning(state, encoder, slots, bytes) => {
-                return self.begin(engine, (state, encoder), slots, bytes);
+                return self.begin(engine, state, encoder, slots, bytes);
             }
             Phase::Writing(state, encoder) => return self.write(engine, state, encoder),
             phase @ (Phase::Receiving { .. }
@@ -298,7 +307,8 @@ impl Receiver {
     fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
-        (state, encoder): (State, Encoder),
+        state: State,
+        encoder: Encoder,
         slots: ValueSlots,
         bytes: u64,
     ) -> Progress {
@@ -387,8 +397,8 @@ mod tests {
         let mut receiver = Receiver::new(meta, 1_500);
         receiver.attempt = Some(Attempt { id: InstallId(1), from: NodeId(2), send: SendId(1) });
         assert_eq!(receiver.resume(&mut node.engine, &node.worker), Progress::Pull(0));
-        let chunk = (0, body.len() as u64, body.into());
-        assert_eq!(receiver.chunk((&mut node.engine, &node.worker), chunk), Progress::Wait);
+        let chunk = ReceivedChunk { offset: 0, total: body.len() as u64, bytes: body.into() };
+        assert_eq!(receiver.chunk(&mut node.engine, &node.worker, chunk), Progress::Wait);
         assert_eq!(receiver.batches.len(), 3);
         receiver
     }

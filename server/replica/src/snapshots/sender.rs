@@ -71,7 +71,7 @@ impl Senders {
             self.waiting.push(order);
             return None;
         };
-        self.sending.insert(send.0, Outgoing::new((send, peer, link), info));
+        self.sending.insert(send.0, Outgoing::new(send, peer, link, info));
         Some(info)
     }
 
@@ -129,7 +129,8 @@ impl Senders {
     pub(super) fn request(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        (from, send): (NodeId, SendId),
+        from: NodeId,
+        send: SendId,
         request: Request,
     ) -> bool {
         let sending = self.sending.get_mut(&send.0).filter(|sending| sending.peer == from);
