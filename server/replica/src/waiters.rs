@@ -152,6 +152,9 @@ impl Waiters {
         times: &StageTimes,
     ) -> u64 {
         let AppliedEntry { entry, payload, results } = applied;
+        // The client of an earlier entry would be told below that its command had no effect.
+        let is_next = self.pending.first_key_value().is_none_or(|(at, _)| at.0 >= entry.index);
+        assert!(is_next, "no client waits for an entry that was applied or skipped");
         let Decided { applied: mut waiters, replaced } = self.committed(entry);
         for reply_to in replaced {
             cx.fail(reply_to, cx.not_leader());

@@ -31,7 +31,9 @@ impl Outstanding {
     /// Records a sent request, and forgets the peer's requests on earlier links.
     pub(crate) fn sent(&mut self, peer: NodeId, link: Link, id: u64, deadline: Micros) {
         self.requests.retain(|(of, _), (sent_on, _)| *of != peer || *sent_on == link);
-        self.requests.insert((peer, id), (link, deadline));
+        let earlier = self.requests.insert((peer, id), (link, deadline));
+        let is_new = earlier.is_none() || mutant::is(Mutant::AskedWhileOwed);
+        assert!(is_new, "a link never carries the same request twice at a time");
     }
 
     /// Records a response. Returns whether the request was outstanding.
