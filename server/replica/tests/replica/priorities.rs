@@ -88,14 +88,14 @@ fn preferred_node_that_runs_out_of_memory_while_it_waits_gets_no_transfer() {
     let (mut cluster, leader) = Cluster::led_with(|settings| settings.memory = memory);
     let preferred = leader % 3 + 1;
     set_priority(&mut cluster, preferred, 10);
-    let sample = |spare_bytes| Input::Memory(MemorySample { client_bytes: 0, spare_bytes });
     cluster.put(leader);
     for _ in 0..25 * SECOND_US / STEP_US {
         cluster.step_by(STEP_US).expect("no fault is fatal");
     }
-    cluster.push(preferred, sample(-1));
+    cluster.push(preferred, Input::Memory(MemorySample { client_bytes: 0, spare_bytes: -1 }));
     assert_eq!(seconds_until_led_by(&mut cluster, preferred), None);
-    cluster.push(preferred, sample(1 << 30));
+    // A full node stays full until its state shrinks, or until it restarts with memory to spare.
+    cluster.restart(preferred);
     let seconds = seconds_until_led_by(&mut cluster, preferred);
     assert!(matches!(seconds, Some(30..40)), "{seconds:?}");
 }
