@@ -236,6 +236,8 @@ impl Scheduler {
                 self.backlogs.remove(&client);
             }
         }
+        // A connection without a backlog may pass the queue, which would reorder its commands.
+        assert_eq!(self.backlogs.is_empty(), self.queue.child_cost(LOCAL) == 0);
     }
 
     /// Returns whether queued commands have left since the last call.

@@ -279,6 +279,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// capacity. The capacity may have run out since then, for example because a watch has begun to
     /// read values from disk. The connection then exceeds its limits by this one operation.
     pub fn submit_accepted(&mut self, id: u64, op: Op) {
+        assert!(!self.abandoned.contains(&id), "a cancellation never reaches a later operation");
         let (bytes, if_not_leader) = (op.estimated_bytes(), IfNotLeader::Relay);
         self.traffic.requests += 1;
         self.start(Envelope { id, bytes, if_not_leader }, op);

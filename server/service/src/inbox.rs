@@ -151,6 +151,7 @@ impl Queue {
         }
         let command_bytes = if held.commands { self.totals.command_bytes } else { 0 };
         self.totals = Totals { command_bytes, has_reads: held.reads, ..Totals::default() };
+        assert_eq!(self.inputs.is_empty(), held == Kinds::default(), "only held requests stay");
     }
 }
 

@@ -14,6 +14,7 @@ use crate::api::kv::{KvResult, List};
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::authenticator::permissions_changed;
+use crate::clients::Closing;
 use crate::limits::counters::Requests;
 use crate::read::{KvQuery, Query, TxnRecord};
 use crate::service::shutting_down;
@@ -60,7 +61,10 @@ impl<S: ReplySink> Dispatcher<S> {
             return self.log_slow(self.inflight.pending(to.request), to.since, breakdown);
         }
         match self.inflight.remove(to.request) {
-            None | Some(Slot::Free { .. }) => {}
+            // Slots are reused, so a second answer could otherwise reach another request.
+            None | Some(Slot::Free { .. }) => {
+                assert_ne!(self.closing, Closing::No, "the replica answers a request once");
+            }
             Some(Slot::One(pending) | Slot::Acquire(pending)) => {
                 self.complete(pending.since(to.since), answer);
             }

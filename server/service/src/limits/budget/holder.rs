@@ -356,6 +356,7 @@ impl Record {
 
 impl Drop for Holder {
     fn drop(&mut self) {
+        assert_eq!(self.record.get_mut().held, Held::default(), "no charge outlives its holder");
         self.budget.holders.lock().remove(&self.id);
         self.budget.connections.fetch_sub(1, Relaxed);
         if self.is_evicted() {
