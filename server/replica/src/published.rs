@@ -13,7 +13,7 @@ use state::mutant::{self, Mutant};
 
 use self::audit::AuthenticationAudit;
 use crate::freshness::Floors;
-use crate::timing::Timing;
+use crate::timing::{LATENCY_US_MAX, Timing};
 
 mod audit;
 
@@ -112,7 +112,8 @@ impl Published {
 
     pub(crate) fn set_timing(&self, timing: Timing) {
         self.signals.timeout_rise_us.store(timing.rise_us, Ordering::Relaxed);
-        self.signals.latency_us.store(timing.latency_us, Ordering::Relaxed);
+        // A client has other nodes to try, so a long election timeout does not raise this limit.
+        self.signals.latency_us.store(timing.latency_us.min(LATENCY_US_MAX), Ordering::Relaxed);
     }
 
     /// Whether the state held an unfinished restore or import when permissions were last published.

@@ -18,7 +18,7 @@ pub(crate) const REQUEST_FLUSHES: u64 = 3;
 /// The flushes that an election and the first commit may take.
 pub const ELECTION_FLUSHES: u64 = 8;
 /// The highest latency that extends timeouts. A hung disk must not extend them forever.
-const LATENCY_US_MAX: u64 = 4_000_000;
+pub(crate) const LATENCY_US_MAX: u64 = 4_000_000;
 
 /// A peer responds to a message, or stores an entry. Its response stays current equally long.
 pub(crate) const PEER_RESPONSE: Timeout = Timeout::new(1_000, REQUEST_FLUSHES);
