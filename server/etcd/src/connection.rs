@@ -12,14 +12,10 @@ use service::listener::{InUse, SlotHandle};
 use service::{Api, Handle, Op, Service, Source};
 use tls::CertificateDer;
 
-use crate::identity::Identities;
+use crate::identity::{Identities, USERS_MAX};
 use crate::memory::Memory;
 use crate::multiplexer::{Lane, Multiplexer, Reply};
 use crate::options::{MetricsPage, Options};
-
-/// The most multiplexers that a connection keeps. A proxy may send the calls of many users over one
-/// connection.
-const MULTIPLEXERS_MAX: usize = 16;
 
 /// One client connection. It belongs to one run of the replica, and closes when that run ends.
 pub(crate) struct Connection {
@@ -103,7 +99,7 @@ impl Connection {
         let handle = self.connect(identity);
         let multiplexer = Multiplexer::spawn(handle, lane, Arc::clone(&self.memory));
         multiplexers.retain(|(_, _, it)| !it.is_closed());
-        if multiplexers.len() == MULTIPLEXERS_MAX {
+        if multiplexers.len() == USERS_MAX {
             multiplexers.pop_front();
         }
         multiplexers.push_back((identity.clone(), lane, multiplexer.clone()));

@@ -14,6 +14,7 @@ use http::{Method, Request, StatusCode};
 use percent_encoding::percent_decode_str;
 use service::budget::SMALL_BYTES;
 use service::pacing::Pacer;
+use service::transport::TRANSFER_TIMEOUT;
 use tokio::time::{Instant, timeout_at};
 
 use self::encode::Transcoder;
@@ -25,7 +26,7 @@ use crate::counters::{Completion, OpenCall};
 use crate::errors;
 use crate::kv;
 use crate::memory::{Charge, Memory, Usage};
-use crate::message::{Frame, MESSAGE_TIMEOUT, Requests, Responses};
+use crate::message::{Frame, Requests, Responses};
 use crate::route::{Handler, Route, interruption};
 use crate::routes::ROUTES;
 use crate::status::{Code, Status};
@@ -177,7 +178,7 @@ impl Reader {
         (self.splitter, self.charge) = (Splitter::default(), None);
         // Read the rest of the body, so that the connection can serve another request. Do so before
         // an error too, because curl discards a response that ends its HTTP/2 upload early.
-        let deadline = Some(Instant::now() + MESSAGE_TIMEOUT);
+        let deadline = Some(Instant::now() + TRANSFER_TIMEOUT);
         while self.next_chunk(deadline).await?.is_some() {}
         message.map(Option::unwrap_or_default)
     }
@@ -195,7 +196,7 @@ impl Reader {
         is_due: bool,
     ) -> Result<Option<(Bytes, Option<Charge>)>, Status> {
         let is_due = is_due || self.call.memory().holder().is_guest();
-        let deadline = is_due.then(|| Instant::now() + MESSAGE_TIMEOUT);
+        let deadline = is_due.then(|| Instant::now() + TRANSFER_TIMEOUT);
         let Some(json) = self.next_object(deadline).await? else { return Ok(None) };
         let message = decode::to_protobuf(self.route.request, &json);
         self.charge = None;
@@ -222,7 +223,7 @@ impl Reader {
             if buffered == 0 {
                 self.charge = None;
             } else {
-                deadline.get_or_insert_with(|| Instant::now() + MESSAGE_TIMEOUT);
+                deadline.get_or_insert_with(|| Instant::now() + TRANSFER_TIMEOUT);
             }
             let Some(chunk) = self.next_chunk(deadline).await? else {
                 return if buffered == 0 { Ok(None) } else { Err(invalid("unexpected EOF")) };

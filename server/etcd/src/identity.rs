@@ -14,9 +14,9 @@ use service::listener::SlotHandle;
 use service::{ClientCertificate, Service};
 use tls::CertificateDer;
 
-/// The most tokens for which a connection keeps the identity. A proxy may send the calls of many
-/// users over one connection.
-const TOKENS_MAX: usize = 16;
+/// The most users for which a connection caches an identity, a handle or a multiplexer. A proxy may
+/// send the calls of many users over one connection.
+pub(crate) const USERS_MAX: usize = 16;
 /// The maximum length of a cached token, other than a valid JWT. A longer token is never valid, but
 /// is ignored instead of rejected while authentication is disabled.
 const TOKEN_BYTES_MAX: usize = 64;
@@ -113,7 +113,7 @@ impl Identities {
     fn insert(&self, token: Option<&[u8]>, identity: Identity) {
         let mut verified = self.verified.lock();
         verified.retain(|(other, _)| other.as_deref() != token);
-        if verified.len() == TOKENS_MAX {
+        if verified.len() == USERS_MAX {
             verified.pop_front();
         }
         verified.push_back((token.map(Bytes::copy_from_slice), identity));

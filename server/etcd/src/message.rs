@@ -6,7 +6,6 @@
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use etcd_api::TxnRequest;
@@ -22,9 +21,6 @@ use crate::status::{Code, Status};
 
 /// The size of gRPC's message prefix: a compression flag and a big-endian 32-bit length.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// How long a client may take to send a message that it has begun, or to begin the only message of
-/// a gRPC call.
-pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A request of at most this size is decoded without being measured first.
 const UNMEASURED_BYTES_MAX: usize = 512;
 /// An upper bound on the decoded size of one element of a repeated field, without its payload.

@@ -4,7 +4,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ::http2::PREFACE;
 use bytes::BytesMut;
@@ -14,6 +13,7 @@ use protocol::frame;
 use service::incoming::{Incoming, Listener};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, started, wrong_port};
 use service::socket::{finish, limit_unsent_bytes};
+use service::transport::HANDSHAKE_TIMEOUT;
 use tls::{Arrival, Stream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
@@ -38,11 +38,6 @@ mod responder;
 mod slots;
 mod socket;
 pub(crate) mod wire;
-
-/// The time limit for the first bytes after the TLS handshake.
-const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an HTTP/2 connection waits for a starting or stopping node before it is closed.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The etcd port of a node. It outlives restarts of the replica.
 pub struct Server {
@@ -103,7 +98,7 @@ impl Server {
             Arrival::Bare(stream) => (Stream::Plain(stream), true),
         };
         let mut input = BytesMut::with_capacity(PREFACE.len());
-        let protocol = timeout(FIRST_BYTES_TIMEOUT, detect(&mut stream, &mut input)).await??;
+        let protocol = timeout(HANDSHAKE_TIMEOUT, detect(&mut stream, &mut input)).await??;
         if protocol == Protocol::Other {
             return finish(&mut stream, &wrong_port("etcd", "--etcd-listen")).await;
         }
@@ -120,7 +115,7 @@ impl Server {
         } else {
             // Delay the HTTP/2 handshake, so that a gRPC client sends its calls to other nodes
             // instead of having them fail on this node.
-            Ok(timeout(STARTUP_TIMEOUT, started(&self.phase)).await?)
+            Ok(timeout(HANDSHAKE_TIMEOUT, started(&self.phase)).await?)
         };
         let class =
             if certificate.is_some() { EvictionClass::Known } else { EvictionClass::Nobody };

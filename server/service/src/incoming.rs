@@ -13,14 +13,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::api::source::Api;
+use crate::limits::transport::HANDSHAKE_TIMEOUT;
 use crate::{audit, socket};
 
 /// The name of the listener for the native protocol.
 const NATIVE_PORT: &str = "client";
 /// Backoff after a failed accept. A shortage of file descriptors lasts until connections close.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// The time limit for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The listening sockets of one port, each with its TLS configuration.
 #[derive(Debug)]

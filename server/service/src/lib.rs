@@ -65,7 +65,9 @@ pub use self::api::{kv, lease, znodes};
 pub use self::authenticator::{CertificateRule, ClientCertificate};
 pub use self::dispatcher::{Dispatcher, ZnodeConnection};
 pub use self::handle::{Handle, SessionInfo};
-pub use self::limits::{admission, budget, connection_slots, counters, inline_slots, pacing};
+pub use self::limits::{
+    admission, budget, connection_slots, counters, inline_slots, pacing, transport,
+};
 pub use self::queue::ClientQueue;
 pub use self::read::is_history_missing;
 pub use self::service::retry::Retry;

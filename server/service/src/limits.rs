@@ -18,3 +18,4 @@ pub mod inline_slots;
 pub mod pacing;
 pub(crate) mod party;
 pub(crate) mod time_shares;
+pub mod transport;

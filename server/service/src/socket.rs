@@ -1,12 +1,19 @@
-//! Socket options for long-lived client and peer connections, and the orderly close of a client's.
+//! The socket operations that all ports share: options, writes and the orderly close.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
+use bytes::{Buf, BytesMut};
 use socket2::{SockRef, TcpKeepalive};
+use tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::limits::transport::{CLOSE_TIMEOUT, LINGER_TIMEOUT};
 
 /// Idle time before TCP keep-alive probes start. With the probes, a dead host is detected after 90
 /// s.
@@ -35,10 +42,36 @@ pub fn limit_unsent_bytes(stream: &TcpStream) {
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
 }
 
-/// How long the node waits for a client after it has decided to close the connection.
-pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long a client may take to read each [`LAST_PART_BYTES`] of its last output.
-const LAST_PART_TIMEOUT: Duration = Duration::from_secs(5);
+/// Registers the socket with the current runtime, after its connection has moved to this thread.
+pub fn adopt(stream: &mut Stream) {
+    if let Err(error) = stream.move_here() {
+        tracing::debug!(%error, "cannot move the client socket; its previous thread polls it");
+    }
+}
+
+/// Writes some of `output` and returns the number of bytes, or flushes the TLS layer if `output` is
+/// empty. The caller must call again while `is_unflushed` is set. This function is cancel safe.
+pub async fn write_some(
+    write: &mut (impl AsyncWrite + Unpin),
+    output: &mut BytesMut,
+    is_unflushed: &mut bool,
+) -> io::Result<usize> {
+    if output.is_empty() {
+        write.flush().await?;
+        *is_unflushed = false;
+        return Ok(0);
+    }
+    *is_unflushed = true;
+    // `write_buf` would call `writev`, which costs more than `send`.
+    let bytes = write.write(output).await?;
+    output.advance(bytes);
+    // Do not wait for the flush, because a canceled wait would lose the number of bytes.
+    let flushed = poll_fn(|cx| Poll::Ready(Pin::new(&mut *write).poll_flush(cx))).await?;
+    *is_unflushed = flushed.is_pending();
+    Ok(bytes)
+}
+
+/// The part of its last output that a client must read within [`CLOSE_TIMEOUT`].
 const LAST_PART_BYTES: usize = 64 << 10;
 
 /// Writes the last bytes of a connection, and closes it.
@@ -47,9 +80,9 @@ pub async fn finish(
     output: &[u8],
 ) -> io::Result<()> {
     for part in output.chunks(LAST_PART_BYTES) {
-        timeout(LAST_PART_TIMEOUT, stream.write_all(part)).await??;
+        timeout(CLOSE_TIMEOUT, stream.write_all(part)).await??;
     }
-    timeout(LAST_PART_TIMEOUT, stream.shutdown()).await??;
+    timeout(CLOSE_TIMEOUT, stream.shutdown()).await??;
     linger(stream).await
 }
 

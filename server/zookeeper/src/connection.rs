@@ -13,6 +13,7 @@ use service::authenticator::Caller;
 use service::budget::{BufferPeak, Reservation, SMALL_BYTES, Traffic};
 use service::clients::Closing;
 use service::drain::DrainGuard;
+use service::transport::HANDSHAKE_TIMEOUT;
 use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
 use service::{Api, ClientCertificate, ClientQueue, Service, Source, ZnodeConnection};
 use tls::CertificateDer;
@@ -31,7 +32,7 @@ use self::pipeline::{Call, Outcome, Pipeline, State};
 use self::silence::Buffers;
 use crate::auth::user_names;
 use crate::counters::{Counters, Registration};
-use crate::options::Options;
+use crate::options::{Options, millis};
 use crate::reply::Header;
 use crate::request::{Context, Request};
 
@@ -49,8 +50,6 @@ mod silence;
 const LENGTH_BYTES: usize = 4;
 /// The maximum size of the first packet.
 const CONNECT_BYTES_MAX: usize = 1 << 10;
-/// How long a client may take for its handshake, and then to log in, in milliseconds.
-const HANDSHAKE_MS: u64 = 10_000;
 /// The xid of a ping. Clients match its reply by this number, and not by its position.
 const PING_XID: i32 = -2;
 
@@ -162,7 +161,8 @@ impl Connection {
     /// Creates a connection at the monotonic time `now_ms`.
     pub fn new(
         service: &Arc<Service>,
-        (options, counters): (Arc<Options>, Arc<Counters>),
+        options: Arc<Options>,
+        counters: Arc<Counters>,
         peer: &Peer,
         now_ms: u64,
     ) -> Connection {
@@ -189,8 +189,8 @@ impl Connection {
             awaited_login: None,
             has_unchecked_login: false,
             is_reconnect: false,
-            timeout_ms: HANDSHAKE_MS,
-            deadline_ms: now_ms + HANDSHAKE_MS,
+            timeout_ms: millis(HANDSHAKE_TIMEOUT),
+            deadline_ms: now_ms + millis(HANDSHAKE_TIMEOUT),
             previous: Buffers::default(),
             drain_guard: Some(service.drain().guard()),
         };

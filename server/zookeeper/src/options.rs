@@ -1,5 +1,7 @@
 //! The settings of the ZooKeeper port that affect how it answers requests.
 
+use std::time::Duration;
+
 use crate::ensemble::Ensemble;
 use crate::sasl::SaslUsers;
 
@@ -56,4 +58,9 @@ impl Default for Options {
             lists_clients: false,
         }
     }
+}
+
+/// Converts a duration to milliseconds, the unit of all times on this port.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use protocol::frame;
@@ -16,24 +15,16 @@ use service::clients::closed;
 use service::incoming::{Incoming, Listener};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase, SlotHandle, wrong_port};
 use service::pacing::Pacer;
-use service::socket::{finish, limit_unsent_bytes};
+use service::socket::{finish, limit_unsent_bytes, write_some};
+use service::transport::{HANDSHAKE_TIMEOUT, READ_BYTES_MAX, READ_BYTES_MIN};
 use tls::{Arrival, Stream};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::connection::{Connection, Peer};
 use crate::counters::Counters;
-use crate::options::Options;
+use crate::options::{Options, millis};
 use crate::words::Subject;
-
-/// The time limit for the first bytes after the TLS handshake.
-const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// The bounds of the room for one read. It follows the size of the previous read, so that an idle
-/// connection holds little memory.
-const READ_BYTES_MIN: usize = 1 << 10;
-const READ_BYTES_MAX: usize = 64 << 10;
-/// The largest output buffer that a connection keeps once it is written.
-const OUTPUT_BYTES_KEPT: usize = 64 << 10;
 
 /// The ZooKeeper port of a node. It outlives restarts of the replica.
 pub struct Server {
@@ -77,7 +68,7 @@ impl Server {
             return Err(io::Error::other("the ZooKeeper port requires TLS"));
         };
         let mut first = [0; 4];
-        timeout(FIRST_BYTES_TIMEOUT, stream.read_exact(&mut first)).await??;
+        timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut first)).await??;
         let service = self.phase.read().service();
         if let Some(answer) = Box::pin(self.answer(first, service.as_deref().ok(), local)).await {
             return finish(&mut stream, &answer).await;
@@ -98,14 +89,17 @@ impl Server {
         }
         let _in_use = slot.handle().begin_use();
         slot.count_accepted();
-        let shared = (Arc::clone(&self.options), Arc::clone(&self.counters));
-        let mut connection = Connection::new(&service, shared, &peer, self.now_ms());
+        let (options, counters) = (Arc::clone(&self.options), Arc::clone(&self.counters));
+        let mut connection = Connection::new(&service, options, counters, &peer, self.now_ms());
         connection.buffers().0.extend_from_slice(&first);
-        let client = (&mut connection, slot.handle());
         match &mut stream {
-            Stream::Plain(stream) => self.run(&service, client, stream.split()).await?,
+            Stream::Plain(stream) => {
+                let (read, write) = stream.split();
+                self.run(&service, &mut connection, slot.handle(), read, write).await?;
+            }
             stream @ (Stream::Tls(_) | Stream::Revocable(_)) => {
-                self.run(&service, client, tokio::io::split(stream)).await?;
+                let (read, write) = tokio::io::split(stream);
+                self.run(&service, &mut connection, slot.handle(), read, write).await?;
             }
         }
         finish(&mut stream, connection.buffers().1).await
@@ -130,8 +124,10 @@ impl Server {
     async fn run(
         &self,
         service: &Service,
-        (connection, slot): (&mut Connection, &SlotHandle),
-        (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+        connection: &mut Connection,
+        slot: &SlotHandle,
+        mut read: impl AsyncRead + Unpin,
+        mut write: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let (queue, mut closing) = (connection.queue(), service.closing());
         let (mut ended, mut timer) = (pin!(closed(&mut closing)), pin!(sleep_until(self.started)));
@@ -163,9 +159,6 @@ impl Server {
             }
             let wants_input = connection.wants_input();
             let (input, output) = connection.buffers();
-            if input.is_empty() && input.capacity() > READ_BYTES_MAX {
-                *input = BytesMut::new();
-            }
             input.reserve((2 * read_bytes).clamp(READ_BYTES_MIN, READ_BYTES_MAX));
             let has_output = is_unflushed || !output.is_empty();
             tokio::select! {
@@ -192,27 +185,6 @@ impl Server {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        millis(self.started.elapsed())
     }
-}
-
-/// Writes some of the output, and flushes the TLS layer. Returns the number of bytes. This function
-/// is cancel safe.
-async fn write_some(
-    write: &mut (impl AsyncWrite + Unpin),
-    output: &mut BytesMut,
-    is_unflushed: &mut bool,
-) -> io::Result<usize> {
-    let mut bytes = 0;
-    if output.has_remaining() {
-        let is_large = output.capacity() > OUTPUT_BYTES_KEPT;
-        *is_unflushed = true;
-        bytes = write.write_buf(output).await?;
-        if is_large && output.is_empty() {
-            *output = BytesMut::new();
-        }
-    }
-    write.flush().await?;
-    *is_unflushed = false;
-    Ok(bytes)
 }

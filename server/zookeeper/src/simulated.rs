@@ -41,8 +41,8 @@ pub enum Packet {
 impl Client {
     /// Connects to a node, but sends nothing yet.
     pub fn new(service: &Arc<Service>, options: &Options, peer: &Peer, now_ms: u64) -> Client {
-        let shared = (Arc::new(options.clone()), Arc::default());
-        let connection = Connection::new(service, shared, peer, now_ms);
+        let connection =
+            Connection::new(service, Arc::new(options.clone()), Arc::default(), peer, now_ms);
         Client { connection, unsent: BytesMut::new(), last_xid: 0, is_handshake_answered: false }
     }
 

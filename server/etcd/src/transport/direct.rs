@@ -19,6 +19,7 @@ use mutant::Mutant;
 use protocol::Error;
 use service::auth::Identity;
 use service::kv::KvOp;
+use service::transport::TRANSFER_TIMEOUT;
 use service::{Handle, Op, OpResult, Retry};
 use tokio::time::Instant;
 
@@ -26,8 +27,9 @@ use super::grpc::Head;
 use super::responder::Responder;
 use super::slots::Slots;
 use crate::connection::Connection;
+use crate::identity::USERS_MAX;
 use crate::kv::{self, AlarmCheck, Prepared, Shape};
-use crate::message::{MESSAGE_TIMEOUT, PREFIX_BYTES, prefix};
+use crate::message::{PREFIX_BYTES, prefix};
 use crate::multiplexer::Reply;
 use crate::status::Status;
 use crate::{alarm, errors};
@@ -36,9 +38,6 @@ use crate::{alarm, errors};
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The estimated memory of a call, without its request and its operation.
 const CALL_BYTES: usize = 1 << 10;
-/// The most users for which a connection keeps a handle. A proxy may send the calls of many users
-/// over one connection.
-const USERS_MAX: usize = 16;
 /// An operation may start on the replica's thread if it names at most this many keys, and no range.
 /// That covers a compare-and-swap, and bounds the work on that thread.
 const INLINE_KEYS_MAX: usize = 4;
@@ -142,7 +141,7 @@ impl Direct {
         now: Instant,
     ) -> Option<Instant> {
         let deadline = head.deadline(now);
-        let (body, stage) = (Bytes::new(), Stage::Opened(now + MESSAGE_TIMEOUT));
+        let (body, stage) = (Bytes::new(), Stage::Opened(now + TRANSFER_TIMEOUT));
         let call = DirectCall { head, deadline, body, is_end: false, method, stage };
         let expiry = call.expiry();
         self.calls.insert(stream, call);

@@ -17,9 +17,10 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use service::clients::closed;
+use service::transport::{CLOSE_TIMEOUT, LINGER_TIMEOUT};
 use tokio::time::timeout;
 
-use super::socket::{DRAIN_TIMEOUT, Socket};
+use super::socket::Socket;
 use crate::connection::Connection;
 use crate::errors;
 use crate::http::{Body, handle, handle_while_starting};
@@ -33,9 +34,6 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 1_024;
 /// How long a connection may be idle between requests, or take to send a request's headers.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
-/// How long a connection of a draining node waits for one more request. Only a response can tell
-/// the client to leave, and closing an idle connection fails a request that is on its way.
-const LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A response body whose chunks are charged to the connection's memory account.
 struct ChargedBody {
@@ -72,7 +70,9 @@ pub(super) async fn serve(
     let guard = drain.guard();
     let drained = async {
         drain.begun().await;
-        timeout(LAST_REQUEST_TIMEOUT, closed(&mut closing)).await.ok();
+        // Wait for one more request. Only a response can tell the client to leave, and closing an
+        // idle connection fails a request that is on its way.
+        timeout(LINGER_TIMEOUT, closed(&mut closing)).await.ok();
     };
     let service = service_fn(|request| respond(Arc::clone(&connection), request));
     let mut served = pin!(builder.serve_connection(TokioIo::new(socket), service));
@@ -84,7 +84,7 @@ pub(super) async fn serve(
         () = connection.login_overdue() => served.as_mut().graceful_shutdown(),
     }
     drop(guard);
-    timeout(DRAIN_TIMEOUT, served).await?.map_err(io::Error::other)
+    timeout(CLOSE_TIMEOUT, served).await?.map_err(io::Error::other)
 }
 
 async fn serve_while_starting(
@@ -96,7 +96,7 @@ async fn serve_while_starting(
         std::future::ready(Ok::<_, Infallible>(handle_while_starting(request.uri().path(), reason)))
     });
     let served = builder.keep_alive(false).serve_connection(TokioIo::new(socket), service);
-    timeout(DRAIN_TIMEOUT, served).await?.map_err(io::Error::other)
+    timeout(CLOSE_TIMEOUT, served).await?.map_err(io::Error::other)
 }
 
 async fn respond(

@@ -19,6 +19,7 @@ use http2::{ErrorCode, Event, Limits, StreamId, Window};
 use mutant::Mutant;
 use service::drain::DrainGuard;
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
+use service::transport::{CLOSE_TIMEOUT, SHRINK_INTERVAL};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
@@ -28,7 +29,6 @@ use super::handlers::Handlers;
 use super::parts;
 use super::rejections::log_rejection;
 use super::responder::Responder;
-use super::socket::DRAIN_TIMEOUT;
 use super::wire::{ByteStream, Wire};
 use crate::connection::Connection;
 use crate::memory::{Charge, Usage};
@@ -44,8 +44,6 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 const TURN_BYTES_MAX: usize = 256 << 10;
 /// The buffers of a lightly loaded connection, which the fixed cost of a connection covers.
 const IDLE_BUFFER_BYTES: usize = 12 << 10;
-/// Larger buffers are freed after this time.
-const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// A response that stays blocked for this long is reset if other calls need its memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -127,7 +125,7 @@ pub(crate) async fn serve(
     tokio::select! {
         biased;
         error = memory.eviction() => return task.abort(error).await,
-        ended = timeout(DRAIN_TIMEOUT, task.run()) => ended??,
+        ended = timeout(CLOSE_TIMEOUT, task.run()) => ended??,
     };
     task.close().await
 }
@@ -194,7 +192,7 @@ impl<S: ByteStream> Task<S> {
         if !responder.http2.is_finished() {
             return Ok(());
         }
-        timeout(DRAIN_TIMEOUT, wire.finish(responder.http2.output())).await?
+        timeout(CLOSE_TIMEOUT, wire.finish(responder.http2.output())).await?
     }
 
     /// Ends the connection with `error`, which the client gets only if it has read its earlier output.

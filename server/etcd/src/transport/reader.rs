@@ -5,12 +5,13 @@
 
 use bytes::{Buf, Bytes};
 use futures_util::{FutureExt, StreamExt};
+use service::transport::TRANSFER_TIMEOUT;
 use tokio::time::timeout;
 
 use super::gzip;
 use crate::call::Call;
 use crate::errors;
-use crate::message::{MESSAGE_TIMEOUT, PREFIX_BYTES, Requests};
+use crate::message::{PREFIX_BYTES, Requests};
 use crate::status::{Code, Status};
 
 /// The buffer of an incomplete message is at most this many times as large as the received part.
@@ -118,8 +119,8 @@ impl Reader {
     }
 }
 
-/// Limits a read to [`MESSAGE_TIMEOUT`].
+/// Limits a read to [`TRANSFER_TIMEOUT`].
 async fn within_timeout<T>(read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     // Box the future, so that the timer does not enlarge the future of every call.
-    Box::pin(timeout(MESSAGE_TIMEOUT, read)).await.map_err(|_| errors::TIMEOUT)?
+    Box::pin(timeout(TRANSFER_TIMEOUT, read)).await.map_err(|_| errors::TIMEOUT)?
 }

@@ -5,7 +5,6 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use service::budget::Traffic;
@@ -13,9 +12,6 @@ use tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::memory::{Charge, Memory, Usage};
-
-/// How long the requests in flight get to complete when a connection must close.
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream whose first bytes have already been read.
 pub(super) struct Socket {

@@ -6,13 +6,11 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use service::budget::Traffic;
-use service::socket::finish;
+use service::socket::{adopt, finish};
+use service::transport::{READ_BYTES_MAX, READ_BYTES_MIN};
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The bounds of the read size, which follows the amount that the client sends.
-const READ_BYTES_MIN: usize = 2 << 10;
-const READ_BYTES_MAX: usize = 64 << 10;
 /// The most slices of one vectored write.
 const SLICES_MAX: usize = 64;
 
@@ -24,9 +22,7 @@ pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
 
 impl ByteStream for Stream {
     fn adopt(&mut self) {
-        if let Err(error) = self.move_here() {
-            tracing::debug!(%error, "cannot move the client socket to another thread");
-        }
+        adopt(self);
     }
 }
 

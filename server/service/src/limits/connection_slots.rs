@@ -23,6 +23,7 @@ pub use self::activity::InUse;
 pub use self::table::EvictionClass;
 use self::table::{Entry, Table};
 use crate::limits::counters::{ClientCounters, Rejection};
+use crate::limits::transport::HANDSHAKE_TIMEOUT;
 
 mod activity;
 mod table;
@@ -31,8 +32,6 @@ mod table;
 const OVERFLOW_MAX: usize = 64;
 /// How many of the connections beyond the limit may be administrators.
 const RESERVED_MAX: usize = 16;
-/// How long a guest may take to log in.
-const GUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection that must log in may stay idle without a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -218,7 +217,7 @@ impl SlotHandle {
     /// or it is anonymous and has been idle for 30 s while `is_required` returns true. A health
     /// probe therefore stays connected, and an idle client only has to reconnect.
     pub async fn login_overdue(&self, is_required: impl Fn() -> bool) {
-        let mut due = self.activity.accepted() + GUEST_TIMEOUT;
+        let mut due = self.activity.accepted() + HANDSHAKE_TIMEOUT;
         loop {
             sleep_until(due).await;
             let entry = self.slots.table.lock().get(self.id).map(|it| (it.class, it.address));

@@ -35,7 +35,7 @@ pub struct Connection {
     /// The client's progress in sending its current request.
     pub(crate) sending: Transfer,
     /// The client's progress in reading its replies.
-    pub(super) reading: Transfer,
+    reading: Transfer,
     /// Whether the TLS layer may still hold bytes that were written to it.
     pub(super) is_unflushed: bool,
 }
@@ -53,14 +53,9 @@ pub(crate) struct Transfer {
 
 impl Transfer {
     /// Records that the client has read `bytes`.
-    pub(super) fn advance(&mut self, bytes: usize) {
+    fn advance(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.has_moved |= bytes > 0;
-    }
-
-    /// Restarts the stall checks after the client has read all replies.
-    pub(super) fn complete(&mut self) {
-        (self.bytes, self.stalls) = (0, 0);
     }
 
     /// Runs one stall check. Returns false if the client has made too little progress for too long
@@ -257,6 +252,16 @@ impl Connection {
 
     pub(super) fn has_unsent_output(&self) -> bool {
         self.dispatcher.sink().unwritten_bytes() > 0 || self.is_unflushed
+    }
+
+    /// Records that the socket has taken `bytes` of the output.
+    pub(super) fn record_write(&mut self, bytes: usize) {
+        self.dispatcher.traffic.sent_bytes += bytes as u64;
+        self.reading.advance(bytes);
+        if !self.is_unflushed && self.output().is_empty() {
+            // The client has read all replies, so the stall checks restart.
+            (self.reading.bytes, self.reading.stalls) = (0, 0);
+        }
     }
 
     /// Whether a buffer is larger than an idle connection needs.

@@ -1,7 +1,6 @@
 //! The start of a native connection: TLS, the client's hello and the node's welcome.
 
 use std::io;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use protocol::{
@@ -12,11 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::incoming::Incoming;
+use crate::limits::transport::{HANDSHAKE_TIMEOUT, LINGER_TIMEOUT};
 use crate::service::Service;
-use crate::socket::LINGER_TIMEOUT;
-
-/// The time limit for each step of the handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first frame of a connection, or the reason why its first bytes are not a valid frame.
 pub(super) type FirstFrame = Result<Frame, FrameError>;

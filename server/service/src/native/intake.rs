@@ -11,11 +11,8 @@ use protocol::{
 
 use crate::dispatcher::no_memory;
 use crate::limits::budget::BufferPeak;
+use crate::limits::transport::{KEPT_BYTES_MAX, READ_BYTES_MAX};
 
-/// Read size for a client that sends a lot of data.
-const READ_BYTES: usize = 64 << 10;
-/// The largest buffer that is kept between two requests.
-const KEPT_BYTES_MAX: usize = 2 * READ_BYTES;
 /// Read size for a client that sends little data.
 const SMALL_READ_BYTES: usize = 4 << 10;
 /// Read size for a client that has sent only its handshake frame. The size is small so that 10,000
@@ -102,7 +99,7 @@ impl Intake {
     /// Adapts the next read size to the `bytes` that the last read returned.
     pub(crate) fn record_read(&mut self, bytes: usize) {
         self.peak.observe(&self.buffer);
-        self.read_bytes = (2 * bytes).next_power_of_two().clamp(SMALL_READ_BYTES, READ_BYTES);
+        self.read_bytes = (2 * bytes).next_power_of_two().clamp(SMALL_READ_BYTES, READ_BYTES_MAX);
     }
 
     /// Reserves capacity for the next read. For a partly received request it reserves exactly the
@@ -206,7 +203,7 @@ mod tests {
         wire: &[u8],
     ) -> Vec<(u64, Option<ErrorCode>)> {
         let mut received = Vec::new();
-        for bytes in wire.chunks(READ_BYTES) {
+        for bytes in wire.chunks(READ_BYTES_MAX) {
             intake.buffer.extend_from_slice(bytes);
             while let Some(next) = intake
                 .next(&Limits::default(), |bytes| share.has_room(Pool::Requests, bytes))

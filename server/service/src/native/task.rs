@@ -10,30 +10,27 @@ use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::Buf;
 use protocol::Error;
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, timeout};
 
-use super::connection::{Connection, Transfer};
+use super::connection::Connection;
 use super::handshake::shut_down;
 use super::renewals;
 use crate::clients::{Closing, closed};
 use crate::limits::connection_slots::SlotHandle;
 use crate::limits::inline_slots::{INLINE_TERM, Move, Placement};
 use crate::limits::pacing::Pacer;
+use crate::limits::transport::{SHRINK_INTERVAL, TRANSFER_TIMEOUT};
 use crate::service::shutting_down;
-use crate::socket::linger;
+use crate::socket::{adopt, linger, write_some};
 
 /// Interval between checks for a stalled client. The checks run only while the node is waiting for
 /// the client.
 const STALL_CHECK: Duration = Duration::from_secs(10);
-/// Interval at which a connection frees its empty buffers.
-const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a client may take to read the last replies of a connection.
-const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The origin of the times that connections are given.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -52,7 +49,7 @@ impl Task {
         while let Move::Inline(slot) = self.serve(Placement::ClientThread { waits: 0 }).await? {
             let Some(back) = slot.run(self.run_inline()).await?? else { break };
             self = back;
-            self.adopt_socket();
+            adopt(&mut self.stream);
         }
         Ok(())
     }
@@ -61,27 +58,21 @@ impl Task {
     /// to a client thread, or `None` if it has closed.
     async fn run_inline(mut self: Box<Self>) -> io::Result<Option<Box<Task>>> {
         tracing::trace!(client = self.connection.client().0, "client moved to the replica thread");
-        self.adopt_socket();
+        adopt(&mut self.stream);
         let next = self.serve(Placement::Inline).await?;
         Ok(matches!(next, Move::ToClientThread).then_some(self))
     }
 
-    /// Registers the socket with the current runtime.
-    fn adopt_socket(&mut self) {
-        if let Err(error) = self.stream.move_here() {
-            tracing::debug!(
-                %error,
-                "cannot move the client socket; its previous thread continues to poll it"
-            );
-        }
-    }
-
     async fn serve(&mut self, placement: Placement) -> io::Result<Move> {
-        let connection = (&mut self.connection, &self.slot);
-        match &mut self.stream {
-            Stream::Plain(stream) => serve(connection, stream.split(), placement).await,
+        let Task { connection, stream, slot } = self;
+        match stream {
+            Stream::Plain(stream) => {
+                let (read, write) = stream.split();
+                serve(connection, slot, read, write, placement).await
+            }
             stream @ (Stream::Tls(_) | Stream::Revocable(_)) => {
-                serve(connection, tokio::io::split(stream), placement).await
+                let (read, write) = tokio::io::split(stream);
+                serve(connection, slot, read, write, placement).await
             }
         }
     }
@@ -89,8 +80,10 @@ impl Task {
 
 /// Serves a connection until it closes or must move to another thread.
 async fn serve(
-    (connection, slot): (&mut Connection, &SlotHandle),
-    (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    connection: &mut Connection,
+    slot: &SlotHandle,
+    mut read: impl AsyncRead + Unpin,
+    mut write: impl AsyncWrite + Unpin,
     mut placement: Placement,
 ) -> io::Result<Move> {
     let service = Arc::clone(connection.dispatcher.service());
@@ -114,7 +107,7 @@ async fn serve(
             return Ok(next);
         }
         if !connection.work() {
-            timeout(LAST_REPLIES_TIMEOUT, write.write_all_buf(connection.output())).await??;
+            timeout(TRANSFER_TIMEOUT, write.write_all_buf(connection.output())).await??;
             return shut_down(&mut write).await.map(|()| Move::End);
         }
         if let Some(next) = placement.review(connection.load(), &service.inline_slots) {
@@ -132,7 +125,7 @@ async fn serve(
         slot.set_has_session(!connection.dispatcher.sink().renewals.is_empty());
         let is_in_use = is_awaited || !connection.dispatcher.is_idle();
         in_use = is_in_use.then(|| in_use.take().unwrap_or_else(|| slot.begin_use()));
-        let Connection { dispatcher, intake, reading, is_unflushed, .. } = &mut *connection;
+        let Connection { dispatcher, intake, is_unflushed, .. } = &mut *connection;
         let output = &mut dispatcher.sink_mut().output;
         tokio::select! {
             read = read.read_buf(&mut intake.buffer), if has_capacity => {
@@ -147,9 +140,9 @@ async fn serve(
             }
             () = queue.ready() => connection.take_answers(),
             () = yield_now(), if is_unfinished => {}
-            written = write_some(&mut write, output, reading, is_unflushed), if has_output => {
+            written = write_some(&mut write, output, is_unflushed), if has_output => {
                 let bytes = written?;
-                connection.dispatcher.traffic.sent_bytes += bytes as u64;
+                connection.record_write(bytes);
                 pacer.advance(bytes).await;
             }
             _ = shrink_check.tick(), if has_spare_memory => connection.shrink(),
@@ -164,7 +157,7 @@ async fn serve(
             () = &mut term, if placement == Placement::Inline => return Ok(Move::ToClientThread),
             closing = &mut closed => {
                 let last = write_last_replies(connection, &mut write, closing);
-                timeout(LAST_REPLIES_TIMEOUT, last).await??;
+                timeout(TRANSFER_TIMEOUT, last).await??;
                 return linger(&mut read).await.map(|()| Move::End);
             }
         }
@@ -204,34 +197,6 @@ async fn write_last_replies(
         write.write_all_buf(connection.output()).await?;
     }
     shut_down(write).await
-}
-
-/// Writes some of the output and returns the number of bytes, or flushes the TLS layer.
-async fn write_some(
-    write: &mut (impl AsyncWrite + Unpin),
-    output: &mut BytesMut,
-    reading: &mut Transfer,
-    is_unflushed: &mut bool,
-) -> io::Result<usize> {
-    let mut bytes = 0;
-    if output.has_remaining() {
-        *is_unflushed = true;
-        // `write_buf` would call `writev`, which costs more than `send`.
-        bytes = write.write(output).await?;
-        output.advance(bytes);
-        reading.advance(bytes);
-        // Report the bytes before waiting, because the caller may cancel the wait.
-        if poll_fn(|cx| Poll::Ready(Pin::new(&mut *write).poll_flush(cx))).await?.is_pending() {
-            return Ok(bytes);
-        }
-    } else {
-        write.flush().await?;
-    }
-    *is_unflushed = false;
-    if output.is_empty() {
-        reading.complete();
-    }
-    Ok(bytes)
 }
 
 async fn write_without_waiting(write: &mut (impl AsyncWrite + Unpin), output: &[u8]) {

@@ -4,15 +4,14 @@
 //! This module speaks just enough HTTP/2 to fail each call with a message that names the right port.
 
 use std::io;
-use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
+use crate::limits::transport::HANDSHAKE_TIMEOUT;
+
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// How long a gRPC connection to the native port stays open before the server closes it.
-const LIFETIME: Duration = Duration::from_secs(5);
 
 const FRAME_HEADER_BYTES: usize = 9;
 /// HTTP/2's default limit on the payload of a frame.
@@ -40,7 +39,7 @@ pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     input: BytesMut,
 ) -> io::Result<()> {
-    timeout(LIFETIME, fail_calls(stream, &input)).await.unwrap_or(Ok(()))
+    timeout(HANDSHAKE_TIMEOUT, fail_calls(stream, &input)).await.unwrap_or(Ok(()))
 }
 
 async fn fail_calls(stream: impl AsyncRead + AsyncWrite, input: &[u8]) -> io::Result<()> {

@@ -23,13 +23,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use service::Znodes;
+use service::transport::HANDSHAKE_TIMEOUT;
 use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
 use service::{Availability, Service};
 use znode::codes::op;
 
 use super::backoff::{Backoff, Reaction};
-use super::{Admission, Connection, HANDSHAKE_MS, Phase};
-use crate::options::Options;
+use super::{Admission, Connection, Phase};
+use crate::options::{Options, millis};
 use crate::reply::ConnectResponse;
 use crate::request::ConnectRequest;
 
@@ -257,6 +258,7 @@ impl Connection {
     fn begin_serving(&mut self, phase: Phase, now_ms: u64) {
         self.phase = phase;
         let is_admitted = self.admit(op::PING);
-        self.deadline_ms = now_ms + if is_admitted { self.timeout_ms } else { HANDSHAKE_MS };
+        self.deadline_ms =
+            now_ms + if is_admitted { self.timeout_ms } else { millis(HANDSHAKE_TIMEOUT) };
     }
 }

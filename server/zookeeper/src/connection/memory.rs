@@ -2,12 +2,11 @@
 
 use bytes::BytesMut;
 use service::budget::{Held, Pool, SMALL_BYTES};
+use service::transport::KEPT_BYTES_MAX;
 
 use super::Connection;
 use super::output::Output;
 
-/// The largest empty buffer that a busy connection keeps.
-const KEPT_BYTES_MAX: usize = 128 << 10;
 /// A connection that has transferred less than this, as for a ping, frees its empty buffers.
 const BUSY_BYTES_MIN: u64 = 64;
 /// How often a large packet asks for memory again, in milliseconds.
