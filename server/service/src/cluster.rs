@@ -22,7 +22,7 @@ use state::{
 use tokio::time::{Instant, sleep};
 
 use self::records::Record;
-use crate::service::retry::{REQUEST_TIMEOUT, is_transient};
+use crate::service::retry::{REQUEST_TIMEOUT, RETRY_INTERVAL, is_transient};
 use crate::service::{Service, shutting_down};
 use crate::write::reply_for;
 
@@ -35,10 +35,9 @@ pub use self::administrator::{AdminError, Administrator, KeysHash};
 pub use self::records::{Attributes, peer_address};
 pub use self::upkeep::Upkeep;
 
-/// The pause before a retry, and between two checks of whether a change has taken effect.
-const POLL: Duration = Duration::from_millis(10);
-/// How long a member list waits for a new node to announce its name and URLs.
-const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a member list waits for the leader, or for a new node to announce its name and URLs,
+/// before it is returned without that information.
+pub const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member, or a node for which an ID is reserved.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -189,14 +188,14 @@ impl<'a> Cluster<'a> {
     /// Like [`Cluster::members`], but first lets a new node announce itself. etcd's clients treat a
     /// member without a name as unstarted, and remove it from their endpoints.
     pub async fn members_once_announced(self) -> Result<Vec<Member>, Error> {
-        let deadline = Instant::now() + ANNOUNCEMENT_TIMEOUT;
+        let deadline = Instant::now() + MEMBER_LIST_TIMEOUT;
         let is_unnamed = |it: &Member| it.id == self.service.node && it.attributes.name.is_empty();
         loop {
             let members = self.members().await?;
             if !members.iter().any(is_unnamed) || Instant::now() >= deadline {
                 return Ok(members);
             }
-            sleep(POLL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -341,7 +340,7 @@ where
             Err(error)
                 if is_transient(&error) && start.elapsed() < service.extend(REQUEST_TIMEOUT) =>
             {
-                sleep(POLL).await;
+                sleep(RETRY_INTERVAL).await;
             }
             result => return result,
         }

@@ -4,7 +4,6 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, RwLock};
@@ -18,12 +17,10 @@ use crate::limits::counters::{ClientCounters, Rejection};
 use crate::limits::time_shares::TimeShares;
 use crate::native;
 use crate::service::Service;
+use crate::service::retry::RETRY_INTERVAL;
 
 use crate::limits::connection_slots::ConnectionSlots;
 pub use crate::limits::connection_slots::{ConnectionSlot, EvictionClass, InUse, SlotHandle};
-
-/// The interval at which [`started`] checks the phase.
-const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The startup phase of a node, which determines whether it serves clients.
 pub enum Phase {
@@ -64,7 +61,7 @@ pub async fn started(phase: &RwLock<Phase>) -> Arc<Service> {
         let service = phase.read().service();
         match service {
             Ok(service) if !service.drain().has_begun() => return service,
-            Ok(_) | Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
+            Ok(_) | Err(_) => sleep(RETRY_INTERVAL).await,
         }
     }
 }

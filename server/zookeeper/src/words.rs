@@ -4,10 +4,10 @@
 //! authentication, so they never contain paths, and list clients only if the operator allows it.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use protocol::{MemberRole, MemberStatus, Members, PeerState};
 use service::Znodes;
+use service::cluster::MEMBER_LIST_TIMEOUT;
 use service::counters::Process;
 use service::{Availability, Service};
 
@@ -19,8 +19,6 @@ const DISABLED: [&str; 9] =
     ["cons", "crst", "dirs", "dump", "gtmk", "hash", "srst", "wchc", "wchp"];
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 const VOTING_ROLES: [MemberRole; 2] = [MemberRole::Voter, MemberRole::Leaving];
-/// How long a word waits for the leader's member list. It is answered without the list after that.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's role, in ZooKeeper's terms. A learner is an observer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,7 +83,7 @@ impl Subject<'_> {
         if self.is_read_only(service) {
             return (Mode::ReadOnly, None);
         }
-        let members = service.timeout(LEADER_TIMEOUT, service.members()).await.flatten();
+        let members = service.timeout(MEMBER_LIST_TIMEOUT, service.members()).await.flatten();
         let (view, listed) = (service.view(), members.as_ref().map_or(&[][..], |it| &it.members));
         let is_observer =
             |it: &MemberStatus| it.peer.node == view.node && it.role == MemberRole::Learner;

@@ -4,19 +4,16 @@
 //! leader does not respond, the page lists the members that this node knows, without their lag, so
 //! that an operator can still inspect an isolated node.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
 use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerStatus};
 use raft::NodeId;
 use replica::Report;
 use serde_json::{Value, json};
+use service::cluster::MEMBER_LIST_TIMEOUT;
 use support::json::role_name;
 
 use super::Admin;
 use super::page::Page;
-
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
     /// Serves `/console/members`. The page needs no login, because the leader's `/status` page
@@ -51,7 +48,7 @@ impl Admin {
 
     async fn members_from_leader(&self) -> Option<Box<Members>> {
         let service = self.phase.read().service().ok()?;
-        service.timeout(LEADER_TIMEOUT, service.members()).await?
+        service.timeout(MEMBER_LIST_TIMEOUT, service.members()).await?
     }
 }
 

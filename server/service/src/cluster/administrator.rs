@@ -19,11 +19,11 @@ use tokio::time::{Instant, sleep};
 
 use super::quorum::{self, Risk};
 use super::records::{Attributes, Record, peer_address};
-use super::{Alarm, Author, Cluster, Member, POLL, retry, timed_out};
+use super::{Alarm, Author, Cluster, Member, retry, timed_out};
 use crate::access::authorizer::restoring::check_restored;
 use crate::authenticator::authentication_required;
 use crate::read::revision_error;
-use crate::service::retry::REQUEST_TIMEOUT;
+use crate::service::retry::{REQUEST_TIMEOUT, RETRY_INTERVAL};
 use crate::service::{Service, shutting_down};
 
 /// How long a promotion waits for the learner to catch up before the promotion is rejected.
@@ -285,7 +285,7 @@ impl Administrator {
                 return Err(timed_out(Certainty::NotDone));
             }
             self.service.inbox.push(Input::FinishPurge);
-            sleep(POLL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -367,7 +367,7 @@ impl Administrator {
             if is_done || Instant::now() >= deadline {
                 return Ok(is_done);
             }
-            sleep(POLL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -380,7 +380,7 @@ impl Administrator {
         let caught_up = async {
             while !self.service.members().await.is_some_and(|it| it.members.iter().any(is_current))
             {
-                sleep(POLL).await;
+                sleep(RETRY_INTERVAL).await;
             }
         };
         self.service.timeout(CATCH_UP_TIMEOUT, caught_up).await.is_some()

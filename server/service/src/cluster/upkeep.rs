@@ -19,11 +19,11 @@ use super::records::{self, Attributes, Record, peer_address};
 use super::{Author, Cluster};
 use crate::clients::closed;
 use crate::service::Service;
+use crate::service::retry::RETRY_INTERVAL;
 
 /// The pause between rounds.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The pause between the first rounds, so that a starting node announces itself promptly.
-const STARTUP_PAUSE: Duration = Duration::from_millis(20);
+/// The first rounds follow each other quickly, so that a starting node announces itself promptly.
 const STARTUP_ROUNDS: u64 = 250;
 /// The number of ACL keys that a round examines. Equal ACLs are stored once, so few keys belong to
 /// ACLs that name no identity.
@@ -54,7 +54,7 @@ impl Upkeep {
                 tracing::debug!(%error, "cannot update the cluster metadata yet");
             }
             tokio::select! {
-                () = sleep(if round < STARTUP_ROUNDS { STARTUP_PAUSE } else { PAUSE }) => {}
+                () = sleep(if round < STARTUP_ROUNDS { RETRY_INTERVAL } else { PAUSE }) => {}
                 _ = closed(&mut closing) => return,
             }
         }

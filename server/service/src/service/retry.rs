@@ -18,7 +18,9 @@ use crate::service::Service;
 /// How long a request is retried, before the [extension](Service::extend) for slow disks and links.
 /// This is etcd's default request timeout.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-const INTERVAL_US: u64 = 20_000;
+/// The pause before the node tries again for a client, or checks again whether an election, a start
+/// or a membership change is complete.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a stream that requires a leader stays open on a leaderless node. Together with the time
 /// until a node is leaderless, this is at least etcd's default of 3 s.
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
@@ -64,7 +66,7 @@ impl Retry {
         if !is_transient(&error) || self.requires_leader && service.is_leaderless() {
             Err(error)
         } else if has_time {
-            Ok(Micros(INTERVAL_US))
+            Ok(micros(RETRY_INTERVAL))
         } else if error.code == ErrorCode::UpgradePending {
             Err(error)
         } else {
@@ -89,8 +91,7 @@ impl Retry {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
-            let elapsed = epoch.get_or_insert_with(Instant::now).elapsed();
-            let now = Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
+            let now = micros(epoch.get_or_insert_with(Instant::now).elapsed());
             let delay = self.after(service, error, now)?;
             // Box the timer, so that it does not enlarge the future of every call.
             Box::pin(sleep(Duration::from_micros(delay.0))).await;
@@ -158,6 +159,10 @@ pub(crate) fn is_transient(error: &Error) -> bool {
         && !Availability::Behind.is_cause_of(error)
         && !Availability::Restoring.is_cause_of(error)
         && !is_too_stale(error)
+}
+
+fn micros(duration: Duration) -> Micros {
+    Micros(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// The delay after which the service expects to accept an operation that it has shed. The native

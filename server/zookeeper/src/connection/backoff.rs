@@ -1,9 +1,9 @@
 //! Paces the retries of an operation that certainly had no effect, as during an election.
 
 use protocol::{Certainty, Error, ErrorCode};
+use service::RETRY_INTERVAL;
 
-/// The pause before a retry, in milliseconds.
-pub(super) const RETRY_MS: u64 = 25;
+use crate::options::millis;
 
 /// How a connection reacts to an error from the service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,7 +44,7 @@ impl Backoff {
     /// Records a failure. Returns `false` if the failures have lasted for `limit_ms`, so that the
     /// client should try another node.
     pub(super) fn fail(&mut self, now_ms: u64, limit_ms: u64) -> bool {
-        self.retry_at_ms = now_ms + RETRY_MS;
+        self.retry_at_ms = now_ms + millis(RETRY_INTERVAL);
         now_ms < *self.failing_since_ms.get_or_insert(now_ms) + limit_ms
     }
 

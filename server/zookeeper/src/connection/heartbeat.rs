@@ -7,7 +7,10 @@
 
 use std::collections::VecDeque;
 
-use super::backoff::{Backoff, RETRY_MS};
+use service::RETRY_INTERVAL;
+
+use super::backoff::Backoff;
+use crate::options::millis;
 
 /// The maximum interval between the keep-alives of a busy connection, in milliseconds.
 const INTERVAL_MS_MAX: u64 = 1_000;
@@ -103,7 +106,7 @@ impl Heartbeat {
     /// Repeats a keep-alive that came too early. That is not a failure.
     pub(super) fn postpone(&mut self, now_ms: u64) {
         self.is_in_flight = false;
-        self.want_at(now_ms + RETRY_MS);
+        self.want_at(now_ms + millis(RETRY_INTERVAL));
     }
 
     /// Schedules a retry; see [`Backoff::fail`].
