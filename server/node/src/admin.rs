@@ -7,7 +7,6 @@
 //! Every route is read-only. Status pages use a report that the replica builds between two
 //! event-loop iterations. The console reads keys and locks through the same path as a client.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +14,11 @@ use parking_lot::{Mutex, RwLock};
 use service::ClientCertificate;
 use service::incoming::{Incoming, Listener};
 use service::listener::Phase;
+use service::socket::finish;
 use support::clock::Clock;
 use support::http_connections::{Activity, Connections};
-use tls::Arrival;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
-use tokio::net::TcpStream;
+use tls::{Arrival, Stream};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 
 use crate::config::{NodeConfig, PortKind};
 use crate::metrics;
@@ -36,12 +33,18 @@ mod page;
 mod readiness;
 mod routes;
 
+use console::HttpClient;
 pub use console::Transport;
 use history::History;
 pub use http::serve;
 
-/// How long a plaintext client of a TLS port gets to finish its request.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The response to a plain HTTP request on a TLS port.
+const REQUIRES_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
+    Connection: close\r\n\r\nthis port requires HTTPS and a client certificate; use \
+    `curl --cacert FILE --cert FILE --key FILE https://...`\n";
+/// How long a probe waits for a status report, and then for a read barrier. A slower node is
+/// reported as unresponsive or lagging.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP port on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -124,23 +127,14 @@ async fn serve_incoming(
     let served = match incoming.handshake().await {
         Ok(Arrival::Taken(stream)) => {
             let certificate = stream.certificate().and_then(ClientCertificate::parse);
-            let client = (Transport::of_stream(&stream), certificate, address);
+            let transport = Transport::of_stream(&stream);
+            let client = HttpClient { certificate, address, authorization: None, transport };
             http::serve_tracked(stream, client, admin, kind, &activity).await
         }
-        Ok(Arrival::Bare(stream)) => reject_plaintext(stream).await,
+        Ok(Arrival::Bare(stream)) => finish(&mut Stream::Plain(stream), REQUIRES_TLS).await,
         Err(error) => Err(error),
     };
     if let Err(error) = served {
         tracing::debug!(%error, door = kind.name(), "HTTP connection failed");
     }
-}
-
-/// Responds to a plain HTTP request on a TLS port with an error that explains how to connect.
-async fn reject_plaintext(mut stream: TcpStream) -> io::Result<()> {
-    const RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nthis port requires HTTPS and a client certificate; use `curl --cacert FILE --cert FILE --key FILE https://...`\n";
-    stream.write_all(RESPONSE).await?;
-    stream.shutdown().await?;
-    // Drain the request. Closing a socket with unread data resets the connection, and the client
-    // could lose the response.
-    timeout(DRAIN_TIMEOUT, copy(&mut stream.take(16 << 10), &mut sink())).await?.map(|_| ())
 }

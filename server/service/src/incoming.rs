@@ -6,11 +6,11 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
+use support::accept::back_off;
 use tls::{Arrival, Port};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::api::source::Api;
 use crate::limits::transport::HANDSHAKE_TIMEOUT;
@@ -18,8 +18,6 @@ use crate::{audit, socket};
 
 /// The name of the listener for the native protocol.
 const NATIVE_PORT: &str = "client";
-/// Backoff after a failed accept. A shortage of file descriptors lasts until connections close.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The listening sockets of one port, each with its TLS configuration.
 #[derive(Debug)]
@@ -53,10 +51,7 @@ impl Listener {
             self.sockets.rotate_left(shift);
             match poll_fn(|context| self.poll_accept(context)).await {
                 Ok(incoming) => return incoming,
-                Err(error) => {
-                    tracing::warn!(%error, door = self.name, "cannot accept a connection");
-                    sleep(ACCEPT_BACKOFF).await;
-                }
+                Err(error) => back_off(self.name, &error).await,
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Enforces the connection limit of one HTTP port.
+//! The limits of an HTTP port for probes and metrics, and the enforcement of its connection limit.
 //!
 //! At the limit, the connection that has waited longest for its client yields to a new one, so that
 //! stalled clients cannot keep a health probe waiting. A connection never yields while the
@@ -14,6 +14,10 @@ use tokio::time::{Instant, sleep};
 
 /// Maximum number of concurrent connections per port.
 pub const CONNECTIONS_MAX: usize = 64;
+/// Maximum lifetime of a connection.
+pub const DEADLINE: Duration = Duration::from_secs(10);
+/// Maximum size of the request line and the headers together.
+pub const HEAD_BYTES_MAX: usize = 16 << 10;
 /// How long a client may take to send its request, or to read the response, at the limit.
 const GRACE: Duration = Duration::from_millis(100);
 /// The interval at which a port at its limit looks for a free slot.

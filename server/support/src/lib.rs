@@ -1,5 +1,6 @@
 //! Small, self-contained modules that several crates of the server and the command line use.
 
+pub mod accept;
 pub mod address;
 pub mod availability;
 pub mod certificates;

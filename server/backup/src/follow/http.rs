@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use hyper::header::{ALLOW, CONTENT_TYPE};
 use hyper::server::conn::http1::Builder;
@@ -13,21 +12,16 @@ use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prometheus_client::encoding::prometheus_text;
+use support::accept::back_off;
 use support::clock::Clock;
-use support::http_connections::{Activity, Connections};
+use support::http_connections::{Activity, Connections, DEADLINE, HEAD_BYTES_MAX};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::metrics::Sample;
 use super::policy::Settings;
 use super::shared::{Role, State};
 
-/// Maximum lifetime of a connection.
-const DEADLINE: Duration = Duration::from_secs(10);
-/// Maximum size of the request line and the headers together.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Delay after a failed accept, which usually means that no file descriptor is free.
-const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 /// How far the restorable point may lag beyond `--every` before `/readyz` fails.
 const LAG_MS_MAX: u64 = 60_000;
 
@@ -51,12 +45,11 @@ pub(super) async fn listen(address: &str) -> io::Result<Vec<TcpListener>> {
 pub(super) async fn serve(listener: TcpListener, state: Arc<Mutex<State>>, settings: Settings) {
     let (agent, mut connections) = (Arc::new((state, settings)), Connections::default());
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_DELAY).await;
-            continue;
-        };
         let agent = Arc::clone(&agent);
-        connections.spawn(move |activity| serve_connection(stream, agent, activity)).await;
+        match listener.accept().await {
+            Ok((stream, _)) => connections.spawn(|it| serve_connection(stream, agent, it)).await,
+            Err(error) => back_off("metrics", &error).await,
+        }
     }
 }
 
@@ -122,8 +115,10 @@ pub(super) fn problem(sample: &Sample<'_>) -> Option<String> {
 mod tests {
     use std::io::{Read, Write};
     use std::path::PathBuf;
+    use std::time::Duration;
 
     use support::http_connections::CONNECTIONS_MAX;
+    use tokio::time::sleep;
 
     use super::super::policy::KeepSource;
     use super::*;

@@ -42,7 +42,7 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The credentials of one HTTP request, and how its client is connected to the node. It has no
 /// `Debug` implementation, so that a password or token cannot reach a log.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct HttpClient {
     pub(super) certificate: Option<ClientCertificate>,
     pub(super) address: Option<SocketAddr>,

@@ -3,13 +3,10 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use bytes::BytesMut;
+use hyper::body::Incoming;
 use hyper::header::{
     ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST,
     REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
@@ -20,20 +17,13 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use protocol::{Error, ErrorCode, frame};
 use service::ClientCertificate;
-use support::http_connections::Activity;
+use support::http_connections::{Activity, DEADLINE, HEAD_BYTES_MAX};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy, sink};
 use tokio::time::timeout;
 
 use super::console::HttpClient;
 use super::page::Page;
 use super::{Admin, AdminPort, Transport, host};
-
-/// Maximum lifetime of an HTTP connection.
-const DEADLINE: Duration = Duration::from_secs(10);
-
-/// Maximum size of the request line and the headers together.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-const HEADERS_MAX: usize = 64;
 
 /// Content Security Policy: a page may load resources only from this port, and may not be framed.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -47,22 +37,23 @@ pub async fn serve(
     admin: Arc<Admin>,
     kind: AdminPort,
 ) -> io::Result<()> {
+    let (transport, certificate, address) = client;
+    let client = HttpClient { certificate, address, authorization: None, transport };
     serve_tracked(stream, client, admin, kind, &Activity::default()).await
 }
 
 /// Like [`serve`], and records in `activity` when the node handles the request.
 pub(super) async fn serve_tracked(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    (transport, certificate, address): (Transport, Option<ClientCertificate>, Option<SocketAddr>),
+    client: HttpClient,
     admin: Arc<Admin>,
     kind: AdminPort,
     activity: &Activity,
 ) -> io::Result<()> {
-    let (admin, certificate) = (&*admin, &certificate);
+    let (admin, client) = (&*admin, &client);
     let service = service_fn(move |request| async move {
         activity.begin_request();
-        let client = (transport, certificate.clone(), address);
-        let response = handle(admin, kind, client, &request).await;
+        let response = handle(admin, kind, client.clone(), &request).await;
         activity.end_request();
         Ok::<_, Infallible>(response)
     });
@@ -71,7 +62,7 @@ pub(super) async fn serve_tracked(
     // Probes such as `nc -N` close their sending side after the request, and still read the
     // response.
     http.half_close(true);
-    http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+    http.max_buf_size(HEAD_BYTES_MAX);
     let served = async {
         let mut stream = BufReader::new(stream);
         if stream.fill_buf().await?.starts_with(&frame::MAGIC) {
@@ -97,9 +88,9 @@ async fn reject_native_client(mut stream: impl AsyncRead + AsyncWrite + Unpin) -
 async fn handle(
     admin: &Admin,
     kind: AdminPort,
-    (transport, certificate, address): (Transport, Option<ClientCertificate>, Option<SocketAddr>),
+    client: HttpClient,
     request: &Request<Incoming>,
-) -> Response<FullBody> {
+) -> Response<String> {
     let hosts = request.headers().get_all(HOST).into_iter();
     let mut hosts = hosts.map(|host| String::from_utf8_lossy(host.as_bytes()));
     if kind == AdminPort::Admin
@@ -124,11 +115,11 @@ async fn handle(
     let authorization = request.headers().get(AUTHORIZATION);
     let authorization = authorization
         .map(|credentials| String::from_utf8_lossy(credentials.as_bytes()).into_owned());
-    let http_client = HttpClient { certificate, address, authorization, transport };
+    let http_client = HttpClient { authorization, ..client };
     respond(admin.route(kind, uri.path(), uri.query().unwrap_or(""), &http_client).await)
 }
 
-fn respond(page: Page) -> Response<FullBody> {
+fn respond(page: Page) -> Response<String> {
     let mut response = Response::builder()
         .status(page.status)
         .header(CONTENT_TYPE, page.content_type)
@@ -140,34 +131,13 @@ fn respond(page: Page) -> Response<FullBody> {
         // This header makes a browser prompt for a user name and password.
         response = response.header(WWW_AUTHENTICATE, "Basic realm=\"holdfast\", charset=\"UTF-8\"");
     }
-    response.body(FullBody(Some(page.text.into()))).expect("all parts are constants")
-}
-
-/// A response body that is entirely in memory.
-struct FullBody(Option<Bytes>);
-
-impl Body for FullBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.is_none()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.0.as_ref().map_or(0, |bytes| bytes.len() as u64))
-    }
+    response.body(page.text).expect("all parts are constants")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use parking_lot::RwLock;
     use service::budget::Budget;
     use service::counters::ClientCounters;

@@ -5,18 +5,13 @@
 //! the commit index, and must apply up to that index before a timeout.
 
 use std::fmt::Write;
-use std::time::Duration;
 
 use hyper::StatusCode;
 use protocol::Role;
 use replica::{Check, Report};
 
-use super::Admin;
 use super::page::{Page, TEXT};
-
-/// Timeout for the readiness check to catch up with the leader's commit index, before the
-/// extension for slow disks and links. A node that takes longer is reported as lagging.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
+use super::{Admin, PROBE_TIMEOUT};
 
 impl Admin {
     /// Runs the readiness checks for the node's current startup phase. Returns the replica's status
@@ -57,10 +52,10 @@ impl Admin {
     }
 
     /// Whether this node could answer a linearizable read now: it must learn the leader's commit
-    /// index and apply up to that index within `BARRIER_TIMEOUT`. No key is read.
+    /// index and apply up to that index within the extended `PROBE_TIMEOUT`. No key is read.
     async fn passes_read_barrier(&self) -> bool {
         let Ok(service) = self.phase.read().service() else { return false };
-        service.catches_up(BARRIER_TIMEOUT).await
+        service.catches_up(PROBE_TIMEOUT).await
     }
 }
 

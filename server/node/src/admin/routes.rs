@@ -1,7 +1,6 @@
 //! Routes a request path to its page.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use hyper::StatusCode;
 use replica::Report;
@@ -11,11 +10,8 @@ use tokio::time::timeout;
 
 use super::console::HttpClient;
 use super::page::{Page, TEXT};
-use super::{Admin, AdminPort, readiness};
+use super::{Admin, AdminPort, PROBE_TIMEOUT, readiness};
 use crate::metrics::{self, Snapshot};
-
-/// A replica that takes longer than this to produce a status report is considered unresponsive.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The liveness probe fails if the event loop has not run for this long. A healthy loop runs at
 /// least once per Raft tick, and a tick is at most 1 s.
@@ -105,12 +101,12 @@ impl Admin {
 
     pub(super) async fn report(&self) -> Result<Box<Report>, String> {
         let service = self.phase.read().service()?;
-        match timeout(REPORT_TIMEOUT, service.report()).await {
+        match timeout(PROBE_TIMEOUT, service.report()).await {
             Ok(Some(report)) => Ok(report),
             Ok(None) => Err("this node is shutting down".to_owned()),
             Err(_) => Err(format!(
                 "the node's event loop did not respond within {} s: the disk is unresponsive or the host is overloaded",
-                REPORT_TIMEOUT.as_secs()
+                PROBE_TIMEOUT.as_secs()
             )),
         }
     }
