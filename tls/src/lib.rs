@@ -44,6 +44,7 @@ pub use problem::refusal;
 pub use revocable::Revocable;
 pub use revocations::{RevocationStatus, Revocations};
 pub use signature::is_issued_by;
+pub use stamps::RELOAD_INTERVAL;
 pub use stream::Stream;
 pub use trust::is_for;
 pub use verifier::ClientAuth;

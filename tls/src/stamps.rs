@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The minimum time between two checks for changed files.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which files of certificates, revocation lists and keys are checked for changes.
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// File metadata used to detect changes: device, inode, modification time (seconds and nanoseconds)
 /// and size. It changes when the file is written or replaced, or when a symlink in its path is
@@ -43,7 +43,7 @@ impl Throttle {
     /// instead of waiting for a reload.
     pub(crate) fn is_due(&self) -> bool {
         let mut polled = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = polled.elapsed() >= POLL_INTERVAL;
+        let is_due = polled.elapsed() >= RELOAD_INTERVAL;
         if is_due {
             *polled = Instant::now();
         }

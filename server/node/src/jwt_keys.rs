@@ -1,7 +1,5 @@
 //! Supplies the service's JWT verifier with the key file and the wall clock.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,15 +7,14 @@ use std::time::Duration;
 
 use service::jwt::{KeySet, Verifier};
 use support::clock::Clock;
-use tls::FileError;
+use support::text::{KEY_FILE_MIB_MAX, read_bytes};
+use tls::{FileError, RELOAD_INTERVAL};
 use tokio::runtime::Runtime;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::config::JwtConfig;
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the verifier learns the time. A login ends at most this late.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -88,12 +85,6 @@ pub(crate) fn read(path: &Path) -> Result<KeySet, FileError> {
     if path.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(invalid("the JWT keys are reloaded, so they must be in a regular file".into()));
     }
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| invalid(error.to_string()))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(invalid(format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes")));
-    }
+    let bytes = read_bytes(path, KEY_FILE_MIB_MAX).map_err(|error| invalid(error.to_string()))?;
     KeySet::parse(&bytes).map_err(|error| invalid(error.to_string()))
 }

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use tls::Severity;
+use tls::{RELOAD_INTERVAL, Severity};
 use tokio::time::{Instant, sleep};
 
 use crate::ports::Ports;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a lasting problem is logged again.
 const REMINDER_INTERVAL: Duration = Duration::from_hours(24);
 
@@ -17,7 +16,7 @@ pub(crate) async fn monitor(ports: Ports) {
     let Some(revocations) = &ports.revocations else { return };
     let (mut logged, mut reminded) = (ports.revocation_problems(), Instant::now());
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep(RELOAD_INTERVAL).await;
         revocations.refresh().await;
         if reminded.elapsed() >= REMINDER_INTERVAL {
             (logged, reminded) = (Vec::new(), Instant::now());

@@ -4,19 +4,15 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use tls::{CertificateDer, Credentials, FileError};
+use tls::{CertificateDer, Credentials, FileError, RELOAD_INTERVAL};
 use x509_parser::asn1_rs::ToDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::AttributeTypeAndValue;
 
 use crate::clock::Clock;
-
-/// How often an idle node checks for renewed certificate files and updates the expiry metric.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The URI scheme that marks a subject alternative name in a certificate as a holdfast user name.
 pub const USER_SCHEME: &str = "holdfast:";
@@ -212,7 +208,7 @@ pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, cl
                     {age}: replace the file; the node reloads it without a restart");
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(RELOAD_INTERVAL).await;
         for credentials in &credentials {
             credentials.refresh().await;
         }

@@ -14,8 +14,6 @@ use engine::keyring::{Keyring, Unlocked, WrappedKey};
 use crate::random::random;
 use crate::text::{self, ReadError};
 
-/// The size limit of a key file, which is enough for about 10,000 keys.
-const KEY_FILE_MIB_MAX: u32 = 1;
 const KEY_BYTES: usize = 32;
 
 /// One or more keys. The first key encrypts, and all keys decrypt.
@@ -56,7 +54,7 @@ impl Keys {
             path: path.to_owned(),
             problem: problem.to_string(),
         };
-        let text = text::read(path, KEY_FILE_MIB_MAX).map_err(|error| match error {
+        let text = text::read(path, text::KEY_FILE_MIB_MAX).map_err(|error| match error {
             _ if Keys::parse(&path.to_string_lossy()).is_ok() => LoadError::KeyAsPath,
             // The decoder's message quotes a byte of the file, which may be part of a binary key.
             ReadError::Encoding(_) => failed(&"it is not UTF-8 text"),

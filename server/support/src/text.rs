@@ -11,6 +11,11 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// The size limit of a configuration file, a credentials file or a CA bundle.
+pub const FILE_MIB_MAX: u32 = 16;
+/// The size limit of a file of encryption keys or JWT keys, which is enough for thousands of keys.
+pub const KEY_FILE_MIB_MAX: u32 = 1;
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The text of one pipe, once it has been read.
@@ -80,11 +85,20 @@ pub fn read(path: &Path, mib_max: u32) -> Result<String, ReadError> {
 
 /// Like [`read`], for a stream such as standard input.
 pub fn read_from(source: impl Read, mib_max: u32) -> Result<String, ReadError> {
+    Ok(normalize(&decode(&bytes_from(source, mib_max)?)?))
+}
+
+/// Reads a file of at most `mib_max` MiB, without decoding it.
+pub fn read_bytes(path: &Path, mib_max: u32) -> Result<Vec<u8>, ReadError> {
+    bytes_from(File::open(path)?, mib_max)
+}
+
+fn bytes_from(source: impl Read, mib_max: u32) -> Result<Vec<u8>, ReadError> {
     let (bytes_max, mut bytes) = (u64::from(mib_max) << 20, Vec::new());
     if source.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
         return Err(ReadError::TooLarge(mib_max));
     }
-    Ok(normalize(&decode(&bytes)?))
+    Ok(bytes)
 }
 
 /// Converts line endings to line feeds, and removes the byte order marks that concatenating files

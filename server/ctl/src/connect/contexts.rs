@@ -16,8 +16,6 @@ use crate::outcome::Failure;
 const KEYS: [&str; 7] =
     ["endpoints", "cacert", "cert", "key", "user", "password_file", "token_file"];
 
-const FILE_MIB_MAX: u32 = 16;
-
 /// The connection settings of one named cluster.
 #[derive(Debug, Default)]
 pub(super) struct Context {
@@ -45,7 +43,7 @@ impl Context {
             "the file is TOML; define a context with a [{name}] header followed by a line such \
              as endpoints = \"10.0.0.1:7400\""
         );
-        let text = text::read(path, FILE_MIB_MAX).map_err(|error| match error {
+        let text = text::read(path, text::FILE_MIB_MAX).map_err(|error| match error {
             ReadError::Io(_) => invalid(&error).hint(&example),
             ReadError::TooLarge(_) | ReadError::Encoding(_) => invalid(&error),
         })?;

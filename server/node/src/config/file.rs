@@ -17,12 +17,10 @@ use super::variables::nearest;
 const ALLOWED: &str = "an integer, a string or a boolean; a list may be an array of strings, \
     and peers a table that maps IDs to addresses";
 
-const FILE_MIB_MAX: u32 = 16;
-
 /// Reads the file at `path` into `layers`.
 pub(super) fn apply(path: &Path, layers: &mut Layers) {
     let syntax = |message| ConfigError::Syntax { path: path.to_owned(), message };
-    let text = match text::read(path, FILE_MIB_MAX) {
+    let text = match text::read(path, text::FILE_MIB_MAX) {
         Ok(text) => text,
         Err(ReadError::Io(source)) => {
             return layers.add_file_error(ConfigError::Read { path: path.to_owned(), source });

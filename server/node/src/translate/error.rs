@@ -7,7 +7,6 @@ use support::text::{self, ReadError, visible};
 use super::Note;
 use crate::config::ConfigErrors;
 
-pub(super) const FILE_MIB_MAX: u32 = 16;
 /// The remedy for an input that cannot be interpreted without running it.
 pub(super) const USE_PID: &str = "read the running server's command line with --pid";
 
@@ -52,6 +51,6 @@ pub(super) fn at_line(path: &Path, number: usize) -> String {
 
 /// Reads a file of the source.
 pub(super) fn read(path: &Path) -> Result<String, TranslateError> {
-    text::read(path, FILE_MIB_MAX)
+    text::read(path, text::FILE_MIB_MAX)
         .map_err(|source| TranslateError::Read { path: path.to_owned(), source })
 }

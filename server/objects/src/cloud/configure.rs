@@ -26,9 +26,6 @@ use crate::error::Error;
 use crate::location::{Bucket, Provider};
 use crate::options::Options;
 
-/// The size limit of a credentials file or a CA bundle.
-const FILE_MIB_MAX: u32 = 16;
-
 const RETRIES_MAX: usize = 5;
 
 const S3_HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; to use the \
@@ -301,7 +298,7 @@ impl Setup<'_> {
         let invalid = |problem: &dyn std::fmt::Display| {
             self.invalid(format!("cannot read the CA file {}: {problem}", path.display()), None)
         };
-        let pem = match text::read(&path, FILE_MIB_MAX) {
+        let pem = match text::read(&path, text::FILE_MIB_MAX) {
             // The comments of a bundle may be in any encoding.
             Err(ReadError::Encoding(_)) => fs::read(&path).map_err(ReadError::Io),
             text => text.map(String::into_bytes),
@@ -324,7 +321,7 @@ impl Setup<'_> {
             let Some(path) = path.or_else(|| self.env.home_file(default)) else {
                 return Ok(String::new());
             };
-            text::read(&path, FILE_MIB_MAX).map_err(|error| {
+            text::read(&path, text::FILE_MIB_MAX).map_err(|error| {
                 // The decoder's message quotes a byte, which may be part of a secret.
                 let is_encoding = matches!(error, ReadError::Encoding(_));
                 let cause = if is_encoding { "it is not UTF-8 text" } else { &error.to_string() };

@@ -195,7 +195,7 @@ fn packet_bytes(text: &str) -> Result<usize, String> {
 
 fn sasl_users(file: &str) -> Result<SaslUsers, String> {
     let expected = |problem| format!("a file with one NAME:PASSWORD per line ({problem})");
-    let text = text::read(&path(file)?, 16).map_err(|error| {
+    let text = text::read(&path(file)?, text::FILE_MIB_MAX).map_err(|error| {
         // The description of an encoding error would quote a byte of a password.
         let is_encoding = matches!(error, ReadError::Encoding(_));
         expected(if is_encoding { "save the file as UTF-8".to_owned() } else { error.to_string() })

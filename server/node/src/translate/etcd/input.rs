@@ -6,8 +6,6 @@
 //! | `--config-file` after `--`, or in a variable beside them | Only the file | Are etcd's, so they are ignored |
 //! | A YAML file in any other way | Only the file | Replace its keys, with a note |
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use support::text::{self, ReadError};
@@ -19,7 +17,7 @@ use super::variables::{self, Variable};
 use super::yaml::{self, Document};
 use crate::translate::NoteKind;
 use crate::translate::draft::Source;
-use crate::translate::error::{FILE_MIB_MAX, TranslateError, USE_PID, invalid, read};
+use crate::translate::error::{TranslateError, USE_PID, invalid, read};
 
 const CONFIG_FILE: &str = "config-file";
 
@@ -121,10 +119,7 @@ impl EtcdInput {
 /// systemd. Both allow any encoding in a comment.
 fn read_verbatim(path: &Path) -> Result<String, TranslateError> {
     let read = || -> Result<String, ReadError> {
-        let (bytes_max, mut bytes) = (u64::from(FILE_MIB_MAX) << 20, Vec::new());
-        if File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
-            return Err(ReadError::TooLarge(FILE_MIB_MAX));
-        }
+        let bytes = text::read_bytes(path, text::FILE_MIB_MAX)?;
         // A file in UTF-16 can only be a copy that the operator has saved.
         Ok(if bytes.contains(&0) {
             text::decode(&bytes)?

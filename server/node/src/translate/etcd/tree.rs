@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use serde_json::Value;
+use support::text::FILE_MIB_MAX;
 
 const DEPTH_MAX: usize = 32;
-/// The limit on the size of all trees, which aliases could otherwise grow exponentially.
-const BYTES_MAX: usize = 16 << 20;
 
 /// A sequence or mapping that has not ended yet. The items of a mapping are keys and values in
 /// turn.
@@ -88,8 +87,9 @@ pub(super) fn documents(text: &str) -> Result<Documents, String> {
             | Event::DocumentStart(_)
             | Event::DocumentEnd => continue,
         };
-        if copied_bytes > BYTES_MAX {
-            return Err("its aliases expand to more than 16 MiB".to_owned());
+        // Aliases can grow exponentially, so the file's size limit applies to their expansion too.
+        if copied_bytes > (FILE_MIB_MAX as usize) << 20 {
+            return Err(format!("its aliases expand to more than {FILE_MIB_MAX} MiB"));
         }
         if anchor > 0 {
             anchors.insert(anchor, value.clone());

@@ -1,14 +1,11 @@
 //! Parses Java's properties files.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
-use support::text::ReadError;
+use support::text;
 
 use crate::translate::error::{TranslateError, invalid};
 
-const FILE_MIB_MAX: u32 = 16;
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 /// The byte order mark of UTF-8, read as Latin-1.
 const BYTE_ORDER_MARK: &str = "\u{ef}\u{bb}\u{bf}";
@@ -25,12 +22,7 @@ pub(super) struct Entry {
 /// line endings.
 pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, TranslateError> {
     let failed = |source| TranslateError::Read { path: path.to_owned(), source };
-    let (bytes_max, mut bytes) = (u64::from(FILE_MIB_MAX) << 20, Vec::new());
-    let length = File::open(path).and_then(|it| it.take(bytes_max + 1).read_to_end(&mut bytes));
-    if length.map_err(|error| failed(ReadError::Io(error)))? as u64 > bytes_max {
-        return Err(failed(ReadError::TooLarge(FILE_MIB_MAX)));
-    }
-    Ok(bytes)
+    text::read_bytes(path, text::FILE_MIB_MAX).map_err(failed)
 }
 
 /// Reads a properties file, which is Latin-1. Values are trimmed, as ZooKeeper trims them.
