@@ -12,6 +12,36 @@ use crate::cluster::administrator;
 use crate::errors;
 use crate::status::{Code, Status};
 
+/// The check of the alarms that must pass before an operation is submitted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AlarmCheck {
+    None,
+    /// [`check_intact`], for an operation that deletes data.
+    Intact,
+    /// No alarm is active, and the quota has room for an operation that stores this many bytes.
+    Space(usize),
+}
+
+impl AlarmCheck {
+    /// Runs the check. Raises a `NOSPACE` alarm if the operation would exceed the quota.
+    pub(crate) async fn run(self, call: &Call) -> Result<(), Status> {
+        // Box the future, so that this rare path does not enlarge the future of every write.
+        if self.fits(call)? { Ok(()) } else { Box::pin(exceed_quota(call)).await }
+    }
+
+    /// Returns whether the operation fits in the quota. Fails if an alarm forbids the operation.
+    pub(crate) fn fits(self, call: &Call) -> Result<bool, Status> {
+        match self {
+            AlarmCheck::None => Ok(true),
+            AlarmCheck::Intact => check_intact(call).map(|()| true),
+            AlarmCheck::Space(_) if has_alarm(call) => {
+                check_intact(call).and(Err(errors::NO_SPACE))
+            }
+            AlarmCheck::Space(bytes) => Ok(is_within_quota(call, bytes)),
+        }
+    }
+}
+
 pub(crate) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let invalid = |_| Status::new(Code::InvalidArgument, "unknown alarm action or type");
     let action = AlarmAction::try_from(request.action).map_err(invalid)?;
@@ -43,24 +73,6 @@ pub(crate) fn check_intact(call: &Call) -> Result<(), Status> {
     let alarms = Cluster::of(call.service()).stored_alarms();
     let is_corrupt = alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
     if is_corrupt { Err(errors::CORRUPT) } else { Ok(()) }
-}
-
-/// Fails while any alarm is active. Also raises a `NOSPACE` alarm and fails if storing `bytes` more
-/// bytes would exceed the quota. Every call that stores data runs this check.
-pub(crate) async fn check_space(call: &Call, bytes: usize) -> Result<(), Status> {
-    if has_alarm(call) {
-        return check_intact(call).and(Err(errors::NO_SPACE));
-    }
-    if is_within_quota(call, bytes) {
-        return Ok(());
-    }
-    // Box the future, so that this rare path does not enlarge the future of every write.
-    Box::pin(exceed_quota(call)).await
-}
-
-/// Whether [`check_space`] would succeed.
-pub(crate) fn has_space(call: &Call, bytes: usize) -> bool {
-    !has_alarm(call) && is_within_quota(call, bytes)
 }
 
 /// etcd's name for the reason of an alarm.

@@ -6,6 +6,7 @@ use service::EventPage;
 use service::kv::{KvOp, KvResult};
 
 use crate::kv::{self, Method, Prepared};
+use crate::message::Encoder;
 use crate::options::Options;
 use crate::watch;
 
@@ -41,11 +42,12 @@ impl KvCalls {
         let Prepared { op, shape, .. } =
             kv::prepare(method, request, &self.options).expect("the request is valid");
         let mut reply = kv::respond(shape, execute(op), &HEADER);
+        let bytes = reply.remaining();
         while reply.remaining() > 0 {
             self.out.clear();
             reply.write(&mut self.out, STEP_BYTES);
         }
-        reply.encoded_len()
+        bytes
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use etcd_api::schema::Described;
 use etcd_api::{
     DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, ResponseHeader,
@@ -20,11 +20,13 @@ use service::kv::{KvOp, KvResult};
 pub(crate) use self::request::keys;
 pub(crate) use self::response::Reply;
 pub(crate) use self::shape::Shape;
+use crate::alarm::AlarmCheck;
 use crate::call::Call;
 use crate::memory::Usage;
+use crate::message::{Encoder, Frame};
 use crate::options::Options;
 use crate::status::{Code, Status};
-use crate::{alarm, errors, message};
+use crate::{errors, message};
 
 mod duplicates;
 mod request;
@@ -61,16 +63,6 @@ pub(crate) struct Prepared {
     pub(crate) op: KvOp,
     pub(crate) shape: Shape,
     pub(crate) alarm_check: AlarmCheck,
-}
-
-/// The check of the alarms that must pass before an operation is submitted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum AlarmCheck {
-    None,
-    /// [`alarm::check_intact`].
-    Intact,
-    /// [`alarm::check_space`], with the size of the request in bytes.
-    Space(usize),
 }
 
 /// Decodes and validates a request.
@@ -125,11 +117,7 @@ pub(crate) fn respond(shape: Shape, result: KvResult, header: &ResponseHeader) -
 /// Executes an encoded request.
 pub(crate) async fn unary(call: &Call, method: Method, request: Bytes) -> Result<Reply, Status> {
     let Prepared { op, shape, alarm_check } = prepare(method, request, call.options())?;
-    match alarm_check {
-        AlarmCheck::None => {}
-        AlarmCheck::Intact => alarm::check_intact(call)?,
-        AlarmCheck::Space(bytes) => alarm::check_space(call, bytes).await?,
-    }
+    alarm_check.run(call).await?;
     let result = execute(call, op).await?;
     Ok(respond(shape, result, &call.header(0).unwrap_or_default()))
 }
@@ -192,11 +180,9 @@ async fn typed<R: Message + Described + Default>(
     method: Method,
     request: impl Message,
 ) -> Result<R, Status> {
-    let mut reply = unary(call, method, request.encode_to_vec().into()).await?;
+    let reply = unary(call, method, request.encode_to_vec().into()).await?;
     let _charge = call.memory().charge(Usage::Reply, reply.held_bytes());
-    let mut response = BytesMut::with_capacity(reply.encoded_len());
-    reply.write(&mut response, reply.remaining());
-    message::decode(response.freeze())
+    message::decode(Frame::Deferred(Box::new(reply)).into_bytes())
 }
 
 async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {

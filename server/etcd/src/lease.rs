@@ -44,7 +44,7 @@ pub(crate) async fn grant(
     if ttl_s > LEASE_TTL_S_MAX {
         return Err(errors::LEASE_TTL_TOO_LARGE);
     }
-    alarm::check_space(&call, 0).await?;
+    alarm::AlarmCheck::Space(0).run(&call).await?;
     let reply = execute(&call, LeaseOp::Grant { id: request.id, ttl_s }).await?;
     let LeaseResult::Granted { id } = reply.result else { return Err(errors::LEASE_EXIST) };
     Ok(LeaseGrantResponse { header: call.header(reply.revision), id, ttl, error: String::new() })

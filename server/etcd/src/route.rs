@@ -6,7 +6,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use etcd_api::schema::{Described, Schema};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, OptionFuture};
@@ -17,7 +17,7 @@ use service::jwt::{JwtLogin, login_ended};
 use crate::call::Call;
 use crate::counters::CallCounters;
 use crate::memory::Charge;
-use crate::message::{self, Encoder, Frame, Requests, Response, Responses};
+use crate::message::{self, Frame, Requests, Response, Responses};
 use crate::status::Status;
 use crate::{errors, kv};
 
@@ -138,20 +138,6 @@ impl Route {
     pub(crate) fn admit(&self, call: &Call, request: &[u8]) -> Result<Option<Charge>, Status> {
         self.counters.received(request.len());
         message::admit(self.request, request, call.options(), call.memory())
-    }
-}
-
-impl Encoder for kv::Reply {
-    fn remaining(&self) -> usize {
-        self.remaining()
-    }
-
-    fn held_bytes(&self) -> usize {
-        self.held_bytes()
-    }
-
-    fn write(&mut self, out: &mut BytesMut, bytes_max: usize) {
-        self.write(out, bytes_max);
     }
 }
 

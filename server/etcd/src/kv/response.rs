@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 
 use super::shape::Shape;
 use super::wire::{Fields, Pair};
+use crate::message::Encoder;
 
 #[cfg(test)]
 mod tests;
@@ -67,43 +68,6 @@ impl Reply {
         reply.skeleton.reverse();
         reply.remaining = reply.encoded_len;
         reply
-    }
-
-    /// The size of the whole message.
-    pub(crate) fn encoded_len(&self) -> usize {
-        self.encoded_len
-    }
-
-    /// The number of bytes that have not been written yet.
-    pub(crate) fn remaining(&self) -> usize {
-        self.remaining
-    }
-
-    /// An upper bound on the memory that the reply keeps allocated. It does not shrink, because
-    /// items share their buffers.
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.held_bytes + self.skeleton.len()
-    }
-
-    /// Appends exactly the next `bytes_max` bytes of the message to `out`, or all remaining bytes
-    /// if there are fewer.
-    pub(crate) fn write(&mut self, out: &mut BytesMut, bytes_max: usize) {
-        let mut window = Window { room: self.remaining.min(bytes_max), out };
-        window.out.reserve(window.room);
-        self.remaining -= window.room;
-        loop {
-            let Some(gap) = self.gaps.last_mut() else {
-                self.skeleton_written += window.put(&self.skeleton[self.skeleton_written..]);
-                break;
-            };
-            let before = self.skeleton_written..self.skeleton.len() - gap.followed_by;
-            self.skeleton_written += window.put(&self.skeleton[before]);
-            if window.room == 0 || !gap.filling.write(&mut window) {
-                break;
-            }
-            self.gaps.pop();
-        }
-        assert_eq!(window.room, 0, "the message has its announced length");
     }
 
     /// Prepends the fields of a response. `outermost` is `None` inside a transaction.
@@ -191,6 +155,37 @@ impl Reply {
     fn prepend(&mut self, bytes: &[u8]) {
         self.skeleton.extend(bytes.iter().rev().copied());
         self.encoded_len += bytes.len();
+    }
+}
+
+impl Encoder for Reply {
+    fn remaining(&self) -> usize {
+        self.remaining
+    }
+
+    /// An upper bound on the memory that the reply keeps allocated. It does not shrink, because
+    /// items share their buffers.
+    fn held_bytes(&self) -> usize {
+        self.held_bytes + self.skeleton.len()
+    }
+
+    fn write(&mut self, out: &mut BytesMut, bytes_max: usize) {
+        let mut window = Window { room: self.remaining.min(bytes_max), out };
+        window.out.reserve(window.room);
+        self.remaining -= window.room;
+        loop {
+            let Some(gap) = self.gaps.last_mut() else {
+                self.skeleton_written += window.put(&self.skeleton[self.skeleton_written..]);
+                break;
+            };
+            let before = self.skeleton_written..self.skeleton.len() - gap.followed_by;
+            self.skeleton_written += window.put(&self.skeleton[before]);
+            if window.room == 0 || !gap.filling.write(&mut window) {
+                break;
+            }
+            self.gaps.pop();
+        }
+        assert_eq!(window.room, 0, "the message has its announced length");
     }
 }
 

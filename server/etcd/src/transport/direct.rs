@@ -27,12 +27,12 @@ use super::grpc::Head;
 use super::responder::Responder;
 use super::slots::Slots;
 use crate::connection::Connection;
+use crate::errors;
 use crate::identity::USERS_MAX;
-use crate::kv::{self, AlarmCheck, Prepared, Shape};
+use crate::kv::{self, Prepared, Shape};
 use crate::message::{PREFIX_BYTES, prefix};
 use crate::multiplexer::Reply;
 use crate::status::Status;
-use crate::{alarm, errors};
 
 /// A larger request must be measured before it is decoded, which its handler does.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -394,11 +394,7 @@ impl DirectCall {
                 Ok(prepared) => prepared,
                 Err(status) => return Admission::Fail(status),
             };
-        let is_allowed = match prepared.alarm_check {
-            AlarmCheck::None => true,
-            AlarmCheck::Intact => alarm::check_intact(call).is_ok(),
-            AlarmCheck::Space(bytes) => alarm::has_space(call, bytes),
-        };
+        let is_allowed = prepared.alarm_check.fits(call).unwrap_or(false);
         if is_allowed { Admission::Submit(prepared, identity) } else { Admission::HandOver }
     }
 }

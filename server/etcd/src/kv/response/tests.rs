@@ -98,7 +98,7 @@ fn steps_of_any_size_give_the_bytes_of_the_generated_types() {
             Response::ResponseTxn(response) => response.encode_to_vec(),
         };
         let (mut reply, mut out) = (Reply::new(&Shape::Plain, result, &header), BytesMut::new());
-        assert_eq!(reply.encoded_len(), expected.len(), "seed {seed}");
+        assert_eq!(reply.remaining(), expected.len(), "seed {seed}");
         assert!(reply.held_bytes() >= expected.len(), "seed {seed}");
         let step_max = 1 + (2 * expected.len()).checked_shr(random.u32(..10)).unwrap_or(0);
         while reply.remaining() > 0 {
