@@ -5,7 +5,6 @@
 #![expect(missing_docs, reason = "the text of each error describes it")]
 
 use protocol::{Certainty, Error, ErrorCode};
-use service::Availability;
 use service::auth::AuthError;
 use service::authenticator::authentication_required;
 use service::etcd_auth::AccessError;
@@ -98,18 +97,12 @@ impl From<Error> for Status {
             ErrorCode::SessionUnknown | ErrorCode::SessionExpired => LEASE_NOT_FOUND,
             ErrorCode::Corrupt => CORRUPT,
             ErrorCode::TooManyRequests if had_no_effect => TOO_MANY_REQUESTS,
+            ErrorCode::NotLeader if had_no_effect => NO_LEADER,
             // Pass the reason on. `no leader` would also end the watches of etcd's Go client, which
             // must resume them on another node.
-            _ if [Availability::Behind, Availability::Restoring]
-                .iter()
-                .any(|it| it.is_cause_of(&error))
-                || service::is_too_stale(&error)
-                || service::is_history_missing(&error)
-                || service::jwt::is_login_ended(&error) =>
-            {
+            ErrorCode::Unavailable if error.certainty != Certainty::Unknown => {
                 Status::new(Code::Unavailable, error.message)
             }
-            ErrorCode::NotLeader | ErrorCode::Unavailable if had_no_effect => NO_LEADER,
             ErrorCode::LeadershipLost if had_no_effect => LEADER_CHANGED,
             ErrorCode::LeadershipLost => TIMEOUT_DUE_TO_LEADER_FAIL,
             ErrorCode::ShuttingDown => STOPPED,
@@ -168,5 +161,19 @@ impl From<AccessError> for Status {
             | AccessError::AdministratorNeeded
             | AccessError::NativeAdministrator => INVALID_AUTH_MGMT,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a node with a leader reported `no leader` for most causes of `Unavailable`.
+    #[test]
+    fn unavailable_node_gives_its_reason_unless_the_outcome_is_unknown() {
+        let status = Status::from(Error::not_done(ErrorCode::Unavailable, "reason"));
+        assert_eq!(status, Status::new(Code::Unavailable, "reason"));
+        assert_eq!(Status::from(Error::unknown(ErrorCode::Unavailable, "reason")), TIMEOUT);
+        assert_eq!(Status::from(Error::not_leader(None)), NO_LEADER);
     }
 }

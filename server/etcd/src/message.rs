@@ -25,7 +25,8 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 const UNMEASURED_BYTES_MAX: usize = 512;
 /// An upper bound on the decoded size of one element of a repeated field, without its payload.
 const ELEMENT_BYTES: usize = 256;
-/// The nesting depth of messages at which prost stops decoding.
+/// The nesting depth of messages at which prost stops decoding. A deeper request has too many
+/// operations: only transactions nest, and etcd counts their depth against that limit.
 const DEPTH_MAX: usize = 100;
 
 /// The messages that a client sends on a stream.
@@ -264,13 +265,7 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Result<(u32, WireType, &'a [u8]), D
 }
 
 fn malformed(error: &DecodeError) -> Status {
-    let text = error.to_string();
-    // Report excessive nesting as too many operations. Only transactions nest, and etcd counts
-    // their depth against the limit on operations.
-    if text.ends_with("recursion limit reached") {
-        return errors::TOO_MANY_OPS;
-    }
-    Status::new(Code::Internal, format!("grpc: error unmarshalling request: {text}"))
+    Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}"))
 }
 
 #[cfg(test)]

@@ -144,9 +144,9 @@ impl<'a> Cluster<'a> {
             {
                 Err(Error { code: ErrorCode::LeadershipLost, ..error })
             }
-            Some(Answer::Error(error)) => Err(error),
+            Some(Answer::Error(error)) => Err(self.service.final_error(error)),
             Some(_) => Ok(()),
-            None => Err(timed_out(Certainty::NotDone)),
+            None => Err(self.service.final_error(timed_out(Certainty::NotDone))),
         }
     }
 
@@ -342,7 +342,7 @@ where
             {
                 sleep(RETRY_INTERVAL).await;
             }
-            result => return result,
+            result => return result.map_err(|error| service.final_error(error)),
         }
     }
 }

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 pub use self::error::JwtError;
 use self::keys::Key;
 pub use self::keys::{KeyError, KeySet};
-pub use self::login::{JwtLogin, is_login_ended, login_ended};
+pub use self::login::{JwtLogin, login_ended};
 use self::token::Token;
 pub use self::token::{Policy, is_jwt};
 

@@ -69,9 +69,7 @@ pub use self::limits::{
     admission, budget, connection_slots, counters, inline_slots, pacing, transport,
 };
 pub use self::queue::ClientQueue;
-pub use self::read::is_history_missing;
 pub use self::service::retry::{RETRY_INTERVAL, Retry};
-pub use self::service::staleness::is_too_stale;
 pub use self::service::znodes::{ZnodeStats, Znodes};
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::watch::MatchPass;

@@ -563,6 +563,13 @@ impl Connection {
                 unreachable!("a request has no result {reply:?}")
             }
             Err(error) => match Reaction::to(&error) {
+                // Beyond the staleness bound, a read-only client must turn to another node.
+                Reaction::Retry
+                    if matches!(self.phase, Phase::ReadOnly)
+                        && self.znodes.service().is_too_stale() =>
+                {
+                    return Err(error.message);
+                }
                 Reaction::Retry if self.pipeline.back_off(now_ms, self.retrying_ms()) => {
                     self.pipeline.interrupt(id, None);
                 }

@@ -152,7 +152,7 @@ impl Users {
 fn is_conflict(error: &Error) -> bool {
     let codes =
         [ErrorCode::ConditionFailed, ErrorCode::PermissionDenied, ErrorCode::Unauthenticated];
-    codes.contains(&error.code) || *error == permissions_changed()
+    codes.contains(&error.code)
 }
 
 /// Returns the value of an access control record. All values that this module reads are short

@@ -11,8 +11,6 @@ use tokio::sync::Notify;
 
 use crate::queue::ClientQueue;
 
-const ENDED: &str = "the JWT has expired or its key was removed; reconnect with a new token";
-
 /// The login that all connections with one token share. It is equal only to itself.
 pub struct JwtLogin {
     user: String,
@@ -87,10 +85,6 @@ impl fmt::Debug for JwtLogin {
 /// Returns the retryable error for an operation that is refused because its login has ended.
 #[cold]
 pub fn login_ended() -> Error {
-    Error::not_done(ErrorCode::Unavailable, ENDED)
-}
-
-/// Returns whether `error` reports the end of a login.
-pub fn is_login_ended(error: &Error) -> bool {
-    error.code == ErrorCode::Unavailable && error.message == ENDED
+    let message = "the JWT has expired or its key was removed; reconnect with a new token";
+    Error::not_done(ErrorCode::Unavailable, message)
 }

@@ -26,7 +26,7 @@ pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
 }
 
 /// Whether a request failed because this node has not yet received the history that it needs.
-pub fn is_history_missing(error: &Error) -> bool {
+pub(crate) fn is_history_missing(error: &Error) -> bool {
     error.code == ErrorCode::Unavailable && error.message.contains(state::HISTORY_MISSING)
 }
 

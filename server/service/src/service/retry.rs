@@ -5,12 +5,11 @@
 
 use std::time::Duration;
 
-use protocol::{Certainty, Error, ErrorCode};
+use protocol::{Certainty, Consistency, Error, ErrorCode};
 use raft::Micros;
 use replica::Availability;
 use tokio::time::{Instant, sleep};
 
-use super::staleness::is_too_stale;
 use crate::api::lease::LeaseOp;
 use crate::api::op::Op;
 use crate::service::Service;
@@ -31,6 +30,8 @@ pub struct Retry {
     requires_leader: bool,
     /// Whether the request may still be repeated after an attempt with an unknown outcome.
     is_idempotent: bool,
+    /// Whether the request is a read that the staleness bound applies to.
+    is_stale_read: bool,
     /// The time of the first failure.
     since: Option<Micros>,
 }
@@ -40,15 +41,18 @@ impl Retry {
     /// election does not fail it: an election starts as soon as the leader's process exits, which is
     /// also when that node's clients reconnect.
     pub fn new(requires_leader: bool) -> Retry {
-        Retry { requires_leader, is_idempotent: false, since: None }
+        Retry { requires_leader, is_idempotent: false, is_stale_read: false, since: None }
     }
 
     /// Like [`Retry::new`], but repeats a renewal or a query of a lease once even if its outcome is
-    /// unknown, so that the loss of a leader does not end a keep-alive stream.
+    /// unknown, so that the loss of a leader does not end a keep-alive stream. Does not retry
+    /// a stale read beyond the staleness bound, so that its client turns to another node.
     pub fn of(op: &Op, requires_leader: bool) -> Retry {
         let is_idempotent =
             matches!(op, Op::Lease(LeaseOp::KeepAlive { .. } | LeaseOp::TimeToLive { .. }));
-        Retry { is_idempotent, ..Retry::new(requires_leader) }
+        let is_stale_read =
+            matches!(op, Op::Kv(op) if op.read_consistency() == Some(Consistency::Stale));
+        Retry { is_idempotent, is_stale_read, ..Retry::new(requires_leader) }
     }
 
     /// Handles an attempt that failed at `now`. Returns the delay before the next attempt, or the
@@ -63,8 +67,10 @@ impl Retry {
         if let Some(delay) = overload_delay(&error).filter(|_| has_time) {
             return Ok(delay);
         }
-        if !is_transient(&error) || self.requires_leader && service.is_leaderless() {
+        if !is_transient(&error) || self.is_stale_read && service.is_too_stale() {
             Err(error)
+        } else if self.requires_leader && service.is_leaderless() {
+            Err(service.final_error(error))
         } else if has_time {
             Ok(micros(RETRY_INTERVAL))
         } else if error.code == ErrorCode::UpgradePending {
@@ -137,6 +143,21 @@ impl Service {
         self.availability() == Availability::Leaderless
     }
 
+    /// Whether this node's state may be older than the staleness bound, so that stale reads fail.
+    pub fn is_too_stale(&self) -> bool {
+        self.check_staleness().is_err()
+    }
+
+    /// Returns the error for a request that is not retried any more. The code `Unavailable` has
+    /// many causes, so a transient error becomes `NotLeader` if this node lacks a leader.
+    pub(crate) fn final_error(&self, error: Error) -> Error {
+        let lacks_leader = !self.has_leader() || self.is_leaderless();
+        if lacks_leader && error.code == ErrorCode::Unavailable && is_transient(&error) {
+            return Error { code: ErrorCode::NotLeader, ..error };
+        }
+        error
+    }
+
     /// Waits until this node has been leaderless for so long that streams that require a leader must
     /// end.
     pub async fn leader_lost(&self) {
@@ -158,7 +179,6 @@ pub(crate) fn is_transient(error: &Error) -> bool {
         && matches!(error.code, NotLeader | Unavailable | LeadershipLost | UpgradePending)
         && !Availability::Behind.is_cause_of(error)
         && !Availability::Restoring.is_cause_of(error)
-        && !is_too_stale(error)
 }
 
 fn micros(duration: Duration) -> Micros {

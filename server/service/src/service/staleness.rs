@@ -9,8 +9,3 @@ const TOO_STALE: &str = "this node's state may be older than --stale-reads-max a
 pub(super) fn too_stale() -> Error {
     Error::not_done(ErrorCode::Unavailable, TOO_STALE)
 }
-
-/// Whether a read failed because the node's state may be older than the staleness bound.
-pub fn is_too_stale(error: &Error) -> bool {
-    error.message == TOO_STALE
-}

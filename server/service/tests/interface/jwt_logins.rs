@@ -6,8 +6,8 @@ use protocol::{
 };
 use service::auth::Claims;
 use service::authenticator::Caller;
+use service::jwt::login_ended;
 use service::jwt::simulated::{Issuer, NOW_S};
-use service::jwt::{is_login_ended, login_ended};
 use service::native::Connection;
 use service::simulated::Cluster;
 use service::{Credentials, Output};
@@ -62,7 +62,7 @@ async fn expiry_answers_the_writes_in_flight_and_fails_everything_else_as_retrya
         }
     };
     assert_eq!((answered, failed), (writes.to_vec(), 3));
-    assert!(is_login_ended(&error));
+    assert_eq!(error.message, login_ended().message);
     let leader = cluster.leader();
     assert!(cluster.service(leader).state().read().get(b"late").is_none());
 }

@@ -6,9 +6,13 @@ use service::authenticator::Caller;
 use service::kv::{Keys, KvOp, Range};
 use service::simulated::{Cluster, Settings};
 use service::znodes::ZnodeOp;
-use service::{Output, Retry, Source, ZnodeConnection, Znodes, is_too_stale};
+use service::{Op, Output, Retry, Source, ZnodeConnection, Znodes};
 
 use crate::client::{Client, catch_up, execute, put};
+
+fn is_too_stale(error: &Error) -> bool {
+    error.message.contains("--stale-reads-max")
+}
 
 fn read_stale(cluster: &mut Cluster, node: u64) -> Result<(), Error> {
     let get = Request::Get { consistency: Consistency::Stale, key: "key".into() };
@@ -40,7 +44,13 @@ fn isolated_node_fails_stale_reads_at_the_bound_and_serves_them_again_later() {
         assert!((160..=200).contains(&served_ms), "{served_ms} ms");
         assert!(error.code == ErrorCode::Unavailable && is_too_stale(&error), "{error}");
         // The etcd API must report the error, so that its client turns to another node.
-        assert!(Retry::new(false).after(cluster.service(node), error, Micros(0)).is_err());
+        let range = Range::new(Keys::Range(KeyRange::all()));
+        let stale = KvOp::Range(Range { consistency: Consistency::Stale, ..range });
+        let after =
+            |op: Op| Retry::of(&op, false).after(cluster.service(node), error.clone(), Micros(0));
+        assert_eq!(after(stale.into()), Err(error.clone()));
+        // The bound does not end the retries of a write that waits for an election.
+        assert!(after(put("key", 1).into()).is_ok());
 
         cluster.reconnect();
         cluster.run_until(|cluster| read_stale(cluster, node).ok());

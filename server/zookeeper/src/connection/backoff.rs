@@ -29,7 +29,6 @@ impl Reaction {
     pub(super) fn to(error: &Error) -> Reaction {
         match error.code {
             _ if error.certainty != Certainty::NotDone => Reaction::Disconnect,
-            _ if service::is_too_stale(error) => Reaction::Disconnect,
             ErrorCode::NotLeader
             | ErrorCode::Unavailable
             | ErrorCode::TooManyRequests
