@@ -217,11 +217,8 @@ impl Authorizer {
             // authentication was enabled, or before the cluster supported credentials, so it lacks
             // a user or a credential. A retry will carry both.
             (Denial::Everything | Denial::Credential, true) => permissions_changed(),
-            (Denial::Credential, false) => self.not_logged_in(),
             // The client must learn that it has to log in, as on a node that did not lag.
-            (Denial::Everything, false) if matches!(self.caller, Caller::Nobody) => {
-                self.not_logged_in()
-            }
+            (Denial::Everything | Denial::Credential, false) => self.not_logged_in(),
             _ => self.deny(denial),
         }
     }

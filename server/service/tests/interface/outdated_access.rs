@@ -292,3 +292,26 @@ fn anonymous_write_that_follows_the_first_user_in_the_log_asks_for_a_login() {
     }
     assert_eq!(clients[1].reply(&mut cluster).unwrap_err().code, ErrorCode::Unauthenticated);
 }
+
+/// Regression: a write that crossed the deletion of its user got `permission_denied`, and the same
+/// write a moment later `unauthenticated`.
+#[test]
+fn write_that_follows_the_deletion_of_its_user_in_the_log_asks_for_a_login() {
+    let mut cluster = Cluster::start(3);
+    run(&mut cluster, 100);
+    let leader = cluster.leader();
+    let [mut admin, mut user] = [(); 2].map(|()| Client::of(&cluster, leader));
+    admin.dispatcher.set_caller(Caller::Administrator);
+    for name in ["root", "ann"] {
+        admin.call(&mut cluster, put_record(Record::User(name))).unwrap();
+    }
+    let proof = Proof::Certificate { names: vec!["ann".to_owned()] };
+    user.dispatcher.set_caller(Caller::User { name: "ann".to_owned(), proof });
+    let key = Record::User("ann").to_key().into();
+    admin.submit(Request::Delete { origin: protocol::Origin::NONE, key });
+    admin.dispatcher.process();
+    // Any user may open a session, so the request reaches the log.
+    user.submit(Request::SessionOpen { nonce: 1, ttl_ms: 60_000, label: "".into() });
+    user.dispatcher.process();
+    assert_eq!(user.reply(&mut cluster).unwrap_err().code, ErrorCode::Unauthenticated);
+}
