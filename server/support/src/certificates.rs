@@ -33,6 +33,17 @@ pub struct Certificate {
     pub is_authority: bool,
 }
 
+/// The names of a certificate's owner.
+#[derive(Debug)]
+pub struct Names {
+    /// The subject alternative names.
+    pub alternative: Vec<String>,
+    /// The common name (CN) in the subject.
+    pub common: Option<String>,
+    /// The whole subject; `None` if one of its attributes is not text.
+    pub subject: Option<String>,
+}
+
 impl Certificate {
     /// Reads the first certificate of a PEM file.
     pub fn read(path: &Path) -> Result<Certificate, FileError> {
@@ -68,10 +79,8 @@ impl Certificate {
     /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn parse(certificate: &CertificateDer<'_>) -> Option<Certificate> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let extension = parsed.subject_alternative_name().ok()?;
-        let names = extension.iter().flat_map(|names| &names.value.general_names);
         Some(Certificate {
-            names: names.filter_map(name_of).collect(),
+            names: alternative_names(&parsed)?,
             issuer: parsed.issuer().to_string(),
             begins: parsed.validity().not_before.timestamp(),
             ends: parsed.validity().not_after.timestamp(),
@@ -80,18 +89,29 @@ impl Certificate {
     }
 }
 
-/// Returns the common name (CN) in the subject of a DER certificate, if it has one.
-pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+impl Names {
+    /// Parses a DER certificate. Returns `None` if it is malformed.
+    pub fn parse(certificate: &CertificateDer<'_>) -> Option<Names> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let alternative = alternative_names(&parsed).unwrap_or_default();
+        Some(Names { alternative, common: common_name(&parsed), subject: subject(&parsed) })
+    }
+}
+
+/// Returns `None` if the extension is malformed.
+fn alternative_names(parsed: &X509Certificate<'_>) -> Option<Vec<String>> {
+    let extension = parsed.subject_alternative_name().ok()?;
+    Some(extension.iter().flat_map(|it| &it.value.general_names).filter_map(name_of).collect())
+}
+
+fn common_name(parsed: &X509Certificate<'_>) -> Option<String> {
     // Use the last common name, which is the most specific if the subject has several.
     let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// Returns the subject of a DER certificate in the form of RFC 2253, as Java prints it: the most
-/// specific attribute comes first. Returns `None` if an attribute is not text.
-pub fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+/// Formats the subject as RFC 2253 and Java do: the most specific attribute comes first.
+fn subject(parsed: &X509Certificate<'_>) -> Option<String> {
     let mut names = Vec::new();
     for name in parsed.subject().iter_rdn() {
         let attributes: Option<Vec<String>> = name.iter().map(format_attribute).collect();

@@ -13,7 +13,7 @@ use std::str::FromStr;
 use etcd_auth::Namespace;
 use replica::membership::{InitialMembership, Member};
 use state::{ADMINISTRATOR_NAME, AccessControl};
-use support::certificates::{Certificate, USER_SCHEME, common_name, subject};
+use support::certificates::{Certificate, Names, USER_SCHEME};
 use tls::CertificateDer;
 
 use super::caller::{Caller, Proof, users_among};
@@ -48,12 +48,8 @@ pub enum CertificateRule {
 impl ClientCertificate {
     /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<ClientCertificate> {
-        let alternative_names = Certificate::parse(der).map(|certificate| certificate.names);
-        let (common_name, subject) = (common_name(der), subject(der));
-        (alternative_names.is_some() || subject.is_some() || common_name.is_some()).then(|| {
-            let alternative_names = alternative_names.unwrap_or_default();
-            ClientCertificate { alternative_names, common_name, subject }
-        })
+        let Names { alternative, common, subject } = Names::parse(der)?;
+        Some(ClientCertificate { alternative_names: alternative, common_name: common, subject })
     }
 
     /// Returns the users that the certificate names in any field.

@@ -54,6 +54,8 @@ pub(super) struct Throttle(Mutex<Tables>);
 #[derive(Debug, Default)]
 struct Tables {
     clients: BTreeMap<(Option<IpAddr>, Hash), Client>,
+    /// The failures of each existing user, from all addresses.
+    users: BTreeMap<Hash, Failures>,
     /// The fingerprints that have succeeded, with each address from which they have.
     right: BTreeSet<(Hash, Option<IpAddr>)>,
     wrong: BTreeSet<Hash>,
@@ -61,10 +63,15 @@ struct Tables {
 
 #[derive(Debug, Default)]
 struct Client {
-    failures: u32,
-    failed_ms: u64,
+    failures: Failures,
     is_user: bool,
     queue: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug, Default)]
+struct Failures {
+    count: u32,
+    last_ms: u64,
 }
 
 impl Attempt {
@@ -77,11 +84,6 @@ impl Attempt {
     ) -> Attempt {
         let fingerprint = hash(&[user.as_bytes(), stored.unwrap_or_default(), secret]);
         Attempt { host, user: hash(&[user.as_bytes()]), is_user: stored.is_some(), fingerprint }
-    }
-
-    /// Returns the entry under which the failures of all addresses for this user are counted.
-    fn account(&self) -> Attempt {
-        Attempt { host: None, user: hash(&[&self.user, b"account"]), ..*self }
     }
 }
 
@@ -111,21 +113,26 @@ impl Throttle {
     /// Returns the earliest time for the check of an attempt, or `None` if its client is not paced.
     pub(super) fn paced_until_ms(&self, attempt: &Attempt, now_ms: u64) -> Option<u64> {
         let tables = self.0.lock();
-        let client = tables.clients.get(&(attempt.host, attempt.user))?;
-        let excess = client.recent_failures(now_ms).checked_sub(FAILURES_BEFORE_PACING)?;
-        Some(client.failed_ms + (PAUSE_MS_MIN << excess.min(8)).min(PAUSE_MS_MAX))
+        let failures = &tables.clients.get(&(attempt.host, attempt.user))?.failures;
+        let excess = failures.recent(now_ms).checked_sub(FAILURES_BEFORE_PACING)?;
+        Some(failures.last_ms + (PAUSE_MS_MIN << excess.min(8)).min(PAUSE_MS_MAX))
     }
 
     /// Returns whether the client is paced, and has failed within the suggested retry delay.
     pub(super) fn is_early_retry(&self, attempt: &Attempt, now_ms: u64) -> bool {
         self.0.lock().clients.get(&(attempt.host, attempt.user)).is_some_and(|client| {
-            client.failures >= FAILURES_BEFORE_PACING && now_ms < client.failed_ms + RETRY_AFTER_MS
+            let Failures { count, last_ms } = client.failures;
+            count >= FAILURES_BEFORE_PACING && now_ms < last_ms + RETRY_AFTER_MS
         })
     }
 
     /// Returns whether the user has recently had many failures, from any addresses.
     pub(super) fn has_many_failures(&self, attempt: &Attempt, now_ms: u64) -> bool {
-        self.paced_until_ms(&attempt.account(), now_ms).is_some()
+        let tables = self.0.lock();
+        tables
+            .users
+            .get(&attempt.user)
+            .is_some_and(|it| it.recent(now_ms) >= FAILURES_BEFORE_PACING)
     }
 
     /// Records the result of a check.
@@ -135,10 +142,12 @@ impl Throttle {
             return insert_bounded(&mut tables.right, (attempt.fingerprint, attempt.host));
         }
         insert_bounded(&mut tables.wrong, attempt.fingerprint);
-        for attempt in std::iter::once(*attempt).chain(attempt.is_user.then(|| attempt.account())) {
-            let client = tables.client(&attempt);
-            client.failures = client.recent_failures(now_ms).saturating_add(1);
-            client.failed_ms = now_ms;
+        tables.client(attempt).failures.add(now_ms);
+        if attempt.is_user {
+            if tables.users.len() >= ENTRIES_MAX && !tables.users.contains_key(&attempt.user) {
+                tables.users.pop_first();
+            }
+            tables.users.entry(attempt.user).or_default().add(now_ms);
         }
     }
 }
@@ -158,7 +167,8 @@ impl Tables {
     /// reset its count with invented user names.
     fn evict_clients(&mut self) {
         let rank = |it: &Client| {
-            (it.is_user && it.failures > 0, Arc::strong_count(&it.queue) > 1, it.failed_ms)
+            let Failures { count, last_ms } = it.failures;
+            (it.is_user && count > 0, Arc::strong_count(&it.queue) > 1, last_ms)
         };
         let mut ranked: Vec<_> = self.clients.iter().map(|(key, it)| (rank(it), *key)).collect();
         ranked.sort_unstable();
@@ -168,9 +178,13 @@ impl Tables {
     }
 }
 
-impl Client {
-    fn recent_failures(&self, now_ms: u64) -> u32 {
-        if now_ms < self.failed_ms + FORGET_AFTER_MS { self.failures } else { 0 }
+impl Failures {
+    fn add(&mut self, now_ms: u64) {
+        *self = Failures { count: self.recent(now_ms).saturating_add(1), last_ms: now_ms };
+    }
+
+    fn recent(&self, now_ms: u64) -> u32 {
+        if now_ms < self.last_ms + FORGET_AFTER_MS { self.count } else { 0 }
     }
 }
 
