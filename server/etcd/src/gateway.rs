@@ -86,7 +86,7 @@ pub(crate) async fn handle(
             let response = async {
                 let (request, _charge) = reader.only_message().await?;
                 let frame = within(deadline, handler(call.clone(), request)).await?;
-                to_json(route, call.memory(), frame, ("", "")).await
+                to_json(route, call.memory(), frame, "", "").await
             };
             let completion = Completion { counters: &route.counters, started_at };
             let response = response.await;
@@ -261,7 +261,7 @@ fn lines(
         };
         let line = async {
             let Some(frame) = within(deadline, next).await? else { return Ok(None) };
-            to_json(route, &memory, frame, ("{\"result\":", "}\n")).await.map(Some)
+            to_json(route, &memory, frame, "{\"result\":", "}\n").await.map(Some)
         };
         match line.await {
             Ok(Some(line)) => Some((Ok(line), Some((frames, interruption, open, memory)))),
@@ -279,7 +279,8 @@ async fn to_json(
     route: &Route,
     memory: &Arc<Memory>,
     frame: Frame,
-    (before, after): (&str, &str),
+    before: &str,
+    after: &str,
 ) -> Result<Text, Status> {
     let reserve = || memory.reserve_for(Usage::Stream, frame.len()).map_err(|_| no_memory(route));
     let _charge = (frame.len() > SMALL_BYTES).then(reserve).transpose()?;

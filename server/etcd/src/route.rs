@@ -62,7 +62,7 @@ impl Route {
                 async move { handler(call, message::decode(request)?).await.map(R::into_frame) },
             )
         }));
-        Route::new((path, gateway_path), (Q::schema(), R::response_schema()), handler)
+        Route::new(path, gateway_path, Q::schema(), R::response_schema(), handler)
     }
 
     /// A unary method of the KV service, with requests of type `Q` and responses of type `R`.
@@ -76,7 +76,7 @@ impl Route {
                 Ok(Frame::Deferred(Box::new(kv::unary(&call, method, request).await?)))
             })
         }));
-        let route = Route::new((path, gateway_path), (Q::schema(), R::schema()), handler);
+        let route = Route::new(path, gateway_path, Q::schema(), R::schema(), handler);
         Route { kv_method: Some(method), ..route }
     }
 
@@ -94,7 +94,7 @@ impl Route {
         let handler = Handler::ServerStream(Box::new(move |call, request| {
             Box::pin(async move { handler(call, message::decode(request)?).await.map(encode_all) })
         }));
-        Route::new((path, gateway_path), (Q::schema(), R::response_schema()), handler)
+        Route::new(path, gateway_path, Q::schema(), R::response_schema(), handler)
     }
 
     /// A method with a stream of requests and a stream of responses.
@@ -112,12 +112,14 @@ impl Route {
             let requests = Box::pin(requests.map(|request| message::decode(request?)));
             Box::pin(async move { handler(call, requests).await.map(encode_all) })
         }));
-        Route::new((path, gateway_path), (Q::schema(), R::response_schema()), handler)
+        Route::new(path, gateway_path, Q::schema(), R::response_schema(), handler)
     }
 
     fn new(
-        (path, gateway_path): (&'static str, &'static str),
-        (request, response): (&'static Schema, &'static Schema),
+        path: &'static str,
+        gateway_path: &'static str,
+        request: &'static Schema,
+        response: &'static Schema,
         handler: Handler,
     ) -> Route {
         let counters = CallCounters::default();

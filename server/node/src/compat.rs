@@ -65,8 +65,9 @@ impl Ports {
     /// Unlike [`Ports::load`], does not check the certificates against the node's addresses.
     pub fn open(config: Option<&TlsConfig>) -> Result<Ports, FileError> {
         let Some(tls) = config else { return Ok(Ports::default()) };
-        let roles = (Role::Server { host: None }, Role::Peer { host: None, has_peers: true });
-        Ports::with_roles(tls, roles, crate::ports::load_revocations(config, [])?)
+        let (server, peer) =
+            (Role::Server { host: None }, Role::Peer { host: None, has_peers: true });
+        Ports::with_roles(tls, server, peer, crate::ports::load_revocations(config, [])?)
     }
 }
 

@@ -54,13 +54,14 @@ pub fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
 /// Like [`run`], with certificates that are already loaded.
 pub fn run_with(config: &NodeConfig, ports: &Ports, stop: Stop) -> Result<(), NodeError> {
     let listeners = Listeners::bind(config, &look_up)?;
-    run_on(config, (ports, listeners), stop, &Arc::new(RwLock::new(Phase::Opening)))
+    run_on(config, ports, listeners, stop, &Arc::new(RwLock::new(Phase::Opening)))
 }
 
 /// Runs a node on sockets that are already bound, and publishes its startup progress in `phase`.
 fn run_on(
     config: &NodeConfig,
-    (ports, mut listeners): (&Ports, Listeners),
+    ports: &Ports,
+    mut listeners: Listeners,
     stop: Stop,
     phase: &Arc<RwLock<Phase>>,
 ) -> Result<(), NodeError> {
@@ -141,7 +142,7 @@ fn run_on(
     loop {
         let peers = listeners.duplicate(PortKind::Peer)?;
         let replica_run =
-            ReplicaRun::spawn(config, (ports, peers), phase, reloads, (clock, &client_side))?;
+            ReplicaRun::spawn(config, ports, peers, phase, reloads, clock, &client_side)?;
         let outcome = runtime.block_on(replica_run.run(&mut stopping))?;
         if let Some(next) = outcome.reloads() {
             tracing::warn!(renewals = next.count, "reloading the in-memory state from disk");
@@ -254,7 +255,7 @@ mod tests {
         let (handle, stop) = Stop::manual();
         let seen = Arc::clone(&phase);
         let listeners = Listeners::bind(&config, &look_up).unwrap();
-        let main = move || run_on(&config, (&Ports::default(), listeners), stop, &seen);
+        let main = move || run_on(&config, &Ports::default(), listeners, stop, &seen);
         let node = spawn("node", main).unwrap();
         let service = serving(&phase);
         while service.view().leader.is_none() {
@@ -325,7 +326,7 @@ mod tests {
         let addresses: Vec<_> = sockets.map(|socket| socket.local_addr().unwrap()).collect();
         assert_eq!(addresses.len(), 12);
         let ((handle, stop), phase) = (Stop::manual(), Arc::new(RwLock::new(Phase::Opening)));
-        let main = move || run_on(&config, (&Ports::default(), listeners), stop, &phase);
+        let main = move || run_on(&config, &Ports::default(), listeners, stop, &phase);
         let node = spawn("node", main).unwrap();
         for address in addresses {
             let mut stream = TcpStream::connect(address).unwrap();

@@ -98,6 +98,15 @@ pub struct Links {
     changed: Notify,
 }
 
+/// The state of an established link, without its socket.
+struct Exchange<'a> {
+    connection: &'a mut Connection,
+    queue: &'a PeerQueue,
+    link: Link,
+    keep_alive: KeepAlive,
+    traffic: &'a Traffic,
+}
+
 impl Links {
     /// Creates the links of a node. Nothing is dialled or accepted until [`Links::serve`].
     pub fn new(
@@ -320,20 +329,15 @@ impl Links {
         let traffic = self.traffic.with(peer);
         // The peer may have been rolled back to a release that announces no version.
         *traffic.release.lock() = None;
+        let exchange = Exchange { connection, queue: &queue, link, keep_alive, traffic: &traffic };
         let Err(reason) = match stream {
             Stream::Plain(mut stream) => {
-                self.exchange(stream.split(), connection, (&queue, link), keep_alive, &traffic)
-                    .await
+                let (reader, writer) = stream.split();
+                self.exchange(reader, writer, exchange).await
             }
             stream @ (Stream::Tls(_) | Stream::Revocable(_)) => {
-                self.exchange(
-                    tokio::io::split(stream),
-                    connection,
-                    (&queue, link),
-                    keep_alive,
-                    &traffic,
-                )
-                .await
+                let (reader, writer) = tokio::io::split(stream);
+                self.exchange(reader, writer, exchange).await
             }
         };
         if queue.close(link) {
@@ -346,16 +350,15 @@ impl Links {
     /// Reads and writes messages until one direction fails.
     async fn exchange(
         &self,
-        (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-        connection: &mut Connection,
-        (queue, link): (&PeerQueue, Link),
-        keep_alive: KeepAlive,
-        traffic: &Traffic,
+        reader: impl AsyncRead + Unpin,
+        writer: impl AsyncWrite + Unpin,
+        exchange: Exchange<'_>,
     ) -> Result<Infallible, LinkError> {
-        let (epoch, inbox, outgoing) = (self.epoch, &*self.inbox, (queue, link));
+        let Exchange { connection, queue, link, keep_alive, traffic } = exchange;
+        let (epoch, inbox) = (self.epoch, &*self.inbox);
         tokio::select! {
-            ended = transport::receive(reader, connection, inbox, outgoing, epoch, traffic) => ended,
-            ended = transport::send(writer, outgoing, keep_alive, epoch, &traffic.sent) => ended,
+            end = transport::receive(reader, connection, inbox, queue, link, epoch, traffic) => end,
+            end = transport::send(writer, queue, link, keep_alive, epoch, &traffic.sent) => end,
         }
     }
 

@@ -69,7 +69,7 @@ impl Ports {
         let server = Role::Server { host: advertised.map(host) };
         let own = config.peers.get(&config.id);
         let peer = Role::Peer { host: own.map(host), has_peers: config.peers.len() > 1 };
-        Ok(Ports { etcd, zookeeper, ..Ports::with_roles(tls, (server, peer), revocations)? })
+        Ok(Ports { etcd, zookeeper, ..Ports::with_roles(tls, server, peer, revocations)? })
     }
 
     /// The credentials of all ports, including those for etcd and ZooKeeper.
@@ -106,7 +106,8 @@ impl Ports {
     /// Loads the certificates for clients and for peers, and verifies each for its role.
     pub(crate) fn with_roles(
         tls: &TlsConfig,
-        (server, peer): (Role, Role),
+        server: Role,
+        peer: Role,
         revocations: Option<Revocations>,
     ) -> Result<Ports, FileError> {
         let load = |identity, ca: &PathBuf, role| {

@@ -192,9 +192,11 @@ impl Authenticator {
     pub(crate) fn disclose(
         &self,
         source: Source,
-        (user, is_user): (&str, bool),
+        user: &str,
+        is_user: bool,
         is_correct: bool,
-        (arrived_ms, now_ms): (u64, u64),
+        arrived_ms: u64,
+        now_ms: u64,
     ) -> Disclosure {
         // Every proof is different, so only a right one can be recognized as a repetition.
         let stored = is_user.then_some(&[][..]);

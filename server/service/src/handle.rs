@@ -64,13 +64,14 @@ impl Service {
 impl Handle {
     /// Opens a connection for a caller that [`Service::authenticate`] has returned.
     pub(crate) fn new(service: &Arc<Service>, caller: Caller, source: Source) -> Handle {
-        Handle::within(service, (caller, source), service.budget.holder(source, false))
+        Handle::within(service, caller, source, service.budget.holder(source, false))
     }
 
     /// Like [`Handle::new`], but charges `holder`, which may have other handles too.
     pub(crate) fn within(
         service: &Arc<Service>,
-        (caller, source): (Caller, Source),
+        caller: Caller,
+        source: Source,
         holder: Arc<Holder>,
     ) -> Handle {
         holder.admit(caller.user_name());

@@ -111,7 +111,7 @@ impl Acceptor {
             let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
             let from = incoming.remote_address();
             let share = self.time_shares.share(from.ip());
-            self.slots.serve((id, from.ip()), move |slot| async move {
+            self.slots.serve(id, from.ip(), move |slot| async move {
                 if let Err(error) = share.run(pin!(serve(incoming, slot))).await {
                     tracing::debug!(%error, %from, client = id.0, "client connection closed");
                 }

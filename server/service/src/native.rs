@@ -54,7 +54,7 @@ pub async fn serve(
     }
     slot.handshake_received();
     if probe::is_probe(&stream, &first) {
-        return Box::pin(probe::serve((stream, input), first, slot, &service)).await;
+        return Box::pin(probe::serve(stream, input, first, slot, &service)).await;
     }
     let hello =
         first.as_ref().ok().and_then(|it| Hello::decode(it.header.kind, it.body.clone()).ok());

@@ -159,7 +159,7 @@ impl Exchange {
         let encodings = [latin1_or_utf8, |text: &str| text.as_bytes().to_vec()];
         let mut attempts = spellings.flat_map(|it| encodings.map(|encode| (it, encode)));
         attempts.find_map(|(password, encode)| {
-            let proof = |method| response.proof((&encode(user), &encode(password)), method);
+            let proof = |method| response.proof(&encode(user), &encode(password), method);
             let expected = proof("AUTHENTICATE")?;
             verify_slices_are_equal(expected.as_bytes(), response.get("response")?).ok()?;
             Some(format!("rspauth={}", proof("")?))
@@ -190,7 +190,7 @@ impl Directives {
     }
 
     /// Computes the RFC's `response-value` in hexadecimal. `method` is empty for the server's proof.
-    fn proof(&self, (user, password): (&[u8], &[u8]), method: &str) -> Option<String> {
+    fn proof(&self, user: &[u8], password: &[u8], method: &str) -> Option<String> {
         let (nonce, client_nonce) = (self.get("nonce")?, self.get("cnonce")?);
         let secret = hash(&[user, self.get("realm").unwrap_or_default(), password]);
         let mut session_key = vec![&secret[..], nonce, client_nonce];
@@ -253,7 +253,7 @@ mod tests {
             exchange.nonce
         );
         let directives = Directives::parse(start.as_bytes()).unwrap();
-        let proof = directives.proof((b"ann", password.as_bytes()), "AUTHENTICATE").unwrap();
+        let proof = directives.proof(b"ann", password.as_bytes(), "AUTHENTICATE").unwrap();
         let response = format!("{start}, response={proof}");
         let step = exchange.step(response.as_bytes(), &users);
         (exchange, response, step)
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn proofs_match_the_example_in_the_rfc() {
         let response = br#"realm="elwood.innosoft.com",nonce="OA6MG9tEQGm2hh",nc=00000001,cnonce="OA6MHXh6VqTrRk",digest-uri="imap/elwood.innosoft.com""#;
-        let proof = |method| Directives::parse(response)?.proof((b"chris", b"secret"), method);
+        let proof = |method| Directives::parse(response)?.proof(b"chris", b"secret", method);
         assert_eq!(proof("AUTHENTICATE").unwrap(), "d388dad90d4bbd760a152321f2143af7");
         assert_eq!(proof("").unwrap(), "ea40f60335c427b5527b84dbabcdfffd");
     }

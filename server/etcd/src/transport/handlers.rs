@@ -85,7 +85,9 @@ impl Handlers {
         &mut self,
         stream: StreamId,
         deadline: Option<Instant>,
-        (memory, usage, request_bytes): (&Arc<Memory>, Usage, usize),
+        memory: &Arc<Memory>,
+        usage: Usage,
+        request_bytes: usize,
         handler: impl FnOnce(Requests<Bytes>) -> Responses<Part>,
     ) -> Result<(), Status> {
         let charge = memory.reserve_for(usage, HANDLER_BYTES + request_bytes)?;

@@ -351,8 +351,8 @@ impl<S: ByteStream> Task<S> {
         let bytes = parts::plain_request_bytes(self.responder.http2.headers());
         let connection = Arc::clone(&self.connection);
         let handler = |body| parts::of_plain_request(connection, request.map(|()| body));
-        let memory = (&self.connection.memory, Usage::Request, bytes);
-        match self.handlers.start(stream, None, memory, handler) {
+        let memory = &self.connection.memory;
+        match self.handlers.start(stream, None, memory, Usage::Request, bytes, handler) {
             Ok(()) => self.responder.open_plain(stream),
             Err(_) => self.responder.http2.reset(stream, ErrorCode::REFUSED_STREAM),
         }
@@ -367,10 +367,10 @@ impl<S: ByteStream> Task<S> {
         received: Bytes,
     ) {
         let usage = if head.route.may_stay_open() { Usage::OpenStream } else { Usage::Request };
-        let memory = (&self.connection.memory, usage, received.len());
+        let (memory, bytes) = (&self.connection.memory, received.len());
         let handler =
             |rest| parts::of_call(head, Box::pin(stream::once(ready(Ok(received))).chain(rest)));
-        match self.handlers.start(stream, deadline, memory, handler) {
+        match self.handlers.start(stream, deadline, memory, usage, bytes, handler) {
             Ok(()) => self.wake_at(deadline),
             Err(status) => self.responder.end(stream, Err(status)),
         }

@@ -149,7 +149,7 @@ pub fn convert_with(
 ) -> Result<NewCluster, ConversionError> {
     let _lock = DirLock::acquire_with(dir, on_wait)?;
     let Detached { meta, record, at, mut state } = detach(dir, bound, keyring)?;
-    replace_log(dir, &meta, keyring, &mut state, (at, &record))?;
+    replace_log(dir, &meta, keyring, &mut state, at, &record)?;
     Ok(NewCluster {
         node: meta.node,
         cluster: record.founding.cluster_id(),
@@ -275,7 +275,8 @@ fn replace_log(
     meta: &Meta,
     keyring: Option<&Arc<dyn Keyring>>,
     state: &mut State,
-    (at, record): (Position, &LocalMembership),
+    at: Position,
+    record: &LocalMembership,
 ) -> Result<(), ConversionError> {
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     let mut log =

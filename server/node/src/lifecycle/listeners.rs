@@ -107,12 +107,12 @@ fn bind_port<T>(
 ) -> Result<Vec<(Target, T)>, NodeError> {
     let mut resolved = Vec::new();
     for listed in config.addresses(kind) {
-        resolved.push((listed, addresses(config, (listed.address, kind.flag()), look_up)?));
+        resolved.push((listed, addresses(config, listed.address, kind.flag(), look_up)?));
     }
     let all: Vec<SocketAddr> = resolved.iter().flat_map(|(_, found)| found).copied().collect();
     let mut sockets: Vec<(Target, T)> = Vec::new();
     for (ListenAddress { address, has_tls }, found) in resolved {
-        let added = bind_all((address, kind.flag()), &found, |at| {
+        let added = bind_all(address, kind.flag(), &found, |at| {
             let has_ipv4 = all.iter().any(|other| other.is_ipv4() && other.port() == at.port());
             let target = Target { kind, at, has_tls, is_dual_stack: !has_ipv4 };
             // A name and an IP address in one list may resolve to the same socket.
@@ -132,7 +132,8 @@ fn bind_port<T>(
 /// resolves only to loopback, this function fails when any peer is remote, and warns otherwise.
 fn addresses(
     config: &NodeConfig,
-    (address, flag): (&str, &'static str),
+    address: &str,
+    flag: &'static str,
     look_up: LookUp<'_>,
 ) -> Result<Vec<SocketAddr>, NodeError> {
     let found = look_up(address).map_err(|source| NodeError::Resolve {
@@ -173,7 +174,8 @@ fn addresses(
 /// Fails if no address can be bound. Also fails if the port is in use on any address, because
 /// clients would then reach different processes depending on their resolver.
 fn bind_all<T>(
-    (address, flag): (&str, &'static str),
+    address: &str,
+    flag: &'static str,
     addresses: &[SocketAddr],
     mut bind: impl FnMut(SocketAddr) -> io::Result<T>,
 ) -> Result<Vec<T>, NodeError> {
@@ -262,7 +264,7 @@ mod tests {
     /// The addresses that the peer listener would bind, or the error message.
     fn peers_at(peers: &str, more: &[(&str, &str)]) -> Result<Vec<SocketAddr>, String> {
         let config = config(&[&[("id", "1"), ("peers", peers)], more].concat());
-        addresses(&config, (&config.peer_listen, "--peer-listen"), &hosts)
+        addresses(&config, &config.peer_listen, "--peer-listen", &hosts)
             .map_err(|error| error.to_string())
     }
 
@@ -324,7 +326,7 @@ mod tests {
         let found = [at("[::1]:1"), at("127.0.0.1:1"), at("127.0.0.1:1")].concat();
         let bind = |found: &[SocketAddr], ipv6: Errno| {
             let bind = |at: SocketAddr| if at.is_ipv6() { Err(ipv6.into()) } else { Ok(at) };
-            bind_all(("localhost:1", "--listen"), found, bind).map_err(|error| error.to_string())
+            bind_all("localhost:1", "--listen", found, bind).map_err(|error| error.to_string())
         };
         assert_eq!(bind(&found, Errno::AFNOSUPPORT), Ok(at("127.0.0.1:1")));
         assert_eq!(bind(&found, Errno::ADDRNOTAVAIL), Ok(at("127.0.0.1:1")));

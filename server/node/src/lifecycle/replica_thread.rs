@@ -58,10 +58,12 @@ pub(super) struct RunResult {
 impl ReplicaRun {
     pub(super) fn spawn(
         config: &NodeConfig,
-        (ports, peers): (&Ports, Vec<StdListener>),
+        ports: &Ports,
+        peers: Vec<StdListener>,
         phase: &Arc<RwLock<Phase>>,
         reloads: StateReloads,
-        (clock, client_side): (Clock, &ClientSide),
+        clock: Clock,
+        client_side: &ClientSide,
     ) -> Result<ReplicaRun, NodeError> {
         let clients = Arc::new(Clients::with_counters(Arc::clone(&client_side.counters)));
         let (events, event_receiver) = mpsc::unbounded_channel();

@@ -137,13 +137,14 @@ impl Startup {
         } else {
             tracing::info!(%report, "log opened");
         }
-        let (log, recovered) = ((opened.engine, completed), (&opened.recovered, loader));
-        Box::pin(self.serve(log, recovered, directory)).await
+        let recovered = (&opened.recovered, loader);
+        Box::pin(self.serve(opened.engine, completed, recovered, directory)).await
     }
 
     async fn serve(
         mut self,
-        (mut engine, completed): (Engine<AnyDisk>, Signal),
+        mut engine: Engine<AnyDisk>,
+        completed: Signal,
         recovered: (&Recovered, Loader),
         directory: &mut Directory,
     ) -> Result<(), NodeError> {

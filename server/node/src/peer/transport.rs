@@ -88,7 +88,8 @@ pub(super) async fn receive(
     mut reader: impl AsyncRead + Unpin,
     connection: &mut Connection,
     inbox: &Inbox,
-    (queue, link): (&PeerQueue, Link),
+    queue: &PeerQueue,
+    link: Link,
     epoch: Epoch,
     traffic: &Traffic,
 ) -> Result<Infallible, LinkError> {
@@ -118,7 +119,8 @@ pub(super) async fn receive(
 /// Returns when the link fails or is replaced.
 pub(super) async fn send(
     mut writer: impl AsyncWrite + Unpin,
-    (queue, link): (&PeerQueue, Link),
+    queue: &PeerQueue,
+    link: Link,
     mut keep_alive: KeepAlive,
     epoch: Epoch,
     sent: &Counter,

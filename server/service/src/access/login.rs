@@ -99,7 +99,7 @@ impl Service {
         is_correct: bool,
         times_ms: (u64, u64),
     ) -> Disclosure {
-        self.authenticator.disclose(source, user, is_correct, times_ms)
+        self.authenticator.disclose(source, user.0, user.1, is_correct, times_ms.0, times_ms.1)
     }
 
     /// Returns whether `caller` is kept out until authentication is enabled.

@@ -104,7 +104,7 @@ impl Identity {
 
     /// Like [`Identity::connect`], but charges the handle's memory to the connection `holder`.
     pub fn connect_within(&self, service: &Arc<Service>, holder: &Arc<Holder>) -> Handle {
-        Handle::within(service, (self.caller().clone(), self.source()), Arc::clone(holder))
+        Handle::within(service, self.caller().clone(), self.source(), Arc::clone(holder))
     }
 
     /// Admits `holder` to the memory budget if this node's state accepts the claims. That grants no

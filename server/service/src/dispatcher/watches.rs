@@ -516,7 +516,7 @@ impl<S: ReplySink> Dispatcher<S> {
         self.hand_to_hub();
         let Some(cursor) = self.cursors.get_mut(key).filter(|it| it.is_parked()) else { return };
         let hub = &self.service.clients.watches;
-        if let Some(matched) = hub.unpark(&cursor.watch.range, (self.registration.client, key)) {
+        if let Some(matched) = hub.unpark(&cursor.watch.range, self.registration.client, key) {
             self.cursors.unpark(key, matched);
         }
     }

@@ -75,7 +75,8 @@ impl ConnectionSlots {
     /// The task is aborted if the connection is evicted.
     pub fn serve<Served>(
         self: &Arc<ConnectionSlots>,
-        (id, address): (ClientId, IpAddr),
+        id: ClientId,
+        address: IpAddr,
         serve: impl FnOnce(ConnectionSlot) -> Served + Send + 'static,
     ) where
         Served: Future<Output = ()> + Send + 'static,

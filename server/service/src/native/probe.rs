@@ -50,7 +50,8 @@ pub(crate) fn is_probe(stream: &Stream, first: &FirstFrame) -> bool {
 /// Serves the connection of a readiness probe, a health check that may only ping and send a test
 /// write. Ends when either side closes the connection, or after 30 s.
 pub(crate) async fn serve(
-    (mut stream, mut input): (Stream, BytesMut),
+    mut stream: Stream,
+    mut input: BytesMut,
     first: FirstFrame,
     slot: ConnectionSlot,
     service: &Service,

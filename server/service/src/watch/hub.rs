@@ -137,9 +137,10 @@ impl WatchHub {
     pub(crate) fn unpark(
         &self,
         range: &KeyRange,
-        watch: (ClientId, WatchKey),
+        client: ClientId,
+        key: WatchKey,
     ) -> Option<ChangePosition> {
-        self.ranges.update(|it| it.unpark(range, watch))
+        self.ranges.update(|it| it.unpark(range, client, key))
     }
 
     /// Matches changes up to `revision` against all parked watches immediately, even if matching

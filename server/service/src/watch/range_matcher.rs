@@ -128,7 +128,8 @@ impl Matching<RangeMatcher> {
     pub(super) fn unpark(
         &mut self,
         range: &KeyRange,
-        (client, key): (ClientId, WatchKey),
+        client: ClientId,
+        key: WatchKey,
     ) -> Option<ChangePosition> {
         let is_selected = |waiter: &Waiter| waiter.key == key && waiter.queue.client() == client;
         let waiter = self.matcher.waiters.remove(range, is_selected)?;

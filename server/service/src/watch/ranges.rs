@@ -92,7 +92,7 @@ impl<T> Ranges<T> {
         let before = taken.len();
         for run in [&mut self.old, &mut self.recent] {
             let mut found = SmallVec::new();
-            run.find((0, run.sorted.len()), key, &mut found);
+            run.find(0, run.sorted.len(), key, &mut found);
             for at in found {
                 taken.extend(run.sorted[at].values.extract_if(.., |value| is_taken(value)));
             }
@@ -177,7 +177,7 @@ impl<T> Run<T> {
         self.index_subtree(0, self.sorted.len());
     }
 
-    fn find(&self, (from, to): (usize, usize), key: &[u8], found: &mut SmallVec<[usize; 8]>) {
+    fn find(&self, from: usize, to: usize, key: &[u8], found: &mut SmallVec<[usize; 8]>) {
         if from == to {
             return;
         }
@@ -185,13 +185,13 @@ impl<T> Run<T> {
         if is_past_end(key, &self.sorted[self.max_ends[middle]].range) {
             return;
         }
-        self.find((from, middle), key, found);
+        self.find(from, middle, key, found);
         let range = &self.sorted[middle].range;
         if *range.start <= *key {
             if !is_past_end(key, range) {
                 found.push(middle);
             }
-            self.find((middle + 1, to), key, found);
+            self.find(middle + 1, to, key, found);
         }
     }
 

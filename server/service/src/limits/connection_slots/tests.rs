@@ -24,7 +24,7 @@ impl Node {
     async fn accept(&mut self, host: u8) -> Client {
         let ((task, ended), (sender, slot)) = (oneshot::channel::<()>(), oneshot::channel());
         self.last_id += 1;
-        self.slots.serve((ClientId(self.last_id), [127, 0, 0, host].into()), |slot| async {
+        self.slots.serve(ClientId(self.last_id), [127, 0, 0, host].into(), |slot| async {
             sender.send(slot).unwrap();
             ended.await.ok();
         });
