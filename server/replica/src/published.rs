@@ -129,9 +129,9 @@ impl Published {
         // Whether this node leads and has applied an entry of its own term. It has then applied all
         // earlier commits too.
         let knows_all = raft.is_leader_ready() && applied.term == raft.term();
-        let is_alone = is_sole_voter && knows_all;
-        if is_alone || !mutant::is(Mutant::AloneForEver) {
-            self.set_sole_voter(is_alone);
+        let decides_alone = is_sole_voter && knows_all;
+        if decides_alone || !mutant::is(Mutant::AloneForEver) {
+            self.set_sole_voter(decides_alone);
         }
     }
 

@@ -278,14 +278,14 @@ fn only_a_sole_voter_skips_the_read_round() {
             assert!(!cluster.node(leader).signals().is_sole_voter.load(Ordering::SeqCst));
         }
     }
-    let is_alone = cluster.node(leader).signals().is_sole_voter.clone();
+    let is_sole_voter = cluster.node(leader).signals().is_sole_voter.clone();
     cluster.run_until(|cluster| {
         let is_sole = cluster.node(leader).raft().membership().is_sole_voter(NodeId(leader));
-        assert!(is_sole || !is_alone.load(Ordering::SeqCst));
-        is_alone.load(Ordering::SeqCst).then_some(())
+        assert!(is_sole || !is_sole_voter.load(Ordering::SeqCst));
+        is_sole_voter.load(Ordering::SeqCst).then_some(())
     });
     cluster.restart(leader);
-    assert!(!is_alone.load(Ordering::SeqCst));
+    assert!(!is_sole_voter.load(Ordering::SeqCst));
 }
 
 #[test]
