@@ -100,7 +100,7 @@ impl Server {
         let mut input = BytesMut::with_capacity(PREFACE.len());
         let protocol = timeout(HANDSHAKE_TIMEOUT, detect(&mut stream, &mut input)).await??;
         if protocol == Protocol::Other {
-            return finish(&mut stream, &wrong_port("etcd", "--etcd-listen")).await;
+            return finish(&mut stream, &wrong_port("the etcd API", "--etcd-listen")).await;
         }
         if lacks_tls {
             return finish(

@@ -69,7 +69,7 @@ pub async fn started(phase: &RwLock<Phase>) -> Arc<Service> {
 /// The error frame for a native client on the port of another API, which `flag` configures.
 pub fn wrong_port(api: &str, flag: &str) -> BytesMut {
     let message = format!(
-        "this port serves the {api} API ({flag}); connect to the node's native client port (--listen)"
+        "this port serves {api} ({flag}); connect to the node's native client port (--listen)"
     );
     let mut output = BytesMut::new();
     Error::not_done(ErrorCode::BadFrame, message).encode_into(0, &mut output);

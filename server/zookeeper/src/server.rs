@@ -113,7 +113,7 @@ impl Server {
         address: SocketAddr,
     ) -> Option<Vec<u8>> {
         if first.starts_with(&frame::MAGIC) {
-            return Some(wrong_port("ZooKeeper", "--zookeeper-listen").into());
+            return Some(wrong_port("the ZooKeeper API", "--zookeeper-listen").into());
         }
         let (options, counters) = (&*self.options, &*self.counters);
         let subject = Subject { service, options, counters, address, uptime_ms: self.now_ms() };

@@ -5,7 +5,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use hyper::body::Incoming;
 use hyper::header::{
     ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST,
@@ -15,8 +14,9 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use protocol::{Error, ErrorCode, frame};
+use protocol::frame;
 use service::ClientCertificate;
+use service::listener::wrong_port;
 use support::http_connections::{Activity, DEADLINE, HEAD_BYTES_MAX};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy, sink};
 use tokio::time::timeout;
@@ -75,11 +75,7 @@ pub(super) async fn serve_tracked(
 
 /// Tells a client of the native protocol that it has the wrong port.
 async fn reject_native_client(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-    let message = "this port serves HTTP (--admin-listen or --metrics-listen); connect to the \
-        node's native client port (--listen)";
-    let mut output = BytesMut::new();
-    Error::not_done(ErrorCode::BadFrame, message).encode_into(0, &mut output);
-    stream.write_all(&output).await?;
+    stream.write_all(&wrong_port("HTTP", "--admin-listen or --metrics-listen")).await?;
     stream.shutdown().await?;
     // Closing a socket with unread input resets the connection, and the client could lose the error.
     copy(&mut stream, &mut sink()).await.map(drop)
