@@ -364,7 +364,7 @@ pub fn users_not_loaded() -> Error {
 /// permissions.
 pub fn permissions_changed() -> Error {
     let message = "users or permissions changed while the request was in flight; retry it";
-    Error::not_done(ErrorCode::Unavailable, message)
+    Error::not_done(ErrorCode::Unavailable, message).with_retry_after_ms(1)
 }
 
 /// Returns the error for an anonymous client while access control is enforced.

@@ -338,7 +338,8 @@ where
     loop {
         match attempt().await {
             Err(error)
-                if is_transient(&error) && start.elapsed() < service.extend(REQUEST_TIMEOUT) =>
+                if is_transient(service, &error)
+                    && start.elapsed() < service.extend(REQUEST_TIMEOUT) =>
             {
                 sleep(RETRY_INTERVAL).await;
             }

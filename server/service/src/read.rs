@@ -46,7 +46,6 @@ mod walker;
 mod znodes;
 
 pub use count::Count;
-pub(crate) use errors::is_history_missing;
 pub(crate) use errors::{abort_error, explain, revision_error};
 pub(crate) use events::{Events, PageEnd, last_revision_within, watch_cost};
 pub use fetch::Fetch;

@@ -123,7 +123,7 @@ pub use self_check::CheckStatus;
 pub use session::SessionView;
 pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, View, ViewProgress};
 pub use source::EntrySource;
-pub use store::{HISTORY_MISSING, Order, RevisionError, ScannedKey};
+pub use store::{Order, RevisionError, ScannedKey};
 pub use transaction::sequential_key;
 pub use value::ValueRef;
 pub use znode::{EntryResults, Results};

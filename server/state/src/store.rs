@@ -91,7 +91,9 @@ pub enum RevisionError {
         oldest: u64,
     },
     /// The revision is retained, but this node has not received its history yet.
-    #[error("{HISTORY_MISSING} revision {revision}; retry, or use another node")]
+    #[error(
+        "this node is still receiving the history of revision {revision}; retry, or use another node"
+    )]
     Missing {
         /// The requested revision.
         revision: u64,
@@ -100,9 +102,6 @@ pub enum RevisionError {
     #[error("revision history is unavailable until every member runs a release that supports it")]
     NoHistory,
 }
-
-/// The start of the message of [`RevisionError::Missing`].
-pub const HISTORY_MISSING: &str = "this node is still receiving the history of";
 
 /// The revision of a new store. No change has this revision.
 const FIRST_REVISION: u64 = 1;

@@ -80,11 +80,6 @@ impl Availability {
         Error::not_done(code, self.description())
     }
 
-    /// Whether `error` is this state's [error](Availability::error).
-    pub fn is_cause_of(self, error: &Error) -> bool {
-        error.message == self.description()
-    }
-
     /// Whether another node may serve clients that this node cannot.
     pub fn sends_clients_away(self) -> bool {
         matches!(self, Availability::Behind | Availability::Leaderless | Availability::Stopping)

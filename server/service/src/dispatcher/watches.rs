@@ -23,8 +23,8 @@ use crate::clients::Closing;
 use crate::limits::budget::SMALL_BYTES;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::read::{
-    Events, Fetch, PageEnd, Query, Step, Usage, View, is_history_missing, last_revision_within,
-    revision_error, watch_cost,
+    Events, Fetch, PageEnd, Query, Step, Usage, View, last_revision_within, revision_error,
+    watch_cost,
 };
 use crate::service::shutting_down;
 use crate::write::hide_reserved_keys;
@@ -353,6 +353,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let end = PageEnd { revision: until, bytes };
         let step = View { state: &state, reader, now_ms }.read_events(&watch, end, policy);
         self.read_budget.spend(watch_cost(&state, &watch));
+        let lacks_history = state.missing_history().is_some() && !state.is_quarantined();
         drop(state);
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {
@@ -380,7 +381,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Ok(Step::Unfinished(_) | Step::Unlocked(_)) => {
                 unreachable!("a watch continues as a watch")
             }
-            Err(error) if is_history_missing(&error) => {
+            Err(error) if lacks_history && error.code == ErrorCode::Unavailable => {
                 let revision = watch.after.unwrap_or_default().revision + 1;
                 let reply_to = self.register(Slot::Watches(vec![key]));
                 self.inputs.push(Input::AwaitHistory { reply_to, revision });

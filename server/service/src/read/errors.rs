@@ -10,7 +10,8 @@ use state::{AbortReason, RevisionError};
 /// `applied` at a revision, the error states that the write has taken effect.
 pub(crate) fn explain(applied: Option<u64>, error: Error) -> Error {
     match applied {
-        Some(revision) if is_history_missing(&error) => {
+        // The results are not compacted; this node lacks them for now.
+        Some(revision) if error.code == ErrorCode::Unavailable => {
             Error { code: error.code, ..results_unavailable(revision, &error.message) }
         }
         Some(revision) => results_unavailable(revision, &error.message),
@@ -23,11 +24,6 @@ pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
     let message =
         format!("the transaction was applied at or before revision {revision}, but {reason}");
     Error::new(ErrorCode::Compacted, Certainty::Done, message)
-}
-
-/// Whether a request failed because this node has not yet received the history that it needs.
-pub(crate) fn is_history_missing(error: &Error) -> bool {
-    error.code == ErrorCode::Unavailable && error.message.contains(state::HISTORY_MISSING)
 }
 
 pub(crate) fn revision_error(error: &RevisionError) -> Error {

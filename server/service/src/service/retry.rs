@@ -67,7 +67,7 @@ impl Retry {
         if let Some(delay) = overload_delay(&error).filter(|_| has_time) {
             return Ok(delay);
         }
-        if !is_transient(&error) || self.is_stale_read && service.is_too_stale() {
+        if !is_transient(service, &error) || self.is_stale_read && service.is_too_stale() {
             Err(error)
         } else if self.requires_leader && service.is_leaderless() {
             Err(service.final_error(error))
@@ -152,7 +152,7 @@ impl Service {
     /// many causes, so a transient error becomes `NotLeader` if this node lacks a leader.
     pub(crate) fn final_error(&self, error: Error) -> Error {
         let lacks_leader = !self.has_leader() || self.is_leaderless();
-        if lacks_leader && error.code == ErrorCode::Unavailable && is_transient(&error) {
+        if lacks_leader && error.code == ErrorCode::Unavailable && is_transient(self, &error) {
             return Error { code: ErrorCode::NotLeader, ..error };
         }
         error
@@ -172,13 +172,17 @@ impl Service {
 }
 
 /// Whether an operation had no effect, and may succeed on this node once the cluster has elected a
-/// leader or raised its feature level.
-pub(crate) fn is_transient(error: &Error) -> bool {
+/// leader or raised its feature level. A node that is behind or restoring has a longer wait.
+pub(crate) fn is_transient(service: &Service, error: &Error) -> bool {
     use ErrorCode::{LeadershipLost, NotLeader, Unavailable, UpgradePending};
+    let is_lasting = || {
+        matches!(service.availability(), Availability::Behind | Availability::Restoring)
+            && service.has_leader()
+            && error.retry_after_ms.is_none()
+    };
     error.certainty == Certainty::NotDone
-        && matches!(error.code, NotLeader | Unavailable | LeadershipLost | UpgradePending)
-        && !Availability::Behind.is_cause_of(error)
-        && !Availability::Restoring.is_cause_of(error)
+        && (matches!(error.code, NotLeader | LeadershipLost | UpgradePending)
+            || error.code == Unavailable && !is_lasting())
 }
 
 fn micros(duration: Duration) -> Micros {
