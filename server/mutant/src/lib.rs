@@ -1,5 +1,5 @@
 //! Mutation testing: deliberate one-line bugs in the state machine, the replica and the network
-//! layer. The simulator or a test must catch each one.
+//! layer. Each one validates a checker of the simulator; see `tests/src/sim/catches.rs`.
 //!
 //! With the feature `mutants`, `Mutant::choose` or the environment variable
 //! `HOLDFAST_SERVER_MUTANT` enables one mutant for the whole process. Without the feature, every
@@ -8,14 +8,16 @@
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
 
-/// Defines [`Mutant`] and the list of its variants.
+/// Defines [`Mutant`] and the list of its variants. A retired variant has no effect, and exists
+/// only because a release exported its name.
 macro_rules! mutants {
-    ($($(#[$doc:meta])+ $name:ident,)+) => {
+    ($($(#[$doc:meta])+ $name:ident,)+ @retired $($retired:ident)+) => {
         /// A deliberate bug. A code such as P44 names a pitfall in `docs/internals/pitfalls.md`.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         #[non_exhaustive]
         pub enum Mutant {
             $($(#[$doc])+ $name,)+
+            $(#[doc(hidden)] $retired,)+
         }
 
         #[cfg(feature = "mutants")]
@@ -33,31 +35,15 @@ mutants! {
     SnapshotWithoutAnswers,
     /// Snapshots omit the locks (P46).
     SnapshotWithoutLocks,
-    /// Checkpoints are packed one feature level too early, so that a rollback cannot read them.
-    PackedTooEarly,
-    /// Packed checkpoints omit the TTLs and sessions of keys (P46).
-    PackedWithoutLifetimes,
-    /// A block of a packed checkpoint is encoded relative to the block before it.
-    BlockContextKept,
-    /// A restored history need not end at the current keys.
-    HistoryEndUnchecked,
-    /// A checkpoint is finished although its view does not match the state hash (P52).
-    CorruptViewFinished,
     /// A snapshot's header has a different applied index than its contents (P20).
     IndexApart,
     /// A change does not increment the revision, so the next change reuses it (P50).
     RevisionReused,
-    /// A transaction continues although a required condition is false.
-    RequirementIgnored,
-    /// The state machine skips all permission checks.
-    RightsIgnored,
     /// A fencing register accepts a lower token than the one it holds (P43). A fencing register is
     /// a key that stores the highest fencing token seen.
     RegisterFalls,
     /// A node-local log location leaks into the replicated state (P41).
     LocalPlaceInState,
-    /// An expiry ends a session that was reopened after the leader proposed the expiry (P42).
-    ExpiryIgnoresGeneration,
     /// A lock that passes to the next waiter reuses the previous fencing token (P43).
     TokenRepeats,
     /// A non-blocking acquire succeeds although the lock is held (P43).
@@ -66,8 +52,6 @@ mutants! {
     SharedBesideExclusive,
     /// A multi-lock acquire is granted as soon as one of its locks is free (P43).
     SetGrantedInPart,
-    /// A lock whose holder died is granted before the lock delay has passed (P43).
-    ClosedLockGranted,
     /// A queued acquire stays in the lock's queue after its session has ended (P42).
     WaiterOutlivesSession,
     /// An overwritten key keeps the location of its previous value (P15).
@@ -78,22 +62,14 @@ mutants! {
     ReadBeforeApplied,
     /// A former sole voter keeps serving reads without confirming its leadership (P30).
     AloneForEver,
-    /// A client whose entry was overwritten receives the outcome of the replacing entry (P37).
-    ReplacedToldDone,
     /// A deposed leader reports its pending proposals as not done instead of unknown (P38).
     LostToldNotDone,
     /// A deposed leader does not reply to clients with pending proposals (P38).
     LostNotTold,
-    /// A stopping node reports its pending proposals as not done instead of unknown (P38).
-    StopToldNotDone,
     /// A lock waiter is not notified of its grant (P38).
     GrantNotTold,
     /// A lock waiter is not notified that the node has lost leadership (P38).
     QueueNotTold,
-    /// A client gets no reply if an installed snapshot covers its pending entry (P38).
-    PassedNotTold,
-    /// A keep-alive succeeds although the session's expiry is already proposed (P42).
-    KeptAliveWhileExpiring,
     /// A new leader does not set the deadlines of existing sessions (P42).
     DeadlinesForgotten,
     /// A keep-alive is acknowledged but does not extend the session's deadline (P42).
@@ -111,44 +87,14 @@ mutants! {
     ReplacedWithoutDelay,
     /// A member that the operator removed is added again automatically.
     RemovedAddedAgain,
-    /// A removed member is not disconnected. If it does not receive the log, it never learns of its
-    /// removal.
-    RemovedNotTold,
-    /// A replaced member stays connected, and its messages are attributed to its successor (P26).
-    NamesakeKept,
-    /// A node asks a peer for copies of its corrupt entries while an earlier request on that
-    /// connection is still outstanding (P24).
-    AskedWhileOwed,
-    /// The leader raises the cluster's feature level as soon as any member supports a higher one,
-    /// instead of waiting for all members.
-    LevelOfAny,
-    /// A read at a past revision also sees the following revision (P48).
-    PastTooNew,
-    /// A different request that reuses a sequence number receives the cached response of the first
-    /// (P44).
-    SequenceNotCompared,
     /// A node keeps using an in-memory state that has failed verification against the state hash
     /// (P52).
     WrongStateKept,
     /// A watch skips the changes that the node has not received after a snapshot (P47).
     MissingHistorySkipped,
-    /// History that arrives after a snapshot leaves no tombstones, so past reads miss deleted keys.
-    BackfillWithoutTombstones,
-    /// A snapshot's receiver reuses a local value that has the same checksum, but another revision.
-    ReusedByChecksum,
-    /// A snapshot's receiver stores a second copy of the values that it already has (P17).
-    SnapshotReusesNothing,
-    /// A leader that lacks history sends a snapshot to the last node that has it.
-    SnapshotReplacesLastHistory,
-    /// A voter may discard its data although the other voters do not form a quorum (P25).
-    DiscardWithoutQuorum,
-    /// A node that has discarded its data votes at once (P25).
-    DiscardWithoutDoubt,
     /// A new watch misses the changes that were applied between its start position and its
     /// registration (P49).
     WaiterArmedLate,
-    /// A page of changes that ends within a revision reports the whole revision as delivered (P49).
-    RestOfRevisionSkipped,
     /// Reads observe the intermediate state of a large delete.
     DeleteSeenInPart,
     /// A request that was forwarded to a lost leader is reported as not done, so the client sends
@@ -183,15 +129,11 @@ mutants! {
     CanceledReplyDelivered,
     /// An etcd response stays blocked after its slow client has opened the stream's window.
     BlockedResponseForgotten,
-    /// The ACL of a znode permits everything.
-    AclNotChecked,
     /// A write of a ZooKeeper session is executed although an earlier write of its connection was
     /// lost, or the session has moved to another connection.
     TicketNotChecked,
     /// A reply to a ZooKeeper client shows a change whose watch event is not yet matched (P49).
     ReplyOvertakesEvent,
-    /// The leader moves leadership to a preferred voter however often that has failed.
-    PriorityWithoutBackoff,
     /// A node counts as current while it hears a leader, without a read index (P30).
     HeartbeatBoundsStaleness,
     /// A node counts as current once it has a read index, before that index is applied (P30).
@@ -201,16 +143,24 @@ mutants! {
     /// The leader evaluates a write's conditions for a quota although unapplied entries may change
     /// their result.
     ForecastIgnoresUnapplied,
-    /// A restarted node looks for changes of access rules only in the first read of its log's tail.
-    FirstReadClearsTail,
+
+    @retired
+    PackedTooEarly PackedWithoutLifetimes BlockContextKept HistoryEndUnchecked CorruptViewFinished
+    RequirementIgnored RightsIgnored ExpiryIgnoresGeneration ClosedLockGranted ReplacedToldDone
+    StopToldNotDone PassedNotTold KeptAliveWhileExpiring RemovedNotTold NamesakeKept AskedWhileOwed
+    LevelOfAny PastTooNew SequenceNotCompared BackfillWithoutTombstones ReusedByChecksum
+    SnapshotReusesNothing SnapshotReplacesLastHistory DiscardWithoutQuorum DiscardWithoutDoubt
+    RestOfRevisionSkipped AclNotChecked PriorityWithoutBackoff
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// Enables this mutant for the whole process.
     ///
-    /// Requires: the process has not yet checked for a mutant or chosen a different one.
+    /// Requires: the process has not yet checked for a mutant or chosen a different one, and this
+    /// mutant is in [`Mutant::ALL`].
     pub fn choose(self) {
+        assert!(Mutant::ALL.contains(&self), "the mutant {self:?} is retired, and has no effect");
         let chosen = CHOSEN.get_or_init(|| Some(self));
         assert_eq!(*chosen, Some(self), "the mutant must be chosen once, before its first use");
     }

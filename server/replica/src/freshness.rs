@@ -20,7 +20,6 @@ use engine::disk::Disk;
 use engine::{Engine, Entry, ReadError};
 use protocol::{Expiry, KeyRange};
 use raft::{Kind, LogIndex, Raft};
-use state::mutant::{self, Mutant};
 use state::{EntryReader, Record, State};
 
 use crate::applier::{Applier, is_etcd_token};
@@ -133,9 +132,7 @@ impl Freshness {
         };
         let entries = result.ok().filter(|entries| entries.iter().all(is_harmless));
         if let Some(last) = entries.as_ref().and_then(|entries| entries.last()) {
-            let is_mutant = mutant::is(Mutant::FirstReadClearsTail);
-            self.tail =
-                Tail::HarmlessUpto(if is_mutant { NEVER.prev() } else { LogIndex(last.index) });
+            self.tail = Tail::HarmlessUpto(LogIndex(last.index));
         } else {
             tracing::warn!(
                 "this node serves no stale reads until it has a leader, because the entries that \

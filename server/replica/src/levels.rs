@@ -12,7 +12,6 @@ use std::borrow::Cow;
 use engine::disk::Disk;
 use protocol::ErrorCode;
 use raft::{Lane, Link, Micros, NodeId};
-use state::mutant::{self, Mutant};
 use state::{CREDENTIAL_LEVEL, FIRST_LEVEL, encode_raise, strip_credential};
 
 use crate::context::Context;
@@ -153,8 +152,7 @@ impl FeatureLevels {
             }
         };
         let members = cx.raft.membership().members().into_iter().map(supported);
-        let common = if mutant::is(Mutant::LevelOfAny) { members.max() } else { members.min() };
-        common.unwrap_or(FIRST_LEVEL)
+        members.min().unwrap_or(FIRST_LEVEL)
     }
 }
 

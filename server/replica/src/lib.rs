@@ -42,8 +42,6 @@ pub mod log_store;
 mod members;
 pub mod membership;
 mod memory;
-#[cfg(test)]
-mod mutant_tests;
 mod notifier;
 mod options;
 pub mod peer_message;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use protocol::{LeaderHint, PeerState, PeerStatus};
 use raft::{Link, LogIndex, Membership, Micros, NodeId, Raft, RoleKind};
-use state::mutant::{self, Mutant};
 
 use crate::membership::{ClusterView, Member, MemberTable};
 
@@ -86,8 +85,7 @@ impl Peers {
             peer.admitted <= index
                 && card.is_some_and(|card| card.member.incarnation != peer.incarnation)
         };
-        let is_kept = mutant::is(Mutant::NamesakeKept);
-        let others = linked.filter(|(id, _, peer)| is_replaced(*id, peer) && !is_kept);
+        let others = linked.filter(|(id, _, peer)| is_replaced(*id, peer));
         others.map(|(id, link, _)| (id, link)).collect()
     }
 
@@ -105,9 +103,7 @@ impl Peers {
             let Some(link) = peer.link else { continue };
             if peer.admitted > index || membership.contains(*id) {
                 peer.removed = None;
-            } else if now.since(*peer.removed.get_or_insert(now)) >= grace_us
-                && !mutant::is(Mutant::RemovedNotTold)
-            {
+            } else if now.since(*peer.removed.get_or_insert(now)) >= grace_us {
                 removed.push((*id, link));
             }
         }

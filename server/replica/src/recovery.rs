@@ -14,7 +14,6 @@ use std::path::Path;
 use engine::disk::Disk;
 use engine::{EngineError, Meta, OpenError};
 use raft::{LogIndex, Micros, RecoveryId};
-use state::mutant::{self, Mutant};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -50,7 +49,6 @@ pub fn finish_discard<D: Disk, E: From<OpenError>>(
     engine::remove_log(open_disk()?, dir)?;
     engine::change_meta(open_disk()?, dir, |meta| meta.log_id = log_id)?;
     record.is_discarding = false;
-    record.doubt.take_if(|_| mutant::is(Mutant::DiscardWithoutDoubt));
     Ok(engine::change_meta(open_disk()?, dir, |meta| meta.application = record.encode())?)
 }
 

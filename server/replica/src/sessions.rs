@@ -156,7 +156,7 @@ impl Deadlines {
     /// Renews a session. Returns its TTL in milliseconds, or `None` if it is unknown or expiring.
     fn keep_alive(&mut self, now: Micros, session: u64) -> Option<u64> {
         let clock_us = self.clock_at(now);
-        if self.expiring.contains(&session) && !mutant::is(Mutant::KeptAliveWhileExpiring) {
+        if self.expiring.contains(&session) {
             return None;
         }
         // A session without a lifetime is closing.

@@ -86,7 +86,7 @@ impl Waiters {
             && first.key().0 <= id.index
         {
             let (at, waiters) = first.remove_entry();
-            if at == (id.index, id.term) || mutant::is(Mutant::ReplacedToldDone) {
+            if at == (id.index, id.term) {
                 decided.applied = waiters;
             } else {
                 decided.replaced.extend(clients(waiters));
@@ -124,8 +124,7 @@ impl Waiters {
     /// install, because this node never applies those entries.
     pub(crate) fn skipped(&mut self, last: LogIndex) -> Vec<ReplyTo> {
         let later = self.pending.split_off(&(last.next(), Term(0)));
-        let skipped = std::mem::replace(&mut self.pending, later).into_values().flat_map(clients);
-        skipped.filter(|_| !mutant::is(Mutant::PassedNotTold)).collect()
+        std::mem::replace(&mut self.pending, later).into_values().flat_map(clients).collect()
     }
 
     /// Removes the clients of an entry after a timeout.

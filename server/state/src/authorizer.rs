@@ -120,7 +120,7 @@ impl<'a> Authorizer<'a> {
         let needs_no_user =
             || command.is_leader_only() || command.to_tree().is_some_and(|it| it.is_anonymous());
         let is_exempt = is_exempt || user == 0 && needs_no_user();
-        (!is_exempt && !mutant::is(Mutant::RightsIgnored)).then_some(access_control)
+        (!is_exempt).then_some(access_control)
     }
 
     /// Returns the user who opened a session, or 0 if it was opened without authentication or does

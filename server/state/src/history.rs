@@ -22,8 +22,6 @@ use std::ops;
 use engine::tree::{CompactKey, Hint, Range};
 use protocol::ChangePosition;
 
-use mutant::Mutant;
-
 use crate::changes::{Change, Changes};
 use crate::heap_size::collection_bytes;
 use crate::item::{Item, ItemTree, hash_key};
@@ -460,7 +458,7 @@ impl History {
         newest: Option<&'a Item>,
         at: ChangePosition,
     ) -> (Option<&'a Item>, usize) {
-        let revision = at.revision + u64::from(mutant::is(Mutant::PastTooNew));
+        let revision = at.revision;
         // Most keys of a paginated list have not changed since its revision.
         if newest.is_some_and(|newest| newest.mod_revision <= revision) {
             return (newest, 1);

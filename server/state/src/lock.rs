@@ -223,7 +223,7 @@ impl Lock {
     ///
     /// Requires: [`Lock::agrees_with`] accepts `mode`.
     fn can_grant(&self, mode: LockMode) -> bool {
-        let is_open = self.queue().closed_until_ms == 0 || mutant::is(Mutant::ClosedLockGranted);
+        let is_open = self.queue().closed_until_ms == 0;
         let Some(first) = self.holders.first() else { return is_open };
         is_open
             && match mode {

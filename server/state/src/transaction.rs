@@ -217,9 +217,9 @@ impl Transaction<'_> {
         visited: &mut VisitedKeys,
     ) -> Result<(), Failed> {
         let why = match self.holds(condition, keys, visited) {
-            Ok(is_met) if is_met || mutant::is(Mutant::RequirementIgnored) => return Ok(()),
-            Ok(_) if matches!(condition, Condition::Holds { .. }) => AbortReason::NotHolder,
-            Ok(_) => AbortReason::ConditionFailed,
+            Ok(true) => return Ok(()),
+            Ok(false) if matches!(condition, Condition::Holds { .. }) => AbortReason::NotHolder,
+            Ok(false) => AbortReason::ConditionFailed,
             Err(why) => why,
         };
         Err(Failed { number, why })

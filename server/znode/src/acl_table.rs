@@ -3,7 +3,6 @@
 //! The entries of an ACL are part of its keys, so they are always in memory, and the state machine
 //! can check permissions without reading the log.
 
-use mutant::Mutant;
 use protocol::Expiry;
 
 use crate::acl::{self, Permissions};
@@ -46,8 +45,7 @@ pub(crate) fn check_counting(
     client: &[u8],
     visited: &mut usize,
 ) -> Result<(), Error> {
-    let mut is_permitted =
-        id == OPEN || acl::is_superuser(client) || mutant::is(Mutant::AclNotChecked);
+    let mut is_permitted = id == OPEN || acl::is_superuser(client);
     if !is_permitted {
         for_each_entry_key(tree, id, |key| {
             *visited += 1;

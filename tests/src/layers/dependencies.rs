@@ -27,7 +27,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/support", &["engine", "raft", "protocol", "tls"]),
     ("server/mutant", &[]),
     ("server/objects", &["server/support"]),
-    ("server/znode", &["protocol", "server/mutant"]),
+    ("server/znode", &["protocol"]),
     ("server/state", &["engine", "protocol", "server/mutant", "server/znode"]),
     ("server/etcd-auth", &["protocol", "server/support", "server/state"]),
     ("server/etcd-snapshot", &["protocol", "server/etcd-api", "server/state", "server/etcd-auth"]),

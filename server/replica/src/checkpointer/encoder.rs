@@ -7,7 +7,6 @@ use std::{fmt, mem};
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine};
-use state::mutant::{self, Mutant};
 use state::{View, ViewProgress};
 
 use crate::worker::{Task, Worker};
@@ -151,9 +150,7 @@ fn encode(mut view: Box<View>) -> (Vec<u8>, Work) {
     drop(view.release_streamed());
     let work = match progress {
         ViewProgress::More => Work::Paused(view),
-        ViewProgress::Done => {
-            Work::Done { is_valid: view.is_valid() || mutant::is(Mutant::CorruptViewFinished) }
-        }
+        ViewProgress::Done => Work::Done { is_valid: view.is_valid() },
     };
     (piece, work)
 }

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use engine::disk::Disk;
 use protocol::Stat;
 use raft::{Lane, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft};
-use state::mutant::{self, Mutant};
 use state::{PRIORITY_LEVEL, State};
 
 use crate::context::Context;
@@ -130,9 +129,6 @@ impl Placement {
 
     /// How long no move may start.
     fn backoff_us(&self, now: Micros) -> u64 {
-        if mutant::is(Mutant::PriorityWithoutBackoff) {
-            return 0;
-        }
         self.moves[0].0.saturating_sub(now.0)
     }
 

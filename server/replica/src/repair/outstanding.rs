@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use raft::{Link, Micros, NodeId};
-use state::mutant::{self, Mutant};
 
 /// The requests that peers have not answered yet.
 #[derive(Debug, Default)]
@@ -22,18 +21,16 @@ impl Outstanding {
     /// request is already outstanding on the link, or if any response on the link is overdue.
     pub(crate) fn is_free(&self, peer: NodeId, link: Link, id: u64, now: Micros) -> bool {
         let mut outstanding = self.requests.range((peer, 0)..=(peer, u64::MAX));
-        let is_blocked = outstanding.any(|((_, sent_id), (sent_on, overdue_at))| {
+        !outstanding.any(|((_, sent_id), (sent_on, overdue_at))| {
             *sent_on == link && (*sent_id == id || *overdue_at <= now)
-        });
-        !is_blocked || mutant::is(Mutant::AskedWhileOwed)
+        })
     }
 
     /// Records a sent request, and forgets the peer's requests on earlier links.
     pub(crate) fn sent(&mut self, peer: NodeId, link: Link, id: u64, deadline: Micros) {
         self.requests.retain(|(of, _), (sent_on, _)| *of != peer || *sent_on == link);
         let earlier = self.requests.insert((peer, id), (link, deadline));
-        let is_new = earlier.is_none() || mutant::is(Mutant::AskedWhileOwed);
-        assert!(is_new, "a link never carries the same request twice at a time");
+        assert!(earlier.is_none(), "a link never carries the same request twice at a time");
     }
 
     /// Records a response. Returns whether the request was outstanding.

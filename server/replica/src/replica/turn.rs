@@ -5,7 +5,6 @@ use engine::disk::Disk;
 use protocol::Certainty;
 use raft::{LogIndex, Micros, RoleKind};
 use state::Command;
-use state::mutant::{self, Mutant};
 
 use super::Replica;
 use crate::answers::shutting_down;
@@ -358,14 +357,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         for read in self.repair.abandon_fetches() {
             self.deliver(read);
         }
-        let is_mutant = mutant::is(Mutant::StopToldNotDone);
-        let certainty = if is_mutant { Certainty::NotDone } else { Certainty::Unknown };
         // Collect the queued lock acquires, so that they fail with an unknown outcome too. An
         // unanswered request would count as not executed.
         let queued = self.waiters.lost_queued();
         let forwarded = self.forwarder.drain();
         for reply_to in self.waiters.lost(LogIndex(0)).into_iter().chain(queued).chain(forwarded) {
-            self.out.answer(reply_to, Answer::Error(shutting_down(certainty)));
+            self.out.answer(reply_to, Answer::Error(shutting_down(Certainty::Unknown)));
         }
     }
 }

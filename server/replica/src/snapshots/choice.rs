@@ -10,7 +10,6 @@
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use raft::{LogIndex, Micros, RoleKind};
-use state::mutant::{self, Mutant};
 use state::{SCALE_LEVEL, State};
 
 use crate::context::Context;
@@ -45,8 +44,7 @@ impl Choice {
         applied: LogIndex,
         is_blocked: bool,
     ) {
-        let lacks_history = cx.state.read().missing_history().is_some()
-            && !mutant::is(Mutant::SnapshotReplacesLastHistory);
+        let lacks_history = cx.state.read().missing_history().is_some();
         let kept = if lacks_history { whole_log(cx) } else { cheaper_log(cx) };
         cx.engine.keep_log_after(kept.map(|index| index.0));
         if is_blocked || lacks_history || cx.engine.space_level() != SpaceLevel::Plenty {

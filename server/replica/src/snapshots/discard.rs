@@ -9,7 +9,6 @@ use engine::Engine;
 use engine::disk::Disk;
 use raft::{Lane, Link, Micros, NodeId};
 use state::SCALE_LEVEL;
-use state::mutant::{self, Mutant};
 
 use super::choice::snapshot_bytes;
 use crate::context::Context;
@@ -71,8 +70,7 @@ impl Discard {
 /// Permits `peer` to discard its data if the other voters can do without its log.
 pub(super) fn answer(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: Link) {
     let state = cx.state.read();
-    let can_spare = cx.raft.can_spare(peer) || mutant::is(Mutant::DiscardWithoutQuorum);
-    if can_spare && state.level() >= SCALE_LEVEL {
+    if cx.raft.can_spare(peer) && state.level() >= SCALE_LEVEL {
         let permit = PeerMessage::DiscardPermit { snapshot_bytes: snapshot_bytes(&state) };
         cx.out.send(peer, link, Lane::Urgent, permit);
     }

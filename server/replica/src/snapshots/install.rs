@@ -6,7 +6,6 @@
 use engine::disk::Disk;
 use engine::{CheckpointError, Engine};
 use raft::{InstallId, LogId, LogIndex, NodeId, SendId, SnapshotMeta};
-use state::mutant::{self, Mutant};
 use state::{ReusableValues, SCALE_LEVEL, State};
 
 use super::SnapshotTransfer;
@@ -145,8 +144,7 @@ impl SnapshotTransfer {
         let state = cx.state.read();
         // The installed checkpoint may reference only values that survive a crash.
         let is_durable = cx.engine.durable().0.index >= state.applied_index();
-        let may_reuse = self.may_reuse && !mutant::is(Mutant::SnapshotReusesNothing);
-        let base = ReusableValues::of(&state).filter(|_| is_durable && may_reuse);
+        let base = ReusableValues::of(&state).filter(|_| is_durable && self.may_reuse);
         receiver.reuse(base, newest_checkpoint(cx.engine));
         drop(state);
         let progress = match lack_of_room(cx.engine) {

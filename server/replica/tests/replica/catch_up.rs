@@ -5,7 +5,6 @@ use protocol::ErrorCode;
 use raft::{Message, NodeId, PeerState};
 use replica::peer_message::PeerMessage;
 use replica::{Answer, Input, MembersRequest};
-use state::mutant::Mutant;
 use state::{Command, Origin, Outcome, PRIORITY_LEVEL, RevisionError, SCALE_LEVEL};
 
 use crate::cluster::Cluster;
@@ -290,10 +289,4 @@ fn compaction_ends_the_wait_for_history_that_no_node_has() {
     cluster.assert_converges();
     let readable = cluster.read(follower, |state| state.readable(2));
     assert!(matches!(readable, Err(RevisionError::Compacted { .. })), "{readable:?}");
-}
-
-#[test]
-fn mutants_of_the_choice_are_caught() {
-    Mutant::SnapshotReplacesLastHistory
-        .assert_caught_by("catch_up::last_copy_of_the_history_survives_an_absence_of_its_node");
 }

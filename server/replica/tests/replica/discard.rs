@@ -9,7 +9,6 @@ use engine::disk::simulated::OpKind;
 use replica::membership::LocalMembership;
 use replica::simulated::Recorder;
 use replica::{ReplicaError, finish_discard};
-use state::mutant::Mutant;
 
 use crate::cluster::Cluster;
 use crate::space::{check_count, delete, fill, put};
@@ -174,14 +173,4 @@ fn follower_keeps_its_data_while_the_others_are_no_quorum() {
     cluster
         .run_until(|cluster| (cluster.node(follower).outbox().installs_begun() > 3).then_some(()));
     assert!(cluster.node(follower).ended().is_ok());
-}
-
-#[test]
-fn mutants_of_discarding_are_caught() {
-    Mutant::SnapshotReusesNothing
-        .assert_caught_by("discard::half_full_follower_reuses_its_unchanged_values");
-    Mutant::DiscardWithoutQuorum
-        .assert_caught_by("discard::follower_keeps_its_data_while_the_others_are_no_quorum");
-    Mutant::DiscardWithoutDoubt
-        .assert_caught_by("discard::follower_without_room_stops_voting_and_then_discards_its_data");
 }

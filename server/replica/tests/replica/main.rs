@@ -236,13 +236,6 @@ fn follower_serves_a_linearizable_read() {
     assert!(cluster.node(follower).raft().applied_index() >= committed);
 }
 
-#[test]
-fn mutants_of_a_stop_are_caught() {
-    state::mutant::Mutant::StopToldNotDone.assert_caught_by(
-        "stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome",
-    );
-}
-
 /// Regression: a node had been added to the cluster but did not know it yet. It was still listed as
 /// waiting to join, so its operator replaced it.
 #[test]

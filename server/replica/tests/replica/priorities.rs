@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use raft::RoleKind;
 use replica::{Input, MemoryLimits, MemorySample};
-use state::mutant::Mutant;
 use state::{Command, Metadata, MetadataChange, MetadataKey, MetadataKind, PRIORITY_LEVEL};
 
 use crate::cluster::Cluster;
@@ -136,10 +135,4 @@ fn failing_disk_causes_at_most_five_leader_changes_in_an_hour() {
     assert_eq!(changes, 5, "leadership returns twice");
     cluster.step_by(300 * SECOND_US).unwrap();
     assert!(seconds_until_led_by(&mut cluster, preferred).is_some(), "the backoff ends");
-}
-
-#[test]
-fn deliberate_priority_bug_is_caught() {
-    Mutant::PriorityWithoutBackoff
-        .assert_caught_by("priorities::failing_disk_causes_at_most_five_leader_changes_in_an_hour");
 }

@@ -8,7 +8,6 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use protocol::{ChangePosition, Error, Event, EventsReply, Response, Watch};
 use smallvec::SmallVec;
-use state::mutant::{self, Mutant};
 use state::{ChangeRef, ItemRef, RevisionError, State};
 
 use super::count::CHANGES_PER_KEY;
@@ -148,9 +147,6 @@ impl View<'_> {
         let Collected { events, page, stopped_at } =
             self.collect_events(watch, after, end, policy).map_err(unreadable)?;
         let (upto, more) = match stopped_at {
-            Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
-                (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)
-            }
             Some(position) => (position, true),
             None => (newest.max(after), false),
         };

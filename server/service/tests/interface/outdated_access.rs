@@ -8,7 +8,6 @@ use service::kv::{Keys, KvOp, KvResult, Range};
 use service::simulated::Cluster;
 use service::{Credentials, Op, Output, WatchPolicy};
 use state::Record;
-use state::mutant::Mutant;
 
 use crate::client::{Client, catch_up, execute, put, put_record};
 use crate::kv::result;
@@ -150,13 +149,6 @@ fn restarted_node_examines_every_step_of_its_log_for_changes_of_access() {
             assert_serves(&mut cluster, node, &["key/a"]);
         }
     }
-}
-
-#[test]
-fn mutant_that_examines_only_the_first_step_is_caught() {
-    Mutant::FirstReadClearsTail.assert_caught_by(
-        "outdated_access::restarted_node_examines_every_step_of_its_log_for_changes_of_access",
-    );
 }
 
 #[test]

@@ -531,8 +531,6 @@ fn long_poll_with_events_is_answered_at_the_waiting_limit() {
 
 #[test]
 fn deliberate_watch_bugs_are_caught() {
-    let within = "watches::revision_larger_than_a_page_starts_a_page_and_spans_several";
-    Mutant::RestOfRevisionSkipped.assert_caught_by(within);
     Mutant::WaiterArmedLate.assert_caught_by("watches::change_before_a_late_parking_is_delivered");
     let unmatched = "watches::progress_waits_for_events_that_the_hub_has_not_matched";
     Mutant::ProgressOvertakesEvents.assert_caught_by(unmatched);

@@ -12,8 +12,6 @@ use engine::bytes_reader::Cursor;
 use engine::tree::Key;
 use engine::{Location, ValueBatch, value_footprint};
 
-use mutant::Mutant;
-
 use super::page::{InvalidHistory, Record};
 use super::{History, MetaRun, RevisionMeta};
 use crate::changes::Change;
@@ -222,7 +220,7 @@ impl Backfill {
         let revision = history.held_from - 1;
         for (change, next) in changes {
             let Change { key, before, after } = &change;
-            if after.is_absent() && !mutant::is(Mutant::BackfillWithoutTombstones) {
+            if after.is_absent() {
                 if let Some(next) = next.and_then(|next| history.change_mut(next)) {
                     next.before = after.clone();
                 }

@@ -85,10 +85,7 @@ impl State {
             }
             CommandRef::SessionExpire { session, generation } => {
                 match self.sessions.view(session) {
-                    Some(view)
-                        if view.generation == generation
-                            || mutant::is(Mutant::ExpiryIgnoresGeneration) =>
-                    {
+                    Some(view) if view.generation == generation => {
                         return self.end_session(session, EndReason::Expired, meta, budget);
                     }
                     _ => Outcome::SessionClosed { session, existed: false },
@@ -143,8 +140,7 @@ impl State {
         // Decide whether to compare request fingerprints, the hashes that detect reused sequence
         // numbers. The initial format version (`FIRST_LEVEL`) does not store them, so the
         // fingerprint is 0 there.
-        let is_compared = self.level > FIRST_LEVEL && !mutant::is(Mutant::SequenceNotCompared);
-        let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
+        let fingerprint = if self.level > FIRST_LEVEL { decoded.fingerprint() } else { 0 };
         let admission =
             self.sessions.admit((origin, hints.session), fingerprint, &mut self.withdrawn);
         self.withdraw_evicted(origin.session);

@@ -10,7 +10,6 @@ use std::hash::{BuildHasher, RandomState};
 
 use engine::tree::{CompactKey, Key, StoredKey};
 use hashbrown::HashTable;
-use mutant::Mutant;
 
 use crate::history::backfill::follows;
 use crate::history::{History, MetaRun, RevisionMeta};
@@ -204,7 +203,7 @@ impl HistoryBuilder {
                 after.value = current.ok_or(UNMATCHED_END)?.value.clone();
             }
         }
-        if previous.is_some() || latest != recent && !mutant::is(Mutant::HistoryEndUnchecked) {
+        if previous.is_some() || latest != recent {
             return Err(UNMATCHED_END);
         }
         Ok(history)

@@ -6,8 +6,6 @@
 
 use engine::Location;
 
-use mutant::Mutant;
-
 use super::{InputKind, Restorer};
 use crate::item::Item;
 use crate::keys::Keys;
@@ -38,10 +36,8 @@ impl ReusableValues {
 
     /// Returns the local location of the value of `item`, if the same change wrote both.
     pub(super) fn locate(&self, key: &[u8], item: &Item) -> Option<Location> {
-        let is_same = |own: &&Item| {
-            own.is_same_version(item) && own.create_revision == item.create_revision
-                || mutant::is(Mutant::ReusedByChecksum) && own.value.digest() == item.value.digest()
-        };
+        let is_same =
+            |own: &&Item| own.is_same_version(item) && own.create_revision == item.create_revision;
         self.keys.item(key).filter(is_same)?.location()
     }
 }

@@ -9,7 +9,6 @@
 use engine::Location;
 use engine::bytes_reader::Cursor;
 use engine::tree::common_prefix;
-use mutant::Mutant;
 
 use super::records::{self, BLOCK_BYTES, Framing, Kind, LENGTH_MISMATCH, Problem, TOO_LONG};
 use crate::command::KEY_BYTES_MAX;
@@ -146,9 +145,7 @@ impl EntryWriter {
         });
         self.block.clear();
         self.count = 0;
-        if !mutant::is(Mutant::BlockContextKept) {
-            self.context = Context::default();
-        }
+        self.context = Context::default();
     }
 
     fn put_item(&mut self, flags: u8, key: &[u8], item: &Item) {
@@ -156,7 +153,7 @@ impl EntryWriter {
         let last =
             if flags == IS_PREVIOUS { &mut context.last_previous } else { &mut context.last };
         let (position, value_bytes) = (item.version_word.sub_revision(), item.value.bytes().into());
-        let has_lifetime = item.end != 0 && !mutant::is(Mutant::PackedWithoutLifetimes);
+        let has_lifetime = item.end != 0;
         let has_length = !item.is_absent() && value_bytes != last.value_bytes;
         out.push(
             flags

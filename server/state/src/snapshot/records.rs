@@ -208,11 +208,10 @@ pub(crate) enum HeaderError {
 
 impl Header {
     fn version(&self) -> u32 {
-        let packed_level = SCALE_LEVEL - u16::from(mutant::is(Mutant::PackedTooEarly));
         match self.history_bounds {
             None => SNAPSHOT_VERSION_MIN,
             Some(_) if self.level < LEASE_LEVEL => SNAPSHOT_VERSION_HISTORY,
-            Some(_) if self.level < packed_level => SNAPSHOT_VERSION_LEASES,
+            Some(_) if self.level < SCALE_LEVEL => SNAPSHOT_VERSION_LEASES,
             Some(_) => SNAPSHOT_VERSION,
         }
     }

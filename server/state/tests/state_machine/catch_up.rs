@@ -86,7 +86,4 @@ fn value_is_reused_only_if_the_same_change_wrote_it() {
 fn mutants_of_catch_up_are_caught() {
     let fetch = "catch_up::reads_agree_or_report_missing_history_throughout_a_fetch";
     Mutant::MissingHistorySkipped.assert_caught_by(fetch);
-    Mutant::BackfillWithoutTombstones.assert_caught_by(fetch);
-    Mutant::ReusedByChecksum
-        .assert_caught_by("catch_up::value_is_reused_only_if_the_same_change_wrote_it");
 }

@@ -31,13 +31,6 @@ fn key_can_be_read_at_every_revision() {
     assert_eq!(values, expected.map(|value| value.map(str::to_owned)));
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn read_of_later_revision_mutant_is_caught() {
-    state::mutant::Mutant::PastTooNew
-        .assert_caught_by("history::key_can_be_read_at_every_revision");
-}
-
 /// Revisions created before history was enabled cannot be read afterwards, except the latest one.
 #[test]
 fn history_starts_when_the_feature_level_is_raised() {

@@ -319,8 +319,6 @@ fn lock_mutants_are_caught() {
     state::mutant::Mutant::SharedBesideExclusive
         .assert_caught_by("locks::readers_share_a_lock_and_wait_behind_a_writer_that_came_first");
     state::mutant::Mutant::SetGrantedInPart.assert_caught_by("locks::multi_lock_acquire_is_atomic");
-    state::mutant::Mutant::ClosedLockGranted
-        .assert_caught_by("locks::lock_delay_applies_after_session_expiry");
 }
 
 /// Regression test: a client abandoned two waiting lock acquisitions at once. Withdrawing the first

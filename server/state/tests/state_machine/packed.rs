@@ -4,7 +4,6 @@ use protocol::{KeyRange, Lifetime, Operation};
 use state::fuzzing::harness::*;
 use state::fuzzing::snapshot_decode;
 use state::fuzzing::trial::reopen;
-use state::mutant::Mutant;
 use state::{Command, Origin, RestoreError, Restorer, SCALE_LEVEL, State, ViewProgress};
 
 use crate::golden::{check, every_command, history_commands, lease_commands};
@@ -215,15 +214,4 @@ fn history_cannot_lack_only_the_empty_revision() {
     assert_eq!(std::mem::replace(&mut bytes[HELD_FROM], 2), 1);
     forge_header(&mut bytes, state.hash());
     assert_eq!(load(&bytes, 0).err(), Some(RestoreError::Counter));
-}
-
-#[test]
-fn mutants_of_packed_checkpoints_are_caught() {
-    Mutant::PackedTooEarly.assert_caught_by("packed::version_5_requires_its_level");
-    Mutant::PackedWithoutLifetimes
-        .assert_caught_by("packed::keys_and_their_history_keep_their_expiry");
-    Mutant::BlockContextKept
-        .assert_caught_by("packed::checkpoint_of_many_blocks_restores_on_any_number_of_threads");
-    Mutant::HistoryEndUnchecked
-        .assert_caught_by("packed::history_that_does_not_end_at_the_current_keys_is_rejected");
 }

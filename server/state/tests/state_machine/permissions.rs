@@ -394,13 +394,6 @@ fn whole_range_of_a_sequential_put_needs_permission() {
     }
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn ignored_permissions_mutant_is_caught() {
-    state::mutant::Mutant::RightsIgnored
-        .assert_caught_by("permissions::command_requires_each_of_its_permissions");
-}
-
 #[test]
 fn session_ownership_is_enforced_and_survives_a_snapshot() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);

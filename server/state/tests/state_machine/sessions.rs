@@ -112,15 +112,6 @@ fn retried_open_returns_the_session_with_a_new_generation() {
     assert_eq!(node.state.session(3).unwrap().label, b"worker");
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn session_mutants_are_caught() {
-    state::mutant::Mutant::ExpiryIgnoresGeneration
-        .assert_caught_by("sessions::retried_open_returns_the_session_with_a_new_generation");
-    state::mutant::Mutant::SequenceNotCompared
-        .assert_caught_by("sessions::reused_sequence_number_is_rejected");
-}
-
 /// Regression test: a second write with the same sequence number got the first one's response, and
 /// its client assumed success.
 #[test]

@@ -200,9 +200,6 @@ fn require_sees_earlier_operations_and_rolls_back_on_failure() {
 fn transaction_mutants_are_caught() {
     state::mutant::Mutant::RegisterFalls
         .assert_caught_by("transactions::fencing_register_rejects_a_lower_token");
-    state::mutant::Mutant::RequirementIgnored.assert_caught_by(
-        "transactions::require_sees_earlier_operations_and_rolls_back_on_failure",
-    );
 }
 
 #[test]

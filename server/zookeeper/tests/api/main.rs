@@ -19,7 +19,6 @@ use mutant::Mutant;
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutant::AclNotChecked.assert_caught_by("acls::each_operation_needs_its_own_permission");
     let moved = "guarantees::old_connection_cannot_write_after_its_session_has_moved";
     Mutant::TicketNotChecked.assert_caught_by(moved);
     let unmatched = "guarantees::event_precedes_the_reply_that_shows_its_change";

@@ -98,11 +98,3 @@ fn outdated_node_learns_the_level_from_a_peer_before_the_log() {
     let refused = nodes.error_within(10_000).expect("node 1 exits");
     assert!(matches!(refused, ReplicaError::Level { supported: SUPPORTED_LEVEL, .. }));
 }
-
-#[test]
-fn early_level_raise_mutant_is_caught() {
-    let Some(_) = Set::unpack(ARCHIVE) else { return };
-    state::mutant::Mutant::LevelOfAny.assert_caught_by(
-        "golden::levels::level_rises_after_last_upgrade_and_then_rejects_older_releases",
-    );
-}
