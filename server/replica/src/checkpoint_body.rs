@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use engine::bytes_reader::{Malformed, Reader, length_u32};
 use engine::{CheckpointInfo, CheckpointSink, Location, Recovered, ValueBatch};
 use raft::{LogId, Membership, SnapshotMeta};
-use state::{ReceivedPrefix, RestoreError, Restorer, State};
+use state::{ReceivedPrefix, RestoreError, Restorer, State, StateTuning};
 use thiserror::Error;
 
 use crate::error::ReplicaError;
@@ -252,11 +252,14 @@ pub(crate) fn load_state(
     loader: Loader,
     recovered: &Recovered,
     membership: Membership,
+    tuning: StateTuning,
 ) -> Result<(SnapshotMeta, State), ReplicaError> {
     let Some(info) = &recovered.checkpoint else {
-        return Ok((SnapshotMeta { last: LogId::default(), membership }, State::new()));
+        let meta = SnapshotMeta { last: LogId::default(), membership };
+        return Ok((meta, State::new().with_tuning(tuning)));
     };
     let index = info.at.index;
     let failed = |error: BodyError| ReplicaError::Checkpoint { index, reason: error.to_string() };
-    loader.finish(index).map_err(failed)
+    let (meta, state) = loader.finish(index).map_err(failed)?;
+    Ok((meta, state.with_tuning(tuning)))
 }

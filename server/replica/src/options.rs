@@ -1,6 +1,7 @@
 //! The configuration of a replica.
 
 use raft::Micros;
+use state::StateTuning;
 
 use crate::compactor::HistoryLimits;
 use crate::error::StateReloads;
@@ -54,6 +55,8 @@ pub struct Tuning {
     pub discard_failures_min: u32,
     /// The highest feature level that the node supports. A lower one simulates an older release.
     pub level_max: u16,
+    /// The thresholds of the state machine.
+    pub state: StateTuning,
 }
 
 impl Default for Tuning {
@@ -65,6 +68,7 @@ impl Default for Tuning {
             snapshot_lag_bytes_min: 32 << 20,
             discard_failures_min: 3,
             level_max: state::SUPPORTED_LEVEL,
+            state: StateTuning::default(),
         }
     }
 }

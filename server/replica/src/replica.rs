@@ -163,7 +163,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         record: &LocalMembership,
         out: O,
     ) -> Result<Replica<D, O>, ReplicaError> {
-        let (snapshot, state) = load_state(loader, recovered, record.founding.membership())?;
+        let (snapshot, state) =
+            load_state(loader, recovered, record.founding.membership(), options.tuning.state)?;
         let (applied, last_index) = (snapshot.last, LogIndex(recovered.last.index));
         let stored = stored_of(recovered, snapshot, record.doubt)?;
         let raft = raft::Config { stands_from: record.admitted, ..options.raft.clone() };
@@ -238,8 +239,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.jobs.take().expect("the jobs are taken only once")
     }
 
-    /// Lets a test change the step sizes of a running replica. The window and the feature level are
-    /// fixed when the replica is created.
+    /// Lets a test change the step sizes of a running replica. The window, the feature level and
+    /// the state's thresholds are fixed when the replica is created.
     #[cfg(feature = "simulated")]
     pub fn tuning_mut(&mut self) -> &mut Tuning {
         &mut self.tuning

@@ -26,10 +26,6 @@ use crate::item::Item;
 use crate::layer::Layer;
 use crate::session_key::key_of;
 
-/// The maximum number of deferred deletes, because lookups may check each of them. Tests use a low
-/// number, so that they reach it.
-pub(crate) const DEFERRED_MAX: usize = if cfg!(debug_assertions) { 4 } else { 128 };
-
 #[cfg(feature = "simulated")]
 thread_local! {
     /// Counts the unpurged keys that this thread has visited for state hashes and expiry times.

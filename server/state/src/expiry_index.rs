@@ -9,10 +9,7 @@ use smallvec::SmallVec;
 
 use crate::deferred_drop::DeferredDrop;
 use crate::session_key::key_of;
-
-/// At most this many detached entries are freed at once, because a tree of their own would take
-/// more memory than they do.
-const FREED_ENTRIES_MAX: u64 = if cfg!(debug_assertions) { 1 } else { 64 };
+use crate::tuning::StateTuning;
 
 /// The set of (expiry, key) pairs. Invariant: `entries` has every stored key that can expire,
 /// except deleted keys whose entries have been [detached](ExpiryIndex::detach).
@@ -124,13 +121,14 @@ impl ExpiryIndex {
         end: u64,
         from: &[u8],
         to: Option<&[u8]>,
+        tuning: &StateTuning,
     ) -> Option<FrozenKeys> {
         let (start, after) = session_range(end, from, to);
         if self.entries.count(&start, after.as_deref()) == 0 {
             return None;
         }
         let entries = self.entries.detach(&start, after.as_deref());
-        if entries.len() <= FREED_ENTRIES_MAX {
+        if entries.len() <= tuning.freed_entries_max {
             for (index_key, ()) in entries.iter() {
                 let (stored, ()) = entries.get_entry(index_key).expect("the scan found it");
                 self.entries.release(stored);

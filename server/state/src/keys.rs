@@ -21,6 +21,7 @@ use crate::quota::QuotaUsage;
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
 use crate::self_check::{CheckStatus, Pass};
+use crate::tuning::StateTuning;
 use crate::value::ValueRef;
 
 mod builder;
@@ -52,6 +53,7 @@ pub(crate) struct Keys {
     expiry_index: ExpiryIndex,
     /// The deletes whose keys the purge has not all passed, oldest first.
     deferred: Vec<DeferredDelete>,
+    pub(crate) tuning: StateTuning,
 }
 
 impl Keys {
@@ -241,7 +243,7 @@ impl Keys {
     }
 
     pub(crate) fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> VisibleItems<'a> {
-        self.layer().range(start, end)
+        self.layer().range(start, end, &self.tuning)
     }
 
     /// Like [`Keys::range`], but in both directions. It yields the unpurged keys of a session

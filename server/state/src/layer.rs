@@ -9,10 +9,7 @@ use smallvec::SmallVec;
 
 use crate::expiry_index::SessionKeys;
 use crate::item::{Item, ItemTree};
-
-/// A scan steps over this many hidden keys in a row, and then searches for the next visible key.
-/// Tests use a low number, so that they cover the search.
-const HIDDEN_STEPS_MAX: usize = if cfg!(debug_assertions) { 2 } else { 256 };
+use crate::tuning::StateTuning;
 
 /// A tree, and the ended sessions whose keys in it are hidden.
 pub(crate) struct Layer<'a> {
@@ -25,6 +22,7 @@ pub(crate) struct Layer<'a> {
 pub(crate) struct VisibleItems<'a> {
     layer: Layer<'a>,
     items: Range<'a, Item, CompactKey>,
+    hidden_steps_max: usize,
 }
 
 /// A key, and its item if it has one.
@@ -45,15 +43,21 @@ impl<'a> Layer<'a> {
         self.ended.iter().map(|session| session.count(start, end)).sum()
     }
 
-    pub(crate) fn range(self, start: &[u8], end: Option<&[u8]>) -> VisibleItems<'a> {
-        VisibleItems { items: self.items.range(start, end), layer: self }
+    pub(crate) fn range(
+        self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        tuning: &StateTuning,
+    ) -> VisibleItems<'a> {
+        let hidden_steps_max = tuning.hidden_steps_max;
+        VisibleItems { items: self.items.range(start, end), layer: self, hidden_steps_max }
     }
 }
 
 impl VisibleItems<'_> {
     /// Drops the next `count` visible items and the hidden ones around them, without visiting them.
     pub(crate) fn advance(&mut self, count: u64) {
-        let VisibleItems { layer, items } = self;
+        let VisibleItems { layer, items, .. } = self;
         let key_at = |offset| items.rest().skipping(offset).next().map(|(key, _)| key.bytes());
         let Some(first) = key_at(0) else { return };
         let visible_before =
@@ -79,7 +83,7 @@ impl<'a> Iterator for VisibleItems<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            for _ in 0..HIDDEN_STEPS_MAX {
+            for _ in 0..self.hidden_steps_max {
                 let (key, item) = self.items.next()?;
                 if !self.layer.hides(item) {
                     return Some((key, item));

@@ -57,6 +57,7 @@ mod snapshot;
 mod source;
 mod store;
 mod transaction;
+mod tuning;
 mod value;
 
 pub use budget::{ApplyBudget, Progress};
@@ -125,5 +126,6 @@ pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, View, ViewProgress};
 pub use source::EntrySource;
 pub use store::{Order, RevisionError, ScannedKey};
 pub use transaction::sequential_key;
+pub use tuning::StateTuning;
 pub use value::ValueRef;
 pub use znode::{EntryResults, Results};

@@ -15,6 +15,7 @@ use crate::snapshot::View;
 use crate::snapshot::records::Header;
 use crate::store::Store;
 use crate::transaction::TransactionPlan;
+use crate::tuning::StateTuning;
 
 mod apply;
 mod execute;
@@ -93,6 +94,29 @@ impl State {
             withdrawn: Vec::new(),
             tree_results: znode::EntryResults::default(),
         }
+    }
+
+    /// Returns this new or restored state with other thresholds than the defaults.
+    #[must_use]
+    pub fn with_tuning(mut self, tuning: StateTuning) -> State {
+        assert!(!self.is_within_entry(), "a paused delete would restore the old thresholds");
+        assert!(
+            tuning.deferred_deletes_max > 0 && tuning.hidden_steps_max > 0,
+            "the thresholds must allow progress"
+        );
+        self.store.keys.tuning = tuning;
+        self
+    }
+
+    /// Returns the thresholds of this state.
+    pub fn tuning(&self) -> StateTuning {
+        self.store.keys.tuning
+    }
+
+    /// Takes on the contents of `restored`, and keeps the thresholds. Returns the previous state.
+    #[must_use = "dropping a large state at once is slow"]
+    pub fn replace(&mut self, restored: State) -> State {
+        std::mem::replace(self, restored.with_tuning(self.tuning()))
     }
 
     /// Assembles a state from the header and the restored tables of a snapshot.

@@ -70,7 +70,7 @@ impl Default for Settings {
             member_policy: None,
             stale_reads_max: None,
             reloads: StateReloads::default(),
-            tuning: Tuning::default(),
+            tuning: Tuning { state: state::StateTuning::SMALL, ..Tuning::default() },
         }
     }
 }

@@ -5,7 +5,9 @@ use protocol::ErrorCode;
 use raft::{Message, NodeId, PeerState};
 use replica::peer_message::PeerMessage;
 use replica::{Answer, Input, MembersRequest};
-use state::{Command, Origin, Outcome, PRIORITY_LEVEL, RevisionError, SCALE_LEVEL};
+use state::{
+    Command, Origin, Outcome, PRIORITY_LEVEL, RevisionError, SCALE_LEVEL, State, StateTuning,
+};
 
 use crate::cluster::Cluster;
 use crate::space::{put, with_follower_behind};
@@ -59,6 +61,19 @@ pub(crate) fn assert_has_first_value(cluster: &mut Cluster, node: u64) {
     let first = cluster.read(node, |state| state.get_at(b"key-0", 2)?.value_request(b"key-0"));
     let values = cluster.fetch(node, vec![first.expect("the value is large")]);
     assert_eq!(values, [Some(Bytes::from(vec![0; VALUE_BYTES]))]);
+}
+
+#[test]
+fn state_keeps_its_tuning_after_a_snapshot_and_a_restart() {
+    let (mut cluster, leader, follower) = with_empty_follower();
+    let tuning = cluster.settings.tuning.state;
+    assert_ne!(tuning, StateTuning::default());
+    cluster.await_state(follower, |state| state.get(b"key-0").is_some());
+    assert!(cluster.node(leader).outbox().chunk_bytes > 0);
+    assert_eq!(cluster.read(follower, State::tuning), tuning);
+    cluster.restart(follower);
+    assert!(cluster.read(follower, State::applied_index) > 0);
+    assert_eq!(cluster.read(follower, State::tuning), tuning);
 }
 
 /// Regression: a new follower received every old value before it replicated, 52 times the live data.
@@ -176,7 +191,7 @@ fn snapshot_below_the_feature_level_includes_the_history() {
         cluster.answer(leader, request);
     }
     cluster.reconnect(follower);
-    let revision = cluster.read(leader, state::State::revision);
+    let revision = cluster.read(leader, State::revision);
     without_history(&mut cluster, follower, |it| {
         it.read(follower, |state| state.revision() == revision)
     });

@@ -6,8 +6,8 @@ use engine::{Location, ValueRequest};
 
 use crate::{
     Applied, ApplyError, Command, EntryBuilder, Expander, Expect, FIRST_LEVEL, ItemRef,
-    LoadedValues, Origin, Outcome, Piece, RESOLVED, RestoreError, Restorer, State, ValueRef,
-    ViewProgress, Wait, encode_command, encode_raise,
+    LoadedValues, Origin, Outcome, Piece, RESOLVED, RestoreError, Restorer, State, StateTuning,
+    ValueRef, ViewProgress, Wait, encode_command, encode_raise,
 };
 
 pub fn bytes(text: &str) -> Bytes {
@@ -84,15 +84,26 @@ impl FakeLog {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Node {
     pub state: State,
     pub log: FakeLog,
 }
 
+impl Default for Node {
+    fn default() -> Node {
+        Node::of(State::new(), FakeLog::default())
+    }
+}
+
 impl Node {
     pub fn new() -> Node {
         Node::default()
+    }
+
+    /// Creates a node with small thresholds, so that a test with a few keys crosses them.
+    pub fn of(state: State, log: FakeLog) -> Node {
+        Node { state: state.with_tuning(StateTuning::SMALL), log }
     }
 
     pub fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
@@ -281,7 +292,7 @@ impl Download {
     pub fn finish(mut self) -> Result<Node, RestoreError> {
         self.restorer.seal();
         self.place();
-        Ok(Node { state: self.restorer.finish()?, log: self.log })
+        Ok(Node::of(self.restorer.finish()?, self.log))
     }
 }
 

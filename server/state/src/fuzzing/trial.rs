@@ -1,6 +1,6 @@
 //! A differential test of three state machines: a node, a replica and the reference model. The
 //! replica is occasionally restored from the node's snapshots and checkpoints. All three must agree
-//! after every entry.
+//! after every entry, although the node and the replica mostly have different thresholds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::harness::{Node, checkpoint, restore, snapshot, trim};
 use super::model::{Model, ModelLease};
 use crate::{
     Applied, ChangeRef, CheckStatus, Claim, Command, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order,
-    Origin, Restorer, RevisionError, SCALE_LEVEL, ViewProgress,
+    Origin, Restorer, RevisionError, SCALE_LEVEL, StateTuning, ViewProgress,
 };
 
 pub mod overlapping_deletes;
@@ -41,7 +41,7 @@ struct Streamed {
 
 impl Trial {
     pub fn new(clients: Clients) -> Trial {
-        let (node, replica) = (Node::new(), Node::new());
+        let (node, replica) = (with_production_tuning(Node::new()), Node::new());
         Trial {
             clients,
             model: Model::new(),
@@ -76,7 +76,8 @@ impl Trial {
         assert_changes_replay(&self.node, &self.model, &mut self.clients.random);
         self.check_past_hash();
         match self.clients.random.below(20) {
-            0 | 1 => self.replica = restore(&snapshot(&self.node)),
+            0 => self.replica = with_production_tuning(restore(&snapshot(&self.node))),
+            1 => self.replica = restore(&snapshot(&self.node)),
             2 => self.replica = reopen(&self.node),
             _ => {
                 let Trial { replica, model, sizes, .. } = self;
@@ -162,11 +163,15 @@ impl Trial {
     }
 }
 
+fn with_production_tuning(node: Node) -> Node {
+    Node { state: node.state.with_tuning(StateTuning::default()), ..node }
+}
+
 /// Returns the node as it would be after a restart from a checkpoint.
 pub fn reopen(node: &Node) -> Node {
     let mut restorer = Restorer::new();
     restorer.push(&checkpoint(&node.state)).unwrap();
-    Node { state: restorer.finish().unwrap(), log: node.log.clone() }
+    Node::of(restorer.finish().unwrap(), node.log.clone())
 }
 
 fn assert_same(node: &Node, model: &Model) {

@@ -7,6 +7,7 @@ use super::{Keys, update_expiry};
 use crate::expiry_index::ExpiryIndex;
 use crate::item::{Item, hash_key};
 use crate::self_check::Pass;
+use crate::tuning::StateTuning;
 
 /// Builds [`Keys`] from items in ascending key order.
 pub(crate) struct KeysBuilder {
@@ -79,8 +80,8 @@ impl KeysBuilder {
     /// Returns the keys, and the hash sum of those modified at or after `recent_from`.
     pub(crate) fn finish(self) -> (Keys, u128) {
         let KeysBuilder { tree, totals, expiry_index, recent, .. } = self;
-        let (tree, pass) = (tree.finish(), Pass::default());
-        (Keys { tree, totals, pass, expiry_index, deferred: Vec::new() }, recent)
+        let (tree, pass, tuning) = (tree.finish(), Pass::default(), StateTuning::default());
+        (Keys { tree, totals, pass, expiry_index, deferred: Vec::new(), tuning }, recent)
     }
 }
 

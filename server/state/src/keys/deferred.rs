@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::{DeleteSet, Keys, SelectedKeys, hash_of};
 use crate::deferred_delete::{
-    DEFERRED_MAX, DeferredDelete, DeletedKeys, DetachedRange, ReservedPosition, count_visits,
+    DeferredDelete, DeletedKeys, DetachedRange, ReservedPosition, count_visits,
 };
 use crate::expiry_index::SessionRange;
 use crate::item::Item;
@@ -39,7 +39,7 @@ impl Keys {
 
     /// Returns whether another delete may be deferred.
     pub(crate) fn has_room_to_defer(&self) -> bool {
-        self.deferred.len() < DEFERRED_MAX
+        self.deferred.len() < self.tuning.deferred_deletes_max
     }
 
     /// Returns the number of keys that the purge has not passed.
@@ -59,8 +59,9 @@ impl Keys {
         let keys = match delete_set {
             DeleteSet::Range(start, end) => {
                 let sessions = self.deferred.iter().filter_map(DeferredDelete::session);
-                let ended =
-                    sessions.filter_map(|it| self.expiry_index.detach(it.keys().end, start, end));
+                let ended = sessions.filter_map(|it| {
+                    self.expiry_index.detach(it.keys().end, start, end, &self.tuning)
+                });
                 DeletedKeys::Range(DetachedRange {
                     start: start.into(),
                     end: end.map(Into::into),
@@ -262,7 +263,7 @@ impl Keys {
     fn separate(&mut self, end: u64) {
         for range in self.deferred.iter_mut().filter_map(DeferredDelete::range_mut) {
             if range.separated.insert(&key_of(end), ()).is_none() {
-                self.expiry_index.detach(end, &range.start, range.end.as_deref());
+                self.expiry_index.detach(end, &range.start, range.end.as_deref(), &self.tuning);
             }
         }
     }
@@ -326,7 +327,7 @@ impl<'a> UnpurgedReader<'a> {
         let index = self.keys;
         match &delete.keys {
             DeletedKeys::Range(range) => {
-                let mut items = range.layer().range(b"", None);
+                let mut items = range.layer().range(b"", None, &index.tuning);
                 items.advance(skipped);
                 Box::new(items.map(|entry| Some(entry).filter(|(_, item)| !item.is_absent())))
             }

@@ -29,9 +29,6 @@ use engine::bytes_reader::length_u32;
 
 /// Minimum number of requests in a batch for which prefetching pays off.
 const PREFETCH_REQUESTS_MIN: usize = 4;
-/// Minimum number of keys for which prefetching pays off. A smaller index fits in the CPU caches.
-/// Tests use a low number, so that they cover the hints.
-const PREFETCH_KEYS_MIN: u64 = if cfg!(debug_assertions) { 8 } else { 50_000 };
 /// Minimum number of sessions for which prefetching pays off. It is low because each session's
 /// cached responses are a separate allocation.
 const PREFETCH_SESSIONS_MIN: u64 = 100;
@@ -225,7 +222,8 @@ impl State {
     }
 
     fn pays_to_prefetch(&self, requests: usize) -> bool {
-        requests >= PREFETCH_REQUESTS_MIN && self.store.keys.len() >= PREFETCH_KEYS_MIN
+        let keys = &self.store.keys;
+        requests >= PREFETCH_REQUESTS_MIN && keys.len() >= keys.tuning.prefetch_keys_min
     }
 
     /// Checks that the cluster's feature level permits the entry's commands, then applies the

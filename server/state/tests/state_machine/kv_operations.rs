@@ -224,7 +224,7 @@ fn versions_that_share_a_location_each_hold_their_log_file() {
 
     let mut restorer = Restorer::new();
     restorer.push(&checkpoint(&node.state)).unwrap();
-    let restarted = Node { state: restorer.finish().unwrap(), log: node.log.clone() };
+    let restarted = Node::of(restorer.finish().unwrap(), node.log.clone());
     let installed = restore(&snapshot(&node));
     for node in [&node, &restarted, &installed] {
         for revision in 2..=4 {

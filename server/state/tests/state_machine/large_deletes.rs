@@ -6,7 +6,7 @@ use state::fuzzing::harness::*;
 use state::fuzzing::trial::overlapping_deletes;
 use state::{
     ApplyBudget, Command, EXPIRY_BATCH_LEVEL, EntrySource, HISTORY_LEVEL, LEASE_LEVEL,
-    LoadedValues, Operation, Order, Origin, Outcome, Progress, SCALE_LEVEL, State,
+    LoadedValues, Operation, Order, Origin, Outcome, Progress, SCALE_LEVEL, State, StateTuning,
     encode_operations,
 };
 use znode::{Mode, Ticket, Write};
@@ -125,10 +125,13 @@ fn large_deletes_overlap_until_their_number_reaches_the_limit() {
     let deletes = ["400", "300", "260", "150"].map(delete_from);
     assert_eq!(steps_of(&mut node, deletes), [1; 4]);
     assert_eq!(node.state.unpurged(), 350);
-    if cfg!(debug_assertions) {
-        assert_eq!(steps_of(&mut node, [delete_from("050")]), [2]);
-        assert_eq!(node.state.unpurged(), 350 - 40 + 100, "only the smallest delete is purged");
-    }
+    let state = node.state.clone().with_tuning(StateTuning::default());
+    let mut production = Node { state, log: node.log.clone() };
+    assert_eq!(steps_of(&mut production, [delete_from("050")]), [1]);
+    assert_eq!(node.state.tuning().deferred_deletes_max, 4);
+    assert_eq!(steps_of(&mut node, [delete_from("050")]), [2]);
+    assert_eq!(node.state.unpurged(), 350 - 40 + 100, "only the smallest delete is purged");
+    assert_eq!(snapshot(&production), snapshot(&node));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Picks the step sizes and thresholds of a process.
 
 use replica::Tuning;
+use state::StateTuning;
 
 use crate::sim::context::Context;
 use crate::sim::profile::degraded::{Condition, Scenario};
@@ -15,6 +16,10 @@ pub(super) fn pick(plan: &Plan, variant: u64, ctx: &Context) -> Tuning {
     }
     if plan.has_overload {
         tuning.window_bytes_max = 4 << 10;
+    }
+    if !variant.is_multiple_of(5) {
+        // The states of a run are small. The other processes show that replicas may differ.
+        tuning.state = StateTuning::SMALL;
     }
     let rebuilds = |it: Scenario| matches!(it.condition, Condition::DistantRebuild(_));
     if plan.scenario.map_or(variant.is_multiple_of(3), rebuilds) {
