@@ -26,13 +26,6 @@ pub(crate) use kv::{KvPlan, plan_kv};
 use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::hide_reserved_keys;
 
-// A committed command that exceeds the state machine's limits would stop every replica, so the
-// protocol's limits must not be larger.
-const _: () = assert!(protocol::KEY_BYTES_MAX <= state::KEY_BYTES_MAX);
-const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::KEY_BYTES_MAX);
-const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::CONSUMER_NAME_BYTES_MAX);
-const _: () = assert!(protocol::VALUE_BYTES_MAX <= state::VALUE_BYTES_MAX);
-
 /// How a connection executes a request.
 #[derive(Debug)]
 pub enum Plan {

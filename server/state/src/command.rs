@@ -5,22 +5,16 @@ use protocol::{ImportStep, LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, TREE_LEVEL};
-pub use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+pub use crate::limits::{
+    COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_TTL_MS_MAX,
+    SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX,
+};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataChange, MetadataKey};
 use crate::operation::Operations;
 
-/// The maximum length of a consumer's name, in bytes.
-pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
-/// The minimum TTL of a session, in milliseconds. A shorter requested TTL is raised to it.
-pub const SESSION_TTL_MS_MIN: u64 = 1_000;
-/// The maximum TTL of a session, in milliseconds. A longer requested TTL is lowered to it.
-pub const SESSION_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The highest value to which a [revision bump](Command::JumpAhead) may raise the counters.
 /// Counters that start there cannot overflow in practice.
 pub const NUMBER_MAX: u64 = 1 << 62;
-/// The size of a session's deduplication window. A client may use this many sequence numbers,
-/// starting at its lowest unanswered one.
-pub const SESSION_WINDOW: u64 = 1_024;
 
 /// Identifies a request by its session and sequence number.
 ///

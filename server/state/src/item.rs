@@ -12,13 +12,10 @@ use engine::{Location, ValueRequest, value_footprint};
 use protocol::Expiry;
 
 use mutant::Mutant;
+pub use znode::INLINE_BYTES_MAX;
 
 use crate::hash::{Domain, ItemHash};
 use crate::value::{Digest, Stored, ValueRef};
-
-/// The maximum length of a value that is stored inline in the index. Including overhead, such a
-/// value needs no more memory than a location.
-pub const INLINE_BYTES_MAX: usize = 64;
 
 /// Items by key, as the key index and the tombstones store them.
 pub(crate) type ItemTree = Tree<Item, CompactKey>;

@@ -8,7 +8,7 @@
 use std::iter;
 
 use bytes::{Buf, BufMut, Bytes};
-use protocol::VALUE_BYTES_MAX;
+use protocol::{LABEL_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::keys::{self, Key};
 use crate::record::{Mode, Record};
@@ -19,8 +19,6 @@ use crate::{acl, path};
 const ALIGN_BYTES: usize = 16;
 /// The length that stands for null data.
 const NULL: u32 = u32::MAX;
-/// The maximum length of a session's label, in bytes.
-const LABEL_BYTES_MAX: usize = 255;
 
 const OPEN: u8 = 1;
 const RESUME: u8 = 2;

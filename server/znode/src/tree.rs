@@ -5,8 +5,9 @@ use protocol::Expiry;
 use crate::record::{Node, Record};
 use crate::{keys, path};
 
-/// The maximum length of a value that the key index keeps in memory. A longer value stays in the
-/// log, directly behind its key.
+/// The maximum length of a value that the key index keeps in memory. Including overhead, such a
+/// value needs no more memory than a location. A longer value stays in the log, directly behind its
+/// key.
 pub const INLINE_BYTES_MAX: usize = 64;
 
 const _: () = assert!(Record::BYTES <= INLINE_BYTES_MAX);

@@ -14,7 +14,6 @@ use crate::item::{INLINE_BYTES_MAX, NewValue};
 use crate::limits::KEY_BYTES_MAX;
 use crate::rbac::RESERVED_KEYS;
 
-const _: () = assert!(znode::INLINE_BYTES_MAX == INLINE_BYTES_MAX);
 const _: () = assert!(znode::keys::ROOT.len() + znode::path::BYTES_MAX <= KEY_BYTES_MAX);
 const _: () = assert!(znode::keys::PREFIX.len() == RESERVED_KEYS.len() + 1);
 
