@@ -403,7 +403,9 @@ impl Locks {
         let waits = |(own, status): &(Key, ClaimStatus)| {
             own.as_slice() == name && matches!(status, ClaimStatus::Waits(_))
         };
-        locks.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))
+        let grants = locks.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))?;
+        assert_eq!(self.grantable_waiter(name), None, "a withdrawn request must block no waiter");
+        Some(grants)
     }
 
     /// Removes the waiting acquire requests `claims` from their lock queues. Once all are removed,

@@ -387,7 +387,12 @@ impl Framing {
         }
         encode(out);
         if self != Framing::Unprefixed {
-            let bytes = length_u32(out.len() - start - PREFIX_BYTES);
+            let bytes = out.len() - start - PREFIX_BYTES;
+            assert!(
+                kind != Kind::Session || Some(bytes) <= kind.bytes_max(),
+                "a restorer must accept every session that a checkpoint holds"
+            );
+            let bytes = length_u32(bytes);
             out[start + 4..start + PREFIX_BYTES].copy_from_slice(&bytes.to_le_bytes());
         }
     }
