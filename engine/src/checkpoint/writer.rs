@@ -33,8 +33,6 @@ use crate::types::{CheckpointOrigin, ValueSlots};
 /// A checkpoint that announces this size is written and read back in large chunks. One chunk
 /// completes per event-loop turn, so with small ones a busy log would grow as fast as the file.
 const LARGE_BYTES_MIN: u64 = 512 << 20;
-/// Maximum chunk writes in flight.
-const WRITES_MAX: usize = 1;
 /// Maximum full chunks queued for the disk before the writer applies backpressure.
 const WAITING_MAX: usize = 2;
 /// How many bytes the file grows by when the checkpoint exceeds its announced size.
@@ -58,7 +56,7 @@ enum State {
     Verifying,
     Renaming,
     SyncingDir,
-    /// Waiting for operations in flight after a failure, before the file is deleted.
+    /// Waiting for the operation in flight after a failure, before the file is deleted.
     Failing,
     Closing,
     Removing,
@@ -82,8 +80,8 @@ pub(crate) struct CheckpointWriter {
     path: String,
     file: Option<FileId>,
     state: State,
-    in_flight: usize,
-    is_growing: bool,
+    /// Whether an operation is in flight.
+    is_busy: bool,
     allocated: u64,
     /// The original size of the preallocated checkpoint file. Set only while the file is being
     /// extended to the announced size. If the disk is full, the writer falls back to the original
@@ -135,8 +133,7 @@ impl CheckpointWriter {
             path,
             file: None,
             state: State::Creating,
-            in_flight: 0,
-            is_growing: false,
+            is_busy: false,
             allocated: announced,
             spare_bytes: None,
             header,
@@ -299,19 +296,18 @@ impl CheckpointWriter {
     }
 
     fn submit(&mut self, op: Op, disk: &mut dyn Disk) {
-        self.in_flight += 1;
+        assert!(!self.is_busy, "a checkpoint has one operation in flight at a time");
+        self.is_busy = true;
         disk.submit(Class::Checkpoint, Owner::Checkpoint(self.origin, 0).tag(), op);
     }
 
-    /// Submits the queued writes of checkpoint blocks, extending the file if needed. After the last
-    /// write, truncates the file to its exact length.
+    /// Submits the next write of checkpoint blocks, or extends the file for it. After the last write,
+    /// truncates the file to its exact length.
     fn advance(&mut self, disk: &mut dyn Disk) {
-        if self.state != State::Filling || self.is_growing {
+        if self.state != State::Filling || self.is_busy {
             return;
         }
-        while self.in_flight < WRITES_MAX
-            && let Some(chunk) = self.waiting.front()
-        {
+        if let Some(chunk) = self.waiting.front() {
             let end = chunk.offset + chunk.buf.len() as u64;
             if end > self.allocated {
                 self.grow_to(end + GROWTH_BYTES, disk);
@@ -321,8 +317,7 @@ impl CheckpointWriter {
             self.written_bytes += buf.len() as u64;
             let (file, buf) = (self.open_file(), WriteBuf::Owned(Arc::new(buf)));
             self.submit(Op::Write { file, offset, buf, sync: WriteSync::Deferred }, disk);
-        }
-        if self.is_finished && self.in_flight == 0 {
+        } else if self.is_finished {
             self.state = State::Trimming;
             let op = Op::Allocate { file: self.open_file(), bytes: self.file_bytes() };
             self.submit(op, disk);
@@ -331,7 +326,6 @@ impl CheckpointWriter {
 
     fn grow_to(&mut self, bytes: u64, disk: &mut dyn Disk) {
         self.allocated = bytes;
-        self.is_growing = true;
         self.submit(Op::Allocate { file: self.open_file(), bytes }, disk);
     }
 
@@ -351,7 +345,7 @@ impl CheckpointWriter {
         result: io::Result<Done>,
         disk: &mut dyn Disk,
     ) -> Result<Option<Outcome>, Fault> {
-        self.in_flight -= 1;
+        self.is_busy = false;
         match result {
             Ok(Done::Opened { file, .. }) => self.set_file(file, disk),
             Ok(Done::Read { buf, read }) if self.failure.is_none() => {
@@ -413,7 +407,7 @@ impl CheckpointWriter {
         self.failure = Some(failure);
         self.state = State::Failing;
         self.waiting.clear();
-        if self.in_flight == 0
+        if !self.is_busy
             && let Some(file) = self.file
         {
             self.close(file, disk);
@@ -428,7 +422,7 @@ impl CheckpointWriter {
 
     /// Moves to the next state once the current state has no operation in flight.
     fn proceed(&mut self, disk: &mut dyn Disk) -> Option<Outcome> {
-        if self.in_flight > 0 && self.state != State::Filling {
+        if self.is_busy {
             return None;
         }
         match self.state {
@@ -436,7 +430,10 @@ impl CheckpointWriter {
                 self.state = State::Filling;
                 self.grow_to(self.allocated, disk);
             }
-            State::Filling => self.continue_filling(disk),
+            State::Filling => {
+                self.spare_bytes = None;
+                self.advance(disk);
+            }
             State::Trimming if !mutant::is(Mutant::CheckpointNotSynced) => {
                 self.state = State::Syncing;
                 self.submit(Op::Sync { file: self.open_file() }, disk);
@@ -481,16 +478,6 @@ impl CheckpointWriter {
         None
     }
 
-    fn continue_filling(&mut self, disk: &mut dyn Disk) {
-        // No operation is submitted while the file is being extended. The extension is therefore
-        // complete once nothing is in flight.
-        if self.is_growing && self.in_flight == 0 {
-            self.is_growing = false;
-            self.spare_bytes = None;
-        }
-        self.advance(disk);
-    }
-
     fn read_back(&mut self, offset: u64, bytes: usize, disk: &mut dyn Disk) {
         let buf = AlignedBuf::zeroed(bytes);
         self.submit(Op::Read { file: self.open_file(), offset, buf }, disk);
@@ -510,7 +497,7 @@ impl CheckpointWriter {
     }
 
     fn rename(&mut self, disk: &mut dyn Disk) {
-        let is_written = self.is_finished && self.waiting.is_empty() && self.in_flight == 0;
+        let is_written = self.is_finished && self.waiting.is_empty();
         assert!(is_written, "only a completely written checkpoint is renamed");
         self.state = State::Renaming;
         let (from, to) = (self.path.clone(), self.final_path.clone());
