@@ -319,7 +319,7 @@ pub trait Disk {
     }
 }
 
-/// Backoff before allocation is retried on a full file system, in microseconds.
+/// The time between two attempts to find space on a full file system, in microseconds.
 pub(crate) const RETRY_US: u64 = 1_000_000;
 
 /// Returns whether `error` reports a full file system, an exceeded quota or a file size limit.

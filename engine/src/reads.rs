@@ -40,11 +40,9 @@ use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
 mod indexing;
 
-/// The maximum size of one disk read of log entries. The frames of a segment are fetched together
-/// up to this size, along with the NOTE frames and replaced frames between them.
-const SPAN_BYTES_MAX: usize = 1 << 20;
-/// Maximum checkpoint body bytes returned by one read.
-const BODY_BYTES_MAX: usize = 1 << 20;
+/// The most that one step reads of the log or of a checkpoint's body. The frames of a segment are
+/// fetched together, along with the NOTE frames and replaced frames between them.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The engine components that a read needs: the log, the value caches, the log files, the
 /// checkpoints, the disk and the event queue.
@@ -202,7 +200,7 @@ impl Reads {
         };
         let info = kept.info();
         let left = usize::try_from(info.body_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let bytes = bytes.min(BODY_BYTES_MAX).min(left);
+        let bytes = bytes.min(READ_BYTES_MAX).min(left);
         if bytes == 0 {
             context.events.push(Event::CheckpointBytes { id, result: Ok(Bytes::new()) });
             return;
@@ -568,7 +566,7 @@ fn is_repair(record: &Record) -> bool {
 /// Returns the frames to fetch in one disk read: `first`, and the needed frames that follow it in
 /// its segment.
 fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
-    let limit = first.extent.offset() + SPAN_BYTES_MAX as u64;
+    let limit = first.extent.offset() + READ_BYTES_MAX as u64;
     let joins = |frame: &FrameRef| {
         (frame.extent.slot, frame.extent.salt) == (first.extent.slot, first.extent.salt)
             && end_of(frame) <= limit

@@ -33,10 +33,9 @@ pub(super) const DIR_FLAGS: OFlags =
 /// are never retried.
 pub(super) const RETRIES_MAX: u32 = 1_000;
 
-/// The log files leave an eighth of the limit on open files, within these bounds, for checkpoints,
-/// peers and clients.
+/// The log files leave an eighth of the limit on open files, but at least this many, for
+/// checkpoints, peers and clients.
 const SPARE_DESCRIPTORS_MIN: u64 = 64;
-const SPARE_DESCRIPTORS_MAX: u64 = 4_096;
 
 /// Whether a backend goes through the page cache.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -297,7 +296,7 @@ fn parent(path: &str) -> &str {
 /// Returns how many log files the process's current limit on open files allows.
 pub(super) fn slots_max() -> u64 {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    limit - (limit / 8).clamp(SPARE_DESCRIPTORS_MIN, SPARE_DESCRIPTORS_MAX).min(limit / 2)
+    limit - (limit / 8).max(SPARE_DESCRIPTORS_MIN).min(limit / 2)
 }
 
 /// Retries `call` after EINTR or EAGAIN, which mean that it had no effect.

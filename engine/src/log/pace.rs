@@ -7,14 +7,13 @@ use crate::options::Options;
 
 /// A log write that takes at least this long marks the disk as slow.
 pub(crate) const SLOW_WRITE_US: u64 = 100_000;
-/// The longest delay of a NOTE frame that a slow disk causes.
-const NOTE_AFTER_US_MAX: u64 = 5_000_000;
+/// The delays that follow the duration of a flush stop growing at this duration.
+const FLUSH_US_MAX: u64 = 2_500_000;
 /// The additional idle time before a NOTE frame that only records a commit index. In a series of
 /// writes, the next frame records it for free.
 const COMMIT_NOTE_DELAY_US: u64 = 50_000;
-/// On a slow disk, a frame waits for more entries for this fraction of a flush, up to a limit.
+/// On a slow disk, a frame waits for more entries for this fraction of a flush.
 const LINGER_DIVISOR: u64 = 16;
-const LINGER_US_MAX: u64 = 125_000;
 
 /// The recent speed of the disk.
 #[derive(Debug, Default)]
@@ -63,7 +62,7 @@ impl Pace {
         let flush_us = self.slow_flush_us().filter(|_| bytes < options.batch_limit());
         let until_us = match (flush_us, self.linger) {
             (None, _) | (_, Linger::Over) => 0,
-            (Some(us), Linger::NotBegun) => now_us + (us / LINGER_DIVISOR).min(LINGER_US_MAX),
+            (Some(us), Linger::NotBegun) => now_us + us / LINGER_DIVISOR,
             (Some(_), Linger::Until(until_us)) => until_us,
         };
         self.linger = if now_us < until_us { Linger::Until(until_us) } else { Linger::Over };
@@ -78,7 +77,7 @@ impl Pace {
     /// The idle time before a NOTE frame. The next write often depends on two flushes of a peer, as
     /// in an election, and must not find the disk busy.
     pub(super) fn note_after_us(&self, options: &Options) -> u64 {
-        let delay_us = self.slow_flush_us().map_or(0, |us| (2 * us).min(NOTE_AFTER_US_MAX));
+        let delay_us = self.slow_flush_us().map_or(0, |us| 2 * us);
         options.note_after_us.saturating_add(delay_us)
     }
 
@@ -89,7 +88,7 @@ impl Pace {
 
     /// The duration of a flush, if that is a reason to delay frames. A single stall is none.
     fn slow_flush_us(&self) -> Option<u64> {
-        let flush_us = self.recent_us[0].min(self.recent_us[1]);
+        let flush_us = self.recent_us[0].min(self.recent_us[1]).min(FLUSH_US_MAX);
         (flush_us >= SLOW_WRITE_US && !self.is_closing).then_some(flush_us)
     }
 

@@ -25,8 +25,8 @@ const RUNNING_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long to wait for the device to complete the I/O of an exited process.
 const EXITED_WAIT_MAX: Duration = Duration::from_mins(10);
 
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// The time between two attempts to take a lock.
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// Progress of a wait for the directory lock. Displays as a log message.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ pub(super) fn lock(
     let lock_error = |source| failed("lock", &dir.join(LOCK), source);
     let is_shared = operation == FlockOperation::NonBlockingLockShared;
     let running_max = if is_shared { Duration::ZERO } else { RUNNING_WAIT_MAX };
-    let (mut waited, mut pause) = (Duration::ZERO, PAUSE_MIN);
+    let mut waited = Duration::ZERO;
     let mut next_report = Duration::ZERO;
     while !try_lock(file, operation).map_err(lock_error)? {
         if waited >= next_report {
@@ -80,9 +80,7 @@ pub(super) fn lock(
                 Some(_) | None => {}
             }
         }
-        sleep(pause);
-        waited += pause;
-        pause = PAUSE_MAX.min(2 * pause);
+        waited += pause();
     }
     Ok(())
 }
@@ -98,8 +96,7 @@ pub(super) fn lock_dir(dir: &Path, operation: FlockOperation) -> Result<File, Op
             let holder = format!(", which has locked the directory but not its {LOCK} file");
             return Err(OpenError::Locked { dir: dir.display().to_string(), holder });
         }
-        sleep(PAUSE_MAX);
-        waited += PAUSE_MAX;
+        waited += pause();
     }
     Ok(file)
 }
@@ -119,9 +116,11 @@ fn timeout_error() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, why)
 }
 
+/// Waits until the next attempt, and returns the time waited.
 #[expect(clippy::disallowed_methods, reason = "the lock of another process must be polled")]
-fn sleep(pause: Duration) {
-    std::thread::sleep(pause);
+fn pause() -> Duration {
+    std::thread::sleep(PAUSE);
+    PAUSE
 }
 
 /// Returns the PID in the lock file, if that process is running and has the file open.

@@ -4,7 +4,7 @@
 use std::io;
 
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, Op};
+use crate::disk::{Class, Disk, Done, Op, RETRY_US};
 use crate::options::Options;
 use crate::segment::slots::SlotTable;
 use crate::types::{Location, ValuesOwner};
@@ -16,8 +16,6 @@ use crate::values::writer::ValueLog;
 /// How many times the garbage collector searches for files to collect while the log grows by one
 /// file.
 const SEARCHES_PER_SLOT: u64 = 4;
-/// Interval between searches for log files to garbage-collect while the disk is full.
-const FULL_SEARCH_US: u64 = 1_000_000;
 /// Replaces `Options::clean_below_percent` while the disk is full, so that any amount of dead data
 /// triggers garbage collection.
 const FULL_PERCENT: u64 = 100;
@@ -123,7 +121,7 @@ impl Cleaning {
             // On a full disk, also search for files to collect on a timer. Deletions can make files
             // worth collecting while they add almost nothing to the log.
             self.needs_search = true;
-            self.search_due_us = now_us.saturating_add(FULL_SEARCH_US);
+            self.search_due_us = now_us.saturating_add(RETRY_US);
         }
         self.limiter.earn(now_us, written_bytes);
         if self.cleaner.is_running() {
