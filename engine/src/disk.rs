@@ -319,6 +319,44 @@ pub trait Disk {
     }
 }
 
+/// Implements the methods of [`Disk`] that submit nothing, for a wrapper around `$field`.
+macro_rules! forward_queries {
+    ($field:ident) => {
+        fn may_move(&self) -> bool {
+            self.$field.may_move()
+        }
+
+        fn waker(&self) -> std::sync::Arc<dyn $crate::disk::Wake> {
+            self.$field.waker()
+        }
+
+        fn list(&mut self, dir: &str) -> std::io::Result<Vec<String>> {
+            self.$field.list(dir)
+        }
+
+        fn backend(&self) -> &'static str {
+            self.$field.backend()
+        }
+
+        fn is_direct(&self) -> bool {
+            self.$field.is_direct()
+        }
+
+        fn is_preallocated(&self, file: $crate::disk::FileId) -> bool {
+            self.$field.is_preallocated(file)
+        }
+
+        fn free_bytes(&self) -> Option<u64> {
+            self.$field.free_bytes()
+        }
+
+        fn health(&self) -> $crate::disk::Health {
+            self.$field.health()
+        }
+    };
+}
+pub(crate) use forward_queries;
+
 /// The time between two attempts to find space on a full file system, in microseconds.
 pub(crate) const RETRY_US: u64 = 1_000_000;
 

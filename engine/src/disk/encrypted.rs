@@ -10,14 +10,12 @@
 //!   therefore reads as its old content, as it does without encryption (pitfalls P10, P14).
 
 use std::collections::BTreeMap;
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::buffer::FramePool;
-use crate::disk::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake, WriteBuf};
+use crate::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, WriteBuf, forward_queries};
 use crate::format::{BLOCK_BYTES, CHECKPOINT_DIR, META_PATH, META_TEMPORARY_PATH, SLOT_DIR};
 use crate::keyring::Cipher;
 use crate::mutant::{self, Mutant};
@@ -86,37 +84,7 @@ impl<D: Disk> Disk for Encrypted<D> {
         self.disk.wait(timeout);
     }
 
-    fn may_move(&self) -> bool {
-        self.disk.may_move()
-    }
-
-    fn waker(&self) -> Arc<dyn Wake> {
-        self.disk.waker()
-    }
-
-    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.disk.backend()
-    }
-
-    fn is_direct(&self) -> bool {
-        self.disk.is_direct()
-    }
-
-    fn is_preallocated(&self, file: FileId) -> bool {
-        self.disk.is_preallocated(file)
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes()
-    }
-
-    fn health(&self) -> Health {
-        self.disk.health()
-    }
+    forward_queries!(disk);
 }
 
 /// How the content of a file is stored.

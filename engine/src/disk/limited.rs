@@ -13,10 +13,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::disk::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake, WriteBuf};
+use crate::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, WriteBuf, forward_queries};
 use crate::mutant::{self, Mutant};
 
 /// A disk whose files may total at most `bytes_max` bytes.
@@ -145,35 +144,5 @@ impl<D: Disk> Disk for Limited<D> {
         }
     }
 
-    fn may_move(&self) -> bool {
-        self.disk.may_move()
-    }
-
-    fn waker(&self) -> Arc<dyn Wake> {
-        self.disk.waker()
-    }
-
-    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.disk.backend()
-    }
-
-    fn is_direct(&self) -> bool {
-        self.disk.is_direct()
-    }
-
-    fn is_preallocated(&self, file: FileId) -> bool {
-        self.disk.is_preallocated(file)
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes()
-    }
-
-    fn health(&self) -> Health {
-        self.disk.health()
-    }
+    forward_queries!(disk);
 }

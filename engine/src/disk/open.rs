@@ -67,6 +67,16 @@ pub enum AnyDisk {
     Syscall(SyscallDisk),
 }
 
+/// Evaluates `$call` with `$disk` bound to the backend of an [`AnyDisk`].
+macro_rules! on_backend {
+    ($any:expr, $disk:ident => $call:expr) => {
+        match $any {
+            AnyDisk::Uring($disk) => $call,
+            AnyDisk::Syscall($disk) => $call,
+        }
+    };
+}
+
 impl AnyDisk {
     /// Returns the periodic checks of the directory, for an engine with `options`.
     pub fn monitor(&self, options: &Options) -> Monitor {
@@ -74,20 +84,14 @@ impl AnyDisk {
     }
 
     pub(super) fn dir(&self) -> &Arc<DataDir> {
-        match self {
-            AnyDisk::Uring(disk) => disk.dir(),
-            AnyDisk::Syscall(disk) => disk.dir(),
-        }
+        on_backend!(self, disk => disk.dir())
     }
 
     /// Returns an open file for use on any thread.
     ///
     /// Requires: the caller drops it before it submits [`Op::Close`].
     pub(super) fn descriptor(&self, file: FileId) -> io::Result<Arc<dyn Descriptor>> {
-        match self {
-            AnyDisk::Uring(disk) => disk.descriptor(file),
-            AnyDisk::Syscall(disk) => disk.descriptor(file),
-        }
+        on_backend!(self, disk => disk.descriptor(file))
     }
 
     /// Registers a signal for disk completions. This is for callers that also wait on sockets, and
@@ -96,10 +100,7 @@ impl AnyDisk {
     ///
     /// Requires: no signal is registered yet, and no operation is in flight.
     pub fn signal(&mut self, completed: Signal) -> io::Result<()> {
-        match self {
-            AnyDisk::Uring(disk) => disk.signal(completed),
-            AnyDisk::Syscall(disk) => disk.signal(completed),
-        }
+        on_backend!(self, disk => disk.signal(completed))
     }
 
     /// Like [`AnyDisk::signal`], but the disk chooses the descriptor. That of io_uring does not wake
@@ -187,80 +188,47 @@ fn directory_error(dir: &Path, source: io::Error) -> OpenDiskError {
 
 impl Disk for AnyDisk {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
-        match self {
-            AnyDisk::Uring(disk) => disk.submit(class, tag, op),
-            AnyDisk::Syscall(disk) => disk.submit(class, tag, op),
-        }
+        on_backend!(self, disk => disk.submit(class, tag, op));
     }
 
     fn poll(&mut self, out: &mut Vec<Completion>) {
-        match self {
-            AnyDisk::Uring(disk) => disk.poll(out),
-            AnyDisk::Syscall(disk) => disk.poll(out),
-        }
+        on_backend!(self, disk => disk.poll(out));
     }
 
     fn wait(&mut self, timeout: Option<Duration>) {
-        match self {
-            AnyDisk::Uring(disk) => disk.wait(timeout),
-            AnyDisk::Syscall(disk) => disk.wait(timeout),
-        }
+        on_backend!(self, disk => disk.wait(timeout));
     }
 
     fn may_move(&self) -> bool {
-        match self {
-            AnyDisk::Uring(disk) => disk.may_move(),
-            AnyDisk::Syscall(disk) => disk.may_move(),
-        }
+        on_backend!(self, disk => disk.may_move())
     }
 
     fn waker(&self) -> Arc<dyn Wake> {
-        match self {
-            AnyDisk::Uring(disk) => disk.waker(),
-            AnyDisk::Syscall(disk) => disk.waker(),
-        }
+        on_backend!(self, disk => disk.waker())
     }
 
     fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        match self {
-            AnyDisk::Uring(disk) => disk.list(dir),
-            AnyDisk::Syscall(disk) => disk.list(dir),
-        }
+        on_backend!(self, disk => disk.list(dir))
     }
 
     fn backend(&self) -> &'static str {
-        match self {
-            AnyDisk::Uring(disk) => disk.backend(),
-            AnyDisk::Syscall(disk) => disk.backend(),
-        }
+        on_backend!(self, disk => disk.backend())
     }
 
     fn is_direct(&self) -> bool {
-        match self {
-            AnyDisk::Uring(disk) => disk.is_direct(),
-            AnyDisk::Syscall(disk) => disk.is_direct(),
-        }
+        on_backend!(self, disk => disk.is_direct())
     }
 
     fn is_preallocated(&self, file: FileId) -> bool {
-        match self {
-            AnyDisk::Uring(disk) => disk.is_preallocated(file),
-            AnyDisk::Syscall(disk) => disk.is_preallocated(file),
-        }
+        on_backend!(self, disk => disk.is_preallocated(file))
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        match self {
-            AnyDisk::Uring(disk) => disk.free_bytes(),
-            AnyDisk::Syscall(disk) => disk.free_bytes(),
-        }
+        on_backend!(self, disk => disk.free_bytes())
     }
 
     fn health(&self) -> Health {
-        match self {
-            AnyDisk::Uring(disk) => disk.health(),
-            AnyDisk::Syscall(disk) => disk.health(),
-        }
+        on_backend!(self, disk => disk.health())
     }
 }
 

@@ -185,6 +185,7 @@ impl SimDisk {
             core: Arc::clone(&self.core),
             process: core.process,
             waker: Arc::new(SimWaker(AtomicBool::new(false))),
+            preallocates: true,
         }
     }
 
@@ -393,6 +394,8 @@ pub struct SimHandle {
     core: Arc<Mutex<Core>>,
     process: u64,
     waker: Arc<SimWaker>,
+    /// The answer of [`Disk::is_preallocated`].
+    pub(crate) preallocates: bool,
 }
 
 struct SimWaker(AtomicBool);
@@ -459,7 +462,7 @@ impl Disk for SimHandle {
     }
 
     fn is_preallocated(&self, _file: FileId) -> bool {
-        true
+        self.preallocates
     }
 }
 

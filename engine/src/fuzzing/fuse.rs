@@ -2,15 +2,13 @@
 //! turn.
 
 use std::cell::Cell;
-use std::io;
 use std::panic::resume_unwind;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::points::Recorder;
 use crate::disk::simulated::{SimDisk, SimHandle};
-use crate::disk::{Class, Completion, Disk, FileId, Op, Tag, Wake};
+use crate::disk::{Class, Completion, Disk, Op, Tag, forward_queries};
 
 /// Panic payload that unwinds the simulated process on a power loss.
 #[derive(Debug)]
@@ -45,7 +43,6 @@ pub struct FusedDisk {
     disk: SimHandle,
     fuse: Fuse,
     recorder: Option<Recorder>,
-    preallocates: bool,
 }
 
 impl FusedDisk {
@@ -56,8 +53,9 @@ impl FusedDisk {
         recorder: Option<Recorder>,
         preallocates: bool,
     ) -> FusedDisk {
-        let (disk, device) = (device.handle(), device.clone());
-        FusedDisk { device, disk, fuse: fuse.clone(), recorder, preallocates }
+        let (mut disk, device) = (device.handle(), device.clone());
+        disk.preallocates = preallocates;
+        FusedDisk { device, disk, fuse: fuse.clone(), recorder }
     }
 }
 
@@ -83,23 +81,5 @@ impl Disk for FusedDisk {
         self.disk.wait(timeout);
     }
 
-    fn waker(&self) -> Arc<dyn Wake> {
-        self.disk.waker()
-    }
-
-    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.disk.backend()
-    }
-
-    fn is_direct(&self) -> bool {
-        self.disk.is_direct()
-    }
-
-    fn is_preallocated(&self, file: FileId) -> bool {
-        self.preallocates && self.disk.is_preallocated(file)
-    }
+    forward_queries!(disk);
 }

@@ -3,7 +3,6 @@
 //! At every disk operation, the harness saves the disk and what the log has acknowledged so
 //! far. After a power loss at any such point, the log must open and contain all of that.
 
-use std::io;
 use std::mem;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use parking_lot::Mutex;
 use super::keyring::TestKeyring;
 use super::world::IDENTITY;
 use crate::disk::simulated::{SimDisk, SimFaults, SimHandle, SimImage};
-use crate::disk::{Class, Completion, Disk, FileId, Op, Tag, Wake};
+use crate::disk::{Class, Completion, Disk, Op, Tag, forward_queries};
 use crate::random::Random;
 use crate::wal::cursor::Cursor;
 use crate::wal::log::SharedLog;
@@ -256,23 +255,5 @@ impl Disk for RecordingDisk {
         self.disk.wait(timeout);
     }
 
-    fn waker(&self) -> Arc<dyn Wake> {
-        self.disk.waker()
-    }
-
-    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.disk.backend()
-    }
-
-    fn is_direct(&self) -> bool {
-        self.disk.is_direct()
-    }
-
-    fn is_preallocated(&self, file: FileId) -> bool {
-        self.disk.is_preallocated(file)
-    }
+    forward_queries!(disk);
 }
