@@ -131,11 +131,8 @@ impl<D: Disk> Engine<D> {
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
-        let mut warming = Warming::new(
-            reader.shared_segments(),
-            (meta.log_id, log.options()),
-            log.open_segment(),
-        );
+        let mut warming =
+            Warming::new(reader.shared_segments(), meta.log_id, log.options(), log.open_segment());
         for (slot, copy) in copies {
             warming.adopt(slot, copy);
         }

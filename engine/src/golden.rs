@@ -182,13 +182,13 @@ fn commit_mark_matches_golden_bytes_and_is_valid_only_in_its_frame() {
     let (tag, mut frame) = (LogTag::of(LOG_ID), vec![0xFF; BLOCK_BYTES]);
     let mut header = FrameHeader { kind: FrameKind::Note, replaces: false, ..frame_header() };
     let checksum = encode(tag, &mut header, &[], &mut frame);
-    assert_eq!(commit_mark::decode(tag, (&header, checksum), &frame), 0);
-    commit_mark::encode(tag, (&header, checksum), 12, &mut frame);
+    assert_eq!(commit_mark::decode(tag, &header, checksum, &frame), 0);
+    commit_mark::encode(tag, &header, checksum, 12, &mut frame);
     check("commit-mark.bin", &frame);
-    assert_eq!(commit_mark::decode(tag, (&header, checksum), &frame), 12);
-    assert_eq!(commit_mark::decode(tag, (&header, checksum ^ 1), &frame), 0);
+    assert_eq!(commit_mark::decode(tag, &header, checksum, &frame), 12);
+    assert_eq!(commit_mark::decode(tag, &header, checksum ^ 1, &frame), 0);
     frame[FRAME_HEADER_BYTES] ^= 1;
-    assert_eq!(commit_mark::decode(tag, (&header, checksum), &frame), 0);
+    assert_eq!(commit_mark::decode(tag, &header, checksum, &frame), 0);
     assert_eq!(decode_records(&header, &frame), Ok(vec![]));
 }
 

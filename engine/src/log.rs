@@ -233,7 +233,7 @@ impl Log {
             .map(|salt| (chain.pop_back().expect("the log continues in its newest segment"), salt));
         let (kind, shared) = (SegmentKind::Log, Arc::clone(&tail));
         let writer = SegmentWriter::new(kind, log_id, options.slot_bytes, epoch + 1, shared);
-        let writer = writer.resume((last_seq, prev), open);
+        let writer = writer.resume(last_seq, prev, open);
         let sealed = chain.iter().copied().collect();
         let retired = match chain.back() {
             Some(newest) if writer.segment().is_none() && !newest.has_records => {
@@ -712,7 +712,7 @@ impl Log {
             hard_state: self.hard_state,
             log_start: self.index.start(),
         };
-        self.writer.open(slot, (self.number, self.random.nonzero()), carried);
+        self.writer.open(slot, self.number, self.random.nonzero(), carried);
         self.consumed_bytes += SEGMENT_HEADER_BYTES as u64;
     }
 

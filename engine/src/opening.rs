@@ -131,9 +131,10 @@ pub fn open_with<D: Disk>(
     let mut slots = SlotTable::new(files, &options);
     slots.set_blank(&log.blank);
     let cleaning = Cleaning::new(meta.log_id, &options);
-    let names = (log.values_number, log.epoch + 1);
+    let (values_number, epoch) = (log.values_number, log.epoch + 1);
     let log = Log::new(meta.log_id, options, log);
-    let values = ValueLog::new(meta.log_id, log.options(), names, &log.shared_frames());
+    let values =
+        ValueLog::new(meta.log_id, log.options(), values_number, epoch, &log.shared_frames());
     let parts = Parts { meta, slots, log, values, cleaning, retained, spare, copies };
     Ok(Opened { engine: Engine::new(disk, dir, parts), recovered })
 }

@@ -71,6 +71,16 @@ struct Chunk {
     buf: AlignedBuf,
 }
 
+/// The file that a checkpoint is written to.
+pub(crate) struct Destination {
+    pub(crate) origin: CheckpointOrigin,
+    pub(crate) final_path: String,
+    /// The preallocated file to write to, instead of a new temporary one.
+    pub(crate) spare: Option<SpareFile>,
+    /// Makes the name of a temporary file unique.
+    pub(crate) attempt: u64,
+}
+
 /// State machine that writes one checkpoint.
 #[derive(Debug)]
 pub(crate) struct CheckpointWriter {
@@ -108,16 +118,15 @@ pub(crate) struct CheckpointWriter {
 
 impl CheckpointWriter {
     /// Starts writing a checkpoint whose values are stored in the slot files `slots`. `header` must
-    /// be complete except for the lengths. If no preallocated `spare` file is given, `attempt`
-    /// makes the temporary file's name unique.
+    /// be complete except for the lengths.
     pub(crate) fn begin(
-        (origin, final_path): (CheckpointOrigin, String),
+        destination: Destination,
         header: CheckpointHeader,
         slots: ValueSlots,
-        (bytes_announced, spare): (u64, Option<SpareFile>),
-        attempt: u64,
+        bytes_announced: u64,
         disk: &mut dyn Disk,
     ) -> CheckpointWriter {
+        let Destination { origin, final_path, spare, attempt } = destination;
         assert!(header.info.slots_count as usize == slots.slots.len());
         let announced = header.info.table_bytes().saturating_add(bytes_announced);
         let announced = file_bytes_of(announced).unwrap_or(u64::MAX);
@@ -301,8 +310,8 @@ impl CheckpointWriter {
         disk.submit(Class::Checkpoint, Owner::Checkpoint(self.origin, 0).tag(), op);
     }
 
-    /// Submits the next write of checkpoint blocks, or extends the file for it. After the last write,
-    /// truncates the file to its exact length.
+    /// Submits the next write of checkpoint blocks, or extends the file for it. After the last
+    /// write, truncates the file to its exact length.
     fn advance(&mut self, disk: &mut dyn Disk) {
         if self.state != State::Filling || self.is_busy {
             return;

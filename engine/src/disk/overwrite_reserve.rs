@@ -144,7 +144,7 @@ impl OverwriteReserve {
         let wanted = if has_base || shared > 0 { base + shared } else { 0 };
         // Leave room for a checkpoint, without which no slot is freed.
         let free_min = if shared > 0 { slot_bytes } else { BASE_FREE_SLOTS_MIN * slot_bytes };
-        let held = resize(root, wanted, (slot_bytes / 4, free_min))?;
+        let held = resize(root, wanted, slot_bytes / 4, free_min)?;
         self.is_low.store(held < shared.min(base), Ordering::Relaxed);
         Ok(())
     }
@@ -157,7 +157,7 @@ fn path(root: &OwnedFd) -> io::Result<String> {
 
 /// Shortens the file to `wanted` bytes, or extends it in steps while `free_min` bytes stay free.
 /// Returns its size.
-fn resize(root: &OwnedFd, wanted: u64, (step, free_min): (u64, u64)) -> io::Result<u64> {
+fn resize(root: &OwnedFd, wanted: u64, step: u64, free_min: u64) -> io::Result<u64> {
     let file = match fs::openat(root, path(root)?, FLAGS | OFlags::CREATE, Mode::RUSR | Mode::WUSR)
     {
         Err(errno) if super::is_full(&errno.into()) => return Ok(0),

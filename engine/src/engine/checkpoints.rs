@@ -4,7 +4,7 @@ use super::{Engine, LogBytes};
 use crate::checkpoint::bytes::CheckpointHeader;
 use crate::checkpoint::reader::stream;
 use crate::checkpoint::retention::CheckpointFile;
-use crate::checkpoint::writer::{CheckpointWriter, Outcome};
+use crate::checkpoint::writer::{CheckpointWriter, Destination, Outcome};
 use crate::damage::Check;
 use crate::disk::blocking::Blocking;
 use crate::disk::{Disk, FileId};
@@ -152,8 +152,8 @@ impl<D: Disk> Engine<D> {
             self.spare_lent_to = Some(origin);
         }
         let (disk, attempt) = (&mut self.disk, self.attempts);
-        let (target, held) = ((origin, path), (announced, spare));
-        let writer = CheckpointWriter::begin(target, header, slots, held, attempt, disk);
+        let destination = Destination { origin, final_path: path, spare, attempt };
+        let writer = CheckpointWriter::begin(destination, header, slots, announced, disk);
         self.writers[writer_of(origin)] = Some(writer);
         if origin == CheckpointOrigin::Installed {
             self.installed_upto = self.values.newest_id();

@@ -34,8 +34,8 @@ impl<D: Disk> Engine<D> {
         let live_total = (0..).take(self.slots.count()).map(live_bytes).sum();
         self.reader.resize_value_cache(bytes_max, live_total);
         let left = bytes_max.saturating_sub(self.reader.cached_bytes());
-        let log = (&self.slots, self.log.counters().payload_bytes);
-        let planned = self.warming.plan(log, left, (live_total, live_bytes));
+        let payload_bytes = self.log.counters().payload_bytes;
+        let planned = self.warming.plan(&self.slots, payload_bytes, left, live_total, live_bytes);
         // Scans get what no segment needs, and at most half, so that new segments still find room.
         let unplanned = left.saturating_sub(planned + bytes_max / 8);
         self.reader.allow_scans(unplanned.min(left.saturating_sub(bytes_max / 2)));

@@ -182,7 +182,7 @@ pub fn fallback_images(scenario: u64, counters: &mut Counters) -> Result<(), Ima
     for (number, point) in points.iter().enumerate() {
         counters.points += 1;
         let choice = Choice::Draw(scenario.rotate_left(32) ^ number as u64);
-        explorer.check_image((number, point), &differing(point), choice, counters)?;
+        explorer.check_image(number, point, &differing(point), choice, counters)?;
     }
     Ok(())
 }
@@ -334,7 +334,7 @@ impl Explorer {
         let seed = self.scenario.rotate_left(32) ^ (number as u64) << 16;
         let choices = (0..subsets).map(Choice::Subset);
         for choice in choices.chain((0..draws).map(|draw| Choice::Draw(seed ^ draw))) {
-            self.check_image((number, point), &differing, choice, counters)?;
+            self.check_image(number, point, &differing, choice, counters)?;
         }
         Ok(())
     }
@@ -342,7 +342,8 @@ impl Explorer {
     /// Runs [`Explorer::try_image`] on crash point `number`, and turns a panic into an error.
     fn check_image(
         &mut self,
-        (number, point): (usize, &CrashPoint),
+        number: usize,
+        point: &CrashPoint,
         differing: &[usize],
         choice: Choice,
         counters: &mut Counters,

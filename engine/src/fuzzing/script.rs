@@ -227,7 +227,7 @@ impl Runner {
         world.model = model.clone();
         self.turns(world, amount.saturating_sub(LATE_FROM));
         let is_acknowledged = world.oracle.certain().term_at(at.index) == Some(at.term);
-        match self.begin_of(world, (at, CheckpointOrigin::Local), model, slots) {
+        match self.begin_of(world, at, CheckpointOrigin::Local, model, slots) {
             Ok(()) => {
                 assert!(
                     world.survives_power_loss(at),
@@ -248,7 +248,8 @@ impl Runner {
     fn begin_of(
         &mut self,
         world: &mut World,
-        (at, origin): (Position, CheckpointOrigin),
+        at: Position,
+        origin: CheckpointOrigin,
         model: ModelState,
         slots: ValueSlots,
     ) -> Result<(), CheckpointError> {
@@ -287,7 +288,7 @@ impl Runner {
         if self.keeps_part {
             keep_part(world, at, &model);
         }
-        if self.begin_of(world, (at, CheckpointOrigin::Installed), model, slots).is_err() {
+        if self.begin_of(world, at, CheckpointOrigin::Installed, model, slots).is_err() {
             world.engine().drop_parts();
             world.engine().drop_snapshot_values();
         }

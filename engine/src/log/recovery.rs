@@ -473,7 +473,7 @@ impl<'a> Recovery<'a> {
             }
             None => (Failure { seq: 1, ..BLANK_FAILURE }, 0),
         };
-        let witnesses = self.witnesses(segments, newest, (first.seq, watermark_seq))?;
+        let witnesses = self.witnesses(segments, newest, first.seq, watermark_seq)?;
         let Some(Scanned { header, scan, proofs, .. }) = segments.back_mut() else {
             return self.classify_end(0, first, &witnesses);
         };
@@ -522,7 +522,8 @@ impl<'a> Recovery<'a> {
         &mut self,
         segments: &VecDeque<Scanned>,
         newest: Option<SegmentHeader>,
-        (first_seq, watermark_seq): (u64, u64),
+        first_seq: u64,
+        watermark_seq: u64,
     ) -> Result<Vec<Proof>, OpenError> {
         let mut witnesses = vec![Proof::LaterFrame { durable_seq: watermark_seq }];
         for checkpoint in self.input.checkpoints {

@@ -16,12 +16,7 @@ const BYTES: usize = RECORD_ALIGN_BYTES;
 
 /// Writes the mark for `index` into `frame`, whose header has the checksum `crc`. Writes nothing if
 /// `index` is 0 or the frame has no padding.
-pub(crate) fn encode(
-    tag: LogTag,
-    (header, crc): (&FrameHeader, u32),
-    index: u64,
-    frame: &mut [u8],
-) {
+pub(crate) fn encode(tag: LogTag, header: &FrameHeader, crc: u32, index: u64, frame: &mut [u8]) {
     let start = start_of(header);
     if let Some(out) = frame.get_mut(start..start + BYTES).filter(|_| index > 0) {
         Writer::new(out).u64(index).u32(checksum(tag, crc, index)).zeros();
@@ -29,7 +24,7 @@ pub(crate) fn encode(
 }
 
 /// Returns the index in the mark of `frame`, or 0 if it has no valid mark.
-pub(crate) fn decode(tag: LogTag, (header, crc): (&FrameHeader, u32), frame: &[u8]) -> u64 {
+pub(crate) fn decode(tag: LogTag, header: &FrameHeader, crc: u32, frame: &[u8]) -> u64 {
     let mut reader = Cursor::new(frame.get(start_of(header)..).unwrap_or_default());
     let index = reader.u64().unwrap_or(0);
     if index > 0 && reader.u32() == Some(checksum(tag, crc, index)) { index } else { 0 }

@@ -108,8 +108,10 @@ impl SegmentReader {
     /// which `last` describes.
     pub(crate) fn within(
         tag: LogTag,
-        (slot, salt): (u32, u64),
-        (last_seq, last): (u64, Predecessor),
+        slot: u32,
+        salt: u64,
+        last_seq: u64,
+        last: Predecessor,
         offsets: Range<u64>,
     ) -> SegmentReader {
         let chain = Chain { segment: SegmentKind::Log, salt, last_seq, last, durable_seq_min: 0 };
@@ -192,7 +194,7 @@ impl SegmentReader {
         self.offset += frame.len() as u64;
         self.chain = self.chain.after(header, crc);
         let Err(check) = decode_own_records(header, frame, records) else {
-            let committed = commit_mark::decode(self.tag, (header, crc), frame);
+            let committed = commit_mark::decode(self.tag, header, crc, frame);
             return Step::Frame(FrameAt { offset, header: *header, crc, committed });
         };
         Step::Bad(BadFrames {

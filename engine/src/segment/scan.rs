@@ -144,8 +144,7 @@ impl Scanner {
     /// Creates a scanner for the frames of `run`.
     pub(crate) fn of_run(run: &FrameRun, tag: LogTag) -> Scanner {
         let FrameRun { slot, salt, offset, before_seq, before, end } = *run;
-        let reader =
-            SegmentReader::within(tag, (slot, salt), (before_seq, before), offset..end.end);
+        let reader = SegmentReader::within(tag, slot, salt, before_seq, before, offset..end.end);
         Scanner::of(reader, Some(end))
     }
 

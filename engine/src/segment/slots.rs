@@ -257,7 +257,7 @@ impl SlotTable {
     /// are used.
     pub(crate) fn zero_fill(&mut self, open_bytes: u64, disk: &mut dyn Disk) {
         if let Some(&slot) = self.ready.first().filter(|_| !self.is_starved()) {
-            self.zero_fill.advance((slot, self.file(slot)), open_bytes, disk);
+            self.zero_fill.advance(slot, self.file(slot), open_bytes, disk);
         }
     }
 
@@ -631,7 +631,7 @@ mod tests {
         (!slots.is_empty()).then(|| slots[number % slots.len()])
     }
 
-    fn act(table: &mut SlotTable, model: &mut Model, step: usize, (what, number): (u8, usize)) {
+    fn act(table: &mut SlotTable, model: &mut Model, step: usize, what: u8, number: usize) {
         let Needs { writers, checkpoints } = &mut model.needs;
         match what {
             0 | 1 => {
@@ -669,9 +669,9 @@ mod tests {
             let options = Options { slots_ready: 1, ..Options::default() };
             let mut table = SlotTable::new((0..COUNT).map(FileId).collect(), &options);
             let mut model = Model::default();
-            for (step, act_of) in (1..).zip(acts) {
+            for (step, (what, number)) in (1..).zip(acts) {
                 let before: Vec<u32> = (0..COUNT).filter(|slot| model.needs(*slot)).collect();
-                act(&mut table, &mut model, step, act_of);
+                act(&mut table, &mut model, step, what, number);
                 let left = before.into_iter().filter(|slot| !model.needs(*slot));
                 let left: Vec<(u32, usize)> = left.map(|slot| (slot, step)).collect();
                 model.left.extend(left);

@@ -51,8 +51,10 @@ pub(crate) trait FrameCache {
     /// `None`, without calling `encode`, if the segment is not cached.
     fn append(
         &mut self,
-        slot_and_kind: (u32, SegmentKind),
-        offset_and_bytes: (u64, usize),
+        slot: u32,
+        kind: SegmentKind,
+        offset: u64,
+        bytes: usize,
         encode: &mut dyn FnMut(&mut [u8]),
     ) -> Option<Bytes>;
 }
@@ -67,8 +69,10 @@ impl FrameCache for NoCache {
 
     fn append(
         &mut self,
-        _: (u32, SegmentKind),
-        _: (u64, usize),
+        _: u32,
+        _: SegmentKind,
+        _: u64,
+        _: usize,
         _: &mut dyn FnMut(&mut [u8]),
     ) -> Option<Bytes> {
         None
@@ -145,7 +149,8 @@ impl SegmentWriter {
     /// writing continues in that segment.
     pub(crate) fn resume(
         self,
-        (last_seq, prev): (u64, Predecessor),
+        last_seq: u64,
+        prev: Predecessor,
         open: Option<(Segment, u64)>,
     ) -> SegmentWriter {
         if let Some((segment, salt)) = open {
@@ -178,7 +183,7 @@ impl SegmentWriter {
     ///
     /// Requires: no segment is open, and `number` and `salt` differ from those of every segment in
     /// use.
-    pub(crate) fn open(&mut self, slot: u32, (number, salt): (u64, u64), carried: CarriedState) {
+    pub(crate) fn open(&mut self, slot: u32, number: u64, salt: u64, carried: CarriedState) {
         assert!(self.open.is_none());
         if self.kind == SegmentKind::Values {
             (self.last_seq, self.prev) = (0, Predecessor::default());
@@ -258,9 +263,9 @@ impl SegmentWriter {
             }
             let frame = &mut rest[..bytes];
             crc = encode(self.tag, &mut header, records, frame);
-            commit_mark::encode(self.tag, (&header, crc), content.committed, frame);
+            commit_mark::encode(self.tag, &header, crc, content.committed, frame);
         };
-        let cached = cache.append((extent.slot, self.kind), (offset, start + bytes), &mut fill);
+        let cached = cache.append(extent.slot, self.kind, offset, start + bytes, &mut fill);
         let frame = if let Some(cached) = cached {
             Frame::cached(cached)
         } else {

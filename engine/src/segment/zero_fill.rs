@@ -103,7 +103,8 @@ impl ZeroFill {
     /// open segment are used.
     pub(super) fn advance(
         &mut self,
-        (slot, file): (u32, FileId),
+        slot: u32,
+        file: FileId,
         open_bytes: u64,
         disk: &mut dyn Disk,
     ) {

@@ -35,8 +35,8 @@ impl<V: Clone, K: StoredKey> Vacancy<'_, V, K> {
         debug_assert!(stored.compare(key).is_eq());
         tree.key_bytes += stored.heap_bytes();
         let item = Item { key: stored, value };
-        if let Some(split) = tree.root.insert(Fences::NONE, (path, 0), key, item) {
-            tree.root.grow(split);
+        if let Some((separator, right)) = tree.root.insert(Fences::NONE, path, 0, key, item) {
+            tree.root.grow(separator, right);
         }
         tree.len += 1;
     }

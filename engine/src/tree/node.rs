@@ -233,7 +233,7 @@ impl<V, K: StoredKey> Node<V, K> {
 
     /// Makes the tree one level taller after the root has split. The new root has two children: the
     /// old root and the node that was split off.
-    pub(super) fn grow(&mut self, (separator, right): (Key, Node<V, K>)) {
+    pub(super) fn grow(&mut self, separator: Key, right: Node<V, K>) {
         let left = self.clone();
         *self = Inner::new(vec![separator], vec![left, right], Fences::NONE).into();
     }
@@ -304,13 +304,18 @@ impl<V: Clone, K: StoredKey> Node<V, K> {
     pub(super) fn insert(
         &mut self,
         fences: Fences<'_>,
-        (path, level): (Path, usize),
+        path: Path,
+        level: usize,
         key: &[u8],
         item: Item<V, K>,
     ) -> Option<(Key, Node<V, K>)> {
         match self.kind_mut() {
-            Kind::Inner(inner) => inner.insert(fences, (path, level), key, item).map(into_node),
-            Kind::Leaf(leaf) => leaf.insert(fences, path.at(level), item).map(into_node),
+            Kind::Inner(inner) => {
+                inner.insert(fences, path, level, key, item).map(|(key, node)| (key, node.into()))
+            }
+            Kind::Leaf(leaf) => {
+                leaf.insert(fences, path.at(level), item).map(|(key, node)| (key, node.into()))
+            }
         }
     }
 
@@ -351,18 +356,14 @@ impl<V: Clone, K: StoredKey> Node<V, K> {
     ) -> Option<(Key, Node<V, K>)> {
         match (self.kind_mut(), Arc::unwrap_or_clone(right.0)) {
             (Kind::Inner(left), Kind::Inner(right)) => {
-                left.join(separator, right, fences).map(into_node)
+                left.join(separator, right, fences).map(|(key, node)| (key, node.into()))
             }
-            (Kind::Leaf(left), Kind::Leaf(right)) => left.join(right, fences).map(into_node),
+            (Kind::Leaf(left), Kind::Leaf(right)) => {
+                left.join(right, fences).map(|(key, node)| (key, node.into()))
+            }
             _ => unreachable!("all leaves have the same depth"),
         }
     }
-}
-
-fn into_node<V, K: StoredKey>(
-    (separator, node): (Key, impl Into<Node<V, K>>),
-) -> (Key, Node<V, K>) {
-    (separator, node.into())
 }
 
 /// Prefetches the reference counts of `nodes` before they are all updated. Prefetches overlap,

@@ -271,7 +271,7 @@ impl Cleaner {
             return None;
         }
         if !run.is_read() {
-            return run.scan(index, (self.log_id, self.slot_bytes));
+            return run.scan(index, self.log_id, self.slot_bytes);
         }
         if run.live.is_empty() {
             return Some(self.end(index));
@@ -323,11 +323,7 @@ impl Run {
 
     /// Scans some records of the current frame for live values, or advances to the next frame or
     /// log file.
-    fn scan(
-        &mut self,
-        index: &dyn ValueIndex,
-        (log_id, slot_bytes): (u128, u64),
-    ) -> Option<Request> {
+    fn scan(&mut self, index: &dyn ValueIndex, log_id: u128, slot_bytes: u64) -> Option<Request> {
         if self.walk.is_none() {
             let slot = self.unread.pop_front()?;
             self.walk = Some(Walk::new(log_id, slot, slot_bytes));

@@ -68,9 +68,12 @@ impl Packing {
     /// Starts packing the complete `copy` of log file `slot`, which has at most `live_bytes` of live
     /// values. Returns `None` if the process cannot map more memory.
     pub(super) fn new(
-        (slot, copy): (u32, SharedCopy),
-        (log_id, slot_bytes): (u128, u64),
-        (live_bytes, recent_bytes_max): (u64, u64),
+        slot: u32,
+        copy: SharedCopy,
+        log_id: u128,
+        slot_bytes: u64,
+        live_bytes: u64,
+        recent_bytes_max: u64,
     ) -> Option<Packing> {
         let writer = PackedWriter::new(usize::try_from(live_bytes + recent_bytes_max).ok()?)?;
         let source = match copy {
@@ -143,7 +146,7 @@ impl Packing {
                         for record in records.iter().filter(|record| record.is_intact) {
                             let start = offset + record.start;
                             let payload = segment.get(start..start + record.bytes)?;
-                            self.output.offer_record(index, (record.kind, start), payload);
+                            self.output.offer_record(index, record.kind, start, payload);
                         }
                         Some(frame.header.body_bytes as usize)
                     }
@@ -159,7 +162,8 @@ impl Output {
     fn offer_record(
         &mut self,
         index: &dyn CacheIndex,
-        (kind, offset): (RecordKind, usize),
+        kind: RecordKind,
+        offset: usize,
         payload: &[u8],
     ) {
         let mut offer = |value| self.offer(index, offset, value);

@@ -104,9 +104,8 @@ impl Reader {
         take: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
         let length = key.len() + value_bytes as usize;
-        let digest = (value_bytes, checksum);
         if let Some(parts) = self.segments().get(location, length)
-            && let Some(value) = verified_value(parts, key, digest)
+            && let Some(value) = verified_value(parts, key, value_bytes, checksum)
         {
             return Some(take(value));
         }
@@ -118,7 +117,7 @@ impl Reader {
             Found::InCache(bytes) => bytes,
             Found::Nothing => return None,
         };
-        verified_value([&bytes[..0], bytes], key, digest).map(take)
+        verified_value([&bytes[..0], bytes], key, value_bytes, checksum).map(take)
     }
 
     /// Whether the value is in memory.
@@ -237,7 +236,8 @@ impl SegmentsRef<'_> {
 fn verified_value<'a>(
     [prefix, rest]: [&'a [u8]; 2],
     key: &[u8],
-    (value_bytes, checksum): (u32, u32),
+    value_bytes: u32,
+    checksum: u32,
 ) -> Option<&'a [u8]> {
     let value = rest.strip_prefix(key.strip_prefix(prefix)?)?;
     (value.len() == value_bytes as usize && crc(value) == checksum).then_some(value)
@@ -471,12 +471,12 @@ mod tests {
         let (bytes, checksum) = (b"keyvalue", crc(b"value"));
         for split in 0..=3 {
             let parts = [&bytes[..split], &bytes[split..]];
-            assert_eq!(verified_value(parts, b"key", (5, checksum)), Some(&b"value"[..]));
+            assert_eq!(verified_value(parts, b"key", 5, checksum), Some(&b"value"[..]));
             for key in [&b"xey"[..], b"kex", b"ke"] {
-                assert_eq!(verified_value(parts, key, (5, checksum)), None);
+                assert_eq!(verified_value(parts, key, 5, checksum), None);
             }
-            assert_eq!(verified_value(parts, b"key", (4, checksum)), None);
-            assert_eq!(verified_value(parts, b"key", (5, !checksum)), None);
+            assert_eq!(verified_value(parts, b"key", 4, checksum), None);
+            assert_eq!(verified_value(parts, b"key", 5, !checksum), None);
         }
     }
 }

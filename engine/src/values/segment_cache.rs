@@ -105,7 +105,8 @@ impl SegmentCache {
     pub(super) fn extend(
         &mut self,
         slot: u32,
-        (offset, bytes): (u64, usize),
+        offset: u64,
+        bytes: usize,
         fill: impl FnOnce(&mut [u8]),
     ) -> Option<Bytes> {
         self.copies.get_mut(slot as usize)?.as_mut()?.memory.extend(index(offset), bytes, fill)
@@ -228,7 +229,7 @@ mod tests {
     fn rewrite(cache: &mut SegmentCache, byte: u8) {
         let spare = cache.remove(3);
         cache.insert(3, 1 << 20, 0, spare);
-        cache.extend(3, (0, 32), |bytes| bytes.fill(byte));
+        cache.extend(3, 0, 32, |bytes| bytes.fill(byte));
     }
 
     fn byte_at(segments: &Segments, offset: u64) -> Option<u8> {
@@ -239,7 +240,7 @@ mod tests {
     fn reused_memory_hides_the_previous_segment() {
         let mut cache = SegmentCache::new(Arc::default());
         rewrite(&mut cache, 1);
-        cache.extend(3, (32, 32), |bytes| bytes.fill(1));
+        cache.extend(3, 32, 32, |bytes| bytes.fill(1));
         rewrite(&mut cache, 2);
         assert_eq!([0, 32].map(|at| byte_at(&cache.published.read(), at)), [Some(2), None]);
         assert_eq!((cache.filled_bytes(), cache.resident_bytes()), (32, 64));
@@ -249,10 +250,10 @@ mod tests {
     fn resident_bytes_cover_both_the_reused_and_the_filled_offsets() {
         let mut cache = SegmentCache::new(Arc::default());
         cache.insert(3, 1 << 20, 64, None);
-        cache.extend(3, (64, 32), |bytes| bytes.fill(1));
+        cache.extend(3, 64, 32, |bytes| bytes.fill(1));
         rewrite(&mut cache, 2);
         assert_eq!(cache.resident_bytes(), 64);
-        cache.extend(3, (32, 48), |bytes| bytes.fill(2));
+        cache.extend(3, 32, 48, |bytes| bytes.fill(2));
         assert_eq!(cache.resident_bytes(), 96);
         assert_eq!(cache.remove(3).unwrap().resident_bytes(), 96);
     }
@@ -264,7 +265,7 @@ mod tests {
             let spare = cache.remove(3);
             cache.insert(3, 11 << 20, 0, spare);
             let resident_mib = [0, 1, 2, 3, 4, 5, 6, 7].map(|mib: u64| {
-                cache.extend(3, (mib << 20, 1 << 20), |bytes| bytes.fill(1)).unwrap();
+                cache.extend(3, mib << 20, 1 << 20, |bytes| bytes.fill(1)).unwrap();
                 cache.prefault(3).map_or(0, |_| cache.resident_bytes() >> 20)
             });
             assert_eq!(resident_mib, expected);
@@ -276,7 +277,7 @@ mod tests {
         let mut cache = SegmentCache::new(Arc::default());
         rewrite(&mut cache, 1);
         let snapshot = cache.published.read().clone();
-        cache.extend(3, (32, 32), |bytes| bytes.fill(2));
+        cache.extend(3, 32, 32, |bytes| bytes.fill(2));
         rewrite(&mut cache, 3);
         assert_eq!([0, 32].map(|at| byte_at(&snapshot, at)), [Some(1), Some(2)]);
         assert_eq!(byte_at(&cache.published.read(), 0), Some(3));

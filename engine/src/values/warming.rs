@@ -109,7 +109,8 @@ impl Warming {
     /// `resumed` is the segment in which the log continues after startup.
     pub(crate) fn new(
         segments: SharedSegments,
-        (log_id, options): (u128, &Options),
+        log_id: u128,
+        options: &Options,
         resumed: Option<Segment>,
     ) -> Warming {
         let mut warming = Warming {
@@ -166,9 +167,11 @@ impl Warming {
     /// Returns the size that the cache will have once its loads and open segments are complete.
     pub(crate) fn plan(
         &mut self,
-        (slots, payload_bytes): (&SlotTable, u64),
+        slots: &SlotTable,
+        payload_bytes: u64,
         bytes_max: u64,
-        (live_total, live_bytes): (u64, &dyn Fn(u32) -> u64),
+        live_total: u64,
+        live_bytes: &dyn Fn(u32) -> u64,
     ) -> u64 {
         if !self.is_enabled {
             return 0;
@@ -194,7 +197,7 @@ impl Warming {
         let (cached, loadable) = candidates.split_at(candidates.partition_point(|it| it.is_cached));
         let mut planned_bytes = usable_bytes;
         if !self.evict_excess(slots, cached, usable_bytes) {
-            planned_bytes = self.admit_fitting(cached, loadable, (usable_bytes, wanted_bytes));
+            planned_bytes = self.admit_fitting(cached, loadable, usable_bytes, wanted_bytes);
             self.begin_packing(cached, bytes_max);
         }
         let has_room = self.cached_bytes() <= bytes_max;
@@ -250,8 +253,7 @@ impl Warming {
         slots.end_read(slot);
         match result {
             Ok(Done::Read { buf, read }) if read == buf.len() => {
-                self.cache
-                    .extend(slot, (offset, read), |copy| copy.copy_from_slice(buf.as_slice()));
+                self.cache.extend(slot, offset, read, |copy| copy.copy_from_slice(buf.as_slice()));
                 self.buf = Some(buf);
             }
             Ok(_) | Err(_) => self.queue.retain(|queued| *queued != slot),
@@ -288,7 +290,8 @@ impl Warming {
         &mut self,
         cached: &[Candidate],
         loadable: &[Candidate],
-        (usable_bytes, wanted_bytes): (u64, u64),
+        usable_bytes: u64,
+        wanted_bytes: u64,
     ) -> u64 {
         let final_bytes = |it: &Candidate| if it.is_open { self.slot_bytes } else { it.bytes };
         let mut total: u64 = cached.iter().map(final_bytes).sum();
@@ -317,7 +320,7 @@ impl Warming {
             && let Some(copy) = self.cache.copy(slot)
         {
             let room = bytes_max.saturating_sub(used_bytes);
-            self.packer.begin((slot, copy), (live_bytes, file_bytes), room);
+            self.packer.begin(slot, copy, live_bytes, file_bytes, room);
         }
     }
 
@@ -371,11 +374,13 @@ impl FrameCache for Warming {
 
     fn append(
         &mut self,
-        (slot, kind): (u32, SegmentKind),
-        offset_and_bytes: (u64, usize),
+        slot: u32,
+        kind: SegmentKind,
+        offset: u64,
+        bytes: usize,
         encode: &mut dyn FnMut(&mut [u8]),
     ) -> Option<Bytes> {
-        let frame = self.cache.extend(slot, offset_and_bytes, encode)?;
+        let frame = self.cache.extend(slot, offset, bytes, encode)?;
         if kind == SegmentKind::Log {
             self.written_bytes += frame.len() as u64;
             self.grown = Some(slot);

@@ -131,7 +131,8 @@ impl ValueLog {
     pub(crate) fn new(
         log_id: u128,
         options: &Options,
-        (number, epoch): (u64, u64),
+        number: u64,
+        epoch: u64,
         tail: &SharedFrames,
     ) -> ValueLog {
         let [seed, stream] = options.seed;
@@ -238,8 +239,8 @@ impl ValueLog {
         self.seal(owner);
         self.update_retention(capture_seq);
         self.number += 1;
-        let names = (self.number, self.random.nonzero());
-        self.lane(owner).writer.open(slot, names, CarriedState::default());
+        let (number, salt) = (self.number, self.random.nonzero());
+        self.lane(owner).writer.open(slot, number, salt, CarriedState::default());
         let (pending, retention) = (Vec::new(), Retention::Needed);
         self.segments.push_back(RetainedSegment {
             slot,
@@ -426,7 +427,7 @@ mod tests {
     #[test]
     fn segment_dropped_with_first_frame_in_flight_is_not_scrubbed() {
         let tail = Arc::new(RwLock::new(RecentFrames::new(0)));
-        let mut values = ValueLog::new(1, &Options::default(), (0, 1), &tail);
+        let mut values = ValueLog::new(1, &Options::default(), 0, 1, &tail);
         let id = values.append(ValuesOwner::Snapshot, Bytes::from_static(&[7; 64]));
         assert!(values.next_frame(ValuesOwner::Snapshot, Some(3), 0, &mut NoCache).is_some());
         values.drop_values(ValuesOwner::Snapshot, id, 0);

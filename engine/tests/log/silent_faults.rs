@@ -263,7 +263,7 @@ fn lost_first_write_is_detected_despite_other_corruption() {
             let first_write = world.disk.read_file(&path).unwrap()[..FIRST_WRITE_BYTES].to_vec();
             let Some(old) = slots.insert(slot, first_write.clone()) else { continue };
             if old != first_write && number > 100 {
-                noticed += open_without_first_write(&mut world, (&path, &old));
+                noticed += open_without_first_write(&mut world, &path, &old);
             }
         }
     }
@@ -275,7 +275,7 @@ const FIRST_WRITE_BYTES: usize = 2 * 4096;
 
 /// Appends three values and reverts the first write of the log file at `path` to `old`. Then opens
 /// the directory with each other file corrupted in turn, and returns how many opens failed.
-fn open_without_first_write(world: &mut World, (path, old): (&str, &[u8])) -> u64 {
+fn open_without_first_write(world: &mut World, path: &str, old: &[u8]) -> u64 {
     for number in 0..3 {
         put(world, &value(number));
     }

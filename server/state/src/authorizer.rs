@@ -103,7 +103,7 @@ impl<'a> Authorizer<'a> {
             Some(permissions) => {
                 first_denied_key(keys, session, permissions, Verb::Write).is_none()
             }
-            None => keys.count_of_session(session, (b"", None)) == 0,
+            None => keys.count_of_session(session, b"", None) == 0,
         };
         (!is_allowed).then_some(Denial::Keys(Verb::Write))
     }
@@ -143,7 +143,7 @@ pub(crate) fn first_denied_key<'a>(
     }
     let mut from = &[][..];
     loop {
-        let key = keys.of_session(session, (from, None)).next()?;
+        let key = keys.of_session(session, from, None).next()?;
         if !permissions.permits(&Permission::key(verb, key)) {
             return Some(key);
         }

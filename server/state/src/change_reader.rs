@@ -70,7 +70,8 @@ impl ChangeSlice {
     /// Creates a slice of at most `len_max` changes. It begins after `start` and contains no change
     /// newer than `revision`.
     pub(crate) fn new(
-        (changes, keys): (&Changes, &Keys),
+        changes: &Changes,
+        keys: &Keys,
         start: ChangePosition,
         revision: u64,
         len_max: usize,

@@ -17,6 +17,14 @@ pub use znode::INLINE_BYTES_MAX;
 use crate::hash::{Domain, ItemHash};
 use crate::value::{Digest, Stored, ValueRef};
 
+/// Identifies the change that writes an item.
+#[derive(Clone, Copy)]
+pub(crate) struct WrittenAt {
+    pub(crate) revision: u64,
+    /// The position of the change within its revision.
+    pub(crate) sub_revision: u64,
+}
+
 /// Items by key, as the key index and the tombstones store them.
 pub(crate) type ItemTree = Tree<Item, CompactKey>;
 
@@ -138,13 +146,9 @@ impl Item {
         }
     }
 
-    /// Creates the item for a put that is change number `sub_revision` of `revision`. `before` is
-    /// the key's previous item.
-    pub(crate) fn set(
-        before: Option<&Item>,
-        (revision, sub_revision): (u64, u64),
-        value: NewValue<'_>,
-    ) -> Item {
+    /// Creates the item for a put. `before` is the key's previous item.
+    pub(crate) fn set(before: Option<&Item>, at: WrittenAt, value: NewValue<'_>) -> Item {
+        let WrittenAt { revision, sub_revision } = at;
         let digest = Digest::new(value.bytes.len(), value.checksum)
             .expect("the command's value length was validated");
         let found = match before.and_then(Item::location) {
@@ -164,13 +168,10 @@ impl Item {
         }
     }
 
-    /// Returns the next version of this item with an unchanged value, written by change number
-    /// `sub_revision` of `revision`. `end` is the new expiry, or `None` to keep the current expiry.
-    pub(crate) fn with_same_value(
-        &self,
-        (revision, sub_revision): (u64, u64),
-        end: Option<Expiry>,
-    ) -> Item {
+    /// Returns the next version of this item with an unchanged value. `end` is the new expiry, or
+    /// `None` to keep the current expiry.
+    pub(crate) fn with_same_value(&self, at: WrittenAt, end: Option<Expiry>) -> Item {
+        let WrittenAt { revision, sub_revision } = at;
         Item {
             mod_revision: revision,
             version_word: VersionWord::new(self.version_word.version() + 1, sub_revision),

@@ -15,7 +15,7 @@ use self::totals::Totals;
 use crate::deferred_delete::{DeferredDelete, count_visits};
 use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::{ExpiryIndex, SessionRange};
-use crate::item::{Item, ItemTree, NewValue, hash_key};
+use crate::item::{Item, ItemTree, NewValue, WrittenAt, hash_key};
 use crate::layer::{KeyEntry, VisibleItems, merged};
 use crate::quota::QuotaUsage;
 #[cfg(any(test, feature = "simulated"))]
@@ -71,7 +71,7 @@ impl Keys {
     }
 
     pub(crate) fn recompute_sum(&self) -> u128 {
-        self.range(b"", None).map(hash_of).fold(0, u128::wrapping_add)
+        self.range(b"", None).map(|(key, item)| hash_of(key, item)).fold(0, u128::wrapping_add)
     }
 
     /// Continues the memory self-check, which recomputes the hashes of about `keys_max` more keys;
@@ -83,7 +83,7 @@ impl Keys {
         };
         let mut pass = mem::take(&mut self.pass);
         let items = self.stored(pass.next(), None).map(|(key, item)| (key.bytes(), item));
-        let status = pass.advance((self.totals.hash, keys_max), items, weigh);
+        let status = pass.advance(self.totals.hash, keys_max, items, weigh);
         self.pass = pass;
         status
     }
@@ -132,7 +132,8 @@ impl Keys {
     /// Returns whether the key's current value has this checksum and is stored at `location`.
     pub(crate) fn is_stored_at(
         &self,
-        (key, hint): (&[u8], Hint),
+        key: &[u8],
+        hint: Hint,
         location: Location,
         checksum: u32,
     ) -> bool {
@@ -147,7 +148,7 @@ impl Keys {
         to: Location,
         checksum: u32,
     ) -> Option<Item> {
-        if !self.is_stored_at((key, Hint::NONE), from, checksum) {
+        if !self.is_stored_at(key, Hint::NONE, from, checksum) {
             return None;
         }
         let item = self.stored_item_mut(key).expect("the lookup above found it");
@@ -264,7 +265,7 @@ impl Keys {
         end: Option<&[u8]>,
     ) -> impl Iterator<Item = KeyEntry<'a>> + use<'a> {
         let indexed = self.tree.range(start, end).map(|(key, item)| (key, Some(item)));
-        merged(indexed, self.detached((start, end), Ordering::Less), Ordering::Less)
+        merged(indexed, self.detached(start, end, Ordering::Less), Ordering::Less)
     }
 
     /// Iterates over the stored items in a range, except the [detached](Keys::detached) ones.
@@ -295,14 +296,15 @@ impl Keys {
     pub(crate) fn of_session<'a>(
         &'a self,
         session: u64,
-        range: (&[u8], Option<&[u8]>),
+        start: &[u8],
+        end: Option<&[u8]>,
     ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.session_parts(session, range).into_iter().flatten()
+        self.session_parts(session, start, end).into_iter().flatten()
     }
 
     /// Counts the ephemeral keys of a session in a range, without visiting them.
-    pub(crate) fn count_of_session(&self, session: u64, range: (&[u8], Option<&[u8]>)) -> u64 {
-        self.session_parts(session, range).iter().map(SessionRange::remaining).sum()
+    pub(crate) fn count_of_session(&self, session: u64, start: &[u8], end: Option<&[u8]>) -> u64 {
+        self.session_parts(session, start, end).iter().map(SessionRange::remaining).sum()
     }
 
     /// Returns the earliest cluster time at which a key's TTL ends.
@@ -316,7 +318,7 @@ impl Keys {
     pub(crate) fn count_delete_set(&self, delete_set: DeleteSet<'_>) -> u64 {
         match delete_set {
             DeleteSet::Range(start, end) => self.count(start, end),
-            DeleteSet::Session(session) => self.count_of_session(session, (b"", None)),
+            DeleteSet::Session(session) => self.count_of_session(session, b"", None),
             DeleteSet::Expired(ms) => self.expiry_index.count(Expiry::Time(0), Expiry::Time(ms)),
         }
     }
@@ -330,7 +332,7 @@ impl Keys {
                 keys.map(|(key, item)| (Expiry::from_word(item.end), key.bytes())).collect()
             }
             DeleteSet::Session(session) => {
-                let keys = self.of_session(session, (b"", None)).take(keys_max);
+                let keys = self.of_session(session, b"", None).take(keys_max);
                 keys.map(|key| (Expiry::Session(session), key)).collect()
             }
             DeleteSet::Expired(ms) => {
@@ -339,14 +341,14 @@ impl Keys {
         }
     }
 
-    /// Sets a key. `at` is the revision and the position of this change within it. Returns the
-    /// stored key, and the previous and the new item.
+    /// Sets a key. Returns the stored key, and the previous and the new item.
     ///
     /// Requires: the key does not wait for the purge.
     pub(crate) fn put(
         &mut self,
-        (key, hint): (&[u8], Hint),
-        at: (u64, u64),
+        key: &[u8],
+        hint: Hint,
+        at: WrittenAt,
         value: NewValue<'_>,
     ) -> (CompactKey, Option<Item>, Item) {
         self.prepare_expiry(key, value.end.unwrap_or(Expiry::Never));
@@ -406,7 +408,7 @@ impl Keys {
     }
 }
 
-fn hash_of((key, item): (&CompactKey, &Item)) -> u128 {
+fn hash_of(key: &CompactKey, item: &Item) -> u128 {
     item.hash(hash_key(&key.bytes()))
 }
 

@@ -326,7 +326,8 @@ impl Locks {
         &mut self,
         names: LockNames<'_>,
         claim: Claim,
-        (terms, wait): (LockTerms, Wait),
+        terms: LockTerms,
+        wait: Wait,
         now_ms: u64,
     ) -> Outcome {
         let mut is_free = true;

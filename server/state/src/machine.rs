@@ -123,7 +123,8 @@ impl State {
     pub(crate) fn restored(
         header: &Header,
         store: Store,
-        (consumers, metadata): (Consumers, Metadata),
+        consumers: Consumers,
+        metadata: Metadata,
         sessions: Sessions,
         locks: Locks,
     ) -> State {

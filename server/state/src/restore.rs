@@ -339,7 +339,8 @@ impl Restorer {
         let state = State::restored(
             &header,
             self.store,
-            (self.consumers, self.metadata),
+            self.consumers,
+            self.metadata,
             self.sessions,
             self.locks,
         );
@@ -525,7 +526,7 @@ impl Restorer {
         let bounds = self.bounds();
         let Some(decoders) = &mut self.decoders else {
             let add = |key: &[u8], item| self.add_key(key, item);
-            return decode_keys((place.kind, record), bounds.revision, add);
+            return decode_keys(place.kind, record, bounds.revision, add);
         };
         decoders.take(record, place, bounds);
         Ok(())

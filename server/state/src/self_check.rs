@@ -59,7 +59,8 @@ impl Pass {
     /// Requires: `weight_max` is not 0.
     pub(crate) fn advance<I>(
         &mut self,
-        (total, weight_max): (u128, usize),
+        total: u128,
+        weight_max: usize,
         items: impl Iterator<Item = (impl Deref<Target = [u8]>, I)>,
         weigh: impl Fn(&[u8], I) -> Option<(u128, usize)>,
     ) -> CheckStatus {
@@ -113,7 +114,7 @@ impl Sum {
         weigh: impl Fn(&[u8], &V) -> (u128, usize),
     ) -> CheckStatus {
         let items = table.range(self.pass.next(), None);
-        self.pass.advance((self.total, weight_max), items, |key, item| Some(weigh(key, item)))
+        self.pass.advance(self.total, weight_max, items, |key, item| Some(weigh(key, item)))
     }
 }
 

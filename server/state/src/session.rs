@@ -380,7 +380,8 @@ impl Sessions {
     /// appended to `withdrawn`.
     pub(crate) fn admit(
         &mut self,
-        (origin, hint): (Origin, Hint),
+        origin: Origin,
+        hint: Hint,
         fingerprint: u32,
         withdrawn: &mut Vec<u64>,
     ) -> Admission {
@@ -412,7 +413,7 @@ impl Sessions {
     /// Caches the response to an executed command.
     ///
     /// Requires: [`admit`](Sessions::admit) returned [`Admission::Execute`] for it.
-    pub(crate) fn record(&mut self, (origin, hint): (Origin, Hint), response: CachedResponse) {
+    pub(crate) fn record(&mut self, origin: Origin, hint: Hint, response: CachedResponse) {
         let session = self
             .table
             .get_mut_hinted(&key_of(origin.session), hint)

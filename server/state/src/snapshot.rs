@@ -99,17 +99,26 @@ enum Stage {
     Done,
 }
 
+/// The tables that a view copies.
+#[derive(Clone, Copy)]
+pub(crate) struct Tables<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) consumers: &'a Consumers,
+    pub(crate) metadata: &'a Metadata,
+    pub(crate) sessions: &'a Sessions,
+    pub(crate) locks: &'a Locks,
+}
+
 impl View {
     /// Clones the tables copy-on-write. `items_hash` is their contribution to the state hash, and
     /// `bytes_max` an upper bound on the size of the checkpoint.
     pub(crate) fn new(
-        (header, bytes_max): (Header, u64),
+        header: Header,
+        bytes_max: u64,
         items_hash: u128,
-        store: &Store,
-        (consumers, metadata): (&Consumers, &Metadata),
-        sessions: &Sessions,
-        locks: &Locks,
+        tables: Tables<'_>,
     ) -> View {
+        let Tables { store, consumers, metadata, sessions, locks } = tables;
         View {
             framing: header.framing(),
             stage: Stage::Measuring(header),
@@ -243,10 +252,10 @@ impl View {
                 (flow, Stage::Keys)
             }
             Stage::Keys => (self.stream_keys(end, out), Stage::Changes),
-            Stage::Changes => {
-                let budget = (&mut self.covered_bytes, end);
-                (self.changes.stream(&mut self.entries, budget, out), Stage::Done)
-            }
+            Stage::Changes => (
+                self.changes.stream(&mut self.entries, &mut self.covered_bytes, end, out),
+                Stage::Done,
+            ),
             Stage::Measuring(_) | Stage::Done => unreachable!("the stage has no records"),
         };
         if flow.is_break() { self.stage } else { next }

@@ -19,7 +19,7 @@ use crate::change_reader::{self, ChangeRef, ChangeSlice};
 use crate::deferred_drop::DeferredDrop;
 use crate::history::{History, MetaRun, RevisionMeta};
 use crate::import::ImportMarker;
-use crate::item::{Item, ItemRef, NewValue};
+use crate::item::{Item, ItemRef, NewValue, WrittenAt};
 use crate::keys::{DeleteSet, Keys, PurgedKey};
 use crate::layer::{KeyEntry, merged};
 use crate::rbac::{AccessControl, RESERVED_KEYS, Record};
@@ -276,7 +276,7 @@ impl Store {
         let Some(history) = &self.history else { return ChangeSlice::empty(revision) };
         let is_retained = self.changes_after(after).is_ok();
         let start = if is_retained { after } else { (history.held_from() - 1).into() };
-        ChangeSlice::new((history.changes(), &self.keys), start, revision, len_max)
+        ChangeSlice::new(history.changes(), &self.keys, start, revision, len_max)
     }
 
     /// Returns the oldest revision that can be read.
@@ -337,7 +337,8 @@ impl Store {
     /// Requires: the revision is readable.
     pub(crate) fn scan_at<'a>(
         &'a self,
-        (start, end): (&[u8], Option<&[u8]>),
+        start: &[u8],
+        end: Option<&[u8]>,
         order: Order,
         at: ChangePosition,
     ) -> Box<dyn Iterator<Item = ScannedKey<'a>> + 'a> {
@@ -365,12 +366,12 @@ impl Store {
         match order {
             Order::Ascending => {
                 let order = Ordering::Less;
-                let deleted = merged(self.keys.detached((start, end), order), tombstones, order);
+                let deleted = merged(self.keys.detached(start, end, order), tombstones, order);
                 Box::new(merged(newest, deleted, order).map(as_of))
             }
             Order::Descending => {
                 let (order, tombstones) = (Ordering::Greater, tombstones.rev());
-                let deleted = merged(self.keys.detached((start, end), order), tombstones, order);
+                let deleted = merged(self.keys.detached(start, end, order), tombstones, order);
                 Box::new(merged(newest.rev(), deleted, order).map(as_of))
             }
         }
@@ -396,7 +397,7 @@ impl Store {
     fn count_from(&self, delete_set: DeleteSet<'_>, first: &[u8]) -> Option<u64> {
         match delete_set {
             DeleteSet::Range(start, end) => Some(self.keys.count(start.max(first), end)),
-            DeleteSet::Session(id) => Some(self.keys.count_of_session(id, (first, None))),
+            DeleteSet::Session(id) => Some(self.keys.count_of_session(id, first, None)),
             DeleteSet::Expired(_) => None,
         }
     }
@@ -478,7 +479,7 @@ impl Edit<'_> {
         if !self.store.keys.deferred().is_empty() {
             self.store.purge_key(key);
         }
-        let (key, before, after) = self.store.keys.put((key, hint), self.next_position(), value);
+        let (key, before, after) = self.store.keys.put(key, hint, self.next_position(), value);
         if let Some(history) = &mut self.store.history {
             history.add(key, before, after);
         }
@@ -517,9 +518,9 @@ impl Edit<'_> {
     fn record_delete(&mut self, key: &[u8], hint: Hint) -> Option<Expiry> {
         let (stored, before) = self.store.keys.remove(key, hint)?;
         let end = Expiry::from_word(before.end);
-        let (revision, place) = self.next_position();
+        let WrittenAt { revision, sub_revision } = self.next_position();
         if let Some(history) = &mut self.store.history {
-            history.add(stored, Some(before), Item::absent(revision, place));
+            history.add(stored, Some(before), Item::absent(revision, sub_revision));
         }
         self.changes += 1;
         Some(end)
@@ -563,7 +564,7 @@ impl Edit<'_> {
         let (revision, count) = (self.revision(), self.store.keys.count_delete_set(delete_set));
         let history = self.store.history.as_mut().expect("a deferred delete requires history");
         let changes = history.reserve(revision, count);
-        self.store.keys.defer(delete_set, (revision, changes.start - self.changes), changes);
+        self.store.keys.defer(delete_set, revision, changes.start - self.changes, changes);
         self.changes += count;
         count
     }
@@ -627,8 +628,8 @@ impl Edit<'_> {
         *revision
     }
 
-    fn next_position(&self) -> (u64, u64) {
-        (self.revision(), sub_revision(self.changes))
+    fn next_position(&self) -> WrittenAt {
+        WrittenAt { revision: self.revision(), sub_revision: sub_revision(self.changes) }
     }
 }
 
@@ -639,7 +640,8 @@ fn sub_revision(position: u64) -> u64 {
 }
 
 /// Records the delete of a purged key at its reserved position.
-fn record_purged(history: &mut History, (position, key, before): PurgedKey) {
+fn record_purged(history: &mut History, purged: PurgedKey) {
+    let PurgedKey { position, key, item: before } = purged;
     let after = Item::absent(position.revision, sub_revision(position.offset));
     history.fill(position.number, key, before, after);
 }

@@ -129,7 +129,7 @@ impl Transaction<'_> {
                 let Operation::Require { condition, number } = placed.operation else {
                     unreachable!("a transaction with writes goes through the log")
                 };
-                let met = self.require((&condition, number), &store.keys, &mut plan.visited);
+                let met = self.require(&condition, number, &store.keys, &mut plan.visited);
                 met.map(|()| Progress::Whole)
             });
             budget.spend(plan.visited.0 - visited);
@@ -198,7 +198,7 @@ impl Transaction<'_> {
                 self.holds(&condition, keys, visited)?
             } else if let Operation::LeaseCondition { start, end, relation, lease } = operation {
                 let comparison = Comparison { relation, operand: Operand::Lease(lease) };
-                self.holds_in_range(comparison, (start, end), keys, visited)?
+                self.holds_in_range(comparison, start, end, keys, visited)?
             } else {
                 unreachable!("the condition list of an `if` contains only conditions")
             };
@@ -212,7 +212,8 @@ impl Transaction<'_> {
     /// Fails unless the condition of the operation with this `number` holds.
     fn require(
         self,
-        (condition, number): (&ConditionRef<'_>, u32),
+        condition: &ConditionRef<'_>,
+        number: u32,
         keys: &Keys,
         visited: &mut VisitedKeys,
     ) -> Result<(), Failed> {
@@ -238,12 +239,12 @@ impl Transaction<'_> {
             }
             Condition::Values { start, end, relation, value } => {
                 let comparison = Comparison { relation, operand: Operand::Value(value) };
-                self.holds_in_range(comparison, (start, end), keys, visited)
+                self.holds_in_range(comparison, start, end, keys, visited)
             }
             Condition::Number { start, end, property, relation, number } => {
                 let comparison =
                     Comparison { relation, operand: Operand::Number(property, number) };
-                self.holds_in_range(comparison, (start, end), keys, visited)
+                self.holds_in_range(comparison, start, end, keys, visited)
             }
             Condition::Holds { lock, token } => Ok(self.locks.is_held(lock, token)),
         }
@@ -253,7 +254,8 @@ impl Transaction<'_> {
     fn holds_in_range(
         self,
         comparison: Comparison<'_>,
-        (start, end): (&[u8], Option<&[u8]>),
+        start: &[u8],
+        end: Option<&[u8]>,
         keys: &Keys,
         visited: &mut VisitedKeys,
     ) -> Result<bool, AbortReason> {
@@ -405,17 +407,17 @@ impl Execution<'_, '_> {
                 unreachable!("conditions occur only in an `if`")
             }
             Operation::Require { condition, number } => {
-                self.transaction.require((&condition, number), self.edit.keys(), self.visited)?;
+                self.transaction.require(&condition, number, self.edit.keys(), self.visited)?;
             }
             Operation::Put { key, value, life, number } => {
-                self.put(placed, key, value, (life, number))?;
+                self.put(placed, key, value, life, number)?;
             }
             Operation::PutSequential { prefix, value, life, number } => {
                 let key = sequential_key(prefix, self.edit.revision());
                 if self.edit.keys().item(&key).is_some() {
                     return Err(Failed { number, why: AbortReason::KeyExists });
                 }
-                self.put(placed, &key, value, (life, number))?;
+                self.put(placed, &key, value, life, number)?;
             }
             Operation::Delete { start, end } => {
                 let visited = self.visited.add(self.edit.keys().count(start, end));
@@ -511,7 +513,8 @@ impl Execution<'_, '_> {
         placed: &LocatedOperation<'_>,
         key: &[u8],
         value: &[u8],
-        (life, number): (Lifetime, u32),
+        life: Lifetime,
+        number: u32,
     ) -> Result<(), Failed> {
         if let Lifetime::Session(session) = life
             && self.transaction.sessions.view(session).is_none()

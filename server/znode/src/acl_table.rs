@@ -35,13 +35,14 @@ pub(crate) fn check(
     client: &[u8],
     wanted: Permissions,
 ) -> Result<(), Error> {
-    check_counting(tree, (id, wanted), client, &mut 0)
+    check_counting(tree, id, wanted, client, &mut 0)
 }
 
 /// Like [`check`], and adds the number of entries that it visits to `visited`.
 pub(crate) fn check_counting(
     tree: &impl Tree,
-    (id, wanted): (u32, Permissions),
+    id: u32,
+    wanted: Permissions,
     client: &[u8],
     visited: &mut usize,
 ) -> Result<(), Error> {

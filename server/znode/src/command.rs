@@ -269,7 +269,7 @@ impl<'a> Write<&'a [u8]> {
     }
 
     /// Appends the operation to `out`, which holds the preceding part of the command.
-    fn encode(&self, (ticket, position): (Ticket, u32), out: &mut Vec<u8>) {
+    fn encode(&self, ticket: Ticket, position: u32, out: &mut Vec<u8>) {
         out.put_u8(self.kind());
         put_short(self.path(), out);
         match *self {
@@ -339,7 +339,7 @@ impl Command<'_, &[Write]> {
             }
         };
         for (position, write) in (0..).zip(writes) {
-            write.to_ref().encode((ticket, position), out);
+            write.to_ref().encode(ticket, position, out);
         }
     }
 }

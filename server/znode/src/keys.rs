@@ -251,12 +251,14 @@ mod tests {
 
     const PATHS: [&str; 8] = ["/", "/a", "/a b", "/a-b/c", "/a/b", "/a/b/c", "/a/c", "/ab"];
 
-    fn paths_in((start, end): (Key, Key)) -> Vec<&'static str> {
-        PATHS.into_iter().filter(|path| (&start..&end).contains(&&node(path.as_bytes()))).collect()
-    }
-
     #[test]
     fn children_and_descendants_are_ranges() {
+        let paths_in = |(start, end): (Key, Key)| -> Vec<_> {
+            PATHS
+                .into_iter()
+                .filter(|path| (&start..&end).contains(&&node(path.as_bytes())))
+                .collect()
+        };
         assert_eq!(paths_in(children(b"/")), ["/a", "/a b", "/ab"]);
         assert_eq!(paths_in(children(b"/a")), ["/a/b", "/a/c"]);
         assert_eq!(paths_in(descendants(b"/a")), ["/a/b", "/a/b/c", "/a/c"]);

@@ -189,7 +189,8 @@ impl<'a, T: ReadTree> Reader<'a, T> {
     /// the watch table and the client's subscriber ID, if a read [uses](Read::uses_watches) them.
     pub fn new(
         tree: T,
-        (session, identities): (u64, &'a [u8]),
+        session: u64,
+        identities: &'a [u8],
         watches: Option<(&'a mut Watches, u64)>,
     ) -> Reader<'a, T> {
         Reader {
@@ -337,7 +338,7 @@ impl<'a, T: ReadTree> Reader<'a, T> {
             return Ok(node);
         }
         let Reader { tree, identities, checked, visited, .. } = self;
-        let check = || acl_table::check_counting(tree, (id, wanted), identities, visited);
+        let check = || acl_table::check_counting(tree, id, wanted, identities, visited);
         checked.entry((id, wanted.0)).or_insert_with(check).map(|()| node)
     }
 

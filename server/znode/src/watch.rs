@@ -213,7 +213,8 @@ impl Watches {
     /// after that change. Calls `wake` for each subscriber that had no undelivered event before.
     pub fn trigger(
         &mut self,
-        (revision, change): (u64, &NodeChange),
+        revision: u64,
+        change: &NodeChange,
         tree: &impl Tree,
         mut wake: impl FnMut(u64),
     ) {
@@ -377,7 +378,7 @@ mod tests {
             NodeChange { path: Key::from_slice(b"/a"), before: None, after: Some(Node::default()) };
         let mut take_after = |count| {
             for _ in 0..count {
-                watches.trigger((2, &change), &EmptyTree, drop);
+                watches.trigger(2, &change, &EmptyTree, drop);
             }
             let mut events = VecDeque::new();
             watches.take_events(1, &mut events).map(|()| events.len())

@@ -112,7 +112,7 @@ impl<T: TreeMut> Execution<'_, T> {
     fn run(&mut self, &Operation { write, stored }: &Operation<'_>) -> Result<(), Error> {
         match write {
             Write::Create { path, data: bytes, acl, mode, is_sequential } => {
-                self.create((path, is_sequential), NewData { bytes, stored }, acl, mode)
+                self.create(path, is_sequential, NewData { bytes, stored }, acl, mode)
             }
             Write::Delete { path, version } => self.delete(path, version),
             Write::SetData { path, data: bytes, version } => {
@@ -138,7 +138,8 @@ impl<T: TreeMut> Execution<'_, T> {
 
     fn create(
         &mut self,
-        (path, is_sequential): (&[u8], bool),
+        path: &[u8],
+        is_sequential: bool,
         data: NewData<'_>,
         acl: &[u8],
         mode: Mode,

@@ -90,8 +90,8 @@ fn file_system_type_decides_direct_io_sync_method_and_warnings() {
 }
 
 /// Returns whether a directory counts as full after its monitor has checked it. The file system has
-/// the type `magic`, and `(total, free)` MiB.
-fn is_low_on(magic: u32, (total, free): (u64, u64), space_bytes_max: u64) -> bool {
+/// the type `magic`, and `free` of `total` MiB are free.
+fn is_low_on(magic: u32, total: u64, free: u64, space_bytes_max: u64) -> bool {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join(SLOT_DIR)).unwrap();
     let opened = Arc::new(DataDir::open(dir.path(), PageCache::Use).unwrap());
@@ -116,14 +116,14 @@ fn slots_need_free_space_unless_they_are_known_to_be_overwritten_in_place() {
         return;
     }
     for (name, magic) in [("overlayfs", 0x794C_7630), ("NFS", 0x6969), ("FUSE", FUSE), ("new", 1)] {
-        assert!(is_low_on(magic, (512, 32), 0), "{name}");
-        assert!(!is_low_on(magic, (512, 128), 0), "{name}");
-        assert!(!is_low_on(magic, (512, 32), 1 << 30), "{name} with a size limit");
+        assert!(is_low_on(magic, 512, 32, 0), "{name}");
+        assert!(!is_low_on(magic, 512, 128, 0), "{name}");
+        assert!(!is_low_on(magic, 512, 32, 1 << 30), "{name} with a size limit");
     }
-    assert!(is_low_on(BTRFS, (512, 32), 1 << 30), "btrfs on `seg`");
-    assert!(!is_low_on(FUSE, (0, 0), 0), "a file system that reports no size");
+    assert!(is_low_on(BTRFS, 512, 32, 1 << 30), "btrfs on `seg`");
+    assert!(!is_low_on(FUSE, 0, 0, 0), "a file system that reports no size");
     for (name, magic) in [("ext4", EXT4), ("XFS", 0x5846_5342), ("tmpfs", 0x0102_1994)] {
-        assert!(!is_low_on(magic, (512, 32), 0), "{name}");
+        assert!(!is_low_on(magic, 512, 32, 0), "{name}");
     }
 }
 

@@ -235,7 +235,7 @@ impl InFlightOp {
         }
         match &mut self.work {
             Work::Open { path, mode, step } => {
-                advance_open((name(path), *mode), step, result, opened, context)
+                advance_open(name(path), *mode, step, result, opened, context)
             }
             Work::Allocate { file, bytes, step } => {
                 advance_allocate(file, *bytes, step, result, context)
@@ -339,7 +339,8 @@ fn new_write(
 }
 
 fn advance_open(
-    (path, mode): (&str, OpenMode),
+    path: &str,
+    mode: OpenMode,
     step: &mut OpenStep,
     result: Result<u32, Errno>,
     opened: Option<OwnedFd>,
@@ -508,8 +509,6 @@ mod tests {
     use crate::disk::contract::startup::{EXT4, on_file_system};
     use crate::disk::data_dir::PageCache;
 
-    const FILE: (&str, OpenMode) = ("file", OpenMode::Existing);
-
     /// Passes the `result` of one io_uring request to a write operation. Returns `None` if another
     /// request follows, or else whether the write succeeded.
     fn step(written: &mut usize, needs_sync: bool, result: Result<u32, Errno>) -> Option<bool> {
@@ -549,7 +548,7 @@ mod tests {
         let context = RingContext { dir: &dir, can_truncate: true };
         let advance = |step: &mut OpenStep, result: Result<u32, Errno>| {
             let opened = result.ok().map(|_| OwnedFd::from(File::open(path.path()).unwrap()));
-            advance_open(FILE, step, result, opened, &context)
+            advance_open("file", OpenMode::Existing, step, result, opened, &context)
         };
         assert!(matches!(advance(&mut OpenStep::First, Ok(0)), Next::Opened { direct: true, .. }));
         assert!(matches!(advance(&mut OpenStep::First, Err(Errno::IO)), Next::Completed(Err(_))));
@@ -572,9 +571,9 @@ mod tests {
         let context = RingContext { dir: &dir, can_truncate: true };
         let mut step = OpenStep::First;
         let opened = Some(File::open(path.path()).unwrap().into());
-        let next = advance_open(FILE, &mut step, Ok(0), opened, &context);
+        let next = advance_open("file", OpenMode::Existing, &mut step, Ok(0), opened, &context);
         assert!(matches!((next, &step), (Next::Submit, OpenStep::DropCache(_))));
-        let next = advance_open(FILE, &mut step, Ok(0), None, &context);
+        let next = advance_open("file", OpenMode::Existing, &mut step, Ok(0), None, &context);
         assert!(matches!(next, Next::Opened { direct: false, .. }));
     }
 }

@@ -87,12 +87,7 @@ impl<V, K: StoredKey> Inner<V, K> {
 
     /// Handles a split of child `at`: inserts the new right node and its separator after that
     /// child.
-    fn insert_split(
-        &mut self,
-        at: usize,
-        (separator, node): (Key, Node<V, K>),
-        fences: Fences<'_>,
-    ) {
+    fn insert_split(&mut self, at: usize, separator: Key, node: Node<V, K>, fences: Fences<'_>) {
         let count = node.count();
         self.counts[at] -= count;
         insert_with_linear_growth(&mut self.counts, at + 1, count);
@@ -113,7 +108,8 @@ impl<V: Clone, K: StoredKey> Inner<V, K> {
     pub(in crate::tree) fn insert(
         &mut self,
         fences: Fences<'_>,
-        (mut path, level): (Path, usize),
+        mut path: Path,
+        level: usize,
         key: &[u8],
         item: Item<V, K>,
     ) -> Option<(Key, Inner<V, K>)> {
@@ -127,8 +123,8 @@ impl<V: Clone, K: StoredKey> Inner<V, K> {
         }
         self.counts[at] += 1;
         let within = fences.of_child(&self.separators, at);
-        let split = self.children[at].insert(within, (path, level + 1), key, item)?;
-        self.insert_split(at, split, fences);
+        let (separator, right) = self.children[at].insert(within, path, level + 1, key, item)?;
+        self.insert_split(at, separator, right, fences);
         if self.children.len() <= FANOUT {
             return None;
         }
@@ -271,8 +267,8 @@ impl<V: Clone, K: StoredKey> Inner<V, K> {
         let right = self.children.remove(left + 1);
         self.counts[left] += self.counts.remove(left + 1);
         let within = fences.of_child(&self.separators, left);
-        if let Some(split) = self.children[left].join(separator, right, within) {
-            self.insert_split(left, split, fences);
+        if let Some((separator, right)) = self.children[left].join(separator, right, within) {
+            self.insert_split(left, separator, right, fences);
         }
         self.trim();
     }

@@ -111,8 +111,10 @@ impl Packer {
     /// Starts packing a copy, unless another packing is in progress or the result may exceed `room`.
     pub(super) fn begin(
         &mut self,
-        (slot, copy): (u32, SharedCopy),
-        (live_bytes, file_bytes): (u64, u64),
+        slot: u32,
+        copy: SharedCopy,
+        live_bytes: u64,
+        file_bytes: u64,
         room: u64,
     ) {
         // A second packing keeps only as much as was superseded since the first, so that an idle
@@ -120,8 +122,8 @@ impl Packer {
         let before = self.packed(slot).map_or(file_bytes, |info| info.live_bytes);
         let recent_bytes = before.saturating_sub(live_bytes).min(self.slot_bytes / RECENT_DIVISOR);
         if self.running.is_none() && live_bytes + recent_bytes <= room {
-            let log = (self.log_id, self.slot_bytes);
-            let packing = Packing::new((slot, copy), log, (live_bytes, recent_bytes));
+            let packing =
+                Packing::new(slot, copy, self.log_id, self.slot_bytes, live_bytes, recent_bytes);
             let info = PackedInfo { file_bytes, live_bytes, ..PackedInfo::default() };
             (self.running, self.step_at_us) = (packing.map(|packing| (packing, info)), None);
         }

@@ -58,8 +58,9 @@ impl ZnodeReads<'_> {
         });
         view.state.prefetch_znodes(self.reads.len(), paths);
         let tree = CurrentTree { view, page: Page::new(0) };
+        let (session, identities) = self.client;
         let mut reader =
-            Reader::new(tree, self.client, self.watches).with_visited_max(STEP_COST_MAX);
+            Reader::new(tree, session, identities, self.watches).with_visited_max(STEP_COST_MAX);
         let mut results = Vec::with_capacity(self.reads.len());
         let bytes_max = self.bytes_max.min(BATCH_BYTES);
         results.extend(self.reads.iter().map_while(|read| reader.read(read, bytes_max)));
@@ -79,7 +80,8 @@ impl ZnodeReads<'_> {
         values: &engine::Reader,
     ) -> Result<Step<OpResult>, Error> {
         let view = View { state: &state, reader: values, now_ms: 0 };
-        let mut reader = Reader::new(CurrentTree { view, page: Page::new(0) }, self.client, None);
+        let (tree, (session, identities)) = (CurrentTree { view, page: Page::new(0) }, self.client);
+        let mut reader = Reader::new(tree, session, identities, None);
         let Some(result) = reader.read(&self.reads[0], self.bytes_max) else {
             let message = format!("the result of a read exceeds {} bytes", self.bytes_max);
             return Err(Error::not_done(ErrorCode::TooLarge, message));

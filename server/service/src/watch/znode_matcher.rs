@@ -241,7 +241,7 @@ impl Matching<ZnodeMatcher> {
 
     fn trigger(&mut self, revision: u64, change: &NodeChange, tree: &PastTree<'_>) {
         let ZnodeMatcher { watches, subscriptions, .. } = &mut self.matcher;
-        watches.trigger((revision, change), tree, |id| {
+        watches.trigger(revision, change, tree, |id| {
             self.woken.extend(subscriptions.get(&id).map(|it| Arc::clone(&it.queue)));
         });
     }

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protocol::{Condition, Expiry, Property};
 
+use super::harness::resolved;
 use crate::{
     AbortReason, Applied, Command, ConditionRef, Expect, ImportMarker, LeaseCommand, LeaseOutcome,
-    LocatedOperation, Operation, Operations, Origin, Outcome, RESOLVED, SESSION_TTL_MS_MAX,
+    LocatedOperation, Operation, Operations, Origin, Outcome, SESSION_TTL_MS_MAX,
     SESSION_TTL_MS_MIN, SESSION_WINDOW,
 };
 
@@ -271,7 +272,8 @@ impl Model {
         let answers = session.answers.clone();
         let gone: Vec<_> = gone.iter().map(|answer| (origin.session, answer.sequence)).collect();
         let grants = self.locks.withdraw(&gone);
-        self.resolved.extend(gone.into_iter().map(|claim| resolved(claim, Outcome::NotAcquired)));
+        self.resolved
+            .extend(gone.into_iter().map(|claim| resolved(claim.0, claim.1, Outcome::NotAcquired)));
         self.grant(grants);
         if origin.sequence < lowest {
             return Some(Outcome::SequenceStale);
@@ -649,7 +651,7 @@ impl Model {
         self.delete(|key| owned.contains(key));
         let (withdrawn, grants) = self.locks.end_session(id, died_ms);
         for claim in withdrawn {
-            self.resolved.push(resolved(claim, Outcome::SessionEnded));
+            self.resolved.push(resolved(claim.0, claim.1, Outcome::SessionEnded));
         }
         self.grant(grants);
         closed(id, true)
@@ -670,7 +672,7 @@ impl Model {
     }
 
     fn resolve(&mut self, claim: (u64, u64), outcome: Outcome) {
-        self.resolved.push(resolved(claim, outcome));
+        self.resolved.push(resolved(claim.0, claim.1, outcome));
         let session = self.session_mut(claim.0).unwrap();
         let answer = session.answers.iter_mut().find(|answer| answer.sequence == claim.1);
         answer.unwrap().outcome = outcome;
@@ -697,10 +699,6 @@ fn names_of(name: &Bytes, others: &Bytes) -> Vec<Bytes> {
         names.push(rest.split_to(usize::from(length[0]) + 256 * usize::from(length[1])));
     }
     names
-}
-
-fn resolved((session, sequence): (u64, u64), outcome: Outcome) -> Applied {
-    Applied { session, sequence, position: RESOLVED, outcome }
 }
 
 fn closed(session: u64, existed: bool) -> Outcome {

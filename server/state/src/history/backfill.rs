@@ -134,7 +134,8 @@ impl Backfill {
     /// Adds ready revisions to `history` until about `changes_max` changes are added.
     pub(crate) fn apply(
         &mut self,
-        (history, keys): (&mut History, &Keys),
+        history: &mut History,
+        keys: &Keys,
         changes_max: usize,
     ) -> Result<(), InvalidHistory> {
         let mut added = 0;

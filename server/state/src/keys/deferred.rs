@@ -17,7 +17,11 @@ use crate::layer::{KeyEntry, Layer, merged};
 use crate::session_key::key_of;
 
 /// A key that has left the index, and the position at which the history must record its delete.
-pub(crate) type PurgedKey = (ReservedPosition, CompactKey, Item);
+pub(crate) struct PurgedKey {
+    pub(crate) position: ReservedPosition,
+    pub(crate) key: CompactKey,
+    pub(crate) item: Item,
+}
 
 type StoredEntry<'a> = (&'a CompactKey, &'a Item);
 /// The keys of one delete, each with its item unless it has been purged.
@@ -52,7 +56,8 @@ impl Keys {
     pub(crate) fn defer(
         &mut self,
         delete_set: DeleteSet<'_>,
-        (revision, first_change): (u64, u64),
+        revision: u64,
+        first_change: u64,
         changes: ops::Range<u64>,
     ) {
         assert!(!changes.is_empty(), "an empty delete has nothing to purge");
@@ -93,7 +98,7 @@ impl Keys {
         let (_, item) =
             if has_sessions { self.stored_entry(key) } else { self.detached_entry(key) }?;
         let position = self.delete_of(key, item)?.position_of(key);
-        self.take_stored(key).map(|(stored, item)| (position, stored, item))
+        self.take_stored(key).map(|(key, item)| PurgedKey { position, key, item })
     }
 
     /// Passes the next `keys_max` keys of the delete with the index `at`, and gives those that were
@@ -122,8 +127,8 @@ impl Keys {
                 record(purged);
             }
             let (position, stored) = self.pass(at, key, expiry.to_word());
-            if let Some((position, (stored, item))) = position.zip(stored) {
-                record((position, stored, item));
+            if let Some((position, (key, item))) = position.zip(stored) {
+                record(PurgedKey { position, key, item });
             }
         }
         if self.deferred[at].len() == 0 {
@@ -161,7 +166,8 @@ impl Keys {
     /// as `order`. A key that has been purged out of order has no item.
     pub(crate) fn detached<'a>(
         &'a self,
-        (start, end): (&[u8], Option<&[u8]>),
+        start: &[u8],
+        end: Option<&[u8]>,
         order: Ordering,
     ) -> impl Iterator<Item = KeyEntry<'a>> + use<'a> {
         type Entries<'a> = Box<dyn Iterator<Item = KeyEntry<'a>> + 'a>;
@@ -220,7 +226,7 @@ impl Keys {
         });
         let detached = self.ranges().flat_map(|range| range.items.iter());
         let detached = detached.filter(|(_, item)| !item.is_absent());
-        hidden.chain(detached).map(hash_of).fold(0, u128::wrapping_add)
+        hidden.chain(detached).map(|(key, item)| hash_of(key, item)).fold(0, u128::wrapping_add)
     }
 
     /// Returns the keys of a session in `start..end`, as consecutive parts of the expiry index. The
@@ -228,7 +234,8 @@ impl Keys {
     pub(super) fn session_parts<'a>(
         &'a self,
         session: u64,
-        (start, end): (&[u8], Option<&[u8]>),
+        start: &[u8],
+        end: Option<&[u8]>,
     ) -> SmallVec<[SessionRange<'a>; 1]> {
         let keys = self.expiry_index.of_session(Expiry::Session(session).to_word());
         let mut parts = SmallVec::new();

@@ -142,7 +142,7 @@ impl State {
         // fingerprint is 0 there.
         let fingerprint = if self.level > FIRST_LEVEL { decoded.fingerprint() } else { 0 };
         let admission =
-            self.sessions.admit((origin, hints.session), fingerprint, &mut self.withdrawn);
+            self.sessions.admit(origin, hints.session, fingerprint, &mut self.withdrawn);
         self.withdraw_evicted(origin.session);
         match admission {
             Admission::Reply(Outcome::SessionUnknown) => {
@@ -156,8 +156,11 @@ impl State {
                     return Some(Outcome::Forbidden(denial));
                 }
                 let outcome = self.perform(decoded, hints.key, source, budget)?;
-                self.sessions
-                    .record((origin, hints.session), CachedResponse { outcome, fingerprint });
+                self.sessions.record(
+                    origin,
+                    hints.session,
+                    CachedResponse { outcome, fingerprint },
+                );
                 Some(outcome)
             }
         }
@@ -200,11 +203,11 @@ impl State {
                 Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
             }
             CommandRef::Transaction { .. } => {
-                self.transact((decoded.operations(), hint), meta, source, budget)?
+                self.transact(decoded.operations(), hint, meta, source, budget)?
             }
             CommandRef::LockAcquire { name: first, others, terms, wait } => {
                 let (names, claim) = (LockNames { first, others }, Claim { session, sequence });
-                self.locks.acquire(names, claim, (terms, wait), self.lock_ms())
+                self.locks.acquire(names, claim, terms, wait, self.lock_ms())
             }
             CommandRef::LockRelease { name, token } => self.release(name, Some(session), token),
             CommandRef::Compact { .. }
@@ -310,7 +313,8 @@ impl State {
     /// Executes a transaction. Returns `None` if the budget ran out within a large delete.
     fn transact(
         &mut self,
-        (operations, hint): (Operations<'_>, Hint),
+        operations: Operations<'_>,
+        hint: Hint,
         meta: RevisionMeta,
         source: &EntrySource<'_>,
         budget: &mut ApplyBudget,
@@ -412,8 +416,9 @@ impl State {
     ) -> Outcome {
         let command = decoded.command.to_tree().expect("the entry was validated");
         let (place, meta) = (source.place.plus(decoded.key_offset), self.meta(decoded));
-        let tables = (&mut self.store, &mut self.sessions, &mut self.tree_results);
-        let outcome = tree::execute(tables, (command, place, hints), meta, budget);
+        let State { store, sessions, tree_results: results, .. } = self;
+        let tables = tree::Tables { store, sessions, results };
+        let outcome = tree::execute(tables, command, place, hints, meta, budget);
         if command.is_import() {
             self.forget_ended_leases();
         }

@@ -4,7 +4,7 @@ use protocol::{Expiry, ImportChange, ImportStep};
 
 use crate::entry::DecodedCommand;
 use crate::import::{ImportMarker, LocatedChange, import_changes};
-use crate::item::{Item, NewValue, VersionWord};
+use crate::item::{Item, NewValue, VersionWord, WrittenAt};
 use crate::lease::Leases;
 use crate::outcome::Outcome;
 use crate::rbac::{RESERVED_KEYS, Record};
@@ -53,7 +53,8 @@ pub(super) fn apply(
         match change {
             ImportChange::Put { key, value, create_revision, mod_revision, version } => {
                 let value = source.new_value(offset + key_offset, value, value_checksum);
-                let item = Item::set(None, (mod_revision, 0), value);
+                let at = WrittenAt { revision: mod_revision, sub_revision: 0 };
+                let item = Item::set(None, at, value);
                 let version_word = VersionWord::new(version, 0);
                 store.overwrite(key, Some(Item { create_revision, version_word, ..item }));
                 revision = revision.max(mod_revision);
@@ -73,7 +74,8 @@ pub(super) fn apply(
     // inline, so the position is never read.
     let bytes = &batch.to_bytes();
     let marker = NewValue { bytes, checksum: engine::crc(bytes), place: source.place, end: None };
-    store.overwrite(&Record::Import.to_key(), Some(Item::set(None, (revision, 0), marker)));
+    let at = WrittenAt { revision, sub_revision: 0 };
+    store.overwrite(&Record::Import.to_key(), Some(Item::set(None, at, marker)));
     store.skip_to(revision);
     count
 }

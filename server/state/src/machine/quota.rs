@@ -264,7 +264,7 @@ impl Pass<'_> {
                         self.forecast.map_or(self.revision..=u64::MAX, Forecast::revisions);
                     let [first, last] =
                         [revisions.start(), revisions.end()].map(|it| sequential_key(prefix, *it));
-                    self.create((&first, &last), Amount::one(first.len() + value.len()), charges);
+                    self.create(&first, &last, Amount::one(first.len() + value.len()), charges);
                 }
                 // A full quota must stop neither fencing nor counting, so more digits are no growth.
                 Operation::Add { key, .. } | Operation::Advance { key, .. } => {
@@ -294,7 +294,7 @@ impl Pass<'_> {
                 let key =
                     |number| znode::keys::node(&[path, &znode::sequence_suffix(number)].concat());
                 self.sequential_creates += 1;
-                self.create((&key(first), &key(last)), size(data), charges);
+                self.create(&key(first), &key(last), size(data), charges);
             }
             Write::Create { path, data, .. } => {
                 self.write(&znode::keys::node(path), |_| size(data), charges);
@@ -333,7 +333,7 @@ impl Pass<'_> {
     }
 
     /// Charges a new key whose name is one of the numbered names in `first..=last`.
-    fn create(&self, (first, last): (&[u8], &[u8]), size: Amount, charges: &mut QuotaCharges) {
+    fn create(&self, first: &[u8], last: &[u8], size: Amount, charges: &mut QuotaCharges) {
         let quotas = self.keys.quota_usage().covering_any(first, last);
         quotas.for_each(|quota| add(QuotaCharge { quota, growth: size, size }, charges));
     }

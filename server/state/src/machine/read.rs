@@ -181,7 +181,7 @@ impl State {
         order: Order,
         at: ChangePosition,
     ) -> impl Iterator<Item = ScannedKey<'a>> + use<'a> {
-        self.store.scan_at(range, order, at)
+        self.store.scan_at(range.0, range.1, order, at)
     }
 
     /// Iterates over the changes after a position, in order. Fails if some of them have been
@@ -355,7 +355,7 @@ impl State {
         session: u64,
         range: (&[u8], Option<&[u8]>),
     ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.store.keys.of_session(session, range)
+        self.store.keys.of_session(session, range.0, range.1)
     }
 
     /// Counts the keys of a lease or other session without visiting them.

@@ -138,7 +138,7 @@ impl State {
         location: Location,
         checksum: u32,
     ) -> bool {
-        self.store.keys.is_stored_at(key, location, checksum)
+        self.store.keys.is_stored_at(key.0, key.1, location, checksum)
     }
 
     /// Records that the key's current value has moved to `to`, provided that it is still at `from`.

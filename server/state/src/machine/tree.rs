@@ -17,13 +17,23 @@ use crate::store::{Store, TreeEdit, ZnodeHints};
 /// The number of ACL entries that can be checked in the time of deleting one key.
 const ACL_ENTRIES_PER_KEY: u64 = 16;
 
+/// The parts of the state that a command on the tree changes.
+pub(super) struct Tables<'a> {
+    pub(super) store: &'a mut Store,
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) results: &'a mut EntryResults,
+}
+
 /// Executes a command that is at `place` in this node's log.
 pub(super) fn execute(
-    (store, sessions, results): (&mut Store, &mut Sessions, &mut EntryResults),
-    (command, place, hints): (Command<'_>, Location, ZnodeHints),
+    tables: Tables<'_>,
+    command: Command<'_>,
+    place: Location,
+    hints: ZnodeHints,
     meta: RevisionMeta,
     budget: &mut ApplyBudget,
 ) -> Outcome {
+    let Tables { store, sessions, results } = tables;
     // ZooKeeper clients reconnect on their own, and must neither see nor change a partial tree.
     if matches!(command, Command::Open { .. })
         && store.keys.item(&Record::Import.to_key()).is_some()

@@ -17,7 +17,7 @@ use crate::history::{History, RevisionMeta};
 use crate::keys::Keys;
 use crate::lock::Lock;
 use crate::snapshot::records::{Counts, Framing, Header, HistoryBounds};
-use crate::snapshot::{View, ViewProgress, packed, records};
+use crate::snapshot::{Tables, View, ViewProgress, packed, records};
 use crate::store::RevisionError;
 
 impl State {
@@ -33,8 +33,9 @@ impl State {
         let mut header = self.header(self.hash());
         let plain_bytes = self.plain_bytes(&header);
         header.state_bytes = plain_bytes + store.keys.located_bytes();
-        let header = (header, self.checkpoint_bytes_max(&header, plain_bytes));
-        View::new(header, self.hash_items(), store, (consumers, metadata), sessions, locks)
+        let bytes_max = self.checkpoint_bytes_max(&header, plain_bytes);
+        let tables = Tables { store, consumers, metadata, sessions, locks };
+        View::new(header, bytes_max, self.hash_items(), tables)
     }
 
     /// Opens a [view](State::view) that the state itself holds.
@@ -196,6 +197,6 @@ impl State {
     ) -> Result<(), InvalidHistory> {
         assert!(self.can_backfill());
         let Some(history) = &mut self.store.history else { return Ok(()) };
-        backfill.apply((history, &self.store.keys), changes_max)
+        backfill.apply(history, &self.store.keys, changes_max)
     }
 }

@@ -164,7 +164,7 @@ fn decode(job: &Job) -> DecodedChunk {
     while let Some((is_block, length)) = reader.u8().zip(reader.u32()) {
         let kind = if is_block == 0 { Kind::Key } else { Kind::KeyBlock };
         let record = reader.take(length as usize).expect("a chunk contains only complete records");
-        let decoded = decode_keys((kind, record), job.bounds.revision, |key, item| {
+        let decoded = decode_keys(kind, record, job.bounds.revision, |key, item| {
             chunk.accepts(key).then(|| chunk.push(key, item)).ok_or(OUT_OF_ORDER)
         });
         decoded.map_err(|problem| (job.first_key + chunk.count, problem))?;

@@ -35,7 +35,8 @@ pub(super) fn check_revisions(item: &Item, revision: u64) -> Result<(), Problem>
 
 /// Passes the keys of a checkpoint's plain record or block to `take`. `revision` is the store's.
 pub(super) fn decode_keys(
-    (kind, record): (Kind, &[u8]),
+    kind: Kind,
+    record: &[u8],
     revision: u64,
     mut take: impl FnMut(&[u8], Item) -> Result<(), Problem>,
 ) -> Result<(), Problem> {

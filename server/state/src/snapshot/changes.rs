@@ -173,7 +173,8 @@ impl ChangesView {
     pub(super) fn stream(
         &mut self,
         writer: &mut EntryWriter,
-        (covered, end): (&mut u64, u64),
+        covered: &mut u64,
+        end: u64,
         out: &mut Vec<u8>,
     ) -> ControlFlow<()> {
         let next = self.changes.first() + self.cursor.changes;

@@ -587,7 +587,7 @@ pub(crate) fn encode_session(id: u64, session: &Session, out: &mut Vec<u8>) {
 pub(crate) fn encode_lock(framing: Framing, name: &[u8], lock: &Lock, out: &mut Vec<u8>) {
     let waiters = length_u32(lock.queue().waiters.len());
     if framing == Framing::Unprefixed {
-        return encode_v2_lock((name, waiters), lock, out);
+        return encode_v2_lock(name, waiters, lock, out);
     }
     put_lengths([length_u32(name.len()), length_u32(lock.holders.len()), waiters], out);
     put_words([lock.queue().next_ticket, lock.queue().closed_until_ms], out);
@@ -601,7 +601,7 @@ pub(crate) fn encode_lock(framing: Framing, name: &[u8], lock: &Lock, out: &mut 
 }
 
 /// Encodes a lock in the version 2 format: one holder, without lock mode, lock delay or times.
-fn encode_v2_lock((name, waiters): (&[u8], u32), lock: &Lock, out: &mut Vec<u8>) {
+fn encode_v2_lock(name: &[u8], waiters: u32, lock: &Lock, out: &mut Vec<u8>) {
     let holder = lock.holders.first().expect("at the first feature level each lock is held");
     put_lengths([length_u32(name.len()), waiters], out);
     let Claim { session, sequence } = holder.claim;

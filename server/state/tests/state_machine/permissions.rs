@@ -24,14 +24,10 @@ const KEYS: ResourceKind = ResourceKind::Keys;
 const LOCKS: ResourceKind = ResourceKind::Locks;
 
 fn signed(user: u64, origin: Origin, command: &Command) -> BytesMut {
-    signed_with((user, Credential::NONE), origin, command)
+    signed_with(user, Credential::NONE, origin, command)
 }
 
-fn signed_with(
-    (user, credential): (u64, Credential),
-    origin: Origin,
-    command: &Command,
-) -> BytesMut {
+fn signed_with(user: u64, credential: Credential, origin: Origin, command: &Command) -> BytesMut {
     let mut encoded = BytesMut::new();
     encode_command(origin, command, &mut encoded);
     if user != 0 {
@@ -351,7 +347,7 @@ fn is_allowed_with(verb: Verb, ranges: &[(&str, Option<&str>)], command: &Comman
         set(&mut node, Record::Grant { role: "r", grant });
     }
     node.raise(state::LEASE_LEVEL);
-    let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, command);
+    let command = signed_with(user, Credential::CERTIFICATE, Origin::NONE, command);
     !is_forbidden(apply(&mut node, &command).unwrap())
 }
 
@@ -488,8 +484,7 @@ fn command_is_rejected_once_its_credential_is_revoked() {
         (Credential::of_password("u", revision), Credential::of_token(&TOKEN.to_key()));
     let accepted = |node: &mut Node| {
         [password, token, Credential::CERTIFICATE, Credential::NONE].map(|credential| {
-            let outcome =
-                apply(node, &signed_with((user, credential), Origin::NONE, &put("a", "2")));
+            let outcome = apply(node, &signed_with(user, credential, Origin::NONE, &put("a", "2")));
             outcome.unwrap() != Outcome::Forbidden(Denial::Credential)
         })
     };
@@ -505,7 +500,7 @@ fn command_is_rejected_once_its_credential_is_revoked() {
 #[test]
 fn credential_is_written_only_from_its_feature_level_on() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
-    let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, &put("a", "2"));
+    let command = signed_with(user, Credential::CERTIFICATE, Origin::NONE, &put("a", "2"));
     assert_eq!(apply(&mut node, &command), Err(EntryError::TooEarly { position: 0 }));
     assert_eq!(*strip_credential(&command), *signed(user, Origin::NONE, &put("a", "2")));
     assert!(matches!(apply(&mut node, &strip_credential(&command)), Ok(Outcome::Put { .. })));
@@ -522,7 +517,7 @@ fn commands_with_credentials_keep_their_bytes() {
     let (password, token) =
         (Credential::of_password("u", 3), Credential::of_token(&TOKEN.to_key()));
     for credential in [password, token, Credential::CERTIFICATE] {
-        entry.push(&signed_with((0x1234, credential), Origin::NONE, &put("a", "2")));
+        entry.push(&signed_with(0x1234, credential, Origin::NONE, &put("a", "2")));
     }
     check("entry_credentials.bin", &entry.finish());
 }
@@ -554,7 +549,7 @@ fn put_with_a_lease_needs_write_permission_on_the_keys_of_that_lease() {
     }
     let read = kv_operations::transaction(&[kv_operations::read_at(0)]);
     let mut run = |command| {
-        apply(&mut node, &signed_with((user, Credential::CERTIFICATE), Origin::NONE, command))
+        apply(&mut node, &signed_with(user, Credential::CERTIFICATE, Origin::NONE, command))
             .unwrap()
     };
     let (own, foreign) = (attach("own/b", 1), attach("own/b", 2));
@@ -570,7 +565,7 @@ fn only_administrators_and_nodes_change_the_cluster_metadata() {
     let key = state::MetadataKey { kind: state::MetadataKind::NoSpaceAlarm, node: 1 };
     let mut is_allowed = |user, by_node| {
         let command = Command::SetMetadata { key, change: state::MetadataChange::Delete, by_node };
-        let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, &command);
+        let command = signed_with(user, Credential::CERTIFICATE, Origin::NONE, &command);
         !is_forbidden(apply(&mut node, &command).unwrap())
     };
     assert!(is_allowed(ADMINISTRATOR, false) && is_allowed(0, true));
@@ -583,7 +578,7 @@ fn leader_expires_batches_under_access_control_and_users_cannot() {
     node.raise(state::EXPIRY_BATCH_LEVEL);
     let mut is_allowed = |user| {
         let command = Command::ExpireBatch { keys_max: 1 };
-        let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, &command);
+        let command = signed_with(user, Credential::CERTIFICATE, Origin::NONE, &command);
         !is_forbidden(apply(&mut node, &command).unwrap())
     };
     assert!(is_allowed(0) && !is_allowed(user));
@@ -605,7 +600,7 @@ fn revoking_or_renewing_a_lease_needs_write_permission_on_its_keys() {
             (LeaseCommand::Renew { session }, key == "mine"),
             (LeaseCommand::Revoke { id }, key == "mine"),
         ] {
-            let signed = signed_with((user, credential), Origin::NONE, &Command::Lease(command));
+            let signed = signed_with(user, credential, Origin::NONE, &Command::Lease(command));
             assert_eq!(
                 is_forbidden(apply(&mut node, &signed).unwrap()),
                 !is_allowed,

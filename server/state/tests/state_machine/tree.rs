@@ -308,7 +308,7 @@ impl ReadTree for TreeAt<'_> {
 fn assert_same(node: &Node, model: &Model) {
     let mut superuser = Identities::default();
     superuser.add(Scheme::Super, b"");
-    let mut reader = Reader::new(TreeAt(node, model.revision), (0, superuser.as_bytes()), None);
+    let mut reader = Reader::new(TreeAt(node, model.revision), 0, superuser.as_bytes(), None);
     let mut read = |read: Read| reader.read(&read, usize::MAX).unwrap().unwrap();
     let (mut key_count, mut acls) = (0, Vec::new());
     for (name, znode) in &model.znodes {

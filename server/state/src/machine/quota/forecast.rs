@@ -207,13 +207,13 @@ impl<'a> Forecast<'a> {
 
     /// Whether the keys in a span stay as they are, and the pass may still visit them.
     fn is_settled(&self, span: Span<'_>, earlier: &Writes) -> bool {
-        let keys = &self.state.store.keys;
-        let left = self.visits_left.get().checked_sub(keys.count(span.0, span.1) + 1);
+        let (keys, (start, end)) = (&self.state.store.keys, span);
+        let left = self.visits_left.get().checked_sub(keys.count(start, end) + 1);
         self.visits_left.set(left.unwrap_or(0));
-        let may_end = || keys.range(span.0, span.1).any(|(_, it)| it.to_ref().end != Expiry::Never);
+        let may_end = || keys.range(start, end).any(|(_, it)| it.to_ref().end != Expiry::Never);
         left.is_some()
-            && !earlier.overlaps(span)
-            && !self.unapplied.any(|it| it.overlaps(span) || it.ends_lifetimes && may_end())
+            && !earlier.overlaps(start, end)
+            && !self.unapplied.any(|it| it.overlaps(start, end) || it.ends_lifetimes && may_end())
     }
 
     /// Whether the znode with this record key stays as it is, apart from its children.
@@ -223,7 +223,7 @@ impl<'a> Forecast<'a> {
             let node = self.entry(key).and_then(Entry::to_node);
             node.is_some_and(|node| node.record.mode != Mode::Persistent)
         };
-        !self.unapplied.any(|it| it.overlaps((key, Some(&end))) || it.ends_lifetimes && may_end())
+        !self.unapplied.any(|it| it.overlaps(key, Some(&end)) || it.ends_lifetimes && may_end())
     }
 
     fn entry(&self, key: &[u8]) -> Option<Entry<'a>> {

@@ -82,7 +82,7 @@ impl Writes {
     }
 
     /// Whether any of these keys or ranges overlaps the span.
-    pub(super) fn overlaps(&self, (start, end): Span<'_>) -> bool {
+    pub(super) fn overlaps(&self, start: &[u8], end: Option<&[u8]>) -> bool {
         let is_below = |key: &[u8], end: Option<&[u8]>| end.is_none_or(|end| key < end);
         let mut keys = self.keys.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
         keys.next().is_some_and(|key| is_below(key, end))
