@@ -82,8 +82,8 @@ pub(crate) struct SnapshotTransfer {
     resume_until: Option<Micros>,
     /// Backoff after a snapshot install ran out of space.
     backoff: Backoff,
-    /// Cleared until the next install once a snapshot has omitted a value that this node lacks. An
-    /// import causes that, because it writes keys with old revisions.
+    /// Cleared until the next install once a snapshot is rejected, because it may have omitted a
+    /// value that this node lacks. An import causes that: it writes keys with old revisions.
     may_reuse: bool,
     discard: Discard,
     /// The largest batch of received values, in bytes, that the local log accepts as one record.

@@ -117,7 +117,7 @@ pub use rbac::{
     NAME_BYTES_MAX, Permission, RESERVED_KEYS, Record, ResourceKind, Target, UserPermissions, Verb,
     Verbs, is_valid_name,
 };
-pub use restore::{NOT_REUSABLE, ReceivedPrefix, RestoreError, Restorer, ReusableValues};
+pub use restore::{ReceivedPrefix, RestoreError, Restorer, ReusableValues};
 #[cfg(any(test, feature = "simulated"))]
 pub use self_check::BitFlip;
 pub use self_check::CheckStatus;

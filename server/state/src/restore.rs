@@ -46,7 +46,7 @@ use items::{
     decode_revision_meta, decode_session,
 };
 pub use received::ReceivedPrefix;
-pub use reuse::{NOT_REUSABLE, ReusableValues};
+pub use reuse::ReusableValues;
 use value_batcher::{Ready, ValueBatcher};
 
 /// A snapshot is invalid or corrupt. The caller should fetch it again or use another one.

@@ -243,7 +243,8 @@ impl SnapshotTransfer {
             }
             Some(Progress::Failed(reason)) => {
                 tracing::warn!(%from, reason, "snapshot rejected");
-                self.may_reuse &= !reason.contains(state::NOT_REUSABLE);
+                // The cause may be a value that this node had offered to reuse.
+                self.may_reuse = false;
                 self.fail_install(cx);
             }
         }

@@ -13,7 +13,8 @@ use crate::machine::State;
 use crate::snapshot::records::Problem;
 
 /// The reason for rejecting a snapshot that omits a value that this node does not have.
-pub const NOT_REUSABLE: Problem = "its value is omitted, but this node does not have that version";
+pub(super) const NOT_REUSABLE: Problem =
+    "its value is omitted, but this node does not have that version";
 
 /// A copy-on-write copy of a node's keys, whose large values a snapshot may omit.
 pub struct ReusableValues {

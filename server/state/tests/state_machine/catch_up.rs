@@ -4,9 +4,7 @@ use state::fuzzing::backfill::{state_snapshot, trial};
 use state::fuzzing::generator::{Clients, Spread};
 use state::fuzzing::harness::{Node, delete, put, restore};
 use state::mutant::Mutant;
-use state::{
-    Backfill, NOT_REUSABLE, NextPage, Origin, Restorer, Retention, ReusableValues, SCALE_LEVEL,
-};
+use state::{Backfill, NextPage, Origin, Restorer, Retention, ReusableValues, SCALE_LEVEL};
 
 fn node_with(puts: &[(&str, &str)]) -> Node {
     let mut node = Node::new();
@@ -79,7 +77,7 @@ fn value_is_reused_only_if_the_same_change_wrote_it() {
     let Err(error) = receive(&node_with(&[("b", &value), ("a", &value)])) else {
         panic!("values of other revisions were reused")
     };
-    assert!(error.to_string().contains(NOT_REUSABLE), "{error}");
+    assert!(error.to_string().contains("its value is omitted"), "{error}");
 }
 
 #[test]
