@@ -149,7 +149,7 @@ impl Scheduler {
     fn overtakes(&mut self, sender: Sender, cost: usize, weigh: impl FnOnce() -> usize) -> bool {
         let has_backlog = || match sender {
             Sender::Client(client) => self.backlogs.contains_key(&client),
-            Sender::Peer(peer) => self.queue.child_cost(peer.0) > 0,
+            Sender::Peer(peer) => self.queue.cost_at(&[peer.0]) > 0,
         };
         if cost > self.light_allowance.min(LIGHT_COST_MAX) || has_backlog() {
             return false;
@@ -172,15 +172,18 @@ impl Scheduler {
         self.window.add_weight(weight);
     }
 
-    /// Queues a client's command, unless the queue is full. A further quarter of the limit is
-    /// reserved for light connections and for commands that free space.
+    /// Queues a client's command, unless the queue is full. Half as much again is reserved for
+    /// light connections, for parties below an eighth of the limit, and for commands that free space.
     pub(crate) fn push_local(&mut self, proposal: Proposal) -> Result<(), protocol::Error> {
         let (client, cost) =
             (proposal.reply_to.client, proposal.command.len() + Proposal::OVERHEAD_BYTES);
-        if let Some(excess) = self.queue.child_cost(LOCAL).checked_sub(self.cost_max) {
+        if let Some(excess) = self.queue.cost_at(&[LOCAL]).checked_sub(self.cost_max) {
             let own = self.backlogs.get(&client).map_or(0, |backlog| backlog.cost) + cost;
-            let is_exempt = own <= NEW_QUANTUM || proposal.room == SpaceNeed::Frees;
-            if !is_exempt || excess >= self.cost_max / 4 || mutant::is(Mutant::FullQueueRejectsAll)
+            let party = self.queue.cost_at(&[LOCAL, proposal.party]) + cost;
+            let is_exempt = own <= NEW_QUANTUM
+                || party <= self.cost_max / 8
+                || proposal.room == SpaceNeed::Frees;
+            if !is_exempt || excess >= self.cost_max / 2 || mutant::is(Mutant::FullQueueRejectsAll)
             {
                 return Err(queue_full(self.cost_max));
             }
@@ -237,7 +240,7 @@ impl Scheduler {
             }
         }
         // A connection without a backlog may pass the queue, which would reorder its commands.
-        assert_eq!(self.backlogs.is_empty(), self.queue.child_cost(LOCAL) == 0);
+        assert_eq!(self.backlogs.is_empty(), self.queue.cost_at(&[LOCAL]) == 0);
     }
 
     /// Returns whether queued commands have left since the last call.
@@ -407,8 +410,10 @@ mod tests {
         assert_eq!(heavy.count(), 16);
         let release = Proposal { room: SpaceNeed::Frees, ..put(0, 0, 1, 1) };
         assert!(scheduler.push_local(release).is_ok());
+        assert!(scheduler.push_local(put(999, 1, 0, 100 << 10)).is_ok(), "another party");
+        assert!(scheduler.push_local(put(999, 1, 1, 100 << 10)).is_err());
         let light =
             (1_000..1_100).filter(|it| scheduler.push_local(put(*it, 0, 0, 8 << 10)).is_ok());
-        assert_eq!(light.count(), 31);
+        assert_eq!(light.count(), 50);
     }
 }

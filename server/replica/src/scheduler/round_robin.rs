@@ -59,9 +59,9 @@ impl<T> Flow<T> {
         self.cost == 0
     }
 
-    /// The cost of the queued items of the child `key`.
-    pub(super) fn child_cost(&self, key: u64) -> usize {
-        self.children.get(&key).map_or(0, |child| child.cost)
+    /// The cost of the queued items of the flow at `path`.
+    pub(super) fn cost_at(&self, path: &[u64]) -> usize {
+        path.iter().try_fold(self, |flow, key| flow.children.get(key)).map_or(0, |flow| flow.cost)
     }
 
     /// Appends an item to the flow at `path`.

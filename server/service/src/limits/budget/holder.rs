@@ -261,10 +261,10 @@ impl Holder {
         let budget = &*self.budget;
         let (own, party) = self.record.lock().with_group();
         let (used, bytes_max) = (budget.pool_bytes(pool), budget.pool_bytes_max(pool));
-        let light_used = used.saturating_sub(budget.heavy[pool as usize].load(Relaxed));
+        let heavy = budget.heavy[pool as usize].load(Relaxed).min(bytes_max / 4);
         let common = budget.common_bytes_max(pool).saturating_sub(used);
         let light = budget.light_bytes_max(pool).saturating_sub(party.of(pool));
-        let light = light.min(bytes_max.saturating_sub(light_used));
+        let light = light.min((bytes_max / 32 * 31 + heavy).saturating_sub(used));
         let small = (bytes_max / 32 * 29).saturating_sub(used).min(SMALL_BYTES as u64);
         let (room, guaranteed) = (common.max(light).max(small), GUARANTEED_BYTES[pool as usize]);
         if mutant::is(Mutant::LightClientRefusedMemory) {

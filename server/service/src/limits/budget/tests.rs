@@ -89,7 +89,15 @@ fn anonymous_connections_count_toward_their_host() {
 fn light_parties_alone_never_exceed_the_limit() {
     let budget = budget();
     let parties = fill(&budget, None, MIB);
-    assert_eq!((parties.len(), budget.evictions()), (64, 0));
+    assert_eq!((parties.len(), budget.evictions()), (62, 0));
+}
+
+#[test]
+fn light_parties_take_at_most_a_quarter_more_beside_requests_in_flight() {
+    let budget = budget();
+    let _writer = client(&budget, Some("a"), Held { in_flight: 56 * MIB, ..Held::default() });
+    let _parties = fill(&budget, None, MIB);
+    assert_eq!(budget.pool_bytes(Pool::Requests) >> 20, 78);
 }
 
 #[test]
