@@ -12,7 +12,7 @@ use backup::{ImportScope, ImportTarget, Importer, Interrupts, with_restart_hint}
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
-use ctl::timing::LOCAL_POLL_INTERVAL;
+use ctl::timing::{LOCAL_POLL_INTERVAL, OUTAGE_PAUSE};
 use serde_json::json;
 use support::text::counted;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -193,8 +193,9 @@ async fn copy(
     }
     loop {
         // Without a watch, pause for as long as the last walk took, which halves ZooKeeper's load.
-        let pause = if mirror.can_watch() { FOLLOW_INTERVAL } else { started.elapsed() };
-        let resume = Instant::now() + pause.max(FOLLOW_INTERVAL);
+        let pause =
+            if mirror.can_watch() { FOLLOW_INTERVAL } else { started.elapsed().max(OUTAGE_PAUSE) };
+        let resume = Instant::now() + pause;
         while Instant::now() < resume && !is_switching() {
             sleep(LOCAL_POLL_INTERVAL).await;
         }

@@ -9,7 +9,6 @@ use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerSta
 use raft::NodeId;
 use replica::Report;
 use serde_json::{Value, json};
-use service::cluster::MEMBER_LIST_TIMEOUT;
 use support::json::role_name;
 
 use super::Admin;
@@ -48,7 +47,7 @@ impl Admin {
 
     async fn members_from_leader(&self) -> Option<Box<Members>> {
         let service = self.phase.read().service().ok()?;
-        service.timeout(MEMBER_LIST_TIMEOUT, service.members()).await?
+        service.timeout(super::PROBE_TIMEOUT, service.members()).await?
     }
 }
 
