@@ -16,8 +16,8 @@ use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::handover::Handover;
 use crate::input::Outbox;
-use crate::options::Tuning;
 use crate::timing::HANDOVER_AFTER_US;
+use crate::tuning::Tuning;
 
 /// The start of the label of a session that stands for a token of the etcd API.
 pub const TOKEN_LABEL_PREFIX: &str = "etcd token ";

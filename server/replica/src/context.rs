@@ -12,11 +12,11 @@ use state::State;
 
 use crate::answers::not_leader;
 use crate::input::{Answer, Outbox, ReplyTo};
-use crate::options::Tuning;
 use crate::peer_message::{ForwardReply, PeerMessage};
 use crate::peers::Peers;
 use crate::shutdown::Stop;
 use crate::timing::{Timeout, Timing};
+use crate::tuning::Tuning;
 use crate::worker::Worker;
 
 /// What a replica component borrows for one call: the Raft core, the storage engine, the state, the

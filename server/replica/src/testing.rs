@@ -13,11 +13,11 @@ use state::{
 
 use crate::context::Context;
 use crate::input::{Answer, ClientId, ReplyTo};
-use crate::options::Tuning;
 use crate::peers::Peers;
 use crate::shutdown::Stop;
 use crate::simulated::{Recorder, Settings, charter, member};
 use crate::timing::Timing;
+use crate::tuning::Tuning;
 use crate::worker::{JobQueue, Worker};
 
 /// The link to every peer of a fixture.

@@ -14,8 +14,8 @@ use state::{SCALE_LEVEL, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
-use crate::options::Tuning;
 use crate::timing::POLL_INTERVAL_US;
+use crate::tuning::Tuning;
 
 /// An empty peer gets a snapshot from this fraction (1/N) of the minimum lag on.
 const EMPTY_PEER_DIVISOR: u64 = 8;
