@@ -52,6 +52,8 @@ use crate::membership::LocalMembership;
 use crate::peer_message::{Hello, Parts, PeerFrameError, PeerMessage, encode, encode_refusal};
 pub use crate::timing::SILENCE_US_MAX;
 
+/// The interval of keep-alives and probes.
+const KEEP_ALIVE_US: u64 = crate::peer_message::KEEP_ALIVE_AFTER.as_secs() * 1_000_000;
 /// If a node has had no link to a leader for this long, it dials additional peers; see
 /// [`DialScope`]. The driver must call [`LinkManager::schedule_dials`] at least this often.
 pub const SEARCH_AFTER_US: u64 = 3_000_000;

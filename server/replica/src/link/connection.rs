@@ -1,18 +1,15 @@
 //! The state of one peer connection: its receive buffer, its deadline and its keep-alive timer.
 
-use super::SILENCE_US_MAX;
 use bytes::BytesMut;
 use raft::{Link, Micros, NodeId};
 
-use super::LinkError;
 use super::probing::Probed;
+use super::{KEEP_ALIVE_US, LinkError, SILENCE_US_MAX};
 use crate::Input;
 use crate::peer_message::{
-    BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, KEEP_ALIVE_AFTER, Parts, PeerMessage, decode,
-    decode_with_probes, keep_alive,
+    BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, Parts, PeerMessage, decode, decode_with_probes,
+    keep_alive,
 };
-
-pub(super) const KEEP_ALIVE_US: u64 = KEEP_ALIVE_AFTER.as_secs() * 1_000_000;
 
 const _: () = assert!(0 < KEEP_ALIVE_US && 2 * KEEP_ALIVE_US < SILENCE_US_MAX);
 

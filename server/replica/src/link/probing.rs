@@ -5,7 +5,7 @@
 
 use raft::Micros;
 
-use super::connection::KEEP_ALIVE_US;
+use super::KEEP_ALIVE_US;
 use crate::peer_message::{Probe, Release};
 
 /// Decides when a link sends its next ping.
