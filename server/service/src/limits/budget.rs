@@ -8,7 +8,7 @@
 //! 2. **A light party** may grow to 1/8 of the pool, until the pool is 31/32 full. What heavier parties
 //!    hold beyond their eighths does not count, up to 1/4 of the pool.
 //! 3. **A small request** fits until the pool is 29/32 full, and always on a connection that stays
-//!    below 64 KiB, or 32 KiB of watches.
+//!    below 256 KiB, or 32 KiB of watches.
 //!
 //! Clients that have yet to log in are one party, which gets no more than 1/8 of the pool for
 //! requests. When a pool exceeds its limit by 4 MiB, `reclaim` closes the connections of the largest

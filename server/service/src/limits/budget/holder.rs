@@ -13,8 +13,9 @@ use super::{Budget, Limit, Pool, SMALL_BYTES, count};
 use crate::api::source::Source;
 use crate::limits::party::Party;
 
-/// What a connection may hold of each [`Pool`], however full that pool is.
-const GUARANTEED_BYTES: [u64; 2] = [SMALL_BYTES as u64, 32 << 10];
+/// What small requests may bring a connection to in each [`Pool`], however full that pool is. The
+/// buffers of a quiet connection alone can exceed 64 KiB after one large request.
+const GUARANTEED_BYTES: [u64; 2] = [256 << 10, 32 << 10];
 
 /// Memory by its use, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -266,15 +267,17 @@ impl Holder {
         let light = budget.light_bytes_max(pool).saturating_sub(party.of(pool));
         let light = light.min((bytes_max / 32 * 31 + heavy).saturating_sub(used));
         let small = (bytes_max / 32 * 29).saturating_sub(used).min(SMALL_BYTES as u64);
-        let (room, guaranteed) = (common.max(light).max(small), GUARANTEED_BYTES[pool as usize]);
+        let guaranteed =
+            |own| GUARANTEED_BYTES[pool as usize].saturating_sub(own).min(SMALL_BYTES as u64);
+        let room = common.max(light).max(small);
         if mutant::is(Mutant::LightClientRefusedMemory) {
             return common;
         }
         if self.is_guest() {
             let left = budget.limit_bytes(Limit::Guests).saturating_sub(party.total());
-            return room.min(left).max(guaranteed.saturating_sub(own.total()));
+            return room.min(left).max(guaranteed(own.total()));
         }
-        room.max(guaranteed.saturating_sub(own.of(pool)))
+        room.max(guaranteed(own.of(pool)))
     }
 
     /// Replaces one reservation's charge, and evicts the largest holders if that exceeds a limit.

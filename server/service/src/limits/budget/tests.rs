@@ -148,6 +148,14 @@ fn requests_that_wait_for_the_replica_cause_no_eviction() {
 }
 
 #[test]
+fn connection_that_keeps_a_read_buffer_makes_small_requests_in_an_overflowing_pool() {
+    let budget = budget();
+    let _writer = client(&budget, None, Held { in_flight: 90 * MIB, ..Held::default() });
+    let quiet = client(&budget, None, buffers(128 * KIB));
+    assert!(quiet.has_room(Pool::Requests, KIB) && quiet.is_nearly_full());
+}
+
+#[test]
 fn stalled_holder_yields_to_a_refused_client_and_a_moving_one_does_not() {
     let budget = budget();
     let [moving, stalled] = [30, 26].map(|mib| client(&budget, None, buffers(mib * MIB)));
