@@ -50,6 +50,8 @@ pub(super) enum Goal {
     Pause,
     /// The quiet clients stay fast, and barely slow the bulk writer.
     Bulk,
+    /// The quiet clients may wait while the nodes apply one costly transaction, but not for several.
+    OneStep,
 }
 
 impl Setup {
@@ -278,7 +280,7 @@ pub(super) const CASES: &[Case] = &[
         about: "Transactions that compare 128 values of 1 MB",
         apis: KEYS,
         setup: Setup::Small,
-        goal: Goal::Isolation,
+        goal: Goal::OneStep,
         play: |scene| Box::pin(work::value_comparisons(scene)),
     },
     Case {

@@ -12,6 +12,8 @@ use crate::report::stats::{median, short, to_f64};
 use crate::report::table::Table;
 
 const P99_MS_MAX: f64 = 100.0;
+/// The limit beside a transaction that loads 128 MB from disk.
+const ONE_STEP_P99_MS_MAX: f64 = 1_000.0;
 /// The limit on resident memory, divided by `--memory-max`.
 const RESIDENT_RATIO_MAX: f64 = 1.15;
 const BULK_MEDIAN_MS_MAX: f64 = 25.0;
@@ -106,13 +108,15 @@ impl Row {
             }
             None => self.misses.push(format!("{name} was not measured")),
         };
-        at_most("the p99 latency in ms", self.quiet_p99_ms, P99_MS_MAX);
+        let p99_ms_max =
+            if matches!(case.goal, Goal::OneStep) { ONE_STEP_P99_MS_MAX } else { P99_MS_MAX };
+        at_most("the p99 latency in ms", self.quiet_p99_ms, p99_ms_max);
         if let Some(limit) = case.setup.memory_mib_max() {
             let resident = Some(to_f64(self.resident_mib));
             at_most("the resident memory in MiB", resident, to_f64(limit) * RESIDENT_RATIO_MAX);
         }
         match case.goal {
-            Goal::Isolation => {}
+            Goal::Isolation | Goal::OneStep => {}
             Goal::Served => at_most("the number of refusals", Some(to_f64(self.refused)), 0.0),
             Goal::Pause => {
                 at_most("the added pause in ms", self.added_pause_ms, ADDED_PAUSE_MS_MAX);
