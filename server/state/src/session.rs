@@ -14,8 +14,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::tree::{self, Hint, Tree, allocation_bytes};
-use smallvec::SmallVec;
+use engine::tree::{Tree, allocation_bytes};
 
 use mutant::Mutant;
 
@@ -363,29 +362,16 @@ impl Sessions {
         true
     }
 
-    /// Prefetches the sessions and their cached responses into the CPU cache. Returns each
-    /// session's probable position in the table.
-    pub(crate) fn warm(&self, ids: impl Iterator<Item = u64>) -> Vec<Hint> {
-        let keys: SmallVec<[_; 64]> = ids.map(key_of).collect();
-        let keys: SmallVec<[_; 64]> = keys.iter().map(|key| &key[..]).collect();
-        let hints = self.table.prefetch(&keys);
-        let find = |(key, hint): (&&[u8], &Hint)| self.table.get_hinted(key, *hint);
-        let sessions = keys.iter().zip(&hints).filter_map(find);
-        sessions.filter_map(|session| session.window.front()).for_each(tree::preload);
-        hints
-    }
-
     /// Advances the session's deduplication window, and decides whether the command is new or a
     /// retry. Waiting lock acquisitions may drop out of the window; their sequence numbers are
     /// appended to `withdrawn`.
     pub(crate) fn admit(
         &mut self,
         origin: Origin,
-        hint: Hint,
         fingerprint: u32,
         withdrawn: &mut Vec<u64>,
     ) -> Admission {
-        let session = self.table.get_mut_hinted(&key_of(origin.session), hint);
+        let session = self.table.get_mut(&key_of(origin.session));
         let Some(session) = session.filter(|session| session.user != ZOOKEEPER_OWNER) else {
             return Admission::Reply(Outcome::SessionUnknown);
         };
@@ -413,10 +399,10 @@ impl Sessions {
     /// Caches the response to an executed command.
     ///
     /// Requires: [`admit`](Sessions::admit) returned [`Admission::Execute`] for it.
-    pub(crate) fn record(&mut self, origin: Origin, hint: Hint, response: CachedResponse) {
+    pub(crate) fn record(&mut self, origin: Origin, response: CachedResponse) {
         let session = self
             .table
-            .get_mut_hinted(&key_of(origin.session), hint)
+            .get_mut(&key_of(origin.session))
             .expect("an admitted command has a live session");
         let WindowPosition::At(position) = session.position(origin.sequence) else {
             panic!("an admitted sequence number is in the window");

@@ -29,11 +29,8 @@ use engine::bytes_reader::length_u32;
 
 /// Minimum number of requests in a batch for which prefetching pays off.
 const PREFETCH_REQUESTS_MIN: usize = 4;
-/// Minimum number of sessions for which prefetching pays off. It is low because each session's
-/// cached responses are a separate allocation.
-const PREFETCH_SESSIONS_MIN: u64 = 100;
 
-/// The number of commands whose keys and sessions are prefetched together. With more, prefetched
+/// The number of commands whose keys are prefetched together. With more, prefetched
 /// data would be evicted from the L1 cache before use.
 const PREFETCH_GROUP: usize = 64;
 
@@ -274,7 +271,6 @@ impl State {
     ) -> Option<u32> {
         let keys = commands.iter().filter_map(DecodedCommand::first_key);
         let mut keys = self.prefetch(commands.len(), keys).into_iter();
-        let mut sessions = self.prefetch_sessions(commands).into_iter();
         let has_znodes = commands.first().is_some_and(|it| it.command.to_tree().is_some());
         let is_worthwhile = has_znodes && self.pays_to_prefetch(commands.len());
         let znodes = if is_worthwhile { tree::prefetch(&self.store, commands) } else { Vec::new() };
@@ -283,7 +279,6 @@ impl State {
             let Origin { session, sequence, .. } = decoded.origin;
             let hints = Hints {
                 key: decoded.first_key().and_then(|_| keys.next()).unwrap_or(Hint::NONE),
-                session: if session == 0 { None } else { sessions.next() }.unwrap_or(Hint::NONE),
                 znode: znodes.next().unwrap_or(&ZnodeHints::NONE),
             };
             let purged = self.store.purged_out_of_order;
@@ -298,17 +293,5 @@ impl State {
             out.append(&mut self.resolved);
         }
         None
-    }
-
-    /// Prefetches the sessions of `commands` into the CPU cache. Returns a probable table position
-    /// for each command that has a session, or an empty vector if prefetching does not pay off.
-    fn prefetch_sessions(&self, commands: &[DecodedCommand<'_>]) -> Vec<Hint> {
-        if commands.len() < PREFETCH_REQUESTS_MIN
-            || self.sessions.table.len() < PREFETCH_SESSIONS_MIN
-        {
-            return Vec::new();
-        }
-        let sessions = commands.iter().map(|decoded| decoded.origin.session);
-        self.sessions.warm(sessions.filter(|session| *session != 0))
     }
 }

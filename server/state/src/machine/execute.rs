@@ -35,11 +35,10 @@ use crate::transaction::{self, Transaction};
 /// it has made this many changes. The number is part of the state format.
 const SESSION_END_CHANGES_MAX: u64 = 8_192;
 
-/// Prefetched index positions of a command's keys and session.
+/// Prefetched index positions of a command's keys.
 #[derive(Clone, Copy)]
 pub(super) struct Hints<'a> {
     pub(super) key: Hint,
-    pub(super) session: Hint,
     pub(super) znode: &'a ZnodeHints,
 }
 
@@ -141,8 +140,7 @@ impl State {
         // numbers. The initial format version (`FIRST_LEVEL`) does not store them, so the
         // fingerprint is 0 there.
         let fingerprint = if self.level > FIRST_LEVEL { decoded.fingerprint() } else { 0 };
-        let admission =
-            self.sessions.admit(origin, hints.session, fingerprint, &mut self.withdrawn);
+        let admission = self.sessions.admit(origin, fingerprint, &mut self.withdrawn);
         self.withdraw_evicted(origin.session);
         match admission {
             Admission::Reply(Outcome::SessionUnknown) => {
@@ -156,11 +154,7 @@ impl State {
                     return Some(Outcome::Forbidden(denial));
                 }
                 let outcome = self.perform(decoded, hints.key, source, budget)?;
-                self.sessions.record(
-                    origin,
-                    hints.session,
-                    CachedResponse { outcome, fingerprint },
-                );
+                self.sessions.record(origin, CachedResponse { outcome, fingerprint });
                 Some(outcome)
             }
         }
