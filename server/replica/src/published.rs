@@ -65,7 +65,8 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// Creates the published values for a node that starts with `state`. The clock writes `time_ms`.
+    /// Creates the published values for a node that starts with `state`. The clock writes
+    /// `time_ms`.
     pub(crate) fn new(state: &State, time_ms: Arc<AtomicU64>) -> Published {
         let signals = Signals {
             known_from: Arc::new(Floors::UNKNOWN.known_from.0.into()),

@@ -173,7 +173,8 @@ impl Scheduler {
     }
 
     /// Queues a client's command, unless the queue is full. Half as much again is reserved for
-    /// light connections, for parties below an eighth of the limit, and for commands that free space.
+    /// light connections, for parties below an eighth of the limit, and for commands that free
+    /// space.
     pub(crate) fn push_local(&mut self, proposal: Proposal) -> Result<(), protocol::Error> {
         let (client, cost) =
             (proposal.reply_to.client, proposal.command.len() + Proposal::OVERHEAD_BYTES);

@@ -3,9 +3,9 @@
 //! Deadlines are not replicated. When one passes, the leader proposes a command that names the
 //! exact session or acquire (pitfall P42). The deadline takes effect when that command is applied.
 //!
-//! Deadlines use a private clock that advances by at most [`PAUSE_US_MAX`] per tick. A process pause
-//! therefore delays them instead of expiring every session. The TTLs of sessions and leases also
-//! pause while the leader cannot commit or confirm a renewal. A deadline is only ever
+//! Deadlines use a private clock that advances by at most [`PAUSE_US_MAX`] per tick. A process
+//! pause therefore delays them instead of expiring every session. The TTLs of sessions and leases
+//! also pause while the leader cannot commit or confirm a renewal. A deadline is only ever
 //! postponed, so no client can believe in a session that has expired.
 
 use std::collections::{BTreeMap, BTreeSet};

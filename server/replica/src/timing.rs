@@ -57,7 +57,8 @@ pub(crate) const RECOVERED_LAG: Timeout = Timeout::new(500, 2);
 /// A peer that sends nothing for this long is gone. Keep-alives do not wait for a disk, so this
 /// limit is fixed.
 pub const SILENCE_US_MAX: u64 = 5_000_000;
-/// A node that gets no response from a leader for this long is cut off, although its links are open.
+/// A node that gets no response from a leader for this long is cut off, although its links are
+/// open.
 pub(crate) const CUT_OFF_AFTER_US: u64 = 3_000_000;
 
 /// The interval of checks and reports whose subject changes quickly under load.

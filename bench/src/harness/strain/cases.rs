@@ -50,7 +50,8 @@ pub(super) enum Goal {
     Pause,
     /// The quiet clients stay fast, and barely slow the bulk writer.
     Bulk,
-    /// The quiet clients may wait while the nodes apply one costly transaction, but not for several.
+    /// The quiet clients may wait while the nodes apply one costly transaction, but not for
+    /// several.
     OneStep,
 }
 

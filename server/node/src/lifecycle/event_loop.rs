@@ -100,8 +100,8 @@ impl EventLoop {
                 inbox.hold(batching.held());
             }
             if held.commands && !batching.held().commands && !inbox.is_empty() {
-                // Propose the next entry before the link tasks run, so that it shares a socket write
-                // with the commit of the previous entry.
+                // Propose the next entry before the link tasks run, so that it shares a socket
+                // write with the commit of the previous entry.
                 continue;
             }
             let due = |now| replica.rest(now).map(|due| batching.limit_sleep(due));

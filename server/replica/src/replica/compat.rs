@@ -1,5 +1,5 @@
-//! Methods that earlier releases exported, kept so that dependent crates still compile. Code in this
-//! workspace must not use them. The setters must be called before the first turn.
+//! Methods that earlier releases exported, kept so that dependent crates still compile. Code in
+//! this workspace must not use them. The setters must be called before the first turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};

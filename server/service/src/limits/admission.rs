@@ -5,8 +5,8 @@
 //! waits at most half a second. At the limit, the reads of a connection that has used its share are
 //! rejected immediately with a retryable error.
 //!
-//! Writes need no such limit. They wait in the replica's fair queue, where a backlog delays only the
-//! client that has caused it.
+//! Writes need no such limit. They wait in the replica's fair queue, where a backlog delays only
+//! the client that has caused it.
 
 use std::sync::Arc;
 

@@ -1,20 +1,21 @@
 //! The memory budget that all clients of a node share.
 //!
 //! Memory is charged to its [`Holder`], which is one connection, and to that connection's
-//! [party](super::party). It comes from one of two [`Pool`]s, so that idle watches cannot use up what
-//! requests need. A holder gets more if any of three rules allows it:
+//! [party](super::party). It comes from one of two [`Pool`]s, so that idle watches cannot use up
+//! what requests need. A holder gets more if any of three rules allows it:
 //!
 //! 1. **Any client** may fill the pool to 7/8.
-//! 2. **A light party** may grow to 1/8 of the pool, until the pool is 31/32 full. What heavier parties
-//!    hold beyond their eighths does not count, up to 1/4 of the pool.
+//! 2. **A light party** may grow to 1/8 of the pool, until the pool is 31/32 full. What heavier
+//!    parties hold beyond their eighths does not count, up to 1/4 of the pool.
 //! 3. **A small request** fits until the pool is 29/32 full, and always on a connection that stays
 //!    below 256 KiB, or 32 KiB of watches.
 //!
 //! Clients that have yet to log in are one party, which gets no more than 1/8 of the pool for
-//! requests. When a pool exceeds its limit by 4 MiB, `reclaim` closes the connections of the largest
-//! holders. That frees their buffers, but not their requests in flight.
+//! requests. When a pool exceeds its limit by 4 MiB, `reclaim` closes the connections of the
+//! largest holders. That frees their buffers, but not their requests in flight.
 //!
-//! While rule 1 applies, a check reads only atomics, and a charge is updated at most once per batch.
+//! While rule 1 applies, a check reads only atomics, and a charge is updated at most once per
+//! batch.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -19,7 +19,8 @@ pub(crate) enum Party {
 }
 
 impl Party {
-    /// Returns the party of the connection `holder`, which has logged in as `user` or needs no login.
+    /// Returns the party of the connection `holder`, which has logged in as `user` or needs no
+    /// login.
     pub(crate) fn of(user: Option<&str>, source: Source, holder: u64) -> Party {
         let user = user.map(|user| Party::User(user.to_owned()));
         user.or_else(|| source.host().map(Party::Host)).unwrap_or(Party::Local(holder))

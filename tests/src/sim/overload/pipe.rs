@@ -94,8 +94,8 @@ impl Pipe {
         frame::put_window_update(&mut self.output, stream, bytes);
     }
 
-    /// Advances the front end to `now_us`, and exchanges bytes with it. Takes its output only if the
-    /// client `reads`. Returns whether the connection is still open.
+    /// Advances the front end to `now_us`, and exchanges bytes with it. Takes its output only if
+    /// the client `reads`. Returns whether the connection is still open.
     pub(super) fn step(&mut self, now_us: u64, reads: bool) -> bool {
         let elapsed = Duration::from_micros(now_us - std::mem::replace(&mut self.now_us, now_us));
         let Pipe { runtime, stream, input, output, .. } = self;
