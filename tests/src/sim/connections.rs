@@ -16,6 +16,7 @@ use service::Service;
 use service::authenticator::{Caller, Proof};
 use service::native::{Connection, answer_hello};
 use service::outbox::ClientOutbox;
+use service::transport::SHRINK_INTERVAL;
 use state::{Record, State};
 
 use super::network::{ConnId, Host, Network};
@@ -36,6 +37,8 @@ pub struct Connections {
     has_users: bool,
     conns: BTreeMap<ConnId, Conn>,
     by_client: BTreeMap<ClientId, ConnId>,
+    /// When the connections next free their empty buffers.
+    shrink_at: Micros,
     /// The session events seen on the connections: confirmed opens and keep-alives, closes, and
     /// reports of expiry. They feed the check that sessions do not expire early.
     pub session_events: Vec<SessionEvent>,
@@ -49,6 +52,7 @@ impl Connections {
             has_users,
             conns: BTreeMap::new(),
             by_client: BTreeMap::new(),
+            shrink_at: Micros(0),
             session_events: Vec::new(),
         }
     }
@@ -151,6 +155,16 @@ impl Connections {
             }
         }
         woken
+    }
+
+    /// Frees the empty buffers of all connections at intervals, as their tasks do in production.
+    pub fn shrink(&mut self, now: Micros) {
+        if now >= self.shrink_at {
+            let interval_us = u64::try_from(SHRINK_INTERVAL.as_micros()).unwrap_or(0);
+            self.shrink_at = Micros(now.0 + interval_us);
+            let connections = self.conns.values_mut().filter_map(|conn| conn.connection.as_mut());
+            connections.for_each(Connection::shrink);
+        }
     }
 
     /// Wakes a connection so that it sends its queued replies.

@@ -1013,6 +1013,7 @@ impl Node {
         // event-loop iteration. Skip some passes to model that.
         if !ctx.counters.turns.is_multiple_of(TURNS_PER_MISSED_PASS) {
             let now = process.clock.now(ctx.now_us());
+            process.connections.shrink(now);
             for conn in process.connections.match_watches(now, serving) {
                 let soon_us = ctx.now_us() + self.random.below(100);
                 ctx.schedule.at(soon_us, Event::Replies { node, start, conn });

@@ -269,11 +269,13 @@ impl Connection {
         self.intake.has_spare_memory() || self.dispatcher.sink().peak.bytes() > 0
     }
 
-    /// Frees the buffers that are empty.
-    pub(super) fn shrink(&mut self) {
+    /// Frees the buffers that are empty, and returns their memory to the budget. Call it every
+    /// [`SHRINK_INTERVAL`](crate::transport::SHRINK_INTERVAL).
+    pub fn shrink(&mut self) {
         self.intake.shrink();
         let Frames { output, peak, .. } = self.dispatcher.sink_mut();
         peak.shrink(output, 0);
+        self.dispatcher.account(self.intake.held_bytes());
     }
 
     /// Returns true if the node is waiting for the client, either to read its replies or to send
