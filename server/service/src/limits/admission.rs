@@ -2,8 +2,8 @@
 //!
 //! Without a limit, an overloaded node would queue reads until all of them time out. This module
 //! measures the node's throughput while it is busy, and sets the limit so that an admitted read
-//! waits at most half a second. At the limit, the reads of a connection that has used its share are
-//! rejected immediately with a retryable error.
+//! waits at most 500 ms. At the limit, the node rejects the reads of each connection that exceeds
+//! its fair share of the queue, with a retryable error.
 //!
 //! Writes need no such limit. They wait in the replica's fair queue, where a backlog delays only
 //! the client that has caused it.
