@@ -35,7 +35,7 @@ pub struct Options {
     pub nodes: Option<usize>,
     /// The directory for data and logs. `None` means a temporary directory.
     pub dir: Option<PathBuf>,
-    /// The client port of the first node, at most 65,506.
+    /// The client port of the first node, at most 65,506. 0 picks free ports.
     pub base_port: u16,
     /// The I/O backend of the nodes.
     pub io: IoBackend,
@@ -49,6 +49,7 @@ pub async fn run(options: Options) -> Result<Exit, Failure> {
     }
     let cluster_dir = ClusterDir::open(options.dir.clone())?;
     let mut plan = Plan::new(&options, cluster_dir.nodes_count(options.nodes)?);
+    let _claim = (options.base_port == 0).then(|| plan.claim_free_ports()).transpose()?;
     plan.check_ports()?;
     for warning in plan::Api::ALL.into_iter().flat_map(|api| plan.assign_ports(api)) {
         banner::notice(&format!("warning: {warning}"));

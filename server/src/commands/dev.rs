@@ -23,7 +23,8 @@ const AFTER_HELP: &str = "\
 Examples:
   holdfast dev                        run three nodes in a temporary directory
   holdfast dev --dir ./cluster        keep the data; run it again to restart the cluster
-  holdfast dev --nodes 5 --base-port 8400";
+  holdfast dev --nodes 5 --base-port 8400
+  holdfast dev --base-port 0          pick free ports, for example in a test";
 
 /// Run a local cluster for development
 #[derive(Debug, clap::Args)]
@@ -35,9 +36,9 @@ pub struct Args {
     /// Directory for data and logs [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Client port of the first node
+    /// Client port of the first node; 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 7400)]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=65506))]
+    #[arg(value_parser = clap::value_parser!(u16).range(0..=65506))]
     base_port: u16,
     /// I/O backend for the log: auto, uring or syscall
     #[arg(long, value_name = "BACKEND", default_value_t, value_parser = io_arg)]

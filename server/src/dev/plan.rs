@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
+use std::ops::Range;
 
 use ctl::outcome::{Exit, Failure};
 use node::config::IoBackend;
@@ -13,6 +14,11 @@ use super::Options;
 const PEER_PORT_OFFSET: u16 = 10;
 /// The offset of a node's admin port from its client port.
 const ADMIN_PORT_OFFSET: u16 = 20;
+/// Where `--base-port 0` looks for free ports. The range ends below the kernel's ephemeral ports,
+/// so that no outgoing connection takes a port before its node listens.
+const FREE_PORTS: Range<u16> = 10_000..32_000;
+/// The number of ports that one cluster claims there.
+const BLOCK_PORTS: usize = 250;
 
 /// An API that a node serves only if its port is free.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -61,6 +67,26 @@ impl Api {
 impl Plan {
     pub(super) fn new(options: &Options, nodes: usize) -> Plan {
         Plan { nodes, base_port: options.base_port, io: options.io, api_ports: BTreeMap::new() }
+    }
+
+    /// Moves the cluster to a block in which all its ports are free.
+    ///
+    /// The returned socket listens on the block's first port. While it is open, other clusters skip
+    /// the block, even if no node listens yet.
+    pub(super) fn claim_free_ports(&mut self) -> Result<TcpListener, Failure> {
+        for first in FREE_PORTS.step_by(BLOCK_PORTS) {
+            let Ok(claim) = TcpListener::bind((Ipv4Addr::LOCALHOST, first)) else { continue };
+            let mut plan = Plan { base_port: first + 1, ..self.clone() };
+            if plan.check_ports().is_ok()
+                && Api::ALL.into_iter().all(|api| plan.assign_ports(api).is_empty())
+            {
+                self.base_port = plan.base_port;
+                return Ok(claim);
+            }
+        }
+        let Range { start, end } = FREE_PORTS;
+        Err(Failure::failed(format!("no block of ports between {start} and {end} is free"))
+            .hint("stop other clusters, or choose ports with --base-port"))
     }
 
     /// The ids of all nodes, starting at 1.
@@ -193,6 +219,13 @@ mod tests {
                 assert_eq!(plan.api_address(api, 1), None);
             }
         }
+    }
+
+    #[test]
+    fn clusters_that_have_not_started_yet_claim_different_ports() {
+        let (mut first, mut second) = (plan(0, 9), plan(0, 9));
+        let _claims = [first.claim_free_ports().unwrap(), second.claim_free_ports().unwrap()];
+        assert!(usize::from(first.base_port.abs_diff(second.base_port)) >= BLOCK_PORTS);
     }
 
     #[test]

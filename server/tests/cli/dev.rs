@@ -101,6 +101,29 @@ fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
 }
 
 #[test]
+fn clusters_that_start_together_pick_free_ports_and_print_them() {
+    let (dir, _permit) = (Dir::new(), limit::acquire(2));
+    let start = || {
+        let mut dev = holdfast(&["dev", "--nodes", "1", "--base-port", "0"]);
+        Process::piped(dev.env("TMPDIR", dir.root()))
+    };
+    let mut clusters = [start(), start()];
+    for (number, cluster) in clusters.iter_mut().enumerate() {
+        let ready = cluster.read_until(|line| line.starts_with("ready "));
+        let endpoint = ready.strip_prefix("ready ").unwrap();
+        let key = format!("key-{number}");
+        run(&mut holdfast(&["put", &key, "v", "--endpoints", endpoint])).expect(0, &[]);
+        let keys = run(&mut holdfast(&["range", "--keys-only", "--endpoints", endpoint]));
+        assert_eq!(keys.expect(0, &[]).text(), format!("{key}\n"));
+        cluster.read_until(|line| line.contains("etcdctl --endpoints 127.0.0.1:"));
+        cluster.read_until(|line| line.contains("zkCli.sh -server 127.0.0.1:"));
+    }
+    for cluster in clusters {
+        cluster.stop(Signal::TERM).expect(0, &[]);
+    }
+}
+
+#[test]
 fn temporary_directory_is_removed_on_exit() {
     let parent = Dir::new();
     let cluster = Dev::start(&parent, &[]);
