@@ -202,7 +202,10 @@ impl LogIndex {
     /// Returns the last live entry whose frame has a sequence number of at most `seq`. Returns the
     /// log start if there is no such entry.
     pub(crate) fn last_upto_frame(&self, seq: u64) -> Position {
-        let after = self.frames.partition_point(|frame| frame.extent.seq <= seq);
+        // Every turn asks for one of the newest frames, and a binary search misses the CPU's caches.
+        let is_upto = |frame: &FrameRef| frame.extent.seq <= seq;
+        let newest = self.frames.iter().enumerate().rev().take(2).find(|(_, it)| is_upto(it));
+        let after = newest.map_or_else(|| self.frames.partition_point(is_upto), |(at, _)| at + 1);
         let Some(frame) = after.checked_sub(1).and_then(|at| self.frames.get(at)) else {
             return self.start;
         };
