@@ -5,18 +5,22 @@
 //! last reference is dropped.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::disk::arena::{Arena, Piece};
 use crate::format::BLOCK_BYTES;
 
 /// A byte buffer whose address and length are multiples of 4,096.
-pub struct AlignedBuf {
-    storage: Box<[u8]>,
-    start: usize,
-    bytes: usize,
+pub struct AlignedBuf(Storage);
+
+enum Storage {
+    /// An allocation, and its aligned part.
+    Heap(Box<[u8]>, Range<usize>),
+    Pooled(Piece),
 }
 
 impl AlignedBuf {
@@ -27,27 +31,33 @@ impl AlignedBuf {
         // The heap allocation never moves, so the aligned offset stays valid.
         let start = storage.as_ptr().align_offset(BLOCK_BYTES);
         assert!(start + bytes <= storage.len());
-        AlignedBuf { storage, start, bytes }
+        AlignedBuf(Storage::Heap(storage, start..start + bytes))
     }
 
     /// Returns the buffer's contents.
     pub fn as_slice(&self) -> &[u8] {
-        &self.storage[self.start..self.start + self.bytes]
+        match &self.0 {
+            Storage::Heap(storage, aligned) => &storage[aligned.clone()],
+            Storage::Pooled(piece) => piece.as_slice(),
+        }
     }
 
     /// Returns the buffer's contents for writing.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        &mut self.storage[self.start..self.start + self.bytes]
+        match &mut self.0 {
+            Storage::Heap(storage, aligned) => &mut storage[aligned.clone()],
+            Storage::Pooled(piece) => piece.as_mut_slice(),
+        }
     }
 
     /// Returns the buffer's length in bytes.
     pub fn len(&self) -> usize {
-        self.bytes
+        self.as_slice().len()
     }
 
     /// Returns whether the buffer's length is zero.
     pub fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.len() == 0
     }
 }
 
@@ -59,7 +69,7 @@ impl AsRef<[u8]> for AlignedBuf {
 
 impl fmt::Debug for AlignedBuf {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AlignedBuf").field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("AlignedBuf").field("bytes", &self.len()).finish_non_exhaustive()
     }
 }
 
@@ -67,7 +77,7 @@ impl fmt::Debug for AlignedBuf {
 pub struct Frame(Memory);
 
 enum Memory {
-    Pooled { buf: Option<AlignedBuf>, bytes: usize, home: Weak<Mutex<Vec<AlignedBuf>>> },
+    Own { buf: AlignedBuf, bytes: usize },
     Cached(Bytes),
 }
 
@@ -82,7 +92,7 @@ impl Frame {
     /// Returns the memory of the frame's own buffer, or `None` for a frame in the segment cache.
     pub(crate) fn own_bytes(&self) -> Option<usize> {
         match &self.0 {
-            Memory::Pooled { buf, .. } => buf.as_ref().map(|buf| buf.storage.len()),
+            Memory::Own { buf, .. } => Some(buf.len()),
             Memory::Cached(_) => None,
         }
     }
@@ -90,22 +100,16 @@ impl Frame {
     /// Returns the frame's bytes, including padding.
     pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
-            Memory::Pooled { buf: Some(buf), bytes, .. } => &buf.as_slice()[..*bytes],
-            Memory::Pooled { buf: None, .. } => &[],
+            Memory::Own { buf, bytes } => &buf.as_slice()[..*bytes],
             Memory::Cached(bytes) => bytes,
         }
     }
 
-    /// Returns a zero-copy slice that keeps the frame alive. A frame in the segment cache is copied
-    /// instead, because a slice would keep its whole segment in memory.
+    /// Copies a part of the frame. A reference would keep a huge page or a whole segment in memory.
     ///
     /// Requires: `start + bytes` is within the frame.
     pub fn slice(self: &Arc<Frame>, start: usize, bytes: usize) -> Bytes {
-        let range = start..start + bytes;
-        match &self.0 {
-            Memory::Pooled { .. } => Bytes::from_owner(FrameRef(Arc::clone(self))).slice(range),
-            Memory::Cached(frame) => Bytes::copy_from_slice(&frame[range]),
-        }
+        Bytes::copy_from_slice(&self.as_slice()[start..start + bytes])
     }
 }
 
@@ -115,46 +119,16 @@ impl fmt::Debug for Frame {
     }
 }
 
-impl Drop for Frame {
-    fn drop(&mut self) {
-        if let Memory::Pooled { buf, home, .. } = &mut self.0
-            && let (Some(buf), Some(home)) = (buf.take(), home.upgrade())
-        {
-            let mut free = home.lock();
-            if free.len() < FramePool::FREE_COUNT_MAX {
-                free.push(buf);
-            }
-        }
-    }
-}
-
-struct FrameRef(Arc<Frame>);
-
-impl AsRef<[u8]> for FrameRef {
-    fn as_ref(&self) -> &[u8] {
-        self.0.as_slice()
-    }
-}
-
-/// A pool of aligned write buffers. A dropped [`Frame`] returns its buffer to the pool for reuse.
+/// A pool of buffers that devices transfer quickly. It reuses the memory of dropped buffers, which
+/// should be dropped roughly in the order in which they were taken.
 #[derive(Default)]
-pub struct FramePool {
-    free: Arc<Mutex<Vec<AlignedBuf>>>,
-}
+pub struct FramePool(Mutex<Arena>);
 
 impl FramePool {
-    const FREE_COUNT_MAX: usize = 8;
-
-    /// Returns a buffer of at least `bytes`. A recycled buffer is not zeroed.
+    /// Returns a buffer of `bytes`, rounded up to whole blocks. It is not zeroed.
     pub fn take(&self, bytes: usize) -> AlignedBuf {
-        let mut free = self.free.lock();
-        if let Some(at) = free.iter().position(|buf| buf.len() >= bytes) {
-            return free.swap_remove(at);
-        }
-        // The new buffer replaces one that is too small. A pool full of small buffers would
-        // otherwise drop every large one, and each large frame would allocate.
-        free.pop();
-        AlignedBuf::zeroed(bytes.next_power_of_two())
+        let piece = self.0.lock().take(bytes.next_multiple_of(BLOCK_BYTES));
+        piece.map_or_else(|| AlignedBuf::zeroed(bytes), |piece| AlignedBuf(Storage::Pooled(piece)))
     }
 
     /// Turns the first `bytes` of a filled buffer into an immutable frame.
@@ -163,6 +137,12 @@ impl FramePool {
     pub fn freeze(&self, buf: AlignedBuf, bytes: usize) -> Arc<Frame> {
         assert!(bytes.is_multiple_of(BLOCK_BYTES));
         assert!(bytes <= buf.len());
-        Arc::new(Frame(Memory::Pooled { buf: Some(buf), bytes, home: Arc::downgrade(&self.free) }))
+        Arc::new(Frame(Memory::Own { buf, bytes }))
+    }
+}
+
+impl fmt::Debug for FramePool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FramePool").finish_non_exhaustive()
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use crate::buffer::{AlignedBuf, Frame};
 use crate::format::BLOCK_BYTES;
 
+pub(crate) mod arena;
 pub(crate) mod blocking;
 #[cfg(test)]
 mod contract;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::indexing::Indexing;
-use crate::buffer::AlignedBuf;
+use crate::buffer::{AlignedBuf, FramePool};
 use crate::checkpoint::bytes::{
     block_body_bytes, block_count, block_file_bytes, block_offset, open_block,
 };
@@ -26,14 +26,14 @@ use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, Op};
 use crate::error::ReadError;
 use crate::event::Event;
-use crate::format::{BLOCK_BYTES, CHECKPOINT_BLOCK_BODY_BYTES};
+use crate::format::CHECKPOINT_BLOCK_BODY_BYTES;
 use crate::log::Log;
 use crate::log::index::{FrameRef, Stored};
 use crate::mutant::{self, Mutant};
 use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Record, RecordKind, decode_records, trusted_records,
 };
-use crate::segment::scan::FrameRun;
+use crate::segment::scan::{FrameRun, Scan};
 use crate::segment::slots::SlotTable;
 use crate::types::{Entry, Location, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
@@ -68,6 +68,8 @@ pub(crate) struct Reads {
     values: BTreeMap<u64, ValuesRead>,
     values_read: u64,
     next: u64,
+    /// The buffers of the reads whose results are copied.
+    pool: FramePool,
 }
 
 #[derive(Debug)]
@@ -257,7 +259,7 @@ impl Reads {
     ) {
         context.slots.end_read(span[0].extent.slot);
         let taken = match bytes {
-            Ok((buf, count)) => read.take_span(span, buf, count, context.log.tag()),
+            Ok((buf, count)) => read.take_span(span, &buf.as_slice()[..count], context.log.tag()),
             Err(_) if span.len() > 1 => {
                 read.by_frames = true;
                 Ok(())
@@ -305,7 +307,7 @@ impl Reads {
         let damages = context.log.index_deferred(&run, &scan);
         let error = match damages.into_iter().find(has_next) {
             None => {
-                while read.take_from_chunk(&run, offset, &chunk, context.log).is_some() {}
+                while read.take_from_chunk(&scan, offset, &chunk, context.log).is_some() {}
                 return self.resume(read, context);
             }
             Some(_) if mutant::is(Mutant::DeferredDamageIsAbsence) => {
@@ -348,8 +350,11 @@ impl Reads {
         bytes: u64,
     ) {
         self.next += 1;
+        let bytes = usize::try_from(bytes).expect("a frame is at most 256 MiB");
+        // A value keeps the buffer into which it was read.
+        let is_kept = matches!(read, Read::Values(..));
+        let buf = if is_kept { AlignedBuf::zeroed(bytes) } else { self.pool.take(bytes) };
         self.waiting.insert(self.next, read);
-        let buf = AlignedBuf::zeroed(usize::try_from(bytes).expect("a frame is at most 256 MiB"));
         disk.submit(class, Owner::Read(self.next).tag(), op(buf));
     }
 }
@@ -425,11 +430,10 @@ impl EntryRead {
                     }
                 };
             };
-            let records = trusted_records(&cached.header, &cached.frame.as_slice()[cached.start..])
-                .expect("an in-memory frame is valid");
-            let whole = cached.frame.slice(0, cached.frame.as_slice().len());
-            self.take_records(&frame, &records, &whole, cached.start)
-                .expect("an in-memory frame is valid");
+            let bytes = &cached.frame.as_slice()[cached.start..];
+            let records = trusted_records(&cached.header, bytes);
+            let taken = records.map(|records| self.take_records(&frame, &records, bytes));
+            assert!(matches!(taken, Ok(Ok(()))), "an in-memory frame is valid");
         }
         Progress::Done(Ok(std::mem::take(&mut self.entries)))
     }
@@ -442,31 +446,26 @@ impl EntryRead {
         if let Some(copy) = reader.copy_from_segment(location, extent.bytes as usize)
             && let Ok(records) = verified_records(extent, &copy, tag)
         {
-            self.take_records(frame, &records, &copy, 0).ok();
+            self.take_records(frame, &records, &copy).ok();
         }
         self.next() > before
     }
 
-    /// Collects the entries of the next frame from `chunk`, which was read at `offset` of `run`.
-    /// Returns `None` if there were none. A corrupt frame is read again, which reports it.
-    fn take_from_chunk(
-        &mut self,
-        run: &FrameRun,
-        offset: u64,
-        chunk: &Bytes,
-        log: &Log,
-    ) -> Option<()> {
+    /// Collects the entries of the next frame from `chunk`, which was read at `offset` and verified
+    /// by `scan`. Returns `None` if there were none. A corrupt frame is read again, which reports it.
+    fn take_from_chunk(&mut self, scan: &Scan, offset: u64, chunk: &[u8], log: &Log) -> Option<()> {
         let (next, index) = (self.next(), log.index());
         let is_wanted =
             self.wants_more(log) && (index.start().index + 1..=index.last().index).contains(&next);
-        let frame = is_wanted.then(|| index.frame_of(next)).filter(|frame| {
-            frame.stored == Stored::Entries
-                && (frame.extent.slot, frame.extent.salt) == (run.slot, run.salt)
-        })?;
-        let start = usize::try_from(frame.extent.offset().checked_sub(offset)?).ok()?;
-        let bytes = chunk.get(start..start + frame.extent.bytes as usize)?;
-        let records = verified_records(&frame.extent, bytes, log.tag()).ok()?;
-        self.take_records(&frame, &records, chunk, start).ok().filter(|()| self.next() > next)
+        let frame = is_wanted.then(|| index.frame_of(next))?;
+        let at = scan.frames.binary_search_by_key(&frame.extent.seq, |it| it.header.seq).ok()?;
+        let scanned = &scan.frames[at];
+        if frame.stored != Stored::Entries || scanned.header.extent() != frame.extent {
+            return None;
+        }
+        let bytes = chunk.get(usize::try_from(scanned.offset.checked_sub(offset)?).ok()?..)?;
+        let taken = self.take_records(&frame, scan.records_of(scanned), bytes);
+        taken.ok().filter(|()| self.next() > next)
     }
 
     /// Ends the read early. Returns the entries collected so far, or `error` if there are none.
@@ -475,14 +474,7 @@ impl EntryRead {
     }
 
     /// Verifies the log writes (frames) that were read from disk, and collects their entries.
-    fn take_span(
-        &mut self,
-        span: &[FrameRef],
-        buf: AlignedBuf,
-        count: usize,
-        tag: LogTag,
-    ) -> Result<(), ReadError> {
-        let whole = Bytes::from_owner(buf);
+    fn take_span(&mut self, span: &[FrameRef], read: &[u8], tag: LogTag) -> Result<(), ReadError> {
         let before = self.next();
         for frame in span {
             let start = frame.extent.offset() - span[0].extent.offset();
@@ -490,9 +482,10 @@ impl EntryRead {
             let end = start + frame.extent.bytes as usize;
             let entries = (frame.first, frame.last);
             let damaged = |check| damaged(frame, entries, check);
-            let bytes = whole.get(start..end.min(count)).ok_or(damaged(Check::Unreadable))?;
+            let bytes = read.get(start..end.min(read.len()));
+            let bytes = bytes.ok_or_else(|| damaged(Check::Unreadable))?;
             let records = verified_records(&frame.extent, bytes, tag).map_err(damaged)?;
-            self.take_records(frame, &records, &whole, start)?;
+            self.take_records(frame, &records, bytes)?;
         }
         if self.next() == before {
             return Err(damaged(&span[0], (span[0].first, span[0].last), Check::Indices));
@@ -500,43 +493,42 @@ impl EntryRead {
         Ok(())
     }
 
-    /// Collects the requested live entries of a frame, up to the first corrupt payload. `start` is
-    /// the frame's offset in `whole`.
+    /// Collects the requested live entries of a frame, up to the first corrupt payload. `bytes`
+    /// starts with the frame.
     fn take_records(
         &mut self,
         frame: &FrameRef,
         records: &[Record],
-        whole: &Bytes,
-        start: usize,
+        bytes: &[u8],
     ) -> Result<(), ReadError> {
-        let records = match frame.stored {
+        let mut records = match frame.stored {
             Stored::Entries => live_records(records),
             Stored::Repairs => records.iter().filter(|record| is_repair(record)).collect(),
             Stored::Damaged | Stored::Deferred => Vec::new(),
         };
-        for record in records {
-            let Record { kind, at, start: payload, bytes, is_intact } = *record;
-            let (RecordKind::Entry(kind) | RecordKind::Repair(kind)) = kind else { continue };
-            let is_wanted = at.index == self.next()
-                && (frame.first..=frame.last.min(self.last)).contains(&at.index)
-                && (self.entries.is_empty() || self.bytes < self.bytes_max);
-            if !is_wanted {
-                continue;
+        let (mut next, mut corrupt) = (self.next(), None);
+        records.retain(|record| {
+            let is_wanted = record.at.index == next
+                && (frame.first..=frame.last.min(self.last)).contains(&next)
+                && (next == self.first || self.bytes < self.bytes_max)
+                && corrupt.is_none();
+            if is_wanted && record.is_intact {
+                (next, self.bytes) = (next + 1, self.bytes + record.bytes);
+            } else if is_wanted {
+                corrupt = Some(next);
             }
-            if !is_intact {
-                return Err(damaged(frame, (at.index, at.index), Check::RecordChecksum));
+            is_wanted && record.is_intact
+        });
+        if let Some((first, last)) = records.first().zip(records.last()) {
+            // The payloads share one allocation, which holds neither padding nor other frames.
+            let payloads = Bytes::copy_from_slice(&bytes[first.start..last.start + last.bytes]);
+            for &&Record { kind, at, start, bytes, .. } in &records {
+                let (RecordKind::Entry(kind) | RecordKind::Repair(kind)) = kind else { continue };
+                let payload = payloads.slice(start - first.start..start - first.start + bytes);
+                self.entries.push(Entry { index: at.index, term: at.term, kind, payload });
             }
-            // A slice keeps the whole buffer alive, which is mostly padding if entries are small.
-            let range = start + payload..start + payload + bytes;
-            let payload = if bytes < BLOCK_BYTES {
-                Bytes::copy_from_slice(&whole[range])
-            } else {
-                whole.slice(range)
-            };
-            self.bytes += payload.len();
-            self.entries.push(Entry { index: at.index, term: at.term, kind, payload });
         }
-        Ok(())
+        corrupt.map_or(Ok(()), |index| Err(damaged(frame, (index, index), Check::RecordChecksum)))
     }
 }
 

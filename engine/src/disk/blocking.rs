@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::buffer::AlignedBuf;
+use crate::buffer::{AlignedBuf, FramePool};
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Completion, Disk, Done, FileId, Op, OpenMode};
 use crate::error::{OpenError, Unusable};
@@ -15,8 +15,6 @@ use crate::format::BLOCK_BYTES;
 
 /// The maximum number of concurrent operations.
 const IN_FLIGHT_MAX: usize = 8;
-/// The maximum number of cached read buffers: one per concurrent read, plus two of other sizes.
-const SPARE_MAX: usize = IN_FLIGHT_MAX + 2;
 /// The maximum size of one read.
 const PIECE_BYTES: usize = 2 << 20;
 
@@ -32,8 +30,7 @@ pub(crate) struct Blocking<'a> {
     completions: Vec<Completion>,
     /// Results not yet collected, by operation number.
     completed: BTreeMap<u64, io::Result<Done>>,
-    /// Reusable read buffers. Allocating fresh memory would cost as much as the read itself.
-    spare: Vec<AlignedBuf>,
+    buffers: FramePool,
 }
 
 /// One chunk of a file, as read from the device.
@@ -53,7 +50,7 @@ impl<'a> Blocking<'a> {
             other_completions: Vec::new(),
             completions: Vec::new(),
             completed: BTreeMap::new(),
-            spare: Vec::new(),
+            buffers: FramePool::default(),
         }
     }
 
@@ -252,7 +249,6 @@ impl<'a> Blocking<'a> {
             if result.is_ok() {
                 let (buf, unreadable) = self.piece(file, offset, bytes, completed);
                 result = take(Piece { bytes: &buf.as_slice()[..bytes], unreadable });
-                self.keep(buf);
             }
         }
     }
@@ -285,18 +281,8 @@ impl<'a> Blocking<'a> {
         (whole, unreadable)
     }
 
-    fn read_op(&mut self, file: FileId, offset: u64, bytes: usize) -> Op {
-        let at = self.spare.iter().position(|spare| spare.len() == bytes);
-        let spare = at.map(|at| self.spare.swap_remove(at));
-        let buf = spare.unwrap_or_else(|| AlignedBuf::zeroed(bytes));
-        Op::Read { file, offset, buf }
-    }
-
-    fn keep(&mut self, buf: AlignedBuf) {
-        if self.spare.len() == SPARE_MAX {
-            self.spare.swap_remove(0);
-        }
-        self.spare.push(buf);
+    fn read_op(&self, file: FileId, offset: u64, bytes: usize) -> Op {
+        Op::Read { file, offset, buf: self.buffers.take(bytes) }
     }
 }
 

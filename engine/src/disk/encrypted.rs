@@ -25,10 +25,6 @@ use crate::names::{CheckpointName, checkpoint_name, slot_number};
 const SECTOR_BYTES: usize = 512;
 const BLANK_SECTOR: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
 
-/// The minimum size of a ciphertext buffer. Smaller buffers would fill the pool, and each large
-/// write would then allocate.
-const BUFFER_BYTES_MIN: usize = 256 << 10;
-
 /// A disk that encrypts its files once it has a cipher.
 pub(crate) struct Encrypted<D> {
     disk: D,
@@ -197,7 +193,7 @@ impl Encryption {
             return;
         }
         let bytes = plaintext.len();
-        let mut ciphertext = self.buffers.take(bytes.max(BUFFER_BYTES_MIN));
+        let mut ciphertext = self.buffers.take(bytes);
         let outputs = ciphertext.as_mut_slice().chunks_exact_mut(BLOCK_BYTES);
         let blocks = plaintext.chunks_exact(BLOCK_BYTES).zip(outputs);
         for ((input, output), tweak) in blocks.zip(tweaks(first, offset)) {

@@ -1,5 +1,5 @@
 //! Reads a run of frames that recovery has deferred, so that the log can index them. The run is
-//! read in chunks up to the requested entry, and little more than one chunk is buffered.
+//! read in chunks up to the requested entry. Each chunk starts at a frame, and is scanned in place.
 
 use std::io;
 
@@ -9,9 +9,8 @@ use crate::disk::Done;
 use crate::segment::chunk::ChunkRead;
 use crate::segment::frame::LogTag;
 use crate::segment::scan::{FrameRun, Scan, Scanner};
-use crate::segment::window::Window;
 
-/// The size of one disk read.
+/// The size of one disk read, unless a frame is larger.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A scan of deferred frames that is in progress.
@@ -19,14 +18,15 @@ const CHUNK_BYTES: u64 = 1 << 20;
 pub(super) struct Indexing {
     run: FrameRun,
     scanner: Scanner,
-    window: Window,
     chunk: ChunkRead,
+    /// The offset and bytes of the last complete chunk.
+    scanned: (u64, Bytes),
 }
 
 impl Indexing {
     pub(super) fn new(run: FrameRun, tag: LogTag) -> Indexing {
-        let (scanner, window) = (Scanner::of_run(&run, tag), Window::starting_at(run.offset));
-        Indexing { run, scanner, window, chunk: chunk_at(&run, run.offset) }
+        let (scanner, chunk) = (Scanner::of_run(&run, tag), chunk_at(&run, run.offset, 0));
+        Indexing { run, scanner, chunk, scanned: Default::default() }
     }
 
     pub(super) fn run(&self) -> FrameRun {
@@ -43,29 +43,26 @@ impl Indexing {
 
     /// Takes the result of the disk read. An unreadable block counts as a corrupt one.
     pub(super) fn take(&mut self, result: io::Result<Done>) {
-        self.chunk.take(result);
-        if !self.chunk.is_complete() {
-            return;
-        }
-        self.window.push(&self.chunk.data.bytes);
-        loop {
-            let has_advanced = self.scanner.step(self.window.rest());
-            self.window.skip_to(self.scanner.offset());
-            if !has_advanced {
-                break;
-            }
-        }
-        self.chunk = chunk_at(&self.run, self.window.end());
+        let Some(bytes) = self.chunk.take_whole(result) else { return };
+        let (start, end) = (self.chunk.offset, self.chunk.offset + bytes.len() as u64);
+        let rest =
+            |offset: u64| usize::try_from(offset - start).ok().and_then(|it| bytes.get(it..));
+        while self.scanner.step(rest(self.scanner.offset()).unwrap_or_default()) {}
+        // The next chunk repeats the frame that this one has cut off.
+        let next = if end == self.run.end.end { end } else { self.scanner.offset() };
+        self.chunk = chunk_at(&self.run, next, end.saturating_sub(next));
+        self.scanned = (start, bytes);
     }
 
     /// Returns the scan, and the offset and bytes of the last chunk.
     pub(super) fn finish(self) -> (Scan, u64, Bytes) {
-        let (offset, bytes) = self.window.into_buffer();
-        (self.scanner.into_scan(), offset, bytes.into())
+        let (offset, bytes) = self.scanned;
+        (self.scanner.into_scan(), offset, bytes)
     }
 }
 
-fn chunk_at(run: &FrameRun, offset: u64) -> ChunkRead {
-    let bytes = CHUNK_BYTES.min(run.end.end - offset);
-    ChunkRead::new(offset, usize::try_from(bytes).expect("at most 1 MiB"))
+/// Returns the chunk at `offset`, where a frame of more than `cut_bytes` starts.
+fn chunk_at(run: &FrameRun, offset: u64, cut_bytes: u64) -> ChunkRead {
+    let bytes = CHUNK_BYTES.max(2 * cut_bytes).min(run.end.end - offset);
+    ChunkRead::new(offset, usize::try_from(bytes).expect("a slot is at most 1 GiB"))
 }

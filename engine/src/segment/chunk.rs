@@ -2,6 +2,8 @@
 
 use std::io;
 
+use bytes::Bytes;
+
 use crate::buffer::AlignedBuf;
 use crate::disk::Done;
 use crate::disk::blocking::UNREADABLE;
@@ -46,6 +48,20 @@ impl ChunkRead {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.data.bytes.len() == self.wanted
+    }
+
+    /// Stores the result of a read, and returns the whole chunk once it is complete. A chunk that
+    /// arrives in one read is not copied.
+    pub(crate) fn take_whole(&mut self, result: io::Result<Done>) -> Option<Bytes> {
+        match result {
+            Ok(Done::Read { buf, read }) if read >= self.wanted => {
+                Some(Bytes::from_owner(buf).slice(..self.wanted))
+            }
+            result => {
+                self.take(result);
+                self.is_complete().then(|| std::mem::take(&mut self.data.bytes).into())
+            }
+        }
     }
 
     /// Stores the result of a read. Returns the buffer for reuse, if the read succeeded.

@@ -14,11 +14,6 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Creates an empty window at file offset `start`.
-    pub(crate) fn starting_at(start: u64) -> Window {
-        Window { start, ..Window::default() }
-    }
-
     /// Returns the file offset just past the buffered bytes.
     pub(crate) fn end(&self) -> u64 {
         self.start + self.rest().len() as u64
@@ -27,11 +22,6 @@ impl Window {
     /// Returns the unconsumed bytes.
     pub(crate) fn rest(&self) -> &[u8] {
         self.bytes.get(self.at..).unwrap_or_default()
-    }
-
-    /// Returns the buffered bytes, including those consumed since the last push, and their offset.
-    pub(crate) fn into_buffer(self) -> (u64, Vec<u8>) {
-        (self.start - self.at as u64, self.bytes)
     }
 
     /// Appends the bytes that were read at [`Window::end`].

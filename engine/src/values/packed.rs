@@ -15,14 +15,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::bytes_reader::length_u32;
+use crate::disk::arena::HUGE_PAGE_BYTES;
 use crate::disk::region::{Region, RegionWriter};
 use crate::format::BLOCK_BYTES;
 use crate::tree::common_prefix;
 use crate::values::batch::value_footprint;
 
 const HEADER_BYTES: usize = 3;
-/// The kernel may back the data with pages of this size.
-pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// The packed copy of a segment.
 #[derive(Debug)]

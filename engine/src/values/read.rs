@@ -86,7 +86,6 @@ impl Reader {
             Found::InCache(bytes) => Some(Bytes::copy_from_slice(&bytes)),
             Found::Nothing => None,
         };
-        // Try the segment cache last, because a recent log write may need no copy.
         let verified = |bytes: Bytes| wanted.verify(&bytes).ok();
         found
             .and_then(verified)

@@ -15,9 +15,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+use crate::disk::arena::HUGE_PAGE_BYTES;
 use crate::disk::region::{Prefault, Region, RegionWriter};
 use crate::types::Location;
-use crate::values::packed::{HUGE_PAGE_BYTES, Packed};
+use crate::values::packed::Packed;
 
 /// A growing copy is prefaulted at least this far beyond its end, once it has this size. That is
 /// tens of milliseconds of a busy log.
