@@ -115,10 +115,17 @@ impl Outbox for NetworkOutbox {
     }
 
     fn flush(&mut self) {
-        for queue in self.touched_peers.drain(..) {
+        // Tasks run in the order in which they are woken. A reply goes after new entries, whose
+        // replication takes longer, but before the commit notices of its own entry.
+        self.touched_peers.retain(|queue| {
             queue.set_has_clients(self.connections.count() > 0);
-            queue.wake();
-        }
+            let is_notice = queue.holds_only_notice();
+            if !is_notice {
+                queue.wake();
+            }
+            is_notice
+        });
         self.clients.flush();
+        self.touched_peers.drain(..).for_each(|queue| queue.wake());
     }
 }

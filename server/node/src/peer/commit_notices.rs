@@ -63,6 +63,10 @@ impl CommitNotices {
         }
     }
 
+    pub(super) fn is_newest_a_notice(&self) -> bool {
+        self.newest == Newest::Notice
+    }
+
     /// Returns the time until which the newest message may wait, or `None` if it is due.
     ///
     /// Requires: that message is the only one in the queue.

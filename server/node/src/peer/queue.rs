@@ -87,6 +87,12 @@ impl PeerQueue {
         if lanes.link == Some(link) && is_alone { lanes.notices.wait_until(now) } else { None }
     }
 
+    /// Returns whether the only message in the queue is a new [commit notice](super::commit_notices).
+    pub(crate) fn holds_only_notice(&self) -> bool {
+        let lanes = self.lanes.lock();
+        lanes.bulk.len() == 1 && lanes.urgent.is_empty() && lanes.notices.is_newest_a_notice()
+    }
+
     /// Records the peer's [`Probe::HasClients`], and wakes the task that drains the queue.
     pub(super) fn set_peer_has_clients(&self, link: Link, has_clients: bool) {
         let mut lanes = self.lanes.lock();
