@@ -1,6 +1,6 @@
 //! Encodes the retained history of puts and deletes.
 //!
-//! A first pass finds the changes that a later change has replaced, and the size of the history in
+//! A first pass links each change to the one that it replaces, and finds the size of the history in
 //! a snapshot, which the header states. The second pass encodes. Neither pass looks up a key.
 
 use std::ops::ControlFlow;
@@ -26,6 +26,8 @@ pub(super) struct ChangesView {
     starts: Starts,
     /// The changes whose item a later change has replaced, counted from the first change.
     replaced: Bitmap,
+    /// For each change, how many changes earlier its previous item was written; 0 if it is not linked.
+    distances: Vec<u32>,
     snapshot_bytes: u64,
     is_corrupt: bool,
 }
@@ -35,26 +37,46 @@ pub(super) struct ChangesView {
 struct Starts {
     first_revision: u64,
     numbers: Vec<u64>,
+    /// For each block of `numbers` whose elements are consecutive, the first of them. A lookup in
+    /// `numbers` misses the CPU's caches, but this table is small enough to stay in them.
+    consecutive: Vec<Option<u64>>,
 }
 
 impl Starts {
     /// The most revisions without a change that the table stores in a row. It restarts after a
     /// longer gap, such as the one that a restore leaves, so it takes at most 32 bytes per change.
     const GAP_MAX: u64 = 3;
+    const BLOCK: usize = 128;
 
     /// Records the next change of the history.
     fn push(&mut self, number: u64, revision: u64) {
         let end = self.first_revision + self.numbers.len() as u64;
         match revision.checked_sub(end) {
             None => {}
-            Some(gap @ ..=Starts::GAP_MAX) => self.numbers.extend((0..=gap).map(|_| number)),
-            Some(_) => *self = Starts { first_revision: revision, numbers: vec![number] },
+            Some(gap @ ..=Starts::GAP_MAX) => (0..=gap).for_each(|_| self.push_number(number)),
+            Some(_) => {
+                *self = Starts { first_revision: revision, ..Starts::default() };
+                self.push_number(number);
+            }
         }
+    }
+
+    fn push_number(&mut self, number: u64) {
+        let offset = (self.numbers.len() % Starts::BLOCK) as u64;
+        match self.consecutive.last_mut() {
+            Some(first) if offset > 0 => *first = first.filter(|first| first + offset == number),
+            _ => self.consecutive.push(Some(number)),
+        }
+        self.numbers.push(number);
     }
 
     fn get(&self, revision: u64) -> Option<u64> {
         let at = usize::try_from(revision.checked_sub(self.first_revision)?).ok()?;
-        self.numbers.get(at).copied()
+        let number = self.numbers.get(at)?;
+        match self.consecutive[at / Starts::BLOCK] {
+            Some(first) => Some(first + (at % Starts::BLOCK) as u64),
+            None => Some(*number),
+        }
     }
 }
 
@@ -108,12 +130,14 @@ impl ChangesView {
         let next = first + self.cursor.changes;
         for (number, change) in (next..).zip(self.changes.from(next).take(changes_max)) {
             self.starts.push(number, change.revision());
+            let mut distance = 0;
             if self.is_linked(change) {
-                match self.predecessor(number, change) {
-                    Some(earlier) => self.is_corrupt |= !self.replaced.insert(earlier - first),
-                    None => self.is_corrupt = true,
-                }
+                let earlier = self.predecessor(number, change);
+                self.is_corrupt |= !earlier.is_some_and(|it| self.replaced.insert(it - first));
+                distance = earlier.map_or(0, |earlier| number - earlier);
             }
+            self.distances
+                .push(u32::try_from(distance).expect("2^32 changes do not fit in memory"));
             let meta = self.cursor.pass(change, &self.meta_runs);
             self.snapshot_bytes += meta.map_or(0, records::revision_meta_bytes);
             self.snapshot_bytes += self.snapshot_bytes_of(change);
@@ -121,7 +145,7 @@ impl ChangesView {
         if first + self.cursor.changes < self.changes.end() {
             return None;
         }
-        self.cursor = Cursor::default();
+        (self.cursor, self.starts) = Default::default();
         Some(self.snapshot_bytes)
     }
 
@@ -178,7 +202,8 @@ impl ChangesView {
         out: &mut Vec<u8>,
     ) -> ControlFlow<()> {
         let next = self.changes.first() + self.cursor.changes;
-        for (number, change) in (next..).zip(self.changes.from(next)) {
+        let passed = usize::try_from(self.cursor.changes).expect("the changes are in memory");
+        for (change, &distance) in self.changes.from(next).zip(&self.distances[passed..]) {
             if *covered >= end {
                 return ControlFlow::Break(());
             }
@@ -192,9 +217,8 @@ impl ChangesView {
             if self.has_previous(change) {
                 writer.put(Entry::Previous(key, &change.before), out);
             }
-            let earlier = self.is_linked(change).then(|| self.predecessor(number, change));
-            let distance = earlier.flatten().map_or(0, |earlier| number - earlier);
-            writer.put(Entry::Change(key, &change.after, Links { distance, is_current }), out);
+            let links = Links { distance: distance.into(), is_current };
+            writer.put(Entry::Change(key, &change.after, links), out);
         }
         writer.flush(Kind::ChangeBlock, out);
         ControlFlow::Continue(())
@@ -217,5 +241,17 @@ mod tests {
         assert_eq!(found, [None, Some(100), Some(102), Some(103), Some(103), None]);
         starts.push(104, 1 << 40);
         assert_eq!([24, 1 << 40].map(|revision| starts.get(revision)), [None, Some(104)]);
+    }
+
+    #[test]
+    fn computed_starts_equal_the_stored_ones() {
+        // A gap and a revision with two changes cancel out in the second block.
+        let revisions = (0..600).filter(|it| *it != 140).flat_map(|it| [it, it]);
+        let revisions = revisions.enumerate().filter(|(at, it)| at % 2 == 0 || *it == 150);
+        let mut starts = Starts::default();
+        (7..).zip(revisions).for_each(|(number, (_, revision))| starts.push(number, revision));
+        let computed = starts.consecutive.iter().map(Option::is_some);
+        assert!(computed.eq([true, false, true, true, true]));
+        assert!((0..).map_while(|revision| starts.get(revision)).eq(starts.numbers.clone()));
     }
 }
