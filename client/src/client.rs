@@ -22,7 +22,7 @@ use crate::core::{Core, SessionKey, Target, reads_state};
 use crate::driver::Driver;
 use crate::login::ReloadableLogin;
 use crate::options::{ClientOptions, ReadFrom};
-use crate::shared::{Reply, Shared, Submission, Timeout, closed};
+use crate::shared::{Reply, Shared, Submission, Timeout, Treatment, closed};
 use crate::tls::Tls;
 use crate::{Error, Result};
 
@@ -436,8 +436,8 @@ impl Client {
     /// Sends a raw protocol request to the node at `endpoint` (`host:port`), without retries.
     pub async fn call_endpoint(&self, endpoint: &str, request: Request) -> Result<Response> {
         let target = Target::Endpoint(endpoint.to_owned());
-        let (session, timeout) = (None, self.timeout);
-        self.shared().call(Submission { request, session, target, timeout, is_urgent: false }).await
+        let (session, timeout, treatment) = (None, self.timeout, Treatment::Usual);
+        self.shared().call(Submission { request, session, target, timeout, treatment }).await
     }
 
     #[inline]
@@ -456,7 +456,7 @@ impl Client {
             session,
             target: Target::Leader,
             timeout,
-            is_urgent: false,
+            treatment: Treatment::Usual,
         })
     }
 
@@ -486,6 +486,13 @@ impl Client {
     #[inline]
     pub(crate) fn write(&self, request: Request) -> Reply<'_> {
         self.call_in(self.session, request, self.timeout)
+    }
+
+    /// Like [`Client::write`], for a transaction that appends records.
+    pub(crate) fn write_append(&self, request: Request) -> Reply<'_> {
+        let (session, timeout, treatment) = (self.session, self.timeout, Treatment::Append);
+        let target = Target::Leader;
+        self.shared().call(Submission { request, session, target, timeout, treatment })
     }
 }
 

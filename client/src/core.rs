@@ -201,6 +201,8 @@ pub enum Output {
 #[derive(Clone, Debug)]
 struct Pending {
     request: Request,
+    /// Whether `request` is a transaction that is sent as an [`Append`](protocol::Append).
+    is_append: bool,
     role: Role,
     class: Class,
     /// The call's session, if any. The second element is the call's sequence number in that

@@ -1,7 +1,7 @@
 //! The async Rust client for holdfast, a distributed, strongly consistent key-value store.
 //!
 //! The client discovers the leader, pipelines requests, retries them when that is safe, and keeps
-//! sessions alive. It supports transactions, watches, keys with a TTL, distributed locks and leader
+//! sessions alive. It supports transactions, watches, appends, keys with a TTL, distributed locks and leader
 //! election, and runs on tokio.
 //!
 //! # Quick start
@@ -58,6 +58,7 @@
 
 #![forbid(unsafe_code)]
 
+mod append;
 mod borrowed;
 mod bulk;
 mod client;
@@ -84,6 +85,7 @@ mod transaction;
 mod watch;
 
 pub use self::tls::Tls;
+pub use append::{Record, Records};
 pub use borrowed::copy;
 pub use bulk::BulkClient;
 /// The byte string of keys and values, from the `bytes` crate.

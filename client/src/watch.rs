@@ -132,7 +132,7 @@ enum Progress {
 }
 
 impl Watcher {
-    fn new(client: Client, watch: Watch) -> Watcher {
+    pub(crate) fn new(client: Client, watch: Watch) -> Watcher {
         Watcher {
             client,
             watch,

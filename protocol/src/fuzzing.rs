@@ -7,8 +7,8 @@ use bytes::BytesMut;
 use crate::frame::{self, Frame};
 use crate::kind;
 use crate::{
-    BulkRequest, BulkResponse, DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX, Hello, Limits,
-    Request, Response, StreamRequest, StreamResponse, Welcome,
+    Append, BulkRequest, BulkResponse, DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX, Hello,
+    Limits, Request, Response, StreamRequest, StreamResponse, Welcome,
 };
 
 /// Decodes `data` as every message type, and asserts that decoded messages survive a round trip.
@@ -61,6 +61,13 @@ fn decode_as_every_type(frame: &Frame) {
     }
     if kind == kind::EVENTS {
         assert_eq!(decode_batch(frame), Response::decode(kind, frame.body.clone()));
+    }
+    if kind == kind::APPEND
+        && let Ok(append) = Append::decode(frame.body.clone())
+    {
+        let result = append.validate(&Limits::default());
+        assert!(result.is_ok() || result.is_err_and(|error| !error.message.is_empty()));
+        round_trip(frame, |id, out| append.encode_for(frame::IfNotLeader::Refuse, id, out));
     }
     if let Ok(request) = BulkRequest::decode(kind, frame.body.clone()) {
         assert!(BulkRequest::has_kind(kind) && request.kind() == kind);

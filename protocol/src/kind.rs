@@ -30,6 +30,8 @@ pub const JUMP_AHEAD: u8 = 0x15;
 pub const TRANSACTION: u8 = 0x16;
 /// Stores the revision up to which a named consumer of the change feed has processed changes.
 pub const KEEP_PLACE: u8 = 0x17;
+/// Runs an atomic transaction that appends records.
+pub const APPEND: u8 = 0x18;
 /// Reads a key.
 pub const GET: u8 = 0x20;
 /// Reads the keys of a range.
@@ -114,7 +116,7 @@ pub const COMPARED: u8 = 0x93;
 pub const COMPACTED: u8 = 0x94;
 /// Answers [`JUMP_AHEAD`]: the revision, fencing token and session ID counters were advanced.
 pub const JUMPED_AHEAD: u8 = 0x95;
-/// Answers [`TRANSACTION`].
+/// Answers [`TRANSACTION`] and [`APPEND`].
 pub const TRANSACTION_DONE: u8 = 0x96;
 /// Answers [`KEEP_PLACE`]: the named consumer's position in the change feed was stored or deleted.
 pub const PLACE_KEPT: u8 = 0x97;

@@ -29,6 +29,7 @@
 
 #![forbid(unsafe_code)]
 
+mod append;
 mod bulk;
 mod client_load;
 mod codec;
@@ -56,6 +57,7 @@ mod transaction;
 mod validate;
 mod watch;
 
+pub use append::{Append, position_digits, record_key, record_position};
 pub use bulk::{
     BulkRequest, BulkResponse, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep,
     LEASE_PAGE_MAX, LeaseStatus,
@@ -105,7 +107,7 @@ pub use response::Stat as Figure;
 pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
-pub const PROTOCOL_VERSION: u16 = 8;
+pub const PROTOCOL_VERSION: u16 = 9;
 
 /// The oldest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;

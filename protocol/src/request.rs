@@ -270,13 +270,13 @@ impl Origin {
     /// not be retried after an unknown outcome.
     pub const NONE: Origin = Origin { session: 0, sequence: 0, lowest_unanswered: 0 };
 
-    fn encode_body(self, out: &mut BytesMut) {
+    pub(crate) fn encode_body(self, out: &mut BytesMut) {
         out.put_u64_le(self.session);
         out.put_u64_le(self.sequence);
         out.put_u64_le(self.lowest_unanswered);
     }
 
-    fn read(reader: &mut Reader) -> Result<Origin, DecodeError> {
+    pub(crate) fn read(reader: &mut Reader) -> Result<Origin, DecodeError> {
         Ok(Origin {
             session: reader.u64("session")?,
             sequence: reader.u64("sequence")?,
@@ -284,7 +284,7 @@ impl Origin {
         })
     }
 
-    fn validate(self) -> Result<(), Error> {
+    pub(crate) fn validate(self) -> Result<(), Error> {
         if self.session == 0 {
             return require(self == Origin::NONE, || {
                 "a write without a session must not have a sequence number".to_owned()

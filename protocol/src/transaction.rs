@@ -18,7 +18,7 @@ use crate::validate::{check_key, check_length, check_range, check_read_range, re
 
 /// The fixed overhead of one operation, in bytes. It counts towards the transaction size limit, in
 /// addition to the operation's keys and values.
-const OPERATION_BYTES: usize = 48;
+pub(crate) const OPERATION_BYTES: usize = 48;
 
 const TOO_DEEP: DecodeError = DecodeError::TooDeep { max: TRANSACTION_BRANCHES_MAX };
 
@@ -60,6 +60,8 @@ pub enum Operation {
     /// Creates a sequential key: the prefix followed by a number of [`SEQUENTIAL_DIGITS`] digits.
     /// The number is greater than that of every sequential key from an earlier transaction. A
     /// transaction can create one such key per prefix.
+    ///
+    /// In an [`Append`](crate::Append), the operation creates a record, which has neither limit.
     PutSequential {
         /// The part of the key before the number.
         prefix: Bytes,
@@ -454,7 +456,7 @@ impl Operation {
         }
     }
 
-    fn validate(&self, limits: &Limits) -> Result<(), Error> {
+    pub(crate) fn validate(&self, limits: &Limits) -> Result<(), Error> {
         match self {
             Operation::If { conditions, then, otherwise } => {
                 conditions.iter().try_for_each(|condition| condition.validate(limits))?;
@@ -577,7 +579,12 @@ impl Operation {
 /// Validates a transaction's operations and checks its totals against the limits.
 pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), Error> {
     operations.iter().try_for_each(|operation| operation.validate(limits))?;
-    let exempt_bytes = put_condition_bytes(operations);
+    let bytes = check_counts(operations)? - put_condition_bytes(operations);
+    check_length("a transaction", bytes, limits.value_bytes_max)
+}
+
+/// Checks the numbers of a transaction's operations against the limits, and returns its size.
+pub(crate) fn check_counts(operations: &[Operation]) -> Result<usize, Error> {
     let Tally { branches, operations, ordered, bytes } = Tally::of(operations);
     require(branches <= TRANSACTION_BRANCHES_MAX, || {
         format!(
@@ -595,7 +602,7 @@ pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), 
             return Err(Error::not_done(ErrorCode::TooLarge, message));
         }
     }
-    check_length("a transaction", bytes - exempt_bytes, limits.value_bytes_max)
+    Ok(bytes)
 }
 
 /// Returns the size of the condition if the transaction is one put that requires a version or a

@@ -11,8 +11,8 @@ use ctl::access::{can_i, role, user};
 use ctl::connect::move_leading_options;
 use ctl::outcome::{Exit, Failure};
 use ctl::{
-    cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put, quota,
-    range, session, status, tail, top, txn, watch, znodes,
+    append, cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put,
+    quota, range, session, status, tail, top, txn, watch, znodes,
 };
 
 use crate::commands::{config, debug, dev, doctor, man, member, serve, wal};
@@ -65,6 +65,7 @@ enum Command {
     Doctor(Box<doctor::Args>),
     Debug(debug::Args),
     Put(put::Args),
+    Append(append::Args),
     Get(get::Args),
     Del(del::Args),
     Range(range::Args),
@@ -128,6 +129,7 @@ impl Command {
             Command::Doctor(args) => doctor::run(&args),
             Command::Debug(args) => debug::run(&args),
             Command::Put(args) => put::run(args),
+            Command::Append(args) => append::run(args),
             Command::Get(args) => get::run(args),
             Command::Del(args) => del::run(args),
             Command::Range(args) => range::run(&args),

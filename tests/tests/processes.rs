@@ -10,6 +10,7 @@ use kit::cluster::{Cluster, Layout, Site};
 use tests::cluster::{Observe, WAIT_TIMEOUT, until};
 use tests::workload::{Running, Workload};
 
+mod appends;
 mod backup;
 mod bad_input;
 mod bad_locks;

@@ -28,6 +28,8 @@ pub enum Access {
     Modify(u64),
     /// Writes the key if its mod revision is the last one observed, and otherwise reads it.
     Txn(u64),
+    /// Appends a record.
+    Append,
 }
 
 /// The operation mix of a run, shared by all workers.
@@ -54,6 +56,7 @@ impl Mix {
             (OpKind::Put, _) | (OpKind::Mixed, ..50) => Access::Put(random.below(self.keys)),
             (OpKind::Get | OpKind::Mixed, _) => Access::Get(random.below(self.keys)),
             (OpKind::Txn, _) => Access::Txn(random.below(self.keys)),
+            (OpKind::Append, _) => Access::Append,
             (OpKind::Range, _) => Access::Range(random.below(self.keys), self.range_limit),
             (OpKind::YcsbA, ..50) | (OpKind::YcsbB, ..5) => Access::Put(self.popular(random)),
             (OpKind::YcsbF, ..50) => Access::Modify(self.popular(random)),
@@ -102,7 +105,7 @@ mod tests {
             counts[match mix.draw(&mut random) {
                 Access::Get(_) => 0,
                 Access::Put(_) | Access::Txn(_) => 1,
-                Access::Insert(_) => 2,
+                Access::Insert(_) | Access::Append => 2,
                 Access::Range(..) => 3,
                 Access::Modify(_) => 4,
             }] += 1;

@@ -174,11 +174,20 @@ impl RunOptions {
         let batch = self.batch.unwrap_or(fitting);
         let unsupported = match (driver, target) {
             (Driver::Raw | Driver::Tasks, _) if self.batch.is_some() => "--batch".to_owned(),
+            (Driver::Raw, _) if op == OpKind::Append => {
+                return Err(usage(
+                    "appends need a client library; use --driver tasks, or --library with `compare`",
+                ));
+            }
             (Driver::Raw, _) => return Ok(batch),
             (_, Target::Etcd | Target::Zookeeper) | (Driver::Batches, Target::Redis) => {
                 format!("--target {target}")
             }
-            _ if !op.is_gets_and_puts() => format!("--op {op}"),
+            (driver, _)
+                if !op.is_gets_and_puts() && (driver, op) != (Driver::Tasks, OpKind::Append) =>
+            {
+                format!("--op {op}")
+            }
             _ if self.history.is_some() => "--history".to_owned(),
             _ if self.connections * inflight > LIBRARY_CALLS_MAX => {
                 format!("more than {LIBRARY_CALLS_MAX} calls in flight")

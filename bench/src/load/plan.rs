@@ -78,6 +78,8 @@ pub enum OpKind {
     Mixed,
     /// Update a key as Kubernetes does: put if its mod revision is unchanged, else get and retry
     Txn,
+    /// Append a record to one prefix, or to one Redis stream; needs a client library
+    Append,
     /// Acquire and release a lock, with one session per request in flight
     Lock,
     /// 50% gets and 50% puts, on Zipfian keys
@@ -118,6 +120,8 @@ impl OpKind {
             Some("range reads")
         } else if self == OpKind::Txn && !target.supports_revisions() {
             Some("revision checks")
+        } else if self == OpKind::Append && matches!(target, Target::Etcd | Target::Zookeeper) {
+            Some("appends")
         } else {
             None
         }

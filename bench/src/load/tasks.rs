@@ -16,14 +16,14 @@ use crate::load::schedule::Schedule;
 use crate::load::worker::Shared;
 use crate::targets::library::Library;
 
-const ONLY_GETS_AND_PUTS: &str = "the plan allows only gets and puts through a library";
+const UNSUPPORTED: &str = "the plan allows only the operations of its driver";
 
 /// One task of the load.
 #[derive(Debug)]
 pub struct Task {
     /// The run's clock and its count of operations.
     pub shared: Arc<Shared>,
-    /// Chooses the operations. Requires: it draws only gets and puts.
+    /// Chooses the operations. Requires: it draws only gets, puts and appends.
     pub mix: Arc<Mix>,
     /// The values to write.
     pub values: Arc<Values>,
@@ -51,8 +51,9 @@ impl Task {
                 Access::Put(index) => {
                     library.put(&key(index), self.values.draw(&mut self.random)).await
                 }
+                Access::Append => library.append(self.values.draw(&mut self.random)).await,
                 Access::Insert(_) | Access::Range(..) | Access::Modify(_) | Access::Txn(_) => {
-                    unreachable!("{ONLY_GETS_AND_PUTS}")
+                    unreachable!("{UNSUPPORTED}")
                 }
             };
             now = self.shared.clock.now_ns();
@@ -73,8 +74,12 @@ impl Task {
                     Access::Put(index) => {
                         pipeline.put(key(index), self.values.draw(&mut self.random))
                     }
-                    Access::Insert(_) | Access::Range(..) | Access::Modify(_) | Access::Txn(_) => {
-                        unreachable!("{ONLY_GETS_AND_PUTS}")
+                    Access::Insert(_)
+                    | Access::Range(..)
+                    | Access::Modify(_)
+                    | Access::Txn(_)
+                    | Access::Append => {
+                        unreachable!("{UNSUPPORTED}")
                     }
                 };
             }

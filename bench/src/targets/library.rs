@@ -8,6 +8,9 @@ use redis::{AsyncConnectionConfig, IntoConnectionInfo, RedisError, RedisResult};
 
 use crate::error::Failure;
 
+/// The prefix or stream that receives all appends.
+const LOG: &str = "log/";
+
 /// A handle to a client library's connection. Clones share the connection.
 pub trait Library: Clone + Send + 'static {
     /// Reads a key.
@@ -16,6 +19,9 @@ pub trait Library: Clone + Send + 'static {
     /// Writes a key.
     fn put(&mut self, key: &[u8], value: &[u8])
     -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Appends a record.
+    fn append(&mut self, value: &[u8]) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
 /// Creates a holdfast client with the default options, apart from `tls`.
@@ -44,6 +50,11 @@ impl Library for Client {
         self.put_ref(key, value).await?;
         Ok(())
     }
+
+    async fn append(&mut self, value: &[u8]) -> Result<(), Failure> {
+        Client::append(self, LOG, client::copy(value)).await?;
+        Ok(())
+    }
 }
 
 impl Library for MultiplexedConnection {
@@ -54,6 +65,12 @@ impl Library for MultiplexedConnection {
 
     async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Failure> {
         redis::Cmd::set(key, value).exec_async(self).await.map_err(|error| redis_failure(&error))
+    }
+
+    async fn append(&mut self, value: &[u8]) -> Result<(), Failure> {
+        let mut command = redis::cmd("XADD");
+        command.arg(&[LOG, "*", "v"]).arg(value);
+        command.exec_async(self).await.map_err(|error| redis_failure(&error))
     }
 }
 

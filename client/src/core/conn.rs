@@ -2,14 +2,14 @@
 
 use bytes::BytesMut;
 use protocol::{
-    Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSION_MIN, Request, StreamRequest,
+    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSION_MIN, StreamRequest,
 };
 
 use super::class::{Class, Lane};
 use super::id_map::IdMap;
 use super::link_estimate::LinkEstimate;
 use super::window::{Charge, Window};
-use super::{Micros, Ticket};
+use super::{Micros, Pending, Ticket};
 
 /// The DNS resolution timeout, in microseconds. A resolver may query several servers, for a few
 /// seconds each.
@@ -427,9 +427,10 @@ impl Conn {
         self.sent.get(id).map(|sent| sent.kind)
     }
 
-    /// Checks that the node's protocol version and limits allow `request`.
-    pub(super) fn check(&self, request: &Request) -> Result<(), Refusal> {
-        let (speaks, since) = (self.version, request.since());
+    /// Checks that the node's protocol version and limits allow the request of `call`.
+    pub(super) fn check(&self, call: &Pending) -> Result<(), Refusal> {
+        let (append, speaks) = (call.as_append(), self.version);
+        let since = if append.is_some() { Append::SINCE } else { call.request.since() };
         if speaks < since {
             let message = format!(
                 "node {} speaks protocol version {speaks}, and this request needs version {since}; \
@@ -438,7 +439,10 @@ impl Conn {
             );
             return Err(Refusal::not_done(ErrorCode::UnsupportedVersion, message));
         }
-        request.validate(&self.limits)
+        match append {
+            Some(append) => append.validate(&self.limits),
+            None => call.request.validate(&self.limits),
+        }
     }
 
     /// Appends a request to `out` with `encode`, and returns the request's ID. `is_read` says whether

@@ -66,7 +66,7 @@ impl Core {
     pub(super) fn send_request(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
         let link = self.conns.get_mut(&conn).expect("the caller checked that the entry exists");
         let pending = self.pending.get_mut(ticket.0).expect("a waiting call is pending");
-        if let Err(refusal) = link.check(&pending.request) {
+        if let Err(refusal) = link.check(pending) {
             let error = pending.final_error(refusal);
             return self.finish(ticket, Err(error));
         }
@@ -81,8 +81,9 @@ impl Core {
             self.queue.counts(now).sent += 1;
         }
         let kind = SentKind::Request(ticket, pending.class);
-        let id = link.send(now, kind, pending.is_read(), |id, out| {
-            pending.request.encode_for(pending.if_not_leader, id, out);
+        let id = link.send(now, kind, pending.is_read(), |id, out| match pending.as_append() {
+            Some(append) => append.encode_for(pending.if_not_leader, id, out),
+            None => pending.request.encode_for(pending.if_not_leader, id, out),
         });
         pending.sent_on = Some((conn, id));
     }

@@ -1,6 +1,8 @@
 //! The properties of a pending call that follow from its request and its earlier attempts.
 
-use protocol::{Certainty, Error as Refusal, ErrorCode, IfNotLeader, Operation, Request, Wait};
+use protocol::{
+    Append, Certainty, Error as Refusal, ErrorCode, IfNotLeader, Operation, Request, Wait,
+};
 
 use super::class::Class;
 use super::session::WindowShare;
@@ -14,6 +16,7 @@ impl Pending {
         Pending {
             class: Class::of(&request),
             request,
+            is_append: false,
             role,
             session: None,
             endpoint: None,
@@ -26,6 +29,13 @@ impl Pending {
             if_not_leader: IfNotLeader::Refuse,
             maybe_done: false,
         }
+    }
+
+    /// Returns the message to send in place of the request, if the call is an append.
+    #[inline]
+    pub(super) fn as_append(&self) -> Option<Append<&[Operation]>> {
+        let Request::Transaction { origin, operations } = &self.request else { return None };
+        self.is_append.then_some(Append { origin: *origin, operations })
     }
 
     /// Returns which of its session's sequence numbers the call may use.

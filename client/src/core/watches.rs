@@ -318,7 +318,7 @@ impl Core {
             return self.send_request(now, conn, ticket);
         }
         let link = self.conns.get(&conn).expect("the caller checked that the entry exists");
-        if let Err(refusal) = link.check(&pending.request) {
+        if let Err(refusal) = link.check(pending) {
             return self.finish(ticket, Err(Error::Refused(refusal)));
         }
         pending.if_not_leader = link.if_not_leader(now);

@@ -196,8 +196,7 @@ impl Batch {
         mut submitted: impl FnMut(Ticket, usize),
     ) {
         let deadline = self.timeout.deadline(now);
-        let options =
-            CallOptions { submitted_at: now, adapts: self.timeout.adapts, is_control: false };
+        let options = CallOptions { adapts: self.timeout.adapts, ..CallOptions::at(now) };
         for request in self.unfed.by_ref().take(count) {
             let session = self.session.filter(|_| request.origin().is_some());
             let call = Call { session, ..Call::to_leader(request, deadline) };

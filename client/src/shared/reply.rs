@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use protocol::{Certainty, Expect, Request, Response, Tally};
 
-use super::room::{Place, Submission, WaitingCall};
+use super::room::{Place, Submission, Treatment, WaitingCall};
 use super::{Phase, Shared, State, Timeout, Waiter, closed};
 use crate::clock::within;
 use crate::core::{Call, CallOptions, Micros, Ticket, is_control};
@@ -60,7 +60,7 @@ impl Shared {
     /// Returns how much of the queue a call occupies, in bytes. A call that exceeds the whole queue
     /// runs alone.
     fn queue_bytes(&self, call: &Submission) -> u32 {
-        if call.is_urgent || is_control(&call.request) {
+        if call.treatment == Treatment::Urgent || is_control(&call.request) {
             return 0;
         }
         let bytes = CALL_OVERHEAD_BYTES + payload_bytes(&call.request);
@@ -73,9 +73,11 @@ impl State {
     #[inline]
     pub(super) fn submit(&mut self, now: Micros, call: WaitingCall) -> Ticket {
         let WaitingCall { submission, bytes, began, waker } = call;
-        let Submission { request, session, target, timeout, is_urgent } = submission;
-        let is_control = is_urgent && payload_bytes(&request) <= CONTROL_BYTES_MAX;
-        let options = CallOptions { submitted_at: began, adapts: timeout.adapts, is_control };
+        let Submission { request, session, target, timeout, treatment } = submission;
+        let is_control =
+            treatment == Treatment::Urgent && payload_bytes(&request) <= CONTROL_BYTES_MAX;
+        let (adapts, is_append) = (timeout.adapts, treatment == Treatment::Append);
+        let options = CallOptions { submitted_at: began, adapts, is_control, is_append };
         let call = Call { request, session, target, deadline: timeout.deadline(began) };
         let ticket = self.core.submit_unsent(now, call, options);
         self.room.free_bytes -= bytes;

@@ -17,8 +17,17 @@ pub(crate) struct Submission {
     pub(crate) session: Option<SessionKey>,
     pub(crate) target: Target,
     pub(crate) timeout: Timeout,
-    /// Whether the request should not wait behind other data, like those for sessions and locks.
-    pub(crate) is_urgent: bool,
+    pub(crate) treatment: Treatment,
+}
+
+/// How a request is sent, where its type does not say so.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Treatment {
+    Usual,
+    /// The request should not wait behind other data, like those for sessions and locks.
+    Urgent,
+    /// The request is a transaction that appends records.
+    Append,
 }
 
 /// A call's position among the calls that have had to wait for room.

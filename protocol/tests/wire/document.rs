@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 79] = [
+pub(crate) const KINDS: [(u8, &str); 80] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -69,6 +69,7 @@ pub(crate) const KINDS: [(u8, &str); 79] = [
     (kind::JUMP_AHEAD, "JumpAhead"),
     (kind::TRANSACTION, "Transaction"),
     (kind::KEEP_PLACE, "KeepPlace"),
+    (kind::APPEND, "Append"),
     (kind::GET, "Get"),
     (kind::RANGE, "Range"),
     (kind::GET_AT, "GetAt"),
@@ -155,6 +156,7 @@ fn documented_version_table_lists_new_requests() {
                 Message::Request(request) => (request.kind(), request.since()),
                 Message::StreamRequest(request) => (request.kind(), StreamRequest::SINCE),
                 Message::BulkRequest(request) => (request.kind(), request.since()),
+                Message::Append(_) => (kind::APPEND, protocol::Append::SINCE),
                 Message::Hello(_)
                 | Message::BulkResponse(_)
                 | Message::Welcome(_)

@@ -2,13 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    BulkRequest, BulkResponse, Certainty, ChangePosition, ClientLoad, Condition, Consistency,
-    ConsumerOffset, DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter, Hello,
-    ImportBatch, ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint, LeaseStatus,
-    Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, MemberChange, MemberRole,
-    MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Origin, PeerState,
-    PeerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation, Request, Response,
-    Role, Scan, Stat, StreamRequest, StreamResponse, Wait, Watch, Welcome,
+    Append, BulkRequest, BulkResponse, Certainty, ChangePosition, ClientLoad, Condition,
+    Consistency, ConsumerOffset, DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter,
+    Hello, ImportBatch, ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint,
+    LeaseStatus, Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, MemberChange,
+    MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Origin,
+    PeerState, PeerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation, Request,
+    Response, Role, Scan, Stat, StreamRequest, StreamResponse, Wait, Watch, Welcome,
 };
 
 /// A message in either direction.
@@ -18,6 +18,7 @@ pub(crate) enum Message {
     Welcome(Welcome),
     Request(Request),
     Response(Response),
+    Append(Append),
     StreamRequest(StreamRequest),
     StreamResponse(StreamResponse),
     BulkRequest(BulkRequest),
@@ -35,6 +36,9 @@ impl Message {
             Message::Welcome(welcome) => welcome.encode_into(REQUEST_ID, &mut out),
             Message::Request(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::Response(response) => response.encode_into(REQUEST_ID, &mut out),
+            Message::Append(append) => {
+                append.encode_for(protocol::IfNotLeader::Refuse, REQUEST_ID, &mut out);
+            }
             Message::BulkRequest(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::BulkResponse(response) => response.encode_into(REQUEST_ID, &mut out),
             Message::StreamRequest(request) => request.encode_into(REQUEST_ID, &mut out),
@@ -57,6 +61,7 @@ impl Message {
             }),
             Message::Request(_) => Request::decode(kind, body).map(Message::Request),
             Message::Response(_) => Response::decode(kind, body).map(Message::Response),
+            Message::Append(_) => Append::decode(body).map(Message::Append),
             Message::BulkRequest(_) => BulkRequest::decode(kind, body).map(Message::BulkRequest),
             Message::BulkResponse(_) => BulkResponse::decode(kind, body).map(Message::BulkResponse),
             Message::StreamRequest(_) => {
@@ -91,6 +96,12 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(replies);
     samples.extend(streams());
     samples.extend(bulk());
+    let operations = vec![
+        Operation::Require(Condition::holds("orders", 7)),
+        Operation::put_sequential(Lifetime::Endless, "orders/", "paid"),
+        Operation::put_sequential(Lifetime::Millis(60_000), "orders/", "sent"),
+    ];
+    samples.push(("append", Message::Append(Append { origin: ORIGIN, operations })));
     samples
 }
 
@@ -103,6 +114,7 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let version_5 = Hello { version_max: 5, ..newest.clone() };
     let version_6 = Hello { version_max: 6, ..newest.clone() };
     let version_7 = Hello { version_max: 7, ..newest.clone() };
+    let version_8 = Hello { version_max: 8, ..newest.clone() };
     let any = Hello { version_max: 1, ..newest.clone() };
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
     let limits = Limits {
@@ -124,7 +136,8 @@ fn handshake() -> Vec<(&'static str, Message)> {
         ("hello_version_5", Message::Hello(version_5)),
         ("hello_version_6", Message::Hello(version_6)),
         ("hello_version_7", Message::Hello(version_7)),
-        ("hello_version_8", Message::Hello(newest)),
+        ("hello_version_8", Message::Hello(version_8)),
+        ("hello_version_9", Message::Hello(newest)),
         ("welcome", Message::Welcome(welcome)),
         ("welcome_version_2", second),
         ("welcome_version_3", third),

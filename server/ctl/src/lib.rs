@@ -4,6 +4,7 @@
 //! These commands reach a cluster only through the client library. No server crate imports them.
 
 pub mod access;
+pub mod append;
 pub mod cert;
 pub mod compact;
 #[doc(hidden)]

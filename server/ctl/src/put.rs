@@ -102,7 +102,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     })
 }
 
-fn ttl_arg(text: &str) -> Result<Lifetime, String> {
+pub(crate) fn ttl_arg(text: &str) -> Result<Lifetime, String> {
     duration_within(text, KEY_TTL_MS_MIN..=KEY_TTL_MS_MAX, "1s to 3650d").map(Lifetime::from)
 }
 
@@ -113,7 +113,7 @@ fn session_arg(text: &str) -> Result<Lifetime, String> {
 
 /// Whether the last argument comes after a `--` separator, which makes a `-` argument a literal
 /// value.
-fn is_after_double_dash(mut words: impl Iterator<Item = OsString>) -> bool {
+pub(crate) fn is_after_double_dash(mut words: impl Iterator<Item = OsString>) -> bool {
     words.any(|word| word == "--") && words.next().is_some()
 }
 
@@ -225,7 +225,7 @@ fn condition_false(key: &[u8], mod_revision: u64) -> Failure {
     Failure::new(Exit::ConditionFalse, message)
 }
 
-fn from_stdin() -> Result<Bytes, Failure> {
+pub(crate) fn from_stdin() -> Result<Bytes, Failure> {
     let mut value = Vec::new();
     let limit = u64::try_from(VALUE_BYTES_MAX).expect("8 MiB fits in a `u64`") + 1;
     std::io::stdin()

@@ -2,6 +2,9 @@
 //!
 //! Invariant: `waiters` has exactly one element for each command in the entry being built, in the
 //! same order.
+//!
+//! The proposer also assigns the positions of records. They exceed every position in the log: the
+//! state has the highest one of earlier terms, and the proposer remembers that of its own term.
 
 use bytes::BytesMut;
 use engine::bytes_reader::length_u32;
@@ -40,6 +43,8 @@ pub(crate) struct Proposer {
     pending_bytes: u64,
     /// When the last command was admitted or the last empty entry proposed.
     last_entry: Micros,
+    /// The highest position that this node has assigned to a record.
+    last_position: u64,
 }
 
 impl Proposer {
@@ -52,6 +57,7 @@ impl Proposer {
             requesters: Vec::new(),
             pending_bytes: 0,
             last_entry: Micros(0),
+            last_position: 0,
         }
     }
 
@@ -134,9 +140,11 @@ impl Proposer {
         assert_eq!(self.waiters.len(), self.entry.count() as usize, "each command has a waiter");
         let waiters = std::mem::take(&mut self.waiters);
         let requesters = std::mem::take(&mut self.requesters);
+        let state = cx.state.read();
+        self.last_position = self.entry.assign_positions(self.last_position.max(state.grants()));
         let payload = self.entry.finish();
-        let bytes = payload.len();
-        let is_long = cx.state.read().exceeds_budget(&payload, budget);
+        let (bytes, is_long) = (payload.len(), state.exceeds_budget(&payload, budget));
+        drop(state);
         let proposed =
             if is_long { cx.raft.propose_long(payload) } else { cx.raft.propose(payload) };
         match proposed {
@@ -174,6 +182,14 @@ impl Proposer {
             self.last_entry = cx.now;
         }
     }
+}
+
+/// Rejects an append on a leader that has not applied the entries of earlier terms, and so does not
+/// know their positions. The scheduler normally holds all commands until then.
+pub(crate) fn early_append_rejection(command: &[u8]) -> Option<protocol::Error> {
+    let is_append = state::open_command(command).is_ok_and(|it| it.operations().has_appends());
+    let message = "the new leader has not applied its log yet";
+    is_append.then(|| protocol::Error::not_done(ErrorCode::Unavailable, message))
 }
 
 /// Converts a rejection by the Raft core to the error for clients.

@@ -613,7 +613,13 @@ mod tests {
     fn fetched_values_fill_the_right_items() {
         let read = |keys_only| Operation::Read(Scan { keys_only, ..Scan::new(KeyRange::all()) });
         let operations = [read(true), read(false), read(false)].into();
-        let record = TxnRecord { operations, revision: 5, changed: false, branches: 0 };
+        let record = TxnRecord {
+            operations,
+            revision: 5,
+            changed: false,
+            branches: 0,
+            first_position: None,
+        };
         let mut fetch = fetch_for([1, 100, 0, 200], Query::Transaction(record));
         let (requests, _) = fetch.take_requests();
         let lengths: Vec<u32> = requests.iter().map(|request| request.value_bytes).collect();

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan, Watch,
+    Append, Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan,
+    Watch,
 };
 use replica::{AcquireWait, MembersRequest, SpaceNeed};
 use state::{
-    CommandRef, ExpectRef, LeaseCommand, LockTerms, Origin, Outcome, Wait, encode_command_ref,
-    encode_lock_names, encode_operations,
+    CommandRef, ExpectRef, LeaseCommand, LockTerms, Origin, Outcome, Wait, encode_appends,
+    encode_command_ref, encode_lock_names, encode_operations,
 };
 use support::text::counted;
 
@@ -23,8 +24,8 @@ mod reserved_keys;
 
 pub(crate) use bulk::plan_bulk;
 pub(crate) use kv::{KvPlan, plan_kv};
-use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::hide_reserved_keys;
+use reserved_keys::{hide_in_operations, hide_in_request};
 
 /// How a connection executes a request.
 #[derive(Debug)]
@@ -277,6 +278,22 @@ fn plan_transaction(
     Ok(Plan::Write { room, wait: None, level: transaction.level(), operations })
 }
 
+/// Checks a valid append, and encodes its command into `bytes`.
+pub(crate) fn plan_append(
+    append: Append,
+    authorizer: &Authorizer,
+    bytes: &mut BytesMut,
+) -> Result<Plan, Error> {
+    let Append { origin, mut operations } = append;
+    hide_in_operations(&mut operations, authorizer.range_boundaries());
+    authorizer.check_reads(&operations)?;
+    let (encoded, room) = (encode_appends(&operations), SpaceNeed::Needs);
+    let command = CommandRef::Transaction { operations: &encoded };
+    plan_write(origin, room, &command, &mut CommandWriter { authorizer, bytes })?;
+    let operations = Some(operations.into());
+    Ok(Plan::Write { room, wait: None, level: state::APPEND_LEVEL, operations })
+}
+
 fn plan_acquire(
     origin: protocol::Origin,
     names: &[Bytes],
@@ -366,11 +383,11 @@ pub fn reply_for(outcome: Outcome) -> Response {
         ),
         // A transaction's reply is normally built by a query. Its outcome arrives here only if
         // another kind of request reused the transaction's sequence number.
-        Outcome::SequenceReused | Outcome::Transaction { .. } => error_reply(
-            ErrorCode::SequenceReused,
-            Certainty::NotDone,
-            "the session has already used this sequence number for a different request",
-        ),
+        Outcome::SequenceReused | Outcome::Transaction { .. } | Outcome::Appended { .. } => {
+            let message =
+                "the session has already used this sequence number for a different request";
+            error_reply(ErrorCode::SequenceReused, Certainty::NotDone, message)
+        }
         Outcome::SessionOpened { session, generation, ttl_ms } => {
             Response::SessionOpened { session, generation, ttl_ms }
         }

@@ -9,7 +9,10 @@ use clap::Command;
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Keys",
-        &["put", "get", "del", "range", "count", "txn", "watch", "tail", "history", "compact"],
+        &[
+            "put", "append", "get", "del", "range", "count", "txn", "watch", "tail", "history",
+            "compact",
+        ],
     ),
     ("Locks, sessions and elections", &["lock", "locks", "session", "elect"]),
     ("ZooKeeper API", &["znode"]),

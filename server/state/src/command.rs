@@ -4,13 +4,15 @@ use bytes::Bytes;
 use protocol::{ImportStep, LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
-use crate::level::{EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, TREE_LEVEL};
+use crate::level::{
+    APPEND_LEVEL, EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, TREE_LEVEL,
+};
 pub use crate::limits::{
     COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_TTL_MS_MAX,
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX,
 };
 use crate::metadata::{METADATA_BYTES_MAX, MetadataChange, MetadataKey};
-use crate::operation::Operations;
+use crate::operation::{OPERATION_HEADER_BYTES, Operations};
 
 /// The highest value to which a [revision bump](Command::JumpAhead) may raise the counters.
 /// Counters that start there cannot overflow in practice.
@@ -555,7 +557,11 @@ impl<'a> CommandRef<'a> {
             // Check only the total size of a transaction here. The entry decoder validates the
             // individual operations.
             CommandRef::Transaction { operations } => {
-                at_most("transaction", operations, VALUE_BYTES_MAX)
+                // A record of the largest size also needs room for its header and its key.
+                let is_large_append = operations.len() > VALUE_BYTES_MAX
+                    && Operations::new(operations, 0).level() >= APPEND_LEVEL;
+                let room = if is_large_append { OPERATION_HEADER_BYTES + KEY_BYTES_MAX } else { 0 };
+                at_most("transaction", operations, VALUE_BYTES_MAX + room)
             }
             CommandRef::Compact { .. }
             | CommandRef::HideHistory { .. }

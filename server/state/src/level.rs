@@ -31,5 +31,8 @@ pub const PRIORITY_LEVEL: u16 = 6;
 /// The feature level that allows the formats for large and shared clusters, such as quotas.
 pub const SCALE_LEVEL: u16 = 7;
 
+/// The feature level that allows [`Operation::Append`](crate::Operation::Append).
+pub const APPEND_LEVEL: u16 = 8;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = SCALE_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = APPEND_LEVEL;

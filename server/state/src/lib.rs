@@ -93,8 +93,8 @@ pub use item::{INLINE_BYTES_MAX, ItemRef, LoadedValues};
 pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
 pub use level::{
-    CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, PRIORITY_LEVEL,
-    SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
+    APPEND_LEVEL, CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL,
+    PRIORITY_LEVEL, SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{
@@ -108,7 +108,7 @@ pub use metadata::{
 pub use mutant;
 pub use operation::{
     ConditionRef, LocatedOperation, OPERATION_HEADER_BYTES, Operation, OperationWriter, Operations,
-    TRANSACTION_DEPTH_MAX, encode_operations,
+    TRANSACTION_DEPTH_MAX, encode_appends, encode_operations,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED, TreeOutcome};
 pub use quota::{Amount, QuotaUse, decode_quota, quota_key, quota_scope_problem, quota_value};

@@ -12,13 +12,15 @@ use protocol::{
 };
 
 use crate::item::INLINE_BYTES_MAX;
-use crate::level::{HISTORY_LEVEL, LEASE_LEVEL};
+use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
 use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use engine::bytes_reader::{Cursor, length_u32};
 
+mod append;
 mod writer;
 
-pub use writer::{OperationWriter, encode_operations};
+pub(crate) use append::{position_of, prefix_of};
+pub use writer::{OperationWriter, encode_appends, encode_operations};
 
 /// The maximum nesting depth of the `if` operations in a transaction.
 pub const TRANSACTION_DEPTH_MAX: u32 = 128;
@@ -40,6 +42,7 @@ const LEASE_CONDITION: u8 = 9;
 const PUT_WITH_LEASE: u8 = 10;
 const CHECK_READ: u8 = 11;
 const DELETE_UNLIMITED: u8 = 12;
+const APPEND: u8 = 13;
 
 const TARGET_VALUE: u8 = 0;
 const TARGET_VERSION: u8 = 1;
@@ -176,6 +179,18 @@ pub enum Operation<'a> {
         /// The exclusive end of the range; `None` is unbounded.
         end: Option<&'a [u8]>,
     },
+    /// Creates a record. Its transaction has no `if`.
+    Append {
+        /// A prefix and the digits of a position, which the leader
+        /// [assigns](crate::EntryBuilder::assign_positions).
+        key: &'a [u8],
+        /// The record's value.
+        value: &'a [u8],
+        /// The record's lifetime.
+        life: Lifetime,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
 }
 
 // A value in the log is read together with the key that precedes it. The full name of a sequential
@@ -214,19 +229,22 @@ impl<'a> Operations<'a> {
 
     /// Returns whether the operations are canonically encoded and within the limits.
     pub(crate) fn is_valid(self) -> bool {
-        self.check(false, 0).is_some()
+        // The outcome of a transaction has room for its branches or for a position.
+        self.check(false, 0).is_some() && !(self.has_appends() && self.count_branches() > 0)
     }
 
     /// Returns the minimum feature level at which the operations may be written to the log.
     pub(crate) fn level(self) -> u16 {
-        let mut branches = 0;
+        let (mut branches, mut kind_max) = (0, 0);
         for (Header { kind, .. }, _) in self.headers() {
-            branches += u32::from(kind == IF);
-            if kind >= LEASE_CONDITION || branches > protocol::TRANSACTION_BRANCHES_MAX {
-                return LEASE_LEVEL;
-            }
+            (branches, kind_max) = (branches + u32::from(kind == IF), kind.max(kind_max));
         }
-        HISTORY_LEVEL
+        match kind_max {
+            APPEND.. => APPEND_LEVEL,
+            LEASE_CONDITION.. => LEASE_LEVEL,
+            _ if branches > protocol::TRANSACTION_BRANCHES_MAX => LEASE_LEVEL,
+            _ => HISTORY_LEVEL,
+        }
     }
 
     /// Validates the list recursively. `depth` is the number of `if` operations around it.
@@ -424,6 +442,9 @@ impl Operation<'_> {
                 is_bound(start) && end.is_none_or(is_bound)
             }
             Operation::Add { key, .. } => is_key(key),
+            Operation::Append { key, value, .. } => {
+                is_key(key) && position_of(key).is_some() && value.len() <= VALUE_BYTES_MAX
+            }
             Operation::PutSequential { prefix, value, .. } => {
                 prefix.len() + SEQUENTIAL_DIGITS <= KEY_BYTES_MAX
                     && value.len() <= SEQUENTIAL_VALUE_BYTES_MAX as usize
@@ -477,6 +498,10 @@ impl<'a> Parts<'a> {
             Operation::Put { key, value, life, number } => {
                 let arguments = [life.to_word(), number.into()];
                 Parts { kind: PUT, key, value, arguments, ..NO_PARTS }
+            }
+            Operation::Append { key, value, life, number } => {
+                let arguments = [life.to_word(), number.into()];
+                Parts { kind: APPEND, key, value, arguments, ..NO_PARTS }
             }
             Operation::Delete { start, end } => {
                 let (variant, value) = bounds(end);
@@ -666,6 +691,10 @@ impl Header {
                 Operation::CheckRead { start: key, end, revision: first, number: number()? }
             }
             DELETE_UNLIMITED => Operation::DeleteUnlimited { start: key, end: self.end(value) },
+            APPEND => {
+                let life = Lifetime::from_word(first);
+                Operation::Append { key, value, life, number: number()? }
+            }
             _ => return None,
         };
         Some(operation)

@@ -58,6 +58,13 @@ pub enum Outcome {
         /// conditions held.
         branches: u64,
     },
+    /// The transaction committed, and appended records at consecutive positions.
+    Appended {
+        /// The revision of the transaction.
+        revision: u64,
+        /// The position of the first record.
+        position: u64,
+    },
     /// An operation failed, and the transaction was rolled back.
     TransactionUndone {
         /// The store's revision, which is unchanged.
@@ -230,7 +237,7 @@ pub enum AbortReason {
     TooManyKeys = 4,
     /// The session of an ephemeral key does not exist.
     SessionUnknown = 5,
-    /// The sequential key already exists.
+    /// The sequential key already exists, or the prefix has a record at this or a higher position.
     KeyExists = 6,
     /// The fencing register already holds a higher token. A fencing register is a key that stores
     /// the highest fencing token seen.
@@ -291,6 +298,7 @@ impl Outcome {
             Outcome::Transaction { revision, changed, branches } => {
                 Some([if changed { 10 } else { 11 }, revision, branches])
             }
+            Outcome::Appended { revision, position } => Some([14, revision, position]),
             Outcome::TransactionUndone { revision, operation, why } => {
                 Some([12, revision, u64::from(operation) | (why as u64) << 32])
             }
@@ -335,6 +343,7 @@ impl Outcome {
             8 => Outcome::Released,
             9 => Outcome::NotHolder,
             13 => Outcome::LimitDiffers,
+            14 => Outcome::Appended { revision: first, position: second },
             10 | 11 => {
                 Outcome::Transaction { revision: first, changed: tag == 10, branches: second }
             }

@@ -12,7 +12,7 @@ use std::ops::Deref;
 use engine::tree::Hint;
 use protocol::{
     Condition, Expiry, Lifetime, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
-    TRANSACTION_RANGE_VALUES_MAX,
+    TRANSACTION_RANGE_VALUES_MAX, record_position,
 };
 use smallvec::SmallVec;
 
@@ -24,7 +24,9 @@ use crate::compare::{Comparison, Operand, Verdict, count_in_ranges};
 use crate::item::{Item, NewValue};
 use crate::keys::{DeleteSet, Keys};
 use crate::lock::Locks;
-use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
+use crate::operation::{
+    ConditionRef, LocatedOperation, Operation, Operations, position_of, prefix_of,
+};
 use crate::outcome::{AbortReason, Outcome};
 use crate::session::Sessions;
 use crate::source::EntrySource;
@@ -54,6 +56,8 @@ pub(crate) struct TransactionPlan {
     unlimited_keys: u64,
     /// The key offset of the operation that was paused. All earlier operations are complete.
     resume_offset: usize,
+    /// The position of the first record that was appended.
+    first_position: Option<u64>,
 }
 
 /// The operation that aborted a transaction, and the reason.
@@ -79,6 +83,7 @@ struct Execution<'s, 'e> {
     edit: &'s mut Edit<'e>,
     visited: &'s mut VisitedKeys,
     resume_offset: &'s mut usize,
+    first_position: &'s mut Option<u64>,
     /// The number of keys that deletes without a key limit may still remove in this pass.
     keys_left: u64,
     /// The number of operations that this pass has executed.
@@ -157,13 +162,14 @@ impl Transaction<'_> {
         keys_max: u64,
         budget: &mut ApplyBudget,
     ) -> Result<Progress, Failed> {
-        let TransactionPlan { branches, visited, resume_offset, .. } = plan;
+        let TransactionPlan { branches, visited, resume_offset, first_position, .. } = plan;
         let visited_before = visited.0;
         let mut execution = Execution {
             transaction: self,
             edit,
             visited,
             resume_offset,
+            first_position,
             keys_left: keys_max,
             executed: 0,
         };
@@ -286,6 +292,9 @@ impl TransactionPlan {
 
     /// Returns the outcome of the committed transaction.
     pub(crate) fn outcome(&self, revision: u64, changed: bool) -> Outcome {
+        if let Some(position) = self.first_position {
+            return Outcome::Appended { revision, position };
+        }
         let branches = self.branches.words.first().copied().unwrap_or(0);
         Outcome::Transaction { revision, changed, branches }
     }
@@ -419,6 +428,13 @@ impl Execution<'_, '_> {
                 }
                 self.put(placed, &key, value, life, number)?;
             }
+            Operation::Append { key, value, life, number } => {
+                if self.has_record_from(key) {
+                    return Err(Failed { number, why: AbortReason::KeyExists });
+                }
+                self.put(placed, key, value, life, number)?;
+                *self.first_position = self.first_position.or_else(|| position_of(key));
+            }
             Operation::Delete { start, end } => {
                 let visited = self.visited.add(self.edit.keys().count(start, end));
                 visited.map_err(|why| Failed { number: 0, why })?;
@@ -461,6 +477,13 @@ impl Execution<'_, '_> {
             }
         }
         Ok(Progress::Whole)
+    }
+
+    /// Returns whether the first key from `key` on is a record of the same prefix. Only a put can
+    /// have created it, and readers would miss a record that is appended before it.
+    fn has_record_from(&self, key: &[u8]) -> bool {
+        let next = self.edit.keys().range(key, None).next();
+        next.is_some_and(|(next, _)| record_position(prefix_of(key), &next.bytes()).is_some())
     }
 
     fn put_with_lease(

@@ -4,6 +4,7 @@
 
 mod access;
 mod admin;
+mod append;
 mod backup;
 mod backup_encryption;
 mod bundle;

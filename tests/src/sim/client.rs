@@ -477,7 +477,7 @@ impl Client {
             RequestKind::Dropped(pending) => {
                 Worker::handle_range_delete(pending, &result, ctx, recorder);
             }
-            RequestKind::Number { call_ns, register } => {
+            RequestKind::Number { call_ns, register, .. } => {
                 Worker::handle_sequential((call_ns, register), &result, ctx, recorder);
             }
             RequestKind::Range { call_ns } => {

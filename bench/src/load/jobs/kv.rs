@@ -108,7 +108,7 @@ impl KvJob {
 
     fn submit(&mut self, slot: u32, access: Access, link: &mut dyn Link) -> u64 {
         self.follow_ups[slot as usize] = match access {
-            Access::Get(_) | Access::Put(_) | Access::Range(..) => FollowUp::None,
+            Access::Get(_) | Access::Put(_) | Access::Range(..) | Access::Append => FollowUp::None,
             Access::Insert(_) => FollowUp::RecordInsert,
             Access::Modify(index) => FollowUp::Write(index),
             Access::Txn(index) => FollowUp::RetryOnConflict(index),
@@ -118,6 +118,7 @@ impl KvJob {
             Access::Put(index) | Access::Insert(index) => {
                 link.submit_put(&key(index), self.values.draw(&mut self.random))
             }
+            Access::Append => unreachable!("the plan allows appends only through a library"),
             Access::Range(index, limit) => link.submit(&range(index, limit)),
             Access::Txn(index) => {
                 let value = self.values.draw(&mut self.random);

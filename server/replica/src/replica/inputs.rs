@@ -15,6 +15,7 @@ use crate::input::{AcquireWait, Answer, Input, MembersRequest, Outbox, Proposal,
 use crate::members;
 use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
+use crate::proposer::early_append_rejection;
 use crate::repair::FetchReply;
 use crate::shutdown::Stop;
 use crate::snapshots::{ChunkRequest, ReceivedChunk};
@@ -160,8 +161,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let cx = context!(self);
         let check_level = || self.levels.rejection(&cx, level, self.applier.is_replaying());
         let rejection = self.proposer.rejection(&cx, command.len(), need, check_level);
+        let is_new_leader = self.applier.applied().term != cx.raft.term();
         rejection
             .or_else(|| self.memory.rejection(need))
+            .or_else(|| is_new_leader.then(|| early_append_rejection(command)).flatten())
             .or_else(|| self.quotas.admit(&cx, command))
     }
 

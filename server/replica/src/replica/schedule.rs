@@ -108,7 +108,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Keeps commands queued until a new leader has applied the entries that it inherits, because
-    /// those may define quotas. A cluster without space may never commit, and rejects writes instead.
+    /// those may define quotas or append records. A cluster without space may never commit, and
+    /// rejects writes instead.
     #[inline]
     fn hold_if_unready(&mut self) {
         if self.is_leading()

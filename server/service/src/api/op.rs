@@ -1,7 +1,8 @@
 //! The input of the service interface.
 
 use protocol::{
-    BulkRequest, Expect, IfNotLeader, ImportChange, Request, StreamRequest, Tally, Watch, kind,
+    Append, BulkRequest, Expect, IfNotLeader, ImportChange, Request, StreamRequest, Tally, Watch,
+    kind,
 };
 
 use crate::api::kv::KvOp;
@@ -21,6 +22,8 @@ pub enum Op {
     ///
     /// [`Request::Watch`] is a long poll, whose reply is one page of events.
     Request(Request),
+    /// A transaction that appends records. It gets exactly one reply.
+    Append(Append),
     /// Opens a watch stream, whose ID is the ID of this operation. Pages of events follow until the
     /// stream is canceled or fails.
     Watch(Watch, WatchPolicy),
@@ -73,6 +76,7 @@ impl Op {
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Op::Request(request) => request.kind(),
+            Op::Append(_) => kind::APPEND,
             Op::Watch(..) => kind::WATCH_OPEN,
             Op::HideHistory { .. } => kind::COMPACT,
             Op::CancelWatch { .. } => kind::WATCH_CANCEL,
@@ -92,7 +96,8 @@ impl Op {
                 let expected = if let Expect::Value(value) = expect { value.len() } else { 0 };
                 key.len() + expected + value.as_ref().map_or(0, bytes::Bytes::len)
             }
-            Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
+            Op::Request(Request::Transaction { operations, .. })
+            | Op::Append(Append { operations, .. }) => Tally::of(operations).bytes,
             Op::Watch(Watch { range, .. }, _) => {
                 range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
             }

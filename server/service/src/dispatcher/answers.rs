@@ -149,10 +149,10 @@ impl<S: ReplySink> Dispatcher<S> {
         operations: Arc<[Operation]>,
         answer: Answer,
     ) {
-        let Answer::Outcome(Outcome::Transaction { revision, changed, branches }) = answer else {
+        let outcome = if let Answer::Outcome(outcome) = answer { Some(outcome) } else { None };
+        let Some(record) = outcome.and_then(|outcome| TxnRecord::of(operations, outcome)) else {
             return self.complete(pending, answer);
         };
-        let record = TxnRecord { operations, revision, changed, branches };
         self.confirmed.push(Read { pending, query: Query::Transaction(record) });
     }
 

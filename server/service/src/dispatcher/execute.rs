@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{
-    BulkRequest, Certainty, Consistency, Error, ErrorCode, IfNotLeader, Request, Response, Scan,
+    Append, BulkRequest, Certainty, Consistency, Error, ErrorCode, IfNotLeader, Request, Response,
+    Scan,
 };
 use replica::{Input, Proposal, SpaceNeed};
 use state::mutant::{self, Mutant};
@@ -20,7 +21,9 @@ use crate::clients::Closing;
 use crate::jwt::login_ended;
 use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
-use crate::write::{KvPlan, Plan, is_sheddable, plan, plan_bulk, plan_hide_history, plan_kv};
+use crate::write::{
+    KvPlan, Plan, is_sheddable, plan, plan_append, plan_bulk, plan_hide_history, plan_kv,
+};
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Starts an operation with the ID, size and forwarding policy in `envelope`.
@@ -32,6 +35,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let pending = PendingRequest::new(id, bytes, op.kind(), Route::Reply);
         match op {
             Op::Request(request) => self.start_request(pending, if_not_leader, request),
+            Op::Append(append) => self.start_append(pending, if_not_leader, append),
             Op::Kv(op) => self.start_kv(pending, if_not_leader, op),
             Op::Watch(watch, policy) => self.start_stream(pending, if_not_leader, watch, policy),
             Op::CancelWatch { stream } => {
@@ -59,6 +63,19 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         let valid = request.validate(&self.service.limits);
         match valid.and_then(|()| plan(request, &self.authorizer, &mut self.commands)) {
+            Ok(plan) => self.execute(pending, if_not_leader, plan),
+            Err(error) => self.reject(pending, error),
+        }
+    }
+
+    fn start_append(
+        &mut self,
+        pending: PendingRequest,
+        if_not_leader: IfNotLeader,
+        append: Append,
+    ) {
+        let valid = self.admit(false).and_then(|()| append.validate(&self.service.limits));
+        match valid.and_then(|()| plan_append(append, &self.authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }

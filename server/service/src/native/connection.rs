@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use protocol::{
-    BulkRequest, Error, ErrorCode, Frame, FrameError, Header, IfNotLeader, Request, Response,
-    StreamRequest,
+    Append, BulkRequest, Error, ErrorCode, Frame, FrameError, Header, IfNotLeader, Request,
+    Response, StreamRequest,
 };
 use replica::{ClientId, Input, ReplyTo};
 
 use super::frames::Frames;
 use super::intake::{Intake, Received};
-use crate::api::op::Envelope;
+use crate::api::op::{Envelope, Op};
 use crate::api::sink::ReplySink;
 use crate::authenticator::Caller;
 use crate::dispatcher::Dispatcher;
@@ -216,6 +216,8 @@ impl Connection {
         let submitted = if StreamRequest::has_kind(kind) {
             StreamRequest::decode(kind, body)
                 .map(|request| self.dispatcher.start(envelope, request.into()))
+        } else if kind == protocol::kind::APPEND {
+            Append::decode(body).map(|append| self.dispatcher.start(envelope, Op::Append(append)))
         } else if BulkRequest::has_kind(kind) {
             BulkRequest::decode(kind, body)
                 .map(|request| self.dispatcher.start(envelope, request.into()))

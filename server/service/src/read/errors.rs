@@ -48,9 +48,10 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
         AbortReason::SessionUnknown => {
             (ErrorCode::ConditionFailed, "there is no session to attach the ephemeral key to")
         }
-        AbortReason::KeyExists => {
-            (ErrorCode::ConditionFailed, "a key with that name and sequence number already exists")
-        }
+        AbortReason::KeyExists => (
+            ErrorCode::ConditionFailed,
+            "a key with that name and sequence number, or a later one, exists",
+        ),
         AbortReason::TokenPassed => {
             (ErrorCode::TokenPassed, "the fencing register holds a higher token")
         }

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use engine::ValueRequest;
 use protocol::{
     ChangePosition, Error, IfNotLeader, Operation, OperationResult, Response, SEQUENTIAL_DIGITS,
-    Scan,
+    Scan, record_key,
 };
-use state::{ApplyBudget, ChangeRef, CommandRef, Outcome, sequential_key};
+use state::{ApplyBudget, ChangeRef, CommandRef, Outcome};
 
 use super::errors::{abort_error, revision_error};
 use super::page::Page;
@@ -39,6 +39,8 @@ pub struct TxnRecord {
     pub changed: bool,
     /// One bit per `if`, in request order, set if its conditions held.
     pub branches: u64,
+    /// The position of the first record, if the request is an append.
+    pub first_position: Option<u64>,
 }
 
 /// A transaction without writes and without a session, which needs no log entry.
@@ -79,13 +81,31 @@ impl ReadOnlyTxn {
 }
 
 impl TxnRecord {
+    /// Returns the record of a transaction, if `outcome` says that it committed.
+    pub(crate) fn of(operations: Arc<[Operation]>, outcome: Outcome) -> Option<TxnRecord> {
+        if let Outcome::Appended { revision, position } = outcome {
+            let first_position = Some(position);
+            return Some(TxnRecord {
+                operations,
+                revision,
+                changed: true,
+                branches: 0,
+                first_position,
+            });
+        }
+        let Outcome::Transaction { revision, changed, branches } = outcome else { return None };
+        Some(TxnRecord { operations, revision, changed, branches, first_position: None })
+    }
+
     /// Returns an operation's result without looking at the transaction's changes. For a sequential
-    /// put, the result is the created key, which is derived from the revision.
-    fn static_result(&self, operation: &Operation) -> OperationResult {
+    /// put, the result is the created key. `created` counts those keys.
+    fn static_result(&self, operation: &Operation, created: &mut u64) -> OperationResult {
         let Operation::PutSequential { prefix, .. } = operation else {
             return OperationResult::Done;
         };
-        OperationResult::Created(sequential_key(prefix, self.revision).into())
+        let number = self.first_position.map_or(self.revision, |first| first + *created);
+        *created += 1;
+        OperationResult::Created(record_key(prefix, number))
     }
 }
 
@@ -114,6 +134,8 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     changes: Peekable<I>,
     /// Number of the transaction's changes that have been matched to operations so far.
     consumed: u64,
+    /// Number of sequential keys so far.
+    created: u64,
     /// The size and the cost of the reply. All reads of the transaction share one limit on each.
     page: Page,
 }
@@ -131,15 +153,14 @@ impl View<'_> {
         };
         match self.state.evaluate(&transaction.encoded, load, budget) {
             None => Ok(Step::Done(Reply::NeedsLog(transaction))),
-            Some(Outcome::Transaction { revision, changed, branches }) => {
-                let operations = transaction.operations;
-                let record = TxnRecord { operations, revision, changed, branches };
-                Ok(self.transaction_results(&record, budget)?.map(Reply::of))
-            }
             Some(Outcome::TransactionUndone { operation, why, .. }) => {
                 Err(abort_error(operation, why))
             }
-            Some(outcome) => unreachable!("{outcome:?} is not the outcome of a transaction"),
+            Some(outcome) => {
+                let record = TxnRecord::of(transaction.operations, outcome);
+                let record = record.expect("a transaction commits or aborts");
+                Ok(self.transaction_results(&record, budget)?.map(Reply::of))
+            }
         }
     }
 
@@ -160,7 +181,8 @@ impl View<'_> {
             )
         };
         if record.operations.iter().all(is_static) {
-            let results = record.operations.iter().map(|operation| record.static_result(operation));
+            let mut created = 0;
+            let results = record.operations.iter().map(|it| record.static_result(it, &mut created));
             return Ok(Step::Done(Response::Transaction { revision, results: results.collect() }));
         }
         let changes = record.changed.then(|| self.state.changes_after((revision - 1).into()));
@@ -169,7 +191,8 @@ impl View<'_> {
             changes.into_iter().flatten().take_while(|change| change.revision == revision);
         let (changes, mut page) = (changes.peekable(), Page::new(0));
         page.reserve(results_bytes(&record.operations));
-        let mut builder = TxnReplyBuilder { view: self, record, changes, consumed: 0, page };
+        let mut builder =
+            TxnReplyBuilder { view: self, record, changes, consumed: 0, created: 0, page };
         let (mut walker, mut results) =
             (Walker::new(), Vec::with_capacity(record.operations.len()));
         for operation in &*record.operations {
@@ -209,7 +232,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v
             }
             Operation::PutSequential { .. } => {
                 self.next_change_if(|_| true);
-                self.record.static_result(operation)
+                self.record.static_result(operation, &mut self.created)
             }
             // Attribute all consecutive deletions in this range to this operation. A later delete
             // operation can remove a key in the range only after a put has recreated it.

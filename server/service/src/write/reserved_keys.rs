@@ -45,7 +45,7 @@ pub(super) fn hide_in_request(request: &mut Request, boundaries: Boundaries) {
     }
 }
 
-fn hide_in_operations(operations: &mut [Operation], boundaries: Boundaries) {
+pub(super) fn hide_in_operations(operations: &mut [Operation], boundaries: Boundaries) {
     for operation in operations {
         match operation {
             Operation::If { conditions, then, otherwise } => {

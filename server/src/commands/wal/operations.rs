@@ -34,6 +34,9 @@ impl<'a> Summary<'a> {
             Operation::PutSequential { prefix, value, life, .. } => {
                 ("put sequential", prefix, Some(value), describe_lifetime(life))
             }
+            Operation::Append { key, value, life, .. } => {
+                ("append", key, Some(value), describe_lifetime(life))
+            }
             Operation::Advance { key, token, .. } => {
                 ("advance", key, None, Some(format!("to token {token}")))
             }
@@ -121,6 +124,7 @@ fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, O
         | Operation::Delete { .. }
         | Operation::Add { .. }
         | Operation::PutSequential { .. }
+        | Operation::Append { .. }
         | Operation::LeaseCondition { .. }
         | Operation::PutWithLease { .. }
         | Operation::CheckRead { .. }

@@ -1,11 +1,11 @@
 //! Builds entries from encoded commands.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use protocol::{Condition, TRANSACTION_ORDERED_MAX};
+use protocol::{Condition, TRANSACTION_ORDERED_MAX, position_digits};
 
 use super::decoded::decode_command;
 use super::layout::{TRANSACTION, peek_command};
-use super::{ENTRY_HEADER_BYTES, ENTRY_VERSION};
+use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
 use crate::level::FIRST_LEVEL;
 use crate::operation::{ConditionRef, Operations};
 use engine::bytes_reader::Cursor;
@@ -21,6 +21,8 @@ pub struct EntryBuilder {
     /// The number of less-than and greater-than value comparisons in the entry. Each one loads a
     /// value of arbitrary length before the entry is applied.
     ordered: usize,
+    /// The offsets of the digits of the records that have no position yet.
+    unassigned: Vec<usize>,
 }
 
 impl EntryBuilder {
@@ -35,6 +37,7 @@ impl EntryBuilder {
         self.bytes.clear();
         self.count = 0;
         self.ordered = 0;
+        self.unassigned.clear();
         self.bytes.put_u16_le(ENTRY_VERSION);
         self.bytes.put_u16_le(0);
         self.bytes.put_u32_le(0);
@@ -46,9 +49,25 @@ impl EntryBuilder {
         assert!(self.bytes.len() >= ENTRY_HEADER_BYTES, "`begin` must be called before `push`");
         let stated = Cursor::new(encoded_command).u32().map(|bytes| bytes as usize);
         assert_eq!(stated, Some(encoded_command.len()), "`push` takes exactly one encoded command");
+        if let Some(operations) = operations_of(encoded_command) {
+            self.ordered += ordered_compares(operations);
+            // A transaction has neither a key nor a value before its operations.
+            let start = self.bytes.len() + COMMAND_HEADER_BYTES;
+            self.unassigned.extend(operations.position_offsets().map(|offset| start + offset));
+        }
         self.bytes.put_slice(encoded_command);
         self.count += 1;
-        self.ordered += operations_of(encoded_command).map_or(0, ordered_compares);
+    }
+
+    /// Gives the records of the commands so far consecutive positions after `last`, and returns the
+    /// last position.
+    pub fn assign_positions(&mut self, mut last: u64) -> u64 {
+        for offset in self.unassigned.drain(..) {
+            last += 1;
+            let digits = self.bytes.get_mut(offset..).and_then(<[u8]>::first_chunk_mut);
+            *digits.expect("the operations are valid") = position_digits(last);
+        }
+        last
     }
 
     /// Returns true if the command may be added to this entry. Two rules apply:

@@ -1,6 +1,6 @@
 //! Decodes and validates a single command.
 
-use protocol::{Condition, ImportChange, Relation};
+use protocol::{Condition, ImportChange, Relation, SEQUENTIAL_DIGITS};
 
 use super::error::EntryError;
 use super::layout::{LOCK_ACQUIRE, Parts, RawCommand, WAIT_TRY, decode_parts};
@@ -52,6 +52,7 @@ impl<'a> DecodedCommand<'a> {
         };
         let put = |LocatedOperation { operation, value_checksum, key_offset }| {
             let (Operation::Put { key, value, .. }
+            | Operation::Append { key, value, .. }
             | Operation::PutWithLease { key, value: Some(value), .. }) = operation
             else {
                 return None;
@@ -108,7 +109,8 @@ impl<'a> DecodedCommand<'a> {
     }
 
     /// Returns a nonzero fingerprint that distinguishes this request from others of its session. It
-    /// ignores `lowest_unanswered` and the wait mode, which may differ in a retry.
+    /// ignores what may differ in a retry: `lowest_unanswered`, the wait mode, and the positions of
+    /// records.
     pub(crate) fn fingerprint(&self) -> u32 {
         let mut number = [0; 16];
         let Parts { kind, variant, argument, key, appendix, .. } =
@@ -116,7 +118,12 @@ impl<'a> DecodedCommand<'a> {
         let variant = if kind == LOCK_ACQUIRE { WAIT_TRY } else { variant };
         let form = u64::from(kind) | u64::from(variant) << 8;
         let words = [form, argument, self.value_checksum.into()];
-        let hash = ItemHash::new(Domain::Request).words(words).bytes(key).bytes(appendix).finish();
+        let (mut hash, mut start) = (ItemHash::new(Domain::Request).words(words).bytes(key), 0);
+        let part = |start, end| appendix.get(start..end).expect("the operations are valid");
+        for offset in self.operations().position_offsets() {
+            (hash, start) = (hash.bytes(part(start, offset)), offset + SEQUENTIAL_DIGITS);
+        }
+        let hash = hash.bytes(part(start, appendix.len())).finish();
         #[expect(
             clippy::cast_possible_truncation,
             reason = "the low 32 bits suffice for a fingerprint"

@@ -104,6 +104,7 @@ impl<'a> Part<'a> {
             | Operation::Put { .. }
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
+            | Operation::Append { .. }
             | Operation::Advance { .. }
             | Operation::PutWithLease { .. }
             | Operation::CheckRead { .. } => None,

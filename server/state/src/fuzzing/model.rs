@@ -503,6 +503,7 @@ impl Model {
                     self.change(&name, &Bytes::copy_from_slice(value)).end = end;
                     *changed = true;
                 }
+                Operation::Append { .. } => unreachable!("the generator creates no appends"),
                 Operation::Advance { key, token, number } => {
                     let seen = self.keys.get(key).map(|item| item.value.to_vec());
                     let seen = String::from_utf8(seen.unwrap_or(b"0".to_vec())).unwrap();

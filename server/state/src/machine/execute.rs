@@ -197,7 +197,13 @@ impl State {
                 Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
             }
             CommandRef::Transaction { .. } => {
-                self.transact(decoded.operations(), hint, meta, source, budget)?
+                let outcome = self.transact(decoded.operations(), hint, meta, source, budget)?;
+                if let Outcome::Appended { position, .. } = outcome {
+                    // Positions share the counter of fencing tokens, which every recovery advances.
+                    let records = decoded.operations().position_offsets().count() as u64;
+                    self.locks.grants = self.locks.grants.max(position + records - 1);
+                }
+                outcome
             }
             CommandRef::LockAcquire { name: first, others, terms, wait } => {
                 let (names, claim) = (LockNames { first, others }, Claim { session, sequence });

@@ -16,7 +16,7 @@ use super::State;
 use crate::command::CommandRef;
 use crate::entry::{DecodedCommand, peek_command};
 use crate::keys::Keys;
-use crate::operation::{Operation, Operations};
+use crate::operation::{Operation, Operations, prefix_of};
 use crate::quota::{Amount, QuotaUse, decode_quota};
 use crate::rbac::Record;
 use crate::transaction::sequential_key;
@@ -265,6 +265,10 @@ impl Pass<'_> {
                     let [first, last] =
                         [revisions.start(), revisions.end()].map(|it| sequential_key(prefix, *it));
                     self.create(&first, &last, Amount::one(first.len() + value.len()), charges);
+                }
+                Operation::Append { key, value, .. } => {
+                    let [first, last] = [0, u64::MAX].map(|it| sequential_key(prefix_of(key), it));
+                    self.create(&first, &last, Amount::one(key.len() + value.len()), charges);
                 }
                 // A full quota must stop neither fencing nor counting, so more digits are no growth.
                 Operation::Add { key, .. } | Operation::Advance { key, .. } => {

@@ -1,7 +1,7 @@
 //! Encodes the operations of a transaction.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use protocol::KeyRange;
+use protocol::{KeyRange, record_key};
 
 use super::{Header, IF, OPERATION_HEADER_BYTES, Operation, Parts};
 use engine::bytes_reader::length_u32;
@@ -12,6 +12,22 @@ use engine::bytes_reader::length_u32;
 pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
     let mut writer = OperationWriter::default();
     writer.write_request(operations);
+    writer.finish()
+}
+
+/// Encodes the operations of a [`protocol::Append`], with position 0 in every record.
+///
+/// Requires: the request is valid.
+pub fn encode_appends(operations: &[protocol::Operation]) -> Bytes {
+    let mut writer = OperationWriter::default();
+    for operation in operations {
+        if let protocol::Operation::PutSequential { prefix, value, life } = operation {
+            let (key, number) = (&record_key(prefix, 0), writer.next_number());
+            writer.write(&Operation::Append { key, value, life: *life, number });
+        } else {
+            writer.write_request(std::slice::from_ref(operation));
+        }
+    }
     writer.finish()
 }
 

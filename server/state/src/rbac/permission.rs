@@ -8,7 +8,7 @@ use protocol::{Condition, Lifetime};
 
 use crate::command::{CommandRef, LockNames};
 use crate::lease::LeaseCommand;
-use crate::operation::{Operation, Operations};
+use crate::operation::{Operation, Operations, prefix_of};
 
 /// An action that a role can grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -171,8 +171,9 @@ impl<'a> CommandRef<'a> {
         let operations =
             if let CommandRef::Transaction { operations } = *self { operations } else { &[] };
         Operations::new(operations, 0).walk().filter_map(|placed| {
-            let (Operation::Put { life, .. } | Operation::PutSequential { life, .. }) =
-                placed.operation
+            let (Operation::Put { life, .. }
+            | Operation::PutSequential { life, .. }
+            | Operation::Append { life, .. }) = placed.operation
             else {
                 return None;
             };
@@ -244,6 +245,11 @@ fn of_operation(
     operation: &Operation<'_>,
     denial: impl Fn(Permission<'_>) -> Option<Denial>,
 ) -> Option<Denial> {
+    // A new key that ends in a number needs permission for every key with its prefix and a digit.
+    let numbered = |prefix: &[u8]| {
+        let [first, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit]].concat());
+        denial(Permission::keys(Verb::Write, &first, Some(&end)))
+    };
     match *operation {
         // An `if` needs no permission itself. The caller visits its conditions and branches
         // separately.
@@ -267,11 +273,7 @@ fn of_operation(
         Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
             denial(Permission::keys(Verb::Write, start, end))
         }
-        Operation::PutSequential { prefix, .. } => {
-            // The new key is the prefix followed by decimal digits. Require write permission on
-            // every key that starts with the prefix and a digit.
-            let [first, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit]].concat());
-            denial(Permission::keys(Verb::Write, &first, Some(&end)))
-        }
+        Operation::PutSequential { prefix, .. } => numbered(prefix),
+        Operation::Append { key, .. } => numbered(prefix_of(key)),
     }
 }

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "an error fails the test")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests match what they expect")]
 
+mod appends;
 mod catch_up;
 mod corpus;
 mod counters;

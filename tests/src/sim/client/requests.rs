@@ -9,7 +9,7 @@ use client::core::{Call, Micros, Target};
 use protocol::{Condition, Consistency, KeyRange, Lifetime, LockMode, Operation, Origin, Request};
 use raft::NodeId;
 
-use super::names::{BALLAST_KEYS, SEQUENTIAL_PREFIX, ballast, key_of, lock_of};
+use super::names::{BALLAST_KEYS, RECORD_PREFIX, SEQUENTIAL_PREFIX, ballast, key_of, lock_of};
 use super::worker::{InFlight, RequestKind, Session};
 use super::{Client, ClientPhase};
 use crate::sim::context::Context;
@@ -177,7 +177,11 @@ impl Client {
         let abandons =
             self.random.chance(self.plan.abandon_ppm) && self.phase == ClientPhase::Working;
         let abandon_us = abandons.then(|| now_us + self.random.skewed(&(100..=200_000)));
-        let ticket = self.core.submit(Micros(now_us), call);
+        let ticket = if matches!(request_kind, RequestKind::Number { is_append: true, .. }) {
+            self.core.submit_append(Micros(now_us), call)
+        } else {
+            self.core.submit(Micros(now_us), call)
+        };
         if let Some(worker) = self.workers.get_mut(at) {
             worker.in_flight = Some(InFlight { ticket, request_kind, abandon_us });
         }
@@ -286,10 +290,10 @@ impl Client {
         self.submit(at, call, RequestKind::Transaction(pending), ctx);
     }
 
-    /// Sends a transaction that creates the next sequential key. If the worker has ever been
-    /// granted a lock, the transaction also writes that lock's token, which may be stale, to a
-    /// fencing register. A fencing register is a key that rejects tokens lower than the one it
-    /// holds.
+    /// Sends a transaction that creates the next sequential key, or appends two records. If the
+    /// worker has ever been granted a lock, the transaction also writes that lock's token, which may
+    /// be stale, to a fencing register. A fencing register is a key that rejects tokens lower than
+    /// the one it holds.
     fn send_sequential(
         &mut self,
         at: usize,
@@ -300,17 +304,23 @@ impl Client {
         let ttl_ms = self.random.within(&TTL_MS);
         let Some(worker) = self.workers.get(at) else { return };
         let (call_ns, register) = (recorder.stamp(ctx.now_us()), worker.granted.clone());
-        let (prefix, life) = (Bytes::from(SEQUENTIAL_PREFIX), worker.life(ttl_ms));
-        let put = Operation::PutSequential { prefix, value: Bytes::from("sim"), life };
+        let (is_append, life) = (ttl_ms % 2 == 1, worker.life(ttl_ms));
+        let puts = if is_append {
+            // One value is stored in the index, and one in the log.
+            let values = [format!("{call_ns}"), format!("{call_ns:100}")];
+            values.map(|value| Operation::put_sequential(life, RECORD_PREFIX, value)).to_vec()
+        } else {
+            vec![Operation::put_sequential(life, SEQUENTIAL_PREFIX, "sim")]
+        };
         let advance = register.as_ref().map(|(lock, token)| {
             recorder.monotonic.record_request(lock, *token, call_ns);
             Operation::Advance { key: Bytes::from(format!("r{lock}")), token: *token }
         });
-        let operations = advance.into_iter().chain([put]).collect();
+        let operations = advance.into_iter().chain(puts).collect();
         let request = Request::Transaction { origin: Origin::NONE, operations };
         let (session, target) = (worker.session_of(&request), Target::Leader);
         let call = Call { request, session, target, deadline: Micros(deadline_us) };
-        self.submit(at, call, RequestKind::Number { call_ns, register }, ctx);
+        self.submit(at, call, RequestKind::Number { call_ns, register, is_append }, ctx);
     }
 
     /// Sends the next request of the `state` profile's workload, which checks transactions and

@@ -12,7 +12,7 @@ use protocol::{
     Response, Wait,
 };
 
-use super::names::{SEQUENTIAL_PREFIX, key_of};
+use super::names::{RECORD_PREFIX, SEQUENTIAL_PREFIX, key_of};
 use crate::sim::context::Context;
 use crate::sim::ledger::LedgerRequest;
 use crate::sim::profile::{OpKind, Plan};
@@ -64,7 +64,7 @@ pub(super) enum RequestKind {
     Locks(Vec<PendingOp>),
     /// A transaction that creates a sequential key. It may also write a lock's token to a fencing
     /// register, which is a key that rejects lower tokens.
-    Number { call_ns: u64, register: Option<(String, u64)> },
+    Number { call_ns: u64, register: Option<(String, u64)>, is_append: bool },
     /// A range read of the keys that the single-key operations use.
     Range { call_ns: u64 },
     /// A stale or historical read of one key.
@@ -369,6 +369,17 @@ impl Worker {
         ctx.counters.count_op(OpKind::Number.name(), outcome_of(result));
         let when = (call_ns, recorder.stamp(ctx.now_us()));
         let is_seen = match result {
+            Ok(Response::Transaction { revision, results })
+                if results.len() > 1 + usize::from(register.is_some()) =>
+            {
+                let position = |result: &OperationResult| {
+                    let OperationResult::Created(key) = result else { return None };
+                    protocol::record_position(RECORD_PREFIX.as_bytes(), key)
+                };
+                let positions: Vec<u64> = results.iter().filter_map(position).collect();
+                recorder.monotonic.record_append(*revision, positions, when);
+                true
+            }
             Ok(Response::Transaction { results, .. }) => {
                 let Some(OperationResult::Created(key)) = results.last() else {
                     return ctx

@@ -147,6 +147,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         }
         for operations in transactions_with(Operation::Read(scan)) {
             let record = TxnRecord {
+                first_position: None,
                 operations: operations.into(),
                 revision: 1,
                 changed: true,

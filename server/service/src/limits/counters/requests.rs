@@ -49,7 +49,7 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 44] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 45] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -63,6 +63,7 @@ const KINDS: [(u8, &str, Option<LatencyClass>); 44] = [
     (kind::COMPACT, "compact", None),
     (kind::JUMP_AHEAD, "jump_ahead", None),
     (kind::TRANSACTION, "transaction", Some(LatencyClass::Write)),
+    (kind::APPEND, "append", Some(LatencyClass::Write)),
     (kind::KEEP_PLACE, "keep_place", None),
     (kind::GET, "get", Some(LatencyClass::Read)),
     (kind::RANGE, "range", Some(LatencyClass::Read)),
@@ -261,6 +262,7 @@ mod tests {
         for number in 1..=127 {
             let decoded = Request::decode(number, Bytes::new());
             let is_request = !matches!(decoded, Err(DecodeError::UnknownKind { .. }))
+                || number == kind::APPEND
                 || protocol::StreamRequest::has_kind(number)
                 || protocol::BulkRequest::has_kind(number);
             let is_named = KINDS.iter().any(|(known, ..)| *known == number);

@@ -96,7 +96,9 @@ impl<'a> Forecast<'a> {
         let number = |key: &[u8]| keys.item(key).map_or(Some(0), |item| item.to_ref().number());
         match *operation {
             Operation::Require { condition, .. } => self.holds(&condition, earlier) == Some(false),
-            Operation::Put { life, .. } | Operation::PutSequential { life, .. } => {
+            Operation::Put { life, .. }
+            | Operation::PutSequential { life, .. }
+            | Operation::Append { life, .. } => {
                 matches!(life, Lifetime::Session(session) if self.has_ended(session))
             }
             Operation::Add { key, amount, .. } => {

@@ -12,7 +12,7 @@ use znode::Write;
 use crate::command::CommandRef;
 use crate::entry::peek_command;
 use crate::lease::LeaseCommand;
-use crate::operation::{Operation, Operations};
+use crate::operation::{Operation, Operations, prefix_of};
 use crate::rbac::RESERVED_KEYS;
 
 /// The keys in `start..end`; an end of `None` is unbounded.
@@ -100,9 +100,8 @@ impl Writes {
             | Operation::PutWithLease { key, .. }
             | Operation::Add { key, .. }
             | Operation::Advance { key, .. } => self.add_key(key),
-            Operation::PutSequential { prefix, .. } => {
-                self.add_range(&[prefix, b"0"].concat(), Some(&[prefix, b":"].concat()));
-            }
+            Operation::PutSequential { prefix, .. } => self.add_numbered(prefix),
+            Operation::Append { key, .. } => self.add_numbered(prefix_of(key)),
             Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
                 self.add_range(start, end);
             }
@@ -112,6 +111,11 @@ impl Writes {
             | Operation::LeaseCondition { .. }
             | Operation::CheckRead { .. } => {}
         }
+    }
+
+    /// Adds all keys that consist of `prefix` and a number.
+    fn add_numbered(&mut self, prefix: &[u8]) {
+        self.add_range(&[prefix, b"0"].concat(), Some(&[prefix, b":"].concat()));
     }
 
     fn add_command(&mut self, command: &CommandRef<'_>) {

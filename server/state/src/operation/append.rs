@@ -1,0 +1,34 @@
+//! Finds the positions in the keys of [appends](super::Operation::Append).
+//!
+//! The log holds a record's whole key, so that reads and garbage collection treat the record like
+//! any other value. A command carries zeros in place of the digits until the leader proposes it.
+
+use protocol::{SEQUENTIAL_DIGITS, record_position};
+
+use super::{APPEND, OPERATION_HEADER_BYTES, Operations};
+
+impl Operations<'_> {
+    /// Returns whether the transaction appends a record.
+    pub fn has_appends(self) -> bool {
+        self.position_offsets().next().is_some()
+    }
+
+    /// Iterates over the offsets of the appends' digits in [`Operations::as_bytes`].
+    pub(crate) fn position_offsets(self) -> impl Iterator<Item = usize> {
+        self.headers().filter(|(header, _)| header.kind == APPEND).map(move |(header, rest)| {
+            let key_offset = rest.offset - self.offset + OPERATION_HEADER_BYTES;
+            key_offset + usize::from(header.key_bytes) - SEQUENTIAL_DIGITS
+        })
+    }
+}
+
+/// Returns a record's key without its digits.
+pub(crate) fn prefix_of(key: &[u8]) -> &[u8] {
+    key.split_last_chunk::<SEQUENTIAL_DIGITS>().map_or(key, |(prefix, _)| prefix)
+}
+
+/// Returns the position with which a record's key ends.
+pub(crate) fn position_of(key: &[u8]) -> Option<u64> {
+    // Positions and fencing tokens share a counter, and a register stores a token as an `i64`.
+    record_position(prefix_of(key), key).filter(|position| i64::try_from(*position).is_ok())
+}

@@ -1,0 +1,129 @@
+//! Appends: the positions of records, their counter, and retries.
+
+use bytes::{Bytes, BytesMut};
+use protocol::{Condition, Lifetime, Operation, record_key};
+use state::fuzzing::harness::*;
+use state::{
+    APPEND_LEVEL, AbortReason, ApplyError, Command, EntryBuilder, EntryError, Origin, Outcome,
+    VALUE_BYTES_MAX, Wait, encode_appends, encode_command, encode_operations, open_command,
+};
+
+use crate::golden::check;
+use crate::shorthands::node_at;
+
+fn record(value: impl Into<Bytes>) -> Operation {
+    Operation::put_sequential(Lifetime::Endless, "log/", value)
+}
+
+fn encoded(origin: Origin, operations: Bytes) -> BytesMut {
+    let mut command = BytesMut::new();
+    encode_command(origin, &Command::Transaction { operations }, &mut command);
+    command
+}
+
+/// Builds the entry of a leader whose last position is `last`.
+fn proposed(last: u64, origin: Origin, operations: &[Operation]) -> Bytes {
+    let mut builder = EntryBuilder::new();
+    builder.begin(1_700_000_000_004);
+    builder.push(&encoded(origin, encode_appends(operations)));
+    builder.assign_positions(last);
+    builder.finish()
+}
+
+fn apply(node: &mut Node, payload: &Bytes) -> Result<Outcome, ApplyError> {
+    let (index, mut out) = (node.state.applied_index() + 1, Vec::new());
+    node.apply_payload(index, payload, &mut out)?;
+    assert_eq!(node.state.hash(), node.state.recompute_hash());
+    Ok(out[0].outcome)
+}
+
+fn append(node: &mut Node, last: u64, origin: Origin, operations: &[Operation]) -> Outcome {
+    apply(node, &proposed(last, origin, operations)).unwrap()
+}
+
+#[test]
+fn records_are_keys_at_consecutive_positions_and_survive_a_snapshot() {
+    let (mut node, large) = (node_at(APPEND_LEVEL), "large".repeat(1_000));
+    let operations = [record("a"), Operation::put("k", "v"), record(large.clone())];
+    let outcome = append(&mut node, 6, Origin::NONE, &operations);
+    assert_eq!(outcome, Outcome::Appended { revision: 1, position: 7 });
+    for node in [&node, &restore(&snapshot(&node))] {
+        assert_eq!(node.value_of(&record_key(b"log/", 7)).unwrap(), "a");
+        assert_eq!(node.value_of(&record_key(b"log/", 8)).unwrap(), large);
+        assert_eq!(node.state.grants(), 8);
+    }
+}
+
+#[test]
+fn retry_gets_the_first_position_although_the_leader_assigns_another() {
+    let mut node = node_at(APPEND_LEVEL);
+    let origin = from(node.open(1), 1);
+    let first = append(&mut node, 0, origin, &[record("a"), record("b")]);
+    let mut node = restore(&snapshot(&node));
+    assert_eq!(append(&mut node, 2, origin, &[record("a"), record("b")]), first);
+    assert_eq!(append(&mut node, 4, origin, &[record("a"), record("c")]), Outcome::SequenceReused);
+    assert_eq!(node.all_keys().len(), 2);
+}
+
+#[test]
+fn aborted_append_stores_nothing() {
+    let mut node = node_at(APPEND_LEVEL);
+    let operations = [record("a"), Operation::Require(Condition::holds("lock", 1))];
+    let why = AbortReason::NotHolder;
+    let outcome = append(&mut node, 0, Origin::NONE, &operations);
+    assert_eq!(outcome, Outcome::TransactionUndone { revision: 0, operation: 1, why });
+    assert_eq!((node.all_keys().len(), node.state.grants()), (0, 0));
+}
+
+#[test]
+fn record_is_never_appended_at_or_before_a_stored_one() {
+    let mut node = node_at(APPEND_LEVEL);
+    node.outcome(Origin::NONE, put("log/00000000000000000005", "put"));
+    node.outcome(Origin::NONE, put("log/offset", "no record"));
+    let why = AbortReason::KeyExists;
+    for last in [0, 4] {
+        let outcome = append(&mut node, last, Origin::NONE, &[record("a")]);
+        assert_eq!(outcome, Outcome::TransactionUndone { revision: 2, operation: 0, why });
+    }
+    let outcome = append(&mut node, 5, Origin::NONE, &[record("a")]);
+    assert_eq!(outcome, Outcome::Appended { revision: 3, position: 6 });
+}
+
+#[test]
+fn position_below_the_last_fencing_token_does_not_lower_the_counter() {
+    let mut node = node_at(APPEND_LEVEL);
+    let session = node.open(1);
+    for (sequence, lock) in (1..).zip(["a", "b", "c"]) {
+        node.outcome(from(session, sequence), acquire(lock, Wait::Try));
+    }
+    append(&mut node, 0, Origin::NONE, &[record("a")]);
+    let outcome = node.outcome(from(session, 4), acquire("d", Wait::Try));
+    assert_eq!(outcome, Outcome::Granted { token: 4 });
+}
+
+#[test]
+fn append_needs_its_feature_level_and_no_branch() {
+    let payload = proposed(0, Origin::NONE, &[record("a")]);
+    let early = apply(&mut node_at(APPEND_LEVEL - 1), &payload).unwrap_err();
+    assert!(early.to_string().contains("feature level"), "{early}");
+    let (conditions, then, otherwise) = Default::default();
+    let branch = encode_operations(&[Operation::If { conditions, then, otherwise }]);
+    let mixed = encoded(Origin::NONE, [branch, encode_appends(&[record("a")])].concat().into());
+    assert_eq!(open_command(&mixed), Err(EntryError::Operations { position: 0 }));
+}
+
+#[test]
+fn record_may_have_the_largest_value() {
+    let largest = encoded(Origin::NONE, encode_appends(&[record(vec![0; VALUE_BYTES_MAX])]));
+    assert!(open_command(&largest).is_ok());
+}
+
+#[test]
+fn an_entry_with_appends_and_its_stored_response_keep_their_bytes() {
+    let mut node = node_at(APPEND_LEVEL);
+    let expiring = Operation::put_sequential(Lifetime::Millis(60_000), "log/", "second");
+    let payload = proposed(41, from(node.open(1), 1), &[record("first"), expiring]);
+    check("entry_append.bin", &payload);
+    apply(&mut node, &payload).unwrap();
+    check("snapshot_append.bin", &snapshot(&node));
+}
