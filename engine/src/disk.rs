@@ -16,6 +16,7 @@ use crate::format::BLOCK_BYTES;
 
 pub(crate) mod arena;
 pub(crate) mod blocking;
+pub mod buffer;
 #[cfg(test)]
 mod contract;
 mod data_dir;

@@ -49,7 +49,6 @@
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-pub mod buffer;
 pub mod bytes_reader;
 mod checkpoint;
 mod codec;
@@ -88,6 +87,7 @@ pub mod wal;
 
 pub use codec::crc;
 pub use damage::{Check, Corruption, Damage, FaultyRange, Hole, HoleFate, Proof, TornTail};
+pub use disk::buffer;
 pub use disk::lock::{DirLock, InspectLock, LockWait};
 pub use disk::region::Prefault;
 pub use engine::Engine;

@@ -109,7 +109,8 @@ pub struct Wal {
 pub struct Entry {
     /// The index that [`Wal::append`] returned.
     pub index: u64,
-    /// The appended bytes.
+    /// The appended bytes. They can share an allocation of up to 256 KiB with adjacent entries, so
+    /// copy them to keep only a few.
     pub payload: Bytes,
 }
 

@@ -44,6 +44,10 @@ impl Arena {
     /// Returns a piece of `bytes`, or `None` if the process cannot map more memory. A piece is
     /// aligned to blocks if all sizes are multiples of a block.
     pub(crate) fn take(&mut self, bytes: usize) -> Option<Piece> {
+        if bytes > HUGE_PAGE_BYTES {
+            // Such pieces are rare, so their memory is not kept.
+            return Page::map(bytes)?.take(bytes);
+        }
         if let Some(page) = self.pages.last_mut()
             && !page.is_free()
             && let Some(piece) = page.take(bytes)
@@ -51,10 +55,7 @@ impl Arena {
             return Some(piece);
         }
         let mut free: Vec<Page> = self.pages.extract_if(.., Page::is_free).collect();
-        let page = match free.iter().position(|page| page.aligned.len() >= bytes) {
-            Some(at) => free.swap_remove(at),
-            None => Page::map(bytes)?,
-        };
+        let page = free.pop().or_else(|| Page::map(HUGE_PAGE_BYTES))?;
         // One spare page prevents a new mapping whenever the number of pages in use varies by one.
         self.pages.extend(free.pop());
         self.pages.push(page);
@@ -89,6 +90,12 @@ impl Page {
 }
 
 impl Piece {
+    /// Returns the memory that the piece occupies on a page with others of its size.
+    pub(crate) fn footprint(&self) -> usize {
+        let bytes = self.offsets.len().max(1);
+        bytes.next_multiple_of(HUGE_PAGE_BYTES) / (HUGE_PAGE_BYTES / bytes).max(1)
+    }
+
     pub(crate) fn as_slice(&self) -> &[u8] {
         let first = self.map.as_ptr().wrapping_add(self.offsets.start);
         // SAFETY: the bytes lie within the mapping, which is initialized and outlives `self`. No
@@ -138,6 +145,15 @@ mod tests {
             live.drain(..live.len().saturating_sub(10));
         }
         assert_eq!(new_pieces, 3 * 8);
+    }
+
+    #[test]
+    fn piece_above_the_size_of_a_page_is_not_kept() {
+        let mut arena = Arena::default();
+        let sizes = [BLOCK_BYTES, HUGE_PAGE_BYTES / 2 + BLOCK_BYTES, HUGE_PAGE_BYTES + BLOCK_BYTES];
+        let footprints = sizes.map(|bytes| arena.take(bytes).unwrap().footprint());
+        assert_eq!(footprints, [BLOCK_BYTES, HUGE_PAGE_BYTES, 2 * HUGE_PAGE_BYTES]);
+        assert!(arena.pages.iter().map(|page| page.aligned.len()).eq([HUGE_PAGE_BYTES]));
     }
 
     #[test]

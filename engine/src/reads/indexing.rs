@@ -6,8 +6,9 @@ use std::io;
 use bytes::Bytes;
 
 use crate::disk::Done;
+use crate::format::BLOCK_BYTES;
 use crate::segment::chunk::ChunkRead;
-use crate::segment::frame::LogTag;
+use crate::segment::frame::{FrameHeader, LogTag};
 use crate::segment::scan::{FrameRun, Scan, Scanner};
 
 /// The size of one disk read, unless a frame is larger.
@@ -17,6 +18,7 @@ const CHUNK_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Indexing {
     run: FrameRun,
+    tag: LogTag,
     scanner: Scanner,
     chunk: ChunkRead,
     /// The offset and bytes of the last complete chunk.
@@ -26,7 +28,7 @@ pub(super) struct Indexing {
 impl Indexing {
     pub(super) fn new(run: FrameRun, tag: LogTag) -> Indexing {
         let (scanner, chunk) = (Scanner::of_run(&run, tag), chunk_at(&run, run.offset, 0));
-        Indexing { run, scanner, chunk, scanned: Default::default() }
+        Indexing { run, tag, scanner, chunk, scanned: Default::default() }
     }
 
     pub(super) fn run(&self) -> FrameRun {
@@ -50,7 +52,10 @@ impl Indexing {
         while self.scanner.step(rest(self.scanner.offset()).unwrap_or_default()) {}
         // The next chunk repeats the frame that this one has cut off.
         let next = if end == self.run.end.end { end } else { self.scanner.offset() };
-        self.chunk = chunk_at(&self.run, next, end.saturating_sub(next));
+        let cut = rest(next).unwrap_or_default();
+        let header = FrameHeader::decode(self.tag, cut);
+        let frame_bytes = header.map_or(0, |(header, _)| header.frame_bytes());
+        self.chunk = chunk_at(&self.run, next, frame_bytes.max(cut.len() + BLOCK_BYTES) as u64);
         self.scanned = (start, bytes);
     }
 
@@ -61,8 +66,8 @@ impl Indexing {
     }
 }
 
-/// Returns the chunk at `offset`, where a frame of more than `cut_bytes` starts.
-fn chunk_at(run: &FrameRun, offset: u64, cut_bytes: u64) -> ChunkRead {
-    let bytes = CHUNK_BYTES.max(2 * cut_bytes).min(run.end.end - offset);
+/// Returns the chunk at `offset`, which has at least `bytes_min` unless the run ends.
+fn chunk_at(run: &FrameRun, offset: u64, bytes_min: u64) -> ChunkRead {
+    let bytes = CHUNK_BYTES.max(bytes_min).min(run.end.end - offset);
     ChunkRead::new(offset, usize::try_from(bytes).expect("a slot is at most 1 GiB"))
 }

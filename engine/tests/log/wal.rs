@@ -79,6 +79,22 @@ fn entries_are_read_back_before_and_after_a_restart() {
 }
 
 #[test]
+fn replay_reads_frames_that_span_chunks_or_exceed_them() {
+    on_backends(|dir, mut options| {
+        options.slot_bytes = 16 << 20;
+        let kibibytes = [700, 700, 1, 1_023, 3_000, 0, 2_048, 900].repeat(3);
+        let payloads = || (1..).zip(&kibibytes).map(|(byte, kib)| vec![byte; kib << 10]);
+        let wal = Wal::open_with(dir, &options).unwrap();
+        for payload in payloads() {
+            wal.append(payload).and_then(|_| wal.sync()).unwrap();
+        }
+        wal.close().unwrap();
+        let wal = Wal::open_with(dir, &options).unwrap();
+        assert!(wal.entries(..).map(|entry| entry.unwrap().payload).eq(payloads()));
+    });
+}
+
+#[test]
 fn threads_append_sync_read_and_checkpoint_at_the_same_time() {
     on_backends(|dir, options| {
         let (wal, is_done) = (Wal::open_with(dir, &options).unwrap(), AtomicBool::new(false));

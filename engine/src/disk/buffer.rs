@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::disk::arena::{Arena, Piece};
+use super::arena::{Arena, Piece};
 use crate::format::BLOCK_BYTES;
 
 /// A byte buffer whose address and length are multiples of 4,096.
@@ -92,7 +92,10 @@ impl Frame {
     /// Returns the memory of the frame's own buffer, or `None` for a frame in the segment cache.
     pub(crate) fn own_bytes(&self) -> Option<usize> {
         match &self.0 {
-            Memory::Own { buf, .. } => Some(buf.len()),
+            Memory::Own { buf, .. } => Some(match &buf.0 {
+                Storage::Heap(storage, _) => storage.len(),
+                Storage::Pooled(piece) => piece.footprint(),
+            }),
             Memory::Cached(_) => None,
         }
     }
