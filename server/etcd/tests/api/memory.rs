@@ -132,7 +132,13 @@ async fn unread_replies_stay_within_the_budget_and_yield_to_their_own_connection
         reviewed = timeout(HANG_TIMEOUT, reviews) => reviewed.unwrap(),
     }
     assert_eq!(proxy.range(list()).await.unwrap().kvs.len(), 5);
-    assert_eq!(unread[0].next().await.unwrap_err().code(), Code::Unavailable);
+    // The order in which the replies became ready decides which of them were dropped.
+    for mut call in unread {
+        if call.next().await.is_err_and(|status| status.code() == Code::Unavailable) {
+            return;
+        }
+    }
+    panic!("no unread reply was dropped");
 }
 
 /// Regression test: the gateway built its JSON outside the budget.
