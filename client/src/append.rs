@@ -1,7 +1,7 @@
 //! Appends records to a prefix, and reads them in order.
 //!
-//! Appends require protocol version 9, and fail with [`ErrorCode::UpgradePending`] until all members
-//! support it.
+//! Appends require protocol version 9. They fail with [`ErrorCode::UnsupportedVersion`] on an older
+//! node, and with [`ErrorCode::UpgradePending`] until all members are upgraded.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -72,7 +72,7 @@ impl Client {
         {
             return Ok(first..first.saturating_add(results.len() as u64));
         }
-        Err(Error::UnexpectedReply { problem: format!("an append returned {results:?}") })
+        Err(Error::UnexpectedReply { problem: "an append returned no record's key".to_owned() })
     }
 
     /// Runs a transaction in which every [`Operation::PutSequential`] appends a record of any size.
@@ -195,7 +195,10 @@ impl Records {
                 let response = ready!(Pin::new(pending.get_or_insert_with(request)).poll(cx));
                 *pending = None;
                 let page = range_page(response?)?;
-                if let Some(last) = page.items.last().filter(|_| page.more) {
+                if page.more {
+                    let problem = "an empty page reports that more keys follow";
+                    let empty = || Error::UnexpectedReply { problem: problem.to_owned() };
+                    let last = page.items.last().ok_or_else(empty)?;
                     *start = [&last.key[..], &[0]].concat().into();
                 } else {
                     let range = from(record_key(&self.prefix, self.next));

@@ -110,7 +110,7 @@ pub use protocol::{
     Event, EventKind, Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime, LockClaimant,
     LockMode, LockStatus, Login, MemberChange, MemberRole, MemberStatus, Members, NodeStatus,
     Operation, OperationResult, Order, Property, Quota, QuotaScope, QuotaStatus, RangeItem,
-    Relation, Scan, Wait, Watch,
+    Relation, Scan, Wait, Watch, record_key, record_position,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::Session;

@@ -662,9 +662,9 @@ fn oversized_session_label_is_rejected() {
 #[test]
 fn hello_with_wrong_version_or_cluster_is_rejected() {
     let code = |hello: &Hello| hello.accept(7).map_err(|error| error.code);
-    assert_eq!(code(&Hello::new("c")), Ok(8));
-    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(8));
-    for version_max in 1..=8 {
+    assert_eq!(code(&Hello::new("c")), Ok(9));
+    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(9));
+    for version_max in 1..=9 {
         assert_eq!(code(&Hello { version_max, ..Hello::new("c") }), Ok(version_max));
     }
     let other = Hello { cluster_id: Some(8), ..Hello::new("c") };

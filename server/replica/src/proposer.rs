@@ -43,7 +43,7 @@ pub(crate) struct Proposer {
     pending_bytes: u64,
     /// When the last command was admitted or the last empty entry proposed.
     last_entry: Micros,
-    /// The highest position that this node has assigned to a record.
+    /// The next record gets a higher position than this.
     last_position: u64,
 }
 
@@ -78,6 +78,28 @@ impl Proposer {
             return Some(cx.not_leader());
         }
         check_level().or_else(|| space_rejection(cx, self.pending_bytes + bytes as u64, need))
+    }
+
+    /// Rejects an append for which this leader has no safe position yet. `is_new_leader` says that
+    /// it has not applied the entries of earlier terms; the scheduler normally waits for that.
+    pub(crate) fn append_rejection(
+        &self,
+        command: &[u8],
+        is_new_leader: bool,
+        clock: &TurnClock,
+    ) -> Option<protocol::Error> {
+        let (code, message) = if is_new_leader {
+            (ErrorCode::Unavailable, "the new leader has not applied its log yet")
+        } else if state::has_reached_clock(self.last_position, clock.timestamp_ms()) {
+            (
+                ErrorCode::TooManyRequests,
+                "a recovered cluster assigns at most 2^20 positions per second",
+            )
+        } else {
+            return None;
+        };
+        let is_append = state::open_command(command).is_ok_and(|it| it.operations().has_appends());
+        is_append.then(|| protocol::Error::not_done(code, message))
     }
 
     /// Whether `command` can be added to the entry being built. If not, call [`Proposer::flush`]
@@ -141,7 +163,9 @@ impl Proposer {
         let waiters = std::mem::take(&mut self.waiters);
         let requesters = std::mem::take(&mut self.requesters);
         let state = cx.state.read();
-        self.last_position = self.entry.assign_positions(self.last_position.max(state.grants()));
+        // Starting above the revision also puts records after the sequential keys of their prefix.
+        let last = self.last_position.max(state.grants()).max(state.revision());
+        self.last_position = self.entry.assign_positions(last);
         let payload = self.entry.finish();
         let (bytes, is_long) = (payload.len(), state.exceeds_budget(&payload, budget));
         drop(state);
@@ -182,14 +206,6 @@ impl Proposer {
             self.last_entry = cx.now;
         }
     }
-}
-
-/// Rejects an append on a leader that has not applied the entries of earlier terms, and so does not
-/// know their positions. The scheduler normally holds all commands until then.
-pub(crate) fn early_append_rejection(command: &[u8]) -> Option<protocol::Error> {
-    let is_append = state::open_command(command).is_ok_and(|it| it.operations().has_appends());
-    let message = "the new leader has not applied its log yet";
-    is_append.then(|| protocol::Error::not_done(ErrorCode::Unavailable, message))
 }
 
 /// Converts a rejection by the Raft core to the error for clients.
@@ -266,6 +282,24 @@ mod tests {
         assert!(proposer.rejection(&node.cx(), bytes, SpaceNeed::Needs, || None).is_some());
         proposer.clear_pending_bytes();
         assert!(proposer.rejection(&node.cx(), bytes, SpaceNeed::Needs, || None).is_none());
+    }
+
+    #[test]
+    fn append_waits_for_the_inherited_log_and_for_the_clock_of_recoveries() {
+        let record = protocol::Operation::put_sequential(protocol::Lifetime::Endless, "log/", "");
+        let (operations, mut append) = (state::encode_appends(&[record]), BytesMut::new());
+        encode_command(Origin::NONE, &Command::Transaction { operations }, &mut append);
+        let (mut proposer, clock) = (Proposer::new(1 << 20), TurnClock::new(Micros(1), 0));
+        let mut codes = |last_position, is_new_leader| {
+            proposer.last_position = last_position;
+            assert!(proposer.append_rejection(&put_command(), is_new_leader, &clock).is_none());
+            proposer.append_rejection(&append, is_new_leader, &clock).map(|error| error.code)
+        };
+        let recovered = state::bump_counter(0, clock.timestamp_ms() / 1_000);
+        assert_eq!(codes(0, true), Some(ErrorCode::Unavailable));
+        assert_eq!(codes(recovered - 1, false), None);
+        assert_eq!(codes(recovered + 30_000, false), Some(ErrorCode::TooManyRequests));
+        assert_eq!(codes(recovered + (1 << 40), false), None);
     }
 
     #[test]

@@ -102,6 +102,14 @@ pub fn bump_counter(number: u64, unix_seconds: u64) -> u64 {
     unchecked(number, unix_seconds.saturating_mul(1_000))
 }
 
+/// Returns whether a cluster must wait before it issues a number after `number`, at the time
+/// `now_ms`, so that it stays below the first number of a later recovery. A counter that is far
+/// ahead of the clock was set by an operator's floor, and no wait would help.
+pub fn has_reached_clock(number: u64, now_ms: u64) -> bool {
+    let ahead_ms = now_ms.saturating_add(CLOCK_TOLERANCE_MS);
+    (clock_counter(now_ms)..clock_counter(ahead_ms)).contains(&number)
+}
+
 fn unchecked(highest: u64, now_ms: u64) -> u64 {
     let clock = clock_counter(now_ms);
     if clock > highest { clock } else { highest.saturating_add(BLIND_STEP) }

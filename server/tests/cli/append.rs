@@ -12,12 +12,12 @@ fn append(node: &Node, value: &str) -> u64 {
 fn append_prints_a_key_that_get_reads() {
     let node = Node::start();
     let key = node.text(&["append", "log/", "first"]);
-    assert_eq!(key, "log/00000000000000000001\n");
+    assert_eq!(key, "log/00000000000000000002\n");
     assert_eq!(node.text(&["get", key.trim()]), "first\n");
     let large = vec![b'x'; 1 << 20];
     let mut command = node.client(&["append", "log/", "--ttl", "1h", "-o", "json"]);
     let reply = run_with_input(&mut command, &large).expect(0, &[]).json();
-    assert_eq!((reply["position"].as_u64(), reply["revision"].as_u64()), (Some(2), Some(3)));
+    assert_eq!((reply["position"].as_u64(), reply["revision"].as_u64()), (Some(3), Some(3)));
     assert_eq!(node.text(&["get", reply["key"].as_str().unwrap()]).trim().as_bytes(), large);
 }
 

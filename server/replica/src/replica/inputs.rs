@@ -15,7 +15,6 @@ use crate::input::{AcquireWait, Answer, Input, MembersRequest, Outbox, Proposal,
 use crate::members;
 use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
-use crate::proposer::early_append_rejection;
 use crate::repair::FetchReply;
 use crate::shutdown::Stop;
 use crate::snapshots::{ChunkRequest, ReceivedChunk};
@@ -164,7 +163,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let is_new_leader = self.applier.applied().term != cx.raft.term();
         rejection
             .or_else(|| self.memory.rejection(need))
-            .or_else(|| is_new_leader.then(|| early_append_rejection(command)).flatten())
+            .or_else(|| self.proposer.append_rejection(command, is_new_leader, &self.clock))
             .or_else(|| self.quotas.admit(&cx, command))
     }
 

@@ -46,7 +46,7 @@ fn records_are_keys_at_consecutive_positions_and_survive_a_snapshot() {
     let (mut node, large) = (node_at(APPEND_LEVEL), "large".repeat(1_000));
     let operations = [record("a"), Operation::put("k", "v"), record(large.clone())];
     let outcome = append(&mut node, 6, Origin::NONE, &operations);
-    assert_eq!(outcome, Outcome::Appended { revision: 1, position: 7 });
+    assert_eq!(outcome, Outcome::Appended { revision: 2, position: 7 });
     for node in [&node, &restore(&snapshot(&node))] {
         assert_eq!(node.value_of(&record_key(b"log/", 7)).unwrap(), "a");
         assert_eq!(node.value_of(&record_key(b"log/", 8)).unwrap(), large);
@@ -71,7 +71,7 @@ fn aborted_append_stores_nothing() {
     let operations = [record("a"), Operation::Require(Condition::holds("lock", 1))];
     let why = AbortReason::NotHolder;
     let outcome = append(&mut node, 0, Origin::NONE, &operations);
-    assert_eq!(outcome, Outcome::TransactionUndone { revision: 0, operation: 1, why });
+    assert_eq!(outcome, Outcome::TransactionUndone { revision: 1, operation: 1, why });
     assert_eq!((node.all_keys().len(), node.state.grants()), (0, 0));
 }
 
@@ -83,10 +83,10 @@ fn record_is_never_appended_at_or_before_a_stored_one() {
     let why = AbortReason::KeyExists;
     for last in [0, 4] {
         let outcome = append(&mut node, last, Origin::NONE, &[record("a")]);
-        assert_eq!(outcome, Outcome::TransactionUndone { revision: 2, operation: 0, why });
+        assert_eq!(outcome, Outcome::TransactionUndone { revision: 3, operation: 0, why });
     }
     let outcome = append(&mut node, 5, Origin::NONE, &[record("a")]);
-    assert_eq!(outcome, Outcome::Appended { revision: 3, position: 6 });
+    assert_eq!(outcome, Outcome::Appended { revision: 4, position: 6 });
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn position_below_the_last_fencing_token_does_not_lower_the_counter() {
 fn append_needs_its_feature_level_and_no_branch() {
     let payload = proposed(0, Origin::NONE, &[record("a")]);
     let early = apply(&mut node_at(APPEND_LEVEL - 1), &payload).unwrap_err();
-    assert!(early.to_string().contains("feature level"), "{early}");
+    assert_eq!(early.source, EntryError::TooEarly { position: 0 });
     let (conditions, then, otherwise) = Default::default();
     let branch = encode_operations(&[Operation::If { conditions, then, otherwise }]);
     let mixed = encoded(Origin::NONE, [branch, encode_appends(&[record("a")])].concat().into());

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    BulkRequest, Consistency, ErrorCode, Expect, ImportBatch, ImportStep, KeyRange, LockMode,
-    MemberChange, Operation, Origin, Request, Response, Scan, StreamRequest, Wait, Watch, frame,
-    kind,
+    Append, BulkRequest, Consistency, ErrorCode, Expect, ImportBatch, ImportStep, KeyRange,
+    LockMode, MemberChange, Operation, Origin, Request, Response, Scan, StreamRequest, Wait, Watch,
+    frame, kind,
 };
 use service::native::Connection;
 
@@ -51,6 +51,17 @@ pub(super) fn rows(session: u64) -> Vec<Row<Probe>> {
         for request in keys(name) {
             add(need, Box::new(move |_, out| request.encode_into(1, out)));
         }
+        add(
+            need,
+            Box::new(move |origin, out| {
+                let record = Operation::put_sequential(protocol::Lifetime::Endless, name, "v");
+                Append { origin, operations: [record] }.encode_for(
+                    protocol::IfNotLeader::Relay,
+                    1,
+                    out,
+                );
+            }),
+        );
         let (name, wait, mode) = (Bytes::from(name), Wait::Try, LockMode::Shared);
         let names = vec![name.clone()];
         add(
