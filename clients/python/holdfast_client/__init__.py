@@ -1,7 +1,7 @@
 """Python client for holdfast, a distributed, strongly consistent key-value store.
 
 Use `Client` with threads and `holdfast_client.aio.Client` with asyncio. Both provide key-value operations, atomic
-transactions, watches, sessions, locks and leader election.
+transactions, appends, watches, sessions, locks and leader election.
 
     from holdfast_client import Client
 
@@ -14,7 +14,7 @@ Timeouts, TTLs and delays are in seconds. A failed request raises `HoldfastError
 states whether the request took effect.
 """
 
-from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Session, Watcher
+from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Records, Session, Watcher
 from ._elections import Leader
 from ._messages import Certainty, Compared, Deleted, LockClaimant, LockHolder, LockReply, LockStatus, TransactionDone
 from ._pipelines import Snapshot
@@ -23,6 +23,7 @@ from ._transactions import (
     Add,
     Added,
     Advance,
+    Append,
     Condition,
     Created,
     CreateRevision,
@@ -59,7 +60,10 @@ from ._types import (
     Order,
     RangeItem,
     ReaderPlace,
+    Record,
     lasting,
+    record_key,
+    record_position,
 )
 from .errors import (
     Code,
@@ -85,6 +89,7 @@ __all__ = [
     "Add",
     "Added",
     "Advance",
+    "Append",
     "Certainty",
     "ChangePosition",
     "Client",
@@ -137,6 +142,8 @@ __all__ = [
     "RangeItem",
     "Read",
     "ReaderPlace",
+    "Record",
+    "Records",
     "Require",
     "Result",
     "Session",
@@ -154,4 +161,6 @@ __all__ = [
     "exists",
     "holds",
     "lasting",
+    "record_key",
+    "record_position",
 ]

@@ -3,20 +3,35 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Callable, Generic, Optional, TypeVar, Union, cast
 
 from . import _messages as messages
 from ._batches import Part
 from ._codec import Text
-from ._core import Core
+from ._core import Core, then
 from ._layouts import new_record
-from ._messages import NO_SESSION, Compared, Deleted, Expect, LockReply, Origin, TransactionDone
+from ._messages import NO_SESSION, Certainty, Compared, Deleted, Expect, LockReply, Origin, TransactionDone
 from ._resumable import Resumable
 from ._steps import Flow
-from ._transactions import Add, Added, Advance, Condition, ModRevision, Operation, Put, Require, Value
-from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, Order, RangeItem, range_of
-from .errors import ConditionFailed, check
+from ._transactions import (
+    Add,
+    Added,
+    Advance,
+    Append,
+    Condition,
+    Created,
+    If,
+    ModRevision,
+    Operation,
+    Put,
+    PutSequential,
+    Require,
+    Value,
+    appends,
+)
+from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, Order, RangeItem, range_of, record_position
+from .errors import Code, ConditionFailed, HoldfastError, check
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -107,7 +122,18 @@ class Writes:
         return Compared(done.revision, True, done.revision)
 
     def transaction(self, operations: Sequence[Operation], timeout: Optional[float]) -> Flow[TransactionDone]:
-        return (yield from self.write(lambda origin: messages.Transaction(origin, operations), timeout, TransactionDone))
+        return self.write(transaction_builder(operations), timeout, TransactionDone)
+
+    def append(self, prefix: Text, value: Text, timeout: Optional[float], life: int) -> Flow[int]:
+        return then(self.append_batch(prefix, [value], timeout, life), lambda positions: positions.start)
+
+    def append_batch(self, prefix: Text, values: Iterable[Text], timeout: Optional[float], life: int) -> Flow[range]:
+        if isinstance(values, (str, bytes, bytearray, memoryview)):
+            raise TypeError(f"append_batch takes a list of values, not one {type(values).__name__}; use append for one value")
+        # Iterate before the call starts, because the application's generator must not run inside the client.
+        records = [Append(prefix, value, life) for value in values]
+        check(bool(records), "append_batch needs at least one value")
+        return then(self.transaction(records, timeout), lambda done: _positions(prefix, done))
 
     def add(self, key: Text, amount: int, timeout: Optional[float]) -> Flow[int]:
         (result,) = (yield from self.transaction([Add(key, amount)], timeout)).results
@@ -115,6 +141,26 @@ class Writes:
 
     def fence_advance(self, register: Text, token: int, timeout: Optional[float]) -> Flow[None]:
         yield from self.transaction([Advance(register, token)], timeout)
+
+
+def transaction_builder(operations: Sequence[Operation]) -> Callable[[Origin], Any]:
+    """Returns a function that builds the request of a transaction. A transaction with an `Append` has a request kind of its own."""
+    given = tuple(operations)
+    if not any(map(appends, given)):
+        return lambda origin: messages.Transaction(origin, given)
+    kinds = set(map(type, given))
+    check(If not in kinds, "a transaction with an Append cannot have an If; use a Require")
+    check(PutSequential not in kinds, "a transaction with an Append cannot have a PutSequential; use Append for both")
+    sent = [PutSequential(*operation) if isinstance(operation, Append) else operation for operation in given]
+    return lambda origin: messages.Append(origin, sent)
+
+
+def _positions(prefix: Text, done: TransactionDone) -> range:
+    result = done.results[0] if done.results else None
+    first = record_position(prefix, result.key) if isinstance(result, Created) else None
+    if first is None:
+        raise HoldfastError(f"protocol error: an append returned {result!r} instead of a record's key", Code.INTERNAL, Certainty.DONE)
+    return range(first, first + len(done.results))
 
 
 def get_request(key: Text, revision: int, consistency: Consistency) -> Any:

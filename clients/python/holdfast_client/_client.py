@@ -25,6 +25,7 @@ from ._handles import (
     LockHandle,
     OptimisticTxnHandle,
     PipelineHandle,
+    RecordsHandle,
     SessionHandle,
     WatcherHandle,
     encode_ttl,
@@ -34,6 +35,7 @@ from ._locks import LocksStream, LockState
 from ._messages import Compared, Deleted, LockReply, LockStatus, TransactionDone
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState, Snapshot, get_many
+from ._records import RecordStream
 from ._sessions import SessionState, State
 from ._threads import Runner
 from ._transactions import Operation
@@ -50,6 +52,7 @@ from ._types import (
     Keys,
     Order,
     RangeItem,
+    Record,
 )
 from ._watches import WatchStream
 
@@ -114,6 +117,37 @@ class Watcher(WatcherHandle, Items[Event]):
         """Cancels the watch. Another thread or task may call this while one is waiting for events.
 
         Iteration stops after the events already received, and `next` raises `HoldfastError`.
+        """
+        return self._runner.run(immediately(self._state.close))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        self.close()
+
+
+class Records(RecordsHandle, Items[Record]):
+    """A blocking iterator over the stored and the future records of a prefix, returned by `Client.records`.
+
+    Records arrive once each and in order, across reconnects and leader changes, unless they are deleted before they are
+    read. A reader that falls behind the history reads the stored records again, so it never raises `Compacted`.
+
+    Iteration raises `Unavailable` if the cluster is unreachable; iterate again to resume without losing records.
+    """
+
+    def next(self, *, timeout: Optional[float] = None) -> list[Record]:
+        """Returns the next stored records, or waits up to `timeout` seconds (default: forever) for new ones.
+
+        An empty list means that the timeout expired. Raises `Unavailable` if the cluster is unreachable, and
+        `HoldfastError` if the reader is closed.
+        """
+        return self._runner.run(self._state.next(timeout))
+
+    def close(self) -> None:
+        """Stops following new records. Another thread or task may call this while one is waiting for records.
+
+        Iteration stops after the records already received, and `next` raises `HoldfastError`.
         """
         return self._runner.run(immediately(self._state.close))
 
@@ -332,8 +366,9 @@ class Writer(Handle[Writes]):
     def transaction(self, operations: Sequence[Operation], *, timeout: Optional[float] = None) -> TransactionDone:
         """Applies a list of operations atomically, at one revision. Returns the revision and one result per operation.
 
-        The operations are `Put`, `Delete`, `Read`, `Add`, `If`, `Require`, `PutSequential` and `Advance`. A transaction
-        has at most 30,000 operations, and its total size is limited like one value (1 MiB by default).
+        The operations are `Put`, `Delete`, `Read`, `Add`, `If`, `Require`, `PutSequential`, `Append` and `Advance`. A
+        transaction has at most 30,000 operations, and its total size is limited like one value (1 MiB by default). One
+        that combines `Append` with `If` or `PutSequential` raises `HoldfastError` without being sent.
 
         An aborted transaction changes nothing. It raises `ConditionFailed` or `NotHolder` for a `Require`,
         `NotACounter` for an `Add`, and `TokenPassed` for an `Advance`.
@@ -342,6 +377,30 @@ class Writer(Handle[Writes]):
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
         return self._runner.run(self._state.transaction(operations, timeout))
+
+    def append(self, prefix: Text, value: Text, *, ttl: Optional[float] = None, timeout: Optional[float] = None) -> int:
+        """Appends a record to `prefix`, and returns its position. In a `Session`, the record is appended exactly once.
+
+        Positions rise in commit order, also across leader elections and restores, and have gaps. The record is an
+        ordinary key, `record_key(prefix, position)`. With a `ttl` (1 s to 10 years), it expires after that many seconds.
+
+        Until every member runs release 0.1.5 or later, raises `HoldfastError` with the code `UNSUPPORTED_VERSION` or
+        `UPGRADE_PENDING`. Raises `ConditionFailed` if a put has created a record of this prefix at a later position.
+
+        `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
+        taking effect, and `OutcomeUnknown` if it may have taken effect.
+        """
+        return self._runner.run(self._state.append(prefix, value, timeout, encode_ttl(ttl)))
+
+    def append_batch(self, prefix: Text, values: Iterable[Text], *, ttl: Optional[float] = None, timeout: Optional[float] = None) -> range:
+        """Appends all `values` or none, like `append`, and returns their consecutive positions.
+
+        The batch has at least one value, and the size limit of a transaction.
+
+        `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
+        taking effect, and `OutcomeUnknown` if it may have taken effect.
+        """
+        return self._runner.run(self._state.append_batch(prefix, values, timeout, encode_ttl(ttl)))
 
     def add(self, key: Text, amount: int = 1, *, timeout: Optional[float] = None) -> int:
         """Atomically adds `amount` to a counter, and returns the new value.
@@ -474,6 +533,7 @@ class Client(ClientHandle, Writer):
     _runner_class = Runner
     _session = Session
     _watcher = Watcher
+    _records = Records
     _items: type[Items[Any]] = Items
 
     def get(
@@ -582,6 +642,15 @@ class Client(ClientHandle, Writer):
         """
         stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, None, EventKind.ANY, False, False, False))
         return self._watcher(self._runner, stream.mirror())
+
+    def records(self, prefix: Text, first: int = 0, *, timeout: Optional[float] = None) -> Records:
+        """Returns a `Records` iterator, which reads the stored records of `prefix` from position `first` on, then follows new ones.
+
+        It needs the permissions to read and to watch the records. The first request is sent when the iterator is read;
+        `timeout` is the time in seconds (default: the client's timeout) after which a read raises `Unavailable` if the
+        cluster is unreachable.
+        """
+        return self._records(self._runner, RecordStream(self._runner.core, timeout, prefix, first))
 
     def commit_offset(self, reader: Text, revision: int, *, timeout: Optional[float] = None) -> None:
         """Stores the position of a named change feed consumer: it has processed all changes up to `revision`.

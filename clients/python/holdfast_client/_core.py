@@ -75,6 +75,8 @@ def _reads_state(message: Any) -> bool:
 
 def _is_final(message: Any, answer: Error, attempts: Attempts, nodes: Sequence[str]) -> bool:
     """Whether a call that may use `nodes` must fail with `answer`."""
+    if type(message) is messages.Append and answer.code == Code.UNSUPPORTED_VERSION:
+        return True  # No node accepts an append while one member is too old for it.
     if is_refusal(answer):
         return attempts.refusing.issuperset(nodes)
     return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not is_safe_to_retry(message))

@@ -17,9 +17,10 @@ from ._locks import LockState
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState
 from ._platform import CLIENT_NAME, Endpoints, endpoints_of, now
+from ._records import RecordStream
 from ._sessions import Listener, SessionState, State
 from ._transactions import Operation
-from ._types import ChangePosition, Event, Keys, lasting
+from ._types import ChangePosition, Event, Keys, Record, lasting
 from ._watches import WatchStream
 from .errors import HoldfastError
 
@@ -120,6 +121,22 @@ class WatcherHandle(ItemsHandle[Event]):
         """
         upto: Optional[ChangePosition] = self._runner.call(self._state.upto)
         return upto
+
+
+class RecordsHandle(ItemsHandle[Record]):
+    """The properties of a record reader."""
+
+    _state: RecordStream
+
+    def __init__(self, runner: Any, state: RecordStream) -> None:
+        super().__init__(runner, state)
+        # Cancel the watch when the application drops the reader without closing it.
+        weakref.finalize(self, state.close).atexit = False
+
+    @property
+    def position(self) -> int:
+        """The position after the records that were consumed. Pass it as `first` to `Client.records` to resume, in any process."""
+        return self._state.position
 
 
 class OptimisticTxnHandle(Handle[OptimisticTxnState]):

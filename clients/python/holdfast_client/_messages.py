@@ -198,6 +198,12 @@ class KeepPlace(NamedTuple):
     revision: u64
 
 
+@_message(0x18, since=9)
+class Append(NamedTuple):
+    origin: Origin
+    operations: Sequence[Operation]
+
+
 @_message(0x20)
 class Get(NamedTuple):
     consistency: Consistency

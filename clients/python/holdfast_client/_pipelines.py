@@ -9,7 +9,7 @@ from typing import Any, Callable, NamedTuple, Optional, cast
 
 from . import _messages as messages
 from ._batches import Part
-from ._calls import Expected, Writes, expect_of
+from ._calls import Expected, Writes, expect_of, transaction_builder
 from ._codec import Text
 from ._core import Core
 from ._frames import Body, encode_body
@@ -76,7 +76,7 @@ class PipelineState:
         self._add(messages.Transaction(NO_SESSION, [Add(key, amount)]), ADDED)
 
     def transaction(self, operations: Sequence[Operation]) -> None:
-        self._add(messages.Transaction(NO_SESSION, operations), COMMITTED)
+        self._add(transaction_builder(operations)(NO_SESSION), COMMITTED)
 
     def run(self, timeout: Optional[float], raise_on_error: bool) -> Flow[list[Any]]:
         requests, replies, self.requests, self._replies = self.requests, self._replies, [], []

@@ -12,7 +12,7 @@ from ._messages import Certainty, Error, Events, Hello, Ping, WatchCancel, Watch
 from .errors import Code
 
 VERSION_MIN = 1
-VERSION_MAX = 4
+VERSION_MAX = 9
 
 HANDSHAKE_BYTES_MAX = 4096
 """The limit on a message body until the handshake is complete."""

@@ -1,6 +1,6 @@
 """The operations, conditions and results of transactions.
 
-A type's position in its union is its tag in the protocol.
+A type's position in its union is its tag in the protocol. `Append` has no tag: it is sent as a `PutSequential` in an append request.
 """
 
 from __future__ import annotations
@@ -253,7 +253,7 @@ class PutSequential(NamedTuple):
     """A transaction operation that creates a key from `prefix` and the 20-digit revision. Its result is `Created`.
 
     A transaction can create one such key per prefix, with a value of at most 64 bytes. `life` is 0 for a permanent key,
-    `lasting(seconds)` for a key with a TTL, or a session's `id` for an ephemeral key.
+    `lasting(seconds)` for a key with a TTL, or a session's `id` for an ephemeral key. `Append` has neither limit.
     """
 
     prefix: Text
@@ -272,7 +272,26 @@ class Advance(NamedTuple):
     token: u64
 
 
-Operation = Union[If, Require, Put, Delete, Add, Read, PutSequential, Advance]
+class Append(NamedTuple):
+    """A transaction operation that appends a record to `prefix`, like `Client.append`. Its result is `Created`.
+
+    The records of one transaction get consecutive positions. The transaction cannot have an `If` or a `PutSequential`.
+    `life` is 0 for a permanent record, `lasting(seconds)` for a record with a TTL, or a session's `id` for an ephemeral record.
+    """
+
+    prefix: Text
+    value: Text
+    life: u64 = 0
+
+
+Operation = Union[If, Require, Put, Delete, Add, Read, PutSequential, Advance, Append]
+
+
+def appends(operation: Operation) -> bool:
+    """Whether a transaction operation is an `Append`, or has one in a branch."""
+    if isinstance(operation, If):
+        return any(map(appends, (*operation.then, *operation.otherwise)))
+    return isinstance(operation, Append)
 
 
 def stores(operation: Operation) -> bool:
@@ -316,7 +335,7 @@ class Found(NamedTuple):
 
 
 class Created(NamedTuple):
-    """The result of a `PutSequential` operation: the new key."""
+    """The result of a `PutSequential` or `Append` operation: the new key. `record_position` extracts a record's position."""
 
     key: bytes
 

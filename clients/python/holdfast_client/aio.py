@@ -1,7 +1,7 @@
 """The asyncio client: `Client` has the same methods as `holdfast_client.Client`.
 
 Await the methods that send a request, and use `async for` and `async with`. The methods `range`, `history`, `locks`,
-`observe`, `mirror`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not awaited.
+`observe`, `mirror`, `records`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not awaited.
 
 Tasks share the connections to a node. Cancelling a call does not affect other calls. A cancelled write is discarded if it
 was not sent yet, and may otherwise still take effect. A cancelled acquire is withdrawn, and iterators keep their progress.
@@ -24,13 +24,14 @@ from ._handles import (
     LockHandle,
     OptimisticTxnHandle,
     PipelineHandle,
+    RecordsHandle,
     SessionHandle,
     WatcherHandle,
     keep_original_error,
 )
 from ._messages import LockStatus
 from ._tasks import Runner
-from ._types import Event, KeyChange, RangeItem
+from ._types import Event, KeyChange, RangeItem, Record
 
 T = TypeVar("T")
 
@@ -117,6 +118,25 @@ class Watcher(WatcherHandle, Items[Event]):
     next = _awaited(threads.Watcher.next)
     request_progress = _awaited(threads.Watcher.request_progress)
     close = _awaited(threads.Watcher.close, is_cleanup=True)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        await self.close()
+
+
+class Records(RecordsHandle, Items[Record]):
+    """An asynchronous iterator over the stored and the future records of a prefix, returned by `Client.records`.
+
+    Records arrive once each and in order, across reconnects and leader changes, unless they are deleted before they are
+    read. A reader that falls behind the history reads the stored records again, so it never raises `Compacted`.
+
+    Iteration raises `Unavailable` if the cluster is unreachable; iterate again to resume without losing records.
+    """
+
+    next = _awaited(threads.Records.next)
+    close = _awaited(threads.Records.close, is_cleanup=True)
 
     async def __aenter__(self) -> Self:
         return self
@@ -227,6 +247,8 @@ class Writer(Handle[Writes]):
     delete = _awaited(threads.Writer.delete)
     compare_and_set = _awaited(threads.Writer.compare_and_set)
     transaction = _awaited(threads.Writer.transaction)
+    append = _awaited(threads.Writer.append)
+    append_batch = _awaited(threads.Writer.append_batch)
     add = _awaited(threads.Writer.add)
     fence_advance = _awaited(threads.Writer.fence_advance)
     draft = _returning(threads.Writer.draft, OptimisticTxn)
@@ -278,6 +300,7 @@ class Client(ClientHandle, Writer):
     _runner_class = Runner
     _session = Session
     _watcher = Watcher
+    _records = Records
     _items = Items
 
     get = _awaited(threads.Client.get)
@@ -293,6 +316,7 @@ class Client(ClientHandle, Writer):
     observe = _returning(threads.Client.observe, Items[Optional[Leader]])
     watch = _awaited(threads.Client.watch, Watcher)
     mirror = _returning(threads.Client.mirror, Watcher)
+    records = _returning(threads.Client.records, Records)
     commit_offset = _awaited(threads.Client.commit_offset)
     keep_place = commit_offset
     readers = _awaited(threads.Client.readers)

@@ -68,6 +68,25 @@ class Failover(ClusterTest):
             total = self.client.get("sum")
             self.assertEqual(total and total.value, b"%d" % (WRITERS * WRITES))
 
+    def test_session_appends_apply_once_and_a_reader_sees_them_in_order(self) -> None:
+        appended: dict[int, bytes] = {}
+        with self.client.session(ttl=TIMEOUT) as session, self.client.records("log/") as records:
+            first = session.append("log/", "first")
+            self.assertEqual(next(records).position, first)
+            # The second record arrives through the watch, which is therefore open when the leader dies.
+            second = session.append("log/", "second")
+            self.assertEqual(next(records).position, second)
+
+            def write(name: str) -> None:
+                appended[session.append("log/", name)] = name.encode()
+
+            self.write_while(self.kill_leader, write)
+            self.assertEqual(len(appended), WRITERS * WRITES)
+            appended[session.append("log/", "last")] = b"last"
+            read = [next(records) for _ in appended]
+        self.assertEqual([(record.position, record.value) for record in read], sorted(appended.items()))
+        self.assertEqual([record.revision for record in read], sorted({record.revision for record in read}))
+
     def test_writes_without_a_session_report_their_certainty(self) -> None:
         for leader_ends in (self.kill_leader, self.stop_leader):
             with self.subTest(leader_ends.__name__):

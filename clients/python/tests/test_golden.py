@@ -12,6 +12,7 @@ from support import (
 from holdfast_client import _messages as m
 from holdfast_client import _transactions as t
 from holdfast_client import _types as y
+from holdfast_client._calls import transaction_builder
 from holdfast_client._frames import FrameReader, encode_body, encode_frame
 
 CLUSTER = 0x00112233445566778899AABBCCDDEEFF
@@ -21,6 +22,10 @@ JOBS = y.KeyRange(b"jobs/", b"jobs0")
 BONN = y.Item(2, 9, 3, 0, b"Bonn")
 
 SAMPLES = {
+    "append": m.Append(
+        ORIGIN,
+        (t.Require(t.Holds(b"orders", 7)), t.PutSequential(b"orders/", b"paid"), t.PutSequential(b"orders/", b"sent", y.lasting(60))),
+    ),
     "changing_members": m.ChangingMembers(),
     "compact": m.Compact(9),
     "compacted": m.Compacted(9),
@@ -69,6 +74,7 @@ SAMPLES = {
     "hello_version_6": m.Hello(1, 6, None, "golden"),
     "hello_version_7": m.Hello(1, 7, None, "golden"),
     "hello_version_8": m.Hello(1, 8, None, "golden"),
+    "hello_version_9": m.Hello(1, 9, None, "golden"),
     "history": m.History(y.Consistency.LINEARIZABLE, b"city", 0, 0),
     "history_before": m.History(y.Consistency.LINEARIZABLE, b"city", 9, 10),
     "history_page": m.HistoryPage(
@@ -248,6 +254,15 @@ class Golden(unittest.TestCase):
                 self.assertEqual(encode_frame(REQUEST_ID, encode_body(message)).hex(), golden.hex())
                 (frame,) = FrameReader(len(golden)).receive(golden)
                 self.assertEqual((frame.request_id, type(frame.message), frame.message), (REQUEST_ID, type(message), message))
+
+    def test_transaction_with_an_append_is_sent_as_the_golden_append(self) -> None:
+        operations: list[t.Operation] = [
+            t.Require(t.holds("orders", 7)),
+            t.Append("orders/", "paid"),
+            t.Append("orders/", "sent", y.lasting(60)),
+        ]
+        frame = encode_frame(REQUEST_ID, encode_body(transaction_builder(operations)(ORIGIN)))
+        self.assertEqual(frame.hex(), (GOLDEN / "append.bin").read_bytes().hex())
 
     def test_every_message_has_a_file(self) -> None:
         self.assertEqual({type(message) for message in SAMPLES.values()}, set(m.KINDS.values()))
