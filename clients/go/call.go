@@ -1,0 +1,371 @@
+package holdfast
+
+// This file has the retry rules of docs/reference/protocol.md, section 7. Each call retries in its
+// caller's goroutine, and tracks whether any of its attempts may have taken effect.
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"holdfast.invalid/holdfast/internal/wire"
+)
+
+// effect says what may be done after an attempt with an unknown outcome.
+type effect uint8
+
+const (
+	// readOnly requests change nothing, so they can be repeated and never have an unknown outcome.
+	readOnly effect = iota
+	// idempotent requests, including all writes in a session, can be repeated.
+	idempotent
+	// unrepeatable requests could take effect twice.
+	unrepeatable
+)
+
+// An operation is a request and the rules for sending it.
+type operation struct {
+	request request
+	lane    *lane
+	effect  effect
+	// scope belongs to the client or to a session. When it ends, the call fails with its cause.
+	scope context.Context
+	// version is the lowest protocol version that has the request.
+	version uint16
+
+	// largeReply is set if the reply may contain keys and values.
+	largeReply bool
+	// waits is set if the node may delay the reply indefinitely.
+	waits bool
+	// urgent requests go before all queued requests, and need no room in the window.
+	urgent bool
+	// unlimited calls have no default timeout.
+	unlimited bool
+	// persistent calls also retry the errors that an operator can repair, such as a full disk.
+	persistent bool
+	// stream receives the frames that follow the reply.
+	stream *stream
+
+	// session numbers the request, so that the cluster executes it once.
+	session *Session
+	share   share
+	// sequence is the request's number. If it is set from the start, an earlier call has used it.
+	sequence uint64
+	// orphaned, if set, takes over the sequence number of a call that ends with an unknown outcome.
+	orphaned func(sequence uint64)
+}
+
+// A call is the state of one operation. Calls are pooled, so that a read or a write allocates
+// little more than its request and its result.
+type call struct {
+	operation
+	started time.Time
+	// deadline is zero if the call has none. timer enforces a deadline that no context has.
+	deadline time.Time
+	timeout  <-chan time.Time
+	timer    *time.Timer
+	timedOut bool
+	// maybeDone is set once an attempt may have taken effect.
+	maybeDone bool
+	// lastFailure is the error of the previous attempt.
+	lastFailure *Error
+	// probe calls belong to one connection, and bypass its queue.
+	probe bool
+
+	// The connection owns attempt from submit until it signals done, or until abandon succeeds.
+	attempt attempt
+	done    chan struct{}
+	decoder wire.Decoder
+}
+
+// An attempt is the passage of a call through one connection.
+type attempt struct {
+	// A queued call has its neighbors in the queue, and a sent call its request ID.
+	queued     bool
+	prev, next *call
+	id         uint64
+	// The result is either a failure in the client, or a frame.
+	failure *Error
+	kind    wire.Kind
+	body    []byte
+}
+
+const (
+	// pooledBodyBytesMax limits the reply buffer that a pooled call keeps.
+	pooledBodyBytesMax = 16 << 10
+	// inQueue starts the message of a call that ran out of time behind the client's other calls.
+	inQueue = "expired in the client's queue"
+)
+
+var (
+	calls = sync.Pool{New: func() any {
+		timer := time.NewTimer(time.Hour)
+		timer.Stop()
+		return &call{done: make(chan struct{}, 1), timer: timer}
+	}}
+
+	errNotSent = notDone(ErrUnavailable, "the connection closed before the request was sent")
+	errNoReply = &Error{Code: ErrUnavailable, Message: "the client stopped waiting for the reply"}
+	errShed    = &Error{
+		Code: ErrTimeout, Certainty: NotDone, cause: context.DeadlineExceeded,
+		Message: inQueue + ", because calls arrive faster than the cluster or the link serves them",
+	}
+)
+
+// do runs an operation until it succeeds or fails finally, and decodes its reply.
+func do[R any](ctx context.Context, op operation, decode func(*wire.Decoder) R) (R, error) {
+	c := newCall(ctx, op)
+	defer c.free()
+	var reply R
+	err := c.run(ctx)
+	if err == nil {
+		reply, err = decodeReply(c, decode)
+	}
+	if c.session != nil {
+		c.settle(err)
+	}
+	if err != nil {
+		return reply, err
+	}
+	return reply, nil
+}
+
+// ask sends a read-only request on one connection, without retries and without a timeout.
+func ask[R any](ctx context.Context, conn *conn, req request, decode func(*wire.Decoder) R) (R, bool) {
+	c := newCall(ctx, operation{request: req, lane: conn.lane, scope: conn.lane.ctx, unlimited: true})
+	defer c.free()
+	c.probe = true
+	if c.exchange(ctx, conn) != nil {
+		var none R
+		return none, false
+	}
+	reply, err := decodeReply(c, decode)
+	return reply, err == nil
+}
+
+func decodeReply[R any](c *call, decode func(*wire.Decoder) R) (R, *Error) {
+	c.decoder.Reset(c.attempt.kind, c.attempt.body)
+	reply := decode(&c.decoder)
+	if err := c.decoder.Finish(); err != nil {
+		var none R
+		return none, c.final(malformedReply(err))
+	}
+	return reply, nil
+}
+
+func malformedReply(err error) *Error {
+	return &Error{Code: ErrInternal, Message: "malformed reply: " + err.Error(), cause: err}
+}
+
+func newCall(ctx context.Context, op operation) *call {
+	c := calls.Get().(*call)
+	c.operation, c.started, c.maybeDone = op, time.Now(), op.sequence != 0
+	if deadline, ok := ctx.Deadline(); ok {
+		c.deadline = deadline
+	} else if timeout := op.lane.client.timeout; !op.unlimited {
+		c.deadline, c.timeout = c.started.Add(timeout), c.timer.C
+		c.timer.Reset(timeout)
+	}
+	return c
+}
+
+func (c *call) free() {
+	if c.timeout != nil && !c.timer.Stop() {
+		// A program with GODEBUG=asynctimerchan=1 could still receive the expiry.
+		return
+	}
+	body := c.attempt.body[:0]
+	if cap(body) > pooledBodyBytesMax {
+		body = nil
+	}
+	*c = call{done: c.done, timer: c.timer, attempt: attempt{body: body}}
+	calls.Put(c)
+}
+
+// run repeats attempts until the call has a reply or a final error.
+func (c *call) run(ctx context.Context) *Error {
+	if c.interrupted(ctx) {
+		return c.interruption(ctx, "the call to start")
+	}
+	if c.session != nil && c.sequence == 0 && !c.takeSequence(ctx) {
+		return c.interruption(ctx, "a sequence number: too many of the session's requests are unanswered")
+	}
+	for {
+		err := c.try(ctx)
+		if err == nil || !c.persistent || err.Code.permanent() || !sleep(c.scope, reconnectBackoffMax) {
+			return err
+		}
+	}
+}
+
+// try repeats attempts until the call has a reply, or an error that the protocol calls final.
+func (c *call) try(ctx context.Context) *Error {
+	for {
+		conn, err := c.connect(ctx)
+		if err != nil {
+			return err
+		}
+		failure := c.exchange(ctx, conn)
+		if failure == nil {
+			return nil
+		}
+		c.maybeDone = c.maybeDone || failure.Certainty == Unknown && c.effect != readOnly
+		switch {
+		case !failure.Code.retryable() || failure.Certainty == Done || failure == errShed:
+			return c.final(failure)
+		case c.interrupted(ctx):
+			return c.interruptedAttempt(ctx, conn, failure)
+		case c.maybeDone && c.effect == unrepeatable:
+			return c.final(failure)
+		}
+		if failure != errNotSent {
+			c.lastFailure = failure
+		}
+	}
+}
+
+// connect waits until the call's lane has a connection.
+func (c *call) connect(ctx context.Context) (*conn, *Error) {
+	for {
+		if conn := c.lane.connection(); conn != nil {
+			return conn, nil
+		}
+		if c.lane.ctx.Err() != nil {
+			return nil, c.final(causeOf(c.lane.ctx))
+		}
+		change := c.lane.nextChange()
+		if !c.wait(ctx, change.done) {
+			return nil, c.interruptedConnect(ctx)
+		}
+		if change.rejection != nil {
+			return nil, c.final(change.rejection)
+		}
+	}
+}
+
+// exchange makes one attempt. It returns nil if the reply, which is not decoded yet, is no error.
+func (c *call) exchange(ctx context.Context, conn *conn) *Error {
+	c.attempt = attempt{body: c.attempt.body[:0]}
+	conn.submit(c)
+	if !c.wait(ctx, c.done) && !conn.abandon(c) {
+		<-c.done
+	}
+	if c.attempt.kind != wire.Error {
+		return c.attempt.failure
+	}
+	refusal, err := decodeFrame(wire.Error, c.attempt.body, decodeRefusal)
+	if err != nil {
+		return malformedReply(err)
+	}
+	if code := refusal.err.Code; code.retryable() && !c.probe {
+		conn.pause(refusal.retryAfter)
+		if code != ErrTooManyRequests {
+			c.lane.reconsider()
+		}
+	}
+	return refusal.err
+}
+
+func (c *call) takeSequence(ctx context.Context) bool {
+	sequences := &c.session.sequences
+	sequence, ticket := sequences.take(c.share)
+	if ticket != nil {
+		if !c.wait(ctx, ticket.ready) {
+			sequences.cancel(ticket)
+			return false
+		}
+		sequence = ticket.sequence
+	}
+	c.sequence = sequence
+	return true
+}
+
+func (c *call) origin() origin {
+	if c.session == nil {
+		return origin{}
+	}
+	return origin{c.session.id, c.sequence, c.session.sequences.lowest.Load()}
+}
+
+// settle updates the session when the call has ended.
+func (c *call) settle(err *Error) {
+	switch {
+	case c.sequence == 0:
+	case err != nil && err.Certainty == Unknown && c.orphaned != nil:
+		c.orphaned(c.sequence)
+	default:
+		c.session.sequences.complete(c.sequence)
+	}
+	if err != nil && err.Code.endsSession() {
+		c.session.end(err.with(NotDone))
+	}
+}
+
+// wait receives from ch. It returns false if the call is interrupted first.
+func (c *call) wait(ctx context.Context, ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	case <-c.timeout:
+		c.timedOut = true
+	case <-ctx.Done():
+	case <-c.scope.Done():
+	}
+	return false
+}
+
+func (c *call) interrupted(ctx context.Context) bool {
+	return c.timedOut || ctx.Err() != nil || c.scope.Err() != nil
+}
+
+// interruption returns the error of a call that was interrupted while it waited for something.
+func (c *call) interruption(ctx context.Context, waitingFor string) *Error {
+	if c.lastFailure != nil {
+		waitingFor += "; last error: " + c.lastFailure.Message
+	}
+	switch {
+	case c.scope.Err() != nil:
+		return c.final(causeOf(c.scope))
+	case ctx.Err() != nil:
+		return c.final(contextError(ctx, NotDone, waitingFor))
+	}
+	err := notDone(ErrTimeout, "timed out after %v while waiting for %s", c.lane.client.timeout, waitingFor)
+	err.cause = context.DeadlineExceeded
+	return c.final(err)
+}
+
+func (c *call) interruptedAttempt(ctx context.Context, conn *conn, failure *Error) *Error {
+	switch {
+	case failure != errNotSent:
+		return c.interruption(ctx, "a reply from "+conn.addr)
+	case c.scope.Err() == nil && ctx.Err() != context.Canceled && c.lastFailure == nil:
+		return c.final(errShed)
+	}
+	return c.interruption(ctx, "its turn on the connection to "+conn.addr)
+}
+
+func (c *call) interruptedConnect(ctx context.Context) *Error {
+	problem := c.lane.problem.Load()
+	if problem == nil {
+		return c.interruption(ctx, "a connection")
+	}
+	c.lastFailure = problem
+	err := c.interruption(ctx, "a connection")
+	if err.Code == ErrTimeout && !problem.Code.retryable() {
+		// A timeout would hide the cause, and invite a retry that cannot succeed.
+		return c.final(problem)
+	}
+	return err
+}
+
+// final returns the caller's error for the failure that ends the call. Its certainty covers all
+// attempts, and the caller may modify it.
+func (c *call) final(failure *Error) *Error {
+	switch {
+	case c.effect == readOnly:
+		return failure.with(NotDone)
+	case c.maybeDone && failure.Certainty == NotDone && !failure.Code.fromLog():
+		return failure.with(Unknown)
+	}
+	return failure.with(failure.Certainty)
+}

@@ -1,0 +1,189 @@
+package holdfast
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast.invalid/holdfast/internal/clock"
+)
+
+const (
+	// closeTimeout limits how long Close tries to close the sessions.
+	closeTimeout = 5 * time.Second
+	// inflightMaxDefault stands for a node's limit of requests in flight until one has announced it.
+	inflightMaxDefault = 4096
+)
+
+// Client is a client of one cluster. It is safe for concurrent use.
+type Client struct {
+	KV
+
+	config  Config
+	timeout time.Duration
+	// now is a clock that counts suspensions.
+	now func() time.Duration
+
+	// open ends when Close begins, and life when it has closed the sessions.
+	open, life context.Context
+	beginClose context.CancelCauseFunc
+	endLife    context.CancelCauseFunc
+
+	// reads is the same lane as data, unless the client reads from its endpoints.
+	data, reads, control, keepAlives *lane
+	lockWaits, watches               *pool
+
+	endpoints endpoints
+	// cluster is the ID in the first Welcome.
+	cluster     atomic.Pointer[clusterID]
+	inflightMax atomic.Int64
+	// loadedAt is when reads and writes were last seen to fill the link.
+	loadedAt atomic.Pointer[time.Time]
+
+	watchingSuspensions sync.Once
+	mu                  sync.Mutex
+	// sessions has those that are neither lost nor known to be closed.
+	sessions map[*Session]struct{}
+}
+
+// New returns a client, which connects when it is first used. It fails only if config is invalid.
+func New(config Config) (*Client, error) {
+	config = config.withDefaults()
+	if err := config.validate(); err != nil {
+		return nil, configError(err)
+	}
+	c := &Client{config: config, timeout: config.Timeout, now: clock.Now, sessions: make(map[*Session]struct{})}
+	c.KV = KV{client: c}
+	c.open, c.beginClose = context.WithCancelCause(context.Background())
+	c.life, c.endLife = context.WithCancelCause(context.Background())
+	c.endpoints.configured = config.Endpoints
+	c.inflightMax.Store(inflightMaxDefault)
+
+	c.data = c.newLane(laneKind{name: "data", bulk: true})
+	c.reads = c.data
+	if config.ReadFromEndpoints {
+		c.reads = c.newLane(laneKind{name: "reads", bulk: true, pinned: true})
+	}
+	c.control = c.newLane(laneKind{name: "control"})
+	c.keepAlives = c.newLane(laneKind{name: "keep-alives"})
+	c.lockWaits = newPool(c.control)
+	c.watches = newPool(c.newLane(laneKind{name: "watches", pinned: config.ReadFromEndpoints}))
+	return c, nil
+}
+
+// Close fails the calls in progress with [ErrClosed], closes the sessions, which releases their
+// locks, and closes the connections. If the cluster does not respond within 5 s, Close returns an
+// error, and the remaining sessions expire by their TTL.
+func (c *Client) Close() error {
+	closed := closedError("the client is closed")
+	c.beginClose(closed)
+	ctx, cancel := context.WithTimeout(c.life, min(c.timeout, closeTimeout))
+	defer cancel()
+	var closing []*task
+	for _, s := range c.openSessions() {
+		closing = append(closing, s.startClose())
+	}
+	var first error
+	for _, t := range closing {
+		if err := c.await(ctx, t, "a session to close"); first == nil {
+			first = err
+		}
+	}
+	c.endLife(closed)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.sessions)
+	return first
+}
+
+func (c *Client) openSessions() []*Session {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Keys(c.sessions))
+}
+
+func (c *Client) register(s *Session) {
+	c.watchingSuspensions.Do(func() { go c.watchSuspensions(c.now(), time.Now()) })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sessions[s] = struct{}{}
+}
+
+func (c *Client) forget(s *Session) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.sessions, s)
+}
+
+// watchSuspensions wakes the sessions after the machine was suspended, which stops their timers.
+func (c *Client) watchSuspensions(total time.Duration, awake time.Time) {
+	const interval, gapMin = 100 * time.Millisecond, 50 * time.Millisecond
+	for sleep(c.open, interval) {
+		lastTotal, lastAwake := total, awake
+		total, awake = c.now(), time.Now()
+		if total-lastTotal-awake.Sub(lastAwake) > gapMin {
+			for _, s := range c.openSessions() {
+				s.checkExpiry()
+				signal(s.resumed)
+			}
+		}
+	}
+}
+
+// withTimeout applies the default timeout to a context that has no deadline.
+func (c *Client) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, ok := ctx.Deadline(); ok {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, c.timeout)
+}
+
+// cleanupLane returns the lane for a request that frees locks. It follows the abandoned writes in
+// flight, which could otherwise take effect under a lock's next holder.
+func (c *Client) cleanupLane() *lane {
+	if conn := c.data.connection(); conn != nil && conn.abandonedWrites.Load() > 0 {
+		return c.data
+	}
+	return c.control
+}
+
+// A task is work that must complete even if its caller stops waiting, such as a release.
+type task struct {
+	done chan struct{}
+	err  error
+}
+
+func startTask(work func() error) *task {
+	t := &task{done: make(chan struct{})}
+	go func() {
+		defer close(t.done)
+		t.err = work()
+	}()
+	return t
+}
+
+func (t *task) finished() bool {
+	select {
+	case <-t.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// await returns the result of a task, unless ctx or the default timeout ends first.
+func (c *Client) await(ctx context.Context, t *task, what string) error {
+	ctx, cancel := c.withTimeout(ctx)
+	defer cancel()
+	select {
+	case <-t.done:
+	case <-ctx.Done():
+		if !t.finished() {
+			return contextError(ctx, Unknown, what)
+		}
+	}
+	return t.err
+}

@@ -1,0 +1,3 @@
+module holdfast.invalid/holdfast
+
+go 1.25

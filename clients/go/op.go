@@ -1,0 +1,258 @@
+package holdfast
+
+// This file has the operations and conditions of transactions, and their encodings.
+
+import (
+	"slices"
+
+	"holdfast.invalid/holdfast/internal/wire"
+)
+
+// Op is an operation of a transaction. It is immutable, but refers to the values that it was given.
+type Op interface {
+	traits() traits
+	encode(e *wire.Encoder)
+}
+
+// traits summarize operations, including nested ones.
+type traits struct {
+	writes, reads, appends bool
+	// invalid is set if an operation is nil.
+	invalid bool
+	// depth is the nesting of branches.
+	depth int
+}
+
+func traitsOf(ops []Op) (all traits) {
+	for _, op := range ops {
+		if op == nil {
+			return traits{invalid: true}
+		}
+		all = all.and(op.traits())
+	}
+	return all
+}
+
+func (t traits) and(u traits) traits {
+	return traits{
+		writes: t.writes || u.writes, reads: t.reads || u.reads, appends: t.appends || u.appends,
+		invalid: t.invalid || u.invalid, depth: max(t.depth, u.depth),
+	}
+}
+
+func encodeOps(e *wire.Encoder, ops []Op) {
+	e.Len(len(ops))
+	for _, op := range ops {
+		if e.Overflowed() {
+			return
+		}
+		op.encode(e)
+	}
+}
+
+// The tags of operations.
+const (
+	opIf = iota
+	opRequire
+	opPut
+	opDelete
+	opAdd
+	opRead
+	opPutSequential
+	opAdvance
+	opAppend
+)
+
+// leaf is any operation but a branch.
+type leaf struct {
+	tag    uint8
+	fields func(e *wire.Encoder)
+}
+
+func (l leaf) traits() traits {
+	return traits{writes: l.tag != opRequire && l.tag != opRead, reads: l.tag == opRead, appends: l.tag == opAppend}
+}
+
+func (l leaf) encode(e *wire.Encoder) {
+	e.Uint8(l.tag)
+	l.fields(e)
+}
+
+// OpPut sets a key.
+func OpPut(key string, value []byte, options ...PutOption) Op {
+	return store(opPut, key, value, options)
+}
+
+// OpAppend adds a record to the log under prefix, as [KV.Append] does. Its result has the Key.
+func OpAppend(prefix string, value []byte, options ...PutOption) Op {
+	return store(opAppend, prefix, value, options)
+}
+
+// OpPutSequential creates a key from prefix and the transaction's revision as 20 digits, with a
+// value of at most 64 bytes. Its result has the Key. A transaction can have one for each prefix.
+func OpPutSequential(prefix string, value []byte, options ...PutOption) Op {
+	return store(opPutSequential, prefix, value, options)
+}
+
+func store(tag uint8, key string, value []byte, options []PutOption) Op {
+	var life uint64
+	if len(options) > 0 {
+		life = options[len(options)-1].life
+	}
+	return leaf{tag, func(e *wire.Encoder) {
+		e.String(key)
+		e.Bytes(value)
+		e.Uint64(life)
+	}}
+}
+
+// OpDelete deletes a range. Its result has the number Deleted.
+func OpDelete(keys KeyRange) Op { return leaf{opDelete, keys.encode} }
+
+// OpAdd adds to a counter, as [KV.Add] does. Its result has the Sum.
+func OpAdd(key string, amount int64) Op { return withNumber(opAdd, key, uint64(amount)) }
+
+// OpAdvance raises a fencing register, a key that holds the highest token seen, to token. It aborts
+// the transaction with [ErrTokenPassed] if the register holds a higher token.
+func OpAdvance(register string, token uint64) Op { return withNumber(opAdvance, register, token) }
+
+func withNumber(tag uint8, key string, number uint64) Op {
+	return leaf{tag, func(e *wire.Encoder) {
+		e.String(key)
+		e.Uint64(number)
+	}}
+}
+
+// OpGet reads a key. Its result has one or no Items.
+func OpGet(key string) Op { return OpRange(Key(key)) }
+
+// OpRange reads a range, and does not accept [AtRevision]. Its result has the Items, and More if
+// they are incomplete: all reads of a transaction together return at most one page.
+func OpRange(keys KeyRange, options ...RangeOption) Op {
+	return leaf{opRead, newScan(keys, options).encode}
+}
+
+// Require aborts the transaction unless the condition holds after the preceding operations. The
+// error is [ErrConditionFailed], or [ErrNotHolder] for a condition on a lock.
+func Require(condition Cond) Op { return leaf{opRequire, condition.encode} }
+
+// Branch is an [Op] that runs one of two lists of operations.
+type Branch struct {
+	conditions      []Cond
+	then, otherwise []Op
+	nested          traits
+}
+
+// If starts a branch, which is taken if all conditions hold before the transaction. Its result has
+// Held, and the Results of the operations that ran.
+func If(conditions ...Cond) Branch { return Branch{conditions: slices.Clone(conditions)} }
+
+// Then returns the branch with more operations for the case that all conditions hold.
+func (b Branch) Then(ops ...Op) Branch {
+	b.then, b.nested = slices.Concat(b.then, ops), b.nested.and(traitsOf(ops))
+	return b
+}
+
+// Else returns the branch with more operations for the case that a condition does not hold.
+func (b Branch) Else(ops ...Op) Branch {
+	b.otherwise, b.nested = slices.Concat(b.otherwise, ops), b.nested.and(traitsOf(ops))
+	return b
+}
+
+func (b Branch) traits() traits {
+	b.nested.depth++
+	return b.nested
+}
+
+func (b Branch) encode(e *wire.Encoder) {
+	e.Uint8(opIf)
+	e.Len(len(b.conditions))
+	for _, condition := range b.conditions {
+		condition.encode(e)
+	}
+	encodeOps(e, b.then)
+	encodeOps(e, b.otherwise)
+}
+
+// Relation compares what is stored with what a condition gives.
+type Relation uint8
+
+// The relations. Values compare in byte order.
+const (
+	Equal Relation = iota
+	NotEqual
+	Less
+	Greater
+)
+
+// Cond is a condition for [If] and [Require].
+type Cond struct {
+	tag      uint8
+	relation Relation
+	// name is a key or a lock.
+	name   string
+	keys   KeyRange
+	value  []byte
+	number uint64
+}
+
+// The tags of conditions.
+const (
+	condValue = iota
+	condVersion
+	condCreateRevision
+	condModRevision
+	condHolds
+	condEveryValue
+)
+
+// Value holds if the key exists, and its value has the relation to value.
+func Value(key string, relation Relation, value []byte) Cond {
+	return Cond{tag: condValue, relation: relation, name: key, value: value}
+}
+
+// EveryValue holds if the range is not empty, and each of its values has the relation to value.
+func EveryValue(keys KeyRange, relation Relation, value []byte) Cond {
+	return Cond{tag: condEveryValue, relation: relation, keys: keys, value: value}
+}
+
+// Version holds if the Version of each key has the relation to n. An empty range compares as 0.
+func Version(keys KeyRange, relation Relation, n uint64) Cond {
+	return Cond{tag: condVersion, relation: relation, keys: keys, number: n}
+}
+
+// CreateRevision is like [Version], for the revision that created each key.
+func CreateRevision(keys KeyRange, relation Relation, n uint64) Cond {
+	return Cond{tag: condCreateRevision, relation: relation, keys: keys, number: n}
+}
+
+// ModRevision is like [Version], for the revision that last modified each key.
+func ModRevision(keys KeyRange, relation Relation, n uint64) Cond {
+	return Cond{tag: condModRevision, relation: relation, keys: keys, number: n}
+}
+
+// Absent holds if the key does not exist.
+func Absent(key string) Cond { return Version(Key(key), Equal, 0) }
+
+// Exists holds if the key exists.
+func Exists(key string) Cond { return Version(Key(key), Greater, 0) }
+
+// Holds holds if the lock is held with this fencing token. See also [Lock.Held].
+func Holds(lock string, token uint64) Cond { return Cond{tag: condHolds, name: lock, number: token} }
+
+func (c Cond) encode(e *wire.Encoder) {
+	e.Uint8(c.tag)
+	if c.tag != condHolds {
+		e.Uint8(uint8(c.relation))
+	}
+	if c.tag == condValue || c.tag == condHolds {
+		e.String(c.name)
+	} else {
+		c.keys.encode(e)
+	}
+	if c.tag == condValue || c.tag == condEveryValue {
+		e.Bytes(c.value)
+	} else {
+		e.Uint64(c.number)
+	}
+}

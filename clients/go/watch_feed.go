@@ -1,0 +1,194 @@
+package holdfast
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"holdfast.invalid/holdfast/internal/wire"
+)
+
+// eventOverheadBytes is about the memory that an event needs besides its key and values.
+const eventOverheadBytes = 200
+
+// A feed is the goroutine that fills a watcher. It has one stream at a time, and opens each at the
+// position after the last batch, so no event is lost or repeated.
+type feed struct {
+	*Watcher
+	client *Client
+	lane   *lane
+	// request has the position after the last batch. It never waits for its first reply, so that a
+	// healthy node answers at once and the default timeout applies.
+	request watchRequest
+}
+
+func (c *Client) newFeed(req watchRequest) *feed {
+	w := &Watcher{progress: make(chan struct{}, 1), consumed: make(chan struct{}, 1)}
+	w.ctx, w.cancel = context.WithCancelCause(c.open)
+	return &feed{Watcher: w, client: c, lane: c.watches.take(), request: req}
+}
+
+func (f *feed) release() { f.client.watches.put(f.lane) }
+
+func (f *feed) operation(req request) operation {
+	return operation{request: req, lane: f.lane, scope: f.ctx, largeReply: true}
+}
+
+// start opens the first stream of a watch.
+func (f *feed) start(ctx context.Context) (*stream, error) {
+	if after := f.request.after; after != nil {
+		// A node would wait for a future position, and so skip the changes until then.
+		current, err := do(ctx, f.operation(watchRequest{keys: f.request.keys}), decodeEvents)
+		if err != nil {
+			return nil, err
+		}
+		if after.Revision > current.upto.Revision {
+			return nil, notDone(ErrFutureRevision, "revision %d does not exist yet; the latest is %d", after.Revision, current.upto.Revision)
+		}
+		f.position = *after
+	}
+	return f.open(ctx)
+}
+
+// mirror delivers the current keys, and then runs the watch.
+func (f *feed) mirror() {
+	for scan, more := (scanRequest{keys: f.request.keys}), true; more; {
+		page, err := do(context.Background(), f.operation(scan), decodePage)
+		if err == nil {
+			more = scan.advance(page)
+			f.deliverPage(page, !more)
+		}
+		if err != nil && !f.report(err) || !f.awaitRoom() {
+			f.release()
+			return
+		}
+	}
+	f.run(nil)
+}
+
+func (f *feed) deliverPage(page Page, last bool) {
+	events := make([]Event, len(page.Items))
+	for i := range page.Items {
+		item := &page.Items[i]
+		events[i] = Event{Revision: item.ModRevision, Key: item.Key, Item: item}
+	}
+	if last {
+		f.deliver(batch{events: events, upto: Position{Revision: page.Revision}, milestone: true})
+	} else {
+		f.push(batch{events: events}.measured())
+	}
+}
+
+// run follows streams, starting with s unless that is nil, until the watch fails or is closed.
+func (f *feed) run(s *stream) {
+	defer f.release()
+	for failures := 0; ; {
+		if s != nil {
+			opened := time.Now()
+			err := f.follow(s)
+			if s.cancel(); err != nil {
+				f.setError(err, true)
+				return
+			}
+			if failures++; time.Since(opened) > time.Second || f.unreadBytes() > watchBytesMax {
+				failures = 0
+			}
+		}
+		if failures > 0 && !sleep(f.ctx, backoff(failures, reconnectBackoffMax)) || !f.awaitRoom() {
+			return
+		}
+		var err error
+		if s, err = f.open(context.Background()); err != nil && !f.report(err) {
+			return
+		}
+	}
+}
+
+func (f *feed) open(ctx context.Context) (*stream, error) {
+	req, s := f.request, newStream()
+	req.stream = true
+	op := f.operation(req)
+	op.stream = s
+	first, err := do(ctx, op, decodeEvents)
+	if err != nil {
+		s.cancel()
+		return nil, err
+	}
+	f.deliver(first)
+	return s, nil
+}
+
+// follow delivers a stream's events until it ends, the watcher is full, or a frame is malformed.
+func (f *feed) follow(s *stream) *Error {
+	for ended := false; !ended && f.unreadBytes() <= watchBytesMax; {
+		var current uint64
+		select {
+		case <-f.ctx.Done():
+			return nil
+		case <-s.ready:
+		case <-f.progress:
+			var ok bool
+			if current, ok = ask(f.ctx, s.conn, emptyRequest(wire.WatchProgress), decodeWatchProgressed); !ok {
+				f.RequestProgress()
+				return nil
+			}
+		}
+		var bodies [][]byte
+		bodies, ended = s.take()
+		for _, body := range bodies {
+			b, err := decodeFrame(wire.Events, body, decodeEvents)
+			if err != nil {
+				return malformedReply(err)
+			}
+			f.deliver(b)
+		}
+		if current != 0 && ended {
+			// The node's answer covers only the streams that are still open.
+			f.RequestProgress()
+		} else if current != 0 {
+			f.deliver(batch{upto: Position{Revision: current}, milestone: true})
+		}
+	}
+	return nil
+}
+
+func (f *feed) deliver(b batch) {
+	if after := f.request.after; after != nil && after.Compare(b.upto) > 0 {
+		b.upto = *after
+	}
+	upto := b.upto
+	f.request.after = &upto
+	f.push(b.measured())
+}
+
+// report passes an error to the application, and returns whether the watch continues.
+func (f *feed) report(err error) bool {
+	var failure *Error
+	errors.As(err, &failure)
+	f.setError(failure, failure.Code != ErrTimeout)
+	return failure.Code == ErrTimeout
+}
+
+// awaitRoom waits while the watcher is full, and returns whether it is still open.
+func (f *feed) awaitRoom() bool {
+	for f.ctx.Err() == nil && f.unreadBytes() > watchBytesMax/2 {
+		select {
+		case <-f.consumed:
+		case <-f.ctx.Done():
+		}
+	}
+	return f.ctx.Err() == nil
+}
+
+func (b batch) measured() batch {
+	b.bytes = eventOverheadBytes
+	for _, event := range b.events {
+		b.bytes += eventOverheadBytes + len(event.Key)
+		for _, item := range [...]*Item{event.Item, event.Previous} {
+			if item != nil {
+				b.bytes += len(item.Value)
+			}
+		}
+	}
+	return b
+}
