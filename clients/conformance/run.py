@@ -8,6 +8,7 @@ import json
 import logging
 import os
 import shlex
+import shutil
 import signal
 import ssl
 import subprocess
@@ -25,12 +26,15 @@ from proxy import Proxy
 from scenario import Run
 
 HERE = Path(__file__).resolve().parent
+GO_DRIVER = TARGET / "go-conformance-driver"
 SHARED_RUNS_MAX = 8
 PRIVATE_RUNS_MAX = 4
 """How many scenarios each driver runs at once on the shared cluster, and on private clusters."""
 STALL_SECONDS = 0.3
 """After a pause this long, a correct client may give up a healthy connection or miss a deadline."""
 ATTEMPTS_MAX = 5
+STREAMS_VERSION = 4
+"""The first protocol version with watch streams."""
 
 
 class Suite:
@@ -51,6 +55,7 @@ class Suite:
         """Returns the number of failed scenarios."""
         driver = await Driver.start(name, command)
         scenarios = [scenario for scenario in scenarios if set(scenario.get("requires", [])) <= set(driver.features)]
+        scenarios = [copy for scenario in scenarios for copy in for_each_version(scenario, driver.features)]
         shared, private = asyncio.Semaphore(SHARED_RUNS_MAX), asyncio.Semaphore(PRIVATE_RUNS_MAX)
 
         async def run(scenario: Json) -> bool:
@@ -123,30 +128,41 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("filter", nargs="*", help="run only the scenarios whose names contain one of these")
     parser.add_argument("--holdfast", default=os.environ.get("HOLDFAST") or str(TARGET / "debug" / "holdfast"), help="the server binary")
     parser.add_argument(
-        "--driver", action="append", metavar="NAME[=COMMAND]", help="rust, threads, asyncio, or your own; default: all three"
+        "--driver", action="append", metavar="NAME[=COMMAND]", help="rust, go, threads, asyncio, or your own; default: all four"
     )
     parser.add_argument("--python-package", default=str(HERE.parent / "python"), metavar="DIR", help="where holdfast_client is")
     parser.add_argument("-v", "--verbose", action="store_true", help="also list the scenarios that pass")
     return parser.parse_args()
 
 
+def build_go_driver() -> None:
+    build = ["go", "-C", str(HERE.parent / "go"), "build", "-buildvcs=false", "-o", str(GO_DRIVER.resolve()), "./internal/conformance"]
+    if not shutil.which("go") or subprocess.run(build, check=False).returncode != 0:
+        sys.exit("cannot build the Go driver: install Go 1.25 or later, or choose other drivers with --driver")
+
+
 def driver_commands(selected: Optional[list[str]]) -> dict[str, list[str]]:
     known = {mode: [sys.executable, str(HERE / "python_driver.py"), mode] for mode in ("threads", "asyncio")}
     known["rust"] = [str(TARGET / "debug" / "examples" / "conformance_driver")]
+    known["go"] = [str(GO_DRIVER)]
     commands = {}
     for name, _, command in (text.partition("=") for text in selected or known):
         if not command and name not in known:
             sys.exit(f"unknown driver {name}: use one of {', '.join(known)}, or NAME=COMMAND")
+        if not command and name == "go":
+            build_go_driver()
         commands[name] = shlex.split(command) or known[name]
     return commands
 
 
-def for_each_version(scenario: Json) -> list[Json]:
-    """One copy of a scenario for each protocol version that it lists."""
-    copies = [
-        {**scenario, "version": version, "name": f"{scenario['name']} (version {version})"} for version in scenario.get("versions", [])
-    ]
-    return copies or [scenario]
+def for_each_version(scenario: Json, features: list[str]) -> list[Json]:
+    """One copy of a scenario for each protocol version that it lists, and that the driver supports."""
+    versions = scenario.get("versions")
+    if not versions:
+        return [scenario]
+    if "no_old_versions" in features:
+        return [scenario] if STREAMS_VERSION in versions else []
+    return [{**scenario, "version": version, "name": f"{scenario['name']} (version {version})"} for version in versions]
 
 
 async def main() -> int:
@@ -156,7 +172,6 @@ async def main() -> int:
         if os.sep in program and not os.path.exists(program):
             sys.exit(f"{program} does not exist: build it with `cargo test --workspace --no-run`")
     scenarios = [scenario for path in sorted(HERE.glob("scenarios/*.json")) for scenario in json.loads(path.read_bytes())]
-    scenarios = [copy for scenario in scenarios for copy in for_each_version(scenario)]
     scenarios = [scenario for scenario in scenarios if any(part in scenario["name"] for part in arguments.filter or [""])]
     if not scenarios:
         sys.exit("no scenario matches the filter")

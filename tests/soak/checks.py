@@ -82,8 +82,8 @@ def project_checks() -> Iterator[Check]:
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
     # Its exit code is 2 if an interpreter is not available.
     yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
-    yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90)
-    yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90)
+    yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90, ["go"])
+    yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90, ["go"])
     yield Check("release-files", 'scripts/release --holdfast "$HOLDFAST"', 60, ["dpkg-deb"])
     yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl"])
     for part in ("alerts", "unit", "dockerfile"):
