@@ -85,7 +85,7 @@ def project_checks() -> Iterator[Check]:
     yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90, ["go"])
     yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90, ["go"])
     yield Check("release-files", 'scripts/release --holdfast "$HOLDFAST"', 60, ["dpkg-deb"])
-    yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl"])
+    yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl", "go"])
     for part in ("alerts", "unit", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
     yield Check("deploy-debian", f"{NEEDS_ROOT}; scripts/check-deploy debian", 30)
@@ -143,6 +143,8 @@ def interop_checks() -> Iterator[Check]:
         "kazoo": ("--jobs 4", 1, 240),
         "kube-apiserver": ("", 1, 40),
         "kubernetes": ("", 1, 1500),
+        "native-go-histories": ("", 1, 150),
+        "native-go-valkeyrie": ("", 1, 40),
         "robustness": ("--runs 40", 5, 300),
         "rolling-restart": ("", 1, 120),
         "service-account": ("", 1, 90),

@@ -1,0 +1,1 @@
+"""The suites that test the native Go client with other projects' checkers."""
