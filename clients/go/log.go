@@ -26,7 +26,8 @@ func RecordKey(prefix string, position uint64) string {
 	return fmt.Sprintf("%s%0*d", prefix, positionDigits, position)
 }
 
-// RecordPosition returns the position in a record's key, or false if the key is no record of the log.
+// RecordPosition returns the position in a record's key, or false if the key is no record of the
+// log.
 func RecordPosition(prefix, key string) (uint64, bool) {
 	digits, ok := strings.CutPrefix(key, prefix)
 	position, err := strconv.ParseUint(digits, 10, 64)
@@ -48,8 +49,8 @@ func (kv KV) Append(ctx context.Context, prefix string, value []byte, options ..
 	return positions[0], nil
 }
 
-// AppendBatch atomically appends records, and returns their positions, which rise. The records must
-// fit into one transaction.
+// AppendBatch atomically appends records, and returns their positions, which are consecutive. The
+// records must fit into one transaction.
 func (kv KV) AppendBatch(ctx context.Context, prefix string, values [][]byte, options ...PutOption) ([]uint64, error) {
 	if len(values) == 0 {
 		return nil, nil

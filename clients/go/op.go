@@ -16,7 +16,7 @@ type Op interface {
 
 // traits summarize operations, including nested ones.
 type traits struct {
-	writes, reads, appends bool
+	writes, reads, appends, sequential bool
 	// invalid is set if an operation is nil.
 	invalid bool
 	// depth is the nesting of branches.
@@ -36,7 +36,7 @@ func traitsOf(ops []Op) (all traits) {
 func (t traits) and(u traits) traits {
 	return traits{
 		writes: t.writes || u.writes, reads: t.reads || u.reads, appends: t.appends || u.appends,
-		invalid: t.invalid || u.invalid, depth: max(t.depth, u.depth),
+		sequential: t.sequential || u.sequential, invalid: t.invalid || u.invalid, depth: max(t.depth, u.depth),
 	}
 }
 
@@ -60,7 +60,6 @@ const (
 	opRead
 	opPutSequential
 	opAdvance
-	opAppend
 )
 
 // leaf is any operation but a branch.
@@ -69,8 +68,13 @@ type leaf struct {
 	fields func(e *wire.Encoder)
 }
 
+// appendOp is a sequential put that makes its transaction an append.
+type appendOp struct{ leaf }
+
+func (appendOp) traits() traits { return traits{writes: true, appends: true} }
+
 func (l leaf) traits() traits {
-	return traits{writes: l.tag != opRequire && l.tag != opRead, reads: l.tag == opRead, appends: l.tag == opAppend}
+	return traits{writes: l.tag != opRequire && l.tag != opRead, reads: l.tag == opRead, sequential: l.tag == opPutSequential}
 }
 
 func (l leaf) encode(e *wire.Encoder) {
@@ -84,8 +88,9 @@ func OpPut(key string, value []byte, options ...PutOption) Op {
 }
 
 // OpAppend adds a record to the log under prefix, as [KV.Append] does. Its result has the Key.
+// Its transaction can have [Require], but neither [If] nor [OpPutSequential].
 func OpAppend(prefix string, value []byte, options ...PutOption) Op {
-	return store(opAppend, prefix, value, options)
+	return appendOp{store(opPutSequential, prefix, value, options)}
 }
 
 // OpPutSequential creates a key from prefix and the transaction's revision as 20 digits, with a
@@ -94,7 +99,7 @@ func OpPutSequential(prefix string, value []byte, options ...PutOption) Op {
 	return store(opPutSequential, prefix, value, options)
 }
 
-func store(tag uint8, key string, value []byte, options []PutOption) Op {
+func store(tag uint8, key string, value []byte, options []PutOption) leaf {
 	var life uint64
 	if len(options) > 0 {
 		life = options[len(options)-1].life

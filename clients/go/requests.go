@@ -141,6 +141,11 @@ type txnRequest []Op
 func (txnRequest) kind() wire.Kind          { return wire.Transaction }
 func (r txnRequest) encode(e *wire.Encoder) { encodeOps(e, r) }
 
+// appendRequest is a transaction in which every sequential put appends a record.
+type appendRequest struct{ txnRequest }
+
+func (appendRequest) kind() wire.Kind { return wire.Append }
+
 type keepPlaceRequest ReaderOffset
 
 func (keepPlaceRequest) kind() wire.Kind { return wire.KeepPlace }

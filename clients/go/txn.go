@@ -35,12 +35,14 @@ func (kv KV) Txn(ctx context.Context, ops ...Op) (TxnResult, error) {
 	switch {
 	case all.invalid:
 		return TxnResult{}, notDone(ErrBadRequest, "an operation of the transaction is nil")
+	case all.appends && (all.sequential || all.depth > 0):
+		return TxnResult{}, notDone(ErrBadRequest, "OpAppend cannot be combined with If or OpPutSequential; use Require")
 	case all.depth > txnDepthMax:
 		return TxnResult{}, notDone(ErrTooLarge, "the transaction nests %d branches; the limit is %d", all.depth, txnDepthMax)
 	}
 	op := kv.write(txnRequest(ops))
 	if op.largeReply = all.reads; all.appends {
-		op.version = versionAppend
+		op.request, op.version = appendRequest{ops}, versionAppend
 	}
 	if !all.writes {
 		op.effect, op.session = readOnly, nil
@@ -57,7 +59,7 @@ func (kv KV) Txn(ctx context.Context, ops ...Op) (TxnResult, error) {
 // resultTags has the tag of the result for each tag of an operation.
 var resultTags = [...]uint8{
 	opIf: resultIf, opRequire: resultDone, opPut: resultDone, opDelete: resultDeleted, opAdd: resultSum,
-	opRead: resultItems, opPutSequential: resultKey, opAdvance: resultDone, opAppend: resultKey,
+	opRead: resultItems, opPutSequential: resultKey, opAdvance: resultDone,
 }
 
 // resultsMatch guarantees that the application can index the results without a panic.
@@ -69,6 +71,10 @@ func resultsMatch(ops []Op, results []OpResult) bool {
 		switch op := ops[i].(type) {
 		case leaf:
 			if result.tag != resultTags[op.tag] {
+				return false
+			}
+		case appendOp:
+			if result.tag != resultKey {
 				return false
 			}
 		case Branch:

@@ -15,6 +15,7 @@ const (
 	Compact          Kind = 0x14
 	Transaction      Kind = 0x16
 	KeepPlace        Kind = 0x17
+	Append           Kind = 0x18
 	Get              Kind = 0x20
 	GetAt            Kind = 0x22
 	Scan             Kind = 0x23
@@ -65,7 +66,7 @@ const (
 // HasOrigin reports whether the body of a request starts with a session's sequence numbers.
 func (k Kind) HasOrigin() bool {
 	switch k {
-	case Put, Delete, DeleteRange, CompareAndSet, Transaction, LockRelease, LockClaim:
+	case Put, Delete, DeleteRange, CompareAndSet, Transaction, Append, LockRelease, LockClaim:
 		return true
 	}
 	return false
