@@ -8,7 +8,8 @@ import (
 
 const (
 	backoffMin = 10 * time.Millisecond
-	// retryBackoffMax is well below the election timeout, so that calls resume soon after a failover.
+	// retryBackoffMax is well below the election timeout, so that calls resume soon after a
+	// failover.
 	retryBackoffMax     = 80 * time.Millisecond
 	reconnectBackoffMax = 500 * time.Millisecond
 )

@@ -5,7 +5,6 @@ package holdfast
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"holdfast.invalid/holdfast/internal/wire"
@@ -60,11 +59,10 @@ type operation struct {
 type call struct {
 	operation
 	started time.Time
-	// deadline is zero if the call has none. timer enforces a deadline that no context has.
+	// deadline is zero if the call has none.
 	deadline time.Time
-	timeout  <-chan time.Time
-	timer    *time.Timer
-	timedOut bool
+	// timeout is set if the call has the default timeout.
+	timeout *sharedTimeout
 	// maybeDone is set once an attempt may have taken effect.
 	maybeDone bool
 	// lastFailure is the error of the previous attempt.
@@ -98,12 +96,6 @@ const (
 )
 
 var (
-	calls = sync.Pool{New: func() any {
-		timer := time.NewTimer(time.Hour)
-		timer.Stop()
-		return &call{done: make(chan struct{}, 1), timer: timer}
-	}}
-
 	errNotSent = notDone(ErrUnavailable, "the connection closed before the request was sent")
 	errNoReply = &Error{Code: ErrUnavailable, Message: "the client stopped waiting for the reply"}
 	errShed    = &Error{
@@ -158,28 +150,27 @@ func malformedReply(err error) *Error {
 }
 
 func newCall(ctx context.Context, op operation) *call {
-	c := calls.Get().(*call)
+	c, ok := op.lane.client.calls.Get().(*call)
+	if !ok {
+		c = &call{done: make(chan struct{}, 1)}
+	}
 	c.operation, c.started, c.maybeDone = op, time.Now(), op.sequence != 0
 	if deadline, ok := ctx.Deadline(); ok {
 		c.deadline = deadline
-	} else if timeout := op.lane.client.timeout; !op.unlimited {
-		c.deadline, c.timeout = c.started.Add(timeout), c.timer.C
-		c.timer.Reset(timeout)
+	} else if !op.unlimited {
+		c.timeout = op.lane.client.timeoutFrom(c.started)
+		c.deadline = c.timeout.deadline
 	}
 	return c
 }
 
 func (c *call) free() {
-	if c.timeout != nil && !c.timer.Stop() {
-		// A program with GODEBUG=asynctimerchan=1 could still receive the expiry.
-		return
-	}
-	body := c.attempt.body[:0]
+	client, body := c.lane.client, c.attempt.body[:0]
 	if cap(body) > pooledBodyBytesMax {
 		body = nil
 	}
-	*c = call{done: c.done, timer: c.timer, attempt: attempt{body: body}}
-	calls.Put(c)
+	*c = call{done: c.done, attempt: attempt{body: body}}
+	client.calls.Put(c)
 }
 
 // run repeats attempts until the call has a reply or a final error.
@@ -303,19 +294,26 @@ func (c *call) settle(err *Error) {
 
 // wait receives from ch. It returns false if the call is interrupted first.
 func (c *call) wait(ctx context.Context, ch <-chan struct{}) bool {
+	var timeout <-chan struct{}
+	scope := c.scope.Done()
+	if c.timeout != nil {
+		if timeout = c.timeout.Done(); c.scope == c.lane.client.open {
+			// The timeout ends with the client too, and each channel makes the wait more costly.
+			scope = nil
+		}
+	}
 	select {
 	case <-ch:
 		return true
-	case <-c.timeout:
-		c.timedOut = true
 	case <-ctx.Done():
-	case <-c.scope.Done():
+	case <-timeout:
+	case <-scope:
 	}
 	return false
 }
 
 func (c *call) interrupted(ctx context.Context) bool {
-	return c.timedOut || ctx.Err() != nil || c.scope.Err() != nil
+	return ctx.Err() != nil || c.scope.Err() != nil || c.timeout != nil && c.timeout.Err() != nil
 }
 
 // interruption returns the error of a call that was interrupted while it waited for something.

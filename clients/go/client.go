@@ -14,7 +14,8 @@ import (
 const (
 	// closeTimeout limits how long Close tries to close the sessions.
 	closeTimeout = 5 * time.Second
-	// inflightMaxDefault stands for a node's limit of requests in flight until one has announced it.
+	// inflightMaxDefault stands for a node's limit of requests in flight until one has announced
+	// it.
 	inflightMaxDefault = 4096
 )
 
@@ -24,6 +25,10 @@ type Client struct {
 
 	config  Config
 	timeout time.Duration
+	// lastTimeout is the default timeout of the latest calls.
+	lastTimeout atomic.Pointer[sharedTimeout]
+	// calls has unused calls. A global pool would share channels among the bubbles of synctest.
+	calls sync.Pool
 	// now is a clock that counts suspensions.
 	now func() time.Duration
 
@@ -133,14 +138,6 @@ func (c *Client) watchSuspensions(total time.Duration, awake time.Time) {
 	}
 }
 
-// withTimeout applies the default timeout to a context that has no deadline.
-func (c *Client) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return context.WithCancel(ctx)
-	}
-	return context.WithTimeout(ctx, c.timeout)
-}
-
 // cleanupLane returns the lane for a request that frees locks. It follows the abandoned writes in
 // flight, which could otherwise take effect under a lock's next holder.
 func (c *Client) cleanupLane() *lane {
@@ -148,42 +145,4 @@ func (c *Client) cleanupLane() *lane {
 		return c.data
 	}
 	return c.control
-}
-
-// A task is work that must complete even if its caller stops waiting, such as a release.
-type task struct {
-	done chan struct{}
-	err  error
-}
-
-func startTask(work func() error) *task {
-	t := &task{done: make(chan struct{})}
-	go func() {
-		defer close(t.done)
-		t.err = work()
-	}()
-	return t
-}
-
-func (t *task) finished() bool {
-	select {
-	case <-t.done:
-		return true
-	default:
-		return false
-	}
-}
-
-// await returns the result of a task, unless ctx or the default timeout ends first.
-func (c *Client) await(ctx context.Context, t *task, what string) error {
-	ctx, cancel := c.withTimeout(ctx)
-	defer cancel()
-	select {
-	case <-t.done:
-	case <-ctx.Done():
-		if !t.finished() {
-			return contextError(ctx, Unknown, what)
-		}
-	}
-	return t.err
 }

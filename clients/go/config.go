@@ -19,7 +19,8 @@ import (
 	"unicode/utf8"
 )
 
-// DefaultTimeout is the default of [Config.Timeout]. It lets calls outlast a failover on slow disks.
+// DefaultTimeout is the default of [Config.Timeout]. It lets calls outlast a failover on slow
+// disks.
 const DefaultTimeout = 30 * time.Second
 
 const labelBytesMax = 255
@@ -29,7 +30,8 @@ type Config struct {
 	// Endpoints are addresses of nodes, as host:port. One is enough to discover the others, but
 	// several let the client start while a node is down.
 	Endpoints []string
-	// Timeout limits a call, including its retries, if its context has no deadline.
+	// Timeout limits a call, including its retries, if its context has no deadline. It can be up to
+	// 2% longer.
 	Timeout time.Duration
 	// ReadFromEndpoints sends reads and watches only to Endpoints, which may be followers or
 	// learners, instead of to the leader.

@@ -4,7 +4,7 @@ package holdfast
 // goroutines are in conn_io.go, and its failure detector is in liveness.go.
 //
 // Invariants:
-//   - A submitted call is either queued or in flight until it is completed, exactly once, or abandoned.
+//   - A submitted call is queued or in flight until it is abandoned, or completed exactly once.
 //   - A failure is NotDone only if no byte of the request was written, or if the node says so.
 //   - A request is encoded under the mutex, so the caller's data is not read after abandon.
 

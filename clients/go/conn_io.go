@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// writeBytesMax is the size of one write, so that a large request shows progress on a slow link.
+	// writeBytesMax is the size of one write, so that a large request shows progress on a slow
+	// link.
 	writeBytesMax = 64 << 10
 	// spareBytesMax limits the buffer that the writer keeps for reuse.
 	spareBytesMax = 1 << 20
@@ -28,7 +29,9 @@ func (c *conn) writeLoop() {
 		if c.lane.bulk {
 			// The scheduler runs a goroutine right after the one that woke it. Yielding lets the
 			// other runnable callers add their requests first, and costs no time if there are none.
+			yielded := time.Now()
 			runtime.Gosched()
+			c.liveness.runQueue.Store(int64(time.Since(yielded)))
 		}
 		if cap(frames) > spareBytesMax {
 			frames = nil

@@ -77,7 +77,8 @@ var (
 	ErrQuotaExceeded = errors.New("holdfast: quota exceeded")
 	// ErrLockUnavailable means that other holders kept a lock for the whole wait.
 	ErrLockUnavailable = errors.New("holdfast: lock unavailable")
-	// ErrClosed means that the application has closed the client or the watcher, or released the lock.
+	// ErrClosed means that the application has closed the client or the watcher, or released the
+	// lock.
 	ErrClosed = errors.New("holdfast: closed")
 )
 

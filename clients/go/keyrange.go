@@ -15,7 +15,7 @@ type KeyRange struct {
 // Key returns the range that contains only key.
 func Key(key string) KeyRange {
 	if len(key) >= keyBytesMax {
-		// No longer key exists, and a longer bound would be invalid.
+		// No longer key exists, and DeleteRange accepts no longer bound.
 		return Prefix(key)
 	}
 	return Between(key, key+"\x00")

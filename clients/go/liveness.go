@@ -37,6 +37,8 @@ type liveness struct {
 	writing atomic.Bool
 	// suspect is set while a ping is late.
 	suspect atomic.Bool
+	// runQueue is how long the writer last waited behind runnable goroutines, in nanoseconds.
+	runQueue atomic.Int64
 
 	// The connection's mutex guards the other fields.
 
@@ -127,7 +129,9 @@ func (c *conn) startTick(interval time.Duration) {
 }
 
 func (c *conn) ponged(now time.Time) {
-	c.window.Ponged(now, now.Sub(c.liveness.pingedAt))
+	// The writer and the reader have each waited for a core, which says nothing about the link.
+	took := now.Sub(c.liveness.pingedAt)
+	c.window.Ponged(now, max(took-2*time.Duration(c.liveness.runQueue.Load()), min(took, c.roundTrip)))
 	c.liveness.pingID = 0
 	c.liveness.suspect.Store(false)
 }

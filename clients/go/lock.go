@@ -190,8 +190,8 @@ func (s *Session) acquire(ctx context.Context, claim claimRequest) (*Lock, error
 	return s.newLock(claim.names[0], result.token), nil
 }
 
-// withdraw resends an abandoned acquire with the shortest wait, on the same lane, so that it follows
-// the original. If the lock was granted, withdraw starts its release and returns true.
+// withdraw resends an abandoned acquire with the shortest wait, on the same lane, so that it
+// follows the original. If the lock was granted, withdraw starts its release and returns true.
 func (s *Session) withdraw(l *lane, claim claimRequest, sequence uint64) bool {
 	claim.until = time.Now()
 	op := s.controlCall(claim, shareAcquire)

@@ -29,7 +29,8 @@ const (
 	failoverTime = 2 * time.Second
 	// relayPatience is how long a lane that relays already waits for a connection to the leader.
 	relayPatience = 3 * time.Second
-	// refusalsMax is the number of consecutive backoffs after which a lane prefers another follower.
+	// refusalsMax is the number of consecutive backoffs after which a lane prefers another
+	// follower.
 	refusalsMax = 3
 )
 

@@ -96,7 +96,7 @@ func (c *Client) Watch(ctx context.Context, keys KeyRange, options ...WatchOptio
 		option(&req)
 	}
 	f := c.newFeed(req)
-	s, err := f.start(ctx)
+	s, err := f.open(ctx)
 	if err != nil {
 		f.Close()
 		f.release()

@@ -24,6 +24,9 @@ type feed struct {
 
 func (c *Client) newFeed(req watchRequest) *feed {
 	w := &Watcher{progress: make(chan struct{}, 1), consumed: make(chan struct{}, 1)}
+	if req.after != nil {
+		w.position = *req.after
+	}
 	w.ctx, w.cancel = context.WithCancelCause(c.open)
 	return &feed{Watcher: w, client: c, lane: c.watches.take(), request: req}
 }
@@ -32,22 +35,6 @@ func (f *feed) release() { f.client.watches.put(f.lane) }
 
 func (f *feed) operation(req request) operation {
 	return operation{request: req, lane: f.lane, scope: f.ctx, largeReply: true}
-}
-
-// start opens the first stream of a watch.
-func (f *feed) start(ctx context.Context) (*stream, error) {
-	if after := f.request.after; after != nil {
-		// A node would wait for a future position, and so skip the changes until then.
-		current, err := do(ctx, f.operation(watchRequest{keys: f.request.keys}), decodeEvents)
-		if err != nil {
-			return nil, err
-		}
-		if after.Revision > current.upto.Revision {
-			return nil, notDone(ErrFutureRevision, "revision %d does not exist yet; the latest is %d", after.Revision, current.upto.Revision)
-		}
-		f.position = *after
-	}
-	return f.open(ctx)
 }
 
 // mirror delivers the current keys, and then runs the watch.

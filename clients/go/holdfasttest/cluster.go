@@ -85,7 +85,8 @@ func Start(ctx context.Context, options Options) (*Cluster, error) {
 	cmd.SysProcAttr = stopWithParent()
 	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, stopTimeout
 	go func() {
-		// Linux takes the thread that started a process for its parent, so that thread must live on.
+		// Linux takes the thread that started a process for its parent, so that thread must live
+		// on.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		defer close(c.exited)

@@ -146,7 +146,8 @@ func (w *Window) Ponged(now time.Time, took time.Duration) {
 		w.resize(2 * w.limit)
 	case took > allowed && w.pingedBytes >= bytesMin:
 		if w.limit == bytesMin && w.pingedBytes < 2*bytesMin {
-			// The smallest window does not help, so the delay has another cause, such as a new route.
+			// The smallest window does not help, so the delay has another cause, such as a new
+			// route.
 			w.base = took
 		}
 		w.resize(min(w.limit, int64(float64(w.pingedBytes)*float64(allowed)/float64(took))))
