@@ -1,0 +1,74 @@
+package holdfast_test
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"slices"
+	"sync"
+	"testing"
+
+	"holdfast.invalid/holdfast"
+	"holdfast.invalid/holdfast/holdfasttest"
+)
+
+func positionOf(record holdfast.Record) uint64 { return record.Position }
+
+func TestAppendsAreFollowedOnceAndInOrder(t *testing.T) {
+	ctx, client, p := setUp(t)
+	session := must(client.NewSession(ctx, longTTL))
+	all := must(session.AppendBatch(ctx, p, [][]byte{[]byte("first"), bytes.Repeat([]byte("large"), 100_000), nil}))
+	equal(t, all, []uint64{all[0], all[0] + 1, all[0] + 2})
+	var group sync.WaitGroup
+	later := make([]uint64, 50)
+	for i := range later {
+		group.Go(func() { later[i] = must(session.Append(ctx, p, fmt.Append(nil, i))) })
+	}
+	followed := take(len(all)+len(later), client.Follow(ctx, p, 0), positionOf)
+	group.Wait()
+	all = slices.Sorted(slices.Values(append(all, later...)))
+	equal(t, followed, all)
+	equal(t, take(1, client.Follow(ctx, p, all[1]+1), positionOf), all[2:3])
+	equal(t, string(must(client.Get(ctx, holdfast.RecordKey(p, all[0]))).Value), "first")
+}
+
+func TestAppendIsAtomicWithItsTransaction(t *testing.T) {
+	ctx, client, p := setUp(t)
+	_, err := client.Txn(ctx, holdfast.OpAppend(p, nil), holdfast.Require(holdfast.Exists(p+"missing")))
+	fails(t, err, holdfast.ErrConditionFailed)
+	done := must(client.Txn(ctx, holdfast.OpAppend(p, nil), holdfast.OpRange(holdfast.Prefix(p))))
+	equal(t, len(done.Results[1].Items), 1)
+	equal(t, done.Results[1].Items[0].Key, done.Results[0].Key)
+}
+
+func TestFollowSkipsOtherKeysAndRewrittenRecords(t *testing.T) {
+	ctx, client, p := setUp(t)
+	next, stop := iter.Pull2(client.Follow(ctx, p, 0))
+	defer stop()
+	for _, position := range []uint64{5, 9} {
+		key := holdfast.RecordKey(p, position)
+		for _, other := range []string{p + "name", p + "7", key + "/child", p + "99999999999999999999", key, holdfast.RecordKey(p, 5)} {
+			must(client.Put(ctx, other, nil))
+		}
+		record, err, _ := next()
+		equal(t, must(record, err).Position, position)
+	}
+}
+
+func TestSlowFollowerContinuesAfterACompaction(t *testing.T) {
+	t.Parallel()
+	ctx, client := t.Context(), holdfasttest.New(t, holdfasttest.Options{}).Client(t)
+	must(client.Put(ctx, holdfast.RecordKey("log/", 1), nil))
+	want := []uint64{1}
+	got := take(25, client.Follow(ctx, "log/", 0), func(record holdfast.Record) uint64 {
+		// The watch pauses at 4 MiB, and its position is compacted before it resumes.
+		for position := uint64(2); record.Position == 1 && position <= 25; position++ {
+			revision := must(client.Put(ctx, holdfast.RecordKey("log/", position), make([]byte, 512<<10)))
+			if want = append(want, position); position == 25 {
+				must(client.Compact(ctx, revision))
+			}
+		}
+		return record.Position
+	})
+	equal(t, got, want)
+}
