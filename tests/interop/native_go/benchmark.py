@@ -83,8 +83,8 @@ def measure_speed(holdfast: Cluster, rounds: int, duration: str, samples: Sample
     etcd = Members(3, ["--quota-backend-bytes=8589934592"], port=free_base_port() + Port.ETCD)
     with ExitStack() as stack:
         stack.callback(etcd.destroy)
-        for servers in (holdfast, etcd):
-            preload(leader_address(servers, Port.ETCD))
+        preload(leader_address(holdfast, Port.ETCD))
+        preload(leader_address(etcd, Port.ETCD))
         systems = [
             ("native", "native-load", holdfast, Port.NATIVE),
             ("holdfast-etcd", "etcd-load", holdfast, Port.ETCD),

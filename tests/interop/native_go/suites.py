@@ -12,13 +12,14 @@ ENV = {"HOLDFAST": "holdfast"}
 
 
 def histories(options: Options) -> list[Job]:
-    program, _ = programs.go_tests("native_go", "./history")
+    program = programs.go_tests("native_go", "./history")[0]
     seeds = range(options.seed, options.seed + max(options.runs // RUNS_PER_HISTORY, 1))
-    return [Job(f"seed-{seed}", [program, "-test.v", f"-seed={seed}"], 600, env=ENV) for seed in seeds]
+    jobs = [Job(f"seed-{seed}", [program, "-test.v", "-test.skip=Crowd", f"-seed={seed}"], 600, env=ENV) for seed in seeds]
+    return [*jobs, Job("crowd", [program, "-test.v", "-test.run=Crowd"], 600, env=ENV, is_exclusive=True)]
 
 
 def valkeyrie(_: Options) -> list[Job]:
-    program, _directory = programs.go_tests("native_go", "./valkeyrie")
+    program = programs.go_tests("native_go", "./valkeyrie")[0]
     return [Job("valkeyrie", [program, "-test.v"], 600, env=ENV)]
 
 

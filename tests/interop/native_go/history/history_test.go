@@ -46,38 +46,36 @@ type recorder struct {
 func (r *recorder) now() int64 { return int64(time.Since(r.start)) }
 
 func TestHistories(t *testing.T) {
-	t.Run(fmt.Sprint("seed-", *seed), func(t *testing.T) {
-		c, r := startCluster(t), &recorder{start: time.Now()}
-		c.leader()
-		ctx, stop := context.WithCancel(t.Context())
-		var load sync.WaitGroup
-		defer load.Wait()
-		defer stop()
-		for id := range clients {
-			client, _ := c.connect(callTimeout)
-			load.Go(func() { r.callKeys(ctx, client, id) })
-		}
-		for range contenders {
-			client, at := c.connect(callTimeout)
-			load.Go(func() { r.contend(ctx, t, client, at) })
-		}
-		leaderChanges := injectFaults(c, r)
-		stop()
-		load.Wait()
+	c, r := startCluster(t), &recorder{start: time.Now()}
+	c.leader()
+	ctx, stop := context.WithCancel(t.Context())
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer stop()
+	for id := range clients {
+		client, _ := c.connect(callTimeout)
+		load.Go(func() { r.callKeys(ctx, client, id) })
+	}
+	for range contenders {
+		client, at := c.connect(callTimeout)
+		load.Go(func() { r.contend(ctx, t, client, at) })
+	}
+	leaderChanges := injectFaults(c, r)
+	stop()
+	load.Wait()
 
-		if result := porcupine.CheckOperationsTimeout(model, r.operations, 5*time.Minute); result != porcupine.Ok {
-			t.Errorf("linearizability: %s", result)
-		}
-		if err := checkExclusion(r.tenures); err != nil {
-			t.Error(err)
-		}
-		summary := fmt.Sprintf("%d calls (%d unknown, %d more not done), %d grants (%d lost), %d leader changes",
-			len(r.operations), r.unknown, r.notDone, len(r.tenures), r.lostLocks, leaderChanges)
-		if len(r.operations) < 1000 || len(r.tenures) < 10 || r.lostLocks == 0 || leaderChanges == 0 {
-			t.Errorf("the run has tested too little: %s", summary)
-		}
-		fmt.Printf("result: seed %d: %s\n", *seed, summary)
-	})
+	if result := porcupine.CheckOperationsTimeout(model, r.operations, 5*time.Minute); result != porcupine.Ok {
+		t.Errorf("linearizability: %s", result)
+	}
+	if err := checkExclusion(r.tenures); err != nil {
+		t.Error(err)
+	}
+	summary := fmt.Sprintf("%d calls (%d unknown, %d more not done), %d grants (%d lost), %d leader changes",
+		len(r.operations), r.unknown, r.notDone, len(r.tenures), r.lostLocks, leaderChanges)
+	if len(r.operations) < 1000 || len(r.tenures) < 10 || r.lostLocks == 0 || leaderChanges == 0 {
+		t.Errorf("the run has tested too little: %s", summary)
+	}
+	fmt.Printf("result: seed %d: %s\n", *seed, summary)
 }
 
 // injectFaults injects each fault once, and returns how many of them changed the leader.

@@ -50,7 +50,10 @@ func run() error {
 	if min(*connections, *inflight, *keyCount) < 1 || *valueBytes < 0 || *warmup < 0 || *duration <= 0 || min(*linkRate, *overload) < 0 {
 		return errors.New("-connections, -inflight, -keys and -duration must be positive, and no flag negative")
 	}
-	perform, err := newOperation()
+	// A context that can end costs more, and the load through etcd's client has one too.
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	perform, err := newOperation(ctx)
 	if err != nil {
 		return err
 	}
@@ -68,7 +71,7 @@ func run() error {
 	return json.NewEncoder(os.Stdout).Encode(report)
 }
 
-func newOperation() (operation, error) {
+func newOperation(ctx context.Context) (operation, error) {
 	keys := make([]string, *keyCount)
 	for i := range keys {
 		keys[i] = fmt.Sprintf("bench/%018d", i)
@@ -77,7 +80,6 @@ func newOperation() (operation, error) {
 	for i := range pool {
 		pool[i] = byte(rand.Uint32())
 	}
-	ctx := context.Background()
 	switch *op {
 	case "put":
 		return func(client *holdfast.Client) error {

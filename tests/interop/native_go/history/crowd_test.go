@@ -1,0 +1,50 @@
+package history
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"holdfast.invalid/holdfast"
+	"holdfast.invalid/holdfast/holdfasttest"
+)
+
+// TestCrowdCostsNoSession checks that a client keeps its lock while 100,000 goroutines use it, and
+// that its counters agree with the results that it has reported.
+func TestCrowdCostsNoSession(t *testing.T) {
+	const goroutines, ttl = 100_000, 2 * time.Second
+	client := holdfasttest.New(t, holdfasttest.Options{Nodes: 3}).Client(t)
+	lock, err := client.Lock(t.Context(), "lock", holdfast.SessionTTL(ttl))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	time.AfterFunc(5*ttl, stop)
+	var outcomes [holdfast.Done + 1]atomic.Int64
+	var crowd sync.WaitGroup
+	for i := range goroutines {
+		kv := []holdfast.KV{client.KV, lock.Session().KV}[i%2]
+		crowd.Go(func() {
+			for ctx.Err() == nil {
+				_, err := kv.Add(ctx, "counter", 1)
+				outcomes[holdfast.CertaintyOf(err)].Add(1)
+			}
+		})
+	}
+	crowd.Wait()
+
+	// The release follows the abandoned writes, so the counter is final afterwards.
+	if err := lock.Release(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	counted, err := client.Add(t.Context(), "counter", 0)
+	done, unknown := outcomes[holdfast.Done].Load(), outcomes[holdfast.Unknown].Load()
+	summary := fmt.Sprintf("%d calls succeeded, %d are unknown, and the counter is %d", done, unknown, counted)
+	if err != nil || done == 0 || counted < done || counted > done+unknown {
+		t.Errorf("%s: %v", summary, err)
+	}
+	fmt.Println("result:", summary)
+}
