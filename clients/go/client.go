@@ -73,7 +73,7 @@ func New(config Config) (*Client, error) {
 		c.reads = c.newLane(laneKind{name: "reads", bulk: true, pinned: true})
 	}
 	c.control = c.newLane(laneKind{name: "control"})
-	c.keepAlives = c.newLane(laneKind{name: "keep-alives"})
+	c.keepAlives = c.newLane(laneKind{name: "keep-alives", polled: true})
 	c.lockWaits = newPool(c.control)
 	c.watches = newPool(c.newLane(laneKind{name: "watches", pinned: config.ReadFromEndpoints}))
 	return c, nil

@@ -97,7 +97,10 @@ func (c *conn) receive() *Error {
 
 // fill waits for more data. The read deadline drives the failure detector.
 func (c *conn) fill() error {
-	for {
+	for drained := false; ; drained = true {
+		if c.lane.polled {
+			c.pace(drained)
+		}
 		err := c.reader.Fill(c.transport)
 		if err == nil {
 			c.liveness.active.Store(true)

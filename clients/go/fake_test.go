@@ -31,6 +31,8 @@ type fakeRequest struct {
 	wire.Header
 	body []byte
 	conn net.Conn
+	// turn orders the writes to conn. Virtual time would stand still during a wait for its mutex.
+	turn chan struct{}
 }
 
 // withFakeNode runs a test with a leader that grants sessions and locks, and ignores other calls.
@@ -90,6 +92,7 @@ func (n *fakeNode) dial(context.Context, string, string) (net.Conn, error) {
 }
 
 func (n *fakeNode) serve(conn net.Conn) {
+	turn := make(chan struct{}, 1)
 	for r := new(wire.Reader); r.Fill(conn) == nil; {
 		n.mu.Lock()
 		n.reads++
@@ -100,7 +103,7 @@ func (n *fakeNode) serve(conn net.Conn) {
 			handler := n.handlers[frame.Kind]
 			n.mu.Unlock()
 			if handler != nil {
-				handler(fakeRequest{frame.Header, frame.Body, conn})
+				handler(fakeRequest{frame.Header, frame.Body, conn, turn})
 			}
 		}
 	}
@@ -125,7 +128,9 @@ func (r fakeRequest) send(kind wire.Kind, body func(*wire.Encoder)) {
 	e.Begin(nil, valueBytesMax)
 	body(&e)
 	frame, _ := e.End(wire.Header{Kind: kind, ID: r.ID})
+	r.turn <- struct{}{}
 	_, _ = r.conn.Write(frame)
+	<-r.turn
 }
 
 func (r fakeRequest) reply(kind wire.Kind, fields ...uint64) {

@@ -47,6 +47,9 @@ type laneKind struct {
 	bulk bool
 	// pinned lanes use the configured endpoints, instead of following the leader.
 	pinned bool
+	// polled lanes look for replies on a timer. If all cores are busy, Go runs a goroutine that a
+	// timer has woken next, but one that the network has woken after all other runnable ones.
+	polled bool
 }
 
 // A change is the next time that a lane gets a connection, or that its search ends.

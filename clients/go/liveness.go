@@ -88,6 +88,21 @@ func (c *conn) tick() error {
 	return nil
 }
 
+// pace precedes each read of a polled lane. While a reply is due, the reader spends its ticks
+// asleep, and waits for the network only briefly.
+func (c *conn) pace(drained bool) {
+	c.mu.Lock()
+	due := c.liveness.interval == busyTick
+	c.mu.Unlock()
+	if !due {
+		return
+	}
+	if drained {
+		time.Sleep(busyTick)
+	}
+	_ = c.transport.SetReadDeadline(time.Now().Add(time.Millisecond))
+}
+
 // The remaining methods require the connection's mutex.
 
 func (c *conn) measureSilence() {
@@ -121,7 +136,11 @@ func (c *conn) expectReply() {
 
 func (c *conn) startTick(interval time.Duration) {
 	var deadline time.Time
-	if c.liveness.interval = interval; interval > 0 {
+	switch c.liveness.interval = interval; {
+	case interval == busyTick && c.lane.polled:
+		// This ends the reader's wait for the network, and pace takes over.
+		deadline = time.Now()
+	case interval > 0:
 		deadline = time.Now().Add(interval)
 	}
 	// This fails only on a closed socket, which the next read reports.

@@ -13,9 +13,6 @@ import (
 // DefaultTTL is the time to live of a session without [SessionTTL].
 const DefaultTTL = 10 * time.Second
 
-// keepAliveRetry is the delay after a keep-alive has failed with an error that calls do not retry.
-const keepAliveRetry = 200 * time.Millisecond
-
 // Session represents a live client to the cluster. It owns locks and ephemeral keys, makes its
 // writes take effect exactly once, and survives reconnects and leader changes. It is safe for
 // concurrent use, and is kept alive until it is closed.
@@ -188,20 +185,27 @@ func (s *Session) startClose() *task {
 	return s.closing
 }
 
+// keepAlive sends a keep-alive when a third of the TTL has passed. While none is acknowledged, it
+// sends more, because each reply is good only for one TTL from its own request. Every second one
+// uses the control lane, in case a node at its connection limit refuses the other lane.
 func (s *Session) keepAlive() {
+	lanes := [...]*lane{s.client.keepAlives, s.client.control}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for {
+	for unanswered, resendAt := 0, time.Duration(0); ; {
 		age, alive := s.age()
 		if !alive {
 			s.expiry.Stop()
 			return
 		}
-		if age >= s.ttl/3 {
-			s.renew()
-			continue
+		now := s.client.now()
+		if age < s.ttl/3 {
+			unanswered, resendAt = 0, now+s.ttl/3-age
+		} else if now >= resendAt {
+			go s.renew(lanes[unanswered%len(lanes)])
+			unanswered, resendAt = unanswered+1, now+s.ttl/9
 		}
-		timer.Reset(s.ttl/3 - age)
+		timer.Reset(resendAt - now)
 		select {
 		case <-timer.C:
 		case <-s.resumed:
@@ -210,32 +214,17 @@ func (s *Session) keepAlive() {
 	}
 }
 
-// renew returns when a keep-alive is acknowledged, or when the session ends. A late keep-alive is
-// also sent on the control lane, in case a node at its connection limit refuses the other one.
-func (s *Session) renew() {
-	ctx, cancel := context.WithCancel(s.ctx)
+// renew sends one keep-alive.
+func (s *Session) renew(l *lane) {
+	ctx, cancel := context.WithTimeout(context.Background(), s.ttl)
 	defer cancel()
-	send := func(l *lane) {
-		defer cancel()
-		op := operation{request: numberRequest{wire.SessionKeepAlive, s.id}, lane: l, scope: s.ctx, urgent: true, unlimited: true}
-		for {
-			sent := s.client.now()
-			_, err := do(ctx, op, decodeSessionAlive)
-			if err == nil {
-				s.renewed(sent)
-				return
-			}
-			if errors.Is(err, ErrSessionLost) {
-				s.end(notDone(ErrSessionExpired, "the session has ended in the cluster"))
-			}
-			if !sleep(ctx, keepAliveRetry) {
-				return
-			}
-		}
+	op := operation{request: numberRequest{wire.SessionKeepAlive, s.id}, lane: l, scope: s.ctx, urgent: true}
+	sent := s.client.now()
+	if _, err := do(ctx, op, decodeSessionAlive); err == nil {
+		s.renewed(sent)
+	} else if errors.Is(err, ErrSessionLost) {
+		s.end(notDone(ErrSessionExpired, "the session has ended in the cluster"))
 	}
-	backup := time.AfterFunc(s.ttl/6, func() { send(s.client.control) })
-	defer backup.Stop()
-	send(s.client.keepAlives)
 }
 
 // renewed records the acknowledgement of a keep-alive, unless it is too late.

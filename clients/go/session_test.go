@@ -83,6 +83,18 @@ func TestKeepAlivesUseTheControlConnectionIfTheNodeAcceptsNoOther(t *testing.T) 
 	})
 }
 
+func TestSessionSurvivesRepliesThatTakeMostOfItsTTL(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.SessionKeepAlive, func(r fakeRequest) {
+			time.AfterFunc(fakeTTL*6/10, func() { r.reply(wire.SessionAlive, millis(fakeTTL)) })
+		})
+		session := must(n.client.NewSession(t.Context()))
+		if time.Sleep(5 * fakeTTL); session.State() == SessionLost {
+			t.Error(context.Cause(session.Context()))
+		}
+	})
+}
+
 func TestSlowOpenDoesNotUseUpTheTTL(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
 		n.handle(wire.SessionOpen, func(r fakeRequest) {

@@ -3,6 +3,7 @@ package history
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -47,4 +48,29 @@ func TestCrowdCostsNoSession(t *testing.T) {
 		t.Errorf("%s: %v", summary, err)
 	}
 	fmt.Println("result:", summary)
+}
+
+// The reader of the keep-alives' replies waited behind all runnable goroutines.
+func TestCrowdThatSaturatesTheCoresCostsNoSession(t *testing.T) {
+	const ttl, slice = 2 * time.Second, 100 * time.Microsecond
+	client := holdfasttest.New(t, holdfasttest.Options{}).Client(t)
+	session, err := client.NewSession(t.Context(), holdfast.SessionTTL(ttl))
+	if err != nil {
+		t.Fatal(err)
+	}
+	start, end := make(chan struct{}), time.Now().Add(4*ttl)
+	var crowd sync.WaitGroup
+	// One pass through the run queue takes longer than the TTL.
+	for range min(runtime.GOMAXPROCS(0), 8) * int(ttl/slice) * 5 / 4 {
+		crowd.Go(func() {
+			for <-start; time.Now().Before(end); runtime.Gosched() {
+				for began := time.Now(); time.Since(began) < slice; {
+				}
+			}
+		})
+	}
+	close(start)
+	if crowd.Wait(); session.State() == holdfast.SessionLost {
+		t.Error(context.Cause(session.Context()))
+	}
 }
