@@ -93,6 +93,27 @@ def setup(results: Results) -> str:
     )
 
 
+def native_go(results: Results) -> str:
+    report, names = results.report("native-go"), titles(results)
+    systems = {"native": "Native client", "holdfast-etcd": "etcd's client", "etcd": f"etcd's client on {names['etcd']}"}
+    ops = ("put", "get")
+    speed = table(
+        ["Operations/s (p99 in ms)", *systems.values(), "Native allocations per call"],
+        (
+            [work_label(f"{op}:30x33"), *(rate_and_p99(report[f"{op} {system}"]) for system in systems)]
+            + [f"{report[f'{op} native']['allocations']:.1f}"]
+            for op in ops
+        ),
+    )
+    limits = {"link": "10 kB gets, 100 Mbit/s link", "cores": "Puts, cores shared with the load"}
+    overloads = ((label, report[f"overload {limit}"]) for limit, label in limits.items())
+    overload = table(
+        ["Twice the capacity", "Successes ÷ capacity", "Goroutines", "Locks lost"],
+        ([label, f"{row['success_share']:.2f}", number(row["goroutines"], 2), str(row["locks_lost"])] for label, row in overloads),
+    )
+    return f"{speed}\n\n{overload}"
+
+
 def python_client(results: Results) -> str:
     rates = {
         name: cells
@@ -264,6 +285,7 @@ def headline(results: Results) -> str:
 SECTION_TEXTS: dict[str, Callable[[Results], str]] = {
     "apis": lambda results: comparison(results, APIS, "apis", "locks"),
     "go-client": lambda results: comparison(results, ["holdfast-etcd", "etcd"], "go-client"),
+    "native-go": native_go,
     "python-client": python_client,
     "kubernetes": kubernetes,
     "degraded": degraded,

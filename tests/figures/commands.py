@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 BENCH = "holdfast-bench"
 PYTHON_BENCHMARK = "clients/python/tests/benchmark.py"
+GO_BENCHMARK = "tests/interop/native_go/benchmark.py"
 # The conditions of `holdfast-bench degraded`, with their labels.
 FAILOVERS = {"leader-crash": "Leader crashes", "leader-hang": "Leader hangs"}
 LASTING_FAULTS = {
@@ -60,6 +61,7 @@ SECTIONS = {
         compare("locks", f"{ALL_APIS} --work lock:30x33"),
     ],
     "go-client": [compare("go-client", "--api etcd --rivals etcd --etcd-client etcd-load --work put:30x33,get:30x33")],
+    "native-go": [Command("native-go", f"{GO_BENCHMARK} --rounds 5 --seconds 2")],
     "python-client": [Command("python-client", f"{PYTHON_BENCHMARK} --rows speed --scale 0.5")],
     "kubernetes": [kubernetes("holdfast", 50_000), kubernetes("holdfast", 75_000), kubernetes("etcd", 2_500), kubernetes("etcd", 10_000)],
     "degraded": [degraded("failover", "--failovers 20", FAILOVERS), degraded("degraded", "--jobs 5 --backends uring", LASTING_FAULTS)],

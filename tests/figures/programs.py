@@ -13,7 +13,7 @@ from interop import java_tools, programs
 
 VALKEY_VERSION = "9.1.0"
 PYTHON_PACKAGES = ["redis==8.2.1", "hiredis==3.5.0"]
-SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "clients/python/*.py"]
+SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "clients/python/*.py", "clients/go/*.go"]
 
 
 def describe_setup(directory: Path) -> dict[str, str]:
@@ -40,6 +40,7 @@ def prepare(directory: Path) -> dict[str, str]:
     holdfast, _ = tools.cargo_executables("build", "--release", "--locked", *packages, "--bin=holdfast", "--bin=holdfast-bench")
     programs.build_etcd()
     programs.go_build("etcd", "./load", "etcd-load")
+    programs.go_build("native_go", "./load", "native-load")
     valkey = tools.conda(f"valkey-server={VALKEY_VERSION}")
     jars = Path(java_tools.zookeeper_class_path().split(":")[0]).parent
     shutil.copytree(jars, directory / "jars", dirs_exist_ok=True)

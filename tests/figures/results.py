@@ -10,7 +10,7 @@ from typing import Any
 
 from harness.processes import ROOT
 
-from figures.commands import BENCH, PYTHON_BENCHMARK, Command
+from figures.commands import BENCH, GO_BENCHMARK, PYTHON_BENCHMARK, Command
 
 
 class Results:
@@ -52,8 +52,8 @@ class Results:
         words = shlex.split(command.line)
         if words[0] == BENCH:
             words.append("--json")
-        elif words[0] == PYTHON_BENCHMARK:
-            words[:1] = [sys.executable, str(ROOT / PYTHON_BENCHMARK)]
+        elif words[0] in (GO_BENCHMARK, PYTHON_BENCHMARK):
+            words[:1] = [sys.executable, str(ROOT / words[0])]
         elif words[0] == "cargo":
             words[2:2] = [f"--manifest-path={ROOT / 'Cargo.toml'}"]
             words += ["--json", f"--dir={self.directory}"]
