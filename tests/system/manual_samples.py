@@ -1,4 +1,4 @@
-"""Runs the shell, Python and Rust samples of the README and the guides, and checks the output that they show.
+"""Runs the shell, Python, Rust and Go samples of the README and the guides, and checks the output that they show.
 
 The samples of one page and one language run in order against a new `holdfast dev` cluster, so revisions are predictable.
 
@@ -8,6 +8,7 @@ The samples of one page and one language run in order against a new `holdfast de
 | `sh`      | a line                              | the first line, if the command has a `# prints: TEXT` comment      |
 | `python`  | the block, with `client` defined    | the comments after its `print` calls                               |
 | `rust`    | the block, with `client` defined    | none; the sample makes assertions                                  |
+| `go`      | the block, with `client` and `ctx`  | the comments after its `fmt.Println` calls                         |
 
 A comment on the line before a `console` block changes the check:
 
@@ -39,10 +40,11 @@ from harness.servers import Port
 
 DEFAULT_PORT = 7400
 TUTORIALS = ["README.md", "docs/getting-started.md"]
-GUIDES = ["server/README.md", "docs/concepts.md", *sorted(f"docs/guide/{page.name}" for page in Path(ROOT, "docs/guide").glob("*.md"))]
+GUIDES = ["server/README.md", "clients/go/README.md", "docs/concepts.md"]
+GUIDES += sorted(f"docs/guide/{page.name}" for page in Path(ROOT, "docs/guide").glob("*.md"))
 BENCHMARK_PAGES = ["docs/benchmarks.md", "docs/benchmarking.md"]
 START_CLUSTER = ("holdfast dev", "cargo run --release -- dev")
-NOT_RUN = ("cargo ", "pip ")
+NOT_RUN = ("cargo ", "pip ", "go mod ")
 READY = re.compile(r"^ready .*\n", re.MULTILINE)
 BLOCK = re.compile(r"^(?:<!-- check-manual: (.*?) -->\n)?```(\w+)\n((?:.*\n)*?)```$", re.MULTILINE)
 
@@ -57,6 +59,37 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {{
     SAMPLE
     Ok(())
 }}
+"""
+GO_MODULE = "holdfast.invalid/holdfast"
+GO_ENDPOINT = 'os.Getenv("HOLDFAST_ENDPOINTS")'
+# A sample imports those of these packages that it uses.
+GO_PACKAGES = ["context", "errors", "fmt", "log", "os", "sync", "time", GO_MODULE]
+GO_MAIN = f"""
+func main() {{
+    ctx := context.Background()
+    client := must(holdfast.New(holdfast.Config{{Endpoints: []string{{{GO_ENDPOINT}}}}}))
+    defer client.Close()
+    func() {{
+SAMPLE
+    }}()
+}}
+"""
+GO_DISPATCH = """package main
+
+import "os"
+
+func main() { map[string]func(){ARMS}[os.Args[1]]() }
+
+func check(err error) {
+    if err != nil {
+        panic(err)
+    }
+}
+
+func must[T any](value T, err error) T {
+    check(err)
+    return value
+}
 """
 
 
@@ -109,6 +142,8 @@ def samples(page: str) -> Iterator[Sample]:
             yield Sample(place, language, code, "\n".join(re.findall(r"^ *print\(.*\)  # (.*)$", code, re.MULTILINE)))
         elif language == "rust":
             yield Sample(place, language, code)
+        elif language == "go":
+            yield Sample(place, language, code, "\n".join(re.findall(r"^\t*fmt\.Println\(.*\) +// (.*)$", code, re.MULTILINE)))
 
 
 def compile_rust(rust: list[Sample], directory: Path) -> Path:
@@ -132,6 +167,25 @@ def compile_rust(rust: list[Sample], directory: Path) -> Path:
     if subprocess.run(rustc, cwd=ROOT, check=False).returncode != 0:
         sys.exit("the Rust samples do not compile")
     return directory / "samples"
+
+
+def compile_go(go: list[Sample], directory: Path) -> Path:
+    """Like `compile_rust`. The program depends on the client in the way that the client's README shows."""
+    module = directory / "go"
+    module.mkdir()
+    arms = ""
+    for number, sample in enumerate(go):
+        _, is_program, rest = sample.code.partition("func main")
+        body = is_program + rest if is_program else GO_MAIN.replace("SAMPLE", sample.code)
+        body = body.replace("func main", f"func sample{number}").replace(f'"127.0.0.1:{DEFAULT_PORT}"', GO_ENDPOINT)
+        imports = "".join(f'import "{path}"\n' for path in GO_PACKAGES if re.search(rf"\b{path.rpartition('/')[2]}\.[A-Z]", body))
+        (module / f"sample{number}.go").write_text(f"// {sample.place}\npackage main\n{imports}{body}")
+        arms += f'"{sample.place}": sample{number},'
+    (module / "main.go").write_text(GO_DISPATCH.replace("ARMS", arms))
+    run("go", "mod", "init", "samples", cwd=module)
+    run("go", "mod", "edit", "-require", f"{GO_MODULE}@v0.0.0", "-replace", f"{GO_MODULE}={ROOT}/clients/go", cwd=module)
+    run("go", "build", "-o", "samples", cwd=module, timeout_s=None)
+    return module / "samples"
 
 
 class Background(Process):
@@ -186,15 +240,15 @@ class Cluster:
         os.kill(int(leader), signal.SIGKILL)
 
 
-def run_in_order(sequence: list[Sample], nodes: int, rust_program: Path | None) -> None:
+def run_in_order(sequence: list[Sample], nodes: int, programs: dict[str, Path]) -> None:
     with ExitStack() as stack:
         cluster = Cluster(nodes, stack)
         running: list[tuple[Sample, Background]] = []
         for sample in sequence:
             code = cluster.localize(sample.code)
             sample.expected = sample.expected and cluster.localize(sample.expected)
-            if sample.language == "rust":
-                cluster.run(sample, [str(rust_program), sample.place])
+            if sample.language in programs:
+                sample.check(cluster.run(sample, [str(programs[sample.language]), sample.place]))
             elif sample.language == "python":
                 sample.check(cluster.run(sample, [sys.executable, "-B", "-c", f"{PYTHON_PRELUDE}{code}client.close()"]))
             elif code.startswith(START_CLUSTER):
@@ -221,14 +275,17 @@ def check_samples(languages: list[str]) -> int:
     }
     count = 0
     with tempfile.TemporaryDirectory() as work:
-        rust = [sample for found in pages.values() for sample in found if sample.language == "rust"]
-        rust_program = compile_rust(rust, Path(work)) if "rust" in languages else None
+        programs = {
+            language: build([sample for found in pages.values() for sample in found if sample.language == language], Path(work))
+            for language, build in {"rust": compile_rust, "go": compile_go}.items()
+            if language in languages
+        }
         for page, found in pages.items():
             if not found:
                 sys.exit(f"{page}: no samples found")
             for language in languages:
                 if sequence := [sample for sample in found if sample.language == language]:
-                    run_in_order(sequence, 3 if page in TUTORIALS else 1, rust_program)
+                    run_in_order(sequence, 3 if page in TUTORIALS else 1, programs)
                     print(f"{page}: {len(sequence)} {language} samples", flush=True)
                     count += len(sequence)
     return count
