@@ -43,6 +43,7 @@ func goldenRequests() map[string]request {
 		"hello_any_cluster":           helloRequest{1, 1, nil, "golden", login{}},
 		"hello_one_cluster":           helloRequest{1, 1, &goldenCluster, "golden", login{}},
 		"hello_version_8":             helloRequest{1, 8, nil, "golden", login{}},
+		"hello_version_9":             helloRequest{1, versionMax, nil, "golden", login{}},
 		"ping":                        emptyRequest(wire.Ping),
 		"status":                      emptyRequest(wire.Status),
 		"put":                         putRequest{"city", berlin},
@@ -60,6 +61,9 @@ func goldenRequests() map[string]request {
 				Then(OpPut("city", berlin, ephemeral)).Else(OpGet("city")),
 			OpDelete(jobs), OpAdd("count", -2), OpPutSequential("queue/", []byte("job"), ephemeral), OpAdvance("register", 41),
 		},
+		"append": appendRequest{txnRequest{
+			Require(Holds("orders", 7)), OpAppend("orders/", []byte("paid")), OpAppend("orders/", []byte("sent"), WithTTL(time.Minute)),
+		}},
 		"compact":         numberRequest{wire.Compact, 9},
 		"keep_place":      keepPlaceRequest{"index", 9},
 		"readers":         readersRequest{},
