@@ -252,7 +252,9 @@ impl Servers {
         let Workload { op, shape: Concurrency { connections, inflight }, rate } = work;
         let keys = self.common.keys + if op.has_inserts() { self.inserted } else { 0 };
         self.common.seed += 1;
-        Plan { op, connections, inflight, keys, rate, ..self.common.clone() }
+        // Only the client libraries can send appends.
+        let driver = if op == OpKind::Append { Driver::Tasks } else { self.common.driver };
+        Plan { driver, op, connections, inflight, keys, rate, ..self.common.clone() }
     }
 
     /// Runs a workload once and returns its report.

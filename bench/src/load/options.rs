@@ -175,9 +175,7 @@ impl RunOptions {
         let unsupported = match (driver, target) {
             (Driver::Raw | Driver::Tasks, _) if self.batch.is_some() => "--batch".to_owned(),
             (Driver::Raw, _) if op == OpKind::Append => {
-                return Err(usage(
-                    "appends need a client library; use --driver tasks, or --library with `compare`",
-                ));
+                return Err(usage("appends need a client library; use --driver tasks"));
             }
             (Driver::Raw, _) => return Ok(batch),
             (_, Target::Etcd | Target::Zookeeper) | (Driver::Batches, Target::Redis) => {

@@ -30,11 +30,17 @@ impl Work {
         }
     }
 
-    /// Checks that the client library which `flag` selects can run the workload.
+    /// Checks that the client library which `flag` selects can run the workload. Appends always use
+    /// the Rust libraries, whatever the flags.
     pub(super) fn check_library(self, flag: &str) -> Result<(), Error> {
         match self.requests() {
-            Some(Workload { op: OpKind::Put | OpKind::Get, rate: None, .. }) => Ok(()),
-            _ => Err(usage(format!("{flag} runs only put:CxP and get:CxP, not {self}"))),
+            Some(
+                Workload { op: OpKind::Put | OpKind::Get, rate: None, .. }
+                | Workload { op: OpKind::Append, .. },
+            ) => Ok(()),
+            _ => {
+                Err(usage(format!("{flag} runs only put:CxP, get:CxP and append:CxP, not {self}")))
+            }
         }
     }
 
