@@ -39,3 +39,13 @@ func signal(ch chan<- struct{}) {
 	default:
 	}
 }
+
+// isClosed reports whether a channel that carries no values is closed.
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}

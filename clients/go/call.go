@@ -59,6 +59,8 @@ type operation struct {
 type call struct {
 	operation
 	started time.Time
+	// canceled is the Done channel of the caller's context.
+	canceled <-chan struct{}
 	// deadline is zero if the call has none.
 	deadline time.Time
 	// timeout is set if the call has the default timeout.
@@ -127,7 +129,7 @@ func ask[R any](ctx context.Context, conn *conn, req request, decode func(*wire.
 	c := newCall(ctx, operation{request: req, lane: conn.lane, scope: conn.lane.ctx, unlimited: true})
 	defer c.free()
 	c.probe = true
-	if c.exchange(ctx, conn) != nil {
+	if c.exchange(conn) != nil {
 		var none R
 		return none, false
 	}
@@ -155,6 +157,7 @@ func newCall(ctx context.Context, op operation) *call {
 		c = &call{done: make(chan struct{}, 1)}
 	}
 	c.operation, c.started, c.maybeDone = op, time.Now(), op.sequence != 0
+	c.canceled = ctx.Done()
 	if deadline, ok := ctx.Deadline(); ok {
 		c.deadline = deadline
 	} else if !op.unlimited {
@@ -178,7 +181,7 @@ func (c *call) run(ctx context.Context) *Error {
 	if c.interrupted(ctx) {
 		return c.interruption(ctx, "the call to start")
 	}
-	if c.session != nil && c.sequence == 0 && !c.takeSequence(ctx) {
+	if c.session != nil && c.sequence == 0 && !c.takeSequence() {
 		return c.interruption(ctx, "a sequence number: too many of the session's requests are unanswered")
 	}
 	for {
@@ -196,7 +199,7 @@ func (c *call) try(ctx context.Context) *Error {
 		if err != nil {
 			return err
 		}
-		failure := c.exchange(ctx, conn)
+		failure := c.exchange(conn)
 		if failure == nil {
 			return nil
 		}
@@ -225,7 +228,7 @@ func (c *call) connect(ctx context.Context) (*conn, *Error) {
 			return nil, c.final(causeOf(c.lane.ctx))
 		}
 		change := c.lane.nextChange()
-		if !c.wait(ctx, change.done) {
+		if !c.wait(change.done) {
 			return nil, c.interruptedConnect(ctx)
 		}
 		if change.rejection != nil {
@@ -235,10 +238,10 @@ func (c *call) connect(ctx context.Context) (*conn, *Error) {
 }
 
 // exchange makes one attempt. It returns nil if the reply, which is not decoded yet, is no error.
-func (c *call) exchange(ctx context.Context, conn *conn) *Error {
+func (c *call) exchange(conn *conn) *Error {
 	c.attempt = attempt{body: c.attempt.body[:0]}
 	conn.submit(c)
-	if !c.wait(ctx, c.done) && !conn.abandon(c) {
+	if !c.wait(c.done) && !conn.abandon(c) {
 		<-c.done
 	}
 	if c.attempt.kind != wire.Error {
@@ -257,11 +260,11 @@ func (c *call) exchange(ctx context.Context, conn *conn) *Error {
 	return refusal.err
 }
 
-func (c *call) takeSequence(ctx context.Context) bool {
+func (c *call) takeSequence() bool {
 	sequences := &c.session.sequences
 	sequence, ticket := sequences.take(c.share)
 	if ticket != nil {
-		if !c.wait(ctx, ticket.ready) {
+		if !c.wait(ticket.ready) {
 			sequences.cancel(ticket)
 			return false
 		}
@@ -293,7 +296,7 @@ func (c *call) settle(err *Error) {
 }
 
 // wait receives from ch. It returns false if the call is interrupted first.
-func (c *call) wait(ctx context.Context, ch <-chan struct{}) bool {
+func (c *call) wait(ch <-chan struct{}) bool {
 	var timeout <-chan struct{}
 	scope := c.scope.Done()
 	if c.timeout != nil {
@@ -305,7 +308,7 @@ func (c *call) wait(ctx context.Context, ch <-chan struct{}) bool {
 	select {
 	case <-ch:
 		return true
-	case <-ctx.Done():
+	case <-c.canceled:
 	case <-timeout:
 	case <-scope:
 	}

@@ -138,10 +138,11 @@ func (c *Client) watchSuspensions(total time.Duration, awake time.Time) {
 	}
 }
 
-// cleanupLane returns the lane for a request that frees locks. It follows the abandoned writes in
-// flight, which could otherwise take effect under a lock's next holder.
+// cleanupLane returns the lane for a request that frees locks. It follows the writes in flight,
+// which could otherwise take effect under a lock's next holder. The caller must end the locks'
+// contexts first, so that no further write with such a context is sent.
 func (c *Client) cleanupLane() *lane {
-	if conn := c.data.connection(); conn != nil && conn.abandonedWrites.Load() > 0 {
+	if conn := c.data.connection(); conn != nil && conn.hasWritesInFlight() {
 		return c.data
 	}
 	return c.control

@@ -7,6 +7,7 @@ package holdfast
 //   - A submitted call is queued or in flight until it is abandoned, or completed exactly once.
 //   - A failure is NotDone only if no byte of the request was written, or if the node says so.
 //   - A request is encoded under the mutex, so the caller's data is not read after abandon.
+//   - A call whose context has ended does not leave the queue for the socket.
 
 import (
 	"net"
@@ -27,8 +28,6 @@ type conn struct {
 	lane *lane
 	// relays is set if requests allow the node to forward them to the leader.
 	relays atomic.Bool
-	// abandonedWrites counts the writes in flight whose callers have stopped waiting.
-	abandonedWrites atomic.Int32
 	// closedAt is nil while the connection is open.
 	closedAt atomic.Pointer[time.Time]
 	liveness liveness
@@ -46,6 +45,8 @@ type conn struct {
 	takenID, lastID uint64
 	// waiting counts the requests in sent whose replies the node may delay indefinitely.
 	waiting int
+	// writes counts the requests in sent that can change the state.
+	writes int
 	// refusals counts the pauses since the last successful call.
 	refusals int
 	paused   bool
@@ -63,7 +64,7 @@ type inflight struct {
 	// windowed requests occupy the window, and waits are counted in conn.waiting.
 	windowed, waits bool
 	opensStream     bool
-	abandonedWrite  bool
+	isWrite         bool
 }
 
 // A link is a socket after the handshake.
@@ -126,9 +127,6 @@ func (c *conn) abandon(call *call) bool {
 	}
 	call.attempt.failure = errNoReply
 	request.call = nil
-	if request.abandonedWrite = call.effect != readOnly; request.abandonedWrite {
-		c.abandonedWrites.Add(1)
-	}
 	c.sent[call.attempt.id] = request
 	return true
 }
@@ -156,6 +154,12 @@ func (c *conn) record() (served bool, refusals int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.served, c.refusals
+}
+
+func (c *conn) hasWritesInFlight() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.writes > 0
 }
 
 // retire sends the calls back to their lane, which no longer uses this connection. Only those that
@@ -242,9 +246,13 @@ func (c *conn) dispatch(now time.Time) {
 			return
 		}
 		c.queue.remove(call)
-		if c.isTooLate(call, now) {
+		switch {
+		case isClosed(call.canceled) || isClosed(call.scope.Done()):
+			// The caller has not woken yet, and the release of its lock may already be on its way.
+			call.fail(errNotSent)
+		case c.isTooLate(call, now):
 			call.fail(errShed)
-		} else {
+		default:
 			c.send(call, now)
 		}
 	}
@@ -280,6 +288,10 @@ func (c *conn) send(call *call, now time.Time) {
 		windowed:    !call.waits && !call.probe,
 		waits:       call.waits,
 		opensStream: call.stream != nil,
+		isWrite:     call.effect != readOnly,
+	}
+	if request.isWrite {
+		c.writes++
 	}
 	if request.windowed {
 		c.window.Sent(request.charge, max(call.deadline.Sub(call.started), 0))

@@ -168,8 +168,8 @@ func (c *conn) answered(frame wire.Frame, request inflight, now time.Time) {
 	case frame.ID == c.liveness.pingID:
 		c.ponged(now)
 	}
-	if request.abandonedWrite {
-		c.abandonedWrites.Add(-1)
+	if request.isWrite {
+		c.writes--
 	}
 	if request.opensStream && frame.Kind == wire.Events {
 		c.beginStream(frame.ID, request.call)

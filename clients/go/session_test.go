@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"encoding/binary"
+	"net"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -164,4 +165,51 @@ func TestEveryLockHasASequenceNumberForItsRelease(t *testing.T) {
 		s.complete(release)
 		s.addLocks(-1)
 	}
+}
+
+// A release took the control connection before the writers that it had canceled woke up.
+func TestReleaseFollowsTheWritesThatItCancels(t *testing.T) {
+	for name, end := range map[string]func(*Lock) error{
+		"release":       func(l *Lock) error { return l.Release(context.Background()) },
+		"session close": func(l *Lock) error { return l.Session().Close(context.Background()) },
+		"client close":  func(l *Lock) error { return l.session.client.Close() },
+	} {
+		withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+			lock, conns := must(n.client.Lock(t.Context(), "lock")), make(chan net.Conn, 3)
+			n.handle(wire.Put, func(r fakeRequest) { conns <- r.conn })
+			n.handle(wire.LockRelease, func(r fakeRequest) { conns <- r.conn; r.reply(wire.LockReleased) })
+			n.handle(wire.SessionClose, func(r fakeRequest) {
+				conns <- r.conn
+				r.send(wire.SessionClosed, func(e *wire.Encoder) { e.Bool(true) })
+			})
+			go n.client.Put(lock.Context(), "key", nil)
+			written := <-conns
+			synctest.Wait()
+			if err := end(lock); err != nil || <-conns != written {
+				t.Errorf("the %s has overtaken the write: %v", name, err)
+			}
+		})
+	}
+}
+
+// A queued write was sent after its context had ended, if its goroutine had not woken yet.
+func TestCanceledWriteDoesNotLeaveTheQueue(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.client.data.warmUp()
+		synctest.Wait()
+		conn, result := n.client.data.connection(), make(chan error)
+		conn.pause(time.Second)
+		ctx, cancel := context.WithCancel(t.Context())
+		go func() {
+			_, err := n.client.Put(ctx, "key", nil)
+			result <- err
+		}()
+		synctest.Wait()
+		conn.mu.Lock()
+		cancel()
+		conn.paused = false
+		conn.dispatch(time.Now())
+		conn.mu.Unlock()
+		wantError(t, <-result, context.Canceled, NotDone)
+	})
 }

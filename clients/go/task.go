@@ -17,14 +17,7 @@ func startTask(work func() error) *task {
 	return t
 }
 
-func (t *task) finished() bool {
-	select {
-	case <-t.done:
-		return true
-	default:
-		return false
-	}
-}
+func (t *task) finished() bool { return isClosed(t.done) }
 
 // await returns the result of a task, unless ctx or the default timeout ends first.
 func (c *Client) await(ctx context.Context, t *task, what string) error {
