@@ -42,6 +42,8 @@ type operation struct {
 	unlimited bool
 	// persistent calls also retry the errors that an operator can repair, such as a full disk.
 	persistent bool
+	// detached calls end with their context only until they have a sequence number.
+	detached bool
 	// stream receives the frames that follow the reply.
 	stream *stream
 
@@ -183,6 +185,9 @@ func (c *call) run(ctx context.Context) *Error {
 	}
 	if c.session != nil && c.sequence == 0 && !c.takeSequence() {
 		return c.interruption(ctx, "a sequence number: too many of the session's requests are unanswered")
+	}
+	if c.detached {
+		ctx, c.canceled, c.deadline = context.Background(), nil, time.Time{}
 	}
 	for {
 		err := c.try(ctx)

@@ -34,6 +34,8 @@ func (s *Session) Campaign(ctx context.Context, election string, value []byte) (
 	if err != nil {
 		return nil, err
 	}
+	// A resignation needs a sequence number for its deletion, besides the one for the release.
+	s.sequences.addLocks(1)
 	l := &Leadership{lock: lock}
 	if err := l.Proclaim(ctx, value); err != nil {
 		l.startResign()
@@ -59,16 +61,25 @@ func (l *Leadership) Proclaim(ctx context.Context, value []byte) error {
 	defer cancel()
 	put := OpPut(electionKey(l.lock.name), bytes.Clone(value), Ephemeral(s))
 	l.mu.Lock()
-	t := l.enqueue(func() error {
-		if ctx.Err() != nil {
-			return contextError(ctx, NotDone, "the previous proclamation")
-		}
-		result, err := do(context.Background(), s.controlCall(txnRequest{Require(l.Held()), put}, shareAcquire), decodeTxnDone)
-		l.revision = max(l.revision, result.Revision)
-		return err
-	})
+	t := l.enqueue(func() error { return l.proclaim(ctx, put) })
 	l.mu.Unlock()
 	return s.client.await(ctx, t, "the proclamation")
+}
+
+// proclaim stops waiting for a sequence number when Resign begins, because that number may become
+// free only after the release.
+func (l *Leadership) proclaim(ctx context.Context, put Op) error {
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(l.lock.ctx, cancel)()
+	op := l.lock.session.controlCall(txnRequest{Require(l.Held()), put}, shareAcquire)
+	op.detached = true
+	result, err := do(waiting, op, decodeTxnDone)
+	l.revision = max(l.revision, result.Revision)
+	if errors.Is(err, ErrCanceled) && ctx.Err() == nil {
+		return notDone(ErrNotHolder, "the leader has resigned")
+	}
+	return err
 }
 
 // Resign deletes the published value, and lets the next candidate lead. Like [Lock.Release], it
@@ -94,6 +105,7 @@ func (l *Leadership) resign() error {
 	op := l.lock.session.controlCall(txnRequest{isOwn, OpDelete(key)}, shareRelease)
 	op.persistent = true
 	_, err := do(context.Background(), op, decodeTxnDone)
+	l.lock.session.sequences.addLocks(-1)
 	release := l.lock.startRelease()
 	<-release.done
 	if err == nil || errors.Is(err, ErrConditionFailed) {
