@@ -53,6 +53,8 @@ func (c *Client) dial(ctx context.Context, addr string) (*link, *Error) {
 			return link, nil
 		case err := <-failed:
 			return nil, err
+		case <-ctx.Done():
+			return nil, handshakeError(addr, ctx.Err())
 		case <-time.After(delay):
 			go attempt(false)
 		}
