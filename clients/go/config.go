@@ -44,7 +44,7 @@ type Config struct {
 	// Token, or the first line of TokenFile, is a user's token or a JWT.
 	//
 	// The client rereads PasswordFile and TokenFile for each connection, so they can be rotated.
-	// Without TLS, it sends a secret only to a loopback address.
+	// Without TLS, it sends a secret only to localhost or a loopback address.
 	Token, TokenFile string
 
 	// Name identifies the client to operators, and is the default label of its sessions. It has at

@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"strings"
 	"time"
 
 	"holdfast.invalid/holdfast/internal/wire"
@@ -138,8 +139,8 @@ func (c *Client) hello(link *link) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if login.secret != "" && c.config.TLS == nil && !isLocal(link.socket.RemoteAddr()) {
-		return nil, notDone(ErrUnauthenticated, "the client sends a password or token to another machine only over TLS; set Config.TLS")
+	if login.secret != "" && c.config.TLS == nil && !link.isLocal() {
+		return nil, notDone(ErrUnauthenticated, "the client sends a password or token without TLS only to localhost or a loopback address; set Config.TLS")
 	}
 	var e wire.Encoder
 	e.Begin(nil, handshakeBytesMax)
@@ -162,9 +163,12 @@ func (l *link) readFirstFrame() (wire.Frame, error) {
 	}
 }
 
-func isLocal(addr net.Addr) bool {
-	tcp, ok := addr.(*net.TCPAddr)
-	return ok && tcp.IP.IsLoopback()
+// isLocal checks both the address and the socket: [Config.Dial] may connect to a local proxy for a
+// remote node, or the reverse.
+func (l *link) isLocal() bool {
+	host, _, _ := net.SplitHostPort(l.addr)
+	tcp, ok := l.socket.RemoteAddr().(*net.TCPAddr)
+	return ok && tcp.IP.IsLoopback() && (strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback())
 }
 
 func handshakeError(addr string, err error) *Error {

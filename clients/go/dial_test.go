@@ -5,6 +5,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"holdfast.invalid/holdfast/internal/wire"
 )
 
 // If the context ended just after the first handshake, no attempt reported, and dial never returned.
@@ -21,4 +23,26 @@ func TestDialEndsWithItsContextAlthoughNoAttemptReports(t *testing.T) {
 			t.Errorf("dial returned %v after %v", err, time.Since(start))
 		}
 	})
+}
+
+type loopbackConn struct{ net.Conn }
+
+func (loopbackConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv6loopback, Port: 1080} }
+
+// A local proxy made a remote node look local, so the secret left the machine without TLS.
+func TestSecretDoesNotPassALocalProxyWithoutTLS(t *testing.T) {
+	for addr, logins := range map[string]int{"node.invalid:7400": 0, "localhost:7400": 1, "127.0.0.2:7400": 1, "[::1]:7400": 1} {
+		withFakeNode(t, Config{Token: "secret"}, func(t *testing.T, n *fakeNode) {
+			n.client.config.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := n.dial(ctx, network, addr)
+				return loopbackConn{conn}, err
+			}
+			if link, err := n.client.dial(t.Context(), addr); err == nil {
+				link.socket.Close()
+			}
+			if n.count(wire.Hello) != logins {
+				t.Errorf("%d logins were sent to %s", n.count(wire.Hello), addr)
+			}
+		})
+	}
 }
