@@ -142,9 +142,8 @@ func (d *Draft) requireUnchanged(key string, modRevision uint64) {
 }
 
 func (d *Draft) discard() {
-	incomplete := d.incomplete || d.revision != 0 || len(d.writes) > 0
 	*d = *d.kv.NewDraft()
-	d.incomplete = incomplete
+	d.incomplete = true
 }
 
 func (d *Draft) ops() []Op {

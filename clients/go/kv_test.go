@@ -86,6 +86,23 @@ func TestConcurrentUpdatesLoseNoChange(t *testing.T) {
 	equal(t, string(must(client.Get(ctx, p)).Value), "8")
 }
 
+// A draft whose first read had failed committed its later writes without any condition.
+func TestFailedFirstReadMakesTheCommitAConflict(t *testing.T) {
+	ctx, client, p := setUp(t)
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
+	for _, read := range []func(*holdfast.Draft) error{
+		func(d *holdfast.Draft) error { _, _, err := d.Get(ended, p); return err },
+		func(d *holdfast.Draft) error { _, err := d.Range(ended, holdfast.Prefix(p)); return err },
+	} {
+		draft := client.NewDraft()
+		fails(t, read(draft), context.Canceled)
+		draft.Put(p, nil)
+		equal(t, must(draft.Commit(ctx)), false)
+	}
+	equal(t, must(client.Get(ctx, p)).Found, false)
+}
+
 func TestGetsAndPutsAllocateAtMostThreeTimes(t *testing.T) {
 	client, value := connect(), make([]byte, 256)
 	defer client.Close()
