@@ -35,6 +35,7 @@ type Code uint16
 // The error codes. A later server may return others.
 const (
 	ErrCanceled           Code = 1   // The caller's context was canceled. Nodes never send this code.
+	ErrLockUnavailable    Code = 2   // Others held a lock for the whole wait. Nodes never send this code.
 	ErrBadFrame           Code = 100 // A node received an invalid frame.
 	ErrBadRequest         Code = 101 // An argument is invalid.
 	ErrUnsupportedVersion Code = 102 // The node's release is too old for the client or the request.
@@ -71,19 +72,19 @@ const (
 var (
 	// ErrOutcomeUnknown matches every error whose certainty is [Unknown].
 	ErrOutcomeUnknown = errors.New("holdfast: outcome unknown")
-	// ErrSessionLost matches ErrSessionUnknown and ErrSessionExpired. The session's locks are lost.
+	// ErrSessionLost matches ErrSessionUnknown and ErrSessionExpired, and the error of a call whose
+	// context has ended with a session. The session's locks are lost.
 	ErrSessionLost = errors.New("holdfast: session lost")
 	// ErrQuotaExceeded matches an ErrResourceExhausted that a quota has caused.
 	ErrQuotaExceeded = errors.New("holdfast: quota exceeded")
-	// ErrLockUnavailable means that other holders kept a lock for the whole wait.
-	ErrLockUnavailable = errors.New("holdfast: lock unavailable")
 	// ErrClosed means that the application has closed the client or the watcher, or released the
 	// lock.
 	ErrClosed = errors.New("holdfast: closed")
 )
 
 var codeNames = map[Code]string{
-	ErrCanceled: "canceled", ErrBadFrame: "bad_frame", ErrBadRequest: "bad_request",
+	ErrCanceled: "canceled", ErrLockUnavailable: "lock_unavailable",
+	ErrBadFrame: "bad_frame", ErrBadRequest: "bad_request",
 	ErrUnsupportedVersion: "unsupported_version", ErrWrongCluster: "wrong_cluster",
 	ErrTooLarge: "too_large", ErrUnauthenticated: "unauthenticated",
 	ErrPermissionDenied: "permission_denied", ErrNotLeader: "not_leader",
@@ -193,6 +194,9 @@ func contextError(ctx context.Context, certainty Certainty, waitingFor string) *
 	if reason := context.Cause(ctx); reason != cause {
 		// The reason belongs to another operation, so errors.Is must not report its certainty.
 		message += ": " + reason.Error()
+		if errors.Is(reason, ErrSessionLost) {
+			cause = errors.Join(cause, ErrSessionLost)
+		}
 	}
 	return &Error{Code: code, Certainty: certainty, Message: message, cause: cause}
 }

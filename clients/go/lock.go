@@ -3,7 +3,6 @@ package holdfast
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 )
@@ -182,8 +181,7 @@ func (s *Session) acquire(ctx context.Context, claim claimRequest) (*Lock, error
 	case err != nil:
 		return nil, err
 	case !result.granted:
-		message := fmt.Sprintf("the lock %q is held by others", claim.names[0])
-		return nil, &Error{Code: ErrConditionFailed, Certainty: NotDone, Message: message, cause: ErrLockUnavailable}
+		return nil, notDone(ErrLockUnavailable, "the lock %q is held by others", claim.names[0])
 	case s.State() == SessionLost:
 		return nil, causeOf(s.ctx).with(Unknown)
 	}

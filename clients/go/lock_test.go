@@ -1,6 +1,7 @@
 package holdfast_test
 
 import (
+	"errors"
 	"iter"
 	"sync"
 	"testing"
@@ -35,6 +36,7 @@ func TestSemaphoreOfOnePermitIsExclusive(t *testing.T) {
 	lock := must(client.Lock(ctx, p, holdfast.Semaphore(1), longTTL))
 	_, err := client.TryLock(ctx, p, holdfast.Semaphore(1), longTTL)
 	fails(t, err, holdfast.ErrLockUnavailable)
+	equal(t, errors.Is(err, holdfast.ErrConditionFailed), false)
 	_, err = lock.Session().Lock(ctx, p, longTTL)
 	fails(t, err, holdfast.ErrBadRequest)
 	check(lock.Release(ctx))

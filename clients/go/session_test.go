@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"encoding/binary"
+	"io"
 	"net"
 	"sync"
 	"testing"
@@ -213,3 +214,18 @@ func TestCanceledWriteDoesNotLeaveTheQueue(t *testing.T) {
 		wantError(t, <-result, context.Canceled, NotDone)
 	})
 }
+
+// The error matched only context.Canceled, so a test for ErrSessionLost missed the loss.
+func TestCallWithTheContextOfALostLockReportsTheLoss(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.SessionKeepAlive, nil)
+		lock := must(n.client.Lock(t.Context(), "lock"))
+		for _, certainty := range []Certainty{Unknown, NotDone} {
+			_, err := n.client.Put(lock.Context(), "key", nil)
+			wantError(t, err, ErrSessionLost, certainty)
+			wantError(t, err, context.Canceled, certainty)
+		}
+	})
+}
+
+var _ = []io.Closer{(*Client)(nil), (*Watcher)(nil)}

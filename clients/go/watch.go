@@ -154,8 +154,11 @@ func (w *Watcher) Position() Position {
 // acknowledged before this call. Requests that are not answered yet may share one such batch.
 func (w *Watcher) RequestProgress() { signal(w.progress) }
 
-// Close ends the watch. Calls of Next then fail with [ErrClosed].
-func (w *Watcher) Close() { w.cancel(closedError("the watcher is closed")) }
+// Close ends the watch. Calls of Next then fail with [ErrClosed]. It always returns nil.
+func (w *Watcher) Close() error {
+	w.cancel(closedError("the watcher is closed"))
+	return nil
+}
 
 func (w *Watcher) next(ctx context.Context, single bool) ([]Event, error) {
 	for {
