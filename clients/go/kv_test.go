@@ -106,8 +106,12 @@ func TestFailedFirstReadMakesTheCommitAConflict(t *testing.T) {
 func TestGetsAndPutsAllocateAtMostThreeTimes(t *testing.T) {
 	client, value := connect(), make([]byte, 256)
 	defer client.Close()
-	puts := testing.AllocsPerRun(200, func() { must(client.Put(t.Context(), "allocations", value)) })
-	gets := testing.AllocsPerRun(200, func() { must(client.Get(t.Context(), "allocations")) })
+	// The count includes other goroutines, such as those that close the clients of earlier tests.
+	fewest := func(call func()) float64 {
+		return min(testing.AllocsPerRun(70, call), testing.AllocsPerRun(70, call), testing.AllocsPerRun(70, call))
+	}
+	puts := fewest(func() { must(client.Put(t.Context(), "allocations", value)) })
+	gets := fewest(func() { must(client.Get(t.Context(), "allocations")) })
 	if max(puts, gets) > 3 {
 		t.Errorf("%v allocations per put, and %v per get", puts, gets)
 	}

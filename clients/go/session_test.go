@@ -59,12 +59,23 @@ func TestSuspensionCountsTowardTheTTL(t *testing.T) {
 func TestSessionOutlivesABacklogOfItsOwnWrites(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
 		lock := must(n.client.Lock(t.Context(), "lock"))
+		// The node stops reading from each connection on which a write arrives.
+		resume := make(chan struct{})
+		n.handle(wire.Put, func(fakeRequest) { <-resume })
 		var group sync.WaitGroup
 		for range 1500 {
 			group.Go(func() { _, _ = lock.Session().Put(t.Context(), "key", make([]byte, 1000)) })
 			group.Go(func() { _, _ = n.client.Put(t.Context(), "key", make([]byte, 1000)) })
 		}
-		time.Sleep(2 * fakeTTL)
+		time.Sleep(2 * busyTick)
+		for range 6 {
+			time.Sleep(fakeTTL / 3)
+			if age, _ := lock.session.age(); age > 2*busyTick {
+				t.Errorf("the last acknowledged keep-alive is %v old", age)
+			}
+		}
+		close(resume)
+		time.Sleep(time.Second)
 		start := time.Now()
 		if err := lock.Release(t.Context()); err != nil || time.Since(start) > 0 {
 			t.Errorf("the release took %v: %v", time.Since(start), err)

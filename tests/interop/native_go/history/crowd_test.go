@@ -53,6 +53,8 @@ func TestCrowdCostsNoSession(t *testing.T) {
 // The reader of the keep-alives' replies waited behind all runnable goroutines.
 func TestCrowdThatSaturatesTheCoresCostsNoSession(t *testing.T) {
 	const ttl, slice = 2 * time.Second, 100 * time.Microsecond
+	const cores = 2
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(cores))
 	client := holdfasttest.New(t, holdfasttest.Options{}).Client(t)
 	session, err := client.NewSession(t.Context(), holdfast.SessionTTL(ttl))
 	if err != nil {
@@ -61,7 +63,7 @@ func TestCrowdThatSaturatesTheCoresCostsNoSession(t *testing.T) {
 	start, end := make(chan struct{}), time.Now().Add(4*ttl)
 	var crowd sync.WaitGroup
 	// One pass through the run queue takes longer than the TTL.
-	for range min(runtime.GOMAXPROCS(0), 8) * int(ttl/slice) * 5 / 4 {
+	for range cores * int(ttl/slice) * 5 / 4 {
 		crowd.Go(func() {
 			for <-start; time.Now().Before(end); runtime.Gosched() {
 				for began := time.Now(); time.Since(began) < slice; {

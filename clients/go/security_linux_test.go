@@ -6,7 +6,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -28,11 +30,14 @@ func startSecureNode(t *testing.T) secureNode {
 	n.cli("cert", "user", "admin")
 	node := exec.Command(os.Getenv("HOLDFAST"), "serve", "--id=1", "--data=data", "--slot-bytes=8MiB", "--listen="+n.addr,
 		"--peers=1="+host+":7410", "--tls-ca=ca.crt", "--tls-cert="+host+".crt", "--tls-key="+host+".key")
-	node.Dir = n.dir
+	node.Dir, node.SysProcAttr = n.dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	// Linux sends that signal when the starting thread ends, so the test keeps its thread.
+	runtime.LockOSThread()
 	check(node.Start())
 	t.Cleanup(func() {
 		check(node.Process.Kill())
 		_ = node.Wait()
+		runtime.UnlockOSThread()
 	})
 	// The call waits for the node to start.
 	must(n.connect(holdfast.Config{}, "admin").Add(t.Context(), "started", 1))
