@@ -136,15 +136,17 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def build_go_driver() -> None:
-    build = ["go", "-C", str(HERE.parent / "go"), "build", "-buildvcs=false", "-o", str(GO_DRIVER.resolve()), "./internal/conformance"]
-    if not shutil.which("go") or subprocess.run(build, check=False).returncode != 0:
-        sys.exit("cannot build the Go driver: install Go 1.25 or later, or choose other drivers with --driver")
+    """Builds with the race detector, because the Go client's own tests have no failovers. The detector needs cgo."""
+    build = ["go", "build", "-race", "-buildvcs=false", "-o", str(GO_DRIVER.resolve()), "./internal/conformance"]
+    environment = {**os.environ, "CGO_ENABLED": "1", "CC": "cc"}
+    if not shutil.which("go") or subprocess.run(build, cwd=HERE.parent / "go", env=environment, check=False).returncode != 0:
+        sys.exit("cannot build the Go driver: install Go 1.25 or later and a C compiler, or choose other drivers with --driver")
 
 
 def driver_commands(selected: Optional[list[str]]) -> dict[str, list[str]]:
     known = {mode: [sys.executable, str(HERE / "python_driver.py"), mode] for mode in ("threads", "asyncio")}
     known["rust"] = [str(TARGET / "debug" / "examples" / "conformance_driver")]
-    known["go"] = [str(GO_DRIVER)]
+    known["go"] = ["env", "GORACE=halt_on_error=1", str(GO_DRIVER)]
     commands = {}
     for name, _, command in (text.partition("=") for text in selected or known):
         if not command and name not in known:
