@@ -26,5 +26,5 @@
 //
 // Calls that the cluster or the link cannot take yet wait in the client. A call that could no
 // longer meet its deadline fails with [ErrTimeout] without being sent. Keep-alives, lock requests
-// and watches have their own connections, so the client's own load does not endanger its sessions.
+// and watches have their own connections, so they do not wait behind reads and writes.
 package holdfast
