@@ -110,9 +110,12 @@ var (
 
 // do runs an operation until it succeeds or fails finally, and decodes its reply.
 func do[R any](ctx context.Context, op operation, decode func(*wire.Decoder) R) (R, error) {
+	var reply R
+	if op.isOverloaded(ctx) {
+		return reply, overloadError()
+	}
 	c := newCall(ctx, op)
 	defer c.free()
-	var reply R
 	err := c.run(ctx)
 	if err == nil {
 		reply, err = decodeReply(c, decode)

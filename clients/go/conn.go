@@ -28,6 +28,12 @@ type conn struct {
 	lane *lane
 	// relays is set if requests allow the node to forward them to the leader.
 	relays atomic.Bool
+	// queueDelay is how long a new call would wait in the queue, in nanoseconds.
+	queueDelay atomic.Int64
+	// overload is the latest period in which new calls were rejected, or nil.
+	overload atomic.Pointer[overload]
+	// rejectionsLeft is how many new calls may still be rejected.
+	rejectionsLeft atomic.Int64
 	// closedAt is nil while the connection is open.
 	closedAt atomic.Pointer[time.Time]
 	liveness liveness
@@ -118,6 +124,7 @@ func (c *conn) abandon(call *call) bool {
 	defer c.mu.Unlock()
 	if call.attempt.queued {
 		c.queue.remove(call)
+		c.estimateQueueDelay(time.Now())
 		call.attempt.failure = errNotSent
 		return true
 	}
@@ -243,7 +250,7 @@ func (c *conn) dispatch(now time.Time) {
 	for !c.paused && c.queue.front != nil {
 		call := c.queue.front
 		if !call.urgent && !call.waits && !c.hasRoom() {
-			return
+			break
 		}
 		c.queue.remove(call)
 		switch {
@@ -255,6 +262,15 @@ func (c *conn) dispatch(now time.Time) {
 		default:
 			c.send(call, now)
 		}
+	}
+	c.estimateQueueDelay(now)
+}
+
+func (c *conn) estimateQueueDelay(now time.Time) {
+	if oldest := c.queue.front; oldest != nil {
+		c.queueDelay.Store(int64(c.window.QueueDelay(c.queue.length, now.Sub(oldest.started))))
+	} else if c.queueDelay.Load() != 0 {
+		c.queueDelay.Store(0)
 	}
 }
 

@@ -149,6 +149,7 @@ func (c *conn) match(frames []wire.Frame, deliveries []delivery) ([]delivery, *E
 			return deliveries, c.lost(fmt.Errorf("received a reply with the unknown ID %d", frame.ID))
 		}
 	}
+	c.allowRejections(len(deliveries))
 	c.dispatch(now)
 	c.closeIfDrained()
 	return deliveries, nil

@@ -25,6 +25,7 @@
 // # Overload
 //
 // Calls that the cluster or the link cannot take yet wait in the client. A call that could no
-// longer meet its deadline fails with [ErrTimeout] without being sent. Keep-alives, lock requests
-// and watches have their own connections, so they do not wait behind reads and writes.
+// longer meet its deadline fails with [ErrTimeout] without being sent, or at once with
+// [ErrTooManyRequests] if the queue is already too long. Keep-alives, lock requests and watches
+// have their own connections, so they do not wait in that queue.
 package holdfast

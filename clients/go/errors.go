@@ -48,7 +48,7 @@ const (
 	ErrTimeout            Code = 202 // The client or the node stopped waiting.
 	ErrLeadershipLost     Code = 203 // The leader changed during the request.
 	ErrShuttingDown       Code = 204 // The node is stopping, or the client is closed.
-	ErrTooManyRequests    Code = 205 // The node is overloaded.
+	ErrTooManyRequests    Code = 205 // The node is overloaded, or the client's queue is too long.
 	ErrResourceExhausted  Code = 206 // Disk, memory or a quota is full.
 	ErrUpgradePending     Code = 207 // Not all members support the request yet.
 	ErrSessionUnknown     Code = 300 // The session has ended. See also ErrSessionLost.

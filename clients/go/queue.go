@@ -1,7 +1,10 @@
 package holdfast
 
 // A queue is a doubly linked list of calls. The links are in the calls, so it allocates nothing.
-type queue struct{ front, back *call }
+type queue struct {
+	front, back *call
+	length      int
+}
 
 func (q *queue) pushBack(c *call) { q.insert(c, q.back, nil) }
 
@@ -9,11 +12,13 @@ func (q *queue) pushFront(c *call) { q.insert(c, nil, q.front) }
 
 func (q *queue) insert(c, prev, next *call) {
 	c.attempt.queued = true
+	q.length++
 	q.link(prev, c)
 	q.link(c, next)
 }
 
 func (q *queue) remove(c *call) {
+	q.length--
 	q.link(c.attempt.prev, c.attempt.next)
 	c.attempt.queued, c.attempt.prev, c.attempt.next = false, nil, nil
 }

@@ -84,8 +84,7 @@ func (w *Window) NeedsPing(now time.Time) bool {
 // The longer a call has waited, the larger the safety margin, because newer calls can use the link
 // instead. A call that has hardly waited is always tried, which corrects a wrong estimate.
 func (w *Window) TooLate(waited, left time.Duration) bool {
-	// The faster of two round trips ignores a single stall of the node.
-	latency := min(w.latencies[0], w.latencies[1])
+	latency := w.latency()
 	switch {
 	case left <= 0:
 		return true
@@ -96,6 +95,14 @@ func (w *Window) TooLate(waited, left time.Duration) bool {
 	default:
 		return waited >= targetMax/2 && left <= latency+latency/4
 	}
+}
+
+// QueueDelay estimates how long a new call would wait behind the queued calls, of which the oldest
+// has waited for age.
+func (w *Window) QueueDelay(queued int, age time.Duration) time.Duration {
+	// Each round trip completes the calls in flight. That rate says little about a sudden burst,
+	// for which the window has yet to grow, so the queue's age limits the estimate.
+	return min(w.latency()*time.Duration(queued)/time.Duration(max(w.calls, 1)), 4*age)
 }
 
 // Sent records a request whose call has the given timeout, or 0 if it has none.
@@ -169,6 +176,9 @@ func (w *Window) bytes() int64 {
 	}
 	return w.requestBytes + w.largeReplies*w.replyBytes
 }
+
+// latency is the faster of two round trips, which ignores a single stall of the node.
+func (w *Window) latency() time.Duration { return min(w.latencies[0], w.latencies[1]) }
 
 func (w *Window) fast() time.Duration { return w.base + w.target/2 }
 
