@@ -33,7 +33,7 @@ var (
 	warmup      = flag.Duration("warmup", 500*time.Millisecond, "load before the measurement")
 	duration    = flag.Duration("duration", 5*time.Second, "length of the measurement")
 	linkRate    = flag.Float64("link-mbits", 0, "rate at which all connections together receive; 0 is unlimited")
-	overload    = flag.Float64("overload", 0, "afterwards, offer this multiple of the measured rate while holding a lock")
+	overload    = flag.Float64("overload", 0, "afterwards, offer this multiple of the capacity while holding a lock")
 )
 
 type operation func(client *holdfast.Client) error

@@ -21,8 +21,12 @@ const (
 )
 
 // measureOverload starts calls of one client at a fixed rate, each in its own goroutine. It adds
-// their successes as a share of the closed loop's, and whether the client lost a lock, to report.
+// their successes as a share of the capacity, and whether the client lost a lock, to report.
 func measureOverload(config holdfast.Config, perform operation, report map[string]float64) error {
+	capacity, err := measureCapacity(config, perform)
+	if err != nil {
+		return err
+	}
 	config.Timeout = overloadTimeout
 	client, err := holdfast.New(config)
 	if err != nil {
@@ -36,7 +40,7 @@ func measureOverload(config holdfast.Config, perform operation, report map[strin
 		return err
 	}
 
-	capacity, start := report["ops_per_s"], time.Now()
+	start := time.Now()
 	from := start.Add(overloadWarmup)
 	until := from.Add(*duration)
 	var started, runningMax int64
@@ -58,12 +62,43 @@ func measureOverload(config holdfast.Config, perform operation, report map[strin
 	calls.Wait()
 
 	report["success_share"] = float64(successes.Load()) / duration.Seconds() / capacity
+	report["capacity_per_s"] = capacity
 	report["goroutines"] = float64(runningMax)
 	report["locks_lost"] = 0
 	if err = lock.Release(ctx); errors.Is(err, holdfast.ErrSessionLost) || errors.Is(err, holdfast.ErrNotHolder) {
 		report["locks_lost"], err = 1, nil
 	}
 	return err
+}
+
+// measureCapacity returns the rate of a closed loop in which each call has a new goroutine, as in
+// the overload. Starting goroutines takes CPU time that nodes on the same cores would otherwise get.
+func measureCapacity(config holdfast.Config, perform operation) (float64, error) {
+	client, err := holdfast.New(config)
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	from := time.Now().Add(*warmup)
+	until := from.Add(*duration)
+	var successes atomic.Int64
+	var calls sync.WaitGroup
+	var call func()
+	call = func() {
+		if err, now := perform(client), time.Now(); now.Before(until) {
+			if err == nil && now.After(from) {
+				successes.Add(1)
+			}
+			calls.Go(call)
+		}
+	}
+	for range *inflight {
+		calls.Go(call)
+	}
+	if calls.Wait(); successes.Load() == 0 {
+		return 0, errors.New("no call succeeded during the measurement of the capacity")
+	}
+	return float64(successes.Load()) / duration.Seconds(), nil
 }
 
 // A link limits the rate at which its connections together receive.
