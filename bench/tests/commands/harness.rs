@@ -106,8 +106,8 @@ fn server_exit_is_reported_with_its_last_output() {
 fn invalid_options_are_rejected_before_servers_start() {
     for (words, why) in [
         ("compare --yardstick ./missing", "program not found"),
-        ("compare --etcd-client sh --work lock:1x1", "only put:CxP and get:CxP, not lock:1x1"),
-        ("compare --library --work put:1x1@5", "only put:CxP and get:CxP, not put:1x1@5"),
+        ("compare --etcd-client sh --work lock:1x1", "get:CxP and append:CxP, not lock:1x1"),
+        ("compare --library --work put:1x1@5", "get:CxP and append:CxP, not put:1x1@5"),
         ("compare --svg missing/a.svg", "an existing directory"),
         ("clients --tasks 10 --batch 3", "not a multiple of --batch 3"),
         ("cost --seconds 0", "--seconds 0"),
