@@ -669,12 +669,12 @@ fn hello_with_wrong_version_or_cluster_is_rejected() {
     }
     let other = Hello { cluster_id: Some(8), ..Hello::new("c") };
     assert_eq!(code(&other), Err(ErrorCode::WrongCluster));
-    for (version_min, version_max) in [(9, 10), (0, 0), (2, 1)] {
+    for (version_min, version_max) in [(10, 11), (0, 0), (2, 1)] {
         let foreign = Hello { version_min, version_max, ..Hello::new("c") };
         assert_eq!(code(&foreign), Err(ErrorCode::UnsupportedVersion));
     }
-    let wide = Hello { version_min: 1, version_max: 9, ..Hello::new("c") };
-    assert_eq!(code(&wide), Ok(8));
+    let wide = Hello { version_min: 1, version_max: 10, ..Hello::new("c") };
+    assert_eq!(code(&wide), Ok(9));
 }
 
 #[test]
