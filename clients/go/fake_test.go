@@ -31,7 +31,7 @@ type fakeRequest struct {
 	wire.Header
 	body []byte
 	conn net.Conn
-	// turn orders the writes to conn. Virtual time would stand still during a wait for its mutex.
+	// turn orders the writes to conn. The fake clock does not advance during a mutex wait.
 	turn chan struct{}
 }
 

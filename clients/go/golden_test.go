@@ -93,7 +93,7 @@ func goldenRequests() map[string]request {
 }
 
 func TestRequestsHaveTheirGoldenBytes(t *testing.T) {
-	// The clock stands still, so a lock's remaining wait is exact.
+	// The clock is frozen, so a lock's remaining wait is exact.
 	synctest.Test(t, func(t *testing.T) {
 		for name, req := range goldenRequests() {
 			from := origin{5, 18, 17}

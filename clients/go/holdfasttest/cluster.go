@@ -120,7 +120,7 @@ func (c *Cluster) Client(tb testing.TB) *holdfast.Client {
 func (c *Cluster) Output() string { return c.output.String() }
 
 // Close stops the cluster, and waits until its processes have exited and its data is removed. It
-// fails if the cluster had stopped by itself.
+// fails if the cluster exited unexpectedly.
 func (c *Cluster) Close() error {
 	c.stop()
 	<-c.exited

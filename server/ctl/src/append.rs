@@ -89,7 +89,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             None => appender.append_lines().await,
         };
         if let Some(session) = appender.session.filter(|_| result.is_ok()) {
-            // The records are stored, and a session that stays open expires by itself.
+            // The records are stored, and a session that stays open expires after its TTL.
             session.close().await.ok();
         }
         result.map(|()| Exit::Done)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from interop import programs
 from interop.jobs import Job, Options
 
-# `--runs` counts runs of about a second, and a history takes longer.
+# `--runs` assumes that one run takes about 1 s. Recording a history takes longer.
 RUNS_PER_HISTORY = 20
 # The program on a job's PATH, whatever $HOLDFAST is outside.
 ENV = {"HOLDFAST": "holdfast"}
