@@ -138,6 +138,7 @@ impl Reads {
         id: u64,
         wanted: Vec<ValueRequest>,
         reading: CachePolicy,
+        class: Class,
         context: &mut Context<'_>,
     ) {
         let mut read = ValuesRead::new(id, wanted, reading);
@@ -155,7 +156,7 @@ impl Reads {
             let (file, offset) = (context.slots.file(span.slot), span.start);
             let bytes = span.end - span.start;
             let op = |buf| Op::Read { file, offset, buf };
-            self.submit(Class::Read, Read::Values(number, span), context.disk, op, bytes);
+            self.submit(class, Read::Values(number, span), context.disk, op, bytes);
         }
     }
 

@@ -197,6 +197,8 @@ pub(crate) enum ValuesOwner {
     Repair,
     /// The garbage collector.
     Cleaner,
+    /// The engine's caller wrote the batch to retain old data for a limited time.
+    History,
 }
 
 /// A token for an application state that the caller captured for a checkpoint. It lists the log

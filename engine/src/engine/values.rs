@@ -1,10 +1,13 @@
 //! The engine's methods for reading and writing values by location, and for garbage collection.
 
+use bytes::Bytes;
+
 use super::Engine;
+use crate::disk::blocking::Blocking;
 use crate::disk::owner::Owner;
 use crate::disk::region::Prefault;
 use crate::disk::{Class, Disk, Done};
-use crate::error::Fault;
+use crate::error::{Fault, ReadError};
 use crate::event::Event;
 use crate::mutant;
 use crate::mutant::Mutant;
@@ -69,7 +72,44 @@ impl<D: Disk> Engine<D> {
     /// read of it is in flight.
     pub fn read_values(&mut self, id: u64, wanted: Vec<ValueRequest>, reading: CachePolicy) {
         let (reads, mut context) = self.reads_with_context();
-        reads.begin_values(id, wanted, reading, &mut context);
+        reads.begin_values(id, wanted, reading, Class::Read, &mut context);
+    }
+
+    /// Like [`Engine::read_values`], for a bulk reader: it yields the disk to other reads, and
+    /// caches nothing.
+    pub fn read_history_values(&mut self, id: u64, wanted: Vec<ValueRequest>) {
+        let (reads, mut context) = self.reads_with_context();
+        reads.begin_values(id, wanted, CachePolicy::Once, Class::CatchUp, &mut context);
+    }
+
+    /// Reads one value from disk. Blocks, so call it only before the event loop starts.
+    pub fn load_value(&mut self, wanted: &ValueRequest) -> Result<Bytes, ReadError> {
+        let mut io = Blocking::new(&mut self.disk, &self.dir);
+        let value = wanted.load(&mut io, &self.slots);
+        self.completions.extend(io.into_other_completions());
+        value
+    }
+
+    /// Queues a batch of the caller's history, and returns the batch's ID. [`Event::ValuesPlaced`]
+    /// reports the location once the batch is durable. History has log files of its own, because
+    /// it expires in order, and gets no new one while the disk is full.
+    ///
+    /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
+    pub fn append_history_values(&mut self, mut batch: ValueBatch) -> u64 {
+        assert!(batch.len() <= self.entry_bytes_max(), "values are too large");
+        self.values.append(ValuesOwner::History, batch.take())
+    }
+
+    /// Records that the caller's state points to the batches of history up to `id`, or never will.
+    /// Those that are still queued are not written.
+    pub fn commit_history_values(&mut self, id: u64) {
+        self.values.commit(ValuesOwner::History, id, self.capture_seq);
+    }
+
+    /// Returns how often the caller has captured its state with [`Engine::value_slots`]. While this
+    /// number stays the same, no log file that the state has pointed to meanwhile is freed.
+    pub fn captures(&self) -> u64 {
+        self.capture_seq
     }
 
     /// Queues a batch of values from an incoming snapshot and returns the batch's ID.
@@ -148,7 +188,7 @@ impl<D: Disk> Engine<D> {
     fn report_placed_values(&mut self, events: &mut Vec<Event>) {
         for PlacedValues { id, owner, location } in self.values.complete() {
             match owner {
-                ValuesOwner::Snapshot | ValuesOwner::Repair => {
+                ValuesOwner::Snapshot | ValuesOwner::Repair | ValuesOwner::History => {
                     events.push(Event::ValuesPlaced { id, location });
                 }
                 ValuesOwner::Cleaner => self.cleaning.placed(id, location),
@@ -158,21 +198,26 @@ impl<D: Disk> Engine<D> {
 
     /// Submits the next write to the value log, which stores values outside Raft log entries.
     /// Returns whether a write was submitted. The garbage collector's values go first, because
-    /// moving them frees log files. Repaired values go next, and a snapshot's values last.
+    /// moving them frees log files. Repaired values, a snapshot's values and history follow.
     pub(super) fn send_values(&mut self, events: &mut Vec<Event>) -> bool {
         let waits_behind_snapshot = mutant::is(Mutant::CleanerBehindSnapshot)
             && self.values.has_waiting(ValuesOwner::Snapshot);
         (!waits_behind_snapshot && self.send_values_of(ValuesOwner::Cleaner, events))
             || self.send_values_of(ValuesOwner::Repair, events)
             || self.send_values_of(ValuesOwner::Snapshot, events)
+            || self.send_values_of(ValuesOwner::History, events)
     }
 
     fn send_values_of(&mut self, owner: ValuesOwner, events: &mut Vec<Event>) -> bool {
+        if !self.values.has_waiting(owner) {
+            return false;
+        }
         let purpose = match owner {
-            ValuesOwner::Cleaner => Purpose::Cleaning,
+            ValuesOwner::Cleaner | ValuesOwner::History => Purpose::Cleaning,
             ValuesOwner::Snapshot | ValuesOwner::Repair => Purpose::Entries,
         };
-        let ready_slot = self.slots.ready_for(purpose);
+        let may_grow = owner != ValuesOwner::History || !self.slots.is_starved();
+        let ready_slot = self.slots.ready_for(purpose).filter(|_| may_grow);
         let Some(built) =
             self.values.next_frame(owner, ready_slot, self.capture_seq, &mut self.warming)
         else {

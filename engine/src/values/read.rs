@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use crate::buffer::AlignedBuf;
 use crate::codec::crc;
 use crate::damage::Check;
+use crate::disk::blocking::Blocking;
 use crate::error::ReadError;
 use crate::format::{BLOCK_BYTES, slot_path};
 use crate::mutant::{self, Mutant};
@@ -263,6 +264,30 @@ impl ValueRequest {
         self.location.offset() + self.bytes() as u64
     }
 
+    /// Reads and verifies the value, without the caches.
+    pub(crate) fn load(
+        &self,
+        io: &mut Blocking<'_>,
+        slots: &SlotTable,
+    ) -> Result<Bytes, ReadError> {
+        let location = self.location;
+        if !self.is_inside(slots) {
+            return Err(ReadError::ValueDamaged { location, check: Check::Range });
+        }
+        let (block, mut bytes) = (BLOCK_BYTES as u64, Vec::new());
+        let start = location.offset() / block * block;
+        let length = self.end().next_multiple_of(block) - start;
+        // Unreadable blocks fail the verification.
+        io.read_range(slots.file(location.slot()), start, length, &mut bytes);
+        let skipped = usize::try_from(location.offset() - start).expect("a block is small");
+        self.verify(&Bytes::from(bytes).slice(skipped..))
+    }
+
+    /// Whether the value is within an existing log file.
+    fn is_inside(&self, slots: &SlotTable) -> bool {
+        (self.location.slot() as usize) < slots.count() && self.end() <= slots.slot_bytes()
+    }
+
     /// Verifies that `bytes` start with the requested key and value, and returns the value.
     fn verify(&self, bytes: &Bytes) -> Result<Bytes, ReadError> {
         let damaged = |check| ReadError::ValueDamaged { location: self.location, check };
@@ -328,9 +353,7 @@ impl ValuesRead {
         let mut missing: Vec<usize> = Vec::new();
         for (at, wanted) in self.wanted.iter().enumerate() {
             let (location, check) = (wanted.location, Check::Range);
-            let is_inside =
-                (location.slot() as usize) < slots.count() && wanted.end() <= slots.slot_bytes();
-            self.results[at] = if is_inside {
+            self.results[at] = if wanted.is_inside(slots) {
                 reader.recent(wanted).map(Ok)
             } else {
                 Some(Err(ReadError::ValueDamaged { location, check }))

@@ -1,5 +1,5 @@
 //! Writes value segments, which hold values that are in no log entry: those moved by the garbage
-//! collector, repaired values, and those of a peer's snapshot.
+//! collector, repaired values, those of a peer's snapshot, and the caller's history.
 //!
 //! Value segments are written alongside the log and are not read at startup. A crash loses the
 //! values that no checkpoint references, which is safe because their source is still available.
@@ -12,7 +12,8 @@
 //! |---|---|---|---|
 //! | Garbage collector | First | `Cleaning` | When full |
 //! | Repair | Second | `Entries` | When full |
-//! | Snapshot | Last | `Entries` | When full, or when the snapshot is committed or dropped |
+//! | Snapshot | Third | `Entries` | When full, or when the snapshot is committed or dropped |
+//! | History | Last | `Cleaning`, but none on a full disk | When full |
 //!
 //! Only one frame is in flight across all lanes. The garbage collector has one batch at a time, so
 //! it cannot starve the others.
@@ -63,7 +64,7 @@ pub(crate) struct PlacedValues {
 }
 
 /// The write queue and current segment of one producer of values. The producers are the garbage
-/// collector, value repair and snapshot transfer.
+/// collector, value repair, snapshot transfer and the history.
 struct Lane {
     queue: VecDeque<Queued>,
     writer: SegmentWriter,
@@ -110,7 +111,7 @@ pub(crate) struct ValueLog {
     frame_bytes_max: usize,
     random: Random,
     /// The queue and segment writer of each producer of values, indexed by `lane_of(owner)`.
-    lanes: [Lane; 3],
+    lanes: [Lane; 4],
     /// ID of the newest batch of values that was queued for writing.
     newest_id: u64,
     /// Number of the newest value segment (a log file that holds only values).
@@ -147,7 +148,7 @@ impl ValueLog {
             // Use a different random stream than the log, so that the segments of the two writers
             // get different salts (random values that identify a segment's frames).
             random: Random::new([seed, !stream]),
-            lanes: [0; 3].map(lane),
+            lanes: [0; 4].map(lane),
             newest_id: 0,
             number,
             in_flight: Vec::new(),
@@ -411,6 +412,7 @@ fn lane_of(owner: ValuesOwner) -> usize {
         ValuesOwner::Cleaner => 0,
         ValuesOwner::Snapshot => 1,
         ValuesOwner::Repair => 2,
+        ValuesOwner::History => 3,
     }
 }
 
