@@ -172,7 +172,8 @@ impl WatchStream {
             Output::Progress { revision, .. } => self.report_progress(revision),
             Output::Reply { result: Err(error), .. } => return self.create_failed(error),
             Output::WatchFailed { id, error } if error.code == ErrorCode::Compacted => {
-                self.compacted(id, self.call.service().oldest_watch_start());
+                let previous = self.watchers.get(&id).is_some_and(|it| it.wants_previous);
+                self.compacted(id, self.call.service().oldest_watch_start(previous));
             }
             Output::WatchFailed { id, error }
                 if error.code == ErrorCode::TooManyRequests && self.is_oversized(id) =>

@@ -92,6 +92,12 @@ mutants! {
     WrongStateKept,
     /// A watch skips the changes that the node has not received after a snapshot (P47).
     MissingHistorySkipped,
+    /// A checkpoint does not list the slots of the runs and of their values.
+    RunSlotsNotListed,
+    /// A change of the feed is freed from memory before a run holds it.
+    UnwrittenChangeFreed,
+    /// A watch skips a gap in the feed (P47).
+    FeedGapSkipped,
     /// A new watch misses the changes that were applied between its start position and its
     /// registration (P49).
     WaiterArmedLate,

@@ -4,7 +4,8 @@ use std::sync::mpsc::{Receiver, SyncSender};
 use std::thread::JoinHandle;
 
 use engine::bytes_reader::{Malformed, Reader, length_u32};
-use engine::{CheckpointInfo, CheckpointSink, Location, Recovered, ValueBatch};
+use engine::disk::Disk;
+use engine::{CheckpointInfo, CheckpointSink, Engine, Location, Recovered, ValueBatch};
 use raft::{LogId, Membership, SnapshotMeta};
 use state::{ReceivedPrefix, RestoreError, Restorer, State, StateTuning};
 use thiserror::Error;
@@ -245,6 +246,16 @@ pub(crate) fn encode_head(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     encode_snapshot_meta(meta, &mut encoded);
     out.extend_from_slice(&length_u32(encoded.len()).to_le_bytes());
     out.extend_from_slice(&encoded);
+}
+
+/// Completes a state from a checkpoint with the part of its window that runs hold. Blocks. If a run
+/// is corrupt, the state lacks that part, as it does after a snapshot, and the result is `false`.
+pub fn load_window(state: &mut State, engine: &mut Engine<impl Disk>) -> bool {
+    let restored = state.restore_window(|run| engine.load_value(run).ok());
+    if let Err(error) = restored {
+        tracing::error!(%error, "starting without the older revisions, which a peer must supply");
+    }
+    restored.is_ok()
 }
 
 /// Returns the state that `loader` has decoded, or an empty one if there is no checkpoint.

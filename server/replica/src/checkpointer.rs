@@ -363,6 +363,7 @@ impl Checkpointer {
         let state = cx.state.read();
         !state.is_within_entry()
             && state.unpurged() == 0
+            && !state.feed().has_backlog()
             && (state.untrimmed() <= UNTRIMMED_CHANGES_MAX || self.is_overdue(cx.engine))
     }
 

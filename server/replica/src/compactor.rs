@@ -6,6 +6,8 @@
 //!
 //! History that etcd clients have hidden is compacted like history that exceeds a limit: paged
 //! reads and change feed consumers can hold it back. So is history beyond a limit on revisions.
+//!
+//! These rules set the floor of the window. The feed has [its own](feed_limits).
 
 use std::mem;
 
@@ -15,6 +17,8 @@ use parking_lot::RwLock;
 use raft::{Lane, Micros};
 use state::{ApplyBudget, CREDENTIAL_LEVEL, Command, MetadataKind, Retention, State};
 
+use self::feed_limits::FeedLimits;
+pub(crate) use self::feed_limits::feed_figures;
 use self::purge_limiter::PurgeLimiter;
 use self::revision_pins::RevisionPins;
 use crate::clock::TurnClock;
@@ -25,6 +29,7 @@ use crate::peer_message::{Forward, PeerMessage};
 use crate::space::{cluster_space_level, successor_with_space};
 use crate::timing::CHECK_INTERVAL_US;
 
+mod feed_limits;
 mod purge_limiter;
 mod revision_pins;
 
@@ -67,6 +72,10 @@ pub struct HistoryLimits {
     /// are retained regardless of their age, because etcd clients start watches at the revision that
     /// they have just read.
     pub keeps_newest: bool,
+    /// Maximum disk space, in bytes, for the feed: the history that watches read from disk.
+    pub feed_bytes: u64,
+    /// Whether the age limit also applies to the feed.
+    pub is_feed_aged: bool,
 }
 
 impl Default for HistoryLimits {
@@ -78,6 +87,8 @@ impl Default for HistoryLimits {
             changes: 1_000_000,
             value_bytes: 1 << 30,
             keeps_newest: false,
+            feed_bytes: 1 << 30,
+            is_feed_aged: true,
         }
     }
 }
@@ -115,6 +126,8 @@ pub(crate) struct Compactor {
     /// When the next reclaim step is due; `None` if the last event-loop turn found nothing to do.
     next_reclaim: Option<Micros>,
     purge_limiter: PurgeLimiter,
+    /// The second command of the last check, which the next tick proposes.
+    postponed: Option<Command>,
 }
 
 impl Compactor {
@@ -129,6 +142,7 @@ impl Compactor {
             released_below: 0,
             next_reclaim: None,
             purge_limiter: PurgeLimiter::default(),
+            postponed: None,
         }
     }
 
@@ -168,9 +182,13 @@ impl Compactor {
         timestamp_ms: u64,
         memory: &MemoryBudget,
     ) -> Option<Command> {
+        let postponed = self.postponed.take();
         if !cx.raft.is_leader_ready() || !cx.is_running() {
             self.pins.set_not_leading(cx.now);
             return None;
+        }
+        if postponed.is_some() {
+            return postponed;
         }
         let state = cx.state.read();
         let retained = state.retained().map_or(0, |retained| retained.changes);
@@ -231,7 +249,19 @@ impl Compactor {
         } else {
             state.compactable_to_with_pins(target, scan, &keep)
         };
-        revision.map(|revision| Command::Compact { revision, by_leader: true })
+        let feed_bytes = self.limits.map_or(u64::MAX, |limits| limits.feed_bytes);
+        let feed = FeedLimits {
+            since_ms: if self.limits.is_some_and(|it| it.is_feed_aged) { since_ms } else { 0 },
+            released_below,
+            ended_leases: fitting.unwrap_or(u64::MAX).min(changes),
+            bytes: if has_room && !is_short { feed_bytes } else { 0 },
+        };
+        // A backlog delays checkpoints, so it must end before the window moves again.
+        let revision = revision.filter(|_| needs_room || !state.feed().has_backlog());
+        let mut commands = feed.commands(&state, cx.engine, revision).into_iter().flatten();
+        let first = commands.next();
+        self.postponed = commands.next();
+        first
     }
 
     /// Purges some of the keys of a large delete, and frees some of the compacted changes. The step
@@ -246,7 +276,7 @@ impl Compactor {
         is_urgent: impl FnOnce() -> bool,
     ) {
         let (now, guard) = (clock.now(), state.read());
-        let (unpurged, untrimmed) = (guard.unpurged(), guard.untrimmed());
+        let (unpurged, untrimmed) = (guard.unpurged(), guard.trimmable());
         let is_limited = self.purge_limiter.applies(&guard, clock, is_urgent);
         drop(guard);
         if unpurged == 0 && untrimmed == 0 {

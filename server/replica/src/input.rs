@@ -72,7 +72,7 @@ pub enum Input {
     /// once with [`Answer::ReadOn`].
     #[doc(hidden)]
     Watch { reply_to: ReplyTo, watch: Box<Watch>, after: ChangePosition },
-    /// Waits briefly for history that the node is still fetching after a snapshot.
+    /// Waits briefly for history that the node is still fetching, or writing to a run.
     AwaitHistory {
         /// The destination of the reply, which is [`Answer::ReadNow`] or an error.
         reply_to: ReplyTo,
@@ -104,6 +104,17 @@ pub enum Input {
         wanted: Vec<ValueRequest>,
         /// Prevents the engine from reusing the log files that store the values. The caller must
         /// take the pin before it looks up the locations.
+        pin: Pin,
+    },
+    /// Like [`Input::Fetch`], for a watch that reads the feed.
+    FetchFeed {
+        /// The destination of the reply.
+        reply_to: ReplyTo,
+        /// The run that the watch reads. It is replaced from a peer if the read fails.
+        run: Box<ValueRequest>,
+        /// The run itself, or some of its values.
+        wanted: Vec<ValueRequest>,
+        /// Prevents the engine from reusing the log files that store the values.
         pin: Pin,
     },
     /// A measurement of the process's and the system's memory.

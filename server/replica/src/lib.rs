@@ -55,6 +55,7 @@ mod recovery;
 mod repair;
 mod replica;
 mod report;
+mod run_writer;
 mod scheduler;
 mod self_check;
 mod sessions;
@@ -74,7 +75,7 @@ mod waiters;
 mod worker;
 
 pub use applier::TOKEN_LABEL_PREFIX;
-pub use checkpoint_body::{BodyError, BodyReader, Loader};
+pub use checkpoint_body::{BodyError, BodyReader, Loader, load_window};
 pub use cleanable::Cleanable;
 pub use compactor::HistoryLimits;
 pub use error::{Finding, ReplicaError, StateReloads};
@@ -95,6 +96,7 @@ pub use replica::Replica;
 pub use report::{
     AutomaticReport, Check, Counters, LeaseCounters, MemberReport, Obstacle, Report, ReportTo,
 };
+pub use run_writer::run_size;
 pub use support::availability::Availability;
 pub use timing::{ELECTION, ELECTION_FLUSHES, Timeout, Timing};
 pub use tuning::Tuning;

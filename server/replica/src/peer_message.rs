@@ -4,6 +4,7 @@
 //! the body of each message.
 
 use bytes::Bytes;
+use protocol::ChangePosition;
 use raft::{Batch, LogIndex, Message, NodeId, SendId, Term};
 
 use crate::membership::{ClusterView, Member};
@@ -73,6 +74,24 @@ pub enum PeerMessage {
         /// is also durable.
         is_complete: bool,
         /// The changes; empty at the end of the stream.
+        bytes: Bytes,
+    },
+    /// Requests the first changes of a gap in the feed. Since version 7.
+    FeedPull {
+        /// The ID of the request.
+        id: u64,
+        /// The start of the gap.
+        after: ChangePosition,
+        /// The end of the gap.
+        until: ChangePosition,
+    },
+    /// The reply to a `FeedPull`. Since version 7.
+    FeedRun {
+        /// The ID of the request.
+        id: u64,
+        /// The sender lacks the changes from the start of the gap to this position.
+        held_from: ChangePosition,
+        /// A run that embeds its values; empty if the sender cannot supply one now.
         bytes: Bytes,
     },
     /// Asks the leader whether the sender may discard its data for a snapshot. Since version 6.

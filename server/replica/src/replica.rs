@@ -18,10 +18,10 @@ use support::latency::latency_stats;
 use crate::answers::why_no_leader;
 use crate::applier::Applier;
 use crate::availability::AvailabilityMonitor;
-use crate::checkpoint_body::{Loader, load_state};
+use crate::checkpoint_body::{Loader, load_state, load_window};
 use crate::checkpointer::Checkpointer;
 use crate::clock::TurnClock;
-use crate::compactor::Compactor;
+use crate::compactor::{Compactor, feed_figures};
 use crate::error::ReplicaError;
 use crate::expiry::KeyExpiry;
 use crate::forwarder::Forwarder;
@@ -44,6 +44,7 @@ use crate::reads::Reads;
 use crate::recovery::Recovery;
 use crate::repair::Repair;
 use crate::report::{Check, Counters, Report};
+use crate::run_writer::RunWriter;
 use crate::scheduler::Scheduler;
 use crate::self_check::SelfCheck;
 use crate::sessions::Deadlines;
@@ -126,6 +127,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     // The components that maintain and verify stored data.
     checkpointer: Checkpointer,
     compactor: Compactor,
+    run_writer: RunWriter,
     snapshots: SnapshotTransfer,
     repair: Repair,
     disk_monitor: DiskMonitor,
@@ -164,8 +166,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         record: &LocalMembership,
         out: O,
     ) -> Result<Replica<D, O>, ReplicaError> {
-        let (snapshot, state) =
+        let (snapshot, mut state) =
             load_state(loader, recovered, record.founding.membership(), options.tuning.state)?;
+        let has_window = load_window(&mut state, &mut engine);
         let (applied, last_index) = (snapshot.last, LogIndex(recovered.last.index));
         let stored = stored_of(recovered, snapshot, record.doubt)?;
         let raft = raft::Config { stands_from: record.admitted, ..options.raft.clone() };
@@ -208,6 +211,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             notifier: Notifier::default(),
             checkpointer: Checkpointer::new(options.checkpoint_interval_bytes),
             compactor: Compactor::new(options.history),
+            run_writer: RunWriter::default(),
             repair: Repair::default(),
             disk_monitor: DiskMonitor::default(),
             timing: Timing::default(),
@@ -226,6 +230,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             events: Vec::new(),
             jobs,
         };
+        replica.counters.unreadable_runs = u64::from(!has_window);
         replica.restore_fallback();
         replica.publish_floors();
         replica.publish_members()?;
@@ -245,6 +250,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     #[cfg(feature = "simulated")]
     pub fn tuning_mut(&mut self) -> &mut Tuning {
         &mut self.tuning
+    }
+
+    /// How often a run of the history, or one of its values, was found to be unreadable.
+    #[cfg(feature = "simulated")]
+    pub fn unreadable_runs(&self) -> u64 {
+        self.counters.unreadable_runs
     }
 
     /// The state that connections read.
@@ -367,6 +378,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             ]
         });
         let figures = history
+            .chain(feed_figures(&self.state.read(), &self.engine, self.clock.timestamp_ms()))
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])

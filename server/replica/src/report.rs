@@ -112,6 +112,8 @@ pub struct Counters {
     pub checkpoints: u64,
     /// The number of local checkpoints that failed.
     pub checkpoints_failed: u64,
+    /// Times that a run of the history, or one of its values, was found to be unreadable.
+    pub unreadable_runs: u64,
     /// The duration of the last checkpoint.
     pub checkpoint_took: Micros,
     checkpoint_begun: Micros,

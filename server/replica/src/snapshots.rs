@@ -11,17 +11,23 @@
 //!
 //! From `SCALE_LEVEL` on, a snapshot has no history. The receiver replicates at once, and fetches
 //! the history from any peer. The leader keeps track of the members that have it.
+//!
+//! The receiver keeps its own runs, and fetches the gap between them and the window likewise.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Engine, Location, ReadError};
-use protocol::Stat;
+use engine::{Engine, Location, ReadError, ValueRequest};
+use protocol::{ChangePosition, Stat};
 use raft::{Lane, Link, LogIndex, Micros, NodeId, Raft, SendId, SnapshotMeta, SnapshotOrder};
 use state::{Command, State};
 
 use self::backoff::Backoff;
 use self::choice::Choice;
 use self::discard::Discard;
+use self::feed_receiver::FeedReceiver;
+use self::feed_sender::FeedSenders;
 use self::history_copies::HistoryCopies;
 use self::history_receiver::HistoryReceiver;
 use self::history_sender::HistorySenders;
@@ -35,12 +41,15 @@ use crate::context::{Context, Requester};
 use crate::input::{Outbox, ReplyTo};
 use crate::log_store::log_id_of;
 use crate::peer_message::PeerMessage;
+use crate::run_writer::RunWriter;
 use crate::values::Values;
 
 mod backoff;
 mod choice;
 mod chunk;
 mod discard;
+mod feed_receiver;
+mod feed_sender;
 mod history_copies;
 mod history_receiver;
 mod history_saver;
@@ -72,9 +81,11 @@ pub(crate) struct SnapshotTransfer {
     choice: Choice,
     senders: Senders,
     history_senders: HistorySenders,
+    feed_senders: FeedSenders,
     pacer: Pacer,
     receiver: Option<Receiver>,
     history: HistoryReceiver,
+    feed: FeedReceiver,
     history_copies: HistoryCopies,
     history_waiters: HistoryWaiters,
     /// The deadline for resuming a partially received snapshot, after which the snapshot is
@@ -98,9 +109,11 @@ impl SnapshotTransfer {
             choice: Choice::default(),
             senders: Senders::default(),
             history_senders: HistorySenders::default(),
+            feed_senders: FeedSenders::default(),
             pacer: Pacer::default(),
             receiver: Receiver::of_parts(engine, value_bytes_max),
             history: HistoryReceiver::new(value_bytes_max),
+            feed: FeedReceiver::default(),
             history_copies: HistoryCopies::default(),
             history_waiters: HistoryWaiters::default(),
             resume_until: None,
@@ -188,6 +201,7 @@ impl SnapshotTransfer {
             if let Some(fetch) = self.history.tick(cx, checkpointer) {
                 self.history_copies.fetch_ended(cx.raft, fetch, cx.now);
             }
+            self.history.set_has_feed(self.feed.tick(cx, checkpointer));
             self.history_copies.tick(cx, &mut self.history);
         }
         self.history_waiters.answer(cx);
@@ -198,7 +212,7 @@ impl SnapshotTransfer {
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
     ) -> Option<Command> {
-        self.history_copies.due_compaction(cx)
+        self.history_copies.due_compaction(cx).or_else(|| self.feed.due_compaction(cx))
     }
 
     /// Fails if `node` may have the last copy of the history. Requires: this node is the leader.
@@ -222,7 +236,10 @@ impl SnapshotTransfer {
             None => (!self.history.is_saved()).then_some(("history_unsaved", 1)),
         };
         let mut figures = self.history_copies.figures(raft, state, &self.history);
-        figures.extend(own.map(|(name, value)| Stat { name: name.to_owned(), value }));
+        let gap = state.feed().gap(true).map(|gap| ("feed_missing_from", gap.start.revision + 1));
+        figures.extend(
+            own.into_iter().chain(gap).map(|(name, value)| Stat { name: name.to_owned(), value }),
+        );
         figures
     }
 
@@ -231,6 +248,7 @@ impl SnapshotTransfer {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         values: &mut Values,
+        run_writer: &RunWriter,
         commits: Commits,
     ) {
         let (last, has_snapshot) = (cx.raft.last_index(), self.senders.is_active());
@@ -241,8 +259,10 @@ impl SnapshotTransfer {
             return self.history.abandon(cx.engine);
         }
         self.senders.advance(cx, &mut self.pacer, values);
-        self.history_senders.advance(cx, &mut self.pacer, values, self.history.is_saved());
+        self.history_senders.advance(cx, &mut self.pacer, values, self.history.is_kept());
+        self.feed_senders.advance(cx, &mut self.pacer, values);
         self.history.advance(cx);
+        self.feed.advance(cx, run_writer);
     }
 
     /// When the pacing of the outgoing streams allows the next chunk, if one is waiting.
@@ -320,6 +340,35 @@ impl SnapshotTransfer {
     ) {
         self.history_copies.page_arrived(from, id, is_complete);
         self.history.page_arrived(from, id, is_complete, bytes, now);
+    }
+
+    /// Handles a peer's request for a part of the feed.
+    pub(crate) fn handle_feed_pull(&mut self, from: Requester, wanted: Range<ChangePosition>) {
+        self.feed_senders.request(from, wanted);
+    }
+
+    /// Handles a completed read of `run` or of its values for a peer; `None` if it has failed.
+    pub(crate) fn handle_feed_read(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        values: &mut Values,
+        read: u64,
+        run: ValueRequest,
+        results: Option<Vec<Bytes>>,
+    ) {
+        self.feed_senders.read_ended(cx, &mut self.pacer, values, read, run, results);
+    }
+
+    /// Handles a peer's reply to a request for a part of the feed.
+    pub(crate) fn handle_feed_run(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        run_writer: &mut RunWriter,
+        id: u64,
+        held_from: ChangePosition,
+        bytes: Bytes,
+    ) {
+        self.feed.run_arrived(cx, run_writer, id, held_from, bytes);
     }
 
     /// Records that a batch of received values is durable.

@@ -127,6 +127,11 @@ fn accepts_data(engine: &Engine<impl Disk>) -> bool {
     engine.space_level() == SpaceLevel::Plenty && !engine.health().is_missing_files
 }
 
+/// Whether history may use disk space. Replicating new entries has priority.
+pub(crate) fn has_space_for_history(engine: &Engine<impl Disk>) -> bool {
+    engine.space_level() == SpaceLevel::Plenty && !engine.is_short_of_slots()
+}
+
 /// Whether a follower that grants `credit_bytes` has plenty of disk space.
 pub(crate) fn has_space(credit_bytes: u32) -> bool {
     credit_bytes > CREDIT_LOW_BYTES

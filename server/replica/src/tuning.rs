@@ -16,6 +16,8 @@ pub struct Tuning {
     /// How many snapshots in a row must run out of space before the node asks to discard its data.
     /// Between them, checkpoints and garbage collection free what they can.
     pub discard_failures_min: u32,
+    /// About how many changes a run of the history holds.
+    pub run_changes: usize,
     /// The highest feature level that the node supports. A lower one simulates an older release.
     pub level_max: u16,
     /// The thresholds of the state machine.
@@ -30,6 +32,7 @@ impl Default for Tuning {
             window_bytes_max: 48 << 20,
             snapshot_lag_bytes_min: 32 << 20,
             discard_failures_min: 3,
+            run_changes: 2_048,
             level_max: state::SUPPORTED_LEVEL,
             state: StateTuning::default(),
         }

@@ -64,11 +64,21 @@ pub(crate) enum Purpose {
     Snapshot(SendId),
     /// An outgoing page of history includes the values. The field is the number of the read.
     History(u64),
+    /// The values are a run of the feed, or belong to it. The second field reads that run.
+    Feed(FeedReader, ValueRequest),
     /// The values are in a corrupt log file and are being checked for repair.
     Repair,
     /// A peer has requested the value, because its own copy is unreadable. The fields are the peer,
     /// its link and its request ID.
     Peer(NodeId, Link, u64),
+}
+
+/// Who reads the feed.
+#[derive(Debug)]
+pub(crate) enum FeedReader {
+    Client(ReplyTo),
+    /// The field is the number of the read.
+    Peer(u64),
 }
 
 impl Purpose {
@@ -83,14 +93,15 @@ impl Purpose {
             Purpose::Compare(_)
             | Purpose::Snapshot(_)
             | Purpose::History(_)
+            | Purpose::Feed(..)
             | Purpose::Repair
             | Purpose::Peer(..) => CachePolicy::Once,
         }
     }
 
-    /// Whether unreadable values are fetched from peers.
+    /// Whether unreadable values are fetched from peers. A run of the feed is replaced as a whole.
     fn may_fetch_from_peer(&self) -> bool {
-        !matches!(self, Purpose::Peer(..))
+        !matches!(self, Purpose::Peer(..) | Purpose::Feed(..))
     }
 
     /// Whether the value is needed to apply a log entry. The node cannot make progress without such
@@ -161,8 +172,12 @@ impl Values {
         let reading = purpose.reading(&wanted);
         self.next += 1;
         let again = if purpose.may_fetch_from_peer() { wanted.clone() } else { Vec::new() };
+        if matches!(purpose, Purpose::Feed(..)) {
+            engine.read_history_values(self.next, wanted);
+        } else {
+            engine.read_values(self.next, wanted, reading);
+        }
         self.reads.insert(self.next, (purpose, again));
-        engine.read_values(self.next, wanted, reading);
     }
 
     /// Reads values for a client, or joins a read of the same values that is in flight. Equal
@@ -200,7 +215,9 @@ impl Values {
 
     /// Whether a client is waiting for values.
     pub(crate) fn has_fetches(&self) -> bool {
-        self.reads.values().any(|(purpose, _)| matches!(purpose, Purpose::Fetch(..)))
+        self.reads.values().any(|(purpose, _)| {
+            matches!(purpose, Purpose::Fetch(..) | Purpose::Feed(FeedReader::Client(_), _))
+        })
     }
 
     /// Starts reading the stored values that a newly appended entry will probably compare against.

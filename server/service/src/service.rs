@@ -229,9 +229,10 @@ impl Service {
         self.budget.requests()
     }
 
-    /// The oldest revision at which a [local](crate::WatchPolicy::Local) watch can start.
-    pub fn oldest_watch_start(&self) -> u64 {
-        self.replica.read_state().oldest_visible_change()
+    /// The oldest revision at which a [local](crate::WatchPolicy::Local) watch can start, with
+    /// or without `previous` values.
+    pub fn oldest_watch_start(&self, previous: bool) -> u64 {
+        self.replica.read_state().oldest_visible_change(previous)
     }
 
     /// Whether this node is the only voter.

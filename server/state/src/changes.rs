@@ -148,6 +148,13 @@ impl Changes {
         SharedChanges { chunks, offset, len }
     }
 
+    /// Returns a copy-on-write clone of the changes from the number `first` on.
+    pub(crate) fn since(&self, first: u64) -> Changes {
+        let (chunk, offset) = self.locate(first);
+        let chunks = self.chunks.iter().skip(chunk).cloned().collect();
+        Changes { chunks, first_in_chunks: first - offset as u64, first, end: self.end }
+    }
+
     pub(crate) fn first(&self) -> u64 {
         self.first
     }
@@ -278,6 +285,11 @@ impl Changes {
     ///
     /// Requires: that change is in the list.
     pub(crate) fn find(&self, key: &[u8], item: &Item, end: u64) -> u64 {
+        self.try_find(key, item, end).expect("the change that produced the item is retained")
+    }
+
+    /// Like [`Changes::find`], for an item that may be corrupt.
+    pub(crate) fn try_find(&self, key: &[u8], item: &Item, end: u64) -> Option<u64> {
         /// An item stores the position of its change within the revision (the sub-revision) modulo
         /// this number.
         const SUB_REVISIONS: u64 = 1 << 16;
@@ -292,7 +304,7 @@ impl Changes {
             }
             number += SUB_REVISIONS;
         }
-        found.expect("the change that produced the item is retained")
+        found
     }
 
     /// Returns true if the chunk that holds change `number` starts at or before `revision`. This is

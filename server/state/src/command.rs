@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use protocol::{ImportStep, LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
+use crate::history::HistoryPart;
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{
-    APPEND_LEVEL, EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, TREE_LEVEL,
+    APPEND_LEVEL, EXPIRY_BATCH_LEVEL, FEED_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL,
+    TREE_LEVEL,
 };
 pub use crate::limits::{
     COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_TTL_MS_MAX,
@@ -182,6 +184,14 @@ pub enum Command<B = Bytes> {
         /// Whether the leader sent this command to enforce the retention limits. Only the leader
         /// may compact up to the current revision plus one, which keeps just the current versions.
         by_leader: bool,
+    },
+    /// Discards the changes before a revision from one part of the history. Only the leader issues
+    /// this command. Requires [`FEED_LEVEL`].
+    CompactPart {
+        /// The part that is compacted.
+        part: HistoryPart,
+        /// The oldest revision that stays in that part; at most the current revision plus one.
+        revision: u64,
     },
     /// Hides the history before a revision from etcd clients. Other readers can still read that
     /// history until the leader compacts it. Requires [`LEASE_LEVEL`].
@@ -376,6 +386,9 @@ impl Command {
             Command::Compact { revision, by_leader } => {
                 CommandRef::Compact { revision: *revision, by_leader: *by_leader }
             }
+            Command::CompactPart { part, revision } => {
+                CommandRef::CompactPart { part: *part, revision: *revision }
+            }
             Command::HideHistory { revision } => CommandRef::HideHistory { revision: *revision },
             Command::JumpAhead { number } => CommandRef::JumpAhead { number: *number },
             Command::Import { import, sequence, step, changes } => {
@@ -426,6 +439,7 @@ impl<'a> CommandRef<'a> {
             CommandRef::DeleteRange { .. }
             | CommandRef::Transaction { .. }
             | CommandRef::Compact { .. }
+            | CommandRef::CompactPart { .. }
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::Import { .. }
@@ -471,6 +485,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::LockRelease { .. }
             | CommandRef::LockCancel { .. } => FIRST_LEVEL,
             CommandRef::Transaction { operations } => Operations::new(operations, 0).level(),
+            CommandRef::CompactPart { .. } => FEED_LEVEL,
             CommandRef::Compact { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::KeepPlace { .. }
@@ -505,6 +520,7 @@ impl<'a> CommandRef<'a> {
         matches!(
             self,
             CommandRef::Compact { by_leader: true, .. }
+                | CommandRef::CompactPart { .. }
                 | CommandRef::Expire
                 | CommandRef::ExpireBatch { .. }
                 | CommandRef::Lease(LeaseCommand::Expire { .. })
@@ -564,6 +580,7 @@ impl<'a> CommandRef<'a> {
                 at_most("transaction", operations, VALUE_BYTES_MAX + room)
             }
             CommandRef::Compact { .. }
+            | CommandRef::CompactPart { .. }
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::Expire

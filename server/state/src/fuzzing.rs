@@ -18,7 +18,7 @@ use self::generator::{Clients, Random, Spread};
 use self::harness::{Download, Node, checkpoint, forge_header, restore, snapshot};
 use self::trial::{Trial, overlapping_deletes};
 use crate::{
-    EntryBuilder, EntryReader, Expander, RestoreError, Restorer, SCALE_LEVEL, State,
+    EntryBuilder, EntryReader, Expander, RestoreError, Restorer, Run, RunSize, SCALE_LEVEL, State,
     encode_command_ref, encode_raise,
 };
 
@@ -33,9 +33,10 @@ const BYTES_MAX: usize = 4_096;
 /// state has several encodings, so it must only restore from its own bytes again.
 ///
 /// The first byte selects the source, whether the header's checksum and hash are forged to match,
-/// and the piece size.
+/// and the piece size. The other bytes are also decoded as a run.
 pub fn snapshot_decode(data: &[u8]) {
     let Some((how, bytes)) = data.split_first() else { return };
+    read_run(bytes);
     let (is_own, is_forged) = (how & 1 == 0, how & 2 == 0);
     let piece_bytes = match how >> 2 {
         0 => usize::MAX,
@@ -64,6 +65,21 @@ pub fn snapshot_decode(data: &[u8]) {
         }
     }
     read(&bytes).ok();
+}
+
+/// A run that decodes must yield the same changes after it was sent to a peer.
+fn read_run(bytes: &[u8]) {
+    let Ok(run) = Run::decode(bytes.to_vec().into()) else { return };
+    run.for_each_whole(|_, _, _| Ok(())).ok();
+    let size = RunSize { changes: 8, record_bytes_max: 4_096 };
+    let (selected, requests) = run.select(&(run.start()..run.end()), size);
+    let values: Vec<_> =
+        requests.iter().map(|it| vec![0; it.value_bytes as usize].into()).collect();
+    let sent = Run::decode(run.for_peer(&selected, &values)).unwrap();
+    assert_eq!(sent.start()..sent.end(), selected);
+    for (sent, own) in sent.changes_after(run.start()).zip(run.changes_after(run.start())) {
+        assert_eq!((sent.revision, sent.key), (own.revision, own.key));
+    }
 }
 
 fn read_checkpoint(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {

@@ -5,6 +5,9 @@
 //! requested revision. A compaction command raises the floor. Compacted changes are freed later, in
 //! steps. Reads cannot observe the delay, because they are checked against the floor first.
 //!
+//! This is the *window*: the part of the history that is in memory. The [feed](crate::feed) is on
+//! disk, and only its floor, `feed_from`, is stored here.
+//!
 //! Invariants:
 //! - `kept_from` is the floor or the revision after it. All changes from that revision on are
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
@@ -36,7 +39,10 @@ pub(crate) struct History {
     floor: u64,
     kept_from: u64,
     held_from: u64,
+    feed_from: u64,
     first_kept: u64,
+    /// The position just after the last change that was freed.
+    freed: ChangePosition,
     changes: Changes,
     tombstones: Tombstones,
     meta_runs: MetaRuns,
@@ -73,6 +79,15 @@ pub struct HistoryExtent {
     pub ms: Option<u64>,
     /// The number of retained changes.
     pub changes: u64,
+}
+
+/// One of the two parts of the history, which are compacted separately.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HistoryPart {
+    /// The changes in memory, which serve reads at past revisions and all watches.
+    Window,
+    /// The changes on disk, which serve watches without previous values.
+    Feed,
 }
 
 /// The retention limits of the history.
@@ -141,7 +156,9 @@ impl History {
             floor,
             kept_from,
             held_from: kept_from,
+            feed_from: kept_from,
             first_kept: 0,
+            freed: ChangePosition::default(),
             changes: Changes::default(),
             tombstones: Tombstones::default(),
             meta_runs: MetaRuns::new(),
@@ -203,6 +220,36 @@ impl History {
         self.kept_from
     }
 
+    /// Returns the first revision of the feed.
+    pub(crate) fn feed_from(&self) -> u64 {
+        self.feed_from
+    }
+
+    /// Sets the first revision of the feed in a restored history.
+    pub(crate) fn set_feed_from(&mut self, revision: u64) {
+        self.feed_from = revision;
+    }
+
+    /// Returns the first revision that is in the window or in the feed.
+    pub(crate) fn watch_from(&self) -> u64 {
+        self.kept_from.min(self.feed_from)
+    }
+
+    /// Returns the position just before the oldest change in memory, which may be compacted.
+    pub(crate) fn first_position(&self) -> ChangePosition {
+        let first = self.changes.get(self.changes.first());
+        position_before(first.map_or(self.held_from, Change::revision)).max(self.freed)
+    }
+
+    /// Returns the number of the first change after `position`. Unlike [`Changes::first_after`],
+    /// this is exact in a revision whose first changes are freed.
+    ///
+    /// Requires: `position` is not before [`History::first_position`].
+    pub(crate) fn number_after(&self, position: ChangePosition) -> u64 {
+        let freed = if position.revision == self.freed.revision { self.freed.changes } else { 0 };
+        self.changes.first_after(ChangePosition { changes: position.changes - freed, ..position })
+    }
+
     /// Returns the number of changes, including compacted ones whose memory is not yet freed.
     pub(crate) fn len(&self) -> u64 {
         self.changes.end() - self.changes.first()
@@ -231,6 +278,12 @@ impl History {
     pub(crate) fn revision_meta(&self, revision: u64) -> Option<RevisionMeta> {
         let later = self.meta_runs.partition_point(|run| run.revision <= revision);
         later.checked_sub(1).map(|last| self.meta_runs[last].meta)
+    }
+
+    /// Returns the times and users of the revisions in `first..=last`.
+    pub(crate) fn meta_runs_of(&self, first: u64, last: u64) -> Vec<MetaRun> {
+        let upto = |revision| self.meta_runs.partition_point(|run| run.revision <= revision);
+        self.meta_runs.range(upto(first).saturating_sub(1)..upto(last)).copied().collect()
     }
 
     /// Returns the bytes that overwritten and deleted values occupy in each log slot (log file).
@@ -383,16 +436,25 @@ impl History {
         }
     }
 
-    /// Makes the revisions below `revision` unreadable, so that [`History::trim`] can free their
-    /// changes. The revision `newest` always stays readable. Returns the oldest readable revision.
-    pub(crate) fn compact(&mut self, revision: u64, newest: u64) -> u64 {
+    /// Compacts both the window and the feed.
+    pub(crate) fn compact(&mut self, revision: u64, newest: u64) {
+        self.compact_part(HistoryPart::Window, revision, newest);
+        self.compact_part(HistoryPart::Feed, revision, newest);
+    }
+
+    /// Removes the revisions below `revision` from one part. [`History::trim`] can then free the
+    /// changes that have left the window. The revision `newest` always stays readable.
+    pub(crate) fn compact_part(&mut self, part: HistoryPart, revision: u64, newest: u64) {
         assert!(revision <= newest + 1, "compaction cannot pass the next revision");
+        if part == HistoryPart::Feed {
+            self.feed_from = self.feed_from.max(revision);
+            return;
+        }
         self.kept_from = self.kept_from.max(revision);
         self.hold_from(self.held_from);
         self.first_kept = self.changes.first_of(self.kept_from);
         self.floor = self.floor.max(revision.min(newest));
         debug_assert!(self.kept_from == self.floor || self.kept_from == self.floor + 1);
-        self.floor
     }
 
     /// Returns the number of compacted changes that are not yet freed.
@@ -417,9 +479,15 @@ impl History {
                 self.encoded_bytes -= record_size::change_bytes_max(first);
                 self.heap_bytes -= first.heap_bytes();
             }
+            let revision = first.revision() - 1;
+            let earlier = if revision == self.freed.revision { self.freed.changes } else { 0 };
+            self.freed = ChangePosition { revision, changes: earlier + 1 };
             self.changes.drop_first();
         }
-        while self.meta_runs.get(1).is_some_and(|second| second.revision <= self.kept_from) {
+        // A compacted change keeps its time and user until it is freed, because a run needs them.
+        let oldest = self.changes.get(self.changes.first()).map_or(u64::MAX, Change::revision);
+        let oldest = oldest.min(self.kept_from);
+        while self.meta_runs.get(1).is_some_and(|second| second.revision <= oldest) {
             self.meta_runs.pop_front();
         }
     }
@@ -524,6 +592,17 @@ impl History {
     ) -> Range<'a, Item, CompactKey> {
         self.tombstones.range(start, end)
     }
+}
+
+/// Returns the position just before the changes of `revision`. Revision 1 has none.
+pub(crate) fn position_before(revision: u64) -> ChangePosition {
+    revision.saturating_sub(1).max(1).into()
+}
+
+/// Returns the time and user of `revision`, or zeros if `meta_runs` begin after it.
+pub(crate) fn meta_in(meta_runs: &[MetaRun], revision: u64) -> RevisionMeta {
+    let later = meta_runs.partition_point(|run| run.revision <= revision);
+    later.checked_sub(1).map(|last| meta_runs[last].meta).unwrap_or_default()
 }
 
 /// The iterator that [`History::versions`] returns.

@@ -235,6 +235,12 @@ impl Leases {
         }
     }
 
+    /// Returns the revision to compact to so that at most `leases_max` ended leases remain.
+    pub(crate) fn compactable(&self, leases_max: u64) -> Option<u64> {
+        let excess = self.ended.len().checked_sub(usize::try_from(leases_max).ok()?)?;
+        self.ended.iter().take(excess).next_back().map(|(revision, _)| revision + 1)
+    }
+
     /// Forgets up to `leases_max` leases that ended before `kept_from`, the first revision with
     /// retained changes. Returns their number.
     pub(crate) fn forget_ended_before(&mut self, kept_from: u64, leases_max: u64) -> u64 {

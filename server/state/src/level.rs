@@ -34,5 +34,9 @@ pub const SCALE_LEVEL: u16 = 7;
 /// The feature level that allows [`Operation::Append`](crate::Operation::Append).
 pub const APPEND_LEVEL: u16 = 8;
 
+/// The feature level that stores the history in [runs](crate::Run). It allows
+/// [`CompactPart`](crate::Command::CompactPart), and snapshots have version 6 from this level on.
+pub const FEED_LEVEL: u16 = 9;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = APPEND_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = FEED_LEVEL;

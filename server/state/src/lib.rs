@@ -28,6 +28,7 @@ mod deferred_delete;
 mod deferred_drop;
 mod entry;
 mod expiry_index;
+mod feed;
 #[cfg(feature = "simulated")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -83,9 +84,13 @@ pub use entry::{
     encode_command_ref, encode_raise, encode_transaction, open_command, set_principal,
     strip_credential, time_of, user_of,
 };
+pub use feed::Feed;
+pub use feed::directory::Runs;
+pub use feed::run::{EncodedRun, InvalidRun, Run, RunSize};
+pub use feed::unwritten::Unwritten;
 pub use history::backfill::Backfill;
 pub use history::page::{HistoryPage, InvalidHistory, NextPage};
-pub use history::{HistoryExtent, REVISION_TIME_STEP_MS, Retention, RevisionMeta};
+pub use history::{HistoryExtent, HistoryPart, REVISION_TIME_STEP_MS, Retention, RevisionMeta};
 pub use import::{
     IMPORT_VERSION_MAX, ImportMarker, LocatedChange, encode_import_changes, import_changes,
     import_problem,
@@ -94,8 +99,8 @@ pub use item::{INLINE_BYTES_MAX, ItemRef, LoadedValues};
 pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
 pub use level::{
-    APPEND_LEVEL, CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL,
-    PRIORITY_LEVEL, SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
+    APPEND_LEVEL, CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FEED_LEVEL, FIRST_LEVEL, HISTORY_LEVEL,
+    LEASE_LEVEL, PRIORITY_LEVEL, SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{

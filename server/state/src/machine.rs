@@ -6,6 +6,7 @@
 use self::verify::Check;
 use crate::budget::{IncrementalDelete, PartialEntry};
 use crate::consumers::Consumers;
+use crate::feed::directory::Runs;
 use crate::level::FIRST_LEVEL;
 use crate::lock::Locks;
 use crate::metadata::Metadata;
@@ -45,6 +46,8 @@ pub struct State {
     locks: Locks,
     consumers: Consumers,
     metadata: Metadata,
+    /// The runs on this node's disk. They are not replicated.
+    runs: Runs,
     view: Option<View>,
     check: Check,
     /// Progress within the entry that is partially applied, if any.
@@ -84,6 +87,7 @@ impl State {
             locks: Locks::new(),
             consumers: Consumers::default(),
             metadata: Metadata::default(),
+            runs: Runs::default(),
             view: None,
             check: Check::default(),
             partial_entry: None,

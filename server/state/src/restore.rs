@@ -16,6 +16,7 @@ use engine::{Location, ValueBatch};
 use protocol::Expiry;
 
 use crate::consumers::Consumers;
+use crate::feed::directory::Runs;
 use crate::history::History;
 use crate::item::Item;
 use crate::keys::KeysBuilder;
@@ -39,6 +40,7 @@ mod locks;
 mod received;
 mod reuse;
 mod value_batcher;
+pub(crate) mod window;
 use decoders::{Bounds, Decoders, Wait};
 use history::HistoryBuilder;
 use items::{
@@ -148,6 +150,7 @@ pub struct Restorer {
     /// The sum of the version hashes of the restored keys that were modified within the history.
     recent: u128,
     history: Option<HistoryBuilder>,
+    runs: Runs,
     input_kind: InputKind,
     /// Threads that decode the keys of a checkpoint, if enabled.
     decoders: Option<Decoders>,
@@ -184,6 +187,7 @@ impl Restorer {
             keys: None,
             recent: 0,
             history: None,
+            runs: Runs::default(),
             input_kind: InputKind::Checkpoint,
             decoders: None,
             failure: None,
@@ -320,7 +324,7 @@ impl Restorer {
         }
         let store = &mut self.store;
         let history =
-            self.history.map(|history| history.finish(&store.keys, self.recent)).transpose();
+            self.history.map(|history| history.finish(&store.keys, Some(self.recent))).transpose();
         store.history = history.map_err(RestoreError::Items)?;
         if let Some(history) =
             store.history.as_mut().filter(|it| !it.is_complete() && it.len() == 0)
@@ -336,7 +340,7 @@ impl Restorer {
         if stated != found {
             return Err(RestoreError::LocatedBytes { stated, found });
         }
-        let state = State::restored(
+        let mut state = State::restored(
             &header,
             self.store,
             self.consumers,
@@ -344,6 +348,7 @@ impl Restorer {
             self.sessions,
             self.locks,
         );
+        *state.runs_mut() = self.runs;
         match state.hash() {
             found if found == header.hash => Ok(state),
             found => Err(RestoreError::Hash { stated: header.hash, found }),
@@ -432,9 +437,10 @@ impl Restorer {
         let counters = [applied_index, time_ms, revision, grants, sessions_opened];
         let are_bounds_valid = match header.history_bounds {
             None => header.level == FIRST_LEVEL && header.counts.consumers == 0,
-            Some(HistoryBounds { floor, kept_from, held_from }) => {
+            Some(HistoryBounds { floor, kept_from, held_from, feed_from }) => {
                 header.level > FIRST_LEVEL
                     && floor <= revision
+                    && feed_from <= revision.saturating_add(1)
                     && matches!(kept_from.checked_sub(floor), Some(0 | 1))
                     && (kept_from..=revision.saturating_add(1)).contains(&held_from)
                     // Revision 1 has no changes, so it cannot be all that is missing.
@@ -465,6 +471,8 @@ impl Restorer {
             Kind::Key | Kind::KeyBlock if is_own => return self.take_own_keys(body, place),
             Kind::ChangeBlock if is_own => return self.take_change_block(body),
             Kind::KeyBlock | Kind::ChangeBlock => return Err("only a checkpoint may have blocks"),
+            Kind::Run if is_own => return self.runs.restore(body, self.store.revision),
+            Kind::Run => return Err("only a checkpoint may have runs"),
             Kind::Metadata => {
                 let (key, value) = decode_metadata(body)?;
                 self.metadata.restore(key, value)?;

@@ -1,8 +1,8 @@
 //! Serializes the state through a point-in-time view, while applying continues.
 //!
 //! The stream has a header with scalars and counts, followed by all consumers, sessions, leases,
-//! locks, keys and retained changes, each kind in order. A view consists of copy-on-write clones,
-//! which cost nothing until the state changes.
+//! locks, keys, retained changes and runs, each kind in order. A view consists of copy-on-write
+//! clones, which cost nothing until the state changes. It omits the changes that runs hold.
 //!
 //! The stream has two forms. A checkpoint stores each large value as a location in this node's log,
 //! and from version 5 packs its keys and changes into blocks. A snapshot for a peer has plain records
@@ -22,6 +22,7 @@ use mutant::Mutant;
 
 use crate::consumers::Consumers;
 use crate::deferred_drop::DeferredDrop;
+use crate::feed::directory::Runs;
 use crate::item::{Item, hash_key};
 use crate::lease::Lease;
 use crate::lock::{Lock, Locks, hash_with_claims};
@@ -67,6 +68,7 @@ pub struct View {
     locks: Tree<Lock>,
     keys: Drain<Item, CompactKey>,
     changes: ChangesView,
+    runs: Runs,
     entries: EntryWriter,
     bytes_max: u64,
     covered_bytes: u64,
@@ -96,6 +98,7 @@ enum Stage {
     Locks,
     Keys,
     Changes,
+    Runs,
     Done,
 }
 
@@ -107,6 +110,7 @@ pub(crate) struct Tables<'a> {
     pub(crate) metadata: &'a Metadata,
     pub(crate) sessions: &'a Sessions,
     pub(crate) locks: &'a Locks,
+    pub(crate) runs: &'a Runs,
 }
 
 impl View {
@@ -118,7 +122,8 @@ impl View {
         items_hash: u128,
         tables: Tables<'_>,
     ) -> View {
-        let Tables { store, consumers, metadata, sessions, locks } = tables;
+        let Tables { store, consumers, metadata, sessions, locks, runs } = tables;
+        let held_from = header.history_bounds.map_or(0, |bounds| bounds.held_from);
         View {
             framing: header.framing(),
             stage: Stage::Measuring(header),
@@ -128,11 +133,12 @@ impl View {
             leases: sessions.leases.table.clone(),
             locks: locks.table.clone(),
             keys: store.keys.view().drain(),
-            changes: ChangesView::of(store.history.as_ref()),
+            changes: ChangesView::of(store.history.as_ref(), held_from),
+            runs: runs.clone(),
             entries: EntryWriter::new(header.framing()),
             bytes_max,
             covered_bytes: 0,
-            slots: value_slots(store),
+            slots: value_slots(store, runs),
             left: items_hash,
             is_corrupt: false,
             next_key: Vec::new(),
@@ -192,7 +198,7 @@ impl View {
     /// often, so releasing the copies early avoids copy-on-write costs.
     pub fn release_streamed(&mut self) -> Option<DeferredDrop> {
         let View { stage, sessions, locks, .. } = self;
-        let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Done);
+        let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Runs | Stage::Done);
         let has_any = !sessions.is_empty() || !locks.is_empty();
         (is_past && has_any)
             .then(|| DeferredDrop::default().with(mem::take(sessions)).with(mem::take(locks)))
@@ -254,8 +260,17 @@ impl View {
             Stage::Keys => (self.stream_keys(end, out), Stage::Changes),
             Stage::Changes => (
                 self.changes.stream(&mut self.entries, &mut self.covered_bytes, end, out),
-                Stage::Done,
+                Stage::Runs,
             ),
+            Stage::Runs => {
+                let flow = stream(self.runs.trusted(), next_key, |_, run| {
+                    put(Kind::Run, out, &|out| run.encode(true, out))
+                });
+                for run in self.runs.distrusted().iter().filter(|_| flow.is_continue()) {
+                    put(Kind::Run, out, &|out| run.encode(false, out));
+                }
+                (flow, Stage::Done)
+            }
             Stage::Measuring(_) | Stage::Done => unreachable!("the stage has no records"),
         };
         if flow.is_break() { self.stage } else { next }
@@ -326,9 +341,10 @@ fn stream<V: Clone, K: StoredKey>(
     ControlFlow::Break(())
 }
 
-/// Returns the log slots (log files) that store current values or values of old revisions.
-fn value_slots(store: &Store) -> Vec<u32> {
+/// Returns the log slots (log files) that store current values, values of old revisions or runs.
+fn value_slots(store: &Store, runs: &Runs) -> Vec<u32> {
     let live = store.keys.live().slots();
     let superseded = store.history.iter().flat_map(|history| history.slots().slots());
-    live.chain(superseded).collect::<BTreeSet<_>>().into_iter().collect()
+    let feed = runs.slots().filter(|_| !mutant::is(Mutant::RunSlotsNotListed));
+    live.chain(superseded).chain(feed).collect::<BTreeSet<_>>().into_iter().collect()
 }

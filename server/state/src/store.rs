@@ -90,6 +90,19 @@ pub enum RevisionError {
         /// The oldest available revision.
         oldest: u64,
     },
+    /// The revision has been compacted, and the feed reaches further back than the window.
+    #[error(
+        "revision {revision} has been compacted; the oldest available revision is {oldest} for \
+         reads and previous values, and {watch_from} for other watches"
+    )]
+    BeforeWindow {
+        /// The requested revision.
+        revision: u64,
+        /// The oldest revision in the window.
+        oldest: u64,
+        /// The oldest revision in the feed.
+        watch_from: u64,
+    },
     /// The revision is retained, but this node has not received its history yet.
     #[error(
         "this node is still receiving the history of revision {revision}; retry, or use another node"
@@ -223,7 +236,7 @@ impl Store {
         let history = self.history.as_ref().ok_or(RevisionError::NoHistory)?;
         let oldest = history.floor();
         if revision < oldest {
-            return Err(RevisionError::Compacted { revision, oldest });
+            return Err(compacted(history, revision, oldest));
         }
         if revision < history.held_floor() {
             return Err(RevisionError::Missing { revision });
@@ -254,7 +267,7 @@ impl Store {
         let history = self.history.as_ref().ok_or(RevisionError::NoHistory)?;
         let oldest = history.kept_from();
         if revision.max(FIRST_REVISION + 1) < oldest {
-            return Err(RevisionError::Compacted { revision, oldest });
+            return Err(compacted(history, revision, oldest));
         }
         if revision < history.held_from()
             && !history.is_complete()
@@ -630,6 +643,16 @@ impl Edit<'_> {
 
     fn next_position(&self) -> WrittenAt {
         WrittenAt { revision: self.revision(), sub_revision: sub_revision(self.changes) }
+    }
+}
+
+/// Returns the error for a `revision` below `oldest`, the first one in the window.
+pub(crate) fn compacted(history: &History, revision: u64, oldest: u64) -> RevisionError {
+    match history.feed_from() {
+        watch_from if watch_from < history.kept_from() => {
+            RevisionError::BeforeWindow { revision, oldest, watch_from }
+        }
+        _ => RevisionError::Compacted { revision, oldest },
     }
 }
 

@@ -521,9 +521,11 @@ impl Execution<'_, '_> {
             // The outcome must not depend on which history this node has received.
             Ok(_) | Err(RevisionError::Missing { .. }) => Ok(()),
             Err(RevisionError::Future { .. }) => Err(AbortReason::FutureRevision),
-            Err(RevisionError::Compacted { .. } | RevisionError::NoHistory) => {
-                Err(AbortReason::Compacted)
-            }
+            Err(
+                RevisionError::Compacted { .. }
+                | RevisionError::BeforeWindow { .. }
+                | RevisionError::NoHistory,
+            ) => Err(AbortReason::Compacted),
         }
     }
 

@@ -14,10 +14,14 @@ use crate::availability::Availability;
 
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
 /// same name. The uses of memory are copied too.
-const STAT_NAMES: [&str; 13] = [
+const STAT_NAMES: [&str; 17] = [
     "application_keys",
     "feature_level",
     "feature_level_max",
+    "feed_revision",
+    "feed_ms",
+    "feed_bytes",
+    "feed_missing_from",
     "files_missing",
     "history_revision",
     "history_ms",

@@ -1,5 +1,6 @@
 //! Tests of reads at past revisions, `history` and `compact` against a single-node cluster.
 
+use kit::wait;
 use serde_json::json;
 
 use crate::support::Node;
@@ -65,4 +66,28 @@ fn compacted_and_future_revisions_are_rejected_with_the_valid_range() {
     assert_eq!(status[0]["history_revision"], 3);
     assert!(status[0]["history_ms"].is_u64() && status[0]["history_changes"].is_u64());
     assert!(node.run(&["status"]).text().contains("oldest readable revision 3"));
+}
+
+#[test]
+fn tail_replays_from_disk_what_has_left_the_memory() {
+    let mut node = Node::start_with(&["--history-changes-max", "2"]);
+    let values: Vec<String> =
+        (0..8).map(|number| number.to_string().repeat(30 * number + 1)).collect();
+    for value in &values {
+        node.put("key", value);
+    }
+    let read = |node: &Node| node.run(&["get", "key", "--revision", "2"]);
+    let status = |node: &Node| node.run(&["status", "-o", "json"]).json()[0].clone();
+    wait::until("the window is compacted", || status(&node)["history_revision"] == 8);
+    read(&node).expect(1, &["is 8 for reads and previous values, and 1 for other watches"]);
+    assert!(node.text(&["status"]).contains("watches can replay"));
+    for _ in 0..2 {
+        let tail = node.run(&["tail", "--from", "2", "--limit", "8", "-o", "json"]).expect(0, &[]);
+        let replayed = tail.json_lines().into_iter().map(|line| line["value"].clone());
+        assert_eq!(replayed.collect::<Vec<_>>(), values);
+        node.restart();
+    }
+    node.run(&["compact", "5"]).expect(0, &[]);
+    assert_eq!(status(&node)["feed_revision"], 5);
+    node.run(&["tail", "--from", "2", "--limit", "1"]).expect(1, &["and 5 for other watches"]);
 }

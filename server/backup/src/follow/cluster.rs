@@ -116,7 +116,7 @@ impl Cluster for Remote {
         let figure = |name| figures.iter().find(|it| it.name == name).map_or(0, |it| it.value);
         Ok(Status {
             revision,
-            oldest_revision: figure("history_revision"),
+            oldest_revision: oldest_followed(figure("history_revision"), figure("feed_revision")),
             token: figure("fencing_token"),
             time_ms: figure("clock_ms"),
             local_ms: clock.wall_ms().saturating_sub(local_error_ms),
@@ -148,4 +148,10 @@ impl Cluster for Remote {
         }
         Ok(saved.header)
     }
+}
+
+/// Returns the oldest revision after which a watch can start, given a node's oldest readable
+/// revision and the first revision of its feed. The latter is 0 if its release has no feed.
+fn oldest_followed(readable: u64, feed: u64) -> u64 {
+    if (1..readable).contains(&feed) { feed.max(2) - 1 } else { readable }
 }

@@ -61,6 +61,14 @@ fn has_old_import_marker(node: &Node) -> bool {
 /// Describes the history that a node has not stored yet. Such a node still counts as serving.
 fn missing_history(node: &Node) -> Option<String> {
     let id = node.id?;
+    if let Some(revision) = node.figures.get("feed_missing_from")
+        && !node.figures.contains_key("history_missing_below")
+    {
+        return Some(format!(
+            "node {id} lacks a part of the history on disk from revision {revision} on, and needs \
+             free space and a peer that has it"
+        ));
+    }
     match node.figures.get("history_missing_below") {
         Some(revision) => Some(format!(
             "node {id} lacks the history below revision {revision}, and needs a peer that has it"
@@ -121,11 +129,16 @@ fn history(nodes: &[Node]) -> Option<String> {
     };
     let readable = nodes.iter().filter_map(|node| Some((oldest(node)?, node)));
     let (revision, node) = readable.min_by_key(|(revision, _)| *revision)?;
-    let age = match node.figures.get("history_ms")? / 1000 {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds => format!("{} min", seconds / 60),
+    let age = |name: &str| match node.figures.get(name)? / 1000 {
+        seconds @ ..120 => Some(format!("{seconds} s")),
+        seconds => Some(format!("{} min", seconds / 60)),
     };
-    Some(format!("history: {age} retained, oldest readable revision {revision}"))
+    let text =
+        format!("history: {} retained, oldest readable revision {revision}", age("history_ms")?);
+    let feed = node.figures.get("feed_revision").filter(|first| **first < revision);
+    let Some((first, age)) = feed.zip(age("feed_ms")) else { return Some(text) };
+    let bytes = size(node.figures.get("feed_bytes").copied().unwrap_or(0));
+    Some(format!("{text}; watches can replay {age} from revision {first} ({bytes} on disk)"))
 }
 
 /// Describes the memory of a node's process, as `top` shows it, and the use of its memory budget.

@@ -18,6 +18,7 @@ pub(super) struct Watcher {
     pub(super) id: i64,
     /// Whether the client asked for progress notifications.
     pub(super) wants_progress: bool,
+    pub(super) wants_previous: bool,
     /// The requested start revision, or 0.
     start: u64,
     may_fragment: bool,
@@ -61,6 +62,7 @@ impl Watcher {
         let watcher = Watcher {
             id: request.watch_id,
             wants_progress: request.progress_notify,
+            wants_previous: request.prev_kv,
             start,
             may_fragment: request.fragment,
             is_muted: no_put && no_delete,

@@ -263,6 +263,12 @@ impl Draft {
             limits.keeps_newest = default.keeps_newest;
             limits.changes = changes.unwrap_or(default.changes);
             limits.value_bytes = value_bytes.unwrap_or(default.value_bytes.min(quota / 4));
+            // One setting is enough for the feed: a time lifts its default size, and the reverse.
+            let is_timed = !limits.is_age_automatic;
+            let unset = if is_timed { u64::MAX } else { default.feed_bytes };
+            let unset = if quota < u64::MAX { unset.min(quota / 4) } else { unset };
+            limits.feed_bytes = value_bytes.unwrap_or(unset);
+            limits.is_feed_aged = is_timed || value_bytes.is_none();
         } else if changes.or(value_bytes).is_some() {
             conflicts.push(
                 "--history-changes-max and --history-bytes-max have no effect with `--history \

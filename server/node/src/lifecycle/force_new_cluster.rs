@@ -36,9 +36,9 @@ use raft::{Kind, LogIndex, NodeId, SnapshotMeta};
 use replica::log_store::{MEMBERSHIP_KIND, UnknownKind, kind_of, log_id_of, position_of};
 use replica::membership::{ClusterId, InitialMembership, LocalMembership, Member};
 use replica::peer_message::encode_snapshot_meta;
-use replica::{BodyError, Loader};
+use replica::{BodyError, Loader, Tuning, load_window, run_size};
 use state::{
-    ApplyError, ClockError, Command, CounterBound, EntryBuilder, LoadedValues, Origin, State,
+    ApplyError, ClockError, Command, CounterBound, EntryBuilder, LoadedValues, Origin, Runs, State,
     ViewProgress, encode_command,
 };
 use support::clock::Clock;
@@ -237,6 +237,7 @@ fn read_all(
         None => State::new(),
     };
     let mut log = Log::new(engine);
+    load_window(&mut state, &mut log.engine);
     log.replay(&mut state, last.index)?;
     log.engine.close();
     let term = last.term.max(recovered.hard_state.term);
@@ -379,6 +380,42 @@ impl Log {
         Ok(values.map(|(location, value)| Ok((location, value?))).collect())
     }
 
+    /// Writes the runs of the changes that the replay has moved from the window to the feed. On a
+    /// full disk, it gives up the feed instead.
+    fn write_backlog(&mut self, state: &mut State) -> Result<(), EngineError> {
+        let size = run_size(&self.engine, &Tuning::default());
+        while state.feed().has_backlog()
+            && let Some(unwritten) = state.feed().unwritten(0, u64::MAX)
+        {
+            for run in unwritten.encode(size) {
+                let (batch, offset) = Runs::batch_of(&run);
+                let id = self.engine.append_history_values(batch);
+                let location = self.wait_for_location()?;
+                self.engine.commit_history_values(id);
+                let Some(location) = location else {
+                    state.discard_runs();
+                    return Ok(());
+                };
+                state.runs_mut().insert(run, location.plus(offset));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the location of the queued batch once it is durable, or `None` if the disk is full.
+    fn wait_for_location(&mut self) -> Result<Option<Location>, EngineError> {
+        while !self.engine.is_short_of_slots() {
+            self.engine.turn(self.clock.now().0, &mut self.events)?;
+            for event in self.events.drain(..) {
+                if let Event::ValuesPlaced { location, .. } = event {
+                    return Ok(Some(location));
+                }
+            }
+            self.engine.wait(Some(TURN_TIMEOUT));
+        }
+        Ok(None)
+    }
+
     /// Writes a checkpoint, and waits until it is durable and verified.
     fn write_checkpoint(
         &mut self,
@@ -389,6 +426,7 @@ impl Log {
         let mut piece = Vec::new();
         encode_snapshot_meta(meta, &mut piece);
         piece.splice(..0, length_u32(piece.len()).to_le_bytes());
+        self.write_backlog(state)?;
         state.trim(u64::MAX);
         state.view_begin();
         let slots = self.engine.value_slots(state.view_slots().to_vec());

@@ -8,7 +8,7 @@ use engine::{Identity, OnDamage};
 use raft::{Micros, NodeId};
 use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::LocalMembership;
-use replica::{MemberPolicy, ReplicaOptions, StateReloads, Tuning};
+use replica::{HistoryLimits, MemberPolicy, ReplicaOptions, StateReloads, Tuning};
 use service::cluster::Attributes;
 use support::random::random;
 
@@ -94,6 +94,17 @@ fn member_policy(config: &NodeConfig) -> Option<MemberPolicy> {
     Some(MemberPolicy { add_address, ..MemberPolicy::replacing_after(after) })
 }
 
+/// Returns the limits of the history. A feed that has only an age limit may take a quarter of the
+/// file system, because a full disk would cost the whole history.
+fn history_limits(config: &NodeConfig) -> io::Result<Option<HistoryLimits>> {
+    let Some(limits) = config.history.filter(|limits| limits.feed_bytes == u64::MAX) else {
+        return Ok(config.history);
+    };
+    let file_system = rustix::fs::statvfs(&config.data)?;
+    let feed_bytes = file_system.f_blocks.saturating_mul(file_system.f_frsize) / 4;
+    Ok(Some(HistoryLimits { feed_bytes, ..limits }))
+}
+
 pub(super) fn replica_options(
     config: &NodeConfig,
     record: &LocalMembership,
@@ -113,7 +124,7 @@ pub(super) fn replica_options(
     Ok(ReplicaOptions {
         raft,
         checkpoint_interval_bytes: config.checkpoint_interval_bytes,
-        history: config.history,
+        history: history_limits(config)?,
         advertise: config.advertise.clone(),
         cluster_id: record.founding.cluster_id(),
         seed: u64::from_le_bytes(random()?),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use engine::bytes_reader::{Malformed, Reader, length_u32};
+use protocol::ChangePosition;
 use raft::{
     AppendOutcome, Batch, Kind, LogIndex, Membership, Message, Micros, NodeId, PeerReport,
     RecoveryId, Round, SendId, SnapshotMeta, Term,
@@ -54,6 +55,8 @@ pub(super) enum FrameKind {
     HistoryPage = 47,
     DiscardRequest = 48,
     DiscardPermit = 49,
+    FeedPull = 50,
+    FeedRun = 51,
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm per message")]
@@ -113,6 +116,19 @@ pub(super) fn encode_body(
             body.push(u8::from(*is_complete));
             tail.push(bytes.clone());
             FrameKind::HistoryPage
+        }
+        PeerMessage::FeedPull { id, after, until } => {
+            for number in [*id, after.revision, after.changes, until.revision, until.changes] {
+                put_u64(body, number);
+            }
+            FrameKind::FeedPull
+        }
+        PeerMessage::FeedRun { id, held_from, bytes } => {
+            for number in [*id, held_from.revision, held_from.changes] {
+                put_u64(body, number);
+            }
+            tail.push(bytes.clone());
+            FrameKind::FeedRun
         }
         PeerMessage::DiscardRequest => FrameKind::DiscardRequest,
         PeerMessage::DiscardPermit { snapshot_bytes } => {
@@ -302,6 +318,12 @@ pub(super) fn decode_body(kind: u8, frame: &Bytes) -> Result<PeerMessage, Malfor
         let bytes = frame.slice(frame.len() - reader.remaining()..);
         return Ok(PeerMessage::HistoryPage { id, is_complete, bytes });
     }
+    if kind == FrameKind::FeedRun as u8 {
+        let mut reader = Reader::new(frame);
+        let (id, held_from) = (reader.u64("run")?, decode_position(&mut reader)?);
+        let bytes = frame.slice(frame.len() - reader.remaining()..);
+        return Ok(PeerMessage::FeedRun { id, held_from, bytes });
+    }
     if kind == FrameKind::Entries as u8 {
         let mut reader = Reader::new(frame);
         let id = reader.u64("entries")?;
@@ -340,6 +362,10 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     if is(FrameKind::HistoryPull) {
         let (id, before) = (reader.u64(WHAT)?, reader.u64(WHAT)?);
         return Ok(PeerMessage::HistoryPull { id, before, received: reader.u64(WHAT)? });
+    }
+    if is(FrameKind::FeedPull) {
+        let (id, after) = (reader.u64(WHAT)?, decode_position(reader)?);
+        return Ok(PeerMessage::FeedPull { id, after, until: decode_position(reader)? });
     }
     if is(FrameKind::DiscardRequest) {
         return Ok(PeerMessage::DiscardRequest);
@@ -555,6 +581,10 @@ fn decode_batch_head(reader: &mut Reader<'_>) -> Result<BatchHead, Malformed> {
         kind,
         ends: ends.iter().copied().map(u32::from_le_bytes).collect(),
     })
+}
+
+fn decode_position(reader: &mut Reader<'_>) -> Result<ChangePosition, Malformed> {
+    Ok(ChangePosition { revision: reader.u64("position")?, changes: reader.u64("position")? })
 }
 
 fn decode_chunk(frame: &Bytes) -> Result<PeerMessage, Malformed> {

@@ -111,12 +111,12 @@ fn samples() -> Vec<PeerMessage> {
             PeerMessage::Readiness { can_lead: true },
             PeerMessage::StateHash { index: LogIndex(64), hash: 1 << 100 | 7 },
         ])
-        .chain(version_6_samples().map(|(message, _)| message))
+        .chain(later_samples().map(|(message, _)| message))
         .collect()
 }
 
 /// Returns the messages that version 6 has added, each with its kind, version and body in hex.
-fn version_6_samples() -> [(PeerMessage, &'static str); 5] {
+fn later_samples() -> [(PeerMessage, &'static str); 7] {
     [
         (
             PeerMessage::SnapshotAck { send: SendId(6), offset: 4096, reuse_upto: 9 },
@@ -132,16 +132,24 @@ fn version_6_samples() -> [(PeerMessage, &'static str); 5] {
         ),
         (PeerMessage::DiscardRequest, "3006 "),
         (PeerMessage::DiscardPermit { snapshot_bytes: 258 }, "3106 0201000000000000"),
+        (
+            PeerMessage::FeedPull { id: 1, after: 2.into(), until: 3.into() },
+            "3207 01000000000000000200000000000000000000000000000003000000000000000000000000000000",
+        ),
+        (
+            PeerMessage::FeedRun { id: 1, held_from: 2.into(), bytes: Bytes::from_static(b"ab") },
+            "3307 0100000000000000020000000000000000000000000000006162",
+        ),
     ]
 }
 
 #[test]
-fn only_the_messages_of_version_6_have_that_version() {
+fn only_the_messages_of_later_versions_have_those_versions() {
     let hex =
         |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat();
     for message in samples() {
         let wire = joined(&message);
-        match version_6_samples().into_iter().find(|(sample, _)| *sample == message) {
+        match later_samples().into_iter().find(|(sample, _)| *sample == message) {
             Some((_, golden)) => {
                 assert_eq!(format!("{} {}", hex(&wire[8..10]), hex(&wire[HEADER_BYTES..])), golden);
             }
@@ -196,6 +204,7 @@ fn truncated_bodies_with_valid_checksums_are_rejected() {
                 message,
                 PeerMessage::SnapshotChunk { .. }
                     | PeerMessage::HistoryPage { .. }
+                    | PeerMessage::FeedRun { .. }
                     | PeerMessage::Relay { relay: Forward::Command { .. }, .. }
             );
             assert!(decoded.is_err() || is_open, "{bytes} bytes of {message:?}");

@@ -145,6 +145,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let mut state = state.write();
         if last.index > self.applier.index() {
             self.checkpointer.cancel(&mut self.engine);
+            self.run_writer.abandon(&mut self.engine);
             self.checkpointer.defer_drop_state(state.replace(new_state));
             self.applier.skip_to(last);
             self.publish_permissions(&state);

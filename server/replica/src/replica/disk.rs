@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{CheckpointError, CheckpointOrigin, Corruption, Event, ReadError};
+use engine::{CheckpointError, CheckpointOrigin, Corruption, Event, ReadError, ValueRequest};
+use protocol::{Error, ErrorCode};
 use raft::{Lane, LogIndex, WriteNumber};
+use state::Runs;
 
 use super::Replica;
 use crate::error::ReplicaError;
@@ -13,7 +15,7 @@ use crate::log_store::log_id_of;
 use crate::peer_message::PeerMessage;
 use crate::shutdown::Stop;
 use crate::space::log_space_level;
-use crate::values::{Purpose, Read};
+use crate::values::{FeedReader, Purpose, Read};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn handle_engine_events(&mut self) -> Result<(), ReplicaError> {
@@ -45,6 +47,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Event::Values { id, results } => self.handle_values(id, results),
             Event::ValuesPlaced { id, location } => {
+                if self.run_writer.handle_placed(&mut context!(self), id, location) {
+                    return Ok(());
+                }
                 if self.repair.handle_placed(&mut context!(self), id, location) {
                     self.snapshots.handle_repaired(&mut self.engine);
                 } else {
@@ -97,6 +102,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     Corruption::Segment(damage) => {
                         self.engine.evict_segment(damage.slot);
                         self.repair.add_corrupt_slot(damage.slot);
+                        self.distrust_runs(|runs| runs.distrust_slot(damage.slot));
                         if self.engine.holds_fallback_log(damage.slot) {
                             self.checkpointer.request();
                         }
@@ -147,6 +153,49 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
+    /// Passes on a read of `run` or of its values. If it has failed, the run is replaced.
+    fn deliver_feed(
+        &mut self,
+        reader: FeedReader,
+        run: ValueRequest,
+        results: Vec<Result<Bytes, ReadError>>,
+    ) {
+        let error = results.iter().find_map(|result| result.as_ref().err()).cloned();
+        if let Some(error) = &error
+            && self.distrust_runs(|runs| runs.distrust(&run))
+        {
+            tracing::error!(%error, "a run of the history is unreadable; replacing it from a peer");
+        }
+        match (reader, error) {
+            (FeedReader::Client(reply_to), None) => {
+                self.out.answer(reply_to, Answer::Values(results));
+            }
+            (FeedReader::Client(reply_to), Some(error)) => {
+                let message = format!(
+                    "this node cannot read the history at this position: {error}; retry while it \
+                     repairs the history from a peer, or use another node"
+                );
+                context!(self).fail(reply_to, Error::not_done(ErrorCode::Unavailable, message));
+            }
+            (FeedReader::Peer(read), _) => {
+                let results = results.into_iter().collect::<Result<_, _>>().ok();
+                let (cx, values) = (&mut context!(self), &mut self.values);
+                self.snapshots.handle_feed_read(cx, values, read, run, results);
+            }
+        }
+    }
+
+    /// Lets `distrust` mark corrupt runs, and returns whether it has marked any.
+    fn distrust_runs(&mut self, distrust: impl FnOnce(&mut Runs) -> bool) -> bool {
+        let is_new = distrust(self.state.write().runs_mut());
+        if is_new {
+            self.counters.unreadable_runs += 1;
+            // The newest checkpoint may rely on these runs for its window.
+            self.checkpointer.request();
+        }
+        is_new
+    }
+
     /// Passes the results of a value read to the client, peer or component that requested them.
     pub(super) fn deliver(&mut self, Read { purpose, mut results, .. }: Read) {
         match purpose {
@@ -160,6 +209,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.snapshots.handle_values_read(&mut context!(self), send, results);
             }
             Purpose::History(read) => self.snapshots.handle_history_read(read, results),
+            Purpose::Feed(reader, run) => self.deliver_feed(reader, run, results),
             Purpose::Repair => {
                 self.repair.scan_completed(results.iter().filter(|read| read.is_err()).count());
             }

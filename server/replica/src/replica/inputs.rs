@@ -23,6 +23,7 @@ use crate::waiters::Waiter;
 /// A leader contradicts committed entries only if a forced vote has made the cluster lose them.
 const FORCED_VOTE_ADVICE: &str = ". If the cluster was recovered with `holdfast member force-vote`, \
     this node has writes that the cluster has lost; stop it and run `holdfast member rebuild`";
+use crate::values::{FeedReader, Purpose};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn handle_input(&mut self, input: Input) {
@@ -55,6 +56,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 // Release the pin: the engine's read now keeps the values' log files from being
                 // reused.
                 drop(pin);
+            }
+            Input::FetchFeed { reply_to, run, wanted, pin: _pin } => {
+                let purpose = Purpose::Feed(FeedReader::Client(reply_to), *run);
+                self.values.read(&mut self.engine, purpose, wanted);
             }
             Input::KeepAlive { reply_to, if_not_leader, session } => {
                 if self.should_forward(if_not_leader) {
@@ -217,6 +222,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.out.answer(reply_to, answer);
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm per message")]
     fn handle_peer(&mut self, from: NodeId, link: Link, message: PeerMessage) {
         let requester = |id| Requester { peer: from, link, id };
         match message {
@@ -255,6 +261,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             PeerMessage::HistoryPage { id, is_complete, bytes } => {
                 self.raft.partial_message_received(from, link);
                 self.snapshots.handle_history_page(from, id, is_complete, bytes, self.now);
+            }
+            PeerMessage::FeedPull { id, after, until } => {
+                self.snapshots.handle_feed_pull(requester(id), after..until);
+            }
+            PeerMessage::FeedRun { id, held_from, bytes } => {
+                self.raft.partial_message_received(from, link);
+                let (cx, writer) = (&mut context!(self), &mut self.run_writer);
+                self.snapshots.handle_feed_run(cx, writer, id, held_from, bytes);
             }
             PeerMessage::DiscardRequest => {
                 self.snapshots.handle_discard_request(&mut context!(self), from, link);

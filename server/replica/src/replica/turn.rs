@@ -63,7 +63,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.begin_shutdown();
         }
         let commits = self.availability.commits();
-        self.snapshots.advance_streams(&mut context!(self), &mut self.values, commits);
+        self.snapshots.advance_streams(
+            &mut context!(self),
+            &mut self.values,
+            &self.run_writer,
+            commits,
+        );
         self.publish_availability();
         self.update_scheduler();
         self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);
@@ -147,6 +152,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.check_space();
         self.repair.check_unreadable(&mut context!(self), &mut self.checkpointer);
         let is_replaying = self.applier.is_replaying();
+        self.run_writer.tick(&mut context!(self), is_replaying);
         self.snapshots.tick(&mut context!(self), applied, is_replaying, &mut self.checkpointer);
         self.tick_repairs();
         self.disk_monitor.check_progress(&mut context!(self));
@@ -228,8 +234,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing and
-    /// garbage collection. Called once per event-loop turn.
+    /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing,
+    /// writing runs and garbage collection. Called once per event-loop turn.
     fn maintain_storage(&mut self) {
         let is_urgent = || {
             self.checkpointer.is_pressing(&self.engine)
@@ -244,6 +250,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if streamed == Streamed::Corrupt {
             self.quarantine(Finding::Rotten);
         }
+        self.run_writer.advance(&mut context!(self));
         if !self.applier.is_replaying() {
             collect_garbage(&mut context!(self));
             prefault_cache(&mut context!(self));

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use engine::disk::Disk;
 use protocol::{Error, ErrorCode, Stat};
 use raft::{Link, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft, RoleKind, Term};
-use state::{Command, SCALE_LEVEL, State};
+use state::{Command, HistoryPart, SCALE_LEVEL, State};
 
 use super::history_receiver::{EmptyFetch, HistoryReceiver, compaction_advice};
 use crate::context::Context;
@@ -144,7 +144,11 @@ impl HistoryCopies {
         }
         self.compact_at = cx.now.plus(PROPOSAL_RETRY_US);
         tracing::warn!("no member has the history below revision {revision}; compacting it");
-        Some(Command::Compact { revision, by_leader: true })
+        Some(if cx.state.read().feed().runs().is_empty() {
+            Command::Compact { revision, by_leader: true }
+        } else {
+            Command::CompactPart { part: HistoryPart::Window, revision }
+        })
     }
 
     /// Fails unless a member other than `node` has stored the whole history. Requires: this node is

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Engine, Location, SpaceLevel};
+use engine::{Engine, Location};
 use raft::{Lane, Link, Micros, NodeId};
 use state::{Backfill, SCALE_LEVEL, State};
 
@@ -20,6 +20,7 @@ use crate::checkpointer::Checkpointer;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
+use crate::space::has_space_for_history;
 use crate::timing::{CHECKPOINT, HISTORY_PAGE, HISTORY_PROGRESS, PEER_RETRY_US, STALLED_TRANSFER};
 
 /// Changes added to the state per turn: about a millisecond of work.
@@ -40,6 +41,8 @@ pub(super) struct HistoryReceiver {
     /// The unwritten batches of abandoned fetches, which are committed as garbage.
     abandoned: Vec<u64>,
     saver: HistorySaver,
+    /// Whether the feed has no gap, and a checkpoint has the runs that have filled the last one.
+    has_feed: bool,
     /// When to warn unless a page arrives; `None` after the warning.
     warn_at: Option<Micros>,
     /// When readiness stops waiting for the history, unless the fetch advances.
@@ -93,6 +96,7 @@ impl HistoryReceiver {
             backoff_us: 0,
             abandoned: Vec::new(),
             saver: HistorySaver::default(),
+            has_feed: true,
             warn_at: None,
             awaited_until: Micros(0),
         }
@@ -103,15 +107,26 @@ impl HistoryReceiver {
         self.saver.is_saved()
     }
 
-    /// Whether this node has the whole history, and keeps it across a restart.
-    pub(super) fn is_stored(&self, state: &State) -> bool {
-        self.is_saved() && state.missing_history().is_none()
+    /// Records whether this node has the whole feed, and keeps it across a restart.
+    pub(super) fn set_has_feed(&mut self, has_feed: bool) {
+        self.has_feed = has_feed;
     }
 
-    /// Whether the history is not stored yet, and waiting can be expected to change that.
+    /// Whether a restart would keep the whole feed, and as much of the window as this node has.
+    pub(super) fn is_kept(&self) -> bool {
+        self.is_saved() && self.has_feed
+    }
+
+    /// Whether this node has the whole history, and keeps it across a restart.
+    pub(super) fn is_stored(&self, state: &State) -> bool {
+        self.is_kept() && state.missing_history().is_none()
+    }
+
+    /// Whether the window is not stored yet, and waiting can be expected to change that.
     pub(super) fn is_awaited(&self, state: &State, now: Micros) -> bool {
         let is_new = !self.is_needed && state.missing_history().is_some();
-        is_new || !self.is_stored(state) && now < self.awaited_until
+        let is_stored = self.is_saved() && state.missing_history().is_none();
+        is_new || !is_stored && now < self.awaited_until
     }
 
     /// Starts a fetch if history is missing, and ends one that is over or stuck. Returns the fetch
@@ -149,7 +164,7 @@ impl HistoryReceiver {
             );
         }
         let ended = self.end_if_over(cx);
-        if self.fetch.is_none() && cx.now >= self.retry_at && has_space(cx.engine) {
+        if self.fetch.is_none() && cx.now >= self.retry_at && has_space_for_history(cx.engine) {
             self.start(cx, missing.end);
         }
         ended.filter(|fetch| fetch.before == missing.end)
@@ -157,7 +172,7 @@ impl HistoryReceiver {
 
     /// Records that a snapshot has replaced the history, so that the next tick restarts the fetch.
     pub(super) fn snapshot_installed(&mut self) {
-        self.is_needed = false;
+        (self.is_needed, self.has_feed) = (false, false);
     }
 
     /// The ID of the next request to a peer.
@@ -344,7 +359,7 @@ impl Fetch {
         !self.pages.is_empty()
             && !self.backfill.is_ready()
             && self.batches.len() - self.placed < BATCHES_MAX
-            && has_space(engine)
+            && has_space_for_history(engine)
     }
 
     /// Commits the first `count` batches.
@@ -362,9 +377,4 @@ pub(super) fn compaction_advice(state: &State) -> String {
     // A client cannot compact beyond the current revision.
     let first = if revision > state.revision() { "write any key and " } else { "" };
     format!("{first}run `holdfast compact {revision}`")
-}
-
-/// Whether history may use disk space. Replicating new entries has priority.
-fn has_space(engine: &Engine<impl Disk>) -> bool {
-    engine.space_level() == SpaceLevel::Plenty && !engine.is_short_of_slots()
 }

@@ -1,4 +1,4 @@
-//! The watches that wait for history that this node is still fetching.
+//! The watches that wait for history that this node is still fetching, or writing to a run.
 //!
 //! A short wait keeps a watch alive across a snapshot. After a longer one, another node serves its
 //! client better.
@@ -27,9 +27,8 @@ impl HistoryWaiters {
         if self.0.is_empty() {
             return;
         }
-        let held_from = cx.state.read().missing_history().map_or(0, |missing| missing.end);
         self.0.retain(|&(reply_to, revision, since)| {
-            if revision >= held_from {
+            if !cx.state.read().feed().lacks(revision) {
                 cx.out.answer(reply_to, Answer::ReadNow);
             } else if !cx.is_running() {
                 cx.fail(reply_to, shutting_down(Certainty::NotDone));

@@ -6,7 +6,7 @@
 use engine::disk::Disk;
 use engine::{CheckpointError, Engine};
 use raft::{InstallId, LogId, LogIndex, NodeId, SendId, SnapshotMeta};
-use state::{ReusableValues, SCALE_LEVEL, State};
+use state::{ReusableValues, Runs, SCALE_LEVEL, State};
 
 use super::SnapshotTransfer;
 use super::receiver::{Attempt, Progress, ReceivedChunk, Receiver, lack_of_room};
@@ -146,6 +146,7 @@ impl SnapshotTransfer {
         let is_durable = cx.engine.durable().0.index >= state.applied_index();
         let base = ReusableValues::of(&state).filter(|_| is_durable && self.may_reuse);
         receiver.reuse(base, newest_checkpoint(cx.engine));
+        receiver.keep_runs(if is_durable { state.feed().runs().clone() } else { Runs::default() });
         drop(state);
         let progress = match lack_of_room(cx.engine) {
             Some(reason) => Progress::NoRoom(reason),

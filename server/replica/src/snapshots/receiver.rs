@@ -16,7 +16,7 @@ use engine::{
     CheckpointError, CheckpointOrigin, Engine, Location, Position, SpaceLevel, ValueSlots,
 };
 use raft::{InstallId, LogId, NodeId, SendId, SnapshotMeta};
-use state::{ReusableValues, State};
+use state::{ReusableValues, Runs, State};
 
 use super::BATCHES_MAX;
 use super::CHUNK_BYTES;
@@ -92,6 +92,7 @@ pub(crate) struct Receiver {
     /// The index of the newest checkpoint when local values were first looked up.
     reuse_checkpoint: u64,
     has_reused: bool,
+    own_runs: Runs,
     resume: ResumeWriter,
     phase: Phase,
 }
@@ -111,6 +112,7 @@ impl Receiver {
             reuse_upto: 0,
             reuse_checkpoint: 0,
             has_reused: false,
+            own_runs: Runs::default(),
             resume: ResumeWriter::new(0),
             phase: Phase::Receiving { is_requested: false },
         }
@@ -166,6 +168,12 @@ impl Receiver {
     /// If the download has reused a value, returns the checkpoint that was then the newest.
     pub(crate) fn reuses_since(&self) -> Option<u64> {
         self.has_reused.then_some(self.reuse_checkpoint)
+    }
+
+    /// Sets the runs that the received state takes over. Like reused values, they are safe only
+    /// while no checkpoint starts, so each attempt sets them again.
+    pub(crate) fn keep_runs(&mut self, runs: Runs) {
+        self.own_runs = runs;
     }
 
     /// Resumes the download for a new attempt.
@@ -271,7 +279,8 @@ impl Receiver {
                 return Progress::Pull(self.offset);
             }
             Phase::Placing if self.batches.is_empty() => match self.restore() {
-                Ok(state) => {
+                Ok(mut state) => {
+                    state.adopt_runs(std::mem::take(&mut self.own_runs));
                     let (view, mut head) = (state.view(), Vec::new());
                     let (slots, bytes) =
                         (engine.value_slots(view.slots().to_vec()), view.bytes_max());

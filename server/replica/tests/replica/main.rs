@@ -7,6 +7,7 @@ mod compares;
 mod corruption;
 mod discard;
 mod expiry;
+mod feed;
 mod forwarding;
 mod golden;
 mod history_copies;

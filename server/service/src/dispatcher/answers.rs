@@ -90,6 +90,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::Fetch { waiter: Waiter::Watch(key), fetch }) => {
                 self.finish_watch_fetch(key, *fetch, answer);
             }
+            Some(Slot::Run { key, run, bytes }) => self.finish_run_fetch(key, &run, bytes, answer),
             Some(Slot::Fetch { waiter: Waiter::Request(pending), fetch }) => {
                 // If the read skipped the read-index confirmation, this disk fetch was its first
                 // contact with the replica. Measure its latency from the fetch.

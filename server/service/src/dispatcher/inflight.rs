@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use engine::Reader;
+use engine::ValueRequest;
 use protocol::{Error, Operation, Tally, Watch};
 use raft::Micros;
 use state::State;
@@ -86,6 +87,8 @@ pub(super) enum Slot {
     Acquire(PendingRequest),
     /// A read whose values come from disk.
     Fetch { waiter: Waiter, fetch: Box<Fetch> },
+    /// A watch that waits for a run of the feed, with the memory that is reserved for its page.
+    Run { key: WatchKey, run: Box<ValueRequest>, bytes: usize },
     /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
     /// A local watch that is opened once this node has caught up with the leader.
@@ -231,6 +234,8 @@ impl Inflight {
         } else if let Slot::Fetch { fetch, .. } = &slot {
             self.fetch_bytes += fetch.bytes();
             self.result_bytes += fetch.result_bytes();
+        } else if let Slot::Run { bytes, .. } = slot {
+            self.fetch_bytes += bytes;
         } else if let Slot::Transaction { is_read_only: true, .. } = slot {
             self.logged_reads += 1;
         }
@@ -261,6 +266,8 @@ impl Inflight {
         } else if let Slot::Fetch { fetch, .. } = &slot {
             self.fetch_bytes -= fetch.bytes();
             self.result_bytes -= fetch.result_bytes();
+        } else if let Slot::Run { bytes, .. } = slot {
+            self.fetch_bytes -= bytes;
         } else if let Slot::Transaction { is_read_only: true, .. } = slot {
             self.logged_reads -= 1;
         }
@@ -345,9 +352,10 @@ impl Slot {
     #[inline]
     fn pending(&self) -> Option<PendingRequest> {
         match self {
-            Slot::Free { .. } | Slot::Watches(_) | Slot::Fetch { waiter: Waiter::Watch(_), .. } => {
-                None
-            }
+            Slot::Free { .. }
+            | Slot::Watches(_)
+            | Slot::Run { .. }
+            | Slot::Fetch { waiter: Waiter::Watch(_), .. } => None,
             Slot::Reads(reads) => reads.first().map(|read| read.pending),
             Slot::One(pending)
             | Slot::Acquire(pending)
@@ -370,6 +378,7 @@ impl Slot {
             Slot::Denial { .. }
             | Slot::Znode { stage: ZnodeStage::Read(_), .. }
             | Slot::Fetch { .. }
+            | Slot::Run { .. }
             | Slot::Progress(_)
             | Slot::LocalWatch { .. }
             | Slot::Watches(_) => 1,

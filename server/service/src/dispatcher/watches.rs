@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use engine::ValueRequest;
 use protocol::{Consistency, Error, ErrorCode, IfNotLeader, Request, Response, Watch};
 use replica::{Answer, Input};
-use state::{RevisionError, State};
+use state::{RevisionError, Run, State};
 
 use super::cursors::Cursor;
 use super::inflight::{PendingRequest, Route, Slot, Waiter};
@@ -38,6 +39,10 @@ const PARKED_LAG_MAX: u64 = 1_024;
 /// its events to the socket before it reads more. It bounds the buffer of a client that keeps up to
 /// 128 KiB instead of 2 MiB, and the delay that one stream causes for the connection's others.
 const STREAM_BATCH_BYTES: usize = 64 << 10;
+
+/// The size at which a page from the feed takes no further revision. Each page reads its run again,
+/// so it is larger than [`STREAM_BATCH_BYTES`].
+const FEED_PAGE_BYTES: usize = 512 << 10;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Opens a watch stream.
@@ -247,7 +252,7 @@ impl<S: ReplySink> Dispatcher<S> {
             && self.may_serve_watch()
             && let Some(key) = self.cursors.pop_ready()
         {
-            self.read_watch(key);
+            self.read_watch(key, None);
             self.account(self.input_bytes);
             let is_done = self.out.unwritten_bytes() >= batch_end || self.read_budget.is_spent();
             self.is_unfinished |= is_done && self.may_serve_watch();
@@ -302,6 +307,36 @@ impl<S: ReplySink> Dispatcher<S> {
         self.finish_watch_read(key, reply);
     }
 
+    /// Continues a watch with the run that `request` has read. `bytes` were reserved for it.
+    pub(super) fn finish_run_fetch(
+        &mut self,
+        key: WatchKey,
+        request: &ValueRequest,
+        bytes: usize,
+        answer: Answer,
+    ) {
+        self.watch_output.fetching_bytes -= bytes;
+        let run = fetched_values(answer).and_then(|mut values| {
+            let bytes = values.pop().and_then(Result::ok).expect("a failed read is an error");
+            Run::decode(bytes)
+                .map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))
+        });
+        match run {
+            Ok(run) => self.read_watch(key, Some((request, &run))),
+            Err(error) => self.interrupt_watch(key, error),
+        }
+    }
+
+    /// Reads the run that a watch needs. The state must still be locked.
+    fn fetch_run(&mut self, key: WatchKey, run: ValueRequest, page_bytes: usize) {
+        let bytes = run.value_bytes as usize + page_bytes;
+        self.watch_output.fetching_bytes += bytes;
+        let (pin, wanted, run) =
+            (self.service.replica.reader.pin(), vec![run.clone()], Box::new(run));
+        let reply_to = self.register(Slot::Run { key, run: run.clone(), bytes });
+        self.inputs.push(Input::FetchFeed { reply_to, run, wanted, pin });
+    }
+
     fn finish_watch_read(&mut self, key: WatchKey, reply: Response) {
         let limit = self.cursors.delivery_limit(key);
         let Some(cursor) = self.cursors.get_mut(key) else { return };
@@ -317,7 +352,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    fn read_watch(&mut self, key: WatchKey) {
+    /// Reads a watch's next page. `fetched` is the run that the watch has waited for, if any.
+    fn read_watch(&mut self, key: WatchKey, fetched: Option<(&ValueRequest, &Run)>) {
         let service = Arc::clone(&self.service);
         let state = service.replica.read_state();
         let limit = self.cursors.delivery_limit(key);
@@ -350,17 +386,49 @@ impl<S: ReplySink> Dispatcher<S> {
             }
         }
         let (reader, now_ms) = (&service.replica.reader.for_batch(), self.cluster_time_ms());
-        let end = PageEnd { revision: until, bytes };
-        let step = View { state: &state, reader, now_ms }.read_events(&watch, end, policy);
+        let view = View { state: &state, reader, now_ms };
+        let after = watch.after.filter(|_| !watch.previous);
+        let run = after.map_or(Ok(None), |after| state.feed().run_after(after));
+        let page_bytes = FEED_PAGE_BYTES.min(bytes_max);
+        let step = match (&run, fetched) {
+            (Ok(None), _) => view.read_events(&watch, PageEnd { revision: until, bytes }, policy),
+            (Ok(Some(request)), Some((read, run))) if request == read => {
+                // A wakeup's revision may be behind a watch that has fallen out of the window.
+                let end = PageEnd { revision: limit, bytes: page_bytes };
+                view.read_run_events(&watch, run, end, policy)
+            }
+            (Ok(Some(request)), _) => return self.fetch_run(key, request.clone(), page_bytes),
+            (Err(error), _) => Err(revision_error(error)),
+        };
         self.read_budget.spend(watch_cost(&state, &watch));
-        let lacks_history = state.missing_history().is_some() && !state.is_quarantined();
+        let lacks_history = run.is_err() || state.missing_history().is_some();
+        let lacks_history = lacks_history && !state.is_quarantined();
         drop(state);
+        self.continue_watch(key, step, run.ok().flatten(), lacks_history);
+    }
+
+    /// Acts on the result of reading a page, from `run` or else from the window. If this node
+    /// `lacks_history`, an unavailable position may become available soon.
+    fn continue_watch(
+        &mut self,
+        key: WatchKey,
+        step: Result<Step<Events>, Error>,
+        run: Option<ValueRequest>,
+        lacks_history: bool,
+    ) {
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
+        let (policy, position) = (cursor.policy, cursor.position());
+        if run.is_some() {
+            cursor.until = u64::MAX;
+        }
         match step {
             Ok(Step::Done(Events::Page(reply))) => self.finish_watch_read(key, reply),
-            Ok(Step::NeedsValues(fetch)) => {
+            Ok(Step::NeedsValues(mut fetch)) => {
                 self.watch_output.fetching_bytes += fetch.bytes();
-                self.fetch(Waiter::Watch(key), fetch);
+                let Some(run) = run else { return self.fetch(Waiter::Watch(key), fetch) };
+                let (wanted, pin) = fetch.take_requests();
+                let reply_to = self.register(Slot::Fetch { waiter: Waiter::Watch(key), fetch });
+                self.inputs.push(Input::FetchFeed { reply_to, run: run.into(), wanted, pin });
             }
             Ok(Step::Done(Events::CaughtUp(position))) => {
                 cursor.matched = Some(position);
@@ -382,7 +450,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 unreachable!("a watch continues as a watch")
             }
             Err(error) if lacks_history && error.code == ErrorCode::Unavailable => {
-                let revision = watch.after.unwrap_or_default().revision + 1;
+                let revision = position.unwrap_or_default().revision + 1;
                 let reply_to = self.register(Slot::Watches(vec![key]));
                 self.inputs.push(Input::AwaitHistory { reply_to, revision });
             }

@@ -29,7 +29,9 @@ pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
 pub(crate) fn revision_error(error: &RevisionError) -> Error {
     let code = match error {
         RevisionError::Future { .. } => ErrorCode::FutureRevision,
-        RevisionError::Compacted { .. } => ErrorCode::Compacted,
+        RevisionError::Compacted { .. } | RevisionError::BeforeWindow { .. } => {
+            ErrorCode::Compacted
+        }
         RevisionError::Missing { .. } => ErrorCode::Unavailable,
         RevisionError::NoHistory => ErrorCode::UpgradePending,
     };

@@ -1,4 +1,4 @@
-//! Builds watch events from the state's change list.
+//! Builds watch events from the state's change list, or from a run of the feed.
 //!
 //! This module keeps no per-watcher state: each query carries the position up to which events have
 //! been delivered.
@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use protocol::{ChangePosition, Error, Event, EventsReply, Response, Watch};
 use smallvec::SmallVec;
-use state::{ChangeRef, ItemRef, RevisionError, State};
+use state::{ChangeRef, ItemRef, RevisionError, RevisionMeta, Run, State};
 
 use super::count::CHANGES_PER_KEY;
 use super::errors::revision_error;
@@ -58,6 +58,21 @@ struct Collected {
     stopped_at: Option<ChangePosition>,
 }
 
+/// One read of a watch's events.
+#[derive(Clone, Copy)]
+struct Reading<'a> {
+    watch: &'a Watch,
+    policy: WatchPolicy,
+    /// The run that holds the watch's position, if that is below the window.
+    run: Option<&'a Run>,
+}
+
+impl Reading<'_> {
+    fn meta(&self, state: &State, revision: u64) -> RevisionMeta {
+        self.run.map_or_else(|| state.revision_meta(revision), |run| run.meta(revision))
+    }
+}
+
 /// The changes that a page reports.
 type Selected<'a> = SmallVec<[ChangeRef<'a>; 8]>;
 
@@ -75,10 +90,10 @@ fn is_watched(watch: &Watch, change: &ChangeRef<'_>) -> bool {
     watch.kind.includes(change.after.is_some()) && watch.range.contains(&change.key.bytes())
 }
 
-/// Returns the name of the user who made `revision`. A deleted user is shown by ID, and the name is
+/// Returns the name of the user who made a revision. A deleted user is shown by ID, and the name is
 /// empty if the change was not authenticated.
-fn user_of(state: &State, revision: u64) -> Cow<'_, str> {
-    match state.revision_meta(revision).user {
+fn user_of(state: &State, meta: RevisionMeta) -> Cow<'_, str> {
+    match meta.user {
         0 => Cow::default(),
         user => {
             let name = state.access_control().user_name(user);
@@ -88,11 +103,12 @@ fn user_of(state: &State, revision: u64) -> Cow<'_, str> {
 }
 
 /// Returns the encoded size of the event for `change`.
-fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
+fn event_bytes(state: &State, reading: Reading<'_>, change: &ChangeRef<'_>) -> usize {
+    let watch = reading.watch;
     let value_bytes =
         |item: ItemRef<'_>| if watch.keys_only { 0 } else { item.value_bytes as usize };
     let previous = change.before.filter(|_| watch.previous);
-    let user = user_of(state, change.revision);
+    let user = user_of(state, reading.meta(state, change.revision));
     EventsReply::event_bytes(
         (&change.key.bytes(), &user),
         [change.after, previous].map(|item| item.map(value_bytes)),
@@ -110,9 +126,10 @@ pub(crate) fn watch_cost(state: &State, watch: &Watch) -> u64 {
 pub(super) fn event_sizes(state: &State, watch: &Watch) -> impl Iterator<Item = usize> {
     let changes = watch.after.and_then(|after| changes_after(state, after, u64::MAX).ok());
     let changes = changes.into_iter().flatten().take(STEP_COST_MAX);
+    let reading = Reading { watch, policy: WatchPolicy::Native, run: None };
     changes
         .filter(|change| is_watched(watch, change))
-        .map(|change| event_bytes(state, watch, &change))
+        .map(move |change| event_bytes(state, reading, &change))
 }
 
 /// Returns the last revision that the watch's next page can include without exceeding `bytes_max`
@@ -120,10 +137,11 @@ pub(super) fn event_sizes(state: &State, watch: &Watch) -> impl Iterator<Item = 
 pub(crate) fn last_revision_within(state: &State, watch: &Watch, bytes_max: usize) -> Option<u64> {
     let changes = watch.after.and_then(|after| changes_after(state, after, u64::MAX).ok());
     let changes = changes.into_iter().flatten().take(STEP_COST_MAX);
+    let reading = Reading { watch, policy: WatchPolicy::Native, run: None };
     let (mut bytes, mut first) = (0, None);
     for change in changes.filter(|change| is_watched(watch, change)) {
         let first = *first.get_or_insert(change.revision);
-        bytes += event_bytes(state, watch, &change);
+        bytes += event_bytes(state, reading, &change);
         if bytes > bytes_max {
             return (change.revision > first).then(|| change.revision - 1);
         }
@@ -144,8 +162,9 @@ impl View<'_> {
         let unreadable = |error| revision_error(&error);
         let newest = ChangePosition::from(self.state.revision().min(end.revision));
         let after = watch.after.unwrap_or(newest);
-        let Collected { events, page, stopped_at } =
-            self.collect_events(watch, after, end, policy).map_err(unreadable)?;
+        let Collected { events, page, stopped_at } = self
+            .collect_events(Reading { watch, policy, run: None }, after, end)
+            .map_err(unreadable)?;
         let (upto, more) = match stopped_at {
             Some(position) => (position, true),
             None => (newest.max(after), false),
@@ -163,48 +182,81 @@ impl View<'_> {
         Ok(self.finish(page, Response::Events { upto, events, more }).map(Events::Page))
     }
 
+    /// Like [`View::read_events`], for a watch whose position is in `run`. The page ends with the run
+    /// at the latest.
+    ///
+    /// Requires: the run is still in the feed.
+    pub(crate) fn read_run_events(
+        &self,
+        watch: &Watch,
+        run: &Run,
+        end: PageEnd,
+        policy: WatchPolicy,
+    ) -> Result<Step<Events>, Error> {
+        check_quarantine(self.state)?;
+        let (after, reading) =
+            (watch.after.unwrap_or_default(), Reading { watch, policy, run: Some(run) });
+        let Collected { events, page, stopped_at } =
+            self.collect_events(reading, after, end).map_err(|error| revision_error(&error))?;
+        let upto = stopped_at.unwrap_or(run.end().min(end.revision.into()).max(after));
+        // A native watch gets a page even without events. A scan of a long feed would otherwise
+        // outlast its request, and start again.
+        if events.is_empty() && policy == WatchPolicy::Local && after.changes == 0 {
+            return Ok(Step::Unfinished(Query::Watch(Watch {
+                after: Some(upto),
+                ..watch.clone()
+            })));
+        }
+        Ok(self.finish(page, Response::Events { upto, events, more: true }).map(Events::Page))
+    }
+
     /// Collects the watch's events after the position `after`, up to `end`. Stops at a revision
     /// boundary, unless a single revision exceeds the page size or the limit on work under one
     /// state lock.
     fn collect_events(
         &self,
-        watch: &Watch,
+        reading: Reading<'_>,
         after: ChangePosition,
         end: PageEnd,
-        policy: WatchPolicy,
     ) -> Result<Collected, RevisionError> {
         let mut events_max = 0;
         loop {
             let (mut changes, mut page) = (Selected::new(), Page::new(events_max));
-            let stopped_at =
-                self.select_changes(watch, policy, after, end, &mut page, &mut changes)?;
-            match self.build_events(watch, &changes, policy, &mut page) {
+            let stopped_at = if let Some(run) = reading.run {
+                let source = run.changes_after(after).take_while(|it| it.revision <= end.revision);
+                self.select_changes(reading, source, after, end.bytes, &mut page, &mut changes)
+            } else {
+                let source = changes_after(self.state, after, end.revision)?;
+                self.select_changes(reading, source, after, end.bytes, &mut page, &mut changes)
+            };
+            match self.build_events(reading, &changes, &mut page) {
                 Ok(events) => return Ok(Collected { events, page, stopped_at }),
                 Err(fitting) => events_max = fitting,
             }
         }
     }
 
-    /// Adds the watched changes to `changes` while they fit in `page`. Returns
-    /// [`Collected::stopped_at`].
+    /// Adds the watched changes of `source`, which starts at `after`, to `changes` while they fit in
+    /// `page`. Returns [`Collected::stopped_at`]. `bytes_max` is [`PageEnd::bytes`].
     fn select_changes<'c>(
         &'c self,
-        watch: &Watch,
-        policy: WatchPolicy,
+        reading: Reading<'_>,
+        source: impl Iterator<Item = ChangeRef<'c>>,
         after: ChangePosition,
-        end: PageEnd,
+        bytes_max: usize,
         page: &mut Page,
         changes: &mut Selected<'c>,
-    ) -> Result<Option<ChangePosition>, RevisionError> {
+    ) -> Option<ChangePosition> {
+        let Reading { watch, policy, .. } = reading;
         let (mut at, mut bytes) = (after, 0);
         // The number of changes and the position at the start of the revision being collected.
         let (mut complete, mut revision_start) = (0, after);
-        for (visited, change) in (0..).zip(changes_after(self.state, after, end.revision)?) {
+        for (visited, change) in (0..).zip(source) {
             if change.revision > at.revision + 1 {
                 at = ChangePosition::from(change.revision - 1);
                 (complete, revision_start) = (changes.len(), at);
-                if bytes >= end.bytes {
-                    return Ok(Some(at));
+                if bytes >= bytes_max {
+                    return Some(at);
                 }
             }
             let is_watched = is_watched(watch, &change);
@@ -213,7 +265,7 @@ impl View<'_> {
             } else {
                 change
             };
-            let size = is_watched.then(|| event_bytes(self.state, watch, &change));
+            let size = is_watched.then(|| event_bytes(self.state, reading, &change));
             if visited == STEP_COST_MAX || size.is_some_and(|size| !page.try_add(size)) {
                 // The page is full or the work limit is reached. If earlier revisions are complete,
                 // drop the partly collected revision, so that the next page can deliver it whole.
@@ -221,7 +273,7 @@ impl View<'_> {
                     changes.truncate(complete);
                     at = revision_start;
                 }
-                return Ok(Some(at));
+                return Some(at);
             }
             if let Some(size) = size {
                 bytes += size;
@@ -230,7 +282,7 @@ impl View<'_> {
             }
             at.changes += 1;
         }
-        Ok(None)
+        None
     }
 
     /// Returns `change` with its previous item set to the key's item at the preceding revision. The
@@ -250,11 +302,11 @@ impl View<'_> {
     /// values from disk than a page may, fails with the number of events that fit.
     fn build_events(
         &self,
-        watch: &Watch,
+        reading: Reading<'_>,
         changes: &[ChangeRef<'_>],
-        policy: WatchPolicy,
         page: &mut Page,
     ) -> Result<Vec<Event>, u32> {
+        let Reading { watch, policy, .. } = reading;
         let mut slices = self.copy_changes(changes, watch.keys_only, page)?.finish();
         let build = |change: &ChangeRef<'_>| {
             let key = slices.take();
@@ -267,10 +319,9 @@ impl View<'_> {
                 }
                 Some(item)
             });
-            let revision = change.revision;
-            let time_ms = self.state.revision_meta(revision).ms;
-            let user = user_of(self.state, revision).into();
-            Event { revision, time_ms, user, key, item, previous }
+            let (revision, meta) = (change.revision, reading.meta(self.state, change.revision));
+            let user = user_of(self.state, meta).into();
+            Event { revision, time_ms: meta.ms, user, key, item, previous }
         };
         Ok(changes.iter().map(build).collect())
     }

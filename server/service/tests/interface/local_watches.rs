@@ -113,7 +113,7 @@ fn hidden_history_is_closed_to_local_watches_on_every_node_but_open_to_a_consume
     for node in 1..=3 {
         let error = watcher(&mut cluster, node, "a", newest - 1).failure(&mut cluster);
         assert_eq!(error.code, ErrorCode::Compacted);
-        assert_eq!(cluster.service(node).oldest_watch_start(), newest);
+        assert_eq!(cluster.service(node).oldest_watch_start(false), newest);
         assert_eq!(watcher(&mut cluster, node, "a", newest).page(&mut cluster).events().len(), 1);
         let mut consumer = Client::of(&cluster, node);
         consumer.watch("a", 2);

@@ -135,7 +135,9 @@ impl<'a> Summary<'a> {
             CommandRef::DeleteRange { start, .. } => ("delete range from", start, None),
             CommandRef::CompareAndSet { key, value, .. } => ("compare and set", key, value),
             CommandRef::Transaction { .. } => ("transaction", &[][..], None),
-            CommandRef::Compact { .. } => ("compact", &[][..], None),
+            CommandRef::Compact { .. } | CommandRef::CompactPart { .. } => {
+                ("compact", &[][..], None)
+            }
             CommandRef::HideHistory { .. } => ("hide history", &[][..], None),
             CommandRef::Expire => ("expire", &[][..], None),
             CommandRef::ExpireBatch { .. } => ("expire batch", &[][..], None),

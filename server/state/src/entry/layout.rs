@@ -10,6 +10,7 @@ use super::COMMAND_HEADER_BYTES;
 use crate::command::{
     COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, LockTerms, Origin, Wait,
 };
+use crate::history::HistoryPart;
 use crate::import::ImportMarker;
 use crate::lease::LeaseCommand;
 use crate::metadata::{MetadataChange, MetadataKey, MetadataKind};
@@ -61,6 +62,8 @@ const EXPECT_MASK: u8 = 0x0F;
 const WITH_VALUE: u8 = 0x10;
 const COMPACT_BY_CLIENT: u8 = 0;
 const COMPACT_BY_LEADER: u8 = 1;
+const COMPACT_WINDOW: u8 = 2;
+const COMPACT_FEED: u8 = 3;
 pub(super) const WAIT_TRY: u8 = 0;
 const WAIT_QUEUE: u8 = 1;
 const METADATA_PUT: u8 = 0;
@@ -206,6 +209,10 @@ impl<'a> Parts<'a> {
             }
             CommandRef::Compact { revision, by_leader } => {
                 let variant = if by_leader { COMPACT_BY_LEADER } else { COMPACT_BY_CLIENT };
+                Parts { kind: COMPACT, variant, argument: revision, ..NO_PARTS }
+            }
+            CommandRef::CompactPart { part, revision } => {
+                let variant = if part == HistoryPart::Feed { COMPACT_FEED } else { COMPACT_WINDOW };
                 Parts { kind: COMPACT, variant, argument: revision, ..NO_PARTS }
             }
             CommandRef::HideHistory { revision } => {
@@ -360,6 +367,12 @@ impl<'a> Parts<'a> {
             (COMPACT, variant @ (COMPACT_BY_CLIENT | COMPACT_BY_LEADER)) => {
                 let by_leader = variant == COMPACT_BY_LEADER;
                 CommandRef::Compact { revision: argument, by_leader }
+            }
+            (COMPACT, COMPACT_WINDOW) => {
+                CommandRef::CompactPart { part: HistoryPart::Window, revision: argument }
+            }
+            (COMPACT, COMPACT_FEED) => {
+                CommandRef::CompactPart { part: HistoryPart::Feed, revision: argument }
             }
             (TREE, 0) => CommandRef::Tree { command: appendix },
             (HIDE_HISTORY, 0) => CommandRef::HideHistory { revision: argument },

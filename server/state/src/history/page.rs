@@ -8,7 +8,7 @@ use engine::bytes_reader::{Cursor, length_u32};
 use engine::{ValueRequest, crc};
 use protocol::ChangePosition;
 
-use super::{History, MetaRun, RevisionMeta};
+use super::{History, MetaRun, RevisionMeta, meta_in};
 use crate::changes::{Change, SharedChanges};
 use crate::command::KEY_BYTES_MAX;
 use crate::item::{INLINE_BYTES_MAX, Item, VERSION_MAX, VersionWord};
@@ -79,13 +79,11 @@ impl History {
         else {
             return if end > self.first_kept { NextPage::Later } else { NextPage::End };
         };
-        let runs_upto = |revision| self.meta_runs.partition_point(|run| run.revision <= revision);
-        let runs = runs_upto(oldest).saturating_sub(1)..runs_upto(newest);
         let count = usize::try_from(end - first).expect("a page is small");
         let changes = first - self.changes.first_of(oldest);
         NextPage::Page(HistoryPage {
             changes: self.changes.share(first, count),
-            meta_runs: self.meta_runs.range(runs).copied().collect(),
+            meta_runs: self.meta_runs_of(oldest, newest),
             start: ChangePosition { revision: oldest - 1, changes },
         })
     }
@@ -112,7 +110,7 @@ impl HistoryPage {
             put_words(&[revision, after.version_word.0], out);
             out.extend_from_slice(key);
             if is_first {
-                let RevisionMeta { ms, user } = self.meta_of(revision);
+                let RevisionMeta { ms, user } = meta_in(&self.meta_runs, revision);
                 put_words(&[ms, user], out);
             }
             if before.is_absent() {
@@ -127,12 +125,6 @@ impl HistoryPage {
                 put_value(request, out);
             }
         }
-    }
-
-    fn meta_of(&self, revision: u64) -> RevisionMeta {
-        let later = self.meta_runs.partition_point(|run| run.revision <= revision);
-        let run = later.checked_sub(1).and_then(|last| self.meta_runs.get(last));
-        run.map(|run| run.meta).unwrap_or_default()
     }
 }
 

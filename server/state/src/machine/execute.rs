@@ -16,7 +16,7 @@ use crate::budget::{ApplyBudget, DEFERRED_DELETE_COST, IncrementalDelete, Progre
 use crate::command::{CommandRef, LockNames, Origin};
 use crate::counters::{ClockError, CounterBound, CounterSource, bump_counter};
 use crate::entry::DecodedCommand;
-use crate::history::{History, RevisionMeta};
+use crate::history::{History, HistoryPart, RevisionMeta};
 use crate::import::ImportMarker;
 use crate::item::NewValue;
 use crate::keys::DeleteSet;
@@ -63,7 +63,10 @@ impl State {
         let meta = self.meta(decoded);
         let outcome = match decoded.command {
             CommandRef::Compact { revision, by_leader } => {
-                self.compact(revision, by_leader, budget)?
+                self.compact(None, revision, by_leader, budget)?
+            }
+            CommandRef::CompactPart { part, revision } => {
+                self.compact(Some(part), revision, true, budget)?
             }
             CommandRef::HideHistory { revision } => self.hide_history(revision),
             CommandRef::Expire => self.expire(u64::MAX, meta, budget)?,
@@ -211,6 +214,7 @@ impl State {
             }
             CommandRef::LockRelease { name, token } => self.release(name, Some(session), token),
             CommandRef::Compact { .. }
+            | CommandRef::CompactPart { .. }
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::Import { .. }
@@ -355,10 +359,11 @@ impl State {
         }
     }
 
-    /// Compacts the history. Returns `None` if the budget ran out before the last ended lease was
-    /// forgotten.
+    /// Compacts one `part` of the history, or both. Returns `None` if the budget ran out before the
+    /// last ended lease was forgotten.
     fn compact(
         &mut self,
+        part: Option<HistoryPart>,
         revision: u64,
         by_leader: bool,
         budget: &mut ApplyBudget,
@@ -370,9 +375,13 @@ impl State {
         let Some(history) = &mut self.store.history else {
             return Some(Outcome::Compacted { revision: newest });
         };
-        let oldest = history.compact(revision, newest);
+        match part {
+            Some(part) => history.compact_part(part, revision, newest),
+            None => history.compact(revision, newest),
+        }
+        let oldest = history.floor();
         let leases_max = budget.left();
-        let forgotten = self.sessions.leases.forget_ended_before(history.kept_from(), leases_max);
+        let forgotten = self.sessions.leases.forget_ended_before(history.watch_from(), leases_max);
         budget.spend(forgotten);
         (forgotten < leases_max).then_some(Outcome::Compacted { revision: oldest })
     }
@@ -529,7 +538,7 @@ impl State {
     /// Forgets the ended leases to which the retained history no longer refers.
     fn forget_ended_leases(&mut self) {
         if let Some(history) = &self.store.history {
-            self.sessions.leases.forget_ended_before(history.kept_from(), u64::MAX);
+            self.sessions.leases.forget_ended_before(history.watch_from(), u64::MAX);
         }
     }
 

@@ -10,7 +10,7 @@ pub struct MemoryUsage {
     pub keys: u64,
     /// The change list and the tombstones, with the keys and inline values that only they retain.
     pub history: u64,
-    /// Sessions with their cached responses, leases and locks.
+    /// Sessions with their cached responses, leases, locks and the directory of runs.
     pub other: u64,
 }
 

@@ -135,10 +135,12 @@ impl State {
         self.store.oldest_visible()
     }
 
-    /// Returns the oldest revision whose changes are all retained and not hidden.
-    pub fn oldest_visible_change(&self) -> u64 {
-        let kept_from = self.store.history.as_ref().map_or(0, History::kept_from);
-        kept_from.max(self.oldest_visible_revision())
+    /// Returns the oldest revision whose changes are all retained and not hidden. The feed counts
+    /// unless the caller needs the `previous` items.
+    pub fn oldest_visible_change(&self, previous: bool) -> u64 {
+        let first = if previous { History::kept_from } else { History::watch_from };
+        let retained = self.store.history.as_ref().map_or(self.revision(), first);
+        retained.max(self.hidden_below().unwrap_or(0))
     }
 
     /// Returns the revision of the last Compact call of the etcd API, if there was one. Older

@@ -16,7 +16,9 @@ impl State {
         MemoryUsage {
             keys: self.store.keys.memory_bytes(),
             history: self.store.history.as_ref().map_or(0, History::memory_bytes),
-            other: self.sessions.memory_bytes() + self.locks.memory_bytes(),
+            other: self.sessions.memory_bytes()
+                + self.locks.memory_bytes()
+                + self.runs.memory_bytes(),
         }
     }
 
@@ -73,9 +75,23 @@ impl State {
 
     /// Frees the memory of up to `changes_max` compacted changes. Neither reads nor the state hash
     /// depend on how many have been freed. The deletes of [unpurged](State::unpurged) keys and
-    /// all later changes stay.
+    /// all later changes stay. So do the changes of the feed that no run holds yet.
     pub fn trim(&mut self, changes_max: u64) {
-        self.store.trim(changes_max);
+        self.store.trim(changes_max.min(self.trimmable()));
+    }
+
+    /// Returns how many of the [untrimmed](State::untrimmed) changes do not wait for a run.
+    pub fn trimmable(&self) -> u64 {
+        match self.untrimmed() {
+            0 => 0,
+            untrimmed => untrimmed.min(self.feed().written_changes()),
+        }
+    }
+
+    /// Returns the revision to compact the feed to so that at most `leases_max` ended leases
+    /// remain. The state keeps a lease while a retained change may refer to it.
+    pub fn compactable_leases(&self, leases_max: u64) -> Option<u64> {
+        self.sessions.leases.compactable(leases_max)
     }
 
     /// Returns the number of keys of large deletes that [`State::purge`] has not yet passed.

@@ -89,6 +89,9 @@ impl State {
         let Some(history) = &self.store.history else { return scalars.finish() };
         let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
         let scalars = self.store.hidden_below.map_or(scalars, |revision| scalars.word(revision));
+        // The floors are equal below `FEED_LEVEL`, where the hash must match earlier releases'.
+        let has_feed = history.feed_from() != history.kept_from();
+        let scalars = if has_feed { scalars.words([history.feed_from(), 0]) } else { scalars };
         scalars.finish().wrapping_add(self.consumers.sum()).wrapping_add(self.metadata.sum())
     }
 

@@ -1,21 +1,28 @@
 //! Opens, streams and closes the view: a copy-on-write, point-in-time copy of the state from which
 //! a checkpoint is written. See [`crate::snapshot`].
 //!
-//! Also sends and receives the history that a snapshot omits. No method here changes the replicated
-//! state or its hash.
+//! Also restores the history that a checkpoint or a snapshot omits, from runs or from a peer. No
+//! method here changes the replicated state or its hash.
 
 use std::ops::Range;
 
+use bytes::Bytes;
+use engine::ValueRequest;
 use mutant::Mutant;
 use protocol::ChangePosition;
 
 use super::State;
 use crate::deferred_drop::DeferredDrop;
+use crate::feed::Feed;
+use crate::feed::directory::Runs;
+use crate::feed::run::InvalidRun;
 use crate::history::backfill::Backfill;
 use crate::history::page::{InvalidHistory, NextPage};
 use crate::history::{History, RevisionMeta};
 use crate::keys::Keys;
 use crate::lock::Lock;
+use crate::record_size;
+use crate::restore::window::rebuild_window;
 use crate::snapshot::records::{Counts, Framing, Header, HistoryBounds};
 use crate::snapshot::{Tables, View, ViewProgress, packed, records};
 use crate::store::RevisionError;
@@ -29,13 +36,32 @@ impl State {
     pub fn view(&self) -> View {
         assert!(!self.is_within_entry(), "a view cannot start within an entry");
         assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
-        let State { store, consumers, metadata, sessions, locks, .. } = self;
+        let State { store, consumers, metadata, sessions, locks, runs, .. } = self;
         let mut header = self.header(self.hash());
         let plain_bytes = self.plain_bytes(&header);
         header.state_bytes = plain_bytes + store.keys.located_bytes();
-        let bytes_max = self.checkpoint_bytes_max(&header, plain_bytes);
-        let tables = Tables { store, consumers, metadata, sessions, locks };
+        let history_bytes = self.omit_written(&mut header).unwrap_or(self.history_bytes_max());
+        let bytes_max = self.checkpoint_bytes_max(&header, plain_bytes + history_bytes);
+        let tables = Tables { store, consumers, metadata, sessions, locks, runs };
         View::new(header, bytes_max, self.hash_items(), tables)
+    }
+
+    /// Changes `header` so that the checkpoint omits the revisions that runs hold, and returns an
+    /// upper bound on the size of the other changes. Returns `None` if runs hold no revision.
+    fn omit_written(&self, header: &mut Header) -> Option<u64> {
+        let held_from = self.feed().tail_from()?;
+        let changes = self.store.history.as_ref()?.changes();
+        header.history_bounds.as_mut()?.held_from = held_from;
+        (header.counts.changes, header.located_bytes) = (0, header.keys_located_bytes);
+        let mut bytes = 0;
+        for change in changes.from(changes.first_of(held_from)) {
+            header.counts.changes += 1;
+            if change.before.location().is_some() {
+                header.located_bytes += record_size::located_bytes(change.before.value.bytes());
+            }
+            bytes += record_size::change_bytes_max(change);
+        }
+        Some(bytes)
     }
 
     /// Opens a [view](State::view) that the state itself holds.
@@ -83,15 +109,19 @@ impl State {
 
     /// Returns an upper bound on the size of a checkpoint taken now. The bound is exact if the
     /// state keeps no history. Scans the sessions, locks and change feed consumers, but not the
-    /// keys or the history.
+    /// keys or the history. It includes the whole window, because a full disk stops the runs.
     pub fn view_bytes_estimate(&self) -> u64 {
         // The hash does not affect the size, and computing it would visit the unpurged keys.
         let header = self.header(0);
-        self.checkpoint_bytes_max(&header, self.plain_bytes(&header))
+        self.checkpoint_bytes_max(&header, self.plain_bytes(&header) + self.history_bytes_max())
+    }
+
+    fn history_bytes_max(&self) -> u64 {
+        self.store.history.as_ref().map_or(0, History::encoded_bytes_max)
     }
 
     fn checkpoint_bytes_max(&self, header: &Header, plain_bytes: u64) -> u64 {
-        let bytes = plain_bytes + self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
+        let bytes = plain_bytes + self.runs.encoded_bytes();
         if header.framing() == Framing::Packed { packed::bytes_max(bytes) } else { bytes }
     }
 
@@ -104,8 +134,8 @@ impl State {
         let lock_bytes =
             |(name, lock): (&[u8], &Lock)| records::lock_bytes(header.framing(), name, lock);
         let locks = self.locks.table.iter().map(lock_bytes);
-        let heads =
-            (header.counts.sum() - header.counts.changes) * header.framing().prefix_bytes() as u64;
+        let heads = (header.counts.sum() - header.counts.changes - header.counts.runs)
+            * header.framing().prefix_bytes() as u64;
         let others = sessions.sum::<u64>() + locks.sum::<u64>() + consumers.sum::<u64>();
         let others = others + heads + header.counts.leases * records::LEASE_BYTES as u64;
         let metadata =
@@ -131,6 +161,7 @@ impl State {
                 locks: self.locks.table.len(),
                 keys: self.store.keys.len(),
                 changes: history.map_or(0, History::len),
+                runs: self.runs.len(),
             },
             located_bytes: self.store.keys.located_bytes()
                 + history.map_or(0, History::located_bytes),
@@ -140,6 +171,7 @@ impl State {
                 floor: history.floor(),
                 kept_from: history.kept_from(),
                 held_from: history.held_from(),
+                feed_from: history.feed_from(),
             }),
             state_bytes: 0,
             history_bytes: 0,
@@ -158,6 +190,63 @@ impl State {
     pub fn missing_history(&self) -> Option<Range<u64>> {
         let history = self.store.history.as_ref().filter(|history| !history.is_complete())?;
         Some(history.kept_from()..history.held_from())
+    }
+
+    /// Returns the feed: the history on this node's disk.
+    pub fn feed(&self) -> Feed<'_> {
+        Feed::new(&self.store, &self.runs)
+    }
+
+    /// Returns the directory of runs, which is local to this node.
+    pub fn runs_mut(&mut self) -> &mut Runs {
+        &mut self.runs
+    }
+
+    /// Forgets up to `runs_max` runs, or their values, that have left the history.
+    pub fn trim_runs(&mut self, runs_max: usize) {
+        if let Some(history) = &self.store.history {
+            self.runs.trim(history, runs_max);
+        }
+    }
+
+    /// Gives up all runs, and the compacted changes that wait for one, to free disk space.
+    pub fn discard_runs(&mut self) {
+        self.runs.discard(self.store.history.as_ref().map_or(0, History::kept_from));
+    }
+
+    /// Frees the compacted changes although some wait for a run, which leaves a gap in the feed.
+    pub fn drop_backlog(&mut self) {
+        self.store.trim(u64::MAX);
+    }
+
+    /// Takes over the runs of the older state that this snapshot replaces. They cannot rebuild this
+    /// state's window, whose previous values are elsewhere.
+    pub fn adopt_runs(&mut self, runs: Runs) {
+        if runs.next_start(self.revision().into()).is_none() {
+            let kept_from = self.feed().window_from();
+            self.runs = runs;
+            self.runs.distrust_from(kept_from);
+        }
+    }
+
+    /// Completes a state that was restored from a checkpoint: rebuilds the part of the window that
+    /// the checkpoint has omitted, from the runs that `read` returns. After an error, the state is
+    /// valid, but [lacks](State::missing_history) that part.
+    pub fn restore_window(
+        &mut self,
+        read: impl FnMut(&ValueRequest) -> Option<Bytes>,
+    ) -> Result<(), InvalidRun> {
+        let Some(partial) = self.store.history.as_ref().filter(|it| !it.is_complete()) else {
+            return Ok(());
+        };
+        let Some(runs) = self.runs.covering(partial.kept_from(), partial.held_from()) else {
+            return Ok(());
+        };
+        let runs = runs.iter().map(read);
+        let rebuilt = rebuild_window(partial, &self.store.keys, self.store.revision, runs);
+        let kept_from = partial.kept_from();
+        self.store.history = Some(rebuilt.inspect_err(|_| self.runs.distrust_from(kept_from))?);
+        Ok(())
     }
 
     /// Returns a copy-on-write clone of the key index.

@@ -153,6 +153,7 @@ impl<'a> CommandRef<'a> {
                 | LeaseCommand::Renew { .. },
             ) => None,
             CommandRef::Compact { .. }
+            | CommandRef::CompactPart { .. }
             | CommandRef::Lease(LeaseCommand::Expire { .. })
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }

@@ -48,8 +48,10 @@ struct ChangedKey {
 
 impl HistoryBuilder {
     pub(super) fn new(past: HistoryBounds, revision: u64) -> HistoryBuilder {
+        let mut history = History::partial(past.floor, past.kept_from, past.held_from);
+        history.set_feed_from(past.feed_from);
         HistoryBuilder {
-            history: History::partial(past.floor, past.kept_from, past.held_from),
+            history,
             revision,
             meta: None,
             previous: None,
@@ -102,6 +104,30 @@ impl HistoryBuilder {
         let last = self.history.changes().end().checked_sub(links.distance);
         let last = last.ok_or("it refers to a change before the history")?;
         self.append(keys, key, after, Some(last).filter(|_| links.distance > 0))
+    }
+
+    /// Like [`HistoryBuilder::add_change`], for a change that has the item `before` it.
+    pub(super) fn add_whole(
+        &mut self,
+        keys: &Keys,
+        key: &[u8],
+        before: Option<Item>,
+        after: Item,
+    ) -> Result<(), Problem> {
+        let last = match before {
+            Some(before) if before.mod_revision >= self.history.held_from() => {
+                let changes = self.history.changes();
+                let number = changes.try_find(key, &before, changes.end());
+                let last = number.and_then(|number| self.history.change_mut(number));
+                let last = last.filter(|last| last.after.is_same_version(&before));
+                // The value may have moved between the two changes.
+                last.ok_or("it replaces an item that no change wrote")?.after.value = before.value;
+                number
+            }
+            Some(before) => self.add_previous(Key::new(key), before).map(|()| None)?,
+            None => None,
+        };
+        self.append(keys, key, after, last)
     }
 
     /// Records the next change as the latest one of `key`, and returns the number of the key's
@@ -182,7 +208,8 @@ impl HistoryBuilder {
 
     /// Returns the history, after checking that each key's last change matches its current item.
     /// `recent` is the sum of the version hashes of the keys that were modified within the history.
-    pub(super) fn finish(self, keys: &Keys, recent: u128) -> Result<History, Problem> {
+    /// Without it, each key is looked up, which also finds the values that have moved.
+    pub(super) fn finish(self, keys: &Keys, recent: Option<u128>) -> Result<History, Problem> {
         let HistoryBuilder { mut history, previous, replaced, .. } = self;
         let mut latest = 0_u128;
         let (first, end) = (history.changes().first(), history.changes().end());
@@ -196,14 +223,16 @@ impl HistoryBuilder {
                 }
                 continue;
             }
-            latest = latest.wrapping_add(after.version_hash(key));
+            if recent.is_some() {
+                latest = latest.wrapping_add(after.version_hash(key));
+            }
             // Share an inline value with the index, as the state did before the checkpoint.
-            if after.location().is_none() {
+            if after.location().is_none() || recent.is_none() {
                 let current = keys.item(key).filter(|current| current.is_same_version(after));
                 after.value = current.ok_or(UNMATCHED_END)?.value.clone();
             }
         }
-        if previous.is_some() || latest != recent {
+        if previous.is_some() || recent.is_some_and(|recent| latest != recent) {
             return Err(UNMATCHED_END);
         }
         Ok(history)

@@ -104,11 +104,12 @@ impl Cursor {
 }
 
 impl ChangesView {
-    pub(super) fn of(history: Option<&History>) -> ChangesView {
+    /// Copies the changes from the revision `held_from` on.
+    pub(super) fn of(history: Option<&History>, held_from: u64) -> ChangesView {
         let Some(history) = history else { return ChangesView::default() };
         ChangesView {
-            held_from: history.held_from(),
-            changes: history.changes().clone(),
+            held_from,
+            changes: history.changes().since(history.changes().first_of(held_from)),
             meta_runs: history.meta_runs().clone(),
             ..ChangesView::default()
         }

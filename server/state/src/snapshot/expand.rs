@@ -66,6 +66,7 @@ struct Remaining {
     header: Header,
     /// The number of records still expected.
     counts: Counts,
+    has_runs: bool,
 }
 
 /// The checkpoint cannot be decoded.
@@ -114,12 +115,17 @@ impl Expander {
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
         let start = self.output.offset;
-        while !(rest.is_empty() || self.omits_history && self.is_done()) {
+        while !(rest.is_empty() || self.omits_history && self.is_done() || self.is_at_runs()) {
             let Some(taken) = self.take_next(rest, pieces)? else { break };
             rest = rest.get(taken..).ok_or(InvalidCheckpoint)?;
         }
         self.buffer = rest.to_vec();
         Ok(self.output.offset - start)
+    }
+
+    /// Whether only the directory of runs remains, which is local to this node.
+    fn is_at_runs(&self) -> bool {
+        self.is_done() && self.remaining.is_some_and(|remaining| remaining.has_runs)
     }
 
     /// Expands the header or record at the start of `rest`. Returns its size in the checkpoint, or
@@ -136,7 +142,8 @@ impl Expander {
             if self.omits_history {
                 omit_history(&mut header);
             }
-            self.remaining = Some(Remaining { header, counts: header.counts });
+            let has_runs = std::mem::take(&mut header.counts.runs) > 0;
+            self.remaining = Some(Remaining { header, counts: header.counts, has_runs });
             let mut bytes = Vec::new();
             header.encode(&mut bytes);
             self.output.put(&bytes, pieces);

@@ -161,13 +161,7 @@ impl EntryWriter {
                 | flag(HAS_LIFETIME, has_lifetime)
                 | flag(HAS_LENGTH, has_length),
         );
-        let shared = common_prefix(key, &context.key);
-        let (_, suffix) = key.split_at(shared);
-        put_varint(shared as u64, out);
-        put_varint(suffix.len() as u64, out);
-        out.extend_from_slice(suffix);
-        context.key.truncate(shared);
-        context.key.extend_from_slice(suffix);
+        put_key(&mut context.key, key, out);
         put_delta(&mut last.revision, item.mod_revision, out);
         put_varint(item.version_word.version(), out);
         if position != 0 {
@@ -249,9 +243,21 @@ pub(crate) fn decode(
     if reader.remaining() == 0 { Ok(()) } else { Err(LENGTH_MISMATCH) }
 }
 
+/// Appends the difference between `key` and `last`, the previous entry's key, and updates `last`.
+#[inline]
+pub(crate) fn put_key(last: &mut Vec<u8>, key: &[u8], out: &mut Vec<u8>) {
+    let shared = common_prefix(key, last);
+    let (_, suffix) = key.split_at(shared);
+    put_varint(shared as u64, out);
+    put_varint(suffix.len() as u64, out);
+    out.extend_from_slice(suffix);
+    last.truncate(shared);
+    last.extend_from_slice(suffix);
+}
+
 /// Turns `key` from the previous entry's key into this entry's.
 #[inline]
-fn read_key(reader: &mut Cursor<'_>, key: &mut Vec<u8>) -> Result<(), Problem> {
+pub(crate) fn read_key(reader: &mut Cursor<'_>, key: &mut Vec<u8>) -> Result<(), Problem> {
     let shared = length(reader, key.len())?;
     let suffix_bytes = length(reader, KEY_BYTES_MAX - shared)?;
     key.truncate(shared);
@@ -302,7 +308,7 @@ pub(crate) fn read_location(word: u64) -> Result<Location, Problem> {
     location.ok_or("its location is invalid")
 }
 
-fn flag(flag: u8, is_set: bool) -> u8 {
+pub(crate) fn flag(flag: u8, is_set: bool) -> u8 {
     if is_set { flag } else { 0 }
 }
 
@@ -310,7 +316,7 @@ fn flag(flag: u8, is_set: bool) -> u8 {
 ///
 /// A long number is written as one word, because a loop over its bytes would be mispredicted.
 #[inline(always)]
-fn put_varint(mut number: u64, out: &mut Vec<u8>) {
+pub(crate) fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     const MORE: u64 = 0x8080_8080_8080_8080;
     if number < 0x80 {
         return out.push(number.to_le_bytes()[0]);
@@ -334,7 +340,7 @@ fn spread(number: u64) -> u64 {
 }
 
 #[inline]
-fn varint(reader: &mut Cursor<'_>) -> Result<u64, Problem> {
+pub(crate) fn varint(reader: &mut Cursor<'_>) -> Result<u64, Problem> {
     let (mut number, mut shift) = (0, 0);
     loop {
         let byte = reader.u8().ok_or(LENGTH_MISMATCH)?;
@@ -350,20 +356,20 @@ fn varint(reader: &mut Cursor<'_>) -> Result<u64, Problem> {
 }
 
 #[inline]
-fn length(reader: &mut Cursor<'_>, max: usize) -> Result<usize, Problem> {
+pub(crate) fn length(reader: &mut Cursor<'_>, max: usize) -> Result<usize, Problem> {
     usize::try_from(varint(reader)?).ok().filter(|length| *length <= max).ok_or(TOO_LONG)
 }
 
 /// Appends the signed difference from `last` in zigzag encoding, and updates `last`.
 #[expect(clippy::inline_always, reason = "contains the inlined `put_varint`")]
 #[inline(always)]
-fn put_delta(last: &mut u64, number: u64, out: &mut Vec<u8>) {
+pub(crate) fn put_delta(last: &mut u64, number: u64, out: &mut Vec<u8>) {
     let difference = number.wrapping_sub(std::mem::replace(last, number));
     put_varint(difference << 1 ^ (difference >> 63).wrapping_neg(), out);
 }
 
 #[inline]
-fn delta(reader: &mut Cursor<'_>, last: &mut u64) -> Result<u64, Problem> {
+pub(crate) fn delta(reader: &mut Cursor<'_>, last: &mut u64) -> Result<u64, Problem> {
     let zigzag = varint(reader)?;
     *last = last.wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg());
     Ok(*last)

@@ -11,7 +11,7 @@ use mutant::Mutant;
 use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
 use crate::history::RevisionMeta;
 use crate::item::Item;
-use crate::level::{LEASE_LEVEL, SCALE_LEVEL};
+use crate::level::{FEED_LEVEL, LEASE_LEVEL, SCALE_LEVEL};
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};
 use crate::record_size::{
@@ -21,8 +21,10 @@ use crate::session::Session;
 use crate::value::ValueRef;
 use engine::bytes_reader::{Cursor, length_u32};
 
-/// The newest snapshot format version, which is written from [`SCALE_LEVEL`] on.
-pub const SNAPSHOT_VERSION: u32 = 5;
+/// The newest snapshot format version, which is written from [`FEED_LEVEL`] on.
+pub const SNAPSHOT_VERSION: u32 = 6;
+/// The snapshot format version from [`SCALE_LEVEL`] on.
+const SNAPSHOT_VERSION_PACKED: u32 = 5;
 /// The snapshot format version from [`LEASE_LEVEL`] on.
 const SNAPSHOT_VERSION_LEASES: u32 = 4;
 /// The snapshot format version at the feature levels that have history but no leases.
@@ -38,6 +40,8 @@ const HISTORY_BOUNDS_BYTES: usize = 24;
 const V4_WORDS: usize = 3;
 /// The number of words that version 5 adds to the header of version 4.
 const V5_WORDS: usize = 6;
+/// The number of words that version 6 adds to the header of version 5.
+const V6_WORDS: usize = 2;
 /// The size of the fields that end the header: its checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
@@ -86,6 +90,8 @@ pub(crate) enum Kind {
     KeyBlock = 13,
     /// Consecutive changes with their previous versions, times and users, [packed](super::packed).
     ChangeBlock = 14,
+    /// The location of a [run](crate::feed::run) in this node's log. Only a checkpoint has these.
+    Run = 15,
 }
 
 impl Kind {
@@ -100,6 +106,7 @@ impl Kind {
             Kind::RevisionMeta => "stamp",
             Kind::Consumer => "reader",
             Kind::Metadata => "metadata record",
+            Kind::Run => "run",
         }
     }
 
@@ -113,7 +120,7 @@ impl Kind {
         matches!(self, Kind::KeyBlock | Kind::ChangeBlock)
     }
 
-    /// Returns the maximum record length, or `None` for locks, whose queues are unbounded.
+    /// Returns the maximum record length, or `None` for locks and runs, whose lists are unbounded.
     fn bytes_max(self) -> Option<usize> {
         match self {
             Kind::Session => {
@@ -121,7 +128,7 @@ impl Kind {
                 Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + USER_BYTES + responses * RESPONSE_BYTES)
             }
             Kind::Lease => Some(LEASE_BYTES),
-            Kind::Lock => None,
+            Kind::Lock | Kind::Run => None,
             Kind::Key | Kind::Previous | Kind::Change => {
                 Some(ITEM_HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX)
             }
@@ -135,7 +142,7 @@ impl Kind {
     fn from_u32(kind: u32) -> Option<Kind> {
         let items = [Kind::Key, Kind::Previous, Kind::Change, Kind::RevisionMeta];
         let others = [Kind::Session, Kind::Lease, Kind::Lock, Kind::Consumer, Kind::Metadata];
-        let blocks = [Kind::KeyBlock, Kind::ChangeBlock];
+        let blocks = [Kind::KeyBlock, Kind::ChangeBlock, Kind::Run];
         items.into_iter().chain(blocks).chain(others).find(|known| *known as u32 == kind)
     }
 }
@@ -179,8 +186,10 @@ pub(crate) struct HistoryBounds {
     /// one after it.
     pub(crate) kept_from: u64,
     /// The first revision whose changes the stream holds. From version 5, it is above `kept_from`
-    /// if the node has not yet received the older history.
+    /// if the node has not yet received the older history, or from version 6, if runs hold it.
     pub(crate) held_from: u64,
+    /// The first revision of the feed. It is `kept_from` before version 6.
+    pub(crate) feed_from: u64,
 }
 
 /// The number of records of each kind, in total or still expected. Revision metadata and previous
@@ -194,6 +203,7 @@ pub(crate) struct Counts {
     pub(crate) locks: u64,
     pub(crate) keys: u64,
     pub(crate) changes: u64,
+    pub(crate) runs: u64,
 }
 
 /// The reason why a header is invalid.
@@ -212,6 +222,7 @@ impl Header {
             None => SNAPSHOT_VERSION_MIN,
             Some(_) if self.level < LEASE_LEVEL => SNAPSHOT_VERSION_HISTORY,
             Some(_) if self.level < SCALE_LEVEL => SNAPSHOT_VERSION_LEASES,
+            Some(_) if self.level < FEED_LEVEL => SNAPSHOT_VERSION_PACKED,
             Some(_) => SNAPSHOT_VERSION,
         }
     }
@@ -219,7 +230,8 @@ impl Header {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let Header { applied_index, time_ms, revision, grants, sessions_opened, .. } = *self;
-        let Counts { metadata, consumers, sessions, leases, locks, keys, changes } = self.counts;
+        let Counts { metadata, consumers, sessions, leases, locks, keys, changes, runs } =
+            self.counts;
         out.extend_from_slice(&MAGIC);
         put_lengths([self.version()], out);
         let consumers = u16::try_from(consumers).expect("there are at most 1,000 consumers");
@@ -235,9 +247,12 @@ impl Header {
             let hidden_below = self.hidden_below.map_or(0, |revision| revision + 1);
             put_words::<V4_WORDS>([leases, hidden_below, metadata], out);
         }
-        if let Some(bounds) = self.history_bounds.filter(|_| self.version() == SNAPSHOT_VERSION) {
+        if let Some(bounds) = self.history_bounds.filter(|_| self.framing() == Framing::Packed) {
             put_words([bounds.held_from, self.state_bytes, self.history_bytes], out);
             put_words([self.keys_located_bytes, self.newest_meta.ms, self.newest_meta.user], out);
+            if self.version() == SNAPSHOT_VERSION {
+                put_words::<V6_WORDS>([bounds.feed_from, runs], out);
+            }
         }
         put_lengths([engine::crc(&out[start..]), 0], out);
         assert_eq!(out.len() - start, self.bytes());
@@ -275,7 +290,7 @@ impl Header {
     pub(crate) fn framing(&self) -> Framing {
         match self.version() {
             SNAPSHOT_VERSION_MIN => Framing::Unprefixed,
-            SNAPSHOT_VERSION => Framing::Packed,
+            SNAPSHOT_VERSION_PACKED.. => Framing::Packed,
             _ => Framing::Prefixed,
         }
     }
@@ -296,7 +311,8 @@ fn header_bytes(version: u32) -> usize {
         SNAPSHOT_VERSION_MIN => return HEADER_BYTES_MIN,
         SNAPSHOT_VERSION_HISTORY => 0,
         SNAPSHOT_VERSION_LEASES => V4_WORDS,
-        _ => V4_WORDS + V5_WORDS,
+        SNAPSHOT_VERSION_PACKED => V4_WORDS + V5_WORDS,
+        _ => V4_WORDS + V5_WORDS + V6_WORDS,
     };
     HEADER_BYTES_MIN + HISTORY_BOUNDS_BYTES + words * size_of::<u64>()
 }
@@ -315,6 +331,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
             locks: reader.u64()?,
             keys: reader.u64()?,
             changes: 0,
+            runs: 0,
             leases: 0,
             metadata: 0,
             consumers: consumers.into(),
@@ -330,7 +347,8 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
     };
     if version >= SNAPSHOT_VERSION_HISTORY {
         let (floor, kept_from) = (reader.u64()?, reader.u64()?);
-        header.history_bounds = Some(HistoryBounds { floor, kept_from, held_from: kept_from });
+        header.history_bounds =
+            Some(HistoryBounds { floor, kept_from, held_from: kept_from, feed_from: kept_from });
         header.counts.changes = reader.u64()?;
     }
     if version >= SNAPSHOT_VERSION_LEASES {
@@ -338,11 +356,15 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
         header.hidden_below = reader.u64()?.checked_sub(1);
         header.counts.metadata = reader.u64()?;
     }
-    if version == SNAPSHOT_VERSION {
+    if version >= SNAPSHOT_VERSION_PACKED {
         header.history_bounds.as_mut()?.held_from = reader.u64()?;
         (header.state_bytes, header.history_bytes) = (reader.u64()?, reader.u64()?);
         header.keys_located_bytes = reader.u64()?;
         header.newest_meta = RevisionMeta { ms: reader.u64()?, user: reader.u64()? };
+    }
+    if version == SNAPSHOT_VERSION {
+        header.history_bounds.as_mut()?.feed_from = reader.u64()?;
+        header.counts.runs = reader.u64()?;
     }
     Some(header)
 }
@@ -447,7 +469,7 @@ pub(crate) const LENGTH_MISMATCH: Problem = "its fields do not match its declare
 impl Counts {
     /// Returns the kind of the next expected record, or `None` after the last.
     pub(crate) fn next_kind(&self) -> Option<Kind> {
-        let Counts { metadata, consumers, sessions, leases, locks, keys, changes } = *self;
+        let Counts { metadata, consumers, sessions, leases, locks, keys, changes, runs } = *self;
         let kinds = [
             (metadata, Kind::Metadata),
             (consumers, Kind::Consumer),
@@ -456,6 +478,7 @@ impl Counts {
             (locks, Kind::Lock),
             (keys, Kind::Key),
             (changes, Kind::Change),
+            (runs, Kind::Run),
         ];
         kinds.into_iter().find(|(left, _)| *left > 0).map(|(_, kind)| kind)
     }
@@ -469,6 +492,7 @@ impl Counts {
             Kind::Lock => self.locks,
             Kind::Key | Kind::KeyBlock => self.keys,
             Kind::Previous | Kind::Change | Kind::RevisionMeta | Kind::ChangeBlock => self.changes,
+            Kind::Run => self.runs,
         }
     }
 
@@ -484,13 +508,14 @@ impl Counts {
             Kind::Lock => self.locks -= 1,
             Kind::Key | Kind::KeyBlock => self.keys -= record.count,
             Kind::Change | Kind::ChangeBlock => self.changes -= record.count,
+            Kind::Run => self.runs -= 1,
             Kind::Previous | Kind::RevisionMeta => {}
         }
     }
 
     pub(crate) fn sum(&self) -> u64 {
-        let Counts { metadata, consumers, sessions, leases, locks, keys, changes } = *self;
-        [metadata, consumers, leases, locks, keys, changes]
+        let Counts { metadata, consumers, sessions, leases, locks, keys, changes, runs } = *self;
+        [metadata, consumers, leases, locks, keys, changes, runs]
             .into_iter()
             .fold(sessions, u64::saturating_add)
     }
@@ -523,6 +548,7 @@ fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> 
         | Kind::Consumer
         | Kind::Lease
         | Kind::Metadata
+        | Kind::Run
         | Kind::KeyBlock
         | Kind::ChangeBlock => {
             return Err("its kind requires a later snapshot version");

@@ -9,7 +9,7 @@ use state::fuzzing::generator::{Clients, Spread};
 use state::fuzzing::harness::{Node, checkpoint, entry, snapshot};
 use support::corpus as inputs;
 
-use crate::{golden, kv_operations, packed, tree_golden};
+use crate::{feed, golden, kv_operations, packed, tree_golden};
 
 const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 
@@ -42,6 +42,8 @@ fn snapshot_decode_corpus_gives_a_valid_state_or_an_error() {
         ("own", prefixed(0, &checkpoint(&some.state))),
         ("own-in-pieces", prefixed(7 << 2, &checkpoint(&some.state))),
         ("own-packed", prefixed(0, &checkpoint(&scaled.state))),
+        ("own-with-runs", prefixed(0, &checkpoint(&feed::node_with_runs().0.state))),
+        ("run", prefixed(0, &feed::node_with_runs().1)),
         ("peers-version-5", prefixed(1, &snapshot(&scaled))),
         ("peers-empty", prefixed(1, &snapshot(&empty))),
         ("peers", prefixed(1, &snapshot(&some))),

@@ -8,6 +8,7 @@ mod corpus;
 mod counters;
 mod entries;
 mod expiry;
+mod feed;
 mod golden;
 mod history;
 mod imports;

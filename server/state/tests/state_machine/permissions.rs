@@ -257,6 +257,7 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         // The ACLs of the znodes authorize this command.
         Command::Tree { .. },
         // Only the leader issues these commands.
+        Command::CompactPart { .. },
         Command::Expire, Command::ExpireBatch { .. }, Command::SessionExpire { .. },
         Command::LockCancel { .. },
         // The permissions for a lease depend on the lease's keys, and a separate test covers them.

@@ -145,6 +145,7 @@ impl Writes {
             CommandRef::JumpAhead { .. } | CommandRef::Import { .. } => self.is_unknown = true,
             CommandRef::Lease(LeaseCommand::Renew { .. })
             | CommandRef::Compact { .. }
+            | CommandRef::CompactPart { .. }
             | CommandRef::HideHistory { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::SessionOpen { .. }

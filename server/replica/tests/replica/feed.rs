@@ -1,0 +1,203 @@
+//! The feed on disk: its limits, and how it survives restarts, snapshots, corruption and a full disk.
+
+use bytes::Bytes;
+use engine::ValueRequest;
+use protocol::{ChangePosition, ErrorCode};
+use replica::{Answer, HistoryLimits, Input};
+use state::{FEED_LEVEL, Run};
+
+use crate::catch_up::{assert_has_first_value, overwrite};
+use crate::cluster::Cluster;
+use crate::corruption::corrupt;
+
+/// The changes of one round of [`overwrite`], and the size of each value.
+const KEYS: usize = 20;
+const VALUE_BYTES: usize = 10_000;
+
+fn led_with_history(history: HistoryLimits) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::led_with(|settings| {
+        (settings.history, settings.checkpoint_interval_bytes) = (history, 1 << 20);
+        settings.tuning.run_changes = 4;
+    });
+    cluster.await_state(leader, |state| state.level() >= FEED_LEVEL);
+    (cluster, leader)
+}
+
+/// Returns a cluster whose window holds only the last of `rounds` rounds, and its leader.
+fn with_feed(rounds: u8) -> (Cluster, u64) {
+    let history = HistoryLimits { changes: KEYS as u64, ..HistoryLimits::default() };
+    let (mut cluster, leader) = led_with_history(history);
+    write(&mut cluster, leader, rounds);
+    (cluster, leader)
+}
+
+/// Writes, and waits until the leader has compacted its window.
+fn write(cluster: &mut Cluster, leader: u64, rounds: u8) {
+    overwrite(cluster, leader, rounds);
+    cluster.await_state(leader, |state| {
+        state.retained().expect("history is on").changes <= KEYS as u64
+    });
+}
+
+fn read(
+    cluster: &mut Cluster,
+    node: u64,
+    run: &ValueRequest,
+    wanted: Vec<ValueRequest>,
+) -> Option<Vec<Bytes>> {
+    let (reply_to, pin) = (cluster.reply_to(), cluster.node(node).reader().pin());
+    cluster.push(node, Input::FetchFeed { reply_to, run: run.clone().into(), wanted, pin });
+    let answer = cluster.answer(node, reply_to.request);
+    let Answer::Values(values) = answer else {
+        assert!(
+            matches!(&answer, Answer::Error(it) if it.code == ErrorCode::Unavailable),
+            "{answer:?}"
+        );
+        return None;
+    };
+    Some(values.into_iter().map(Result::unwrap).collect())
+}
+
+/// Returns the first byte of each value below the window, or `None` if a part is unavailable.
+fn replay(cluster: &mut Cluster, node: u64) -> Option<Vec<u8>> {
+    let first = cluster.read(node, |state| state.feed().first_revision());
+    let (mut at, mut rounds) = (ChangePosition::from(first - 1), Vec::new());
+    while let Some(request) = cluster.read(node, |state| state.feed().run_after(at)).ok()? {
+        let run = Run::decode(read(cluster, node, &request, vec![request.clone()])?.remove(0))
+            .expect("the run is valid");
+        for change in run.changes_after(at) {
+            let item = change.after.expect("the tests only put");
+            rounds.push(match (item.value, item.value_request(&change.key.bytes())) {
+                (state::ValueRef::Inline(value), _) => value[0],
+                (_, wanted) => read(cluster, node, &request, wanted.into_iter().collect())?[0][0],
+            });
+        }
+        at = run.end();
+    }
+    Some(rounds)
+}
+
+/// Runs until `node` can replay the first `rounds` rounds.
+fn await_rounds(cluster: &mut Cluster, node: u64, rounds: u8) {
+    let expected: Vec<u8> = (0..rounds).flat_map(|round| [round; KEYS]).collect();
+    let replayed = cluster.run_until(|cluster| {
+        replay(cluster, node).filter(|replayed| replayed.len() >= expected.len())
+    });
+    assert_eq!(replayed[..expected.len()], expected);
+}
+
+#[test]
+fn feed_outlasts_the_log_and_a_power_failure() {
+    let (mut cluster, leader) = with_feed(30);
+    write(&mut cluster, leader, 20);
+    assert!(cluster.node(leader).engine().status().log_start.index > 30);
+    for node in 1..=3 {
+        cluster.restart(node);
+        await_rounds(&mut cluster, node, 30);
+    }
+}
+
+#[test]
+fn restart_rebuilds_the_window_from_runs() {
+    let (mut cluster, leader) = led_with_history(HistoryLimits::default());
+    overwrite(&mut cluster, leader, 30);
+    assert!(cluster.read(leader, |state| state.feed().runs().len()) > 100);
+    assert!(cluster.node(leader).engine().checkpoints()[0].body_bytes < 16 << 10);
+    cluster.restart(leader);
+    assert_eq!(cluster.read(leader, state::State::missing_history), None);
+    assert_has_first_value(&mut cluster, leader);
+}
+
+#[test]
+fn size_limit_frees_the_oldest_slots() {
+    let history =
+        HistoryLimits { changes: KEYS as u64, feed_bytes: 4 << 20, ..HistoryLimits::default() };
+    let (mut cluster, leader) = led_with_history(history);
+    for _ in 0..10 {
+        write(&mut cluster, leader, 15);
+    }
+    cluster.advance(2_000);
+    let kept = replay(&mut cluster, leader).unwrap().len() * VALUE_BYTES;
+    assert!((1 << 20..4 << 20).contains(&kept), "{kept} bytes");
+    let slots = cluster.node(leader).engine().status().slots;
+    assert!(slots < 25, "{slots} slots for 30 MB of writes");
+}
+
+#[test]
+fn age_limit_applies_to_the_feed_unless_it_is_lifted() {
+    for is_feed_aged in [true, false] {
+        let history = HistoryLimits {
+            age_ms: 8_000,
+            changes: KEYS as u64,
+            is_feed_aged,
+            ..HistoryLimits::default()
+        };
+        let (mut cluster, leader) = led_with_history(history);
+        write(&mut cluster, leader, 3);
+        cluster.advance(10_000);
+        assert_eq!(
+            replay(&mut cluster, leader).unwrap().len(),
+            if is_feed_aged { 0 } else { 3 * KEYS }
+        );
+    }
+}
+
+#[test]
+fn rebuilt_node_fetches_the_feed_and_keeps_it_across_a_restart() {
+    let (mut cluster, leader) = with_feed(30);
+    let follower = leader % 3 + 1;
+    cluster.rebuild(follower);
+    cluster.await_state(follower, |state| state.keys() == KEYS);
+    await_rounds(&mut cluster, follower, 29);
+    cluster.advance(3_000);
+    cluster.isolate(follower);
+    cluster.restart(follower);
+    await_rounds(&mut cluster, follower, 29);
+}
+
+#[test]
+fn follower_keeps_its_own_runs_through_a_snapshot() {
+    let (mut cluster, leader) = with_feed(10);
+    let follower = leader % 3 + 1;
+    await_rounds(&mut cluster, follower, 9);
+    let first =
+        |cluster: &mut Cluster| cluster.read(follower, |state| state.feed().run_after(1.into()));
+    let before = first(&mut cluster);
+    cluster.disconnect(follower);
+    write(&mut cluster, leader, 40);
+    cluster.end_isolation();
+    cluster.reconnect(follower);
+    cluster.assert_converges();
+    assert!(cluster.snapshots_sent() > 0);
+    assert_eq!(first(&mut cluster), before);
+    let expected = replay(&mut cluster, leader).unwrap();
+    let replayed = cluster.run_until(|cluster| replay(cluster, follower));
+    assert_eq!(replayed[..48 * KEYS], expected[..48 * KEYS]);
+}
+
+#[test]
+fn corrupt_value_is_unavailable_until_a_peer_replaces_its_run() {
+    let (mut cluster, leader) = with_feed(30);
+    await_rounds(&mut cluster, leader, 29);
+    cluster.isolate(leader);
+    corrupt(&mut cluster, leader, &[3; VALUE_BYTES]);
+    assert_eq!(replay(&mut cluster, leader), None);
+    cluster.advance(3_000);
+    assert_eq!(cluster.read(leader, |state| state.feed().first_revision()), 1);
+    cluster.end_isolation();
+    cluster.reconnect_all();
+    await_rounds(&mut cluster, leader, 29);
+}
+
+#[test]
+fn leader_compacts_a_gap_that_no_member_can_fill() {
+    let (mut cluster, leader) = with_feed(5);
+    for node in 1..=3 {
+        await_rounds(&mut cluster, node, 4);
+    }
+    for node in 1..=3 {
+        cluster.node(node).state().write().discard_runs();
+    }
+    cluster
+        .await_state(leader, |state| state.feed().first_revision() == state.feed().window_from());
+}

@@ -1,0 +1,203 @@
+//! The feed: the history on this node's disk, which watches read below the window.
+//!
+//! Each change is written once, to an immutable [run]. A checkpoint stores the [directory] of the
+//! runs, and only those changes that no run holds yet.
+//!
+//! ```text
+//!            feed_from                  kept_from                      revision
+//! feed           ├───────────────────────────────────────────────┤
+//! window                                    ├──────────────────────────────┤
+//! runs         ▕██▕██▕██▕    gap    ▕██▕██▕██▕██▕██▕██▕██▕██▕██▕██▕  tail
+//! ```
+//!
+//! Both floors are replicated, and either may be the higher one. Runs are local to a node, and no
+//! outcome depends on them.
+//!
+//! Invariants:
+//! - A run is kept while it holds a change of the window or the feed. The slots of its values are
+//!   kept while it holds a change of the feed.
+//! - A change of the feed is freed from memory only once a run holds it, unless the disk is full.
+//! - A gap is reported as missing, never as compacted, and never skipped.
+
+use std::ops::Range;
+
+use engine::ValueRequest;
+use mutant::Mutant;
+use protocol::ChangePosition;
+
+use crate::history::{History, position_before};
+use crate::store::{RevisionError, Store, compacted};
+use directory::Runs;
+use unwritten::Unwritten;
+
+pub(crate) mod directory;
+pub(crate) mod run;
+pub(crate) mod unwritten;
+
+/// A borrowed view of the feed.
+#[derive(Clone, Copy)]
+#[expect(missing_debug_implementations, reason = "a store is too large to print")]
+pub struct Feed<'a> {
+    store: &'a Store,
+    runs: &'a Runs,
+}
+
+impl<'a> Feed<'a> {
+    pub(crate) fn new(store: &'a Store, runs: &'a Runs) -> Feed<'a> {
+        Feed { store, runs }
+    }
+
+    /// Returns the first revision of the feed.
+    pub fn first_revision(self) -> u64 {
+        self.store.history.as_ref().map_or(0, History::feed_from)
+    }
+
+    /// Returns the first revision whose changes are in the window.
+    pub fn window_from(self) -> u64 {
+        self.store.history.as_ref().map_or(0, History::kept_from)
+    }
+
+    /// Returns the directory of runs.
+    pub fn runs(self) -> &'a Runs {
+        self.runs
+    }
+
+    /// Returns the request that reads the run with the changes after a position, or `None` if those
+    /// changes are not below the window.
+    pub fn run_after(self, after: ChangePosition) -> Result<Option<ValueRequest>, RevisionError> {
+        let Some(history) = &self.store.history else { return Ok(None) };
+        let (revision, after) = (after.revision.saturating_add(1), after.max(position_before(0)));
+        if after >= position_before(history.kept_from()) {
+            return Ok(None);
+        }
+        if after < position_before(history.feed_from()) {
+            return Err(compacted(history, revision, history.kept_from()));
+        }
+        let run = self.runs.holding(after).ok_or(RevisionError::Missing { revision })?;
+        Ok(Some(run.request()))
+    }
+
+    /// Returns whether a retained change of `revision` is neither in memory nor in a run.
+    pub fn lacks(self, revision: u64) -> bool {
+        let Some(history) = &self.store.history else { return false };
+        let mut at = position_before(revision);
+        if at >= position_before(history.kept_from()) {
+            return !history.is_complete() && revision < history.held_from();
+        }
+        while at.revision < revision.max(2) && at >= position_before(history.feed_from()) {
+            let Some(run) = self.runs.holding(at) else { return true };
+            at = run.end;
+        }
+        false
+    }
+
+    /// Returns the first positions of the feed that only a peer can supply. Unless `is_whole`, it
+    /// ignores the changes that this node has discarded for lack of space.
+    pub fn gap(self, is_whole: bool) -> Option<Range<ChangePosition>> {
+        let history = self.store.history.as_ref()?;
+        let discarded = if is_whole { 0 } else { self.runs.discarded_below() };
+        let gap = self.runs.hole(position_before(history.feed_from().max(discarded)));
+        let end = gap.end.min(local_start(history, self.runs));
+        (gap.start < end).then_some(gap.start..end)
+    }
+
+    /// Returns the first position from `from` on whose change this node has, or will have in a run.
+    pub fn next_held(self, from: ChangePosition) -> ChangePosition {
+        let local = self.store.history.as_ref().map(|history| local_start(history, self.runs));
+        self.runs.next_start(from).into_iter().chain(local).min().unwrap_or(from).max(from)
+    }
+
+    /// Returns up to `changes_max` changes that should be written now: at least `changes_min`,
+    /// unless some have already left the window.
+    pub fn unwritten(self, changes_min: u64, changes_max: u64) -> Option<Unwritten> {
+        let history = self.store.history.as_ref().filter(|history| history.is_complete())?;
+        let (hole, changes) = (self.hole(history), history.changes());
+        // The garbage collector may still move the value that an unpurged key had.
+        let purged = self.store.keys.deferred().first().map_or(u64::MAX, |it| it.changes.start);
+        let last = hole.end.min(self.store.revision.into()).max(hole.start);
+        let (first, end) = (history.number_after(hole.start), history.number_after(last));
+        let mut count = end.min(purged).saturating_sub(first).min(changes_max);
+        let is_urgent = hole.start < position_before(history.kept_from()) || hole.end == last;
+        if count == 0 || count < changes_min && !is_urgent {
+            return None;
+        }
+        let mut revision = changes.get(first + count - 1)?.revision();
+        let mut is_cut = changes.get(first + count).is_some_and(|next| next.revision() == revision);
+        if is_cut && revision > hole.start.revision + 1 {
+            // A watch delivers a revision in one page only if one run holds it.
+            count = changes.first_of(revision) - first;
+            (revision, is_cut) = (revision - 1, false);
+        }
+        Some(Unwritten {
+            changes: changes.share(first, usize::try_from(count).ok()?),
+            meta_runs: history.meta_runs_of(hole.start.revision + 1, revision),
+            start: hole.start,
+            is_cut,
+        })
+    }
+
+    /// Returns whether a change has left the window, and stays in memory until a run holds it.
+    pub fn has_backlog(self) -> bool {
+        self.store.history.as_ref().is_some_and(|it| self.written_changes() < it.untrimmed())
+    }
+
+    /// Returns the revision to compact the feed to, so that it keeps no run whose changes are all
+    /// older than the cluster time `since_ms`.
+    pub fn compactable_by_age(self, since_ms: u64) -> Option<u64> {
+        let runs = self.runs.after(position_before(self.first_revision()));
+        runs.take_while(|run| run.last_ms < since_ms).last().map(|run| run.end.revision + 1)
+    }
+
+    /// Returns the revision to compact the feed to, so that it keeps at most `bytes_max` bytes on
+    /// disk. `kept_bytes` returns how many bytes of a slot would otherwise be reclaimed.
+    pub fn compactable_by_size(
+        self,
+        bytes_max: u64,
+        kept_bytes: impl Fn(u32) -> u64,
+    ) -> Option<u64> {
+        let end = self.runs.end_of_excess(
+            position_before(self.first_revision()),
+            bytes_max,
+            kept_bytes,
+        )?;
+        Some(end.revision + 1 + end.changes.min(1))
+    }
+
+    /// Returns about the cluster time of the oldest change in a run, in milliseconds.
+    pub fn oldest_ms(self) -> Option<u64> {
+        self.runs.after(position_before(self.first_revision())).next().map(|run| run.last_ms)
+    }
+
+    /// Returns how many of the oldest changes in memory do not wait for a run.
+    pub(crate) fn written_changes(self) -> u64 {
+        match &self.store.history {
+            Some(history)
+                if history.feed_from() < history.kept_from()
+                    && !mutant::is(Mutant::UnwrittenChangeFreed) =>
+            {
+                history.number_after(self.hole(history).start) - history.changes().first()
+            }
+            Some(_) | None => u64::MAX,
+        }
+    }
+
+    /// Returns the first revision that a checkpoint must hold, if runs hold the window before it.
+    pub(crate) fn tail_from(self) -> Option<u64> {
+        let history = self.store.history.as_ref().filter(|history| history.is_complete())?;
+        let start = position_before(history.kept_from());
+        let written = self.runs.hole(start).start.revision;
+        (written > start.revision).then_some(written + 1)
+    }
+
+    /// Returns the first positions in memory that need a run.
+    fn hole(self, history: &History) -> Range<ChangePosition> {
+        self.runs.hole(local_start(history, self.runs))
+    }
+}
+
+/// Returns the position from which this node writes its own runs.
+fn local_start(history: &History, runs: &Runs) -> ChangePosition {
+    let first = history.watch_from().max(runs.discarded_below());
+    let in_memory = history.first_position().min(position_before(history.kept_from()));
+    position_before(first).max(in_memory)
+}

@@ -1,0 +1,47 @@
+//! Encodes changes of the window as runs. Any thread may do this, without locking the state.
+
+use protocol::ChangePosition;
+
+use super::run::{EncodedRun, RunEncoder, RunSize};
+use crate::changes::SharedChanges;
+use crate::history::{MetaRun, meta_in};
+
+/// A batch ends with the run that takes it to this many bytes, which bounds its memory.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Consecutive changes that no run holds yet.
+#[derive(Debug)]
+pub struct Unwritten {
+    pub(super) changes: SharedChanges,
+    pub(super) meta_runs: Vec<MetaRun>,
+    pub(super) start: ChangePosition,
+    /// Whether the revision of the last change has further changes.
+    pub(super) is_cut: bool,
+}
+
+impl Unwritten {
+    /// Encodes the changes, or a prefix of them, as consecutive runs.
+    pub fn encode(&self, size: RunSize) -> Vec<EncodedRun> {
+        let (mut runs, mut bytes) = (Vec::new(), 0);
+        let mut encoder = RunEncoder::new(self.start);
+        for change in self.changes.iter() {
+            let (key, revision) = (&*change.key.bytes(), change.revision());
+            if encoder.is_full(size, revision, key.len()) {
+                let run = encoder.finish(encoder.position_before(revision));
+                encoder = RunEncoder::new(run.end);
+                bytes += run.bytes.len();
+                runs.push(run);
+                if bytes >= BATCH_BYTES {
+                    return runs;
+                }
+            }
+            let after = Some(&change.after).filter(|item| !item.is_absent());
+            let meta = || meta_in(&self.meta_runs, revision);
+            encoder.put(key, revision, meta, after.map(|item| item.to_ref()));
+            encoder.put_previous(&change.before);
+        }
+        let last = encoder.revision();
+        runs.push(encoder.finish(encoder.position_before(last + u64::from(!self.is_cut))));
+        runs
+    }
+}
