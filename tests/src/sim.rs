@@ -70,6 +70,7 @@ pub mod profile;
 pub mod quotas;
 pub mod random;
 pub mod recorder;
+pub mod replay;
 pub mod report;
 pub mod schedule;
 pub mod script;

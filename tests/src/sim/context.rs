@@ -209,6 +209,8 @@ impl Context {
             | PeerMessage::SnapshotPull { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::HistoryPull { .. }
+            | PeerMessage::FeedPull { .. }
+            | PeerMessage::FeedRun { .. }
             | PeerMessage::DiscardRequest
             | PeerMessage::DiscardPermit { .. }
             | PeerMessage::HistoryPage { .. }

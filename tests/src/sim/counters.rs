@@ -63,6 +63,10 @@ pub struct Counters {
     pub watch_events: u64,
     /// Events delivered to the etcd-style watches, whose simulated clients run inside the nodes.
     pub local_watch_events: u64,
+    /// Events that replays of the whole history have received.
+    pub replayed_events: u64,
+    /// Runs of the feed that were sent to peers.
+    pub feed_runs: u64,
     /// Replies to ZooKeeper clients.
     pub znode_replies: u64,
     /// Watch events delivered to ZooKeeper clients.
@@ -92,6 +96,7 @@ impl Counters {
     pub fn count_message(&mut self, message: &PeerMessage) {
         match message {
             PeerMessage::Raft(Message::Snapshot { .. }) => self.snapshots_offered += 1,
+            PeerMessage::FeedRun { bytes, .. } => self.feed_runs += u64::from(!bytes.is_empty()),
             PeerMessage::HistoryPage { bytes, .. } => {
                 self.history_pages += u64::from(!bytes.is_empty());
             }
@@ -107,6 +112,7 @@ impl Counters {
             PeerMessage::Value { value: Some(_), .. } => self.values_served += 1,
             PeerMessage::Relay { .. } => self.requests_forwarded += 1,
             PeerMessage::Raft(_)
+            | PeerMessage::FeedPull { .. }
             | PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
             | PeerMessage::SnapshotPull { .. }

@@ -51,6 +51,7 @@ use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::quotas::QuotaClient;
 use super::random::Random;
+use super::replay::Replayer;
 use super::sites::StaleReader;
 use super::znodes::ZnodeClient;
 
@@ -64,6 +65,7 @@ mod limits;
 mod local_watches;
 mod memory;
 mod repair;
+mod replay;
 mod tuning;
 mod znodes;
 
@@ -192,6 +194,7 @@ struct Process {
     import_client: Option<ImportClient>,
     phase: Phase,
     local_watch_client: Option<LocalWatchClient>,
+    replayer: Option<Replayer>,
     znode_client: Option<ZnodeClient>,
     outsiders: Option<Outsiders>,
     quota_client: Option<QuotaClient>,
@@ -237,7 +240,7 @@ impl Process {
             if let Input::Members { nodes, .. } = &mut input {
                 *nodes = self.links.gate().nodes();
             }
-            let is_read = matches!(input, Input::Fetch { .. });
+            let is_read = matches!(input, Input::Fetch { .. } | Input::FetchFeed { .. });
             match is_read.then(&mut late_us).flatten() {
                 Some(until_us) => self.late.push((until_us, input)),
                 None => self.inbox.push(input),
@@ -531,6 +534,7 @@ impl Node {
             },
             service_clock: Arc::default(),
             local_watch_client: None,
+            replayer: None,
             stale_reader: None,
             znode_client: None,
             outsiders: None,
@@ -660,6 +664,12 @@ impl Node {
             let (entry_bytes_max, cache_bytes_max) = (raft.entry_bytes_max, 16 << 10);
             raft = raft::Config { entry_bytes_max, cache_bytes_max, ..raft::Config::new(self.id) };
             history = Some(HistoryLimits::default());
+        }
+        if self.plan.has_replay_workload {
+            // Most watches start below such a window. Every other leader also limits the feed.
+            let feed_bytes =
+                self.plan.slot_bytes * if self.start.is_multiple_of(2) { 4 } else { 64 };
+            history = Some(HistoryLimits { changes: 20, feed_bytes, ..HistoryLimits::default() });
         }
         raft.lease = self.plan.has_leases().then(|| raft.lease_max());
         if let Some(mutant) = self.mutant {
@@ -925,6 +935,7 @@ impl Node {
         self.run_import_workload(ctx);
         self.check_memory(ctx);
         self.run_local_watch_workload(ctx);
+        self.run_replay_workload(ctx);
         self.run_znode_workload(ctx);
         self.run_outsiders(ctx);
         self.run_site_workload(ctx);

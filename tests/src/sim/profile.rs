@@ -279,6 +279,8 @@ pub struct Plan {
     /// Whether the nodes run the [workload](super::local_watches) for the watches and compactions
     /// of the etcd API.
     pub has_local_watch_workload: bool,
+    /// Whether the window is tiny, and the nodes run the [workload](super::replay) for the feed.
+    pub has_replay_workload: bool,
     /// Whether the nodes run the [workload](super::znodes) for the ZooKeeper API.
     pub has_znode_workload: bool,
     /// Number of workers per client process. Each worker sends one request at a time.
@@ -448,6 +450,7 @@ impl Plan {
             has_overload: false,
             stale_reads_us_max: None,
             has_local_watch_workload: seed % 3 == 1,
+            has_replay_workload: seed % 7 >= 5,
             has_znode_workload: seed % 3 == 2,
             profile,
         }
@@ -471,6 +474,7 @@ impl Plan {
             has_import: true,
             watchers: 0,
             has_local_watch_workload: false,
+            has_replay_workload: false,
             has_znode_workload: false,
             ..self
         }
@@ -483,7 +487,14 @@ impl Plan {
         self.faults.retain(|(fault, _)| *fault != Fault::Machine(Machine::Freeze));
         // The workload costs several times as much as the others, so the run is short.
         let (duration_us, requests) = (self.duration_us / 3, self.requests / 3);
-        Plan { has_overload: true, value_bytes: 8..=64, duration_us, requests, ..self }
+        Plan {
+            has_overload: true,
+            has_replay_workload: false,
+            value_bytes: 8..=64,
+            duration_us,
+            requests,
+            ..self
+        }
     }
 
     /// Adds automatic membership changes. No client is pinned to one node, which might be wiped.
@@ -570,6 +581,7 @@ impl Plan {
             leases: plan.leases && scenario.bounds().pause_us_max > 1_000_000,
             lease_pause_us_max: None,
             has_local_watch_workload: false,
+            has_replay_workload: false,
             has_znode_workload: false,
             ..plan
         }

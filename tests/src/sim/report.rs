@@ -194,6 +194,8 @@ impl Summary {
             ("sessions lost or closed", counters.sessions_lost),
             ("watch events delivered", counters.watch_events),
             ("local watch events", counters.local_watch_events),
+            ("replayed events", counters.replayed_events),
+            ("runs fetched", counters.feed_runs),
             ("ZooKeeper replies", counters.znode_replies),
             ("ZooKeeper events", counters.znode_events),
             ("ZooKeeper session moves", counters.znode_session_moves),

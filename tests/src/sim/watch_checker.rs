@@ -128,11 +128,10 @@ impl WatchChecker {
         }
         let first = match state.changes_after(self.newest.into()).err() {
             None => self.newest + 1,
-            Some(RevisionError::Compacted { oldest, .. })
-                if self.changes.is_empty() || self.allows_gaps =>
-            {
-                oldest
-            }
+            Some(
+                RevisionError::Compacted { oldest, .. }
+                | RevisionError::BeforeWindow { oldest, .. },
+            ) if self.changes.is_empty() || self.allows_gaps => oldest,
             Some(RevisionError::NoHistory) => return Ok(()),
             Some(error) => {
                 return Err(format!("the checker missed part of the change history: {error}"));

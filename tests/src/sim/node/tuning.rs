@@ -21,6 +21,10 @@ pub(super) fn pick(plan: &Plan, variant: u64, ctx: &Context) -> Tuning {
         // The states of a run are small. The other processes show that replicas may differ.
         tuning.state = StateTuning::SMALL;
     }
+    if plan.has_replay_workload {
+        // Runs of one change split revisions. Long ones are written only when they must be.
+        tuning.run_changes = [1, 8, 64][usize::try_from(variant % 3).unwrap_or(0)];
+    }
     let rebuilds = |it: Scenario| matches!(it.condition, Condition::DistantRebuild(_));
     if plan.scenario.map_or(variant.is_multiple_of(3), rebuilds) {
         // The logs of a run are short.

@@ -42,6 +42,7 @@ impl World {
             leaders += u64::from(replica.raft().role() == RoleKind::Leader);
             if replica.raft().commit_index().0 != state.applied_index()
                 || state.missing_history().is_some()
+                || !node.has_replayed()
             {
                 return false;
             }
