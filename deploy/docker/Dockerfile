@@ -33,6 +33,6 @@ EXPOSE 7400 7410 7430
 STOPSIGNAL SIGTERM
 # Healthy: the node is a member, is in contact with a leader and has caught up. The check uses the metrics port, so it needs no credentials.
 HEALTHCHECK --interval=10s --timeout=6s --start-period=60s --retries=6 \
-    CMD ["/usr/bin/holdfast", "status", "--node-ready", "--timeout", "5s"]
+    CMD ["/usr/bin/holdfast", "status", "--node-ready"]
 ENTRYPOINT ["/usr/bin/holdfast"]
 CMD ["serve"]

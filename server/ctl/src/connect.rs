@@ -136,6 +136,11 @@ impl ConnectArgs {
         self.target()?.connect(self.timeout)
     }
 
+    /// Whether `--timeout` was passed on the command line.
+    pub(crate) fn has_explicit_timeout(&self) -> bool {
+        !self.timeout_source.is_default
+    }
+
     /// Whether `--endpoints` was passed on the command line.
     pub fn names_endpoints(&self) -> bool {
         self.endpoints.is_some()

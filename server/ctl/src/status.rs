@@ -34,7 +34,8 @@ The exit code is 5 if no node responds.
 permission, and until no restore or import is unfinished. The exit code is 0, or 5 after --timeout.
 
 --node-ready is a health check of one node. The check sends one request to the metrics port, \
-without authentication. The exit code is 0 if the node is a member, is in contact with a leader \
+without authentication; with --timeout, it repeats the request until the node is ready. \
+The exit code is 0 if the node is a member, is in contact with a leader \
 and has caught up, also with the history, and 5 otherwise. A full disk alone does not make a node unready.";
 
 const AFTER_HELP: &str = "\
@@ -73,7 +74,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         return block_on(ready::wait(&args.connect, args.allow_restoring));
     }
     if let Some(address) = &args.node_ready {
-        return block_on(node_ready::probe(address.as_deref(), args.connect.timeout));
+        return block_on(node_ready::probe(address.as_deref(), &args.connect));
     }
     let nodes = block_on(async {
         let cluster = args.connect.cluster()?;

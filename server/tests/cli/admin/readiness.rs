@@ -1,6 +1,8 @@
 //! Readiness of a node (`/readyz`, `status --node-ready`) and of the cluster (`status --ready`).
 
-use std::net::Shutdown;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpListener};
+use std::thread;
 
 use client::{Client, ClientOptions, Tls};
 use kit::cluster::{Layout, Port};
@@ -12,7 +14,7 @@ use super::start_with_http;
 use crate::support::http::{get, read_to_end, send};
 use crate::support::{
     Certificates, Cluster, Node, Run, block_on, dead_endpoint, holdfast, layout, run,
-    run_with_input,
+    run_until_timeout, run_with_input,
 };
 
 const PROBE: &str = "/readyz?exclude=disk";
@@ -137,6 +139,25 @@ fn node_ready_needs_no_login_and_takes_its_address_from_the_environment() {
     check(&dead_endpoint()).expect(5, &["no response from"]);
     check(&node.endpoint).expect(1, &["is not the metrics port"]);
     check("").expect(2, &["HOLDFAST_METRICS_LISTEN"]);
+}
+
+/// Regression test: `--node-ready` tried once despite `--timeout`, so `helm test` failed while the
+/// name of a new pod did not resolve yet.
+#[test]
+fn node_ready_with_a_timeout_waits_for_the_node() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for status in [503, 503, 503, 200] {
+            let (mut stream, _) = listener.accept().unwrap();
+            BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+            write!(stream, "HTTP/1.0 {status} Status\r\n\r\nstarting\n").unwrap();
+        }
+    });
+    let check = |address: &str| holdfast(&["status", "--node-ready", address]);
+    run(&mut check(&address)).expect(5, &["the node is not ready: starting"]);
+    run(check(&address).arg("--timeout=10m")).expect(0, &[]);
+    run_until_timeout(|| check(&dead_endpoint()), &["no response from", "refused"]);
 }
 
 /// Regression test: about half of the probes that closed their sending side after the request got
