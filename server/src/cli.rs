@@ -108,7 +108,7 @@ pub fn main() -> ExitCode {
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))
     });
     let outcome = match parsed {
-        Ok(cli) => cli.command.run(),
+        Ok(cli) => ctl::signals::exit_as_process_1().and_then(|()| cli.command.run()),
         Err(error) => match equivalents::explain(&error, &words, &root) {
             Some(failure) => Err(failure),
             None => return usage(&error),

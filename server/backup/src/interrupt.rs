@@ -3,12 +3,12 @@
 //! A separate thread waits for the signals, because the commands also block on files and pipes. It
 //! exits without any cleanup: the import marker already records what is unfinished.
 
+use std::process;
 use std::sync::Arc;
-use std::{process, thread};
 
 use ctl::outcome::Failure;
 use ctl::output::notice;
-use ctl::signals::{Signals, exit_of};
+use ctl::signals::{catch_on_thread, exit_of};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use support::text::counted;
@@ -46,27 +46,16 @@ impl Interrupts {
     /// Makes SIGINT, SIGTERM, SIGHUP and SIGUSR1 end the process with a report. Call this after any
     /// password prompt.
     pub fn catch() -> Result<Interrupts, Failure> {
-        let cannot_start = |error| Failure::failed(format!("cannot catch signals: {error}"));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
-        let runtime = runtime.map_err(cannot_start)?;
-        let mut signals = {
-            let _inside = runtime.enter();
-            Signals::catch_all(&[Signal::INT, Signal::TERM, Signal::HUP, Signal::USR1])?
-        };
         let interrupts = Interrupts::default();
         let shared = Arc::clone(&interrupts.0);
-        let handle = move || {
-            loop {
-                let signal = runtime.block_on(signals.next());
-                // Keep the lock until the exit, so that the command cannot enter another stage.
-                let mut shared = shared.lock();
-                if let Some(failure) = shared.handle(signal) {
-                    notice(failure.to_string().trim_end());
-                    process::exit(failure.exit.code().into());
-                }
+        catch_on_thread(&[Signal::INT, Signal::TERM, Signal::HUP, Signal::USR1], move |signal| {
+            // Keep the lock until the exit, so that the command cannot enter another stage.
+            let mut shared = shared.lock();
+            if let Some(failure) = shared.handle(signal) {
+                notice(failure.to_string().trim_end());
+                process::exit(failure.exit.code().into());
             }
-        };
-        thread::Builder::new().name("signals".to_owned()).spawn(handle).map_err(cannot_start)?;
+        })?;
         Ok(interrupts)
     }
 

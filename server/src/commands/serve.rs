@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ctl::exec::ParentArgs;
 use ctl::outcome::{Exit, Failure};
-use ctl::shell;
+use ctl::{shell, signals};
 use engine::OpenError;
 use node::config::{Loaded, LogFormat};
 use node::log_output::{self, LogOutput};
@@ -122,6 +122,7 @@ fn serve(args: &Args, loaded: &Loaded, log: &LogOutput) -> Result<(), Failure> {
             tracing::error!("{message}; {hint}");
         }
     }
+    signals::claim(&signals::EXIT_SIGNALS);
     node::run_with(config, &ports, Stop::on_signals()).map_err(|error| failure(&error))?;
     tracing::info!("stopped");
     Ok(())

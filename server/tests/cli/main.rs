@@ -25,6 +25,7 @@ mod lock;
 mod locks;
 mod migrate;
 mod offline;
+mod process_1;
 mod quota;
 mod recovery;
 mod rejections;
