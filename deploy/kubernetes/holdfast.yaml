@@ -145,6 +145,7 @@ spec:
         - name: holdfast
           image: holdfast:0.1.5
           imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

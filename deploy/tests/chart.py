@@ -78,6 +78,7 @@ EVERYTHING: Object = {
 VALUE_SETS: dict[str, Object] = {
     "default": {},
     "everything": EVERYTHING,
+    "unknown setting": {"config": {"log": "debug", "of_a_newer_image": 1}},
     "cert-manager": {"tls": {"mode": "certManager"}, "auth": {"enabled": True}},
     "own issuer": {"tls": {"mode": "certManager", "certManager": {"issuerRef": {"kind": "ClusterIssuer", "name": "company"}}}},
     "own secrets": {"tls": {"mode": "secret", "existingSecret": "nodes", "existingClientSecrets": {"root": "root"}}},
@@ -241,6 +242,20 @@ def agents() -> None:
     passed("an agent starts without the cluster, and a single one frees its claim first")
 
 
+def diagnostics(objects: dict[str, Object]) -> None:
+    """Regression: `helm test` gave up at once in an init container, whose log Helm hid, and a crashed pod had no message."""
+    tests = [found["spec"] for found in objects.values() if found["kind"] == "Pod"]
+    require(all(len(spec["containers"]) == 1 and "initContainers" not in spec for spec in tests), "a test pod has several containers")
+    checks = [spec["containers"][0]["args"] for spec in tests]
+    waiting = [args for args in checks if "--node-ready" in args and args[-1].startswith("--timeout=")]
+    require(len(waiting) == EVERYTHING["replicas"], "`helm test` does not wait for every node")
+    for spec in pod_specs(objects):
+        for container in spec["containers"] + spec.get("initContainers", []):
+            has_message = container.get("terminationMessagePolicy") == "FallbackToLogsOnError"
+            require(has_message or container["name"] in ("before", "beside"), f"{container['name']} would fail without a message")
+    passed("`helm test` waits for every node, and a failed container shows its log")
+
+
 def names() -> None:
     objects = render({**EVERYTHING, "clusterDomain": "example.net"}, "r" * 31)
     for key, found in objects.items():
@@ -318,6 +333,7 @@ def check() -> None:
     encryption(everything)
     revocation(everything)
     jwt_keys(everything)
+    diagnostics(everything)
     agents()
     monitoring(everything)
 

@@ -267,6 +267,7 @@ def growth(cluster: Cluster, load: Load) -> None:
 
 
 def shrinking(cluster: Cluster, load: Load) -> None:
+    require_refused("config.histroy=1h", "config.histroy is not a setting")
     require_refused("replicas=3", "confirmShrinkTo=3")
     set_values(replicas=3, confirmShrinkTo=3)
     cluster.follow(documented("kubectl exec holdfast-1 -- holdfast member remove 5"))

@@ -71,6 +71,7 @@ securityContext:
 {{- $image := .Values.image -}}
 image: {{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}{{ with $image.digest }}@{{ . }}{{ end }}
 imagePullPolicy: {{ $image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   {{- toYaml .Values.securityContext | nindent 2 }}
 {{- end -}}
@@ -115,6 +116,13 @@ zookeeper: 2181
 {{- end -}}
 {{ $mib }}MiB
 {{- end -}}
+{{- end -}}
+
+{{/* The keys of `config` that this version's nodes would ignore, separated by spaces. */}}
+{{- define "holdfast.unknownSettings" -}}
+{{- $unknown := keys (.Values.config | default dict) | sortAlpha -}}
+{{- range .Files.Lines "files/settings.txt" }}{{ $unknown = without $unknown . }}{{ end -}}
+{{- join " " $unknown -}}
 {{- end -}}
 
 {{/* Rejects combinations of values that the schema cannot explain well. */}}
@@ -176,6 +184,12 @@ zookeeper: 2181
 {{- range $key, $_ := .Values.config -}}
 {{- if has $key $managed -}}
 {{- fail (printf "config.%s is a setting that the chart derives from its own values; see the chart's README" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- /* Earlier charts accepted any key, so only an upgrade that adds an unknown one fails. NOTES.txt warns of the others. */ -}}
+{{- range include "holdfast.unknownSettings" . | splitList " " | compact -}}
+{{- if and $statefulSet (not (toJson $statefulSet.spec | contains (printf "HOLDFAST_%s" (upper .) | quote))) -}}
+{{- fail (printf "config.%s is not a setting, so every pod would restart and ignore it; correct the name, or use extraEnv for a setting of a newer image" .) -}}
 {{- end -}}
 {{- end -}}
 {{- if and (or .Values.backup.enabled .Values.restore.enabled) (not .Values.backup.url) -}}

@@ -171,4 +171,20 @@ mod tests {
         assert_eq!(warnings(&of_services), [""; 0]);
         assert_eq!(warnings(&[("HOLDFAST_LISTEN_PORT", "7400")]).len(), 1);
     }
+
+    /// Regression test: the chart accepted a misspelled key of `config`, and restarted every pod.
+    #[test]
+    fn chart_lists_every_known_variable() {
+        let keys = SETTINGS.iter().map(|setting| setting.key() + "\n");
+        let mut lines: Vec<_> =
+            keys.chain(NON_SETTINGS.map(|it| it.to_lowercase() + "\n")).collect();
+        lines.sort_unstable();
+        let path =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/holdfast/files/settings.txt");
+        if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
+            std::fs::write(path, lines.concat()).unwrap();
+        }
+        let listed = std::fs::read_to_string(path).unwrap();
+        assert_eq!(listed, lines.concat(), "HOLDFAST_REWRITE_GOLDEN=1 regenerates the list");
+    }
 }
