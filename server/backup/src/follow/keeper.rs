@@ -44,6 +44,7 @@ impl Worker for Keeper {
                          that agent writes to another store, give the two different URLs"
                     );
                 }
+                return Ok(Step::CaughtUp);
             }
             return Ok(Step::Idle);
         }

@@ -285,7 +285,7 @@ impl<C: Cluster> Reader<C> {
             self.hand_over()?;
             refreshed.map_err(Fault::of_cluster)?;
         }
-        Ok(if is_caught_up { Step::Idle } else { Step::Busy })
+        Ok(if is_caught_up { Step::CaughtUp } else { Step::Busy })
     }
 
     fn read(&mut self, now_ms: u64) -> Result<(), ReadError> {

@@ -287,7 +287,7 @@ fn work(worker: &mut dyn Worker, mut retries: Retries, end: &mpsc::UnboundedSend
         let pause = match worker.step(Clock::start().wall_ms()) {
             Ok(Step::Finished) => return end.send(Ok(())).unwrap_or(()),
             Ok(step) => {
-                retries.succeed();
+                retries.record(step);
                 // The pause of an idle reader determines the size of its pages.
                 if step == Step::Busy { Duration::ZERO } else { POLL_INTERVAL }
             }
@@ -318,11 +318,32 @@ impl Retries {
         Ok(POLL_INTERVAL.saturating_mul(2_u32.saturating_pow(self.failures)).min(self.backoff_max))
     }
 
-    fn succeed(&mut self) {
+    /// Ends a series of failures if `step` has done any work.
+    fn record(&mut self, step: Step) {
         // A single failure can alternate with successes for a long time, and would flood the log.
-        if std::mem::take(&mut self.failures) > 1 {
+        if step != Step::Idle && std::mem::take(&mut self.failures) > 1 {
             tracing::info!("{} works again", self.job);
             self.logged_ms = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: an agent that could never write its archive logged `maintenance works
+    /// again` when it stopped.
+    #[test]
+    fn only_successful_work_ends_a_series_of_failures() {
+        let state = Arc::new(Mutex::new(State::new()));
+        for (step, failures) in [(Step::Idle, 2), (Step::CaughtUp, 0), (Step::Busy, 0)] {
+            let mut retries = Retries::new("maintenance", &state, OUTAGE_PAUSE);
+            for _ in 0..2 {
+                retries.fail(&Fault::Store(Failure::failed("read-only"))).unwrap();
+            }
+            retries.record(step);
+            assert_eq!(retries.failures, failures);
         }
     }
 }

@@ -23,7 +23,9 @@ pub(super) trait Worker {
 pub(super) enum Step {
     /// More work may be available at once.
     Busy,
-    /// The worker has nothing to do for now.
+    /// The work has succeeded, and there is no more for now.
+    CaughtUp,
+    /// The worker had nothing to do, so an earlier failure may persist.
     Idle,
     /// The agent is stopping, and all changes that the worker has read are in the store.
     Finished,
