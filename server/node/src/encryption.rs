@@ -44,6 +44,13 @@ impl DataKeyError {
                 "restore a copy of META, or start the node with an empty directory and run \
                  `holdfast member replace ID`"
             }
+            DataKeyError::Mismatch(OpenError::Key {
+                mismatch: KeyMismatch::NoKeyring { .. },
+                ..
+            }) => {
+                "set --data-key-file to a file that contains this key; if the node gets its key \
+                 from systemd's LoadCredential=, other commands need the flag with the original file"
+            }
             DataKeyError::Mismatch(_) => {
                 "set --data-key-file to a file that contains this key; during a rotation, the file \
                  needs the new key first and the old key after it"

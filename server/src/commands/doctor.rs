@@ -72,13 +72,17 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 pub(super) fn examine(loaded: &Loaded, connect: &ConnectArgs) -> Result<Vec<Finding>, Failure> {
     let config = &loaded.config;
     let mut findings = machine::disk(config);
-    findings.push(encryption::encryption(config));
+    let validated = validation(config);
+    // If the key does not open the directory, that is the only verdict on encryption.
+    if !validated.iter().any(|it| it.check == encryption::CHECK && it.grade == Grade::Bad) {
+        findings.push(encryption::encryption(config));
+    }
     findings.push(machine::space(config));
     findings.extend(machine::limits(config));
     findings.push(memory::memory(config));
     findings.extend(ports::ports(config));
     findings.extend(peers::reachability(config));
-    findings.extend(validation(config));
+    findings.extend(validated);
     let async_findings = block_on(async {
         let mut findings = vec![machine::clock().await];
         if connect.names_endpoints() {

@@ -274,6 +274,22 @@ fn config_print_does_not_show_a_key_that_was_given_as_the_path() {
     assert!(ended.stdout.is_empty() && !ended.stderr.contains(&key.secret));
 }
 
+/// Regression test: for a node whose key was only in its unit's environment, `doctor` printed both
+/// `ok encryption` and `bad encryption`, and no hint named the cause.
+#[test]
+fn checks_without_the_key_give_one_verdict_and_a_hint() {
+    let key = KeyFile::new();
+    let mut node = Node::start_with(&key.flags());
+    node.stop();
+    let check = |line: &str| run(holdfast(&words(line)).arg("--data").arg(node.directory()));
+    check("config check").expect(2, &["no key file was given", "LoadCredential="]);
+    let doctor = check("doctor --timeout 100ms").expect(1, &[]);
+    let is_verdict = |line: &&str| line.split_whitespace().nth(1) == Some("encryption");
+    let verdicts: Vec<&str> = doctor.text().lines().filter(is_verdict).collect();
+    assert!(matches!(verdicts[..], [only] if only.starts_with("bad")), "{verdicts:?}");
+    assert_contains(doctor.text(), &["LoadCredential="]);
+}
+
 #[test]
 fn doctor_warns_if_it_cannot_check_the_key() {
     let (key, data) = (KeyFile::new(), Dir::new());

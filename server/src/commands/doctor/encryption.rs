@@ -17,7 +17,7 @@ use rustix::fs::{major, minor};
 use super::finding::Finding;
 use super::write_latency::nearest_existing_dir;
 
-const CHECK: &str = "encryption";
+pub(super) const CHECK: &str = "encryption";
 
 /// The most layers of block devices that the check follows.
 const LAYERS_MAX: usize = 16;

@@ -125,8 +125,8 @@ fn ring(config: &NodeConfig, measured: &Measurement) -> Finding {
         "enable io_uring with `sysctl kernel.io_uring_disabled=0`; otherwise the node falls back \
          to plain system calls, which are slightly slower"
     } else {
-        "the default seccomp profile of containers blocks io_uring; the node falls back to plain \
-         system calls, which are slightly slower"
+        "in a container, check whether the seccomp profile allows io_uring; the node falls back to \
+         plain system calls, which are slightly slower"
     };
     Finding::warning("io_uring", format!("unavailable: {why}; Linux {kernel}"), advice)
 }
