@@ -24,6 +24,7 @@ pub(crate) mod encrypted;
 mod expected;
 mod file_system;
 pub(crate) mod health;
+pub mod huge_pages;
 pub(crate) mod limited;
 pub(crate) mod lock;
 mod mapped;

@@ -14,10 +14,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use memmap2::{Advice, MmapMut, MmapRaw};
+use memmap2::MmapRaw;
 
-/// The size and alignment of a transparent huge page.
-pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
+use super::huge_pages::{self, HUGE_PAGE_BYTES};
 
 /// The pages that have pieces, and a spare one. The next piece comes from the last page.
 #[derive(Default)]
@@ -67,9 +66,7 @@ impl Page {
     fn map(bytes: usize) -> Option<Page> {
         let bytes = bytes.next_multiple_of(HUGE_PAGE_BYTES);
         // Linux before 6.7 does not align a mapping to huge pages. The excess is never touched.
-        let map = MmapMut::map_anon(bytes + HUGE_PAGE_BYTES).ok()?;
-        // Without huge pages, the buffers are as fast as those of the heap.
-        map.advise(Advice::HugePage).ok();
+        let map = huge_pages::map(bytes + HUGE_PAGE_BYTES)?;
         let start = map.as_ptr().addr().wrapping_neg() % HUGE_PAGE_BYTES;
         Some(Page { map: Arc::new(map.into()), aligned: start..start + bytes, next: start })
     }

@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use memmap2::{Advice, MmapMut, MmapRaw};
+use memmap2::{Advice, MmapRaw};
+
+use super::huge_pages;
 
 /// The readers' side of a region.
 #[derive(Debug)]
@@ -67,9 +69,7 @@ impl RegionWriter {
     /// Maps an empty region of `bytes`, which grows from `offset`. Returns `None` if the process
     /// cannot map more memory.
     pub(crate) fn new(bytes: usize, offset: usize) -> Option<RegionWriter> {
-        let map = MmapMut::map_anon(bytes).ok()?;
-        // Huge pages avoid most page faults and TLB misses, but the kernel may not have them.
-        map.advise(Advice::HugePage).ok();
+        let map = huge_pages::map(bytes)?;
         let (start, end) = Default::default();
         RegionWriter(Arc::new(Region { map: map.into(), start, end })).restart(offset)
     }

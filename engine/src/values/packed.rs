@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::bytes_reader::length_u32;
-use crate::disk::arena::HUGE_PAGE_BYTES;
+use crate::disk::huge_pages::HUGE_PAGE_BYTES;
 use crate::disk::region::{Region, RegionWriter};
 use crate::format::BLOCK_BYTES;
 use crate::tree::common_prefix;

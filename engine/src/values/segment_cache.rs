@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::disk::arena::HUGE_PAGE_BYTES;
+use crate::disk::huge_pages::HUGE_PAGE_BYTES;
 use crate::disk::region::{Prefault, Region, RegionWriter};
 use crate::types::Location;
 use crate::values::packed::Packed;

@@ -16,6 +16,7 @@ use self::startup::ClientSide;
 use std::io;
 use std::sync::Arc;
 
+use engine::disk::huge_pages;
 use parking_lot::RwLock;
 use replica::StateReloads;
 use service::admission;
@@ -42,8 +43,8 @@ use crate::peer::PeerTraffic;
 use crate::ports::Ports;
 use crate::shutdown::Stop;
 
-/// The smallest memory limit at which a node uses transparent huge pages.
-const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 1 << 30;
+/// A node uses transparent huge pages only if its memory limit holds this many: 1 GiB on x86-64.
+const HUGE_PAGES_MIN: u64 = 512;
 
 /// Runs a node until a shutdown is requested or a fatal error occurs. If the in-memory state fails
 /// verification, the replica restarts and reloads the state from disk.
@@ -172,10 +173,10 @@ fn monitor_certificates(
     expiry
 }
 
-/// Disables transparent huge pages on a small node. Under load, they make about 100 MiB of the
+/// Disables transparent huge pages on a small node. Under load, they make about 50 pages of the
 /// allocator's unused memory resident.
 fn restrict_huge_pages(config: &NodeConfig) {
-    if config.memory.limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
+    if config.memory.limit_bytes < HUGE_PAGES_MIN * huge_pages::kernel_page_bytes() as u64
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
         tracing::debug!(%error, "cannot disable transparent huge pages");
