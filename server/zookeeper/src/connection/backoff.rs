@@ -39,6 +39,15 @@ impl Reaction {
     }
 }
 
+/// Returns whether `error` refuses the client, and so belongs in the audit log. An outage does not.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    let is_outage = matches!(
+        error.code,
+        ErrorCode::Timeout | ErrorCode::LeadershipLost | ErrorCode::ShuttingDown
+    );
+    !is_outage && error.certainty == Certainty::NotDone && Reaction::to(error) != Reaction::Retry
+}
+
 impl Backoff {
     /// Records a failure. Returns `false` if the failures have lasted for `limit_ms`, so that the
     /// client should try another node.
@@ -54,5 +63,23 @@ impl Backoff {
     /// Returns the earliest time for the next attempt.
     pub(super) fn retry_at_ms(&self) -> u64 {
         self.retry_at_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: a handshake that timed out during an election was audited as a refusal.
+    #[test]
+    fn outage_is_not_a_refusal() {
+        for code in [ErrorCode::Timeout, ErrorCode::LeadershipLost, ErrorCode::Unavailable] {
+            assert!(
+                !is_refusal(&Error::not_done(code, "")) && !is_refusal(&Error::unknown(code, ""))
+            );
+        }
+        for code in [ErrorCode::PermissionDenied, ErrorCode::ResourceExhausted] {
+            assert!(is_refusal(&Error::not_done(code, "")));
+        }
     }
 }

@@ -28,7 +28,7 @@ use service::znodes::{ZnodeOp, ZnodeReply, ZnodeResult};
 use service::{Availability, Service};
 use znode::codes::op;
 
-use super::backoff::{Backoff, Reaction};
+use super::backoff::{Backoff, Reaction, is_refusal};
 use super::{Admission, Connection, Phase};
 use crate::options::{Options, millis};
 use crate::reply::ConnectResponse;
@@ -218,10 +218,13 @@ impl Connection {
                 }
                 format!("session {resumed:#x} has expired, or its password is wrong")
             }
-            Err(error) if Reaction::to(&error) != Reaction::Retry => {
-                format!("a session: {}", error.message)
+            Err(error) if is_refusal(&error) => format!("a session: {}", error.message),
+            Err(error)
+                if Reaction::to(&error) == Reaction::Retry
+                    && handshake.backoff.fail(now_ms, retrying_ms) =>
+            {
+                return;
             }
-            Err(_) if handshake.backoff.fail(now_ms, retrying_ms) => return,
             Err(error) => return self.close(&error.message),
         };
         self.znodes.audit_rejection(&rejection);
