@@ -382,6 +382,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])
+            .chain([("data_encrypted", u64::from(self.engine.meta().data_key.is_some()))])
             .chain([("import_marker", u64::from(has_marker))])
             .chain([("files_missing", u64::from(self.engine.health().is_missing_files))])
             .chain([("out_of_space", u64::from(self.engine.space_level() != SpaceLevel::Plenty))])

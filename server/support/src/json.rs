@@ -14,8 +14,9 @@ use crate::availability::Availability;
 
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
 /// same name. The uses of memory are copied too.
-const STAT_NAMES: [&str; 17] = [
+const STAT_NAMES: [&str; 18] = [
     "application_keys",
+    "data_encrypted",
     "feature_level",
     "feature_level_max",
     "feed_revision",

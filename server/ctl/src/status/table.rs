@@ -39,9 +39,9 @@ pub(super) fn table(nodes: &[Node]) -> String {
         if let Some((id, state)) = node.id.zip(state) {
             text.extend(["\n", &format!("node {id} is {state}: {}", state.description())]);
         }
-        for warning in
-            [missing_history(node), missing_files(node), full_disk(node)].into_iter().flatten()
-        {
+        let warnings =
+            [missing_history(node), missing_files(node), full_disk(node), plaintext(node, nodes)];
+        for warning in warnings.into_iter().flatten() {
             text.extend(["\n", &warning]);
         }
         if let Err(failure) = &node.status {
@@ -94,6 +94,15 @@ fn full_disk(node: &Node) -> Option<String> {
     Some(format!(
         "warning: the disk of node {id} is full, or the node has reached --space-max or another \
          limit; read its log, and free space or delete keys"
+    ))
+}
+
+/// Warns of a node that stores in plaintext the data that another node encrypts.
+fn plaintext(node: &Node, nodes: &[Node]) -> Option<String> {
+    let reports = |node: &Node, value| node.figures.get("data_encrypted") == Some(&value);
+    let id = node.id.filter(|_| reports(node, 0) && nodes.iter().any(|it| reports(it, 1)))?;
+    Some(format!(
+        "warning: node {id} has no --data-key-file, although other nodes encrypt their data"
     ))
 }
 
@@ -244,6 +253,18 @@ node 3: c:1 refused
         assert!(text.contains("revision 12\nnode 1 lacks the history below revision 50"), "{text}");
         nodes[1].figures.insert("history_missing_below".to_owned(), 40);
         assert!(table(&nodes).contains("oldest readable revision 39\n"), "{}", table(&nodes));
+    }
+
+    /// Regression test: nothing showed that one member of an encrypted cluster stored plaintext.
+    #[test]
+    fn plaintext_node_is_shown_only_beside_an_encrypted_one() {
+        let mut nodes = nodes();
+        nodes[1].figures.insert("data_encrypted".to_owned(), 0);
+        assert!(!table(&nodes).contains("warning"));
+        nodes[0].figures.insert("data_encrypted".to_owned(), 1);
+        let text = table(&nodes);
+        assert!(text.contains("\nwarning: node 2 has no --data-key-file"), "{text}");
+        assert_eq!(text.matches("warning").count(), 1);
     }
 
     /// Regression test: the line read `memory: 0` where `top` showed 40 MiB.
