@@ -34,8 +34,10 @@ pub mod placement;
 pub mod restart;
 pub mod rivals;
 pub mod scale;
+mod single_node;
 pub mod strain;
 pub mod tail;
+mod threads;
 
 /// Timeout for checking whether one server is the leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,9 +12,9 @@ use clap::{Args, ValueEnum};
 
 use self::perf::Perf;
 pub use self::report::{Case, Costs, ThreadCost};
-use self::threads::{Thread, Tid};
 use crate::error::{Error, usage};
 use crate::harness::holdfast::Api;
+use crate::harness::threads::{self, Thread, Tid};
 use crate::harness::{Harness, Servers, parse_node_count, parse_program};
 use crate::load::plan::Plan;
 use crate::load::workload::Workload;
@@ -23,7 +23,6 @@ use crate::report::stats::to_f64;
 mod allocator;
 mod perf;
 mod report;
-mod threads;
 
 /// Maximum duration of a traced run, in nanoseconds.
 const TRACED_NS_MAX: u64 = 1_000_000_000;

@@ -10,11 +10,11 @@ use kit::wait;
 use serde::Serialize;
 
 use self::moment::{Checkpoints, Moment};
-use self::node::{NODE, Node, Start, TIMEOUT, resident_mib_max, stuck};
 use crate::args::{display_as_name, seconds_to_ns};
 use crate::clock::{Clock, pause};
 use crate::error::{Error, usage};
 use crate::harness::holdfast::Holdfast;
+use crate::harness::single_node::{NODE, Node, Start, TIMEOUT, resident_mib_max, stuck};
 use crate::harness::{Harness, Servers, parse_program};
 use crate::load::plan::{OpKind, Plan};
 use crate::load::run;
@@ -23,7 +23,6 @@ use crate::report::stats::{median, round_to_u64, short, spread, to_f64};
 use crate::report::table::{Table, cell, write_notes};
 
 mod moment;
-mod node;
 
 /// The load of the puts that lead to a checkpoint, and of the measured gets.
 const SHAPE: Concurrency = Concurrency { connections: 30, inflight: 33 };

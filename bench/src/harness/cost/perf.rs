@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use super::threads::Tid;
+use crate::harness::threads::Tid;
 
 const SYSTEM_CALL: &str = "raw_syscalls:sys_enter";
 const SENT: &str = "sock:sock_send_length";

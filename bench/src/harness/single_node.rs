@@ -1,4 +1,4 @@
-//! The single node that `restart` stops and starts, and what a start costs.
+//! A single node that a benchmark stops and starts, and what a start costs.
 
 use std::fs;
 use std::net::TcpStream;
