@@ -7,14 +7,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use self::report::Round;
 pub use self::report::{Comparison, Row};
+use self::server_cpu::Reading;
 pub use self::work::Work;
 use crate::error::Error;
 use crate::harness::holdfast::Api;
 use crate::harness::machine::disk_write_rate;
 use crate::harness::rivals::{Programs, Rival};
 use crate::harness::{Harness, Servers, parse_node_count, parse_output_file, parse_program};
-use crate::load::plan::{Driver, Plan};
+use crate::load::plan::Driver;
 use crate::load::scenarios::fanout::CHANGES_DEFAULT;
 use crate::report::rounds::Sample;
 use crate::report::stats::round_order;
@@ -22,6 +24,7 @@ use crate::targets::Target;
 
 mod etcd_client;
 mod report;
+mod server_cpu;
 mod work;
 mod yardstick;
 
@@ -146,13 +149,14 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
         }
         harness.wait_until_idle();
         disk_rates.push(disk_write_rate(&harness.dir)?);
+        harness.wait_until_idle();
         for (work, samples) in workloads.iter().zip(&mut samples) {
             for index in round_order(round, participants.len()) {
                 let (name, participant) = &mut participants[index];
                 if participant.supports(*work) {
-                    let sample = participant.measure(options, *work, round)?;
-                    sample.announce(round, &format!("{work}, {name}"));
-                    samples[index].push(sample);
+                    let result = participant.measure(options, *work, round)?;
+                    result.sample.announce(round, &format!("{work}, {name}"));
+                    samples[index].push(result);
                 }
             }
         }
@@ -274,31 +278,56 @@ impl Participant {
         options: &CompareOptions,
         work: Work,
         round: usize,
-    ) -> Result<Sample, Error> {
-        options.harness.wait_until_idle();
-        match (self, work) {
-            (Participant::Servers(servers), Work::Requests(work)) => {
-                if let (Some(program), Target::Etcd) = (&options.etcd_client, servers.target()) {
-                    return etcd_client::measure(program, &options.harness, servers, work);
-                }
-                if options.library && servers.target() == Target::Holdfast {
-                    let plan = Plan { driver: Driver::Tasks, ..servers.plan(work) };
-                    return Sample::of(servers.run(plan));
-                }
-                if round == 0 && servers.target() == Target::Zookeeper {
-                    // An unmeasured first run warms up the JIT compiler of ZooKeeper's JVM.
-                    Sample::of(servers.measure(work))?;
-                }
-                Sample::of(servers.measure(work))
-            }
-            (Participant::Servers(servers), Work::Watch(watchers)) => {
-                let report = servers.measure_fanout(watchers, options.watch_changes)?;
-                Ok(Sample { errors: report.failed as u64, ..Sample::of_rate(report.events_per_s) })
-            }
+    ) -> Result<Round, Error> {
+        let harness = &options.harness;
+        let servers = match (self, work) {
+            (Participant::Servers(servers), _) => servers,
             (Participant::Yardstick(program), Work::Requests(work)) => {
-                yardstick::measure(program, &options.harness, work.shape).map(Sample::of_rate)
+                let rate = yardstick::measure(program, harness, work.shape)?;
+                harness.wait_until_idle();
+                return Ok(Sample::of_rate(rate).into());
             }
             (Participant::Yardstick(_), Work::Watch(_)) => unreachable!("the yardstick only puts"),
+        };
+        if round == 0 && servers.target() == Target::Zookeeper {
+            // An unmeasured first run warms up the JIT compiler of ZooKeeper's JVM.
+            load(servers, options, work)?;
         }
+        let before = Reading::take(servers)?;
+        let (sample, ops) = load(servers, options, work)?;
+        // Background work that outlasts the load, such as a checkpoint, is part of its cost.
+        harness.wait_until_idle();
+        if ops == 0 {
+            return Ok(sample.into());
+        }
+        let (total_us, threads) = Reading::take(servers)?.per_operation(&before, ops);
+        Ok(Round { sample: Sample { server_cpu_us: Some(total_us), ..sample }, threads })
     }
+}
+
+/// Runs `work` once. Also returns the number of successful operations including the warm-up, or 0
+/// if an external client ran them.
+fn load(
+    servers: &mut Servers,
+    options: &CompareOptions,
+    work: Work,
+) -> Result<(Sample, u64), Error> {
+    let work = match work {
+        Work::Requests(work) => work,
+        Work::Watch(watchers) => {
+            let report = servers.measure_fanout(watchers, options.watch_changes)?;
+            let errors = report.failed as u64;
+            return Ok((Sample { errors, ..Sample::of_rate(report.events_per_s) }, report.events));
+        }
+    };
+    if let (Some(program), Target::Etcd) = (&options.etcd_client, servers.target()) {
+        return Ok((etcd_client::measure(program, &options.harness, servers, work)?, 0));
+    }
+    let mut plan = servers.plan(work);
+    if options.library && servers.target() == Target::Holdfast {
+        plan.driver = Driver::Tasks;
+    }
+    let report = servers.run(plan);
+    let ops = report.as_ref().map_or(0, |report| report.ops_in_all);
+    Ok((Sample::of(report)?, ops))
 }

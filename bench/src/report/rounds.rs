@@ -23,6 +23,9 @@ pub struct Sample {
     pub max_us: Option<f64>,
     /// The load generator's CPU time per successful operation, in microseconds.
     pub client_cpu_us: Option<f64>,
+    /// The CPU time of all nodes per successful operation, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_cpu_us: Option<f64>,
     /// Number of operations that failed or have an unknown outcome. An aggregate holds the sum over
     /// all rounds.
     pub errors: u64,
@@ -46,6 +49,7 @@ impl Sample {
                 p999_us: Some(report.p999_us),
                 max_us: Some(report.max_us),
                 client_cpu_us: Some(report.client_cpu_us),
+                server_cpu_us: None,
                 errors: report.errors,
             }),
             Err(Error::NothingDone { errors }) => {
@@ -71,6 +75,7 @@ impl Sample {
             p999_us: of(|round| round.p999_us),
             max_us: rounds.iter().filter_map(|round| round.max_us).reduce(f64::max),
             client_cpu_us: of(|round| round.client_cpu_us),
+            server_cpu_us: of(|round| round.server_cpu_us),
             errors: rounds.iter().map(|round| round.errors).sum(),
         }
     }

@@ -228,6 +228,7 @@ fn external_client_loads_the_etcd_port_and_the_baseline_is_native() {
     assert_all_worked(&report["rows"], 2);
     assert_eq!(report["rows"][0]["ops_per_s"], 50.0);
     assert!(report["rows"][1]["p50_us"].is_number(), "{report}");
+    assert!(report["rows"][1]["server_cpu_us"].is_number(), "{report}");
     let arguments = fs::read_to_string(workdir.path("arguments")).unwrap();
     assert!(arguments.contains(" -op=get -connections=2 -inflight=3 -keys=20 "), "{arguments}");
 }
