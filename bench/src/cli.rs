@@ -7,6 +7,7 @@ use crate::harness::compare::CompareOptions;
 use crate::harness::cost::CostOptions;
 use crate::harness::degraded::{self, DegradedOptions};
 use crate::harness::kubernetes::{self, KubernetesOptions};
+use crate::harness::replay::ReplayOptions;
 use crate::harness::restart::RestartOptions;
 use crate::harness::scale::ScaleOptions;
 use crate::harness::strain::CasesOptions;
@@ -50,6 +51,10 @@ pub enum Command {
     CatchUp(CatchUpOptions),
     /// Start one node and measure its restart time after a crash and after a clean stop
     Restart(RestartOptions),
+    /// Start one node with a long history, and measure its restart, its replay and other clients
+    ///
+    /// Exits with 1 unless every replay delivers each change once and in order.
+    Replay(ReplayOptions),
     /// Run holdfast, etcd and ZooKeeper with slow disks, bad networks and failing nodes
     ///
     /// Needs root. Exits with 1 if holdfast missed a target or a run could not be completed.

@@ -1,5 +1,5 @@
 //! Starts temporary clusters and runs experiments on them: `clients`, `compare`, `cost`,
-//! `degraded`, `kubernetes`, `restart`, `scale`, `strain --cases` and `tail`.
+//! `degraded`, `kubernetes`, `replay`, `restart`, `scale`, `strain --cases` and `tail`.
 //!
 //! The servers and their files are removed when the load generator exits.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{env, thread};
 
 use clap::Args;
-use client::Tls;
+use client::{Client, Tls};
 use kit::sandbox::Sandbox;
 
 use self::placement::Placement;
@@ -21,7 +21,7 @@ use crate::load::scenarios::fanout::{self, FanoutOptions, FanoutReport};
 use crate::load::workload::{Concurrency, Workload};
 use crate::report::Report;
 use crate::targets::etcd::storage::Storage;
-use crate::targets::{self, Connected, Target};
+use crate::targets::{self, Connected, Target, library};
 
 pub mod clients;
 pub mod compare;
@@ -31,6 +31,7 @@ pub mod holdfast;
 pub mod kubernetes;
 pub mod machine;
 pub mod placement;
+pub mod replay;
 pub mod restart;
 pub mod rivals;
 pub mod scale;
@@ -225,6 +226,11 @@ impl Servers {
     /// The nodes' addresses for the API of [`Servers::target`].
     pub fn endpoints(&self) -> &[String] {
         &self.common.endpoints
+    }
+
+    /// Creates a client of the native API. Requires: the caller runs within a Tokio runtime.
+    fn client(&self) -> Result<Client, Error> {
+        Ok(library::holdfast(&self.common.endpoints, self.common.tls.as_ref())?)
     }
 
     /// Waits for a leader and returns its node number.

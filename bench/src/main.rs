@@ -8,7 +8,9 @@ use std::process::ExitCode;
 
 use bench::cli::{Cli, Command};
 use bench::error::Error;
-use bench::harness::{clients, compare, cost, degraded, kubernetes, restart, scale, strain, tail};
+use bench::harness::{
+    clients, compare, cost, degraded, kubernetes, replay, restart, scale, strain, tail,
+};
 use bench::load::checker::{CheckOptions, CheckResult, check_history};
 use bench::load::run::run;
 use bench::load::scenarios::dataset::{self, Action, DatasetOptions};
@@ -47,6 +49,7 @@ fn execute(command: &Command) -> Result<bool, Error> {
         Command::Run(options) => print_report(&run(options.plan()?)?, options.json)?,
         Command::Clients(options) => print_report(&clients::run(options)?, options.harness.json)?,
         Command::Cost(options) => print_report(&cost::run(options)?, options.harness.json)?,
+        Command::Replay(options) => print_report(&replay::run(options)?, options.harness.json)?,
         Command::Restart(options) => print_report(&restart::run(options)?, options.harness.json)?,
         Command::Strain { options, cases } if cases.cases.is_empty() => {
             print_report(&bad_clients::run(options)?, options.load.json)?;

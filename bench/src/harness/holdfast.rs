@@ -14,7 +14,7 @@ use super::placement::host;
 use super::{Harness, Servers};
 use crate::error::{Error, usage};
 use crate::report::stats::round_to_u64;
-use crate::targets::{Target, library};
+use crate::targets::Target;
 
 /// One of holdfast's client APIs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -114,7 +114,7 @@ impl Holdfast {
 
     /// Creates a client for the cluster. Requires: the caller runs within a Tokio runtime.
     pub fn client(&self) -> Result<Client, Error> {
-        Ok(library::holdfast(&self.servers.common.endpoints, self.servers.common.tls.as_ref())?)
+        self.servers.client()
     }
 
     /// Number of checkpoints that a node has completed since it started.

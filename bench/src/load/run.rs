@@ -404,7 +404,7 @@ async fn load_locks(mut state: WorkerState, mut locks: LockJob) -> Result<Worker
 
 /// Collects the results of all tasks. On the first error, aborts the remaining tasks and returns
 /// that error.
-pub(super) async fn join<T: 'static>(
+pub(crate) async fn join<T: 'static>(
     mut tasks: JoinSet<Result<T, Error>>,
 ) -> Result<Vec<T>, Error> {
     let mut results = Vec::new();

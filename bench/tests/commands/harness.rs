@@ -114,6 +114,7 @@ fn invalid_options_are_rejected_before_servers_start() {
         ("cost --threads 2", "--threads 2"),
         ("degraded --systems etcd --etcd ./missing", "cannot find `./missing`"),
         ("degraded --conditions latency --trial latency-holdfast-round1 --trial-dir .", "internal"),
+        ("replay --quiet get:1x1", "must be workloads of puts"),
         ("scale --settle NaN", "--settle NaN"),
         ("strain --cases idle", "there is no case `idle`"),
         ("strain --cases long-acl --apis etcd", "none of --apis can express"),
@@ -243,6 +244,15 @@ fn restart_reports_the_reads_of_a_start_after_slow_puts() {
         "{row}"
     );
     assert_eq!(row["read_mb"][0].is_number(), fs::exists("/proc/self/io").unwrap(), "{row}");
+}
+
+#[test]
+fn replay_verifies_the_history_and_compares_each_figure_with_a_baseline() {
+    let report = Workdir::new()
+        .report("replay --rounds 1 --changes 510 --baseline-changes 7 --peak put:1x2");
+    assert_eq!(report["value_bytes"], 64);
+    let rows = report["rows"].as_array().unwrap();
+    assert_eq!(rows.iter().filter(|row| row["ratio"].is_number()).count(), 4, "{report}");
 }
 
 #[test]
