@@ -12,6 +12,8 @@ from pathlib import Path
 
 from harness.processes import ROOT, run
 
+from soak import speed
+
 CORES = len(os.sched_getaffinity(0))
 NEEDS_ROOT = "unshare --net --mount true || exit 77"
 MUTANT_TEST = "every_mutant_of_the_list_is_caught"
@@ -46,6 +48,7 @@ PREPARATIONS = {
     "fuzz": "scripts/fuzz --build-only",
     "sanitizer": "scripts/asan --no-run",
     "costs": "scripts/costs --build-only",
+    "speed": "scripts/check-speed --build-only",
     "documentation": DOCUMENTATION,
     "interop": "scripts/interop --prepare",
     "semver": "scripts/check-semver --build-only",
@@ -94,6 +97,8 @@ def project_checks() -> Iterator[Check]:
     yield Check("documentation", DOCUMENTATION, 120)
     yield Check("sanitizer", "scripts/asan", 180)
     yield Check("costs", "scripts/costs", 480, ["nm", "perf", "valgrind"])
+    for api in speed.APIS:
+        yield Check(f"speed-{api}", f"scripts/check-speed --api {api}", 330 * len(speed.RELEASES))
     # Cargo unpacks a version once per target directory, so a reused one would verify against the packages of an earlier run.
     fresh = 'directory=$(mktemp -d -p "$PROGRAMS" packages.XXXXXX); trap \'rm -rf "$directory"\' EXIT'
     yield Check("packages", f"{fresh}; cargo package -p 'holdfast-*' --allow-dirty --target-dir \"$directory\"", 240)

@@ -7,6 +7,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness import tools
 from harness.processes import ROOT, TARGET, attempt, run
 
 PROGRAMS = ("holdfast", "holdfast-bench")
@@ -49,6 +50,28 @@ def workspace_packages(source: Path) -> list[str]:
     return [package["name"] for package in metadata["packages"]]
 
 
+def export(commit: str, source: Path) -> None:
+    """Creates the directory `source` with the files of a commit."""
+    source.mkdir(parents=True)
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+    subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
+
+
+def optimized_server(commit: str) -> Path:
+    """A release's `holdfast` in its release profile. The cache is per compiler, so that comparisons show only changes of the code."""
+
+    def install(directory: Path) -> None:
+        if not is_in_history(commit):
+            raise tools.Unavailable(f"the git history does not have the commit {commit}")
+        source = directory / "source"
+        export(commit, source)
+        flags = ["--release", "--locked", "--package=holdfast-server", "--bin=holdfast", f"--target-dir={source / 'target'}"]
+        shutil.copy(tools.cargo_executables("build", *flags, cwd=source)[0], directory)
+        shutil.rmtree(source)
+
+    return tools.cached(f"holdfast-{commit}-{tools.digest(tools.output('rustc', '--version'))}", install) / "holdfast"
+
+
 def build(commit: str) -> None:
     """Fills the cache. The release's own crates are unoptimized; its dependencies are shared with `cargo test`.
 
@@ -59,10 +82,8 @@ def build(commit: str) -> None:
     work = cache.with_suffix(".build")
     shutil.rmtree(work, ignore_errors=True)
     source, done = work / "source", work / "done"
-    source.mkdir(parents=True)
+    export(commit, source)
     done.mkdir()
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
-    subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
 
     crates = workspace_packages(source)
     command = ["cargo", "build", "--locked", "--workspace", "--profile", "test", "--target-dir", str(work / "target")]
