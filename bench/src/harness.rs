@@ -260,8 +260,13 @@ impl Servers {
         let Workload { op, shape: Concurrency { connections, inflight }, rate } = work;
         let keys = self.common.keys + if op.has_inserts() { self.inserted } else { 0 };
         self.common.seed += 1;
-        // Only the client libraries can send appends.
-        let driver = if op == OpKind::Append { Driver::Tasks } else { self.common.driver };
+        let (op, driver) = match (op, self.target()) {
+            // A raw connection to NATS sends each put as an append.
+            (OpKind::Append, Target::Nats) => (OpKind::Put, Driver::Raw),
+            // The other systems take appends only from their client libraries.
+            (OpKind::Append, _) => (op, Driver::Tasks),
+            _ => (op, self.common.driver),
+        };
         Plan { driver, op, connections, inflight, keys, rate, ..self.common.clone() }
     }
 

@@ -17,6 +17,7 @@ use crate::args::display_as_name;
 pub(crate) mod etcd;
 mod holdfast;
 pub mod library;
+pub(crate) mod nats;
 pub(crate) mod pipeline;
 mod redis;
 pub(crate) mod resilient;
@@ -33,6 +34,9 @@ pub enum Target {
     Zookeeper,
     /// Redis; durable only if it runs with `appendfsync always`
     Redis,
+    /// A NATS stream, which only `compare` creates
+    #[value(hide = true)]
+    Nats,
 }
 
 impl Target {
@@ -48,7 +52,7 @@ impl Target {
 
     /// Whether keys have a revision or version that a write can be conditional on.
     pub fn supports_revisions(self) -> bool {
-        self != Target::Redis
+        !matches!(self, Target::Redis | Target::Nats)
     }
 }
 
@@ -117,6 +121,7 @@ pub async fn connect(target: Target, addr: &str, tls: Option<&Tls>) -> io::Resul
         Target::Etcd => etcd::connect(addr).await,
         Target::Zookeeper => zookeeper::connect(addr).await,
         Target::Redis => redis::connect(addr).await,
+        Target::Nats => nats::connect(addr).await,
     };
     found.map_err(|error| io::Error::new(error.kind(), format!("{target} at {addr}: {error}")))
 }

@@ -14,7 +14,7 @@ pub use self::work::Work;
 use crate::error::Error;
 use crate::harness::holdfast::Api;
 use crate::harness::machine::disk_write_rate;
-use crate::harness::rivals::{Programs, Rival};
+use crate::harness::rivals::{Programs, Rival, nats};
 use crate::harness::{Harness, Servers, parse_node_count, parse_output_file, parse_program};
 use crate::load::plan::Driver;
 use crate::load::scenarios::fanout::CHANGES_DEFAULT;
@@ -327,7 +327,8 @@ fn load(
     if options.library && servers.target() == Target::Holdfast {
         plan.driver = Driver::Tasks;
     }
-    let report = servers.run(plan);
+    let is_nats = servers.target() == Target::Nats;
+    let report = if is_nats { nats::run_verified(servers, plan) } else { servers.run(plan) };
     let ops = report.as_ref().map_or(0, |report| report.ops_in_all);
     Ok((Sample::of(report)?, ops))
 }

@@ -137,7 +137,7 @@ fn port(api: Target) -> Port {
         Target::Holdfast => Port::Client,
         Target::Etcd => Port::Etcd,
         Target::Zookeeper => Port::Zookeeper,
-        Target::Redis => unreachable!("holdfast does not serve the protocol of Redis"),
+        Target::Redis | Target::Nats => unreachable!("holdfast does not serve the API of {api}"),
     }
 }
 
@@ -154,7 +154,7 @@ fn describe(harness: &Harness, version: &str, flags: &[&str], api: Target) -> St
     let api = match api {
         Target::Etcd => ", etcd's gRPC API without TLS",
         Target::Zookeeper => ", ZooKeeper's protocol without TLS",
-        Target::Holdfast | Target::Redis => "",
+        Target::Holdfast | Target::Redis | Target::Nats => "",
     };
     format!("`{version}`, default settings{other}{tls}{api}; linearizable reads.")
 }

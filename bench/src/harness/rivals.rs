@@ -1,4 +1,4 @@
-//! Starts etcd, ZooKeeper, Redis and Valkey, each configured to make a write durable before
+//! Starts etcd, ZooKeeper, Redis, Valkey and NATS, each configured to make a write durable before
 //! acknowledging it.
 
 use std::fs;
@@ -15,6 +15,8 @@ use super::{Harness, Servers, locate};
 use crate::args::display_as_name;
 use crate::error::Error;
 use crate::targets::Target;
+
+pub(super) mod nats;
 
 /// Raises etcd's storage quota, because a long comparison would exceed the default of 2 GiB.
 const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];
@@ -34,6 +36,7 @@ const ZOOKEEPER_SETTINGS: [&str; 8] = [
     "globalOutstandingLimit=1000000",
     "admin.enableServer=false",
 ];
+const NATS: &str = "nats-server";
 const REDIS: &str = "redis-server";
 const VALKEY: &str = "valkey-server";
 const REDIS_FLAGS: [&str; 6] = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
@@ -49,6 +52,8 @@ pub enum Rival {
     Redis,
     /// Valkey, always with one node
     Valkey,
+    /// A NATS stream, with as many replicas as holdfast has nodes; runs only appends
+    Nats,
 }
 
 impl Rival {
@@ -58,6 +63,7 @@ impl Rival {
             Rival::Etcd => Target::Etcd,
             Rival::Zookeeper => Target::Zookeeper,
             Rival::Redis | Rival::Valkey => Target::Redis,
+            Rival::Nats => Target::Nats,
         }
     }
 
@@ -87,6 +93,10 @@ pub struct Programs {
     /// The Valkey server binary
     #[arg(long, value_name = "PATH", default_value = VALKEY)]
     valkey: PathBuf,
+
+    /// The NATS server binary
+    #[arg(long, value_name = "PATH", default_value = NATS)]
+    nats: PathBuf,
 }
 
 impl Programs {
@@ -97,6 +107,7 @@ impl Programs {
             zookeeper: ZOOKEEPER_JAR.into(),
             redis: REDIS.into(),
             valkey: VALKEY.into(),
+            nats: NATS.into(),
         }
     }
 
@@ -119,6 +130,7 @@ impl Programs {
             Rival::Zookeeper => (Path::new(JAVA), "default-jre-headless"),
             Rival::Redis => (&*self.redis, "redis-server"),
             Rival::Valkey => (&*self.valkey, "valkey-server"),
+            Rival::Nats => (&*self.nats, "nats-server"),
         };
         locate(program).is_none().then(|| lacks(program, package))
     }
@@ -133,6 +145,7 @@ impl Programs {
             Rival::Zookeeper => self.start_zookeeper(&mut sandbox, placement, &clients)?,
             Rival::Redis => Self::start_redis(&self.redis, &mut sandbox, placement, clients[0])?,
             Rival::Valkey => Self::start_redis(&self.valkey, &mut sandbox, placement, clients[0])?,
+            Rival::Nats => nats::start(&self.nats, &mut sandbox, placement, &clients)?,
         };
         let endpoints = clients.iter().map(ToString::to_string).collect();
         let servers =

@@ -122,6 +122,9 @@ impl RunOptions {
     pub fn plan(&self) -> Result<Plan, Error> {
         let (target, op) = (self.target, self.workload.unwrap_or(self.op));
         let is_recorded = self.history.is_some();
+        if target == Target::Nats {
+            return Err(usage("only `compare` supports nats; use `compare --rivals nats`"));
+        }
         if target != Target::Holdfast && (is_recorded || self.tls.cacert.is_some()) {
             return Err(usage(format!(
                 "--history and certificates are not supported for {target}"

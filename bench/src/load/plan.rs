@@ -116,7 +116,9 @@ impl Plan {
 impl OpKind {
     /// Names the feature that the workload needs and `target` lacks, if any.
     pub fn missing_feature(self, target: Target) -> Option<&'static str> {
-        if self.has_ranges() && !target.supports_ranges() {
+        if target == Target::Nats {
+            (self != OpKind::Append).then_some("keys or locks")
+        } else if self.has_ranges() && !target.supports_ranges() {
             Some("range reads")
         } else if self == OpKind::Txn && !target.supports_revisions() {
             Some("revision checks")

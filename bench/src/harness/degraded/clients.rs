@@ -88,7 +88,7 @@ impl Clients {
                         Target::Holdfast => group.start::<Native>(load, busy, is_first_api),
                         Target::Etcd => group.start::<Etcd>(load, busy, is_first_api),
                         Target::Zookeeper => group.start::<Zookeeper>(load, busy, is_first_api),
-                        Target::Redis => unreachable!("Redis is not one of the systems"),
+                        Target::Redis | Target::Nats => unreachable!("not one of the systems"),
                     };
                     started.expect("the endpoints are well-formed");
                 }
