@@ -37,6 +37,7 @@ def titles(results: Results) -> dict[str, str]:
         "etcd": f"etcd {setup['etcd']}",
         "zookeeper": f"ZooKeeper {setup['zookeeper']}",
         "valkey": f"Valkey {setup['valkey']}",
+        "nats": f"NATS JetStream {setup['nats']}",
     }
 
 
@@ -73,7 +74,13 @@ def by_work(results: Results, *names: str) -> dict[str, dict[str, Any]]:
 
 
 def comparison(results: Results, systems: Sequence[str], *names: str) -> str:
-    rows = ([work_label(work), *(rate_and_p99(rows[system]) for system in systems)] for work, rows in by_work(results, *names).items())
+    def cells(rows: dict[str, Any]) -> list[str]:
+        return [rate_and_p99(rows[system]) if system in rows else "–" for system in systems]
+
+    for name in names:
+        if skipped := set(systems) - set(results.report(name)["names"]):
+            raise SystemExit(f"measure `{name}` again, because it skipped {', '.join(sorted(skipped))}")
+    rows = ([work_label(work), *cells(rows)] for work, rows in by_work(results, *names).items())
     return table(["Operations/s (p99 in ms)", *(titles(results)[system] for system in systems)], rows)
 
 
@@ -295,6 +302,7 @@ SECTION_TEXTS: dict[str, Callable[[Results], str]] = {
     "expiry": expiry,
     "scale": scale,
     "valkey": lambda results: comparison(results, ["holdfast", "valkey"], "valkey"),
+    "appends": lambda results: comparison(results, ["holdfast", "nats"], "appends"),
     "features": features,
 }
 

@@ -12,6 +12,7 @@ from harness.processes import ROOT
 from interop import java_tools, programs
 
 VALKEY_VERSION = "9.1.0"
+NATS_VERSION = "2.15.3"
 PYTHON_PACKAGES = ["redis==8.2.1", "hiredis==3.5.0"]
 SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "clients/python/*.py", "clients/go/*.go"]
 
@@ -31,7 +32,13 @@ def describe_setup(directory: Path) -> dict[str, str]:
         "etcd": tools.output("go", "list", "-m", "-f={{.Version}}", "go.etcd.io/etcd/server/v3", cwd=programs.HERE / "etcd").strip("v\n"),
         "zookeeper": java_tools.ZOOKEEPER_VERSION,
         "valkey": VALKEY_VERSION,
+        "nats": NATS_VERSION,
     }
+
+
+def build_nats(directory: Path) -> None:
+    module = f"github.com/nats-io/nats-server/v2@v{NATS_VERSION}"
+    tools.output("go", "install", module, env={"GOBIN": str(directory), "CGO_ENABLED": "0"}, downloads=True)
 
 
 def prepare(directory: Path) -> dict[str, str]:
@@ -42,6 +49,7 @@ def prepare(directory: Path) -> dict[str, str]:
     programs.go_build("etcd", "./load", "etcd-load")
     programs.go_build("native_go", "./load", "native-load")
     valkey = tools.conda(f"valkey-server={VALKEY_VERSION}")
+    nats = tools.cached(f"nats-{NATS_VERSION}", build_nats)
     jars = Path(java_tools.zookeeper_class_path().split(":")[0]).parent
     shutil.copytree(jars, directory / "jars", dirs_exist_ok=True)
     (directory / "plots").mkdir(exist_ok=True)
@@ -59,7 +67,7 @@ def prepare(directory: Path) -> dict[str, str]:
     return {
         **os.environ,
         "HOLDFAST": str(holdfast),
-        "PATH": os.pathsep.join(map(str, [holdfast.parent, programs.BIN, valkey, os.environ["PATH"]])),
+        "PATH": os.pathsep.join(map(str, [holdfast.parent, programs.BIN, valkey, nats, os.environ["PATH"]])),
         "PYTHONPATH": os.pathsep.join(map(str, [ROOT / "clients/python", *map(tools.pip, PYTHON_PACKAGES)])),
         "PYTHONDONTWRITEBYTECODE": "1",
     }
