@@ -212,6 +212,24 @@ def restart(results: Results) -> str:
     return table(["Keys", "Stop", "Restart", "Peak memory in MiB", "Puts/s"], rows)
 
 
+def replay(results: Results) -> str:
+    def column(report: Any) -> list[str]:
+        rows = {row["name"]: row for row in report["rows"]}
+        peak_mib = max(report["fill_resident_mib_max"], report["replay_resident_mib_max"])
+        return [number(median(rows["replay"]["values"]), 2), *(number(rows[name]["ratio"], 2) for name in ratios), number(peak_mib)]
+
+    ratios = {
+        "replay": "Replay ÷ peak put rate",
+        "quiet": "Put p99 beside four readers ÷ alone",
+        "restart-clean": "Restart after a clean stop ÷ with a million changes",
+        "restart-crash": "Restart after a crash ÷ with a million changes",
+    }
+    reports = [results.report(command.name) for command in SECTIONS["replay"]]
+    labels = ["Replayed events/s", *ratios.values(), "Peak memory in MiB"]
+    headers = ["One node", *("{changes:,} changes of {value_bytes} B".format_map(report) for report in reports)]
+    return table(headers, zip(labels, *map(column, reports), strict=True))
+
+
 def catch_up(results: Results) -> str:
     report = results.report("catch-up")
     if any(covered != rounds for covered, rounds in re.findall(r"\| +(\d+) of (\d+) +\|", "".join(report["notes"]))):
@@ -303,6 +321,7 @@ SECTION_TEXTS: dict[str, Callable[[Results], str]] = {
     "scale": scale,
     "valkey": lambda results: comparison(results, ["holdfast", "valkey"], "valkey"),
     "appends": lambda results: comparison(results, ["holdfast", "nats"], "appends"),
+    "replay": replay,
     "features": features,
 }
 

@@ -84,6 +84,10 @@ SECTIONS = {
     ],
     "valkey": [compare("valkey", "--nodes 1 --rivals valkey --work put:64x1,put:64x64,get:64x1,get:64x64")],
     "appends": [compare("appends", "--library --rivals nats --work put:30x33,append:1x1,append:30x33")],
+    "replay": [
+        Command("replay", f"{BENCH} replay"),
+        Command("replay-256", f"{BENCH} replay --changes 20000000 --value-bytes 256"),
+    ],
     "features": [
         compare("tls", "--no-rivals --tls --plain-too --work put:1x1,put:30x33,get:1x1,get:30x33"),
         compare("variants", f"--no-rivals {VARIANTS} --work put:1x1,put:30x33,get:1x1,get:30x33"),
