@@ -19,7 +19,7 @@ const RESOLVING_US_MAX: u64 = 30_000_000;
 /// again. A short wait helps to keep sessions from expiring.
 pub(crate) const HEDGE_AFTER_US: u64 = 200_000;
 /// Replaces `HEDGE_AFTER_US` before other nodes are tried, if the node has not failed before and no
-/// other node is connected.
+/// other node is connected or slow.
 pub(super) const SLOW_CONNECT_US: u64 = 1_000_000;
 /// The client pings a node that has requests in flight after this much silence, in microseconds.
 const PING_AFTER_US: u64 = 400_000;

@@ -253,7 +253,10 @@ impl Core {
     fn slow_connect_us(&self, now: Micros, endpoint: usize) -> u64 {
         self.further_connect_us(now, endpoint).unwrap_or_else(|| {
             let has_failed = self.endpoints.get(endpoint).failures > 0;
-            if has_failed || self.other_ready_endpoint(endpoint).is_some() {
+            if has_failed
+                || self.endpoints.has_slow_other(endpoint)
+                || self.other_ready_endpoint(endpoint).is_some()
+            {
                 HEDGE_AFTER_US
             } else {
                 SLOW_CONNECT_US

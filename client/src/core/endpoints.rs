@@ -206,6 +206,11 @@ impl Endpoints {
         all.all(|(index, known)| known.mentioned_at.is_none() == (index == endpoint))
     }
 
+    /// Returns whether an attempt to connect to another node than `endpoint` is slow.
+    pub(super) fn has_slow_other(&self, endpoint: usize) -> bool {
+        self.all.iter().enumerate().any(|(other, known)| other != endpoint && known.is_slow)
+    }
+
     /// Whether more than one node is known.
     pub(super) fn has_alternatives(&self) -> bool {
         self.all.len() > 1

@@ -107,6 +107,20 @@ fn slow_handshake_races_other_nodes_and_first_wins() {
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
 }
 
+/// Regression: the client waited a second for each silent endpoint in turn, so a call timed out
+/// before the client had tried the only node that a firewall let through.
+#[test]
+fn only_the_first_silent_endpoint_costs_a_second() {
+    let endpoints = ["a:1", "b:1", "c:1", "d:1", "e:1"];
+    let mut world = World::new(&endpoints);
+    let ticket = world.call(put(), 3_000 * MS);
+    world.advance(1_700 * MS);
+    assert_eq!(world.connects, endpoints);
+    world.welcome("e:1", 5, None);
+    world.answer("e:1", PUT_DONE);
+    assert_eq!(world.result(ticket), Ok(PUT_DONE));
+}
+
 /// Regression: time spent waiting for a dead DNS server counted against the connection timeout, and
 /// every retry restarted the lookup.
 #[test]
