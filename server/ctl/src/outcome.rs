@@ -150,10 +150,6 @@ fn hint_of(error: &Error) -> Option<&'static str> {
             "if you log in with a JWT, request one with fewer claims, because a handshake holds at \
              most 4 KiB; otherwise check that the node runs this release",
         ),
-        ErrorCode::UnsupportedVersion => Some(
-            "check that the endpoint is the client port of a holdfast node, and that the node \
-             runs this release",
-        ),
         ErrorCode::Unauthenticated => Some(AUTH_HINT),
         ErrorCode::PermissionDenied => Some(
             "`holdfast can-i` checks your permissions; an administrator can add permissions \
@@ -163,7 +159,7 @@ fn hint_of(error: &Error) -> Option<&'static str> {
             "`serve --value-bytes-max` raises the size limit of values and transactions; other \
              limits are fixed",
         ),
-        ErrorCode::UpgradePending => {
+        ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending => {
             Some("`holdfast status -o json` shows the version of each node; upgrade the older ones")
         }
         ErrorCode::Compacted | ErrorCode::FutureRevision => {
@@ -234,5 +230,12 @@ mod tests {
     fn bad_endpoint_is_bad_usage() {
         let error = Error::BadEndpoint { endpoint: "here".to_owned() };
         assert_eq!(Failure::from(error).exit, Exit::Usage);
+    }
+
+    /// Regression: the hint for a node of an older release doubted that it was a holdfast node.
+    #[test]
+    fn node_of_an_older_release_gets_the_hint_to_upgrade() {
+        let refusal = protocol::Error::not_done(ErrorCode::UnsupportedVersion, "too old");
+        assert!(hint_of(&refusal.into()).is_some_and(|hint| hint.contains("upgrade the older")));
     }
 }
