@@ -29,6 +29,7 @@ pub(crate) use self::tree::encoded_bytes_max;
 pub use self::tree::znode_problem;
 use crate::format::{KeyRecord, LeaseRecord};
 use crate::interrupt::{Interrupts, Stage};
+use crate::positions::CopiedPositions;
 use crate::{RETRY_TIMEOUT, reserved};
 
 mod marker;
@@ -74,6 +75,7 @@ pub struct Importer {
     tree: TreeBatch,
     /// The lease ID of each imported key that is attached to a lease.
     leased: BTreeMap<Bytes, i64>,
+    positions: CopiedPositions,
 }
 
 impl ImportTarget {
@@ -176,8 +178,9 @@ impl Importer {
             ImportScope::Tree => target.id | TREE_BIT,
         };
         let marker = ImportMarker { import, sequence: ImportMarker::BLOCKING };
-        let ((batch, tree, leased), interrupts) = (Default::default(), interrupts.clone());
-        Importer { target, interrupts, marker, batch, batch_bytes: 0, tree, leased }
+        let ((batch, tree, leased, positions), interrupts) =
+            (Default::default(), interrupts.clone());
+        Importer { target, interrupts, marker, batch, batch_bytes: 0, tree, leased, positions }
     }
 
     /// The cluster that receives the import.
@@ -189,6 +192,7 @@ impl Importer {
     pub async fn put(&mut self, record: KeyRecord) -> Result<(), Failure> {
         let KeyRecord { key, value, create_revision, mod_revision, version, lease, .. } = record;
         self.interrupts.count_key();
+        self.positions.add(&key);
         if lease == 0 {
             self.leased.remove(&key);
         } else {
@@ -287,6 +291,7 @@ impl Importer {
     /// returns the cluster's revision. This may enable authentication, which locks the client out.
     pub async fn finish(mut self, reserved_keys: &[KeyRecord]) -> Result<u64, Failure> {
         self.flush().await?;
+        self.positions.advance(&self.target.client, b"").await?;
         let marker = Bytes::copy_from_slice(&self.marker.to_bytes());
         let is_ours = Condition::value(marker_key(), marker);
         let closing = vec![Operation::Require(is_ours), Operation::delete(marker_key())];

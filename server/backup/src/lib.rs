@@ -41,6 +41,7 @@ mod live;
 mod make;
 mod offsets;
 mod point;
+mod positions;
 mod progress;
 mod reserved;
 mod restore;

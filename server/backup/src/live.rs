@@ -8,7 +8,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::ArgGroup;
 use ctl::connect::{ConnectArgs, block_on, escaped, unexpected, word_parser};
@@ -22,6 +22,7 @@ use self::difference::{Applied, Backup, Difference, Recorder};
 use crate::RETRY_TIMEOUT;
 use crate::fold::Excluded;
 use crate::interrupt::{Interrupts, Stage};
+use crate::positions::CopiedPositions;
 use crate::scratch::Scratch;
 use crate::source::Source;
 
@@ -76,7 +77,7 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     let mut backup = Backup::open(input.source)?;
     let mut recorder = Recorder::new(input.scratch)?;
-    block_on(async {
+    let positions = block_on(async {
         match (&args.prefix, &args.znode) {
             (Some(prefix), _) => {
                 let scope = keys::Scope {
@@ -87,7 +88,8 @@ pub(crate) fn run(
                 keys::compare(connect, &scope, &mut backup, &mut recorder).await
             }
             (None, Some(path)) => {
-                tree::compare(connect, path.as_bytes(), &mut backup, &mut recorder).await
+                tree::compare(connect, path.as_bytes(), &mut backup, &mut recorder).await?;
+                Ok(CopiedPositions::default())
             }
             (None, None) => unreachable!("clap requires one of the two flags"),
         }
@@ -95,7 +97,9 @@ pub(crate) fn run(
     let header = backup.finish()?;
     let source_revision = header.revision;
     let difference = recorder.finish()?;
-    check_cluster(args, connect, header.cluster, &difference)?;
+    let is_own = check_cluster(args, connect, header.cluster, &difference)?;
+    // The cluster's counter has passed the positions that the cluster itself has assigned.
+    let positions = if is_own { CopiedPositions::default() } else { positions };
     let noun = if args.znode.is_some() { "znode" } else { "key" };
     let listing = difference.show(format, args.dry_run)?;
     let mut applied = Applied::default();
@@ -103,7 +107,7 @@ pub(crate) fn run(
     if !args.dry_run && difference.writes() > 0 {
         result = confirm(args, &difference, noun)
             .inspect(|()| input.interrupts.enter(Stage::WritingLive))
-            .and_then(|()| apply(args, connect, &difference, &mut applied, noun));
+            .and_then(|()| apply(args, connect, &difference, positions, &mut applied, noun));
     }
     listing.finish(&json!({
         "source_revision": source_revision,
@@ -134,23 +138,24 @@ pub(crate) fn run(
 }
 
 /// Warns if the backup is of another cluster, and fails if it would then destroy data unasked.
+/// Returns whether the backup is of this cluster.
 fn check_cluster(
     args: &LiveArgs,
     connect: &ConnectArgs,
     source: u128,
     difference: &Difference,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let response = block_on(async { Ok(connect.cluster()?.client.call(Request::Status).await?) })?;
     let Response::Status(status) = &response else { return Err(unexpected(&response)) };
     let target = status.cluster_id;
     if target == source || args.other_cluster {
-        return Ok(());
+        return Ok(target == source);
     }
     let message =
         format!("the backup is of cluster {source:032x}, but this is cluster {target:032x}");
     if args.dry_run || !difference.destroys_data() {
         notice(&format!("warning: {message}"));
-        return Ok(());
+        return Ok(false);
     }
     Err(Failure::usage(format!("{message}; nothing was changed")).hint(
         "check the endpoints; if this cluster is meant, for example because it was restored from \
@@ -179,17 +184,19 @@ fn apply(
     args: &LiveArgs,
     connect: &ConnectArgs,
     difference: &Difference,
+    positions: CopiedPositions,
     applied: &mut Applied,
     noun: &str,
 ) -> Result<(), Failure> {
     let result = block_on(async {
         let client = connect.cluster()?.client;
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
-        if args.znode.is_some() {
+        if let Some(prefix) = &args.prefix {
+            positions.advance(&client, prefix.as_bytes()).await?;
+            keys::apply(&client, difference.steps()?, applied).await
+        } else {
             let bulk = connect.target()?.bulk_client(client.timeout());
             tree::apply(client, bulk, difference.steps()?, applied).await
-        } else {
-            keys::apply(&client, difference.steps()?, applied).await
         }
     });
     result.map_err(|failure| {

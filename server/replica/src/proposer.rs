@@ -5,6 +5,8 @@
 //!
 //! The proposer also assigns the positions of records. They exceed every position in the log: the
 //! state has the highest one of earlier terms, and the proposer remembers that of its own term.
+//! They also exceed the stored records of their prefix, which a put or an import may have copied
+//! from another cluster.
 
 use bytes::BytesMut;
 use engine::bytes_reader::length_u32;
@@ -45,6 +47,8 @@ pub(crate) struct Proposer {
     last_entry: Micros,
     /// The next record gets a higher position than this.
     last_position: u64,
+    /// The timestamp of the entry being built, in milliseconds.
+    entry_ms: u64,
 }
 
 impl Proposer {
@@ -58,6 +62,7 @@ impl Proposer {
             pending_bytes: 0,
             last_entry: Micros(0),
             last_position: 0,
+            entry_ms: 0,
         }
     }
 
@@ -125,7 +130,8 @@ impl Proposer {
         requester: Option<Requester>,
     ) {
         if self.waiters.is_empty() {
-            self.entry.begin(clock.timestamp_ms());
+            self.entry_ms = clock.timestamp_ms();
+            self.entry.begin(self.entry_ms);
         }
         let position = length_u32(self.waiters.len());
         self.requesters.extend(requester.map(|requester| (position, requester)));
@@ -164,7 +170,11 @@ impl Proposer {
         let requesters = std::mem::take(&mut self.requesters);
         let state = cx.state.read();
         // Starting above the revision also puts records after the sequential keys of their prefix.
-        let last = self.last_position.max(state.grants()).max(state.revision());
+        let mut last = self.last_position.max(state.grants()).max(state.revision());
+        for prefix in self.entry.unassigned_prefixes() {
+            let ahead = last + 1..state::copied_position_limit(self.entry_ms);
+            last = state.last_record(prefix, ahead).unwrap_or(last);
+        }
         self.last_position = self.entry.assign_positions(last);
         let payload = self.entry.finish();
         let (bytes, is_long) = (payload.len(), state.exceeds_budget(&payload, budget));

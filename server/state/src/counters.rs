@@ -18,6 +18,9 @@ const EPOCH_COUNTER: u64 = 1 << 48;
 /// The step above the source's counters if neither the clock nor a floor bounds them. It covers a
 /// million numbers per second for twelve days.
 const BLIND_STEP: u64 = 1 << 40;
+/// How far copied records must be behind the clock counter for positions to continue after them, in
+/// milliseconds. Other writers then have 100,000 positions left before they must wait.
+const COPY_MARGIN_MS: u64 = 100;
 
 /// How far a clock may be behind the time of the data, because no two clocks agree exactly.
 pub const CLOCK_TOLERANCE_MS: u64 = 10_000;
@@ -108,6 +111,13 @@ pub fn bump_counter(number: u64, unix_seconds: u64) -> u64 {
 pub fn has_reached_clock(number: u64, now_ms: u64) -> bool {
     let ahead_ms = now_ms.saturating_add(CLOCK_TOLERANCE_MS);
     (clock_counter(now_ms)..clock_counter(ahead_ms)).contains(&number)
+}
+
+/// Returns the exclusive limit on the copied records after which positions continue, at the time
+/// `now_ms`. Any writer can put a record's key, so without a limit it could exhaust the counter, or
+/// put the cluster ahead of the next recovery.
+pub fn copied_position_limit(now_ms: u64) -> u64 {
+    clock_counter(now_ms.saturating_sub(COPY_MARGIN_MS))
 }
 
 fn unchecked(highest: u64, now_ms: u64) -> u64 {

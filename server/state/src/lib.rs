@@ -72,7 +72,7 @@ pub use compare::{ComparedValue, Comparison, Operand, Verdict};
 pub use consumers::CONSUMERS_MAX;
 pub use counters::{
     CLOCK_TOLERANCE_MS, COUNTER_FLOOR_MAX, ClockError, CounterBound, CounterSource, bump_counter,
-    has_reached_clock,
+    copied_position_limit, has_reached_clock,
 };
 #[cfg(feature = "simulated")]
 pub use deferred_delete::UNPURGED_VISITS;

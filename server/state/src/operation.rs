@@ -19,7 +19,7 @@ use engine::bytes_reader::{Cursor, length_u32};
 mod append;
 mod writer;
 
-pub(crate) use append::{position_of, prefix_of};
+pub(crate) use append::{joined, position_of, prefix_of};
 pub use writer::{OperationWriter, encode_appends, encode_operations};
 
 /// The maximum nesting depth of the `if` operations in a transaction.

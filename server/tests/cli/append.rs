@@ -1,6 +1,6 @@
 //! Tests of `holdfast append`, and of records under permissions, quotas and restores.
 
-use crate::support::{Node, run_with_input, words};
+use crate::support::{Dir, Node, run_with_input, words};
 
 /// Appends a record, and returns its position.
 fn append(node: &Node, value: &str) -> u64 {
@@ -48,6 +48,51 @@ fn positions_rise_across_a_trim_a_restart_and_a_restore() {
     assert!(first < lost && lost < append(&restored, "new"));
     let values = restored.text(&["range", "log/"]);
     assert!(values.lines().map(|line| line.split_once('\t').unwrap().1).eq(["saved", "new"]));
+}
+
+/// Starts a node whose records are far ahead of its revision, and returns the last position.
+fn node_with_a_batch() -> (Node, u64) {
+    let node = Node::start();
+    let lines = "record\n".repeat(500);
+    run_with_input(&mut node.client(&words("append log/ --lines")), lines.as_bytes())
+        .expect(0, &[]);
+    let last = append(&node, "last");
+    (node, last)
+}
+
+/// Regression: an import or a restore into a running cluster left the counter behind the copied
+/// records, so appends failed, and repeated positions once the records were trimmed.
+#[test]
+fn positions_continue_after_copied_records_that_were_trimmed() {
+    let ((source, last), dir) = (node_with_a_batch(), Dir::new());
+    let (backup, export) = (dir.path("backup"), dir.path("export"));
+    source.text(&["backup", "save", &backup]);
+    source.text(&["export", "etcd", &export]);
+    let restore = ["backup", "restore", &backup, "--into-live", "--prefix", "log/", "--yes"];
+    for copy in [
+        vec!["import", "etcd", &export, "--first-revision", "source"],
+        [&restore[..], &["--other-cluster"]].concat(),
+        [&restore[..], &["--only-missing"]].concat(),
+    ] {
+        let target = Node::start();
+        target.run(&copy).expect(0, &[]);
+        assert_eq!(target.text(&["range"]), source.text(&["range"]), "{copy:?}");
+        target.text(&["del", "--prefix", "log/"]);
+        assert!(append(&target, "new") > last, "{copy:?}");
+    }
+}
+
+/// Regression: a record that a put had copied made all appends to its prefix fail.
+#[test]
+fn append_follows_a_record_that_was_put_unless_it_is_ahead_of_the_clock() {
+    let node = Node::start();
+    node.text(&["put", "log/00000000000000005000", "copied"]);
+    node.text(&["put", "log/00000000000000005000/note", "no record"]);
+    assert_eq!(append(&node, "next"), 5_001);
+    node.text(&["put", "log/09000000000000000000", "would exhaust the counter"]);
+    assert!(!node.run(&words("append log/ refused")).text().contains("log/"));
+    node.text(&["del", "log/09000000000000000000"]);
+    assert!((5_002..5_010).contains(&append(&node, "later")));
 }
 
 #[test]

@@ -20,6 +20,7 @@ use crate::cluster_clock::ClusterClock;
 use crate::fold::Excluded;
 use crate::format::changes::Change;
 use crate::format::{KeyRecord, Record};
+use crate::positions::CopiedPositions;
 use crate::{RETRY_TIMEOUT, reserved};
 
 /// The limits on the writes in flight. They leave most of the cluster's capacity to its clients.
@@ -56,12 +57,14 @@ impl Scope<'_> {
     }
 }
 
+/// Records the difference between the backup and the cluster, and returns the positions of the
+/// backup's records in `scope`.
 pub(super) async fn compare(
     connect: &ConnectArgs,
     scope: &Scope<'_>,
     backup: &mut Backup<'_>,
     recorder: &mut Recorder,
-) -> Result<(), Failure> {
+) -> Result<CopiedPositions, Failure> {
     let in_scope = |record| match record {
         Record::Key(record) if scope.contains(&record.key) => Some(record),
         Record::Key(_) | Record::Lease(_) | Record::Acl(_) | Record::Znode(_) => None,
@@ -72,12 +75,14 @@ pub(super) async fn compare(
     let pages = client.pages(Scan::new(KeyRange::prefix(scope.prefix.clone())));
     let mut current = Current { pages, items: VecDeque::new() };
     let (mut deadlines, mut has_leased_key) = (None, false);
+    let mut positions = CopiedPositions::default();
     loop {
         let item = current.next_up_to(scope, next.as_ref().map(|record| &record.key)).await?;
         let mut saved = next.take_if(|saved| item.as_ref().is_none_or(|it| it.key == saved.key));
         let mut is_leased = false;
         if let Some(saved) = &mut saved {
             next = backup.find(in_scope)?;
+            positions.add(&saved.key);
             is_leased = saved.lease != 0;
             if is_leased && deadlines.is_none() {
                 deadlines = Some(lease_deadlines(connect, &client, clock).await?);
@@ -104,7 +109,7 @@ pub(super) async fn compare(
     if has_leased_key {
         notice(&format!("note: {LEASE_NOTE}"));
     }
-    Ok(())
+    Ok(positions)
 }
 
 /// Decides what to do with a key. Returns `None` if there is no difference.

@@ -1,5 +1,7 @@
 //! Builds entries from encoded commands.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use protocol::{Condition, TRANSACTION_ORDERED_MAX, position_digits};
 
@@ -21,8 +23,8 @@ pub struct EntryBuilder {
     /// The number of less-than and greater-than value comparisons in the entry. Each one loads a
     /// value of arbitrary length before the entry is applied.
     ordered: usize,
-    /// The offsets of the digits of the records that have no position yet.
-    unassigned: Vec<usize>,
+    /// The spans of the prefixes of the records that have no position yet.
+    unassigned: Vec<Range<usize>>,
 }
 
 impl EntryBuilder {
@@ -53,18 +55,27 @@ impl EntryBuilder {
             self.ordered += ordered_compares(operations);
             // A transaction has neither a key nor a value before its operations.
             let start = self.bytes.len() + COMMAND_HEADER_BYTES;
-            self.unassigned.extend(operations.position_offsets().map(|offset| start + offset));
+            let spans = operations.prefix_spans();
+            self.unassigned.extend(spans.map(|span| start + span.start..start + span.end));
         }
         self.bytes.put_slice(encoded_command);
         self.count += 1;
     }
 
+    /// Iterates over the prefixes of the records that have no position yet. Consecutive records
+    /// with the same prefix yield it once.
+    pub fn unassigned_prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        let mut previous = None;
+        let prefixes = self.unassigned.iter().filter_map(|span| self.bytes.get(span.clone()));
+        prefixes.filter(move |prefix| previous.replace(*prefix) != Some(*prefix))
+    }
+
     /// Gives the records of the commands so far consecutive positions after `last`, and returns the
     /// last position.
     pub fn assign_positions(&mut self, mut last: u64) -> u64 {
-        for offset in self.unassigned.drain(..) {
+        for prefix in self.unassigned.drain(..) {
             last += 1;
-            let digits = self.bytes.get_mut(offset..).and_then(<[u8]>::first_chunk_mut);
+            let digits = self.bytes.get_mut(prefix.end..).and_then(<[u8]>::first_chunk_mut);
             *digits.expect("the operations are valid") = position_digits(last);
         }
         last

@@ -1,12 +1,13 @@
 //! Reads of the state: keys at any retained revision, changes, consumers, sessions, locks and
 //! access control. No method here modifies the state.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::tree::{CompactKey, Hint};
 use engine::{Location, ValueRequest};
-use protocol::{ChangePosition, Expiry};
+use protocol::{ChangePosition, Expiry, record_key, record_position};
 
 use super::State;
 use crate::authorizer::first_denied_key;
@@ -107,6 +108,19 @@ impl State {
         end: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a CompactKey, ItemRef<'a>)> + use<'a> {
         self.store.keys.range(start, end).map(|(key, item)| (key, item.to_ref()))
+    }
+
+    /// Returns the highest of `positions` at which `prefix` has a record. Examines only the last
+    /// few keys of that range, because other keys may lie between records.
+    pub fn last_record(&self, prefix: &[u8], positions: Range<u64>) -> Option<u64> {
+        const KEYS_MAX: usize = 64;
+        if positions.is_empty() {
+            return None;
+        }
+        let [start, end] = [positions.start, positions.end].map(|it| record_key(prefix, it));
+        let keys = self.store.keys.scan(&start, Some(&end)).rev().take(KEYS_MAX);
+        keys.filter(|(_, item)| item.is_some())
+            .find_map(|(key, _)| record_position(prefix, &key.bytes()))
     }
 
     /// Counts the keys in `start..end` without visiting them; `end: None` is unbounded.

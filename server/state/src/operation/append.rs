@@ -3,7 +3,10 @@
 //! The log holds a record's whole key, so that reads and garbage collection treat the record like
 //! any other value. A command carries zeros in place of the digits until the leader proposes it.
 
+use std::ops::Range;
+
 use protocol::{SEQUENTIAL_DIGITS, record_position};
+use smallvec::SmallVec;
 
 use super::{APPEND, OPERATION_HEADER_BYTES, Operations};
 
@@ -15,11 +18,25 @@ impl Operations<'_> {
 
     /// Iterates over the offsets of the appends' digits in [`Operations::as_bytes`].
     pub(crate) fn position_offsets(self) -> impl Iterator<Item = usize> {
+        self.prefix_spans().map(|prefix| prefix.end)
+    }
+
+    /// Iterates over the spans of the appends' prefixes in [`Operations::as_bytes`]. The digits
+    /// follow each prefix.
+    pub(crate) fn prefix_spans(self) -> impl Iterator<Item = Range<usize>> {
         self.headers().filter(|(header, _)| header.kind == APPEND).map(move |(header, rest)| {
             let key_offset = rest.offset - self.offset + OPERATION_HEADER_BYTES;
-            key_offset + usize::from(header.key_bytes) - SEQUENTIAL_DIGITS
+            key_offset..key_offset + usize::from(header.key_bytes) - SEQUENTIAL_DIGITS
         })
     }
+}
+
+/// Joins a prefix and its digits. Allocates only for a long prefix, because every append needs
+/// several such keys.
+pub(crate) fn joined(prefix: &[u8], digits: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut key = SmallVec::from_slice(prefix);
+    key.extend_from_slice(digits);
+    key
 }
 
 /// Returns a record's key without its digits.

@@ -1,9 +1,9 @@
 //! Encodes the operations of a transaction.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use protocol::{KeyRange, record_key};
+use protocol::{KeyRange, SEQUENTIAL_DIGITS};
 
-use super::{Header, IF, OPERATION_HEADER_BYTES, Operation, Parts};
+use super::{Header, IF, OPERATION_HEADER_BYTES, Operation, Parts, joined};
 use engine::bytes_reader::length_u32;
 
 /// Encodes the operations of a native request for a transaction command.
@@ -22,7 +22,7 @@ pub fn encode_appends(operations: &[protocol::Operation]) -> Bytes {
     let mut writer = OperationWriter::default();
     for operation in operations {
         if let protocol::Operation::PutSequential { prefix, value, life } = operation {
-            let (key, number) = (&record_key(prefix, 0), writer.next_number());
+            let (key, number) = (&joined(prefix, &[b'0'; SEQUENTIAL_DIGITS]), writer.next_number());
             writer.write(&Operation::Append { key, value, life: *life, number });
         } else {
             writer.write_request(std::slice::from_ref(operation));

@@ -8,7 +8,7 @@ use protocol::{Condition, Lifetime};
 
 use crate::command::{CommandRef, LockNames};
 use crate::lease::LeaseCommand;
-use crate::operation::{Operation, Operations, prefix_of};
+use crate::operation::{Operation, Operations, joined, prefix_of};
 
 /// An action that a role can grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -248,7 +248,7 @@ fn of_operation(
 ) -> Option<Denial> {
     // A new key that ends in a number needs permission for every key with its prefix and a digit.
     let numbered = |prefix: &[u8]| {
-        let [first, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit]].concat());
+        let [first, end] = [b'0', b'9' + 1].map(|digit| joined(prefix, &[digit]));
         denial(Permission::keys(Verb::Write, &first, Some(&end)))
     };
     match *operation {
