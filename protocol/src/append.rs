@@ -91,9 +91,13 @@ pub fn record_key(prefix: &[u8], position: u64) -> Bytes {
 /// Returns the position of the record with this key, or `None` if `key` is no record of `prefix`.
 pub fn record_position(prefix: &[u8], key: &[u8]) -> Option<u64> {
     let digits = key.strip_prefix(prefix).filter(|digits| digits.len() == SEQUENTIAL_DIGITS)?;
-    digits.iter().try_fold(0_u64, |position, digit| {
-        position.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
-    })
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    // Neither half can overflow, so only their sum needs a check.
+    let number = |half: &[u8]| half.iter().fold(0, |sum, it| sum * 10 + u64::from(it - b'0'));
+    let (high, low) = digits.split_at(SEQUENTIAL_DIGITS / 2);
+    number(high).checked_mul(10_000_000_000)?.checked_add(number(low))
 }
 
 /// Returns the end of a record's key.
