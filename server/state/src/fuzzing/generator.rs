@@ -8,11 +8,12 @@ use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 
 use crate::{
-    Command, EXPIRY_BATCH_LEVEL, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand,
-    LockTerms, MetadataChange, MetadataKey, MetadataKind, OperationWriter, Origin, State, Wait,
-    encode_command, encode_lock_names, encode_operations,
+    APPEND_LEVEL, Command, EXPIRY_BATCH_LEVEL, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL,
+    LeaseCommand, LockTerms, MetadataChange, MetadataKey, MetadataKind, OperationWriter, Origin,
+    State, Wait, encode_command, encode_lock_names, encode_operations,
 };
 
+mod append;
 mod import;
 
 /// A `SplitMix64` generator, implemented here so that a seed always yields the same sequence.
@@ -90,6 +91,8 @@ pub struct Clients {
     has_leases: bool,
     /// Whether the cluster has reached `EXPIRY_BATCH_LEVEL`.
     has_expiry_batches: bool,
+    /// The last position of a record; `None` until the cluster has reached `APPEND_LEVEL`.
+    position: Option<u64>,
     /// The session number and stored deadline of each lease that the state knows.
     deadlines: Vec<(u64, u64)>,
 }
@@ -111,6 +114,7 @@ impl Clients {
             has_history: false,
             has_leases: false,
             has_expiry_batches: false,
+            position: None,
             deadlines: Vec::new(),
         }
     }
@@ -122,6 +126,8 @@ impl Clients {
         self.has_history = state.level() >= HISTORY_LEVEL;
         self.has_leases = state.level() >= LEASE_LEVEL;
         self.has_expiry_batches = state.level() >= EXPIRY_BATCH_LEVEL;
+        let position = state.grants().max(state.revision());
+        self.position = (state.level() >= APPEND_LEVEL).then_some(position);
         self.deadlines =
             state.leases_from(0).map(|(session, lease)| (session, lease.deadline_ms)).collect();
         for number in 0..self.spread.locks {
@@ -152,7 +158,8 @@ impl Clients {
     fn command(&mut self) -> (Origin, Command) {
         if !self.sent.is_empty() && self.random.one_in(6) {
             let recent = self.random.below_usize(self.sent.len().min(40));
-            return self.sent[self.sent.len() - 1 - recent].clone();
+            let (origin, command) = self.sent[self.sent.len() - 1 - recent].clone();
+            return (origin, self.with_positions(command));
         }
         if !self.held.is_empty() && self.random.one_in(12) {
             let held = self.random.below_usize(self.held.len());
@@ -198,6 +205,9 @@ impl Clients {
     }
 
     fn fresh(&mut self) -> Command {
+        if self.position.is_some() && self.random.one_in(8) {
+            return self.append();
+        }
         if self.has_leases && self.random.one_in(10) {
             return Command::Lease(self.lease_command());
         }

@@ -15,6 +15,7 @@ use crate::{
 
 use self::locks::{Grants, ModelLocks};
 
+mod append;
 mod import;
 pub mod locks;
 mod metadata;
@@ -361,7 +362,8 @@ impl Model {
         match self.execute_operations(operations, &mut chosen, &mut changed) {
             Ok(()) => {
                 self.revision += u64::from(changed);
-                Outcome::Transaction { revision: self.revision, changed, branches }
+                let outcome = Outcome::Transaction { revision: self.revision, changed, branches };
+                self.commit_records(operations).unwrap_or(outcome)
             }
             Err((operation, why)) => {
                 (self.keys, self.removed) = before;
@@ -503,7 +505,10 @@ impl Model {
                     self.change(&name, &Bytes::copy_from_slice(value)).end = end;
                     *changed = true;
                 }
-                Operation::Append { .. } => unreachable!("the generator creates no appends"),
+                Operation::Append { key, value, life, number } => {
+                    self.append(key, value, life).map_err(|why| (number, why))?;
+                    *changed = true;
+                }
                 Operation::Advance { key, token, number } => {
                     let seen = self.keys.get(key).map(|item| item.value.to_vec());
                     let seen = String::from_utf8(seen.unwrap_or(b"0".to_vec())).unwrap();
@@ -680,12 +685,16 @@ impl Model {
     }
 }
 
-/// Returns whether `again` is a retry of `first`. A retried acquire may have a different wait mode.
+/// Returns whether `again` is a retry of `first`. A retried acquire may have a different wait mode,
+/// and a retried append different positions.
 fn is_retry(first: &Command, again: &Command) -> bool {
     match (first, again) {
         (Command::LockAcquire { wait, .. }, Command::LockAcquire { name, others, terms, .. }) => {
             let (name, others) = (name.clone(), others.clone());
             *first == Command::LockAcquire { name, others, terms: *terms, wait: *wait }
+        }
+        (Command::Transaction { operations }, Command::Transaction { operations: again }) => {
+            append::without_positions(operations) == append::without_positions(again)
         }
         _ => first == again,
     }

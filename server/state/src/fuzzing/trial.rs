@@ -12,8 +12,8 @@ use super::generator::{Clients, Random};
 use super::harness::{Node, checkpoint, restore, snapshot, trim};
 use super::model::{Model, ModelLease};
 use crate::{
-    Applied, ChangeRef, CheckStatus, Claim, Command, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order,
-    Origin, Restorer, RevisionError, SCALE_LEVEL, StateTuning, ViewProgress,
+    APPEND_LEVEL, Applied, ChangeRef, CheckStatus, Claim, Command, HISTORY_LEVEL, ItemRef,
+    LEASE_LEVEL, Order, Origin, Restorer, RevisionError, SCALE_LEVEL, StateTuning, ViewProgress,
 };
 
 pub mod overlapping_deletes;
@@ -96,7 +96,8 @@ impl Trial {
     /// high as the randomly chosen target.
     fn raise(&mut self) {
         self.model.begin_history();
-        let level = [HISTORY_LEVEL, LEASE_LEVEL, SCALE_LEVEL][self.clients.random.below_usize(3)];
+        let levels = [HISTORY_LEVEL, LEASE_LEVEL, SCALE_LEVEL, APPEND_LEVEL];
+        let level = levels[self.clients.random.below_usize(levels.len())];
         for node in [&mut self.node, &mut self.replica] {
             node.raise(level);
         }
@@ -176,7 +177,7 @@ pub fn reopen(node: &Node) -> Node {
 
 fn assert_same(node: &Node, model: &Model) {
     let state = &node.state;
-    assert_eq!(state.revision(), model.revision);
+    assert_eq!((state.revision(), state.grants()), (model.revision, model.locks.grants));
     assert_eq!(state.sessions().collect::<Vec<_>>(), model.sessions());
     let consumers =
         state.consumers().map(|(name, revision)| (Bytes::copy_from_slice(name), revision));

@@ -58,6 +58,7 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
     let resolved = ["Granted", "NotAcquired", "SessionEnded"].map(|name| (true, name));
     let own = [
         "AlreadyHidden",
+        "Appended",
         "Cancelled",
         "Compacted",
         "CompareAndSet",
