@@ -8,12 +8,13 @@
 //! - [`run`]: the main loop and its coverage thresholds;
 //! - [`nemesis`], [`fault`]: fault injection; [`hosts`]: the per-node setup that faults need;
 //! - [`strace`], [`wall_clock`]: wrappers for the system tools;
-//! - [`locks`]: the lock workload (the key workload is in [`crate::workload`]);
+//! - [`locks`], [`appends`]: two workloads (the key workload is in [`crate::workload`]);
 //! - [`power`]: a separate run that cuts the power of the nodes' disks;
 //! - [`journal`]: diagnostics of a failed run.
 //!
 //! Runs use real time and real scheduling, so a seed reproduces the faults but not the history.
 
+pub mod appends;
 pub mod fault;
 pub mod hosts;
 pub mod journal;

@@ -9,6 +9,7 @@
 //! - [`node`], [`links`], [`connections`], [`power`]: a node's disk and processes;
 //! - [`client`], [`values`], [`recorder`], [`monotonic_checker`]: clients, their values, and their
 //!   history;
+//! - [`append_checker`]: checks that each append applies once, and in order;
 //! - [`service_client`]: the client of the workloads that run inside a node's process;
 //! - [`ledger`]: the workload and the model of the `state` profile;
 //! - [`watch_checker`]: checks watch events against the applied changes;
@@ -34,6 +35,7 @@
 //! The simulator never reads a clock, starts a thread or depends on hash iteration order.
 
 pub mod access;
+pub mod append_checker;
 pub mod catches;
 pub mod client;
 pub mod cluster_time;

@@ -31,6 +31,10 @@ macro_rules! mutants {
 mutants! {
     /// Sessions do not cache responses, so a retried command is executed twice (P44).
     AnswerForgotten,
+    /// Sessions do not cache the responses to appends, so a retry appends its records again (P44).
+    AppendRepeated,
+    /// An append reports the position of its last record as that of its first.
+    AppendMisreported,
     /// Snapshots omit the cached responses of sessions (P44).
     SnapshotWithoutAnswers,
     /// Snapshots omit the locks (P46).

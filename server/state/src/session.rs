@@ -407,7 +407,10 @@ impl Sessions {
         let WindowPosition::At(position) = session.position(origin.sequence) else {
             panic!("an admitted sequence number is in the window");
         };
-        if mutant::is(Mutant::AnswerForgotten) && response.outcome != Outcome::Queued {
+        if mutant::is(Mutant::AnswerForgotten) && response.outcome != Outcome::Queued
+            || mutant::is(Mutant::AppendRepeated)
+                && matches!(response.outcome, Outcome::Appended { .. })
+        {
             return;
         }
         // Reserve no spare capacity for the first cached response, because many sessions only ever

@@ -433,7 +433,8 @@ impl Execution<'_, '_> {
                     return Err(Failed { number, why: AbortReason::KeyExists });
                 }
                 self.put(placed, key, value, life, number)?;
-                *self.first_position = self.first_position.or_else(|| position_of(key));
+                let first = self.first_position.filter(|_| !mutant::is(Mutant::AppendMisreported));
+                *self.first_position = first.or_else(|| position_of(key));
             }
             Operation::Delete { start, end } => {
                 let visited = self.visited.add(self.edit.keys().count(start, end));

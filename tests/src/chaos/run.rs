@@ -14,6 +14,7 @@ use kit::cluster::{Cluster, Layout};
 use kit::network::Network;
 use tokio::time::Instant;
 
+use super::appends::Appends;
 use super::fault::Fault;
 use super::hosts::Hosts;
 use super::journal::Journal;
@@ -29,6 +30,7 @@ const FLAGS: [&str; 6] =
     ["--slot-bytes", "1MiB", "--value-bytes-max", "64KiB", "--checkpoint-interval-bytes", "4MiB"];
 const KEY_CLIENTS: u64 = 6;
 const LOCK_CLIENTS: u64 = 3;
+const APPEND_CLIENTS: u64 = 2;
 /// Number of fault episodes in a round. An episode injects one to three overlapping faults and
 /// heals them. Each round uses new keys, and its history is checked when it ends.
 const EPISODES_PER_ROUND: u64 = 5;
@@ -70,6 +72,7 @@ pub struct Report {
     refused: u64,
     unknown: u64,
     grants: u64,
+    appends: usize,
     longest_pause: Duration,
     /// Why a checker reached no verdict on a history.
     undecided: BTreeSet<String>,
@@ -97,7 +100,7 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
     cluster.start_all();
     cluster.leader().await;
 
-    let locks = Locks::new();
+    let (locks, appends) = (Locks::new(), Arc::new(Appends::default()));
     journal.register_history("locks", locks.history());
     let mut nemesis = Nemesis::new(cluster, hosts, network, random.split(), Arc::clone(&journal));
     let mut report = Report::default();
@@ -105,8 +108,10 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
     while start.elapsed() < options.length {
         journal.note(format!("round {}", report.rounds));
         let lock_load = locks.load(clients(&nemesis.cluster, LOCK_CLIENTS));
+        let append_load = appends.load(clients(&nemesis.cluster, APPEND_CLIENTS));
         rounds.push(round(&mut nemesis, &journal, &mut report, random.number()).await);
         lock_load.finish().await;
+        append_load.finish().await;
         report.check_locks(&locks.history().lock());
         nemesis.cluster.converged().await;
     }
@@ -116,6 +121,7 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
         journal.register_history("keys", load.history());
         report.check_keys(&load.read().await);
     }
+    report.appends = appends.check(&nemesis.cluster.client()).await;
     report.seconds = start.elapsed().as_secs_f64();
     report.faults.clone_from(nemesis.counts());
     Ok(report)
@@ -220,6 +226,7 @@ impl fmt::Display for Report {
         writeln!(f, "ran        {seconds:.0} s, {rounds} rounds, {verdict}, no data lost")?;
         writeln!(f, "operations {done} succeeded, {refused} rejected, {unknown} unknown")?;
         writeln!(f, "locks      {grants} granted")?;
+        writeln!(f, "appends    {} acknowledged", self.appends)?;
         writeln!(
             f,
             "pause      {:.1} s (longest interval without a write)",

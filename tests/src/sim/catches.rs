@@ -21,6 +21,7 @@ pub struct Catch {
 pub const ALL: &[Catch] = &[
     within(20, Profile::Chaos, "AckWithoutDurableEntries"),
     within(20, Profile::Chaos, "AnswerForgotten"),
+    within(20, Profile::Chaos, "AppendMisreported"),
     within(20, Profile::Chaos, "CommitsBeyondMatched"),
     within(20, Profile::Chaos, "CommitsPriorTerm"),
     within(20, Profile::Chaos, "DeadlinesForgotten"),

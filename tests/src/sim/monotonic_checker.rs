@@ -1,5 +1,5 @@
-//! Checks values that must be monotonic: the numbers of sequential keys and records, and the tokens
-//! in fencing registers. A fencing register is a key that rejects a token lower than the one that it holds.
+//! Checks values that must be monotonic: the numbers of sequential keys, and the tokens in fencing
+//! registers. A fencing register is a key that rejects a token lower than the one that it holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +26,6 @@ struct Register {
 #[derive(Debug, Default)]
 pub struct MonotonicChecker {
     made: Vec<Observation>,
-    /// The acknowledged appends: each one's revision, and the positions of its two records.
-    appends: Vec<(Observation, Vec<u64>)>,
     registers: BTreeMap<String, Register>,
 }
 
@@ -35,30 +33,6 @@ impl MonotonicChecker {
     /// Records the creation of a sequential key.
     pub fn record_key(&mut self, number: u64, (call_ns, return_ns): (u64, u64)) {
         self.made.push(Observation { number, call_ns, return_ns });
-    }
-
-    /// Records that an append created records at `positions` in `revision`.
-    pub fn record_append(&mut self, revision: u64, positions: Vec<u64>, when: (u64, u64)) {
-        let (call_ns, return_ns) = when;
-        self.appends.push((Observation { number: revision, call_ns, return_ns }, positions));
-    }
-
-    /// Checks that appends take effect in real-time order, and that positions follow that order.
-    fn check_appends(&self) -> Result<(), String> {
-        let observations: Vec<Observation> = self.appends.iter().map(|(it, _)| *it).collect();
-        check_order(&observations, &observations)?;
-        let mut appends: Vec<_> = self.appends.iter().collect();
-        appends.sort_by_key(|(observation, _)| observation.number);
-        let mut last = 0;
-        for (observation, positions) in appends {
-            match positions[..] {
-                [first, second] if first > last && second == first + 1 => last = second,
-                _ => {
-                    return Err(format!("{observation:?} got {positions:?} after position {last}"));
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Records a request to advance the fencing register `register`, a key that stores the highest
@@ -90,7 +64,6 @@ impl MonotonicChecker {
             return Err(format!("two sequential keys have the number {}", twice.number));
         }
         check_order(&self.made, &self.made).map_err(|why| format!("sequential keys: {why}"))?;
-        self.check_appends().map_err(|why| format!("appends: {why}"))?;
         for (name, register) in &self.registers {
             // A rejection proves that the register holds a higher token.
             let passed =
@@ -154,20 +127,6 @@ mod tests {
         numbers(&[(2, (1, 4)), (1, (2, 3)), (3, (5, 6))]).unwrap();
         assert!(numbers(&[(2, (1, 2)), (1, (3, 4))]).unwrap_err().contains("came after"));
         assert!(numbers(&[(2, (1, 4)), (2, (2, 3))]).unwrap_err().contains("have the number 2"));
-    }
-
-    #[test]
-    fn positions_must_rise_with_the_revision() {
-        let second = |revision, positions: [u64; 2]| {
-            let mut numbers = MonotonicChecker::default();
-            numbers.record_append(5, vec![3, 4], (1, 2));
-            numbers.record_append(revision, positions.to_vec(), (3, 4));
-            numbers.check()
-        };
-        second(6, [7, 8]).unwrap();
-        assert!(second(6, [4, 5]).unwrap_err().contains("after position 4"));
-        assert!(second(6, [7, 9]).unwrap_err().contains("[7, 9]"));
-        assert!(second(4, [1, 2]).unwrap_err().contains("came after"));
     }
 
     #[test]

@@ -5,11 +5,16 @@ use std::fmt;
 
 use checker::history::{Op, Outcome, Record, Reply};
 use checker::{Verdict, linearizable, lock};
+use protocol::{record_key, record_position};
 
+use super::append_checker::{AppendChecker, Records};
 use super::ledger::Ledger;
 use super::monotonic_checker::MonotonicChecker;
 use super::profile::OpKind;
 use super::watch_checker::WatchChecker;
+
+/// Prefix of the appended records.
+pub const RECORD_PREFIX: &str = "n/";
 
 /// An in-flight request.
 #[derive(Clone)]
@@ -44,6 +49,8 @@ pub struct Recorder {
     ranges: u64,
     /// Checks the responses for values that must be monotonic: sequential keys and fencing tokens.
     pub monotonic: MonotonicChecker,
+    /// Checks the appends to [`RECORD_PREFIX`].
+    pub appends: AppendChecker,
     /// Checks the responses to the workload of the `state` profile.
     pub ledger: Ledger,
 }
@@ -150,7 +157,8 @@ impl Recorder {
         self.check_stale()
     }
 
-    /// Checks that every acknowledged write appears among the applied changes with the right value.
+    /// Checks that every acknowledged write appears among the applied changes with the right value,
+    /// and that the appends explain all records.
     pub fn check_changes(&self, watch_checker: &WatchChecker) -> Result<(), String> {
         // Skip range deletes, whose responses do not report which keys existed.
         let is_reported =
@@ -161,7 +169,7 @@ impl Recorder {
                 return Err(format!("no recorded change matches {record:?}"));
             }
         }
-        Ok(())
+        self.appends.check(watch_checker).map(drop)
     }
 
     /// Checks that a stale read at revision R returns the last write to its key at or before R.
@@ -201,6 +209,18 @@ impl Recorder {
         self.records.iter().any(|record| {
             record.key == key && record.op == Op::Del && record.outcome == Outcome::Unknown
         })
+    }
+}
+
+impl Records for WatchChecker {
+    fn changes(&self) -> impl Iterator<Item = (u64, u64)> {
+        let position = |key| record_position(RECORD_PREFIX.as_bytes(), key);
+        self.keys().filter_map(move |(revision, _, key)| Some((revision, position(key)?)))
+    }
+
+    fn has(&self, revision: u64, position: u64, value: Option<&str>) -> bool {
+        let key = record_key(RECORD_PREFIX.as_bytes(), position);
+        self.has_value(&key, revision, value.map(str::as_bytes))
     }
 }
 

@@ -65,6 +65,13 @@ fn retry_gets_the_first_position_although_the_leader_assigns_another() {
     assert_eq!(node.all_keys().len(), 2);
 }
 
+#[cfg(feature = "mutants")]
+#[test]
+fn repeated_append_mutant_is_caught() {
+    let retry = "appends::retry_gets_the_first_position_although_the_leader_assigns_another";
+    state::mutant::Mutant::AppendRepeated.assert_caught_by(retry);
+}
+
 #[test]
 fn aborted_append_stores_nothing() {
     let mut node = node_at(APPEND_LEVEL);

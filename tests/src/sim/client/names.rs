@@ -18,9 +18,6 @@ pub(super) fn ballast(at: u64) -> String {
 /// Prefix of the sequential keys, to which the cluster appends an increasing number.
 pub(super) const SEQUENTIAL_PREFIX: &str = "n";
 
-/// Prefix of the appended records.
-pub(super) const RECORD_PREFIX: &str = "n/";
-
 /// The name of lock number `at`. All simulated clients compete for these locks.
 pub(super) fn lock_of(at: usize) -> String {
     format!("l{at}")

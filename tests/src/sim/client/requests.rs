@@ -9,13 +9,13 @@ use client::core::{Call, Micros, Target};
 use protocol::{Condition, Consistency, KeyRange, Lifetime, LockMode, Operation, Origin, Request};
 use raft::NodeId;
 
-use super::names::{BALLAST_KEYS, RECORD_PREFIX, SEQUENTIAL_PREFIX, ballast, key_of, lock_of};
+use super::names::{BALLAST_KEYS, SEQUENTIAL_PREFIX, ballast, key_of, lock_of};
 use super::worker::{InFlight, RequestKind, Session};
 use super::{Client, ClientPhase};
 use crate::sim::context::Context;
 use crate::sim::node::address_of;
 use crate::sim::profile::OpKind;
-use crate::sim::recorder::{PendingOp, Recorder};
+use crate::sim::recorder::{PendingOp, RECORD_PREFIX, Recorder};
 use crate::sim::values::{expand, name_of};
 
 /// How long a client waits for a session to open or close, in microseconds.
@@ -306,8 +306,7 @@ impl Client {
         let (call_ns, register) = (recorder.stamp(ctx.now_us()), worker.granted.clone());
         let (is_append, life) = (ttl_ms % 2 == 1, worker.life(ttl_ms));
         let puts = if is_append {
-            // One value is stored in the index, and one in the log.
-            let values = [format!("{call_ns}"), format!("{call_ns:100}")];
+            let values = recorder.appends.begin(call_ns);
             values.map(|value| Operation::put_sequential(life, RECORD_PREFIX, value)).to_vec()
         } else {
             vec![Operation::put_sequential(life, SEQUENTIAL_PREFIX, "sim")]

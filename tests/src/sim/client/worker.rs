@@ -12,12 +12,12 @@ use protocol::{
     Response, Wait,
 };
 
-use super::names::{RECORD_PREFIX, SEQUENTIAL_PREFIX, key_of};
+use super::names::{SEQUENTIAL_PREFIX, key_of};
 use crate::sim::context::Context;
 use crate::sim::ledger::LedgerRequest;
 use crate::sim::profile::{OpKind, Plan};
 use crate::sim::random::Random;
-use crate::sim::recorder::{PendingOp, Recorder};
+use crate::sim::recorder::{PendingOp, RECORD_PREFIX, Recorder};
 use crate::sim::values::{expand, recognise};
 
 /// Fraction of lock requests that use shared mode, in parts per million.
@@ -368,6 +368,9 @@ impl Worker {
     ) {
         ctx.counters.count_op(OpKind::Number.name(), outcome_of(result));
         let when = (call_ns, recorder.stamp(ctx.now_us()));
+        if result.as_ref().is_err_and(|error| error.certainty() == Certainty::NotDone) {
+            recorder.appends.reject(call_ns);
+        }
         let is_seen = match result {
             Ok(Response::Transaction { revision, results })
                 if results.len() > 1 + usize::from(register.is_some()) =>
@@ -377,7 +380,7 @@ impl Worker {
                     protocol::record_position(RECORD_PREFIX.as_bytes(), key)
                 };
                 let positions: Vec<u64> = results.iter().filter_map(position).collect();
-                recorder.monotonic.record_append(*revision, positions, when);
+                recorder.appends.acknowledge(when, *revision, positions);
                 true
             }
             Ok(Response::Transaction { results, .. }) => {
