@@ -18,6 +18,7 @@ fn led_with_history(history: HistoryLimits) -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led_with(|settings| {
         (settings.history, settings.checkpoint_interval_bytes) = (history, 1 << 20);
         settings.tuning.run_changes = 4;
+        (settings.engine.tail_bytes_max, settings.engine.cache_bytes_max) = (0, 0);
     });
     cluster.await_state(leader, |state| state.level() >= FEED_LEVEL);
     (cluster, leader)

@@ -149,17 +149,17 @@ fn feed_and_window_match_the_applied_changes_across_restarts() {
             let (revision, key) = (node.state.revision(), format!("key-{}", below(12)));
             let value = format!("{step}").repeat([1, 70][usize::from(below(2) == 0)]);
             match below(12) {
-                0..4 => drop(execute(&mut node, put(&key, &value))),
-                4 => drop(execute(&mut node, delete(&key))),
+                0..4 => _ = execute(&mut node, put(&key, &value)),
+                4 => _ = execute(&mut node, delete(&key)),
                 5 => {
                     let keys = (0..=below(20)).map(|number| format!("key-{}", number % 12));
                     let puts: Vec<_> = keys.map(|key| Operation::put(key, value.clone())).collect();
                     transact(&mut node, &puts);
                 }
                 6 => {
-                    drop(execute(&mut node, Command::DeleteRange { start: bytes(&key), end: None }))
+                    _ = execute(&mut node, Command::DeleteRange { start: bytes(&key), end: None });
                 }
-                7 => drop(write_runs(&mut node, SIZE, 1 + below(40))),
+                7 => _ = write_runs(&mut node, SIZE, 1 + below(40)),
                 8 => {
                     compact(&mut node, HistoryPart::Window, (revision + 1).saturating_sub(below(9)))
                 }
