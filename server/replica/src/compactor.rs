@@ -249,12 +249,11 @@ impl Compactor {
         } else {
             state.compactable_to_with_pins(target, scan, &keep)
         };
-        let feed_bytes = self.limits.map_or(u64::MAX, |limits| limits.feed_bytes);
         let feed = FeedLimits {
             since_ms: if self.limits.is_some_and(|it| it.is_feed_aged) { since_ms } else { 0 },
             released_below,
             ended_leases: fitting.unwrap_or(u64::MAX).min(changes),
-            bytes: if has_room && !is_short { feed_bytes } else { 0 },
+            bytes: if has_room { limits.feed_bytes } else { 0 },
         };
         // A backlog delays checkpoints, so it must end before the window moves again.
         let revision = revision.filter(|_| needs_room || !state.feed().has_backlog());

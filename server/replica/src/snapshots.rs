@@ -21,7 +21,7 @@ use engine::disk::Disk;
 use engine::{Engine, Location, ReadError, ValueRequest};
 use protocol::{ChangePosition, Stat};
 use raft::{Lane, Link, LogIndex, Micros, NodeId, Raft, SendId, SnapshotMeta, SnapshotOrder};
-use state::{Command, State};
+use state::{Command, State, revision_after};
 
 use self::backoff::Backoff;
 use self::choice::Choice;
@@ -236,7 +236,7 @@ impl SnapshotTransfer {
             None => (!self.history.is_saved()).then_some(("history_unsaved", 1)),
         };
         let mut figures = self.history_copies.figures(raft, state, &self.history);
-        let gap = state.feed().gap(true).map(|gap| ("feed_missing_from", gap.start.revision + 1));
+        let gap = state.feed().gap().map(|gap| ("feed_missing_below", revision_after(gap.end)));
         figures.extend(
             own.into_iter().chain(gap).map(|(name, value)| Stat { name: name.to_owned(), value }),
         );

@@ -91,12 +91,10 @@ impl<'a> Feed<'a> {
         false
     }
 
-    /// Returns the first positions of the feed that only a peer can supply. Unless `is_whole`, it
-    /// ignores the changes that this node has discarded for lack of space.
-    pub fn gap(self, is_whole: bool) -> Option<Range<ChangePosition>> {
+    /// Returns the first positions of the feed that only a peer can supply.
+    pub fn gap(self) -> Option<Range<ChangePosition>> {
         let history = self.store.history.as_ref()?;
-        let discarded = if is_whole { 0 } else { self.runs.discarded_below() };
-        let gap = self.runs.hole(position_before(history.feed_from().max(discarded)));
+        let gap = self.runs.hole(position_before(history.feed_from()));
         let end = gap.end.min(local_start(history, self.runs));
         (gap.start < end).then_some(gap.start..end)
     }
@@ -160,7 +158,7 @@ impl<'a> Feed<'a> {
             bytes_max,
             kept_bytes,
         )?;
-        Some(end.revision + 1 + end.changes.min(1))
+        Some(revision_after(end))
     }
 
     /// Returns about the cluster time of the oldest change in a run, in milliseconds.
@@ -193,6 +191,11 @@ impl<'a> Feed<'a> {
     fn hole(self, history: &History) -> Range<ChangePosition> {
         self.runs.hole(local_start(history, self.runs))
     }
+}
+
+/// Returns the first revision whose changes all follow a position.
+pub fn revision_after(position: ChangePosition) -> u64 {
+    position.revision.saturating_add(1 + position.changes.min(1))
 }
 
 /// Returns the position from which this node writes its own runs.

@@ -238,7 +238,7 @@ impl Leases {
     /// Returns the revision to compact to so that at most `leases_max` ended leases remain.
     pub(crate) fn compactable(&self, leases_max: u64) -> Option<u64> {
         let excess = self.ended.len().checked_sub(usize::try_from(leases_max).ok()?)?;
-        self.ended.iter().take(excess).next_back().map(|(revision, _)| revision + 1)
+        self.ended.iter().nth(excess.checked_sub(1)?).map(|(revision, _)| revision + 1)
     }
 
     /// Forgets up to `leases_max` leases that ended before `kept_from`, the first revision with

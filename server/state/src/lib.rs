@@ -84,10 +84,10 @@ pub use entry::{
     encode_command_ref, encode_raise, encode_transaction, open_command, set_principal,
     strip_credential, time_of, user_of,
 };
-pub use feed::Feed;
 pub use feed::directory::Runs;
 pub use feed::run::{EncodedRun, InvalidRun, Run, RunSize};
 pub use feed::unwritten::Unwritten;
+pub use feed::{Feed, revision_after};
 pub use history::backfill::Backfill;
 pub use history::page::{HistoryPage, InvalidHistory, NextPage};
 pub use history::{HistoryExtent, HistoryPart, REVISION_TIME_STEP_MS, Retention, RevisionMeta};

@@ -22,7 +22,7 @@ const STAT_NAMES: [&str; 18] = [
     "feed_revision",
     "feed_ms",
     "feed_bytes",
-    "feed_missing_from",
+    "feed_missing_below",
     "files_missing",
     "history_revision",
     "history_ms",

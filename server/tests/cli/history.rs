@@ -1,5 +1,6 @@
 //! Tests of reads at past revisions, `history` and `compact` against a single-node cluster.
 
+use client::{ClientOptions, KeyRange, Watch};
 use kit::wait;
 use serde_json::json;
 
@@ -90,4 +91,22 @@ fn tail_replays_from_disk_what_has_left_the_memory() {
     node.run(&["compact", "5"]).expect(0, &[]);
     assert_eq!(status(&node)["feed_revision"], 5);
     node.run(&["tail", "--from", "2", "--limit", "1"]).expect(1, &["and 5 for other watches"]);
+}
+
+/// Regression: a run without a matching change ended a watch that does not wait.
+#[test]
+fn watch_that_does_not_wait_reads_past_runs_without_events() {
+    let node = Node::start_with(&["--history-changes-max", "1"]);
+    for key in ["other", "wanted"] {
+        let revision = node.put(key, "1");
+        node.put("other", "2");
+        wait::until("the change has left the window", || {
+            node.run(&["status", "-o", "json"]).json()[0]["history_revision"] == revision + 1
+        });
+    }
+    let events = node.with_client(ClientOptions::default(), async |client| {
+        let range = KeyRange::prefix("wanted");
+        client.watch(Watch { wait: false, ..Watch::after(range, 1) }).await?.next().await
+    });
+    assert_eq!(events.unwrap().iter().map(|event| event.revision).collect::<Vec<_>>(), [4]);
 }

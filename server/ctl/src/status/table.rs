@@ -61,12 +61,12 @@ fn has_old_import_marker(node: &Node) -> bool {
 /// Describes the history that a node has not stored yet. Such a node still counts as serving.
 fn missing_history(node: &Node) -> Option<String> {
     let id = node.id?;
-    if let Some(revision) = node.figures.get("feed_missing_from")
+    if let Some(revision) = node.figures.get("feed_missing_below")
         && !node.figures.contains_key("history_missing_below")
     {
         return Some(format!(
-            "node {id} lacks a part of the history on disk from revision {revision} on, and needs \
-             free space and a peer that has it"
+            "node {id} lacks a part of the history below revision {revision}, and needs free space \
+             and a peer that has it; `holdfast compact {revision}` gives that history up"
         ));
     }
     match node.figures.get("history_missing_below") {

@@ -393,6 +393,7 @@ impl Log {
                 let location = self.wait_for_location()?;
                 self.engine.commit_history_values(id);
                 let Some(location) = location else {
+                    tracing::warn!("the disk is full: discarding the history on disk");
                     state.discard_runs();
                     return Ok(());
                 };

@@ -18,12 +18,12 @@ use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
 use crate::repair::FetchReply;
 use crate::shutdown::Stop;
 use crate::snapshots::{ChunkRequest, ReceivedChunk};
+use crate::values::{FeedReader, Purpose};
 use crate::waiters::Waiter;
 
 /// A leader contradicts committed entries only if a forced vote has made the cluster lose them.
 const FORCED_VOTE_ADVICE: &str = ". If the cluster was recovered with `holdfast member force-vote`, \
     this node has writes that the cluster has lost; stop it and run `holdfast member rebuild`";
-use crate::values::{FeedReader, Purpose};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn handle_input(&mut self, input: Input) {

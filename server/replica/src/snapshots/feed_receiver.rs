@@ -11,17 +11,20 @@ use std::ops::Range;
 use bytes::Bytes;
 use engine::disk::Disk;
 use protocol::ChangePosition;
-use raft::{Lane, Link, Micros, NodeId, RoleKind};
-use state::{Command, EncodedRun, FEED_LEVEL, HistoryPart};
+use raft::{Lane, Link, Micros, NodeId};
+use state::{Command, EncodedRun, FEED_LEVEL, HistoryPart, revision_after};
 
 use super::history_saver::HistorySaver;
 use crate::checkpointer::Checkpointer;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
-use crate::run_writer::RunWriter;
+use crate::run_writer::{RunWriter, run_size};
 use crate::space::has_space_for_history;
-use crate::timing::{PEER_RETRY_US, PROPOSAL_RETRY_US, STALLED_TRANSFER};
+use crate::timing::{PEER_RETRY_US, PROPOSAL_RETRY_US, SPACE_RETRY_US, STALLED_TRANSFER};
+
+/// The longest wait after the disk was full: an hour.
+const BACKOFF_US_MAX: u64 = 3_600_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct FeedReceiver {
@@ -34,6 +37,10 @@ pub(super) struct FeedReceiver {
     /// For each peer that lacks the start of a gap, the positions that it lacks from there on.
     lacking: BTreeMap<NodeId, Range<ChangePosition>>,
     compact_at: Micros,
+    /// How long to wait after the disk was full. It doubles whenever fetched runs have been
+    /// discarded again, so that a disk that is too small for the feed is rarely full.
+    backoff_us: u64,
+    has_fetched: bool,
     saver: HistorySaver,
 }
 
@@ -53,7 +60,7 @@ impl FeedReceiver {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         checkpointer: &mut Checkpointer,
     ) -> bool {
-        let is_complete = cx.state.read().feed().gap(true).is_none();
+        let is_complete = cx.state.read().feed().gap().is_none();
         self.saver.tick(cx, checkpointer, is_complete);
         let has_failed = |pull: &mut Pull| {
             cx.peers.link(pull.peer) != Some(pull.link)
@@ -62,7 +69,12 @@ impl FeedReceiver {
         if let Some(pull) = self.pull.take_if(has_failed) {
             self.pass(pull.peer, cx.now);
         }
-        if !is_complete {
+        if !has_space_for_history(cx.engine) {
+            if std::mem::take(&mut self.has_fetched) {
+                self.backoff_us = (2 * self.backoff_us).clamp(SPACE_RETRY_US, BACKOFF_US_MAX);
+            }
+            self.due_at = Some(cx.now.plus(self.backoff_us));
+        } else if !is_complete {
             self.due_at.get_or_insert(cx.now);
         }
         is_complete && self.saver.is_saved()
@@ -80,8 +92,7 @@ impl FeedReceiver {
         {
             return;
         }
-        // Most clients read from the leader, so it also fetches what it has once discarded.
-        let gap = cx.state.read().feed().gap(cx.raft.role() == RoleKind::Leader);
+        let gap = cx.state.read().feed().gap();
         let Some(gap) = gap.filter(|_| has_space_for_history(cx.engine)) else { return };
         let linked = cx.peers.linked().into_iter();
         let peers = linked.filter_map(|id| Some((id, cx.peers.link_supporting(id, FEED_LEVEL)?)));
@@ -111,7 +122,7 @@ impl FeedReceiver {
             return self.pass(peer, cx.now);
         }
         let size = bytes.len() as u64;
-        let reason = match EncodedRun::received(bytes, &gap) {
+        let reason = match EncodedRun::received(bytes, &gap, run_size(cx.engine, cx.tuning)) {
             Err(error) => Some(error.to_string()),
             Ok(run) => (!writer.append_fetched(cx.engine, run))
                 .then(|| "a value is too large for this node's log".to_owned()),
@@ -122,6 +133,7 @@ impl FeedReceiver {
             self.due_at = Some(cx.now.plus(PROPOSAL_RETRY_US));
         } else {
             self.saver.received(size);
+            self.has_fetched = true;
             (self.next_peer, self.due_at) = (peer.0, Some(cx.now));
         }
     }
@@ -135,12 +147,12 @@ impl FeedReceiver {
             return None;
         }
         let state = cx.state.read();
-        let start = state.feed().gap(true)?.start;
+        let start = state.feed().gap()?.start;
         let mut end = state.feed().next_held(start);
         for peer in cx.raft.peers() {
             end = end.min(self.lacking.get(&peer.id).filter(|it| it.contains(&start))?.end);
         }
-        let revision = (end > start).then(|| end.revision + 1 + end.changes.min(1))?;
+        let revision = (end > start).then(|| revision_after(end))?;
         self.compact_at = cx.now.plus(PROPOSAL_RETRY_US);
         tracing::warn!("no member has all changes below revision {revision}; compacting them");
         Some(Command::CompactPart { part: HistoryPart::Feed, revision })

@@ -7,9 +7,10 @@
 //! | no member that has answered | lets no member leave |
 //! | no member, and all have answered | compacts what is lost |
 //!
-//! A member can lose its history only through a snapshot or a restart. The leader therefore asks
+//! A member can lose its window only through a snapshot or a restart. The leader therefore asks
 //! once per term, link and snapshot, and repeats the question until the answer is yes. It first
 //! lets the member catch up, because an empty node lacks nothing of its own empty history.
+//! A full or corrupt disk can cost the feed at any time, so the leader keeps asking if there is one.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +44,8 @@ struct MemberCopy {
     contact: (Term, Link),
     stage: Stage,
     lack: Option<Lack>,
+    /// When a member that has stored the history is asked again.
+    recheck_at: Micros,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,6 +78,7 @@ impl HistoryCopies {
         let state = cx.state.read();
         let (may_be_missing, is_complete) =
             (state.level() >= SCALE_LEVEL, state.missing_history().is_none());
+        let has_feed = state.feed().first_revision() < state.feed().window_from();
         drop(state);
         if is_complete {
             self.handover.cancel();
@@ -91,6 +95,9 @@ impl HistoryCopies {
             {
                 *next_at = cx.deadline(PEER_RESPONSE);
                 own.probe(cx, *id, copy.contact.1, *id_min);
+            } else if copy.stage == Stage::Stored && has_feed && cx.now >= copy.recheck_at {
+                copy.recheck_at = cx.deadline(PEER_RESPONSE);
+                own.probe(cx, *id, copy.contact.1, 0);
             }
         }
         if !is_complete {
@@ -105,8 +112,11 @@ impl HistoryCopies {
 
     /// Records what a member's page says about its history.
     pub(super) fn page_arrived(&mut self, peer: NodeId, id: u64, is_complete: bool) {
-        if let Some(copy) = self.members.get_mut(&peer).filter(|it| is_complete && it.awaits(id)) {
+        let Some(copy) = self.members.get_mut(&peer) else { return };
+        if is_complete && copy.awaits(id) {
             (copy.stage, copy.lack) = (Stage::Stored, None);
+        } else if !is_complete && copy.stage == Stage::Stored {
+            copy.stage = Stage::Lagging;
         }
     }
 
@@ -224,7 +234,7 @@ impl HistoryCopies {
         for peer in cx.raft.peers() {
             let Some(link) = cx.peers.link_supporting(peer.id, SCALE_LEVEL) else { continue };
             let contact = (cx.raft.term(), link);
-            let new = MemberCopy { contact, stage: Stage::Lagging, lack: None };
+            let new = MemberCopy { contact, stage: Stage::Lagging, lack: None, recheck_at: cx.now };
             let copy = self.members.entry(peer.id).or_insert(new);
             copy.stage = match copy.stage {
                 _ if peer.state != PeerState::Replicate => Stage::Lagging,

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use engine::ValueRequest;
 use protocol::{ChangePosition, ErrorCode};
+use replica::peer_message::PeerMessage;
 use replica::{Answer, HistoryLimits, Input};
 use state::{FEED_LEVEL, Run};
 
 use crate::catch_up::{assert_has_first_value, overwrite};
 use crate::cluster::Cluster;
 use crate::corruption::corrupt;
+use crate::history_copies::report;
 
 /// The changes of one round of [`overwrite`], and the size of each value.
 const KEYS: usize = 20;
@@ -201,4 +203,27 @@ fn leader_compacts_a_gap_that_no_member_can_fill() {
     }
     cluster
         .await_state(leader, |state| state.feed().first_revision() == state.feed().window_from());
+}
+
+/// Regression: a follower that had discarded its feed never fetched it again, and the leader still
+/// counted it as a copy.
+#[test]
+fn follower_that_discards_its_feed_is_no_copy_until_it_has_fetched_it_again() {
+    let (mut cluster, leader) = with_feed(5);
+    let follower = leader % 3 + 1;
+    let name = format!("history_stored_{follower}");
+    let is_copy = |cluster: &mut Cluster| {
+        report(cluster, leader).figures.iter().any(|it| it.name == name && it.value == 1)
+    };
+    await_rounds(&mut cluster, follower, 4);
+    cluster.run_until(|cluster| is_copy(cluster).then_some(()));
+    cluster.node(follower).state().write().discard_runs();
+    cluster.run_until(|cluster| {
+        cluster.hold_back(follower, |message| matches!(message, PeerMessage::FeedRun { .. }));
+        (!is_copy(cluster)).then_some(())
+    });
+    cluster.close_links(follower);
+    cluster.reconnect(follower);
+    await_rounds(&mut cluster, follower, 4);
+    cluster.run_until(|cluster| is_copy(cluster).then_some(()));
 }

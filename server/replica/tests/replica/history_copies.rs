@@ -70,7 +70,7 @@ fn remove(cluster: &mut Cluster, leader: u64, node: u64) -> Result<(), protocol:
     if let Answer::Error(error) = cluster.answer(leader, request) { Err(error) } else { Ok(()) }
 }
 
-fn report(cluster: &mut Cluster, node: u64) -> Box<Report> {
+pub(crate) fn report(cluster: &mut Cluster, node: u64) -> Box<Report> {
     let (to, mut report) = oneshot::channel();
     cluster.push(node, Input::Report(to));
     cluster.run_until(|_| report.try_recv().ok())

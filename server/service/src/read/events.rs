@@ -199,9 +199,10 @@ impl View<'_> {
         let Collected { events, page, stopped_at } =
             self.collect_events(reading, after, end).map_err(|error| revision_error(&error))?;
         let upto = stopped_at.unwrap_or(run.end().min(end.revision.into()).max(after));
-        // A native watch gets a page even without events. A scan of a long feed would otherwise
-        // outlast its request, and start again.
-        if events.is_empty() && policy == WatchPolicy::Local && after.changes == 0 {
+        // A waiting native watch gets a page even without events, because a scan of a long feed
+        // could outlast its request. Without `wait`, an empty page would mean "caught up".
+        let needs_page = if policy == WatchPolicy::Local { after.changes > 0 } else { watch.wait };
+        if events.is_empty() && !needs_page {
             return Ok(Step::Unfinished(Query::Watch(Watch {
                 after: Some(upto),
                 ..watch.clone()

@@ -128,7 +128,7 @@ impl Runs {
         self.distrust_keys(&keys.collect::<Vec<_>>());
     }
 
-    /// Forgets all runs. This node does not write or fetch the changes below `revision` again.
+    /// Forgets all runs. Only a peer can then supply the changes below `revision`.
     pub(crate) fn discard(&mut self, revision: u64) {
         *self = Runs { discarded_below: revision, ..Runs::default() };
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use engine::bytes_reader::Cursor;
 use engine::tree::CompactKey;
 use engine::{Location, ValueRequest};
-use protocol::{ChangePosition, Expiry};
+use protocol::{ChangePosition, Expiry, RANGE_PAGE_BYTES_MAX};
 
 use crate::change_reader::ChangeRef;
 use crate::history::{MetaRun, RevisionMeta, meta_in};
@@ -50,8 +50,8 @@ pub struct InvalidRun(pub(crate) Problem);
 /// The limits of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct RunSize {
-    /// A run ends with the first revision that takes it to this many changes, or within a revision
-    /// at four times as many.
+    /// A run ends with the first revision that takes it to this many changes, or within a
+    /// revision that has four times as many.
     pub changes: usize,
     /// The largest value record that the log accepts.
     pub record_bytes_max: usize,
@@ -129,7 +129,12 @@ pub(super) struct RunEncoder {
 
 impl EncodedRun {
     /// Validates a run that a peer has sent. It must begin at `gap.start`, and end within `gap`.
-    pub fn received(bytes: Bytes, gap: &Range<ChangePosition>) -> Result<EncodedRun, InvalidRun> {
+    /// If it exceeds `size`, because the peer has larger log files, its last changes are dropped.
+    pub fn received(
+        bytes: Bytes,
+        gap: &Range<ChangePosition>,
+        size: RunSize,
+    ) -> Result<EncodedRun, InvalidRun> {
         let run = Run::decode(bytes)?;
         if run.start != gap.start || run.end > gap.end || run.previous_at < run.bytes.len() {
             return Err(InvalidRun("it is not the run that was requested"));
@@ -137,6 +142,10 @@ impl EncodedRun {
         let is_intact = |item: ItemRef<'_>| matches!(item.value, ValueRef::Inline(value) if item.may_equal(value));
         if !run.changes_after(run.start).filter_map(|change| change.after).all(is_intact) {
             return Err(InvalidRun("a value is missing, or does not match its checksum"));
+        }
+        let (fitting, _) = run.select(gap, size);
+        if run.bytes.len() + OVERHEAD_BYTES > size.record_bytes_max && fitting.end < run.end {
+            return EncodedRun::received(run.for_peer(&fitting, &[]), gap, size);
         }
         let (checksum, last_ms) = (engine::crc(&run.bytes), run.meta(u64::MAX).ms);
         let Run { bytes, start, end, .. } = run;
@@ -346,10 +355,14 @@ impl Run {
 
 impl RunSize {
     /// Whether a run of `bytes` ends before a change of `added` bytes. A revision is split only if
-    /// it is as large as a whole run, or if the log would not accept the run.
+    /// a watch would split it too, or if the log would not accept the run.
     fn ends_run(self, bytes: usize, added: usize, begins_revision: bool) -> bool {
-        let bytes_max = self.record_bytes_max.min(2 * RUN_BYTES);
-        bytes + added > if begins_revision { bytes_max / 2 } else { bytes_max }
+        let bytes_max = if begins_revision {
+            RUN_BYTES.min(self.record_bytes_max / 2)
+        } else {
+            self.record_bytes_max.min(RUN_BYTES + 2 * RANGE_PAGE_BYTES_MAX)
+        };
+        bytes + added > bytes_max
     }
 }
 
@@ -372,9 +385,12 @@ impl RunEncoder {
     pub(super) fn is_full(&self, size: RunSize, revision: u64, key_bytes: usize) -> bool {
         let (bytes, begins) =
             (self.changes.0.len() + self.previous.0.len(), revision > self.revision());
-        let count_max = if begins { size.changes } else { 4 * size.changes };
-        self.count > 0
-            && (self.count >= count_max || size.ends_run(bytes, OVERHEAD_BYTES + key_bytes, begins))
+        let has_enough = if begins {
+            self.count >= size.changes
+        } else {
+            self.next.changes.min(self.count as u64) >= 4 * size.changes as u64
+        };
+        self.count > 0 && (has_enough || size.ends_run(bytes, OVERHEAD_BYTES + key_bytes, begins))
     }
 
     /// Adds a change. `after` is `None` for a delete.

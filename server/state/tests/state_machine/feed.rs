@@ -209,7 +209,7 @@ fn change_that_left_the_window_stays_in_memory_until_a_run_holds_it() {
     node.state.trim(u64::MAX);
     assert!(node.state.untrimmed() == 1 && node.state.feed().has_backlog());
     assert_eq!(replay(&node, 1), Err(RevisionError::Missing { revision: 6 }));
-    assert!(node.state.feed().lacks(6) && node.state.feed().gap(true).is_none());
+    assert!(node.state.feed().lacks(6) && node.state.feed().gap().is_none());
     write_runs(&mut node, SIZE, 1);
     node.state.trim(u64::MAX);
     assert_eq!((node.state.untrimmed(), replay(&node, 1).unwrap().len()), (0, 5));
@@ -271,7 +271,7 @@ fn gap_is_filled_with_the_runs_of_a_peer() {
     compact(&mut peer, HistoryPart::Window, 22);
     let mut node = restore(&snapshot(&peer));
     assert_eq!(replay(&node, 1), Err(RevisionError::Missing { revision: 2 }));
-    while let Some(gap) = node.state.feed().gap(true) {
+    while let Some(gap) = node.state.feed().gap() {
         let request = peer.state.feed().run_after(gap.start).unwrap().unwrap();
         let run = Run::decode(peer.log.read(&request)).unwrap();
         let (selected, wanted) = run.select(&gap, RunSize { record_bytes_max: 1_400, ..SIZE });
@@ -279,9 +279,26 @@ fn gap_is_filled_with_the_runs_of_a_peer() {
         let sent = run.for_peer(&selected, &values);
         let mut flipped = sent.to_vec();
         *flipped.last_mut().unwrap() ^= 1;
-        assert!(EncodedRun::received(flipped.into(), &gap).is_err());
-        assert!(EncodedRun::received(sent.clone(), &(selected.end..gap.end)).is_err());
-        store(&mut node, EncodedRun::received(sent, &gap).unwrap());
+        assert!(EncodedRun::received(flipped.into(), &gap, SIZE).is_err());
+        assert!(EncodedRun::received(sent.clone(), &(selected.end..gap.end), SIZE).is_err());
+        store(
+            &mut node,
+            EncodedRun::received(sent, &gap, RunSize { record_bytes_max: 900, ..SIZE }).unwrap(),
+        );
     }
     assert_eq!(replay(&restart(&node), 1), replay(&peer, 1));
+}
+
+/// Regression: the limits of a run counted its earlier revisions, so they split small transactions.
+#[test]
+fn transaction_below_the_limits_of_a_watch_stays_in_one_run() {
+    let mut node = node_at(FEED_LEVEL);
+    execute(&mut node, put("first", "1"));
+    let puts = (0..8).map(|number| Operation::put(format!("key-{number}"), "v".repeat(100_000)));
+    transact(&mut node, &puts.collect::<Vec<_>>());
+    write_runs(&mut node, SIZE, u64::MAX);
+    compact(&mut node, HistoryPart::Window, 4);
+    let request = node.state.feed().run_after(1.into()).unwrap().unwrap();
+    let (run, all) = (Run::decode(node.log.read(&request)).unwrap(), 1.into()..3.into());
+    assert_eq!((run.end(), run.select(&all, SIZE).0), (all.end, all));
 }
