@@ -41,8 +41,8 @@ const SILENT_HEARTBEATS_MAX: u64 = 3;
 /// Maximum number of sessions expired per tick.
 const TICK_EXPIRED_MAX: usize = 1_000;
 
-/// A tick expires no further session or lease once the expired ones own this many keys. Client writes
-/// wait for those deletes, so the next expiries wait until they are applied.
+/// A tick expires no further session or lease once the expired ones own this many keys and locks.
+/// Client writes wait for their removal, so the next expiries wait until they are applied.
 const TICK_KEYS_MAX: u64 = 4_096;
 
 #[derive(Clone, Copy, Debug)]
@@ -248,7 +248,10 @@ impl Deadlines {
             let state = cx.state.read();
             let keys = &mut spent[usize::from(state.lease_of_session(session).is_some())];
             let has_room = *keys < TICK_KEYS_MAX;
-            *keys += state.count_session_keys(session);
+            if has_room {
+                *keys += state.count_session_keys(session);
+                *keys += state.release_cost(session, TICK_KEYS_MAX);
+            }
             has_room
         };
         self.tick(cx.now, is_stalled, may_expire, |command| due.push(command));

@@ -7,6 +7,9 @@
 //! store as it was before the delete until the last key is deleted; then the clone replaces the
 //! store. A transaction with a large delete also runs on a clone, because a deferred delete cannot
 //! be rolled back.
+//!
+//! Applying may also pause within a release of many locks, while readers see a clone of the earlier
+//! lock table.
 
 use engine::Location;
 
@@ -19,8 +22,8 @@ use crate::store::{Edit, Store};
 pub(crate) const DEFERRED_DELETE_COST: u64 = 256;
 
 /// The work allowed in one step of applying an entry. It is counted in keys removed or visited by
-/// deletes and transactions, in the operations of transactions, and in lock waiters affected by the
-/// end of a session. The other costs of a command are small.
+/// deletes and transactions, in the operations of transactions, and in the locks and waiters that
+/// the end of a session affects. The other costs of a command are small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyBudget {
     keys_max: u64,

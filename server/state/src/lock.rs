@@ -35,6 +35,10 @@ use crate::heap_size::collection_bytes;
 use crate::outcome::Outcome;
 use crate::self_check::{CheckStatus, Sum};
 
+mod release;
+
+pub(crate) use release::{Release, ReleaseSet, Resolution};
+
 /// A summary of a held lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockView {
@@ -110,23 +114,6 @@ pub struct Waiter {
 pub(crate) struct LockGrant {
     pub(crate) claim: Claim,
     pub(crate) token: u64,
-}
-
-/// The lock changes caused by ending a session, in the order of the session's acquire requests.
-pub(crate) struct SessionEndEffects {
-    /// The session's waiting acquires, which were removed from their queues.
-    pub(crate) withdrawn: Vec<Claim>,
-    /// The locks granted to waiters of other sessions as a result.
-    pub(crate) grants: Vec<LockGrant>,
-}
-
-/// The reason why a session ends.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum EndReason {
-    /// The owner closed the session, so its locks are free immediately.
-    Closed,
-    /// The session expired. Its owner may still be running, so lock delays apply.
-    Expired,
 }
 
 /// Whether an acquire request holds, or waits for, one of its locks.
@@ -422,49 +409,6 @@ impl Locks {
         self.grant_waiters(left, now_ms)
     }
 
-    /// Releases all locks of a session and withdraws its waiting acquire requests. Locks are
-    /// granted to waiters only afterwards, so that no lock passes to the ending session.
-    pub(crate) fn end_session(
-        &mut self,
-        session: u64,
-        end: EndReason,
-        now_ms: u64,
-    ) -> SessionEndEffects {
-        let [first, last] = [0, u64::MAX].map(|sequence| Claim { session, sequence });
-        let own = self.claims.range(first..=last);
-        let waits =
-            |locks: &ClaimLocks| matches!(locks.as_slice(), [(_, ClaimStatus::Waits(_)), ..]);
-        let own = own.map(|(claim, locks)| (*claim, waits(locks))).collect::<Vec<_>>();
-        let expired_ms = if end == EndReason::Expired { now_ms } else { 0 };
-        let (mut withdrawn, mut held, mut left) = (Vec::new(), Names::new(), Names::new());
-        for (claim, waits) in own {
-            if !waits {
-                held.extend(self.end(claim, expired_ms));
-            } else if !mutant::is(Mutant::WaiterOutlivesSession) {
-                left.extend(self.end(claim, 0));
-                withdrawn.push(claim);
-            }
-        }
-        held.extend(left);
-        SessionEndEffects { withdrawn, grants: self.grant_waiters(held, now_ms) }
-    }
-
-    /// Ends the lock delays that are due at `now_ms` and returns the resulting grants.
-    pub(crate) fn end_delays(&mut self, now_ms: u64) -> Vec<LockGrant> {
-        let mut names = Names::new();
-        while self.next_delay_end_ms().is_some_and(|ms| ms <= now_ms)
-            && let Some((until_ms, name)) = self.closed.pop_first()
-        {
-            self.change(&name, |lock| {
-                debug_assert_eq!(lock.queue().closed_until_ms, until_ms);
-                lock.queue_mut().closed_until_ms = 0;
-                0
-            });
-            names.push(name);
-        }
-        self.grant_waiters(names, now_ms)
-    }
-
     /// Adds a lock from a snapshot.
     ///
     /// Requires: no lock with this name exists.
@@ -503,20 +447,25 @@ impl Locks {
         let (mut grants, mut at) = (Vec::new(), 0);
         while let Some(name) = names.get(at).cloned() {
             at += 1;
-            while let Some(claim) = self.grantable_waiter(&name) {
-                self.grants += u64::from(!mutant::is(Mutant::TokenRepeats));
-                let token = self.grants;
-                let own = self.claims.get(&claim).expect("every waiter has a claim").names();
-                own.iter().for_each(|own| self.promote(own, token, now_ms));
-                let locks = own.iter().map(|own| (own.clone(), ClaimStatus::Holds(token)));
-                self.claims.insert(claim, locks.collect());
-                // Granting a multi-lock acquire may unblock the next waiter in the queues of its
-                // other locks, so check those too.
-                names.extend(own.into_iter().filter(|own| *own != name));
-                grants.push(LockGrant { claim, token });
+            while let Some(grant) = self.grant_next(&name, &mut names, now_ms) {
+                grants.push(grant);
             }
         }
         grants
+    }
+
+    /// Grants a lock to its first waiter, if possible. Granting a multi-lock acquire may unblock
+    /// the next waiter in the queues of its other locks, so those are added to `unblocked`.
+    fn grant_next(&mut self, name: &Key, unblocked: &mut Names, now_ms: u64) -> Option<LockGrant> {
+        let claim = self.grantable_waiter(name)?;
+        self.grants += u64::from(!mutant::is(Mutant::TokenRepeats));
+        let token = self.grants;
+        let own = self.claims.get(&claim).expect("every waiter has a claim").names();
+        own.iter().for_each(|own| self.promote(own, token, now_ms));
+        let locks = own.iter().map(|own| (own.clone(), ClaimStatus::Holds(token)));
+        self.claims.insert(claim, locks.collect());
+        unblocked.extend(own.into_iter().filter(|own| own != name));
+        Some(LockGrant { claim, token })
     }
 
     /// Returns the first waiter in a lock's queue, if its request can be granted now. For a

@@ -3,12 +3,14 @@
 //! Its fields are private to this module. Its child modules implement groups of its methods, and
 //! the steps of particular commands.
 
+use engine::tree::Tree;
+
 use self::verify::Check;
 use crate::budget::{IncrementalDelete, PartialEntry};
 use crate::consumers::Consumers;
 use crate::feed::directory::Runs;
 use crate::level::FIRST_LEVEL;
-use crate::lock::Locks;
+use crate::lock::{Lock, Locks, Release};
 use crate::metadata::Metadata;
 use crate::outcome::Applied;
 use crate::session::Sessions;
@@ -58,6 +60,11 @@ pub struct State {
     /// The old key-value store, left over after a large delete replaced it with an edited copy. It
     /// is kept so that it can be freed in steps.
     replaced_store: Option<Box<Store>>,
+    /// A release of many locks, and the lock table that it modifies. Until its command ends,
+    /// `locks` is a copy of the earlier table, so that readers see none of the release.
+    paused_release: Option<Box<(Release, Locks)>>,
+    /// The copy that readers used during the last paused release, kept to be freed in steps.
+    replaced_locks: Option<Tree<Lock>>,
     /// Outcomes of the waiting lock acquisitions that the current command has granted or ended.
     /// Empty between commands.
     resolved: Vec<Applied>,
@@ -94,6 +101,8 @@ impl State {
             incremental_delete: None,
             paused_transaction: None,
             replaced_store: None,
+            paused_release: None,
+            replaced_locks: None,
             resolved: Vec::new(),
             withdrawn: Vec::new(),
             tree_results: znode::EntryResults::default(),

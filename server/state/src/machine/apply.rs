@@ -20,7 +20,9 @@ use crate::compare;
 use crate::compare::{ComparedValue, Ranges};
 use crate::entry::{CommandWork, DecodedCommand, EntryError, EntryReader, time_of};
 use crate::item::LoadedValues;
+use crate::keys::DeleteSet;
 use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
+use crate::lock::ReleaseSet;
 use crate::outcome::{Applied, Outcome};
 use crate::rbac::Credential;
 use crate::source::EntrySource;
@@ -71,13 +73,18 @@ impl State {
     }
 
     /// Returns true if the entry's range deletes, TTL expiries and session ends would delete more
-    /// keys than the budget allows in one step of applying the entry. Inside transactions, only the
-    /// deletes without a key limit are counted. Also returns true if an import would wait for the
-    /// purge of an earlier delete.
+    /// keys and locks than the budget allows in one step of applying the entry. Inside
+    /// transactions, only the deletes without a key limit are counted. Also returns true if an
+    /// import would wait for the purge of an earlier delete.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
         let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases)
             .chain(EntryReader::unlimited_deletes(payload));
-        let keys: u64 = delete_set.map(|set| self.store.keys.count_delete_set(set)).sum();
+        let locks = |set| match set {
+            DeleteSet::Session(session) => self.release_cost(session, budget.keys_max()),
+            DeleteSet::Range(..) | DeleteSet::Expired(_) => 0,
+        };
+        let keys: u64 =
+            delete_set.map(|set| self.store.keys.count_delete_set(set) + locks(set)).sum();
         let expired = match EntryReader::expiry_batches(payload).fold(0, u64::saturating_add) {
             0 => 0,
             keys_max => keys_max.min(self.expiring_keys(self.time_ms.max(time_of(payload)))),
@@ -87,6 +94,12 @@ impl State {
         };
         !budget.covers(keys + expired)
             || !budget.covers(self.unpurged()) && EntryReader::open(payload).is_ok_and(waits)
+    }
+
+    /// Returns the cost of releasing the locks of a session, in the unit of [`ApplyBudget`]. Stops
+    /// counting above `cost_max`.
+    pub fn release_cost(&self, session: u64, cost_max: u64) -> u64 {
+        self.locks.release_cost(ReleaseSet::Closed(session), self.time_ms, cost_max)
     }
 
     /// Returns the number of command bytes that take about as long as `work` would take now.
@@ -161,7 +174,10 @@ impl State {
             self.resolved.is_empty() && self.withdrawn.is_empty(),
             "a command reports the acquires that it resolves"
         );
-        assert!(self.incremental_delete.is_none(), "a delete ends within its entry");
+        assert!(
+            self.incremental_delete.is_none() && self.paused_release.is_none(),
+            "a delete or a release ends within its entry"
+        );
         self.applied_index = index;
         Ok(Progress::Whole)
     }

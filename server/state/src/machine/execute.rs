@@ -22,7 +22,7 @@ use crate::item::NewValue;
 use crate::keys::DeleteSet;
 use crate::lease::{Lease, LeaseCommand, LeaseOutcome};
 use crate::level::{FIRST_LEVEL, SCALE_LEVEL};
-use crate::lock::{Claim, EndReason, LockGrant, NotHolder};
+use crate::lock::{Claim, LockGrant, NotHolder, Release, ReleaseSet, Resolution};
 use crate::operation::Operations;
 use crate::outcome::{Applied, Outcome, RESOLVED};
 use crate::rbac::RESERVED_KEYS;
@@ -83,12 +83,17 @@ impl State {
                 self.sessions.open(ttl_ms, nonce, label, decoded.user)
             }
             CommandRef::SessionClose { session } => {
-                return self.end_session(session, EndReason::Closed, meta, budget);
+                return self.end_session(session, ReleaseSet::Closed(session), meta, budget);
             }
             CommandRef::SessionExpire { session, generation } => {
                 match self.sessions.view(session) {
                     Some(view) if view.generation == generation => {
-                        return self.end_session(session, EndReason::Expired, meta, budget);
+                        return self.end_session(
+                            session,
+                            ReleaseSet::Expired(session),
+                            meta,
+                            budget,
+                        );
                     }
                     _ => Outcome::SessionClosed { session, existed: false },
                 }
@@ -254,11 +259,11 @@ impl State {
         meta: RevisionMeta,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
+        self.prepare_release(ReleaseSet::Delayed, budget)?;
         purge_for_expiry(&mut self.store, self.time_ms, keys_max, budget)?;
         let expired = DeleteSet::Expired(self.time_ms);
         let deleted = self.remove_first(expired, keys_max, meta, budget)?;
-        let grants = self.locks.end_delays(self.time_ms);
-        self.grant_all(grants);
+        self.finish_release(ReleaseSet::Delayed, budget);
         Some(Outcome::Deleted { revision: self.store.revision, deleted })
     }
 
@@ -467,7 +472,7 @@ impl State {
     fn end_session(
         &mut self,
         session: u64,
-        end: EndReason,
+        locks: ReleaseSet,
         meta: RevisionMeta,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
@@ -484,16 +489,46 @@ impl State {
             }
         }
         if existed {
+            self.prepare_release(locks, budget)?;
             self.remove(keys, meta, budget)?;
             self.sessions.end(session);
-            let ended = self.locks.end_session(session, end, self.lock_ms());
-            budget.spend((ended.withdrawn.len() + ended.grants.len()) as u64);
-            for claim in ended.withdrawn {
-                self.push_resolved(claim, Outcome::SessionEnded);
-            }
-            self.grant_all(ended.grants);
+            let resolved = self.finish_release(locks, budget);
+            budget.spend(resolved);
         }
         Some(Outcome::SessionClosed { session, existed })
+    }
+
+    /// Releases a set of locks in steps if it exceeds the budget, hidden from readers until
+    /// [`State::finish_release`]. Returns `None` if the release needs another step.
+    fn prepare_release(&mut self, set: ReleaseSet, budget: &mut ApplyBudget) -> Option<()> {
+        let now_ms = self.lock_ms();
+        if self.paused_release.is_none() {
+            if budget.covers(self.locks.release_cost(set, now_ms, budget.keys_max())) {
+                return Some(());
+            }
+            let copy = self.locks.copy_for_reads();
+            let locks = mem::replace(&mut self.locks, copy);
+            self.paused_release = Some(Box::new((Release::new(set, now_ms), locks)));
+        }
+        let State { paused_release, sessions, resolved, .. } = self;
+        let (release, locks) = &mut **paused_release.as_mut().expect("the release has begun");
+        release.resume(locks, budget, |it| resolve(it, sessions, resolved)).then_some(())
+    }
+
+    /// Publishes the release that [`State::prepare_release`] has completed, or runs a small release
+    /// at once. Returns the number of waiting acquires that it has resolved in this call.
+    fn finish_release(&mut self, set: ReleaseSet, budget: &mut ApplyBudget) -> u64 {
+        if let Some(paused) = self.paused_release.take() {
+            self.replaced_locks = Some(mem::replace(&mut self.locks, paused.1).table);
+            return 0;
+        }
+        let (now_ms, before) = (self.lock_ms(), self.resolved.len());
+        let State { locks, sessions, resolved, .. } = self;
+        budget.spend(locks.release_cost(set, now_ms, budget.keys_max()));
+        let mut unlimited = ApplyBudget::ALL;
+        Release::new(set, now_ms)
+            .resume(locks, &mut unlimited, |it| resolve(it, sessions, resolved));
+        (resolved.len() - before) as u64
     }
 
     fn execute_lease(
@@ -556,9 +591,8 @@ impl State {
     }
 
     fn grant_all(&mut self, grants: impl IntoIterator<Item = LockGrant>) {
-        for LockGrant { claim, token } in grants {
-            self.sessions.resolve(claim.session, claim.sequence, Outcome::Granted { token });
-            self.push_resolved(claim, Outcome::Granted { token });
+        for grant in grants {
+            resolve(Resolution::Granted(grant), &mut self.sessions, &mut self.resolved);
         }
     }
 
@@ -626,4 +660,16 @@ impl State {
     fn counters(&mut self) -> [&mut u64; 3] {
         [&mut self.store.revision, &mut self.locks.grants, &mut self.sessions.opened]
     }
+}
+
+/// Reports the outcome of a waiting acquire, and caches it unless the acquire's session is ending.
+fn resolve(resolution: Resolution, sessions: &mut Sessions, resolved: &mut Vec<Applied>) {
+    let (Claim { session, sequence }, outcome) = match resolution {
+        Resolution::Withdrawn(claim) => (claim, Outcome::SessionEnded),
+        Resolution::Granted(LockGrant { claim, token }) => {
+            sessions.resolve(claim.session, claim.sequence, Outcome::Granted { token });
+            (claim, Outcome::Granted { token })
+        }
+    };
+    resolved.push(Applied { session, sequence, position: RESOLVED, outcome });
 }

@@ -13,11 +13,12 @@ use crate::store::Store;
 impl State {
     /// Returns a slightly conservative estimate of the state's heap usage, in constant time.
     pub fn memory_bytes(&self) -> MemoryUsage {
+        let released = self.paused_release.as_ref().map_or(0, |paused| paused.1.memory_bytes());
         MemoryUsage {
             keys: self.store.keys.memory_bytes(),
             history: self.store.history.as_ref().map_or(0, History::memory_bytes),
             other: self.sessions.memory_bytes()
-                + self.locks.memory_bytes()
+                + self.locks.memory_bytes().max(released)
                 + self.runs.memory_bytes(),
         }
     }
@@ -113,10 +114,12 @@ impl State {
         self.store.purged_out_of_order
     }
 
-    /// Takes the old key-value store that is left over after a large delete, so that the caller can
-    /// free it in steps. A large delete edits a copy of the store and then replaces the original.
+    /// Takes the old key-value store and lock table that a large delete or release has replaced
+    /// with an edited copy, so that the caller can free them in steps.
     pub fn take_deferred_drop(&mut self) -> Option<DeferredDrop> {
-        self.replaced_store.take().map(|replaced_store| replaced_store.dismantle())
+        let store = self.replaced_store.take().map(|replaced_store| replaced_store.dismantle());
+        let Some(locks) = self.replaced_locks.take() else { return store };
+        Some(store.unwrap_or_default().with(locks))
     }
 
     /// Splits the state into parts that can be dropped in steps, because dropping a large state is
@@ -127,6 +130,8 @@ impl State {
         let replaced_store = self.replaced_store.map(|replaced_store| *replaced_store);
         let stores = [Some(self.store), incremental_delete, replaced_store].into_iter().flatten();
         let tables = DeferredDrop::default().with(self.sessions.table).with(self.locks.table);
+        let locks = [self.paused_release.map(|paused| paused.1.table), self.replaced_locks];
+        let tables = locks.into_iter().flatten().fold(tables, DeferredDrop::with);
         stores.map(Store::dismantle).chain([tables.with(self.sessions.leases.table)])
     }
 

@@ -15,6 +15,7 @@ mod imports;
 mod keys;
 mod kv_operations;
 mod large_deletes;
+mod large_releases;
 mod leases;
 mod locks;
 mod memory;
