@@ -2,7 +2,8 @@
 //!
 //! The leader proposes a command that sets the oldest readable revision. Each node then frees the
 //! older changes in steps, and finishes before its next checkpoint. It also purges the keys of a
-//! large delete in steps, at a limited rate unless other work is waiting for the purge.
+//! large delete in steps, at a limited rate unless other work is waiting for the purge. While
+//! memory is short, the purge advances only as fast as its changes are freed.
 //!
 //! History that etcd clients have hidden is compacted like history that exceeds a limit: paged
 //! reads and change feed consumers can hold it back. So is history beyond a limit on revisions.
@@ -19,6 +20,7 @@ use state::{ApplyBudget, CREDENTIAL_LEVEL, Command, MetadataKind, Retention, Sta
 
 use self::feed_limits::FeedLimits;
 pub(crate) use self::feed_limits::feed_figures;
+pub(crate) use self::purge_limiter::MemoryShortage;
 use self::purge_limiter::PurgeLimiter;
 use self::revision_pins::RevisionPins;
 use crate::clock::TurnClock;
@@ -34,7 +36,8 @@ mod purge_limiter;
 mod revision_pins;
 
 /// How often the leader checks the retention limits while the history is far above its limit on
-/// changes. Large transactions can add more changes in one second than a small node has memory for.
+/// changes or its memory. Large transactions and deletes can add more changes in one second than a
+/// small node has memory for.
 const EARLY_CHECK_INTERVAL_US: u64 = 50_000;
 /// The smallest excess of changes that causes early checks.
 const EARLY_EXCESS_CHANGES_MIN: u64 = 32_768;
@@ -193,8 +196,11 @@ impl Compactor {
         let state = cx.state.read();
         let retained = state.retained().map_or(0, |retained| retained.changes);
         let is_regular = cx.now >= self.next_check;
+        let fitting = memory.changes_max(retained);
+        let is_far_above_memory = fitting
+            .is_some_and(|max| retained - state.untrimmed() >= max + EARLY_EXCESS_CHANGES_MIN);
         let is_early = cx.now >= self.next_early_check
-            && self.limits.is_some_and(|limits| limits.is_far_exceeded(retained));
+            && (is_far_above_memory || self.limits.is_some_and(|it| it.is_far_exceeded(retained)));
         // A full leader that is about to hand over must not discard the whole cluster's history.
         if !(is_regular || is_early) || successor_with_space(cx.raft, cx.engine).is_some() {
             return None;
@@ -205,8 +211,8 @@ impl Compactor {
         }
         let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
         let is_short = cx.engine.is_short_of_slots();
-        // A lack of memory overrides the pins, which only a regular check may do.
-        let fitting = memory.changes_max(retained).filter(|_| is_regular);
+        // A lack of memory overrides the pins, so a small one waits for a regular check.
+        let fitting = fitting.filter(|_| is_regular || is_far_above_memory);
         let needs_room = !has_room || is_short || fitting.is_some();
         let are_pins_known = self.pins.are_known(cx.now);
         if !(needs_room || are_pins_known || is_early) {
@@ -266,17 +272,20 @@ impl Compactor {
     /// Purges some of the keys of a large delete, and frees some of the compacted changes. The step
     /// is sized by the full `budget` of a turn, whatever applying entries has spent of it.
     ///
-    /// The purge ignores its rate limit if `is_urgent` returns `true`.
+    /// The purge ignores its rate limit if `is_urgent` returns `true`. It waits for its changes to
+    /// be freed if `shortage` reports that memory is short.
     pub(crate) fn reclaim(
         &mut self,
         state: &RwLock<State>,
         budget: &ApplyBudget,
         clock: &TurnClock,
         is_urgent: impl FnOnce() -> bool,
+        shortage: impl FnOnce(&State) -> Option<MemoryShortage>,
     ) {
         let (now, guard) = (clock.now(), state.read());
         let (unpurged, untrimmed) = (guard.unpurged(), guard.trimmable());
         let is_limited = self.purge_limiter.applies(&guard, clock, is_urgent);
+        let shortage = if unpurged > 0 { shortage(&guard) } else { None };
         drop(guard);
         if unpurged == 0 && untrimmed == 0 {
             self.next_reclaim = None;
@@ -290,8 +299,12 @@ impl Compactor {
             if is_limited { keys_max.min(unpurged) * purge_limiter::US_PER_KEY } else { 0 };
         self.next_reclaim = Some(now.plus(pause_us));
         let mut state = state.write();
-        self.purge_limiter.purge(&mut state, keys_max, is_limited);
+        self.purge_limiter.purge(&mut state, keys_max, is_limited, shortage, now);
         state.trim((untrimmed / TURN_BACKLOG_DIVISOR).clamp(TURN_CHANGES_MIN, TURN_CHANGES_MAX));
+        if shortage.is_some() && (state.unpurged(), state.trimmable()) == (unpurged, untrimmed) {
+            // The purge is paused. The turn that applies the compaction, or a tick, resumes it.
+            self.next_reclaim = None;
+        }
     }
 }
 
@@ -304,7 +317,7 @@ mod tests {
         EntrySource, LoadedValues, Progress, SUPPORTED_LEVEL, encode_operations, encode_raise,
     };
 
-    use super::purge_limiter::{EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
+    use super::purge_limiter::{BACKLOG_STEPS_MAX, EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
     use super::*;
     use crate::memory::MemoryLimits;
     use crate::testing::{Fixture, entry_of, put_entry};
@@ -329,7 +342,7 @@ mod tests {
         let (mut compactor, mut clock) = (Compactor::new(None), TurnClock::new(Micros(1), 0));
         for &now in times {
             clock.begin_turn(Micros(now), wall_ms);
-            compactor.reclaim(&node.state, &budget, &clock, || is_urgent);
+            compactor.reclaim(&node.state, &budget, &clock, || is_urgent, |_| None);
         }
         50 - node.state.read().unpurged()
     }
@@ -362,10 +375,110 @@ mod tests {
             let applied =
                 node.state.write().apply_step(index, &source, &mut { budget }, &mut vec![]);
             assert_eq!(applied.unwrap(), Progress::Whole);
-            compactor.reclaim(&node.state, &budget, &clock, || true);
+            compactor.reclaim(&node.state, &budget, &clock, || true, |_| None);
             node.state.read().unpurged() == 0
         });
         assert!(has_ended);
+    }
+
+    /// A leader that lacks the memory for the delete that it has just applied, and purges one key
+    /// per step.
+    struct ShortLeader {
+        node: Fixture,
+        compactor: Compactor,
+        clock: TurnClock,
+    }
+
+    impl ShortLeader {
+        const KEYS: u64 = 500;
+        const PAUSE_US_MAX: u64 = 1_000;
+
+        fn after_delete(keys: u64) -> ShortLeader {
+            let mut node = Fixture::leader();
+            node.apply(&encode_raise(0, SUPPORTED_LEVEL));
+            for first in (0..keys).step_by(100) {
+                let put = |at| Operation::put(format!("z{at}"), "");
+                let operations =
+                    encode_operations(&(first..first + 100).map(put).collect::<Vec<_>>());
+                node.apply(&entry_of(0, &Command::Transaction { operations }));
+            }
+            let clock = TurnClock::new(Micros(1), 0);
+            let mut leader = ShortLeader { node, compactor: Compactor::new(None), clock };
+            leader.compact();
+            leader.node.state.write().trim(u64::MAX);
+            let payload = entry_of(0, &Command::DeleteRange { start: "z".into(), end: None });
+            let (place, loaded) = (Location::new(1, 1 << 19), LoadedValues::new());
+            let source = EntrySource { payload: &payload, place, loaded: &loaded };
+            let state = leader.node.state.get_mut();
+            let index = state.applied_index() + 1;
+            let applied = state.apply_step(index, &source, &mut ApplyBudget::new(1), &mut vec![]);
+            assert_eq!((applied.unwrap(), state.unpurged()), (Progress::Whole, keys));
+            leader
+        }
+
+        fn compact(&mut self) {
+            let revision = self.node.state.read().revision() + 1;
+            self.node.apply(&entry_of(0, &Command::Compact { revision, by_leader: true }));
+        }
+
+        /// Runs `steps` steps at the time `now`, and returns the number of keys purged so far.
+        fn purge(&mut self, steps: u64, now: u64, has_leader: bool) -> u64 {
+            let budget = ApplyBudget::new(PURGE_BUDGET_DIVISOR);
+            let shortage =
+                MemoryShortage { pause_us_max: has_leader.then_some(Self::PAUSE_US_MAX) };
+            self.clock.begin_turn(Micros(now), 0);
+            for _ in 0..steps {
+                let state = &self.node.state;
+                self.compactor.reclaim(state, &budget, &self.clock, || true, |_| Some(shortage));
+            }
+            Self::KEYS - self.node.state.read().unpurged()
+        }
+    }
+
+    /// Regression: a lack of memory sped the purge up, although nothing could free its changes yet.
+    #[test]
+    fn purge_without_memory_sleeps_until_its_changes_can_be_freed() {
+        let mut leader = ShortLeader::after_delete(ShortLeader::KEYS);
+        assert_eq!(leader.purge(200, 1, true), BACKLOG_STEPS_MAX);
+        assert_eq!(leader.compactor.next_due(), None);
+        leader.compact();
+        assert_eq!(leader.purge(ShortLeader::KEYS, 1, true), ShortLeader::KEYS);
+    }
+
+    #[test]
+    fn purge_waits_for_a_leader_but_not_forever_for_its_compaction() {
+        let (mut leader, us_max) =
+            (ShortLeader::after_delete(ShortLeader::KEYS), ShortLeader::PAUSE_US_MAX);
+        assert_eq!(leader.purge(200, 1, true), BACKLOG_STEPS_MAX);
+        assert_eq!(leader.purge(200, 5 * us_max, false), BACKLOG_STEPS_MAX);
+        assert_eq!(leader.purge(200, 9 * us_max, true), BACKLOG_STEPS_MAX);
+        assert_eq!(leader.purge(200, 10 * us_max - 1, true), BACKLOG_STEPS_MAX);
+        assert_eq!(leader.purge(200, 10 * us_max, true), BACKLOG_STEPS_MAX + 200);
+    }
+
+    /// Regression: overwrites filled the history faster than the purge freed keys.
+    #[test]
+    fn purge_without_memory_outpaces_later_changes() {
+        let mut leader = ShortLeader::after_delete(ShortLeader::KEYS);
+        leader.compact();
+        assert_eq!(leader.purge(1, 1, true), 1);
+        (0..20).for_each(|_| leader.node.apply(&put_entry()));
+        assert_eq!(leader.purge(1, 1, true), 2 + 2 * 20);
+    }
+
+    #[test]
+    fn delete_far_beyond_the_memory_is_compacted_before_the_regular_check() {
+        let ShortLeader { mut node, mut compactor, .. } = ShortLeader::after_delete(33_000);
+        compactor.next_check = node.now.plus(CHECK_INTERVAL_US);
+        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
+        memory.tick(&mut node.cx(), false);
+        let revision = node.state.read().revision() + 1;
+        let compaction = window_from(revision);
+        assert_eq!(compactor.due_compaction(&node.cx(), 0, &memory), Some(compaction.clone()));
+        node.apply(&entry_of(0, &compaction));
+        node.apply(&put_entry());
+        node.now = node.now.plus(EARLY_CHECK_INTERVAL_US);
+        assert_eq!(compactor.due_compaction(&node.cx(), 0, &memory), None);
     }
 
     #[test]
@@ -394,12 +507,13 @@ mod tests {
             node.now = Micros(10_000_000);
             Compactor::new(limits).due_compaction(&node.cx(), 0, &unlimited())
         };
-        assert_eq!(
-            compaction(Fixture::leader(), limits),
-            Some(Command::Compact { revision: 20, by_leader: true })
-        );
+        assert_eq!(compaction(Fixture::leader(), limits), Some(window_from(20)));
         assert_eq!(compaction(Fixture::leader(), None), None);
         assert_eq!(compaction(Fixture::follower(), limits), None);
+    }
+
+    fn window_from(revision: u64) -> Command {
+        Command::CompactPart { part: state::HistoryPart::Window, revision }
     }
 
     /// Creates a leader whose state is at revision 21.
@@ -449,7 +563,7 @@ mod tests {
         memory.tick(&mut node.cx(), false);
         compactor.pin(9);
         let compaction = compactor.due_compaction(&node.cx(), 0, &memory);
-        assert_eq!(compaction, Some(Command::Compact { revision: 22, by_leader: true }));
+        assert_eq!(compaction, Some(window_from(22)));
     }
 
     /// Regression: a small history was compacted by age, which ended etcd clients' quiet watches.

@@ -5,9 +5,11 @@
 //! | Always | The caches get the part of the budget that the state and the buffers leave |
 //! | The machine or cgroup is short of memory | The caches shrink by the shortfall |
 //! | The state exceeds its maximum | The leader compacts history |
+//! | The state exceeds its maximum after a large delete | The purge waits for that compaction |
 //! | The state without its history exceeds that maximum | The leader rejects new data |
 //!
-//! Unless the limit is strict, the last two responses also require that the system is short.
+//! Unless the limit is strict, the last three responses also require that the system is short, or
+//! that the purge would make it so.
 //!
 //! The sizes are estimates from counts, not the resident size of the process. An allocator keeps
 //! freed memory for a while, so the resident size would reject writes long after a delete.
@@ -15,8 +17,8 @@
 use engine::disk::Disk;
 use protocol::ErrorCode;
 use raft::Micros;
-use state::MemoryUsage;
 use state::mutant::{self, Mutant};
+use state::{MemoryUsage, State};
 
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
@@ -33,6 +35,9 @@ const COPY_DIVISOR: u64 = 4;
 const CLIENT_BURST_BYTES: u64 = 64 << 20;
 /// The state may not use this fraction (1/N) of the memory limit.
 const RESERVE_DIVISOR: u64 = 8;
+/// The memory of a purged key's change and tombstone. The allocator may not reuse the key's own
+/// memory for them.
+const PURGED_KEY_BYTES: u64 = 256;
 
 /// The memory that a node may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,8 +80,10 @@ pub(crate) struct MemoryBudget {
     cache_bytes: u64,
     /// The cache size that the machine could afford at the last sample.
     affordable_cache_bytes: u64,
-    /// Whether the state's maximum currently applies; see [`MemoryLimits::is_strict`].
-    is_enforced: bool,
+    /// The memory that the machine could spare at the last sample; negative if it was short.
+    spare_bytes: i64,
+    /// The unpurged keys when `state` was measured.
+    measured_unpurged: u64,
     is_full: bool,
     next_check: Micros,
 }
@@ -91,7 +98,8 @@ impl MemoryBudget {
             log_bytes: 0,
             cache_bytes: 0,
             affordable_cache_bytes: u64::MAX,
-            is_enforced: limits.is_strict,
+            spare_bytes: i64::MAX,
+            measured_unpurged: 0,
             is_full: false,
             next_check: Micros(0),
         }
@@ -99,7 +107,7 @@ impl MemoryBudget {
 
     pub(crate) fn observe(&mut self, sample: MemorySample) {
         self.client_bytes = sample.client_bytes;
-        self.is_enforced = self.limits.is_strict || sample.spare_bytes < 0;
+        self.spare_bytes = sample.spare_bytes;
         self.affordable_cache_bytes = self.cache_bytes.saturating_add_signed(sample.spare_bytes);
     }
 
@@ -110,13 +118,17 @@ impl MemoryBudget {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         is_replaying: bool,
     ) {
-        if cx.now < self.next_check {
+        let state = cx.state.read();
+        // The compaction of a new delete should precede any command that must finish its purge.
+        let is_awaited =
+            state.unpurged() > self.measured_unpurged && self.is_short_for_purge(&state);
+        if cx.now < self.next_check && !is_awaited {
             return;
         }
         self.next_check = cx.now.plus(POLL_INTERVAL_US);
-        let state = cx.state.read();
         self.set_state(state.memory_bytes());
         self.measured_changes = state.retained().map_or(0, |it| it.changes) + state.untrimmed();
+        self.measured_unpurged = state.unpurged();
         if !is_replaying {
             cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
         }
@@ -135,7 +147,7 @@ impl MemoryBudget {
         (self.is_full && need == SpaceNeed::Needs && !mutant::is(Mutant::MemoryLimitIgnored)).then(|| {
             let message = format!(
                 "no memory for new data on the leader: keys, sessions and locks use {} MiB of its \
-                 {} MiB; delete keys in small ranges, or raise --memory-max or the memory limit",
+                 {} MiB; delete keys, or raise --memory-max or the memory limit",
                 (self.state.keys + self.state.other) >> 20,
                 self.limits.limit_bytes >> 20,
             );
@@ -155,7 +167,21 @@ impl MemoryBudget {
 
     /// Whether the history exceeds the memory that the rest of the state leaves for it.
     pub(crate) fn is_history_too_large(&self) -> bool {
-        self.is_enforced && self.state.history > self.history_bytes_max()
+        self.is_enforced(self.measured_unpurged) && self.state.history > self.history_bytes_max()
+    }
+
+    /// Whether the history lacks the memory to retain the deletes of the unpurged keys. Measures
+    /// `state` anew, because a purge takes tens of MiB between two regular measurements.
+    pub(crate) fn is_short_for_purge(&self, state: &State) -> bool {
+        self.is_enforced(state.unpurged())
+            && state.memory_bytes().total() > self.limits.state_bytes_max()
+    }
+
+    /// Whether the state's maximum applies while `unpurged` keys wait to enter the history; see
+    /// [`MemoryLimits::is_strict`].
+    fn is_enforced(&self, unpurged: u64) -> bool {
+        self.limits.is_strict
+            || self.spare_bytes.saturating_sub_unsigned(unpurged * PURGED_KEY_BYTES) < 0
     }
 
     fn history_bytes_max(&self) -> u64 {
@@ -180,7 +206,7 @@ impl MemoryBudget {
         let (bytes, bytes_max) = (state.keys + state.other, self.limits.state_bytes_max());
         // Accept data again only somewhat below the maximum, so that the condition does not flap.
         let threshold = if self.is_full { bytes_max - bytes_max / 64 } else { bytes_max };
-        let is_full = bytes > threshold && (self.is_enforced || self.is_full);
+        let is_full = bytes > threshold && (self.is_enforced(0) || self.is_full);
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => tracing::warn!(
                 bytes,
@@ -263,6 +289,21 @@ mod tests {
             (budget.is_full(), budget.changes_max(1))
         });
         assert_eq!(responses, [(false, None), (true, Some(0))]);
+    }
+
+    /// Regression: the history of a large delete was compacted only after its purge had taken the
+    /// last memory of the cgroup.
+    #[test]
+    fn default_limit_applies_before_a_purge_makes_the_system_short() {
+        let mut budget =
+            MemoryBudget::new(MemoryLimits { is_strict: false, ..MemoryLimits::strict(MIB) });
+        budget.observe(MemorySample { client_bytes: 0, spare_bytes: 1 << 20 });
+        budget.set_state(MemoryUsage { keys: MIB, history: 1, other: 0 });
+        let responses = [0, 1].map(|excess| {
+            budget.measured_unpurged = MIB / PURGED_KEY_BYTES + excess;
+            (budget.is_full(), budget.changes_max(1))
+        });
+        assert_eq!(responses, [(false, None), (false, Some(0))]);
     }
 
     #[test]

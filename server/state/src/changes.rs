@@ -8,8 +8,10 @@
 //! - Every chunk except the last is full.
 //! - A change contains the item before and after, so it can be read without other changes.
 //! - A reserved position has its revision and the empty key, which no lookup matches.
+//! - A chunk's scattered changes are at reserved positions, and take precedence over them.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::ops::Range;
 
 use engine::tree::{CompactKey, StoredKey, allocation_bytes};
@@ -66,11 +68,63 @@ impl Change {
     }
 }
 
+/// The order in which reserved positions are filled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FillOrder {
+    /// The following positions are filled next, so their whole chunk is allocated.
+    Sequential,
+    /// The neighboring positions may stay reserved for long, so only one change is allocated.
+    Scattered,
+}
+
 #[derive(Clone, Debug)]
 struct Chunk {
     /// The revision of the chunk's first change.
     revision: u64,
     changes: Arc<Vec<Change>>,
+    /// The positions that were filled without copying `changes`, by ascending offset.
+    scattered: Option<Arc<Vec<(usize, Change)>>>,
+}
+
+impl Chunk {
+    fn new(revision: u64, changes: Arc<Vec<Change>>) -> Chunk {
+        Chunk { revision, changes, scattered: None }
+    }
+
+    #[inline]
+    fn get(&self, offset: usize) -> Option<&Change> {
+        self.scattered_at(offset).or_else(|| self.changes.get(offset))
+    }
+
+    /// Iterates over the changes from `offset` on.
+    fn from(&self, offset: usize) -> impl Iterator<Item = &Change> {
+        let changes = (offset..).zip(self.changes.get(offset..).unwrap_or_default());
+        changes.map(|(offset, change)| self.scattered_at(offset).unwrap_or(change))
+    }
+
+    #[inline]
+    fn scattered_at(&self, offset: usize) -> Option<&Change> {
+        let scattered = self.scattered.as_ref()?;
+        let at = scattered.binary_search_by_key(&offset, |(offset, _)| *offset).ok()?;
+        Some(&scattered[at].1)
+    }
+
+    /// Returns all changes for modification, and copies them if they are shared.
+    fn changes_mut(&mut self) -> &mut Vec<Change> {
+        let changes = Arc::make_mut(&mut self.changes);
+        for (offset, change) in self.scattered.take().iter().flat_map(|it| it.iter()) {
+            changes[*offset] = change.clone();
+        }
+        changes
+    }
+}
+
+/// Iterates over the changes of consecutive chunks, from `offset` in the first one.
+fn changes_of<'a>(
+    chunks: impl Iterator<Item = &'a Chunk>,
+    mut offset: usize,
+) -> impl Iterator<Item = &'a Change> {
+    chunks.flat_map(move |chunk| chunk.from(mem::take(&mut offset)))
 }
 
 /// The list of retained puts and deletes. Each change has a sequential number. Numbering starts at
@@ -90,7 +144,7 @@ pub(crate) struct Changes {
 /// A run of consecutive changes that shares the list's memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedChanges {
-    chunks: Vec<Arc<Vec<Change>>>,
+    chunks: Vec<Chunk>,
     /// The number of changes in the first chunk that precede the run.
     offset: usize,
     len: usize,
@@ -98,8 +152,7 @@ pub(crate) struct SharedChanges {
 
 impl SharedChanges {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Change> {
-        let changes = self.chunks.iter().flat_map(|chunk| chunk.iter());
-        changes.skip(self.offset).take(self.len)
+        changes_of(self.chunks.iter(), self.offset).take(self.len)
     }
 }
 
@@ -117,7 +170,7 @@ impl Changes {
         if self.first == self.first_in_chunks {
             // Revision 0 keeps the unused positions in order for a binary search.
             let changes = Arc::new(vec![Change::reserved(0); CHUNK_CHANGES]);
-            self.chunks.push_front(Chunk { revision: 0, changes });
+            self.chunks.push_front(Chunk::new(0, changes));
             self.first_in_chunks -= CHUNK_CHANGES as u64;
         }
         self.first -= 1;
@@ -126,7 +179,7 @@ impl Changes {
         if offset == 0 {
             chunk.revision = change.revision();
         }
-        Arc::make_mut(&mut chunk.changes)[offset] = change;
+        chunk.changes_mut()[offset] = change;
     }
 
     /// Returns the sequential number of the first change after the position `after`.
@@ -143,8 +196,7 @@ impl Changes {
     pub(crate) fn share(&self, first: u64, len: usize) -> SharedChanges {
         let (chunk, offset) = self.locate(first);
         let count = if len == 0 { 0 } else { (offset + len).div_ceil(CHUNK_CHANGES) };
-        let chunks = self.chunks.iter().skip(chunk).take(count);
-        let chunks = chunks.map(|chunk| Arc::clone(&chunk.changes)).collect();
+        let chunks = self.chunks.iter().skip(chunk).take(count).cloned().collect();
         SharedChanges { chunks, offset, len }
     }
 
@@ -164,6 +216,7 @@ impl Changes {
     }
 
     /// Estimates the heap bytes of the chunks, without the keys and values that changes own.
+    /// Reserved positions count as if they were filled.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let header = allocation_bytes(size_of::<usize>() + size_of::<Vec<Change>>());
         let chunk = header + allocation_bytes(CHUNK_CHANGES * size_of::<Change>());
@@ -179,7 +232,7 @@ impl Changes {
         if !self.chunks.back().is_some_and(has_room) {
             assert_eq!(self.locate(self.end), (self.chunks.len(), 0), "all chunks are full");
             let changes = Arc::new(Vec::with_capacity(CHUNK_CHANGES));
-            self.chunks.push_back(Chunk { revision: change.revision(), changes });
+            self.chunks.push_back(Chunk::new(change.revision(), changes));
         }
         let last = self.chunks.back_mut().expect("the last chunk has free space");
         Arc::make_mut(&mut last.changes).push(change);
@@ -193,13 +246,28 @@ impl Changes {
         let full_chunk = Arc::new(vec![Change::reserved(revision); CHUNK_CHANGES]);
         while self.end < numbers.end {
             if self.locate(self.end).1 == 0 && numbers.end - self.end >= CHUNK_CHANGES as u64 {
-                self.chunks.push_back(Chunk { revision, changes: Arc::clone(&full_chunk) });
+                self.chunks.push_back(Chunk::new(revision, Arc::clone(&full_chunk)));
                 self.end += CHUNK_CHANGES as u64;
             } else {
                 self.push(Change::reserved(revision));
             }
         }
         numbers
+    }
+
+    /// Records a change at its reserved position.
+    pub(crate) fn fill(&mut self, number: u64, change: Change, order: FillOrder) {
+        let reserved = self.get(number).expect("reserved positions are not trimmed");
+        assert!(reserved.is_reserved(), "a position is filled only once");
+        let (chunk, offset) = self.locate(number);
+        let chunk = &mut self.chunks[chunk];
+        if order == FillOrder::Sequential || chunk.changes.is_unique() {
+            chunk.changes_mut()[offset] = change;
+            return;
+        }
+        let scattered = Arc::make_mut(chunk.scattered.get_or_insert_with(|| Arc::new(Vec::new())));
+        scattered.reserve_exact(1);
+        scattered.insert(scattered.partition_point(|(at, _)| *at < offset), (offset, change));
     }
 
     /// Drops the oldest change.
@@ -238,7 +306,7 @@ impl Changes {
             return None;
         }
         let (chunk, offset) = self.locate(number);
-        self.chunks.get(chunk)?.changes.get(offset)
+        self.chunks.get(chunk)?.get(offset)
     }
 
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Change> {
@@ -246,7 +314,7 @@ impl Changes {
             return None;
         }
         let (chunk, offset) = self.locate(number);
-        Arc::make_mut(&mut self.chunks.get_mut(chunk)?.changes).get_mut(offset)
+        self.chunks.get_mut(chunk)?.changes_mut().get_mut(offset)
     }
 
     pub(crate) fn last(&self) -> Option<&Change> {
@@ -256,8 +324,7 @@ impl Changes {
     /// Iterates over the changes from `number` on, in order.
     pub(crate) fn from(&self, number: u64) -> impl Iterator<Item = &Change> {
         let (chunk, offset) = self.locate(number.max(self.first));
-        let chunks = self.chunks.iter().skip(chunk);
-        chunks.flat_map(|chunk| chunk.changes.iter()).skip(offset)
+        changes_of(self.chunks.iter().skip(chunk), offset)
     }
 
     /// Returns the number of the first change at or after `revision`.
@@ -266,7 +333,7 @@ impl Changes {
         // Search the last chunk that starts below `revision`, because it may end with changes at or
         // after `revision`. If there is no such chunk, the result is the first change.
         let Some(chunk) = after.checked_sub(1) else { return self.first };
-        let Chunk { revision: lowest, changes } = &self.chunks[chunk];
+        let Chunk { revision: lowest, changes, .. } = &self.chunks[chunk];
         let is_before = |change: &Change| change.revision() < revision;
         // Every probe of a binary search misses the cache. Most revisions have one change, so the
         // distance between the revisions is usually the offset.
@@ -318,5 +385,49 @@ impl Changes {
         let number = usize::try_from(number - self.first_in_chunks)
             .expect("a count of in-memory items fits in a usize");
         (number / CHUNK_CHANGES, number % CHUNK_CHANGES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REVISION: u64 = 2;
+
+    fn change(number: u64) -> Change {
+        let key = CompactKey::new(number.to_string().as_bytes());
+        Change { key, ..Change::reserved(REVISION) }
+    }
+
+    fn keys<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<u8>> {
+        changes.map(|change| change.key.to_vec()).collect()
+    }
+
+    /// Regression: each put into a deleted range allocated a chunk, so that a few scattered puts
+    /// took more memory than all deleted keys.
+    #[test]
+    fn scattered_fills_allocate_no_chunk_and_are_visible_to_all_reads() {
+        let mut changes = Changes::default();
+        let numbers = changes.reserve(REVISION, 4 * CHUNK_CHANGES as u64);
+        let mut expected = vec![Vec::new(); 4 * CHUNK_CHANGES];
+        let earlier = changes.share(0, expected.len());
+        for number in numbers.clone().rev().step_by(100) {
+            changes.fill(number, change(number), FillOrder::Scattered);
+            expected[usize::try_from(number).unwrap()] = change(number).key.to_vec();
+        }
+        let template = &changes.chunks[0].changes;
+        assert!(changes.chunks.iter().all(|chunk| Arc::ptr_eq(&chunk.changes, template)));
+        assert!(keys(earlier.iter()).iter().all(Vec::is_empty));
+        let assert_reads = |changes: &Changes, expected: &[Vec<u8>]| {
+            assert_eq!(keys(numbers.clone().filter_map(|number| changes.get(number))), expected);
+            assert_eq!(keys(changes.from(300)), expected[300..]);
+            assert_eq!(keys(changes.share(300, 500).iter()), expected[300..800]);
+        };
+        assert_reads(&changes, &expected);
+
+        changes.fill(300, change(300), FillOrder::Sequential);
+        expected[300] = b"300".to_vec();
+        assert!(changes.chunks[1].scattered.is_none());
+        assert_reads(&changes, &expected);
     }
 }

@@ -25,7 +25,7 @@ use std::ops;
 use engine::tree::{CompactKey, Hint, Range};
 use protocol::ChangePosition;
 
-use crate::changes::{Change, Changes};
+use crate::changes::{Change, Changes, FillOrder};
 use crate::heap_size::collection_bytes;
 use crate::item::{Item, ItemTree, hash_key};
 use crate::keys::SlotBytes;
@@ -359,11 +359,16 @@ impl History {
     }
 
     /// Records a delete at its reserved position.
-    pub(crate) fn fill(&mut self, number: u64, key: CompactKey, before: Item, after: Item) {
+    pub(crate) fn fill(
+        &mut self,
+        number: u64,
+        key: CompactKey,
+        before: Item,
+        after: Item,
+        order: FillOrder,
+    ) {
         let change = self.register(key, Some(before), after);
-        let reserved = self.change_mut(number).expect("reserved positions are not trimmed");
-        assert!(reserved.is_reserved(), "a position is filled only once");
-        *reserved = change;
+        self.changes.fill(number, change, order);
     }
 
     /// Updates the tombstones and the totals for a change, and returns the change.

@@ -16,6 +16,7 @@ use protocol::{ChangePosition, Expiry};
 use mutant::Mutant;
 
 use crate::change_reader::{self, ChangeRef, ChangeSlice};
+use crate::changes::FillOrder;
 use crate::deferred_drop::DeferredDrop;
 use crate::history::{History, MetaRun, RevisionMeta};
 use crate::import::ImportMarker;
@@ -435,14 +436,21 @@ impl Store {
     #[inline(never)]
     pub(crate) fn purge_key(&mut self, key: &[u8]) {
         if let Some((purged, history)) = self.keys.purge_key(key).zip(self.history.as_mut()) {
-            record_purged(history, purged);
+            record_purged(history, purged, FillOrder::Scattered);
             self.purged_out_of_order += 1;
         }
     }
 
     fn purge_delete(&mut self, at: usize, keys_max: u64) -> u64 {
         let history = self.history.as_mut().expect("a deferred delete requires history");
-        self.keys.purge(at, keys_max, |purged| record_purged(history, purged))
+        self.keys
+            .purge(at, keys_max, |purged| record_purged(history, purged, FillOrder::Sequential))
+    }
+
+    /// See [`State::purge_backlog`](super::State::purge_backlog).
+    pub(crate) fn purge_backlog(&self) -> u64 {
+        let oldest = self.keys.deferred().first().zip(self.history.as_ref());
+        oldest.map_or(0, |(delete, history)| delete.changes.start - history.changes().first())
     }
 
     /// Frees up to `changes_max` compacted changes, but none that the purge has not passed.
@@ -663,8 +671,8 @@ fn sub_revision(position: u64) -> u64 {
 }
 
 /// Records the delete of a purged key at its reserved position.
-fn record_purged(history: &mut History, purged: PurgedKey) {
+fn record_purged(history: &mut History, purged: PurgedKey, order: FillOrder) {
     let PurgedKey { position, key, item: before } = purged;
     let after = Item::absent(position.revision, sub_revision(position.offset));
-    history.fill(position.number, key, before, after);
+    history.fill(position.number, key, before, after, order);
 }

@@ -3,6 +3,9 @@
 //! The limit leaves CPU time for client writes. Checkpoints, hash requests, the freeing of later
 //! history and the expiry of keys behind many deleted ones all wait for the purge, so the limit is
 //! lifted when they are urgent.
+//!
+//! A purged key's change and tombstone take twice the memory of the key. While memory is short, the
+//! purge therefore stays only a few steps ahead of the changes that have been freed.
 
 use raft::Micros;
 use state::State;
@@ -21,6 +24,21 @@ pub(super) const QUIET_US: u64 = 50_000;
 /// A step makes up for at most this many added keys, which is more than one turn applies.
 const ADDED_KEYS_MAX: u64 = 32_768;
 
+/// While memory is short, the unfreed changes behind the purge may amount to this many steps: about
+/// 8 MiB.
+pub(super) const BACKLOG_STEPS_MAX: u64 = 64;
+/// While memory is short, the purge frees this many keys for each later change, which takes more
+/// memory than a key and stays until the purge ends.
+const KEYS_PER_LATER_CHANGE: u64 = 2;
+
+/// The node lacks the memory to retain the changes of the purge.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryShortage {
+    /// The longest wait for those changes to be freed. Without a leader, which would compact them,
+    /// the wait has no limit.
+    pub(crate) pause_us_max: Option<u64>,
+}
+
 /// Decides whether the purge is rate-limited.
 #[derive(Debug, Default)]
 pub(super) struct PurgeLimiter {
@@ -30,6 +48,10 @@ pub(super) struct PurgeLimiter {
     is_awaited: bool,
     /// The number of current and unpurged keys after the last step.
     stored_keys: Option<u64>,
+    /// [`State::recorded_changes`] after the last step.
+    recorded_changes: Option<u64>,
+    /// Since when the unfreed changes have been at their limit, under a known leader.
+    paused_since: Option<Micros>,
 }
 
 impl PurgeLimiter {
@@ -40,12 +62,44 @@ impl PurgeLimiter {
 
     /// Runs one step of the purge. Without the limit, the step also purges as many keys as clients
     /// have added since the last one, so that overlapping deletes cannot prolong the purge forever.
-    pub(super) fn purge(&mut self, state: &mut State, keys_max: u64, is_limited: bool) {
+    pub(super) fn purge(
+        &mut self,
+        state: &mut State,
+        keys_max: u64,
+        is_limited: bool,
+        shortage: Option<MemoryShortage>,
+        now: Micros,
+    ) {
         let stored_keys = |state: &State| state.keys() as u64 + state.unpurged();
-        let before = self.stored_keys.filter(|_| !is_limited);
-        let added = before.map_or(0, |before| stored_keys(state).saturating_sub(before));
-        state.purge(keys_max + added.min(ADDED_KEYS_MAX));
+        let since = |before: Option<u64>, count: u64| {
+            before.filter(|_| !is_limited).map_or(0, |before| count.saturating_sub(before))
+        };
+        let added = match shortage {
+            Some(_) => {
+                KEYS_PER_LATER_CHANGE * since(self.recorded_changes, state.recorded_changes())
+            }
+            None => since(self.stored_keys, stored_keys(state)),
+        };
+        let room = self.room(state, keys_max, shortage, now);
+        state.purge((keys_max + added.min(ADDED_KEYS_MAX)).min(room));
         self.stored_keys = Some(stored_keys(state));
+        self.recorded_changes = Some(state.recorded_changes());
+    }
+
+    /// Returns how many keys the memory allows this step to purge.
+    fn room(
+        &mut self,
+        state: &State,
+        keys_max: u64,
+        shortage: Option<MemoryShortage>,
+        now: Micros,
+    ) -> u64 {
+        let paused_since = self.paused_since.take();
+        let Some(MemoryShortage { pause_us_max }) = shortage else { return u64::MAX };
+        let room = keys_max.saturating_mul(BACKLOG_STEPS_MAX).saturating_sub(state.purge_backlog());
+        let Some(pause_us_max) = pause_us_max.filter(|_| room == 0) else { return room };
+        let since = *self.paused_since.insert(paused_since.unwrap_or(now));
+        if now.since(since) < pause_us_max { 0 } else { u64::MAX }
     }
 
     /// Returns whether keys remain to be purged at the limited rate. Must be called in every turn.

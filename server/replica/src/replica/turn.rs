@@ -4,18 +4,19 @@ use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::Certainty;
 use raft::{LogIndex, Micros, RoleKind};
-use state::Command;
+use state::{Command, State};
 
 use super::Replica;
 use crate::answers::shutting_down;
 use crate::checkpointer::{Conditions, Streamed};
 use crate::cleanable::{collect_garbage, prefault_cache};
+use crate::compactor::MemoryShortage;
 use crate::error::{Finding, ReplicaError};
 use crate::forwarder::Forwarder;
 use crate::input::{Answer, Input, Notice, Outbox};
 use crate::members;
 use crate::shutdown::{Stop, StopRequest};
-use crate::timing::DRAIN;
+use crate::timing::{COMPACTION, DRAIN};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Runs one iteration of the event loop at monotonic time `now`, draining `inputs`. `wall_ms`
@@ -244,7 +245,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 || self.engine.is_short_of_slots()
                 || self.engine.space_level() != SpaceLevel::Plenty
         };
-        self.compactor.reclaim(&self.state, self.applier.budget(), &self.clock, is_urgent);
+        let shortage = |state: &State| {
+            self.memory.is_short_for_purge(state).then(|| MemoryShortage {
+                pause_us_max: self.raft.leader().map(|_| self.timing.limit_us(COMPACTION)),
+            })
+        };
+        let budget = self.applier.budget();
+        self.compactor.reclaim(&self.state, budget, &self.clock, is_urgent, shortage);
         let conditions = self.checkpoint_conditions();
         let streamed = self.checkpointer.step(&mut context!(self), conditions, &mut self.counters);
         if streamed == Streamed::Corrupt {

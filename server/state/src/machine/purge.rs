@@ -15,8 +15,8 @@ use crate::budget::ApplyBudget;
 use crate::keys::DeleteSet;
 use crate::store::Store;
 
-/// The cost of purging a key out of order, in visited keys. It includes the allocation of the
-/// change list's chunk around the key's position.
+/// The cost of purging a key out of order, in visited keys. It includes the search for the
+/// key's position in the change list.
 pub(super) const OUT_OF_ORDER_COST: u64 = 4;
 
 /// Does one step of the purge. Returns `None` unless the purge has ended.

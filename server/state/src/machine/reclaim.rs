@@ -109,6 +109,19 @@ impl State {
         }
     }
 
+    /// Returns the number of changes that the purge has passed, or that precede it, and that
+    /// [`State::trim`] has not freed. It is 0 unless keys are [unpurged](State::unpurged).
+    pub fn purge_backlog(&self) -> u64 {
+        self.store.purge_backlog()
+    }
+
+    /// Returns the number of changes recorded so far, without the deletes of
+    /// [unpurged](State::unpurged) keys. Only the difference between two calls is meaningful.
+    pub fn recorded_changes(&self) -> u64 {
+        let end = self.store.history.as_ref().map_or(0, |history| history.changes().end());
+        end.saturating_sub(self.unpurged())
+    }
+
     /// Returns how many keys this state has purged out of order, for commands that needed them.
     pub fn purged_out_of_order(&self) -> u64 {
         self.store.purged_out_of_order
