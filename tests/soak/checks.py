@@ -82,6 +82,7 @@ def project_checks() -> Iterator[Check]:
     yield Check("client-features", 'scripts/check-features --run "$HOLDFAST"', 120)
     yield Check("semver", "scripts/check-semver", 600)
     yield Check("wal-package", "scripts/check-wal-package", 60)
+    yield Check("delete-memory", 'scripts/check-delete-memory --programs "$PROGRAMS"', 120)
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
     # Its exit code is 2 if an interpreter is not available.
     yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
