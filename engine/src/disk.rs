@@ -258,8 +258,8 @@ pub struct Completion {
     /// The tag that the operation was submitted with.
     pub tag: Tag,
     /// The operation's result. The backend has already retried EINTR and EAGAIN, except for syncs.
-    /// A write that makes no progress fails with `WriteZero`. The caller must not retry a failed write or
-    /// sync (pitfall P4).
+    /// A write that makes no progress fails with `WriteZero`. The caller must not retry a failed
+    /// write or sync (pitfall P4).
     pub result: io::Result<Done>,
 }
 

@@ -453,7 +453,8 @@ impl EntryRead {
     }
 
     /// Collects the entries of the next frame from `chunk`, which was read at `offset` and verified
-    /// by `scan`. Returns `None` if there were none. A corrupt frame is read again, which reports it.
+    /// by `scan`. Returns `None` if there were none. A corrupt frame is read again, which reports
+    /// it.
     fn take_from_chunk(&mut self, scan: &Scan, offset: u64, chunk: &[u8], log: &Log) -> Option<()> {
         let (next, index) = (self.next(), log.index());
         let is_wanted =

@@ -1,5 +1,5 @@
-//! Appends, since protocol version 9: transactions that create records at positions that the cluster
-//! assigns.
+//! Appends, since protocol version 9: transactions that create records at positions that the
+//! cluster assigns.
 //!
 //! An append is a type of its own, because adding a variant to [`Request`](crate::Request) or
 //! [`Operation`] would break programs that match on them.
@@ -45,8 +45,8 @@ impl Append {
 }
 
 impl<O: AsRef<[Operation]>> Append<O> {
-    /// Appends this request to `out` as a complete frame. `if_not_leader` tells a follower whether to
-    /// reject the request or forward it.
+    /// Appends this request to `out` as a complete frame. `if_not_leader` tells a follower whether
+    /// to reject the request or forward it.
     pub fn encode_for(&self, if_not_leader: IfNotLeader, request_id: u64, out: &mut BytesMut) {
         frame::encode_request(kind::APPEND, if_not_leader, request_id, out, |out| {
             self.origin.encode_body(out);

@@ -27,8 +27,8 @@ const PING_AFTER_US: u64 = 400_000;
 /// doubles the interval up to this limit. The value balances fast failure detection against the
 /// ping rate of an idle client.
 const WATCH_PING_AFTER_US_MAX: u64 = 1_500_000;
-/// The minimum ping timeout of a former leader, in microseconds. It is short, because a node that is
-/// silent and has been replaced has almost certainly failed.
+/// The minimum ping timeout of a former leader, in microseconds. It is short, because a node that
+/// is silent and has been replaced has almost certainly failed.
 const REPLACED_PING_TIMEOUT_US: u64 = 100_000;
 /// How long a response from the leader may be overdue before the client asks the other nodes about
 /// a new leader, in microseconds. With the default election timeout, an election cannot finish
@@ -381,9 +381,9 @@ impl Conn {
         sent == 0 || sent + requests < requests_max && self.sent_bytes + bytes < bytes_max
     }
 
-    /// Returns whether the connection may take another blocking acquire or watch. These may use half
-    /// of the in-flight limit. The rest stays free for other requests, such as the lock release that
-    /// a waiter needs.
+    /// Returns whether the connection may take another blocking acquire or watch. These may use
+    /// half of the in-flight limit. The rest stays free for other requests, such as the lock
+    /// release that a waiter needs.
     pub(super) fn accepts_waits(&self) -> bool {
         self.waiting - self.streams < (self.limits.inflight_requests_max as usize / 2).max(1)
     }
@@ -391,8 +391,8 @@ impl Conn {
     /// Returns whether a watch may open a stream instead of a long poll.
     ///
     /// A stream counts against the node's limit on waiting requests for as long as it is open, so
-    /// streams may use only half of that limit. [`Conn::accepts_waits`] gives the other half to blocking
-    /// acquires and long polls.
+    /// streams may use only half of that limit. [`Conn::accepts_waits`] gives the other half to
+    /// blocking acquires and long polls.
     pub(super) fn accepts_stream(&self) -> bool {
         let streams_max = self.limits.inflight_requests_max as usize / 2;
         self.version >= StreamRequest::SINCE && self.streams < streams_max
@@ -445,8 +445,8 @@ impl Conn {
         }
     }
 
-    /// Appends a request to `out` with `encode`, and returns the request's ID. `is_read` says whether
-    /// the response may contain keys and values.
+    /// Appends a request to `out` with `encode`, and returns the request's ID. `is_read` says
+    /// whether the response may contain keys and values.
     pub(super) fn send(
         &mut self,
         now: Micros,

@@ -19,7 +19,8 @@ const LOADED_SILENCE_US_MAX: u64 = 3_000_000;
 /// no caller wants, if they are also `UNWANTED_LATENCY_US` late.
 const UNWANTED_BYTES_MAX: usize = 256 << 10;
 const UNWANTED_LATENCY_US: u64 = 1_000_000;
-/// How long both lanes share a connection before the client tries for a second one, in microseconds.
+/// How long both lanes share a connection before the client tries for a second one, in
+/// microseconds.
 const UNSHARE_AFTER_US: u64 = 1_000_000;
 
 impl Core {
@@ -153,8 +154,8 @@ impl Core {
             && self.ready_conn(endpoint, lane.other()).is_some()
     }
 
-    /// Closes a connection that a node has rejected at its connection limit, and moves its traffic to
-    /// the other lane. The node has not failed, so the client stays with it.
+    /// Closes a connection that a node has rejected at its connection limit, and moves its traffic
+    /// to the other lane. The node has not failed, so the client stays with it.
     pub(super) fn share_lane(&mut self, now: Micros, conn: ConnId) {
         let endpoint = self.endpoints.get_mut(self.conn(conn).endpoint);
         (endpoint.unshare_at, endpoint.is_slow) = (Some(now.plus(UNSHARE_AFTER_US)), false);
@@ -291,7 +292,8 @@ impl Core {
         conns.filter(|conn| self.conn(*conn).phase != Phase::Ready)
     }
 
-    /// Returns an endpoint other than `endpoint` with a connection that has completed the handshake.
+    /// Returns an endpoint other than `endpoint` with a connection that has completed the
+    /// handshake.
     fn other_ready_endpoint(&self, endpoint: usize) -> Option<usize> {
         let ready = self.conns.values().filter(|conn| conn.phase == Phase::Ready);
         ready.map(|conn| conn.endpoint).find(|other| *other != endpoint)

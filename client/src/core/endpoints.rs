@@ -221,7 +221,8 @@ impl Endpoints {
     }
 
     /// Adds an address and returns its index. It replaces the node's former address, which would
-    /// otherwise slow down every search for a leader, or the least recently used one of a full list.
+    /// otherwise slow down every search for a leader, or the least recently used one of a full
+    /// list.
     fn add(&mut self, addr: &str, node: Option<u64>) -> usize {
         let is_former = |endpoint: &Endpoint| node.is_some() && endpoint.node == node;
         self.has_moved |= self.all.iter().any(is_former);

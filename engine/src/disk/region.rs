@@ -1,8 +1,8 @@
 //! Write-once memory that one thread fills while other threads and the kernel read it, without a
 //! lock.
 //!
-//! A region is an anonymous mapping, so it is aligned for direct I/O, and takes memory only as it is
-//! filled. Its filled part is one range, which grows at either end.
+//! A region is an anonymous mapping, so it is aligned for direct I/O, and takes memory only as it
+//! is filled. Its filled part is one range, which grows at either end.
 //!
 //! Invariants:
 //! - A region has one [`RegionWriter`], which writes only outside the filled range.

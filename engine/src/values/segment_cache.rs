@@ -1,10 +1,10 @@
 //! In-memory copies of segments, addressed like their log files. A copy is whole, or
 //! [packed](super::packed) to its useful values. A lookup needs no hashing.
 //!
-//! A whole copy is a [region](crate::disk::region) of one slot's size, which returns its memory to the
-//! operating system once it is evicted and no longer read. Frames are encoded at the end of a copy,
-//! and the disk writes them from there. [`Warming`](super::warming::Warming) loads a copy backward
-//! from the disk. Only adding or removing a whole copy takes the lock that readers use.
+//! A whole copy is a [region](crate::disk::region) of one slot's size, which returns its memory to
+//! the operating system once it is evicted and no longer read. Frames are encoded at the end of a
+//! copy, and the disk writes them from there. [`Warming`](super::warming::Warming) loads a copy
+//! backward from the disk. Only adding or removing a whole copy takes the lock that readers use.
 //!
 //! Invariant: a copy holds only bytes of one segment. The bytes are not verified, and a snapshot of
 //! the table may outlive the segment, so a reader verifies every value.

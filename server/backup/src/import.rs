@@ -208,8 +208,8 @@ impl Importer {
         self.push(ImportChange::Delete { key }).await
     }
 
-    /// Raises the cluster's revisions, fencing tokens and session IDs to at least `first`. This must
-    /// precede the first key or znode.
+    /// Raises the cluster's revisions, fencing tokens and session IDs to at least `first`. This
+    /// must precede the first key or znode.
     pub async fn raise_counters(&mut self, first: u64) -> Result<(), Failure> {
         match self.target.client.jump_ahead(first).await {
             Err(error) if error.code() == ErrorCode::NotEmpty => {

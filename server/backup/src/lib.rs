@@ -1,8 +1,8 @@
 //! `holdfast backup`: saves the keys and znodes of a cluster, and verifies or restores them.
 //!
 //! A *backup* is one file with the state at one revision. An *archive* holds backups, called
-//! *bases*, and the changes between them. Any revision of an archive is restored by *folding* a base
-//! and its changes into an ordinary backup.
+//! *bases*, and the changes between them. Any revision of an archive is restored by *folding* a
+//! base and its changes into an ordinary backup.
 //!
 //! The commands that import and export data reuse the [`Importer`], the [`Target`] file and the
 //! [`Progress`] line.

@@ -157,8 +157,8 @@ impl ConnectArgs {
 }
 
 impl Cluster {
-    /// Sends a read. A linearizable read goes where `--read-from` says; a stale read tries the configured
-    /// endpoints in order until one succeeds.
+    /// Sends a read. A linearizable read goes where `--read-from` says; a stale read tries the
+    /// configured endpoints in order until one succeeds.
     pub async fn read(
         &self,
         consistency: Consistency,

@@ -23,7 +23,8 @@ pub enum DataKeyError {
 }
 
 impl DataKeyError {
-    /// Tells the operator what to do. Never advises a new key for a directory that needs an old one.
+    /// Tells the operator what to do. Never advises a new key for a directory that needs an old
+    /// one.
     pub fn hint(&self) -> &'static str {
         match self {
             DataKeyError::File(_) => {
@@ -59,8 +60,8 @@ impl DataKeyError {
     }
 }
 
-/// Loads `key_file`, and checks that its keys open the directory `dir`. Changes no file and takes no
-/// lock. A new directory passes, and so does an unreadable one, whose error the engine reports.
+/// Loads `key_file`, and checks that its keys open the directory `dir`. Changes no file and takes
+/// no lock. A new directory passes, and so does an unreadable one, whose error the engine reports.
 pub fn keyring_for(
     dir: &Path,
     key_file: Option<&Path>,

@@ -72,8 +72,8 @@ pub struct HistoryLimits {
     /// retains.
     pub value_bytes: u64,
     /// Whether this node serves etcd's API. If any member does, the changes of the current revision
-    /// are retained regardless of their age, because etcd clients start watches at the revision that
-    /// they have just read.
+    /// are retained regardless of their age, because etcd clients start watches at the revision
+    /// that they have just read.
     pub keeps_newest: bool,
     /// Maximum disk space, in bytes, for the feed: the history that watches read from disk.
     pub feed_bytes: u64,

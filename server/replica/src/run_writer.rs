@@ -1,8 +1,8 @@
 //! Writes the changes of the window to runs, and adds durable runs to the state's directory.
 //!
-//! The worker encodes one batch at a time. A batch starts once enough changes have accumulated, so a
-//! quiet node writes no runs, or at once if changes have left the window. Those are the *backlog*:
-//! they stay in memory, and delay the next checkpoint, until their run is durable.
+//! The worker encodes one batch at a time. A batch starts once enough changes have accumulated, so
+//! a quiet node writes no runs, or at once if changes have left the window. Those are the
+//! *backlog*: they stay in memory, and delay the next checkpoint, until their run is durable.
 //!
 //! | Condition | Response |
 //! | --- | --- |

@@ -163,7 +163,8 @@ impl SnapshotTransfer {
         true
     }
 
-    /// Retries the outgoing snapshots that wait for a checkpoint, and returns whether any still does.
+    /// Retries the outgoing snapshots that wait for a checkpoint, and returns whether any still
+    /// does.
     fn offer_waiting(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) -> bool {
         let orders = self.senders.take_waiting().into_iter();
         orders.filter(|order| !self.offer(cx, *order)).count() > 0
@@ -189,7 +190,8 @@ impl SnapshotTransfer {
         is_replaying: bool,
         checkpointer: &mut Checkpointer,
     ) {
-        // A replay may need the lagging peer to commit its last entries, and precedes any checkpoint.
+        // A replay may need the lagging peer to commit its last entries, and precedes any
+        // checkpoint.
         self.choice.tick(cx, applied, is_replaying || self.senders.is_overdue(cx));
         self.expire_partial(cx, applied);
         self.senders.tick(cx.engine, cx.now);

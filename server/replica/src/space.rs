@@ -6,8 +6,9 @@
 //! ```text
 //! space    the leader rejects                         a follower grants       both write
 //! Plenty   nothing                                    half a slot at a time
-//! Low      commands that add data: ResourceExhausted  a small credit          checkpoints that free slots
-//! Full     the other commands too: TooManyRequests    no credit               a checkpoint
+//! Low      commands that add data: ResourceExhausted  a small credit          checkpoints that
+//! free slots Full     the other commands too: TooManyRequests    no credit               a
+//! checkpoint
 //! ```
 //!
 //! A follower does not know what an entry does before it is committed, so it signals low space

@@ -464,8 +464,8 @@ impl Sessions {
         response.is_some_and(|response| response.outcome == Outcome::Queued)
     }
 
-    /// Returns whether a command from `origin` would get a reply without being executed, because its
-    /// response is cached or already discarded.
+    /// Returns whether a command from `origin` would get a reply without being executed, because
+    /// its response is cached or already discarded.
     pub(crate) fn is_answered(&self, origin: Origin) -> bool {
         let session = self.table.get(&key_of(origin.session));
         session.is_some_and(|session| match session.position(origin.sequence) {

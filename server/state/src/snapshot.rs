@@ -5,9 +5,9 @@
 //! clones, which cost nothing until the state changes. It omits the changes that runs hold.
 //!
 //! The stream has two forms. A checkpoint stores each large value as a location in this node's log,
-//! and from version 5 packs its keys and changes into blocks. A snapshot for a peer has plain records
-//! that embed every value; [`Expander`] produces it from a checkpoint, and equal states produce
-//! identical snapshots on all replicas.
+//! and from version 5 packs its keys and changes into blocks. A snapshot for a peer has plain
+//! records that embed every value; [`Expander`] produces it from a checkpoint, and equal states
+//! produce identical snapshots on all replicas.
 //!
 //! Only the header has its own checksum. Values carry theirs, the state hash covers all items, and
 //! the storage and transport layers checksum the stream in blocks.
@@ -163,8 +163,8 @@ impl View {
         self.covered_bytes
     }
 
-    /// Covers about `bytes_max` further bytes, and appends at most that many to `out`. Any piece may
-    /// be empty.
+    /// Covers about `bytes_max` further bytes, and appends at most that many to `out`. Any piece
+    /// may be empty.
     ///
     /// Requires: `bytes_max` is not 0.
     pub fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {

@@ -272,7 +272,8 @@ pub struct Plan {
     /// duration.
     pub duration_us: u64,
     /// The longest pause between two [lease operations](super::leases) of one node, and between
-    /// two of its [key-value operations](super::kv), in microseconds. `None` if the run has neither.
+    /// two of its [key-value operations](super::kv), in microseconds. `None` if the run has
+    /// neither.
     pub lease_pause_us_max: Option<u64>,
     /// Number of client processes.
     pub clients: usize,

@@ -1,7 +1,7 @@
 //! The worker that verifies new bases and deletes expired objects.
 //!
-//! It deletes only what precedes a base that it has just read in full. It deletes bases before their
-//! changes, and the oldest first, so an interruption leaves no gap.
+//! It deletes only what precedes a base that it has just read in full. It deletes bases before
+//! their changes, and the oldest first, so an interruption leaves no gap.
 
 use std::sync::Arc;
 

@@ -200,8 +200,8 @@ impl<C: Cluster> Reader<C> {
         Ok(Step::Busy)
     }
 
-    /// Returns why the archive's newest objects cannot be continued with the current settings. Fails
-    /// if they need a key that the agent lacks, so that a forgotten `--key-file` cannot cause
+    /// Returns why the archive's newest objects cannot be continued with the current settings.
+    /// Fails if they need a key that the agent lacks, so that a forgotten `--key-file` cannot cause
     /// unencrypted uploads.
     fn check_archive(&self) -> Result<Option<&'static str>, Fault> {
         let Shared { cluster, store, settings, state, .. } = &*self.shared;
@@ -295,7 +295,8 @@ impl<C: Cluster> Reader<C> {
         if feed == Feed::Keys {
             self.asked_ms = now_ms;
         }
-        // The cluster may have been rolled back during a pause, and have passed this position again.
+        // The cluster may have been rolled back during a pause, and have passed this position
+        // again.
         let since_ms = recorder.recorded_ms();
         if since_ms > 0
             && page.events.first().is_some_and(|it| it.time_ms >= since_ms + FORK_MS_MIN)
@@ -337,8 +338,8 @@ impl<C: Cluster> Reader<C> {
         if is_flushed { Step::Finished } else { Step::Idle }
     }
 
-    /// Updates what the change feed does not report: the leases, the fencing token and the offset of
-    /// the clocks.
+    /// Updates what the change feed does not report: the leases, the fencing token and the offset
+    /// of the clocks.
     fn refresh(&mut self) -> Result<(), Failure> {
         let recorder = self.recorder.as_mut().expect("a run has started");
         let listing = self.cluster.leases(0)?;
@@ -411,8 +412,8 @@ impl<C: Cluster> Reader<C> {
     }
 }
 
-/// Fails if the cluster created `revision` later than the archive says, at `time_ms`. A revision that
-/// has been compacted cannot be checked.
+/// Fails if the cluster created `revision` later than the archive says, at `time_ms`. A revision
+/// that has been compacted cannot be checked.
 fn require_same_history(
     cluster: &mut impl Cluster,
     revision: u64,

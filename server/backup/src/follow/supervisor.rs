@@ -279,8 +279,8 @@ async fn close(session: Option<Session>) {
     }
 }
 
-/// Runs a worker's steps until it has finished. After a fatal failure, the worker continues, because
-/// the reader and the uploader must still flush.
+/// Runs a worker's steps until it has finished. After a fatal failure, the worker continues,
+/// because the reader and the uploader must still flush.
 fn work(worker: &mut dyn Worker, mut retries: Retries, end: &mpsc::UnboundedSender<Ended>) {
     // A send fails only if the process is exiting.
     loop {

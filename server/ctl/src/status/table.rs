@@ -106,8 +106,8 @@ fn plaintext(node: &Node, nodes: &[Node]) -> Option<String> {
     ))
 }
 
-/// Lists the nodes by version, and states the cluster's feature level if a node reports it. Releases
-/// before 0.1.4 do not.
+/// Lists the nodes by version, and states the cluster's feature level if a node reports it.
+/// Releases before 0.1.4 do not.
 fn versions(nodes: &[Node]) -> Option<String> {
     let mut ids: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for status in nodes.iter().filter_map(|node| node.status.as_ref().ok()) {
@@ -243,7 +243,8 @@ node 3: c:1 refused
         assert!(table(&nodes).contains("\nwarning: an import by an earlier release"));
     }
 
-    /// Regression test: the oldest retained revision was shown as readable, although no node had it.
+    /// Regression test: the oldest retained revision was shown as readable, although no node had
+    /// it.
     #[test]
     fn history_that_nodes_lack_is_not_shown_as_readable() {
         let mut nodes = nodes();

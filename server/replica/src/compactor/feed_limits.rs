@@ -67,8 +67,8 @@ impl FeedLimits {
     }
 }
 
-/// Returns how far back a watch can start, and what that costs, as named statistics. `now_ms` is the
-/// cluster time.
+/// Returns how far back a watch can start, and what that costs, as named statistics. `now_ms` is
+/// the cluster time.
 pub(crate) fn feed_figures(
     state: &State,
     engine: &Engine<impl Disk>,
@@ -84,8 +84,8 @@ pub(crate) fn feed_figures(
     ]
 }
 
-/// Returns the disk space that the feed takes by keeping `slot`: all but its current values, because
-/// one old value keeps a whole slot.
+/// Returns the disk space that the feed takes by keeping `slot`: all but its current values,
+/// because one old value keeps a whole slot.
 fn kept_bytes(state: &State, engine: &Engine<impl Disk>, slot: u32) -> u64 {
     engine.meta().slot_bytes.saturating_sub(state.live_bytes(slot))
 }

@@ -10,7 +10,8 @@
 //! A member can lose its window only through a snapshot or a restart. The leader therefore asks
 //! once per term, link and snapshot, and repeats the question until the answer is yes. It first
 //! lets the member catch up, because an empty node lacks nothing of its own empty history.
-//! A full or corrupt disk can cost the feed at any time, so the leader keeps asking if there is one.
+//! A full or corrupt disk can cost the feed at any time, so the leader keeps asking if there is
+//! one.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
 //! Fetches the history that this node lacks after a snapshot, from one peer after another.
 //!
-//! The state records what is missing, and every checkpoint stores that. After a restart, a lost link
-//! or an error, the fetch therefore simply starts again at the state's mark.
+//! The state records what is missing, and every checkpoint stores that. After a restart, a lost
+//! link or an error, the fetch therefore simply starts again at the state's mark.
 //!
-//! Old values are written like repaired ones. The engine retains such a batch until it is committed,
-//! and a commit covers all earlier batches.
+//! Old values are written like repaired ones. The engine retains such a batch until it is
+//! committed, and a commit covers all earlier batches.
 
 use std::collections::VecDeque;
 
@@ -180,8 +180,8 @@ impl HistoryReceiver {
         self.last_id + 1
     }
 
-    /// Makes `peer` send a page under an ID of at least `id_min`. Every page tells whether its sender
-    /// has the whole history, so a request for no revisions is enough.
+    /// Makes `peer` send a page under an ID of at least `id_min`. Every page tells whether its
+    /// sender has the whole history, so a request for no revisions is enough.
     pub(super) fn probe(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

@@ -173,8 +173,8 @@ impl SnapshotTransfer {
     }
 
     /// Drops an interrupted download that reuses local values, if a checkpoint was written since it
-    /// looked them up. The checkpoint after that one could free their log files. No checkpoint starts
-    /// during an attempt.
+    /// looked them up. The checkpoint after that one could free their log files. No checkpoint
+    /// starts during an attempt.
     pub(super) fn drop_outdated_reuse(&mut self, engine: &mut Engine<impl Disk>) {
         let paused = self.receiver.as_ref().filter(|receiver| receiver.attempt.is_none());
         if paused.and_then(Receiver::reuses_since).is_some_and(|it| it != newest_checkpoint(engine))

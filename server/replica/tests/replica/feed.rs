@@ -1,4 +1,5 @@
-//! The feed on disk: its limits, and how it survives restarts, snapshots, corruption and a full disk.
+//! The feed on disk: its limits, and how it survives restarts, snapshots, corruption and a full
+//! disk.
 
 use bytes::Bytes;
 use engine::ValueRequest;

@@ -238,7 +238,8 @@ fn is_timeout_now(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Raft(Message::TimeoutNow { .. }))
 }
 
-/// Regression: a leader without history blocked writes every 5 s, for a transfer that always failed.
+/// Regression: a leader without history blocked writes every 5 s, for a transfer that always
+/// failed.
 #[test]
 fn leader_without_history_stops_trying_to_hand_over() {
     let (mut cluster, old, leader) = with_empty_follower();

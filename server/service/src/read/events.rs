@@ -182,8 +182,8 @@ impl View<'_> {
         Ok(self.finish(page, Response::Events { upto, events, more }).map(Events::Page))
     }
 
-    /// Like [`View::read_events`], for a watch whose position is in `run`. The page ends with the run
-    /// at the latest.
+    /// Like [`View::read_events`], for a watch whose position is in `run`. The page ends with the
+    /// run at the latest.
     ///
     /// Requires: the run is still in the feed.
     pub(crate) fn read_run_events(
@@ -237,8 +237,8 @@ impl View<'_> {
         }
     }
 
-    /// Adds the watched changes of `source`, which starts at `after`, to `changes` while they fit in
-    /// `page`. Returns [`Collected::stopped_at`]. `bytes_max` is [`PageEnd::bytes`].
+    /// Adds the watched changes of `source`, which starts at `after`, to `changes` while they fit
+    /// in `page`. Returns [`Collected::stopped_at`]. `bytes_max` is [`PageEnd::bytes`].
     fn select_changes<'c>(
         &'c self,
         reading: Reading<'_>,

@@ -1,7 +1,8 @@
 //! The directory of the runs on this node's disk, and the slots that they keep.
 //!
 //! A run is *distrusted* if it or one of its values is corrupt, or if its previous items no longer
-//! fit the window. Watches still read it, but its positions count as a hole until other runs fill it.
+//! fit the window. Watches still read it, but its positions count as a hole until other runs fill
+//! it.
 //!
 //! Invariants:
 //! - Trusted runs do not overlap, and `covered` is the union of their positions.
@@ -156,8 +157,8 @@ impl Runs {
         self.release(old.iter().flat_map(RunEntry::slots));
     }
 
-    /// Returns the requests that read the trusted runs with the revisions in `first..end`, or `None`
-    /// if there is a hole among them.
+    /// Returns the requests that read the trusted runs with the revisions in `first..end`, or
+    /// `None` if there is a hole among them.
     pub(crate) fn covering(&self, first: u64, end: u64) -> Option<Vec<ValueRequest>> {
         let (start, end) = (position_before(first), position_before(end));
         let runs = self.after(start).take_while(|run| run.start < end);

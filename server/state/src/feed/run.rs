@@ -2,8 +2,8 @@
 //! `docs/internals/state-format.md` specifies the layout.
 //!
 //! A run that a node writes from its window has the locations of large values, and the previous
-//! items, from which a restart rebuilds the window. A run from a peer embeds every value, and has no
-//! previous items.
+//! items, from which a restart rebuilds the window. A run from a peer embeds every value, and has
+//! no previous items.
 
 #![deny(clippy::indexing_slicing)]
 

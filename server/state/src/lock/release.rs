@@ -121,8 +121,8 @@ impl Release {
 }
 
 impl Locks {
-    /// Returns the cost of freeing a set of locks at `now_ms`, in the unit of [`ApplyBudget`]. Stops
-    /// counting above `cost_max`.
+    /// Returns the cost of freeing a set of locks at `now_ms`, in the unit of [`ApplyBudget`].
+    /// Stops counting above `cost_max`.
     pub(crate) fn release_cost(&self, set: ReleaseSet, now_ms: u64, cost_max: u64) -> u64 {
         let locks_max = cost_max.saturating_add(UNCOUNTED_LOCKS + 1);
         let locks_max = usize::try_from(locks_max).unwrap_or(usize::MAX);

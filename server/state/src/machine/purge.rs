@@ -27,8 +27,8 @@ pub(super) fn purge_all(store: &mut Store, budget: &mut ApplyBudget) -> Option<(
     store.keys.deferred().is_empty().then_some(())
 }
 
-/// Purges the deleted keys that an expiry of up to `keys_max` keys at the cluster time `now_ms` would
-/// skip. Returns `None` if that needs another step.
+/// Purges the deleted keys that an expiry of up to `keys_max` keys at the cluster time `now_ms`
+/// would skip. Returns `None` if that needs another step.
 pub(super) fn purge_for_expiry(
     store: &mut Store,
     now_ms: u64,

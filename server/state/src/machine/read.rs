@@ -279,8 +279,8 @@ impl State {
     }
 
     /// Returns the earliest cluster time at which an [`Expire`](crate::Command::Expire) has work to
-    /// do: a key's TTL or a lock delay ends. Visits the [unpurged](State::unpurged) keys that expire
-    /// earlier.
+    /// do: a key's TTL or a lock delay ends. Visits the [unpurged](State::unpurged) keys that
+    /// expire earlier.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let (key, lock) = (self.store.keys.first_expiry_ms(), self.locks.next_delay_end_ms());
         key.into_iter().chain(lock).min()

@@ -28,8 +28,8 @@ use crate::snapshot::{Tables, View, ViewProgress, packed, records};
 use crate::store::RevisionError;
 
 impl State {
-    /// Returns a view at the current applied index. A view is a point-in-time copy of the state, used
-    /// to write a checkpoint. It uses memory only for data that changes before it is written.
+    /// Returns a view at the current applied index. A view is a point-in-time copy of the state,
+    /// used to write a checkpoint. It uses memory only for data that changes before it is written.
     ///
     /// Requires: no key is [unpurged](State::unpurged), all compacted changes are
     /// [freed](State::untrimmed), and no entry is [partially applied](State::is_within_entry).

@@ -26,7 +26,8 @@ pub(super) struct ChangesView {
     starts: Starts,
     /// The changes whose item a later change has replaced, counted from the first change.
     replaced: Bitmap,
-    /// For each change, how many changes earlier its previous item was written; 0 if it is not linked.
+    /// For each change, how many changes earlier its previous item was written; 0 if it is not
+    /// linked.
     distances: Vec<u32>,
     snapshot_bytes: u64,
     is_corrupt: bool,

@@ -55,8 +55,8 @@ pub struct Expander {
 #[derive(Debug, Default)]
 struct Output {
     offset: u64,
-    /// A record that starts below this offset is never shortened, because the peer may have a part of
-    /// it.
+    /// A record that starts below this offset is never shortened, because the peer may have a part
+    /// of it.
     resume_offset: u64,
     reuse_upto: u64,
 }
@@ -92,8 +92,8 @@ impl Expander {
         self.remaining.is_some_and(|remaining| remaining.counts.sum() == 0)
     }
 
-    /// Returns how many bytes the large values add to plain records with locations, or `None` before
-    /// the header is decoded.
+    /// Returns how many bytes the large values add to plain records with locations, or `None`
+    /// before the header is decoded.
     pub fn located_bytes(&self) -> Option<u64> {
         self.remaining.map(|remaining| remaining.header.located_bytes)
     }

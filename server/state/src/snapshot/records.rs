@@ -1,8 +1,8 @@
 //! The snapshot format: the encoding and framing of the header and the records.
 //!
 //! `docs/internals/state-format.md` specifies the layout. From version 3, each record has a
-//! prefix with its kind and length, so a reader can skip it without decoding it. In version 2, the kind
-//! follows from the header's counts, and the length from the record's fields.
+//! prefix with its kind and length, so a reader can skip it without decoding it. In version 2, the
+//! kind follows from the header's counts, and the length from the record's fields.
 
 use engine::tree::Key;
 

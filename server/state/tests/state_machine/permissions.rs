@@ -198,7 +198,8 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         Operation::If { .. }, Operation::Require(_), Operation::Put { .. }, Operation::Delete(_),
         Operation::Add { .. }, Operation::PutSequential { .. }, Operation::Advance { .. }
     ] but not [
-        // Reads are not part of the command; `server/service/src/access/authorizer/tests.rs` covers them.
+        // Reads are not part of the command; `server/service/src/access/authorizer/tests.rs` covers
+        // them.
         Operation::Read(_)
     ]);
     operations

@@ -1,16 +1,16 @@
 //! Opens or resumes the session of a new connection.
 //!
-//! A client must never see an older state than it has seen before. If it reports a zxid or a session
-//! that this node has not applied, the node first catches up with the leader.
+//! A client must never see an older state than it has seen before. If it reports a zxid or a
+//! session that this node has not applied, the node first catches up with the leader.
 //!
-//! Moving a session takes a commit, but a client allows only a fraction of its session timeout for a
-//! handshake. If the commit is slow, the node therefore replies once the leader has renewed the
+//! Moving a session takes a commit, but a client allows only a fraction of its session timeout for
+//! a handshake. If the commit is slow, the node therefore replies once the leader has renewed the
 //! session, which needs no disk. It then answers pings, and starts no request until the commit. So
 //! no write of the previous connection takes effect after a request of this one.
 //!
 //! Moving a session also renews it, which only a client that may use the tree can do. But a client
-//! sends its password or SASL proof only after the handshake. For such a client, the node catches up
-//! with the leader and replies if the session exists. It moves the session after the login, and
+//! sends its password or SASL proof only after the handshake. For such a client, the node catches
+//! up with the leader and replies if the session exists. It moves the session after the login, and
 //! answers no ping before that.
 //!
 //! In both cases, and if it does not wait for the reply, a client can send requests and give up the

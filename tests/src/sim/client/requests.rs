@@ -291,9 +291,9 @@ impl Client {
     }
 
     /// Sends a transaction that creates the next sequential key, or appends two records. If the
-    /// worker has ever been granted a lock, the transaction also writes that lock's token, which may
-    /// be stale, to a fencing register. A fencing register is a key that rejects tokens lower than
-    /// the one it holds.
+    /// worker has ever been granted a lock, the transaction also writes that lock's token, which
+    /// may be stale, to a fencing register. A fencing register is a key that rejects tokens lower
+    /// than the one it holds.
     fn send_sequential(
         &mut self,
         at: usize,
