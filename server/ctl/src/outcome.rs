@@ -160,7 +160,7 @@ fn hint_of(error: &Error) -> Option<&'static str> {
              limits are fixed",
         ),
         ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending => {
-            Some("`holdfast status -o json` shows the version of each node; upgrade the older ones")
+            Some("`holdfast status -o json` shows each node's release; upgrade the older ones")
         }
         ErrorCode::Compacted | ErrorCode::FutureRevision => {
             Some("`holdfast status` shows the current revision and how much history is retained")

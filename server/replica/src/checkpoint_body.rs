@@ -251,7 +251,7 @@ pub(crate) fn encode_head(meta: &SnapshotMeta, out: &mut Vec<u8>) {
 /// Completes a state from a checkpoint with the part of its window that runs hold. Blocks. If a run
 /// is corrupt, the state lacks that part, as it does after a snapshot, and the result is `false`.
 pub fn load_window(state: &mut State, engine: &mut Engine<impl Disk>) -> bool {
-    let restored = state.restore_window(|run| engine.load_value(run).ok());
+    let restored = state::restore_window(state, |run| engine.load_value(run).ok());
     if let Err(error) = restored {
         tracing::error!(%error, "starting without the older revisions, which a peer must supply");
     }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use protocol::{ImportStep, LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
-use crate::history::HistoryPart;
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{
     APPEND_LEVEL, EXPIRY_BATCH_LEVEL, FEED_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL,
@@ -51,6 +50,15 @@ pub enum Expect<B = Bytes> {
     Value(B),
     /// The key's `mod_revision` equals this revision; 0 means that the key does not exist.
     Revision(u64),
+}
+
+/// One of the two parts of the history, which are compacted separately.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HistoryPart {
+    /// The changes in memory, which serve reads at past revisions and all watches.
+    Window,
+    /// The changes on disk, which serve watches without previous values.
+    Feed,
 }
 
 /// What a lock acquisition does if the lock is not available.

@@ -26,6 +26,7 @@ use engine::tree::{CompactKey, Hint, Range};
 use protocol::ChangePosition;
 
 use crate::changes::{Change, Changes, FillOrder};
+use crate::command::HistoryPart;
 use crate::heap_size::collection_bytes;
 use crate::item::{Item, ItemTree, hash_key};
 use crate::keys::SlotBytes;
@@ -79,15 +80,6 @@ pub struct HistoryExtent {
     pub ms: Option<u64>,
     /// The number of retained changes.
     pub changes: u64,
-}
-
-/// One of the two parts of the history, which are compacted separately.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HistoryPart {
-    /// The changes in memory, which serve reads at past revisions and all watches.
-    Window,
-    /// The changes on disk, which serve watches without previous values.
-    Feed,
 }
 
 /// The retention limits of the history.

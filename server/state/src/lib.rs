@@ -47,6 +47,7 @@ mod machine;
 mod metadata;
 mod operation;
 mod outcome;
+mod packing;
 mod quota;
 mod rbac;
 mod record_size;
@@ -65,7 +66,7 @@ pub use budget::{ApplyBudget, Progress};
 pub use change_reader::{ChangeRef, ChangeSlice};
 pub use command::{
     COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, Command, CommandError, CommandRef, Expect,
-    ExpectRef, KEY_BYTES_MAX, LockTerms, NUMBER_MAX, Origin, SESSION_TTL_MS_MAX,
+    ExpectRef, HistoryPart, KEY_BYTES_MAX, LockTerms, NUMBER_MAX, Origin, SESSION_TTL_MS_MAX,
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait, encode_lock_names,
 };
 pub use compare::{ComparedValue, Comparison, Operand, Verdict};
@@ -90,7 +91,7 @@ pub use feed::unwritten::Unwritten;
 pub use feed::{Feed, revision_after};
 pub use history::backfill::Backfill;
 pub use history::page::{HistoryPage, InvalidHistory, NextPage};
-pub use history::{HistoryExtent, HistoryPart, REVISION_TIME_STEP_MS, Retention, RevisionMeta};
+pub use history::{HistoryExtent, REVISION_TIME_STEP_MS, Retention, RevisionMeta};
 pub use import::{
     IMPORT_VERSION_MAX, ImportMarker, LocatedChange, encode_import_changes, import_changes,
     import_problem,
@@ -123,6 +124,7 @@ pub use rbac::{
     NAME_BYTES_MAX, Permission, RESERVED_KEYS, Record, ResourceKind, Target, UserPermissions, Verb,
     Verbs, is_valid_name,
 };
+pub use restore::window::restore_window;
 pub use restore::{ReceivedPrefix, RestoreError, Restorer, ReusableValues};
 #[cfg(any(test, feature = "simulated"))]
 pub use self_check::BitFlip;

@@ -84,7 +84,8 @@ fn tail_replays_from_disk_what_has_left_the_memory() {
     assert!(node.text(&["status"]).contains("watches can replay"));
     for _ in 0..2 {
         let tail = node.run(&["tail", "--from", "2", "--limit", "8", "-o", "json"]).expect(0, &[]);
-        let replayed = tail.json_lines().into_iter().map(|line| line["value"].clone());
+        let replayed =
+            tail.json_lines().into_iter().map(|line| line["changes"][0]["value"].clone());
         assert_eq!(replayed.collect::<Vec<_>>(), values);
         node.restart();
     }

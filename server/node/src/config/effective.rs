@@ -14,7 +14,10 @@ impl Loaded {
     pub fn to_file(&self) -> String {
         let mut text = format!("# Effective configuration of node {}.\n\n", self.config.id);
         for setting in SETTINGS.iter().filter(|setting| setting.flag != "peers") {
-            let line = match self.value_text(setting) {
+            // This default differs between reads and watches, so no value stands for it.
+            let is_split =
+                setting.flag == "history-bytes-max" && !self.given.contains_key(setting.flag);
+            let line = match self.value_text(setting).filter(|_| !is_split) {
                 Some(value_text) => format!("{} = {}", setting.key(), literal(&value_text)),
                 None => format!("# {}: {}", setting.key(), setting.default_text()),
             };
@@ -231,6 +234,7 @@ mod tests {
             "certificate_names",
             "space_max",
             "memory_max",
+            "history_bytes_max",
             "lease_reads",
             "stale_reads_max",
             "replace_wiped_after",

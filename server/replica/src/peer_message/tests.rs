@@ -318,7 +318,7 @@ fn unsupported_version_is_reported() {
     let hello = with(&joined(&hello()), 10, newer);
     let refused = decode(&mut with(&hello, 11, newer + 2), 4096).unwrap_err();
     assert_eq!(refused, PeerFrameError::Version { theirs: versions(newer, newer + 2) });
-    assert!(refused.to_string().contains("supports peer protocol version 7 to 9"), "{refused}");
+    assert!(refused.to_string().contains("supports peer protocol version 8 to 10"), "{refused}");
 }
 
 /// The peer supports the current protocol version and the next one.

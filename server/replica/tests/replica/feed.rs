@@ -219,10 +219,11 @@ fn follower_that_discards_its_feed_is_no_copy_until_it_has_fetched_it_again() {
     await_rounds(&mut cluster, follower, 4);
     cluster.run_until(|cluster| is_copy(cluster).then_some(()));
     cluster.node(follower).state().write().discard_runs();
-    cluster.run_until(|cluster| {
+    for _ in 0..3_000 {
         cluster.hold_back(follower, |message| matches!(message, PeerMessage::FeedRun { .. }));
-        (!is_copy(cluster)).then_some(())
-    });
+        cluster.step();
+    }
+    assert!(!is_copy(&mut cluster));
     cluster.close_links(follower);
     cluster.reconnect(follower);
     await_rounds(&mut cluster, follower, 4);

@@ -8,9 +8,8 @@ use protocol::ImportStep;
 
 use super::COMMAND_HEADER_BYTES;
 use crate::command::{
-    COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, LockTerms, Origin, Wait,
+    COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, HistoryPart, LockTerms, Origin, Wait,
 };
-use crate::history::HistoryPart;
 use crate::import::ImportMarker;
 use crate::lease::LeaseCommand;
 use crate::metadata::{MetadataChange, MetadataKey, MetadataKind};

@@ -20,9 +20,8 @@ use protocol::ChangePosition;
 
 use super::run::EncodedRun;
 use crate::history::{History, position_before};
+use crate::packing::{LENGTH_MISMATCH, Problem, read_location};
 use crate::record_size::PREFIX_BYTES;
-use crate::snapshot::packed::read_location;
-use crate::snapshot::records::{LENGTH_MISMATCH, Problem, put_words};
 
 /// The size of a run's record in a checkpoint, without its list of slots.
 const RECORD_BYTES: usize = 60;
@@ -315,8 +314,9 @@ impl RunEntry {
     /// Appends the run's record for a checkpoint.
     pub(crate) fn encode(&self, is_trusted: bool, out: &mut Vec<u8>) {
         let RunEntry { start, end, last_ms, location, bytes, checksum, value_slots } = self;
-        put_words([start.revision, start.changes, end.revision, end.changes], out);
-        put_words([*last_ms, location.to_u64()], out);
+        let words =
+            [start.revision, start.changes, end.revision, end.changes, *last_ms, location.to_u64()];
+        out.extend(words.map(u64::to_le_bytes).as_flattened());
         let numbers = [*bytes, *checksum, is_trusted.into()];
         out.extend(numbers.iter().chain(value_slots).flat_map(|number| number.to_le_bytes()));
     }

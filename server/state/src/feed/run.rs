@@ -19,10 +19,10 @@ use crate::change_reader::ChangeRef;
 use crate::history::{MetaRun, RevisionMeta, meta_in};
 use crate::item::{INLINE_BYTES_MAX, Item, ItemRef, VERSION_MAX, VersionWord};
 use crate::limits::VALUE_BYTES_MAX;
-use crate::snapshot::packed::{
-    delta, flag, length, put_delta, put_key, put_varint, read_key, read_location, varint,
+use crate::packing::{
+    LENGTH_MISMATCH, Problem, delta, flag, length, put_delta, put_key, put_varint, read_key,
+    read_location, varint,
 };
-use crate::snapshot::records::{LENGTH_MISMATCH, Problem};
 use crate::value::{Digest, Stored, ValueRef};
 
 const VERSION: u8 = 1;

@@ -13,10 +13,10 @@ use mutant::Mutant;
 
 use crate::authorizer::Authorizer;
 use crate::budget::{ApplyBudget, DEFERRED_DELETE_COST, IncrementalDelete, Progress};
-use crate::command::{CommandRef, LockNames, Origin};
+use crate::command::{CommandRef, HistoryPart, LockNames, Origin};
 use crate::counters::{ClockError, CounterBound, CounterSource, bump_counter};
 use crate::entry::DecodedCommand;
-use crate::history::{History, HistoryPart, RevisionMeta};
+use crate::history::{History, RevisionMeta};
 use crate::import::ImportMarker;
 use crate::item::NewValue;
 use crate::keys::DeleteSet;

@@ -6,8 +6,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use engine::ValueRequest;
 use mutant::Mutant;
 use protocol::ChangePosition;
 
@@ -15,17 +13,15 @@ use super::State;
 use crate::deferred_drop::DeferredDrop;
 use crate::feed::Feed;
 use crate::feed::directory::Runs;
-use crate::feed::run::InvalidRun;
 use crate::history::backfill::Backfill;
 use crate::history::page::{InvalidHistory, NextPage};
 use crate::history::{History, RevisionMeta};
 use crate::keys::Keys;
 use crate::lock::Lock;
 use crate::record_size;
-use crate::restore::window::rebuild_window;
 use crate::snapshot::records::{Counts, Framing, Header, HistoryBounds};
 use crate::snapshot::{Tables, View, ViewProgress, packed, records};
-use crate::store::RevisionError;
+use crate::store::{RevisionError, Store};
 
 impl State {
     /// Returns a view at the current applied index. A view is a point-in-time copy of the state,
@@ -229,24 +225,9 @@ impl State {
         }
     }
 
-    /// Completes a state that was restored from a checkpoint: rebuilds the part of the window that
-    /// the checkpoint has omitted, from the runs that `read` returns. After an error, the state is
-    /// valid, but [lacks](State::missing_history) that part.
-    pub fn restore_window(
-        &mut self,
-        read: impl FnMut(&ValueRequest) -> Option<Bytes>,
-    ) -> Result<(), InvalidRun> {
-        let Some(partial) = self.store.history.as_ref().filter(|it| !it.is_complete()) else {
-            return Ok(());
-        };
-        let Some(runs) = self.runs.covering(partial.kept_from(), partial.held_from()) else {
-            return Ok(());
-        };
-        let runs = runs.iter().map(read);
-        let rebuilt = rebuild_window(partial, &self.store.keys, self.store.revision, runs);
-        let kept_from = partial.kept_from();
-        self.store.history = Some(rebuilt.inspect_err(|_| self.runs.distrust_from(kept_from))?);
-        Ok(())
+    /// Returns the parts that [`restore_window`](crate::restore_window) changes.
+    pub(crate) fn store_and_runs(&mut self) -> (&mut Store, &mut Runs) {
+        (&mut self.store, &mut self.runs)
     }
 
     /// Returns a copy-on-write clone of the key index.

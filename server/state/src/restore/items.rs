@@ -10,9 +10,10 @@ use crate::command::{KEY_BYTES_MAX, SESSION_WINDOW};
 use crate::history::RevisionMeta;
 use crate::item::{INLINE_BYTES_MAX, Item, VERSION_MAX, VersionWord};
 use crate::metadata::{MetadataKey, MetadataKind};
+use crate::packing::read_location;
 use crate::record_size::{ITEM_HEADER_BYTES, LOCATION_BYTES};
 use crate::session::{CachedResponse, Session, ZOOKEEPER_OWNER};
-use crate::snapshot::packed::{self, Entry, read_location};
+use crate::snapshot::packed::{self, Entry};
 pub(super) use crate::snapshot::records::LENGTH_MISMATCH;
 use crate::snapshot::records::{
     Kind, Problem, RESPONSE_BYTES, SESSION_HEADER_BYTES, TOO_LONG, USER_BYTES, VALUE_EMBEDDED,

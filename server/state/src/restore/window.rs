@@ -1,17 +1,37 @@
 //! Rebuilds the window at startup, from the runs and from the changes that the checkpoint holds.
 
 use bytes::Bytes;
+use engine::ValueRequest;
 
 use super::history::HistoryBuilder;
 use crate::feed::run::{InvalidRun, Run};
 use crate::history::{History, RevisionMeta};
 use crate::item::Item;
 use crate::keys::Keys;
+use crate::machine::State;
 use crate::snapshot::records::HistoryBounds;
+
+/// Completes a state that was restored from a checkpoint: rebuilds the part of the window that the
+/// checkpoint has omitted, from the runs that `read` returns. After an error, the state is valid,
+/// but [lacks](State::missing_history) that part.
+pub fn restore_window(
+    state: &mut State,
+    read: impl FnMut(&ValueRequest) -> Option<Bytes>,
+) -> Result<(), InvalidRun> {
+    let (store, runs) = state.store_and_runs();
+    let Some(partial) = store.history.as_ref().filter(|it| !it.is_complete()) else {
+        return Ok(());
+    };
+    let kept_from = partial.kept_from();
+    let Some(requests) = runs.covering(kept_from, partial.held_from()) else { return Ok(()) };
+    let rebuilt = rebuild_window(partial, &store.keys, store.revision, requests.iter().map(read));
+    store.history = Some(rebuilt.inspect_err(|_| runs.distrust_from(kept_from))?);
+    Ok(())
+}
 
 /// Returns the complete window of a store at `revision`. `runs` yields the consecutive runs that
 /// hold the revisions which `partial` lacks, or `None` for a run that is unreadable.
-pub(crate) fn rebuild_window(
+fn rebuild_window(
     partial: &History,
     keys: &Keys,
     revision: u64,

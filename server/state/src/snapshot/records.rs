@@ -14,6 +14,7 @@ use crate::item::Item;
 use crate::level::{FEED_LEVEL, LEASE_LEVEL, SCALE_LEVEL};
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};
+pub(crate) use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG};
 use crate::record_size::{
     ITEM_HEADER_BYTES, LOCATION_BYTES, PREFIX_BYTES, REVISION_META_BYTES_MAX,
 };
@@ -459,12 +460,6 @@ impl Framing {
         Ok(Some(RecordExtent { kind, prefix_bytes: PREFIX_BYTES, bytes, count: count.into() }))
     }
 }
-
-/// The reason why a record is invalid.
-pub(crate) type Problem = &'static str;
-
-pub(crate) const TOO_LONG: Problem = "its declared length exceeds the limit";
-pub(crate) const LENGTH_MISMATCH: Problem = "its fields do not match its declared length";
 
 impl Counts {
     /// Returns the kind of the next expected record, or `None` after the last.

@@ -75,7 +75,7 @@ fn compact(node: &mut Node, part: HistoryPart, revision: u64) {
 
 fn restart(node: &Node) -> Node {
     let mut node = reopen(node);
-    node.state.restore_window(|run| Some(node.log.read(run))).unwrap();
+    state::restore_window(&mut node.state, |run| Some(node.log.read(run))).unwrap();
     node
 }
 
@@ -245,12 +245,12 @@ fn state_hash_covers_the_floor_of_the_feed() {
 fn corrupt_run_at_startup_leaves_a_valid_state_without_the_window() {
     let node = written(10);
     let mut restarted = reopen(&node);
-    assert!(restarted.state.restore_window(|_| None).is_err());
+    assert!(state::restore_window(&mut restarted.state, |_| None).is_err());
     assert_eq!(restarted.state.hash(), node.state.hash());
     assert_eq!(restarted.state.readable(2), Err(RevisionError::Missing { revision: 2 }));
     // The next checkpoint lacks the slots of the previous values, so the runs must stay unused.
     let mut again = reopen(&restarted);
-    again.state.restore_window(|_| unreachable!("the runs are distrusted")).unwrap();
+    state::restore_window(&mut again.state, |_| unreachable!("the runs are distrusted")).unwrap();
     assert!(again.state.missing_history().is_some());
 }
 
