@@ -43,6 +43,7 @@ use crate::readers::WaitingReaders;
 use crate::reads::Reads;
 use crate::recovery::Recovery;
 use crate::repair::Repair;
+use crate::replays::Replays;
 use crate::report::{Check, Counters, Report};
 use crate::run_writer::RunWriter;
 use crate::scheduler::Scheduler;
@@ -117,6 +118,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     waiters: Waiters,
     reads: Reads,
     values: Values,
+    replays: Replays,
     deadlines: Deadlines,
     key_expiry: KeyExpiry,
     notifier: Notifier,
@@ -206,6 +208,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             waiters: Waiters::default(),
             reads: Reads::default(),
             values: Values::default(),
+            replays: Replays::default(),
             deadlines: Deadlines::default(),
             key_expiry: KeyExpiry::default(),
             notifier: Notifier::default(),

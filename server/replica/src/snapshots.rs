@@ -32,7 +32,6 @@ use self::history_copies::HistoryCopies;
 use self::history_receiver::HistoryReceiver;
 use self::history_sender::HistorySenders;
 use self::history_waiters::HistoryWaiters;
-use self::pacer::Pacer;
 use self::receiver::{Attempt, Receiver};
 use self::sender::{Order, Senders};
 use crate::checkpointer::Checkpointer;
@@ -40,6 +39,7 @@ use crate::commit_timer::Commits;
 use crate::context::{Context, Requester};
 use crate::input::{Outbox, ReplyTo};
 use crate::log_store::log_id_of;
+use crate::pacer::Pacer;
 use crate::peer_message::PeerMessage;
 use crate::run_writer::RunWriter;
 use crate::values::Values;
@@ -57,7 +57,6 @@ mod history_sender;
 mod history_waiters;
 mod install;
 mod outgoing;
-mod pacer;
 mod receiver;
 mod resume;
 mod sender;
@@ -255,7 +254,7 @@ impl SnapshotTransfer {
     ) {
         let (last, has_snapshot) = (cx.raft.last_index(), self.senders.is_active());
         let bytes_after = |index: LogIndex| cx.engine.log_bytes_after(index.0);
-        self.pacer.observe(cx.now, commits, last, has_snapshot, bytes_after);
+        self.pacer.observe(cx.now, commits, last, has_snapshot.into(), bytes_after);
         if !cx.is_running() {
             self.history_waiters.answer(cx);
             return self.history.abandon(cx.engine);

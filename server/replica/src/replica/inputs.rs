@@ -16,9 +16,9 @@ use crate::members;
 use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
 use crate::repair::FetchReply;
+use crate::replays::FeedRead;
 use crate::shutdown::Stop;
 use crate::snapshots::{ChunkRequest, ReceivedChunk};
-use crate::values::{FeedReader, Purpose};
 use crate::waiters::Waiter;
 
 /// A leader contradicts committed entries only if a forced vote has made the cluster lose them.
@@ -57,9 +57,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 // reused.
                 drop(pin);
             }
-            Input::FetchFeed { reply_to, run, wanted, pin: _pin } => {
-                let purpose = Purpose::Feed(FeedReader::Client(reply_to), *run);
-                self.values.read(&mut self.engine, purpose, wanted);
+            Input::FetchFeed { reply_to, run, wanted, pin } => {
+                self.replays.push(FeedRead { reply_to, run, wanted, pin });
             }
             Input::KeepAlive { reply_to, if_not_leader, session } => {
                 if self.should_forward(if_not_leader) {

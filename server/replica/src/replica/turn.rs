@@ -70,6 +70,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             &self.run_writer,
             commits,
         );
+        self.replays.advance(&mut context!(self), &mut self.values, commits);
         self.publish_availability();
         self.update_scheduler();
         self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);
@@ -108,6 +109,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.scheduler.next_due(),
             self.compactor.next_due(),
             self.snapshots.next_due(),
+            self.replays.next_due(),
             self.key_expiry.next_due(),
         ];
         timers.into_iter().flatten().fold(self.clock.next_tick(), Micros::min)

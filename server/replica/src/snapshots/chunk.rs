@@ -5,8 +5,8 @@ use bytes::Bytes;
 use engine::{ReadError, Reader, ValueRequest};
 
 use super::CHUNK_BYTES;
-use super::pacer::Pacer;
 use super::window::Window;
+use crate::pacer::Pacer;
 
 const CHUNK_BYTES_MIN: usize = 64 << 10;
 

@@ -11,9 +11,9 @@ use protocol::ChangePosition;
 use raft::{Lane, NodeId};
 use state::{RevisionError, Run};
 
-use super::pacer::Pacer;
 use crate::context::{Context, Requester};
 use crate::input::Outbox;
+use crate::pacer::Pacer;
 use crate::peer_message::PeerMessage;
 use crate::run_writer::run_size;
 use crate::values::{FeedReader, Purpose, Values};

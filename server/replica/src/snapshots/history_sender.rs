@@ -11,10 +11,10 @@ use raft::{Lane, Link, Micros, NodeId};
 use state::NextPage;
 
 use super::chunk::{Chunk, chunk_bytes};
-use super::pacer::Pacer;
 use super::window::Window;
 use crate::context::{Context, Requester};
 use crate::input::Outbox;
+use crate::pacer::Pacer;
 use crate::peer_message::PeerMessage;
 use crate::values::{Purpose, Values};
 use crate::worker::Task;

@@ -10,11 +10,11 @@ use raft::{Lane, Link, Micros, NodeId, SendId};
 
 use super::CHUNK_BYTES;
 use super::chunk::{Chunk, chunk_bytes};
-use super::pacer::Pacer;
 use super::stream::Stream;
 use super::window::Window;
 use crate::context::Context;
 use crate::input::Outbox;
+use crate::pacer::Pacer;
 use crate::peer_message::PeerMessage;
 use crate::values::{Purpose, Values};
 use crate::worker::Task;

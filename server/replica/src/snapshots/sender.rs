@@ -12,9 +12,9 @@ use raft::{Lane, Link, Micros, NodeId, SendId};
 
 use super::backoff::Backoff;
 use super::outgoing::{Outgoing, READ_ID_BIT, Request};
-use super::pacer::Pacer;
 use crate::context::Context;
 use crate::input::Outbox;
+use crate::pacer::Pacer;
 use crate::peer_message::PeerMessage;
 use crate::timing::{CHECKPOINT, STALLED_TRANSFER};
 use crate::values::Values;
@@ -75,7 +75,8 @@ impl Senders {
         Some(info)
     }
 
-    /// Whether any snapshot waits for a checkpoint, is being sent, or is being installed by its peer.
+    /// Whether any snapshot waits for a checkpoint, is being sent, or is being installed by its
+    /// peer.
     pub(super) fn is_active(&self) -> bool {
         !self.sending.is_empty() || !self.waiting.is_empty()
     }

@@ -1,10 +1,11 @@
-//! Limits the rate of all outgoing snapshots and history, so that they do not delay commits.
+//! Limits the rate of bulk transfers, so that they do not delay commits. One pacer serves all
+//! outgoing snapshots and history, and another one the replays of clients.
 //!
 //! The signal is the mean commit latency of each interval, compared with its average without a
 //! transfer. The rate halves when commits get slower, and grows otherwise.
 //!
-//! A snapshot stays faster than the growth of the log, or the receiver would never catch up. The
-//! missing history does not grow, so any rate completes it.
+//! A snapshot or a replay stays faster than the growth of the log, or its receiver would never catch
+//! up. The missing history does not grow, so any rate completes it.
 
 use raft::{LogIndex, Micros};
 
@@ -32,7 +33,7 @@ const ACTIVE_US: u64 = 2_000_000;
 const DRIFT_INTERVALS: u64 = 128;
 
 #[derive(Debug)]
-pub(super) struct Pacer {
+pub(crate) struct Pacer {
     /// Bytes per second.
     rate: u64,
     /// When the next chunk may be started.
@@ -75,16 +76,17 @@ impl Default for Pacer {
 impl Pacer {
     /// Follows the log, and adjusts the rate at the end of an interval. Must be called at the start
     /// of each round of [`Pacer::admits`]. `bytes_after` returns the size of the log after an index.
-    pub(super) fn observe(
+    /// The transfers must outrun the log's growth `log_multiple` times.
+    pub(crate) fn observe(
         &mut self,
         now: Micros,
         commits: Commits,
         last: LogIndex,
-        has_snapshot: bool,
+        log_multiple: u64,
         bytes_after: impl FnOnce(LogIndex) -> u64,
     ) {
         self.is_awaited = false;
-        if has_snapshot {
+        if log_multiple > 0 {
             self.active_until = now.plus(ACTIVE_US);
         }
         let elapsed_us = now.since(self.interval.start);
@@ -92,8 +94,8 @@ impl Pacer {
             let next = Interval { start: now, last, commits, sent_bytes: 0 };
             let ended = std::mem::replace(&mut self.interval, next);
             let per_second = |bytes: u64| bytes.saturating_mul(1_000_000) / elapsed_us;
-            let log_rate = if has_snapshot { per_second(bytes_after(ended.last)) } else { 0 };
-            let rate_min = RATE_MIN.saturating_add(log_rate / 2 * 3);
+            let log_rate = if log_multiple > 0 { per_second(bytes_after(ended.last)) } else { 0 };
+            let rate_min = RATE_MIN.saturating_add((log_rate / 2 * 3).saturating_mul(log_multiple));
             let latency_us = commits.mean_us_since(ended.commits);
             let sent_rate = per_second(ended.sent_bytes);
             if latency_us > 0 {
@@ -133,17 +135,17 @@ impl Pacer {
     }
 
     /// Whether a chunk may be started now. If not, [`Pacer::next_due`] tells when.
-    pub(super) fn admits(&mut self, now: Micros) -> bool {
+    pub(crate) fn admits(&mut self, now: Micros) -> bool {
         self.is_awaited |= now < self.next_at;
         now >= self.next_at
     }
 
     /// The chunk size that suits the current rate.
-    pub(super) fn chunk_bytes(&self) -> u64 {
+    pub(crate) fn chunk_bytes(&self) -> u64 {
         self.rate * CHUNK_US / 1_000_000
     }
 
-    pub(super) fn sent(&mut self, bytes: usize, now: Micros) {
+    pub(crate) fn sent(&mut self, bytes: usize, now: Micros) {
         self.active_until = now.plus(ACTIVE_US);
         self.interval.sent_bytes += bytes as u64;
         let start = self.next_at.0.max(now.0.saturating_sub(CHUNK_US));
@@ -151,19 +153,19 @@ impl Pacer {
     }
 
     /// Records that a snapshot, rather than history, has sent a chunk.
-    pub(super) fn snapshot_advanced(&mut self, now: Micros) {
+    pub(crate) fn snapshot_advanced(&mut self, now: Micros) {
         self.snapshot_until = now.plus(ACTIVE_US);
     }
 
     /// Charges the disk reads for a page of history, whose values are scattered over the log. They
     /// are free while snapshot chunks flow, which share the rate and must outrun the log.
-    pub(super) fn charge_history_reads(&mut self, values: usize, now: Micros) {
+    pub(crate) fn charge_history_reads(&mut self, values: usize, now: Micros) {
         if now >= self.snapshot_until {
             self.sent(values * READ_BYTES, now);
         }
     }
 
-    pub(super) fn next_due(&self) -> Option<Micros> {
+    pub(crate) fn next_due(&self) -> Option<Micros> {
         self.is_awaited.then_some(self.next_at)
     }
 }
@@ -199,9 +201,13 @@ mod tests {
             }
             let last = LogIndex(commit + 1);
             timer.observe(now, last.prev(), last);
-            pacer.observe(now, timer.commits(), last, transfer.is_snapshot && ms >= 1_000, |_| {
-                transfer.log_rate / 10
-            });
+            pacer.observe(
+                now,
+                timer.commits(),
+                last,
+                (transfer.is_snapshot && ms >= 1_000).into(),
+                |_| transfer.log_rate / 10,
+            );
             while ms >= transfer.first_chunk_ms && pacer.admits(now) {
                 pacer.sent(64 << 10, now);
                 sent += if ms + 1_000 >= transfer.end_ms { 64 << 10 } else { 0 };
@@ -279,7 +285,7 @@ mod tests {
             for ms in 0..=300 {
                 let (now, last) = (Micros(ms * 1_000), LogIndex(ms / commit_ms + 1));
                 timer.observe(now, last.prev(), last);
-                pacer.observe(now, timer.commits(), last, false, |_| 0);
+                pacer.observe(now, timer.commits(), last, 0, |_| 0);
             }
             assert_eq!(pacer.rate >> 20, mib_per_s);
         }
@@ -289,7 +295,7 @@ mod tests {
     #[test]
     fn waiting_snapshot_does_not_waive_the_read_charge() {
         let mut pacer = Pacer { rate: RATE_MIN, ..Pacer::default() };
-        pacer.observe(Micros(0), Commits::default(), LogIndex(0), true, |_| 0);
+        pacer.observe(Micros(0), Commits::default(), LogIndex(0), 1, |_| 0);
         pacer.charge_history_reads(1_024, Micros(0));
         assert_eq!(pacer.next_at, Micros(500_000));
     }
@@ -299,5 +305,12 @@ mod tests {
     fn rate_recovers_if_the_lowest_rate_does_not_speed_up_commits() {
         let rate = last_rate(Transfer { end_ms: 20_000, ..HISTORY }, slow_during_transfer);
         assert!(rate > RATE_INITIAL >> 20, "{rate} MiB/s");
+    }
+
+    #[test]
+    fn lowest_rate_outruns_the_log_for_every_replay() {
+        let mut pacer = Pacer { rate: 1, ..Pacer::default() };
+        pacer.observe(Micros(1_000_000), Commits::default(), LogIndex(0), 4, |_| 10 << 20);
+        assert_eq!(pacer.rate, RATE_MIN + (60 << 20));
     }
 }
