@@ -636,6 +636,20 @@ fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes(
     world.campaign(1);
 }
 
+/// Regression: the leader rejected proposals for a whole election timeout, although the target had
+/// lost the request and was back at once.
+#[test]
+fn transfer_request_is_repeated_on_a_new_link() {
+    let mut world = with_leader();
+    world.raft(1).transfer(Some(NodeId(2))).unwrap();
+    world.ready(1);
+    world.wire.clear();
+    world.cut(1, 2);
+    world.connect(1, 2);
+    world.settle();
+    assert_eq!(world.leader(), Some(2));
+}
+
 /// Regression: the leader wrongly considered its disk stalled during a burst of large values. Each
 /// write completed soon after the previous one, but the last writes had been queued for a long
 /// time.

@@ -9,7 +9,7 @@
 use crate::core::Core;
 use crate::leader::Leader;
 use crate::leader::progress::Progress;
-use crate::{Event, Message, NodeId, TransferError};
+use crate::{Event, Link, Message, NodeId, TransferError};
 
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -17,7 +17,8 @@ pub(crate) struct Transfer {
     pub(crate) target: NodeId,
     /// The tick at which the transfer times out.
     deadline: u64,
-    has_requested: bool,
+    /// The link on which `TimeoutNow` was sent.
+    requested_on: Option<Link>,
 }
 
 impl Leader {
@@ -42,7 +43,7 @@ impl Leader {
         };
         let latency = self.peer(target).map_or(0, |peer| peer.ack_latency.at(core.ticks()));
         let deadline = core.ticks() + core.election_timeout() + core.allowance(latency);
-        self.transfer = Some(Transfer { target, deadline, has_requested: false });
+        self.transfer = Some(Transfer { target, deadline, requested_on: None });
         Ok(target)
     }
 
@@ -81,9 +82,14 @@ impl Leader {
         furthest.filter(|_| core.log.membership().elects(&ids)).map(|peer| peer.id)
     }
 
-    /// Sends `TimeoutNow` to the target once it has the whole log.
+    /// Sends `TimeoutNow` to the target once it has the whole log. Sends it again on a new link,
+    /// because the target may have restarted before it could campaign.
     pub(super) fn maybe_send_timeout_now(&mut self, core: &mut Core) {
-        let Some(Transfer { target, has_requested: false, .. }) = self.transfer else { return };
+        let Some(Transfer { target, requested_on, .. }) = self.transfer else { return };
+        let link = core.link_to(target);
+        if link.is_none() || link == requested_on {
+            return;
+        }
         let last = core.log.last_index();
         // The transfer waits until the whole log is committed, unless the leader has unreadable
         // entries. Such a leader may be unable to replicate them to a quorum, so it leaves the
@@ -92,7 +98,7 @@ impl Leader {
         let holds_all = |progress: &Progress| progress.id == target && progress.match_index == last;
         if is_committed && self.progress.iter().any(holds_all) {
             self.transfer =
-                self.transfer.map(|transfer| Transfer { has_requested: true, ..transfer });
+                self.transfer.map(|transfer| Transfer { requested_on: link, ..transfer });
             self.has_sent_timeout_now = true;
             core.send(target, Message::TimeoutNow { term: core.term() });
         }
@@ -110,7 +116,7 @@ impl Leader {
                 self.transfer = None;
                 core.emit(Event::TransferFailed { target });
             }
-            Some(transfer) if should_resign && !transfer.has_requested => {
+            Some(transfer) if should_resign && transfer.requested_on.is_none() => {
                 let furthest = self.furthest(core, Some(transfer.target));
                 let target = furthest.unwrap_or(transfer.target);
                 self.transfer = Some(Transfer { target, ..transfer });
