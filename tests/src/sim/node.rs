@@ -470,6 +470,11 @@ impl Node {
         self.wall_ms = self.wall_ms.saturating_add_signed(by_ms);
     }
 
+    /// Describes the unanswered requests of the overload workload, if it runs.
+    pub fn describe_overload(&self) -> Option<String> {
+        self.process.as_ref()?.overload.as_ref().map(Overload::describe)
+    }
+
     /// Number of client requests outstanding at this node.
     pub fn requests(&self) -> usize {
         self.process.as_ref().map_or(0, |process| {

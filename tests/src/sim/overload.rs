@@ -89,6 +89,12 @@ impl Overload {
         counted + self.etcd.iter().map(EtcdClient::calls).sum::<usize>()
     }
 
+    /// Describes the unanswered requests.
+    pub fn describe(&self) -> String {
+        let calls: Vec<_> = self.etcd.iter().flat_map(EtcdClient::describe).collect();
+        format!("{} requests in the service, etcd calls {calls:?}", self.service.requests())
+    }
+
     /// Submits the requests that are due, and checks the results.
     pub fn run(&mut self, ctx: &mut Context) -> Result<(), String> {
         self.writer.run(&self.service, ctx)?;

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::{ChangePosition, Error, ErrorCode, KeyRange, Watch};
+use protocol::{ChangePosition, Error, ErrorCode, Event, KeyRange, Watch};
 use service::authenticator::Caller;
 use service::{Dispatcher, Op, Output, OutputQueue, Service, WatchPolicy};
 use state::RESERVED_KEYS;
@@ -22,6 +22,9 @@ use super::watch_checker::WatchResponse;
 
 /// The pause between two replays of one process, in microseconds.
 const PAUSE_US: u64 = 1_500_000;
+
+/// The difference between the IDs of a watch and of its progress requests.
+const PROGRESS_IDS: u64 = 1 << 32;
 
 /// Replays the history of one process.
 pub struct Replayer {
@@ -54,28 +57,24 @@ impl Replayer {
 
     /// Starts the next replay if it is due, and checks all output.
     pub fn run(&mut self, ctx: &mut Context) -> Result<(), String> {
-        if self.replay.is_none() && !self.is_finished && ctx.now_us() >= self.next_us {
-            self.start(ctx);
+        if !self.is_finished && ctx.now_us() >= self.next_us {
+            self.next_us = ctx.now_us() + PAUSE_US;
+            if self.replay.is_none() {
+                self.start(ctx);
+            } else {
+                // No page reports the last revisions if they have no event in the range.
+                let progress = Op::Progress(WatchPolicy::Native);
+                self.dispatcher.submit(self.last_id + PROGRESS_IDS, progress).ok();
+            }
         }
         while let Some(output) = self.dispatcher.poll() {
             #[expect(clippy::wildcard_enum_match_arm, reason = "other outputs end no replay")]
             match output {
                 Output::Events { id, page } if id == self.last_id => {
-                    let Some(replay) = &mut self.replay else { continue };
-                    let (upto, events) = (page.upto(), page.events().to_vec());
-                    let after = std::mem::replace(&mut replay.position, upto);
-                    if upto.revision >= replay.last_revision {
-                        self.is_finished = replay.is_final;
-                        self.stop();
-                    }
-                    ctx.counters.replayed_events += events.len() as u64;
-                    let watch = watch_after(after);
-                    ctx.watch_checker.check_response(WatchResponse {
-                        watch,
-                        after,
-                        upto,
-                        events,
-                    })?;
+                    self.advance(ctx, page.upto(), page.events().to_vec())?;
+                }
+                Output::Progress { id, revision } if id == self.last_id + PROGRESS_IDS => {
+                    self.advance(ctx, revision.into(), Vec::new())?;
                 }
                 Output::WatchFailed { id, error } if id == self.last_id => self.failed(&error)?,
                 Output::Closed(_) => return Err("the connection has closed".to_owned()),
@@ -85,8 +84,26 @@ impl Replayer {
         Ok(())
     }
 
+    /// Checks that `events` are all changes from the replay's position to `upto`.
+    fn advance(
+        &mut self,
+        ctx: &mut Context,
+        upto: ChangePosition,
+        events: Vec<Event>,
+    ) -> Result<(), String> {
+        let is_news = |replay: &&mut Replay| !events.is_empty() || upto >= replay.position;
+        let Some(replay) = self.replay.as_mut().filter(is_news) else { return Ok(()) };
+        let after = std::mem::replace(&mut replay.position, upto);
+        if upto.revision >= replay.last_revision {
+            self.is_finished = replay.is_final;
+            self.stop();
+        }
+        ctx.counters.replayed_events += events.len() as u64;
+        let watch = watch_after(after);
+        ctx.watch_checker.check_response(WatchResponse { watch, after, upto, events })
+    }
+
     fn start(&mut self, ctx: &Context) {
-        self.next_us = ctx.now_us() + PAUSE_US;
         let position = (self.first_revision().max(2) - 1).into();
         let last_revision = self.dispatcher.service().view().revision;
         self.last_id += 1;

@@ -91,6 +91,11 @@ impl EtcdClient {
         self.calls.len()
     }
 
+    /// Describes the calls that have not ended.
+    pub(super) fn describe(&self) -> impl Iterator<Item = String> {
+        self.calls.values().map(|call| format!("{:?} after {} bytes", call.kind, call.body.len()))
+    }
+
     /// Starts and cancels the calls that are due, runs the front end, and checks its output.
     pub(super) fn run(&mut self, service: &Arc<Service>, ctx: &mut Context) -> Result<(), String> {
         let now_us = ctx.now_us();

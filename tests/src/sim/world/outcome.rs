@@ -67,18 +67,23 @@ impl World {
                     let state = replica.state();
                     let state = state.read();
                     format!(
-                        "{:?} of term {}, last {}, commit {}, applied {}, state {:032x}",
+                        "{:?} of term {}, last {}, commit {}, applied {}, state {:032x}, \
+                         history {:x?}, missing history {:?}, has replayed {}",
                         raft.role(),
                         raft.term(),
                         raft.last_index(),
                         raft.commit_index(),
                         state.applied_index(),
-                        state.hash()
+                        state.hash(),
+                        state.hash_history(),
+                        state.missing_history(),
+                        node.has_replayed()
                     )
                 }
                 None => "no replica".to_owned(),
             };
             text.push(format!("node {}: {requests} requests unanswered, {state}", at + 1));
+            text.extend(node.describe_overload());
         }
         text.join("; ")
     }
