@@ -137,7 +137,10 @@ fn history(nodes: &[Node]) -> Option<String> {
         Some(held.unwrap_or(0).max(*node.figures.get("history_revision")?))
     };
     let readable = nodes.iter().filter_map(|node| Some((oldest(node)?, node)));
-    let (revision, node) = readable.min_by_key(|(revision, _)| *revision)?;
+    // A new member may still be fetching the feed.
+    let feed_bytes = |node: &Node| node.figures.get("feed_bytes").copied().unwrap_or(0);
+    let (revision, node) =
+        readable.min_by_key(|(revision, node)| (*revision, std::cmp::Reverse(feed_bytes(node))))?;
     let age = |name: &str| match node.figures.get(name)? / 1000 {
         seconds @ ..120 => Some(format!("{seconds} s")),
         seconds => Some(format!("{} min", seconds / 60)),
@@ -146,7 +149,7 @@ fn history(nodes: &[Node]) -> Option<String> {
         format!("history: {} retained, oldest readable revision {revision}", age("history_ms")?);
     let feed = node.figures.get("feed_revision").filter(|first| **first < revision);
     let Some((first, age)) = feed.zip(age("feed_ms")) else { return Some(text) };
-    let bytes = size(node.figures.get("feed_bytes").copied().unwrap_or(0));
+    let bytes = size(feed_bytes(node));
     Some(format!("{text}; watches can replay {age} from revision {first} ({bytes} on disk)"))
 }
 
