@@ -47,8 +47,9 @@ struct Placing {
     run: EncodedRun,
     /// The offset of the run in its batch of values.
     offset: usize,
-    /// [`Engine::captures`] when the run's batch began; `None` for a run from a peer.
-    captures: Option<u64>,
+    /// [`Engine::captures`] when the run's batch began, or when the run arrived from a peer.
+    captures: u64,
+    is_fetched: bool,
 }
 
 /// Returns the limits of the runs that this node writes.
@@ -93,10 +94,10 @@ impl RunWriter {
             let (Some(runs), captures) = (task.take(), *captures) else { return };
             self.encoding = None;
             for run in runs {
-                self.append(cx.engine, run, Some(captures));
+                self.append(cx.engine, run, captures, false);
             }
         }
-        if !self.is_due || self.placing.iter().any(|placing| placing.captures.is_some()) {
+        if !self.is_due || self.placing.iter().any(|placing| !placing.is_fetched) {
             return;
         }
         let state = cx.state.read();
@@ -117,19 +118,21 @@ impl RunWriter {
     /// Writes a run from a peer. Returns `false` if it is too large for this node's log.
     pub(crate) fn append_fetched(
         &mut self,
-        engine: &mut Engine<impl Disk>,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
         run: EncodedRun,
     ) -> bool {
-        let fits = Runs::batch_bytes(&run) <= engine.entry_bytes_max();
+        let run = cx.state.read().feed().share_current_values(run);
+        let fits = Runs::batch_bytes(&run) <= cx.engine.entry_bytes_max();
         if fits {
-            self.append(engine, run, None);
+            let captures = cx.engine.captures();
+            self.append(cx.engine, run, captures, true);
         }
         fits
     }
 
     /// Whether a run from a peer waits for the disk.
     pub(crate) fn has_fetched(&self) -> bool {
-        self.placing.iter().any(|placing| placing.captures.is_none())
+        self.placing.iter().any(|placing| placing.is_fetched)
     }
 
     /// Records that a batch of values is durable. Returns whether it holds a run.
@@ -142,7 +145,7 @@ impl RunWriter {
         let Some(placed) = self.placing.pop_front_if(|placing| placing.id == id) else {
             return false;
         };
-        if placed.captures.is_none_or(|captures| captures == cx.engine.captures()) {
+        if placed.captures == cx.engine.captures() {
             cx.state.write().runs_mut().insert(placed.run, location.plus(placed.offset));
         }
         cx.engine.commit_history_values(id);
@@ -158,9 +161,15 @@ impl RunWriter {
         }
     }
 
-    fn append(&mut self, engine: &mut Engine<impl Disk>, run: EncodedRun, captures: Option<u64>) {
+    fn append(
+        &mut self,
+        engine: &mut Engine<impl Disk>,
+        run: EncodedRun,
+        captures: u64,
+        is_fetched: bool,
+    ) {
         let (batch, offset) = Runs::batch_of(&run);
         let id = engine.append_history_values(batch);
-        self.placing.push_back(Placing { id, run, offset, captures });
+        self.placing.push_back(Placing { id, run, offset, captures, is_fetched });
     }
 }

@@ -26,8 +26,10 @@ use mutant::Mutant;
 use protocol::ChangePosition;
 
 use crate::history::{History, position_before};
+use crate::item::Item;
 use crate::store::{RevisionError, Store, compacted};
 use directory::Runs;
+use run::EncodedRun;
 use unwritten::Unwritten;
 
 pub(crate) mod directory;
@@ -97,6 +99,16 @@ impl<'a> Feed<'a> {
         let gap = self.runs.hole(position_before(history.feed_from()));
         let end = gap.end.min(local_start(history, self.runs));
         (gap.start < end).then_some(gap.start..end)
+    }
+
+    /// Lets a run from a peer point to the current values among its changes, so that this node
+    /// stores them once. The replacement of a corrupt run keeps its copies, since the current value
+    /// may be the corrupt one.
+    pub fn share_current_values(self, run: EncodedRun) -> EncodedRun {
+        if !self.runs.distrusted().is_empty() {
+            return run;
+        }
+        run.sharing(|key| self.store.keys.item(key).map(Item::to_ref))
     }
 
     /// Returns the first position from `from` on whose change this node has, or will have in a run.

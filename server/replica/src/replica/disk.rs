@@ -172,8 +172,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             (FeedReader::Client(reply_to), Some(error)) => {
                 let message = format!(
-                    "this node cannot read the history at this position: {error}; retry while it \
-                     repairs the history from a peer, or use another node"
+                    "this node cannot read the history at this position: {error}; use another \
+                     node, or retry while a peer repairs it; if no peer has it, give it up with \
+                     `holdfast compact`"
                 );
                 context!(self).fail(reply_to, Error::not_done(ErrorCode::Unavailable, message));
             }

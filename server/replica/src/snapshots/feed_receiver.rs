@@ -124,7 +124,7 @@ impl FeedReceiver {
         let size = bytes.len() as u64;
         let reason = match EncodedRun::received(bytes, &gap, run_size(cx.engine, cx.tuning)) {
             Err(error) => Some(error.to_string()),
-            Ok(run) => (!writer.append_fetched(cx.engine, run))
+            Ok(run) => (!writer.append_fetched(cx, run))
                 .then(|| "a value is too large for this node's log".to_owned()),
         };
         if let Some(reason) = reason {

@@ -6,7 +6,7 @@ use engine::ValueRequest;
 use protocol::{ChangePosition, ErrorCode};
 use replica::peer_message::PeerMessage;
 use replica::{Answer, HistoryLimits, Input};
-use state::{FEED_LEVEL, Run};
+use state::{Command, FEED_LEVEL, Origin, Run};
 
 use crate::catch_up::{assert_has_first_value, overwrite};
 use crate::cluster::Cluster;
@@ -157,6 +157,30 @@ fn rebuilt_node_fetches_the_feed_and_keeps_it_across_a_restart() {
     cluster.isolate(follower);
     cluster.restart(follower);
     await_rounds(&mut cluster, follower, 29);
+}
+
+/// Regression: a rebuilt node stored each current value twice. Its disk filled up, and as the leader
+/// it cut the feed to make room for the copies.
+#[test]
+fn fetched_runs_point_to_the_current_values() {
+    let (mut cluster, leader) = with_feed(30);
+    let follower = leader % 3 + 1;
+    let current = cluster.read(leader, state::State::revision);
+    for _ in 0..100 {
+        let put = Command::Put { key: "other".into(), value: vec![0; 50_000].into() };
+        let request = cluster.propose(leader, Origin::NONE, &put);
+        cluster.answer(leader, request);
+    }
+    cluster.rebuild(follower);
+    cluster.await_state(follower, |state| state.keys() == KEYS + 1 && state.feed().gap().is_none());
+    let after = ChangePosition::from(current - 1);
+    let run = cluster.read(follower, |state| state.feed().run_after(after)).unwrap().unwrap();
+    let run = Run::decode(read(&mut cluster, follower, &run, Vec::new()).unwrap().remove(0));
+    let run = run.unwrap();
+    let change = run.changes_after(after).next().unwrap();
+    let key = change.key.bytes();
+    let expected = cluster.read(follower, |state| state.get(&key).unwrap().value_request(&key));
+    assert_eq!(change.after.unwrap().value_request(&key), Some(expected.unwrap()));
 }
 
 #[test]

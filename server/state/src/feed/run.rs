@@ -152,6 +152,24 @@ impl EncodedRun {
         Ok(EncodedRun { bytes, checksum, start, end, last_ms, slots: Vec::new() })
     }
 
+    /// Replaces each embedded value that `current` also has in the log with its location.
+    pub(super) fn sharing<'a>(self, current: impl Fn(&[u8]) -> Option<ItemRef<'a>>) -> EncodedRun {
+        let run = Run::decode(self.bytes).expect("the run has been validated");
+        let mut encoder = RunEncoder::new(run.start);
+        for ChangeRef { revision, key, mut after, .. } in run.changes_after(run.start) {
+            let key = key.bytes();
+            let identity = |it: &ItemRef<'_>| (it.mod_revision, it.version, it.checksum);
+            if let Some(item) = after.as_mut()
+                && let Some(same) = current(&key).filter(|it| identity(it) == identity(item))
+                && let ValueRef::At(location) = same.value
+            {
+                item.value = ValueRef::At(location);
+            }
+            encoder.put(&key, revision, || run.meta(revision), after);
+        }
+        encoder.finish(run.end)
+    }
+
     /// Returns the encoded run.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes

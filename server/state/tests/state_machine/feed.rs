@@ -161,7 +161,11 @@ fn feed_and_window_match_the_applied_changes_across_restarts() {
                 }
                 7 => _ = write_runs(&mut node, SIZE, 1 + below(40)),
                 8 => {
-                    compact(&mut node, HistoryPart::Window, (revision + 1).saturating_sub(below(9)))
+                    compact(
+                        &mut node,
+                        HistoryPart::Window,
+                        (revision + 1).saturating_sub(below(9)),
+                    );
                 }
                 9 => compact(&mut node, HistoryPart::Feed, revision.saturating_sub(below(60))),
                 10 => relocate(&mut node, &key),
