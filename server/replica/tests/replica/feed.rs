@@ -175,7 +175,7 @@ fn fetched_runs_point_to_the_current_values() {
     cluster.await_state(follower, |state| state.keys() == KEYS + 1 && state.feed().gap().is_none());
     let after = ChangePosition::from(current - 1);
     let run = cluster.read(follower, |state| state.feed().run_after(after)).unwrap().unwrap();
-    let run = Run::decode(read(&mut cluster, follower, &run, Vec::new()).unwrap().remove(0));
+    let run = Run::decode(read(&mut cluster, follower, &run, vec![run.clone()]).unwrap().remove(0));
     let run = run.unwrap();
     let change = run.changes_after(after).next().unwrap();
     let key = change.key.bytes();
