@@ -19,7 +19,12 @@ impl Node {
         {
             ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
-        self.take_requests(ctx.now_us());
+        if ctx.faults_stopped {
+            // A replay takes thousands of reads in a row, so late ones would outlast the run.
+            process.take_requests(|| None);
+        } else {
+            self.take_requests(ctx.now_us());
+        }
     }
 
     /// Whether this node has replayed its whole history since the faults stopped, if it must.
