@@ -261,8 +261,9 @@ impl Compactor {
             ended_leases: fitting.unwrap_or(u64::MAX).min(changes),
             bytes: if has_room { limits.feed_bytes } else { 0 },
         };
-        // A backlog delays checkpoints, so it must end before the window moves again.
-        let revision = revision.filter(|_| needs_room || !state.feed().has_backlog());
+        // A backlog delays checkpoints, so it must end before the window moves again. This holds
+        // even if memory is short, because the changes stay in memory until they are written.
+        let revision = revision.filter(|_| !has_room || is_short || !state.feed().has_backlog());
         let mut commands = feed.commands(&state, cx.engine, revision).into_iter().flatten();
         let first = commands.next();
         self.postponed = commands.next();
