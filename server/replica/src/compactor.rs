@@ -526,6 +526,19 @@ mod tests {
         node
     }
 
+    /// Regression: a lack of memory kept extending the backlog, so that no checkpoint began.
+    #[test]
+    fn window_waits_for_the_backlog_although_memory_is_short() {
+        let mut node = leader_with_history();
+        node.apply(&entry_of(0, &window_from(10)));
+        assert!(node.state.read().feed().has_backlog());
+        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
+        memory.tick(&mut node.cx(), false);
+        assert_eq!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory), None);
+        node.state.write().drop_backlog();
+        assert!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory).is_some());
+    }
+
     #[test]
     fn hidden_history_is_compacted_one_check_later_and_not_past_a_paged_read() {
         let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
