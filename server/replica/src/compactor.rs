@@ -255,7 +255,7 @@ impl Compactor {
         } else {
             state.compactable_to_with_pins(target, scan, &keep)
         };
-        // Writes that outrun the runs would exhaust the memory, so the feed gives way.
+        // If writes are faster than the run writer, compact the feed before memory runs out.
         let is_outrun = state.feed().has_backlog()
             && state.unpurged() == 0
             && fitting.is_some_and(|max| retained >= max + max / 2 + EARLY_EXCESS_CHANGES_MIN);

@@ -171,7 +171,7 @@ impl MemoryBudget {
     }
 
     /// Whether the history lacks the memory to retain the deletes of the unpurged keys. Measures
-    /// `state` anew, because a purge takes tens of MiB between two regular measurements.
+    /// `state` again, because a purge takes tens of MiB between two regular measurements.
     pub(crate) fn is_short_for_purge(&self, state: &State) -> bool {
         self.is_enforced(state.unpurged())
             && state.memory_bytes().total() > self.limits.state_bytes_max()
