@@ -50,6 +50,12 @@ pub trait ValueIndex {
     /// [`crate::value_footprint`].
     fn live_bytes(&self, slot: u32) -> u64;
 
+    /// Whether the caller would keep log file `slot` even without live values. Such a file is
+    /// collected only on a full disk.
+    fn is_retained(&self, _slot: u32) -> bool {
+        false
+    }
+
     /// Parses the `payload` of a log entry of the given `kind`, and calls `show` for each value in
     /// it that could be live.
     fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>));

@@ -27,6 +27,11 @@ impl ValueIndex for Cleanable<'_> {
         self.0.live_bytes(slot)
     }
 
+    /// The feed points to the old location of a moved value, so moving it would free nothing.
+    fn is_retained(&self, slot: u32) -> bool {
+        self.0.feed().runs().keeps_slot(slot)
+    }
+
     fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
         values_of(kind, payload, show);
     }

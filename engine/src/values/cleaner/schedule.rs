@@ -167,7 +167,9 @@ impl Cleaning {
     /// Begins a garbage collection run if the eligible log files contain too much dead data.
     fn search_victims(&mut self, index: &dyn ValueIndex, context: &mut CleanContext<'_>) {
         (self.needs_search, self.searched_at_bytes) = (false, context.written_bytes);
-        let candidates = context.slots.held().filter(|(slot, _)| !self.cleaner.skips(*slot));
+        let is_useful = |slot| self.urgency == Urgency::Full || !index.is_retained(slot);
+        let candidates =
+            context.slots.held().filter(|(slot, _)| !self.cleaner.skips(*slot) && is_useful(*slot));
         let candidates = candidates.map(|(slot, since)| Candidate {
             slot,
             live_bytes: index.live_bytes(slot),

@@ -122,6 +122,11 @@ impl Runs {
         self.slots.keys().copied()
     }
 
+    /// Returns whether [`Runs::slots`] includes `slot`.
+    pub fn keeps_slot(&self, slot: u32) -> bool {
+        self.slots.contains_key(&slot)
+    }
+
     /// Distrusts the runs that hold changes of `revision` or a later one.
     pub(crate) fn distrust_from(&mut self, revision: u64) {
         let keys = self.after(position_before(revision)).map(|run| key_of(run.end).to_vec());
