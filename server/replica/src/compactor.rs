@@ -255,20 +255,15 @@ impl Compactor {
         } else {
             state.compactable_to_with_pins(target, scan, &keep)
         };
-        // If writes are faster than the run writer, compact the feed before memory runs out.
-        let is_outrun = state.feed().has_backlog()
-            && state.unpurged() == 0
-            && fitting.is_some_and(|max| retained >= max + max / 2 + EARLY_EXCESS_CHANGES_MIN);
-        let keeps_feed = has_room && !is_outrun;
         let feed = FeedLimits {
             since_ms: if self.limits.is_some_and(|it| it.is_feed_aged) { since_ms } else { 0 },
             released_below,
             ended_leases: fitting.unwrap_or(u64::MAX).min(changes),
-            bytes: if keeps_feed { limits.feed_bytes } else { 0 },
+            bytes: if has_room { limits.feed_bytes } else { 0 },
         };
         // A backlog delays checkpoints, so it must end before the window moves again. This holds
         // even if memory is short, because the changes stay in memory until they are written.
-        let revision = revision.filter(|_| !keeps_feed || is_short || !state.feed().has_backlog());
+        let revision = revision.filter(|_| !has_room || is_short || !state.feed().has_backlog());
         let mut commands = feed.commands(&state, cx.engine, revision).into_iter().flatten();
         let first = commands.next();
         self.postponed = commands.next();
@@ -542,21 +537,6 @@ mod tests {
         assert_eq!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory), None);
         node.state.write().drop_backlog();
         assert!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory).is_some());
-    }
-
-    /// Regression: changes that waited for their runs took several times the memory limit.
-    #[test]
-    fn feed_is_compacted_if_its_backlog_exceeds_the_memory() {
-        let mut node = leader_with_history();
-        node.apply(&entry_of(0, &window_from(10)));
-        let puts: Vec<_> = (0..100).map(|at| Operation::put(format!("z{at}"), "")).collect();
-        let entry = entry_of(0, &Command::Transaction { operations: encode_operations(&puts) });
-        (0..=EARLY_EXCESS_CHANGES_MIN / 100).for_each(|_| node.apply(&entry));
-        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
-        memory.tick(&mut node.cx(), false);
-        let compaction = Compactor::new(None).due_compaction(&node.cx(), 0, &memory).unwrap();
-        node.apply(&entry_of(0, &compaction));
-        assert!(!node.state.read().feed().has_backlog());
     }
 
     #[test]

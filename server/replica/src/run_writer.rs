@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | A checkpoint began since the batch did | Its runs are dropped, since it may lack their slots |
 //! | The disk is short of space | All runs are discarded, and none is written |
+//! | Changes arrive faster than their runs become durable | The node applies entries more slowly |
 //! | A follower's backlog never ends | The backlog is dropped, and fetched from a peer later |
 
 use std::collections::VecDeque;
@@ -15,7 +16,7 @@ use std::collections::VecDeque;
 use engine::disk::Disk;
 use engine::{Engine, Location};
 use raft::{Micros, RoleKind};
-use state::{EncodedRun, FEED_LEVEL, RunSize, Runs};
+use state::{EncodedRun, FEED_LEVEL, RunSize, Runs, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
@@ -26,6 +27,8 @@ use crate::worker::Task;
 
 /// A batch has at least this many runs, unless it is urgent, and at most four times as many.
 const BATCH_RUNS: u64 = 16;
+/// Backpressure begins when the unwritten changes would fill this many runs.
+const LAG_RUNS_MAX: u64 = 8 * BATCH_RUNS;
 /// The most runs that one tick forgets: well below a millisecond of work.
 const TICK_RUNS_MAX: usize = 1_024;
 
@@ -39,6 +42,12 @@ pub(crate) struct RunWriter {
     /// Whether the next turn should look for unwritten changes.
     is_due: bool,
     backlog_since: Option<Micros>,
+    /// No entry is applied once the next change has this number. `None` while the writer is idle.
+    ///
+    /// The limit is [`LAG_RUNS_MAX`] ahead of the writer. A large delete or a snapshot can leave far
+    /// more changes unwritten. The limit then advances at half of the writer's rate, so that the
+    /// writer catches up and no entry waits for more than one batch.
+    number_max: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -88,31 +97,41 @@ impl RunWriter {
         }
     }
 
-    /// Passes an encoded batch to the engine, and starts the next one if that is due.
-    pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    /// Passes an encoded batch to the engine, and starts the next one if that is due. Returns
+    /// whether entries that have waited for the writer may now be applied.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) -> bool {
         if let Some((task, captures)) = &self.encoding {
-            let (Some(runs), captures) = (task.take(), *captures) else { return };
+            let (Some(runs), captures) = (task.take(), *captures) else { return false };
             self.encoding = None;
             for run in runs {
                 self.append(cx.engine, run, captures, false);
             }
         }
         if !self.is_due || self.placing.iter().any(|placing| !placing.is_fetched) {
-            return;
+            return false;
         }
         let state = cx.state.read();
         self.is_due = state.feed().has_backlog();
         self.backlog_since = self.backlog_since.filter(|_| self.is_due);
-        if state.level() < FEED_LEVEL || state.is_quarantined() || !has_space_for_history(cx.engine)
-        {
-            return;
-        }
+        let (was_outrun, number_max) = (self.is_outrun(&state), self.number_max.take());
         let size = run_size(cx.engine, cx.tuning);
         let changes_min = BATCH_RUNS * size.changes as u64;
-        if let Some(unwritten) = state.feed().unwritten(changes_min, 4 * changes_min) {
+        if state.level() >= FEED_LEVEL
+            && !state.is_quarantined()
+            && has_space_for_history(cx.engine)
+            && let Some(unwritten) = state.feed().unwritten(changes_min, 4 * changes_min)
+        {
+            let by_lag = unwritten.first_number() + LAG_RUNS_MAX * size.changes as u64;
+            self.number_max = number_max.max(Some(by_lag.max(state.feed().next_number())));
             let task = cx.worker.spawn(move || unwritten.encode(size));
             self.encoding = Some((task, cx.engine.captures()));
         }
+        was_outrun && !self.is_outrun(&state)
+    }
+
+    /// Whether the next entry must wait until more runs are durable.
+    pub(crate) fn is_outrun(&self, state: &State) -> bool {
+        self.number_max.is_some_and(|max| state.feed().next_number() >= max)
     }
 
     /// Writes a run from a peer. Returns `false` if it is too large for this node's log.
@@ -145,6 +164,9 @@ impl RunWriter {
         let Some(placed) = self.placing.pop_front_if(|placing| placing.id == id) else {
             return false;
         };
+        if let Some(number_max) = self.number_max.as_mut().filter(|_| !placed.is_fetched) {
+            *number_max += placed.run.changes().div_ceil(2);
+        }
         if placed.captures == cx.engine.captures() {
             cx.state.write().runs_mut().insert(placed.run, location.plus(placed.offset));
         }
@@ -155,7 +177,7 @@ impl RunWriter {
 
     /// Drops the runs that are not durable yet, for example because the state is replaced.
     pub(crate) fn abandon(&mut self, engine: &mut Engine<impl Disk>) {
-        self.encoding = None;
+        (self.encoding, self.number_max) = (None, None);
         if let Some(last) = std::mem::take(&mut self.placing).back() {
             engine.commit_history_values(last.id);
         }

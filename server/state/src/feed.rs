@@ -141,9 +141,15 @@ impl<'a> Feed<'a> {
         Some(Unwritten {
             changes: changes.share(first, usize::try_from(count).ok()?),
             meta_runs: history.meta_runs_of(hole.start.revision + 1, revision),
+            first_number: first,
             start: hole.start,
             is_cut,
         })
+    }
+
+    /// Returns the number of the next change. Numbers are consecutive, and local to this state.
+    pub fn next_number(self) -> u64 {
+        self.store.history.as_ref().map_or(0, |history| history.changes().end())
     }
 
     /// Returns whether a change has left the window, and stays in memory until a run holds it.

@@ -28,9 +28,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// Applies queued committed entries. Stops early in three cases:
+    /// Applies queued committed entries. Stops early in four cases:
     ///
     /// - The work budget of this event-loop turn is spent.
+    /// - Too many changes wait for their runs.
     /// - The next entry has no disk location yet.
     /// - The next entry compares against a stored value that is still being read.
     pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
@@ -48,6 +49,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     continue;
                 }
                 if self.applier.budget().is_spent()
+                    || self.run_writer.is_outrun(&state)
                     || !self.apply_entry(&mut state, &batch, index, &payload)?
                 {
                     break;

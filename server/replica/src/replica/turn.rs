@@ -259,7 +259,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if streamed == Streamed::Corrupt {
             self.quarantine(Finding::Rotten);
         }
-        self.run_writer.advance(&mut context!(self));
+        if self.run_writer.advance(&mut context!(self)) {
+            self.applier.end_turn();
+        }
         if !self.applier.is_replaying() {
             collect_garbage(&mut context!(self));
             prefault_cache(&mut context!(self));

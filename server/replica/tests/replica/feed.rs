@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use engine::ValueRequest;
-use protocol::{ChangePosition, ErrorCode};
+use protocol::{ChangePosition, ErrorCode, KeyRange, Operation};
 use replica::peer_message::PeerMessage;
 use replica::{Answer, HistoryLimits, Input};
-use state::{Command, FEED_LEVEL, Origin, Run};
+use state::{Command, FEED_LEVEL, Origin, Run, encode_operations};
 
 use crate::catch_up::{assert_has_first_value, overwrite};
 use crate::cluster::Cluster;
@@ -110,6 +110,72 @@ fn restart_rebuilds_the_window_from_runs() {
     cluster.restart(leader);
     assert_eq!(cluster.read(leader, state::State::missing_history), None);
     assert_has_first_value(&mut cluster, leader);
+}
+
+/// Returns how many changes no run of `node` holds yet.
+fn unwritten(cluster: &mut Cluster, node: u64) -> u64 {
+    cluster.read(node, |state| {
+        let feed = state.feed();
+        feed.unwritten(1, 1).map_or(0, |first| feed.next_number() - first.first_number())
+    })
+}
+
+/// Returns a transaction that puts `count` keys.
+fn bulk_write(count: u64) -> Command {
+    let puts: Vec<_> = (0..count).map(|key| Operation::put(format!("key-{key}"), "")).collect();
+    Command::Transaction { operations: encode_operations(&puts) }
+}
+
+/// Regression: bulk writes outran the run writer, and their changes took several times the memory
+/// limit.
+#[test]
+fn bulk_writes_wait_for_the_run_writer() {
+    let (mut cluster, leader) = led_with_history(HistoryLimits::default());
+    let mut requests = Vec::new();
+    for _ in 0..200 {
+        requests.push(cluster.propose(leader, Origin::NONE, &bulk_write(200)));
+        cluster.step();
+        for node in 1..=3 {
+            let unwritten = unwritten(&mut cluster, node);
+            assert!(unwritten < 4_000, "node {node} has {unwritten} unwritten changes");
+        }
+    }
+    for request in requests {
+        assert!(matches!(cluster.answer(leader, request), Answer::Outcome(_)));
+    }
+    cluster.assert_converges();
+}
+
+#[test]
+fn writes_continue_while_the_runs_of_a_large_delete_are_written() {
+    let (mut cluster, leader) = led_with_history(HistoryLimits::default());
+    for round in 0..100 {
+        let puts: Vec<_> =
+            (0..200).map(|key| Operation::put(format!("{round}/{key}"), "")).collect();
+        cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
+    }
+    let delete = [Operation::Delete(KeyRange::all())];
+    cluster.execute(leader, &Command::Transaction { operations: encode_operations(&delete) });
+    cluster.run_until(|cluster| (unwritten(cluster, leader) > 15_000).then_some(()));
+    cluster.execute(leader, &bulk_write(1));
+    assert!(unwritten(&mut cluster, leader) > 10_000);
+}
+
+/// Regression: the garbage collector scanned and copied log files that the feed kept anyway.
+#[test]
+fn values_are_not_moved_while_the_feed_keeps_their_log_file() {
+    let (mut cluster, leader) = with_feed(1);
+    for cold in 0..10 {
+        let (key, value) = (format!("cold-{cold}").into(), vec![0; VALUE_BYTES].into());
+        cluster.execute(leader, &Command::Put { key, value });
+        write(&mut cluster, leader, 5);
+    }
+    cluster.advance(1_000);
+    assert_eq!(cluster.node(leader).engine().status().values_moved, 0);
+    let revision = cluster.read(leader, state::State::revision);
+    cluster.execute(leader, &Command::Compact { revision, by_leader: false });
+    write(&mut cluster, leader, 10);
+    cluster.run_until(|it| (it.node(leader).engine().status().values_moved > 0).then_some(()));
 }
 
 #[test]

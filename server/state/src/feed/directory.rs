@@ -75,7 +75,7 @@ impl Runs {
     ///
     /// Requires: none of the slots of its values has been freed.
     pub fn insert(&mut self, run: EncodedRun, location: Location) {
-        let EncodedRun { bytes, checksum, start, end, last_ms, slots } = run;
+        let EncodedRun { bytes, checksum, start, end, last_ms, slots, .. } = run;
         let (bytes, value_slots) = (length_u32(bytes.len()), slots.into());
         self.add(RunEntry { start, end, last_ms, location, bytes, checksum, value_slots });
         let replaced = |covered: &[Range<ChangePosition>], run: &RunEntry| {

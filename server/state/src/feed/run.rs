@@ -65,6 +65,7 @@ pub struct EncodedRun {
     pub(super) start: ChangePosition,
     pub(super) end: ChangePosition,
     pub(super) last_ms: u64,
+    changes: usize,
     /// The slots of the new values that the run does not embed.
     pub(super) slots: Vec<u32>,
 }
@@ -148,8 +149,9 @@ impl EncodedRun {
             return EncodedRun::received(run.for_peer(&fitting, &[]), gap, size);
         }
         let (checksum, last_ms) = (engine::crc(&run.bytes), run.meta(u64::MAX).ms);
-        let Run { bytes, start, end, .. } = run;
-        Ok(EncodedRun { bytes, checksum, start, end, last_ms, slots: Vec::new() })
+        let Run { bytes, start, end, changes, .. } = run;
+        let changes = changes.len();
+        Ok(EncodedRun { bytes, checksum, start, end, last_ms, changes, slots: Vec::new() })
     }
 
     /// Replaces each embedded value that `current` also has in the log with its location.
@@ -173,6 +175,11 @@ impl EncodedRun {
     /// Returns the encoded run.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
+    }
+
+    /// Returns the number of changes.
+    pub fn changes(&self) -> u64 {
+        self.changes as u64
     }
 }
 
@@ -475,7 +482,15 @@ impl RunEncoder {
         slots.sort_unstable();
         slots.dedup();
         let (checksum, last_ms) = (engine::crc(&bytes), self.meta.unwrap_or_default().ms);
-        EncodedRun { bytes: bytes.into(), checksum, start, end, last_ms, slots }
+        EncodedRun {
+            bytes: bytes.into(),
+            checksum,
+            start,
+            end,
+            last_ms,
+            changes: self.count,
+            slots,
+        }
     }
 }
 

@@ -14,12 +14,18 @@ const BATCH_BYTES: usize = 4 << 20;
 pub struct Unwritten {
     pub(super) changes: SharedChanges,
     pub(super) meta_runs: Vec<MetaRun>,
+    pub(super) first_number: u64,
     pub(super) start: ChangePosition,
     /// Whether the revision of the last change has further changes.
     pub(super) is_cut: bool,
 }
 
 impl Unwritten {
+    /// Returns the [number](super::Feed::next_number) of the first change.
+    pub fn first_number(&self) -> u64 {
+        self.first_number
+    }
+
     /// Encodes the changes, or a prefix of them, as consecutive runs.
     pub fn encode(&self, size: RunSize) -> Vec<EncodedRun> {
         let (mut runs, mut bytes) = (Vec::new(), 0);
