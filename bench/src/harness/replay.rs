@@ -89,14 +89,18 @@ pub fn run(options: &ReplayOptions) -> Result<ReplayReport, Error> {
     let fill_resident_mib_max = resident_mib_max(node.servers())?;
 
     // The restarts come first, so that no replay finds its data in the node's caches.
-    let crash = options.alternate("restart-crash", "restart after a crash, s", |side| {
-        let node = if side == Side::Figure { &mut node } else { &mut baseline };
-        node.servers().sandbox.kill(NODE);
-        Ok(node.start()?.seconds)
-    })?;
     let clean = options.alternate("restart-clean", "restart after a clean stop, s", |side| {
         let node = if side == Side::Figure { &mut node } else { &mut baseline };
         node.terminate()?;
+        Ok(node.start()?.seconds)
+    })?;
+    // A clean stop has left a checkpoint, so both nodes now get the same log to replay.
+    for node in [&mut node, &mut baseline] {
+        options.write(node.servers(), baseline_changes.div_ceil(2))?;
+    }
+    let crash = options.alternate("restart-crash", "restart after a crash, s", |side| {
+        let node = if side == Side::Figure { &mut node } else { &mut baseline };
+        node.servers().sandbox.kill(NODE);
         Ok(node.start()?.seconds)
     })?;
     let replay =
@@ -104,7 +108,8 @@ pub fn run(options: &ReplayOptions) -> Result<ReplayReport, Error> {
             Side::Figure => Ok(to_f64(*changes) / replay_seconds(node.servers(), &history)?),
             Side::Baseline => Ok(baseline.servers().measure(*peak)?.ops_per_s),
         })?;
-    drop(baseline);
+    // Deleting the baseline's files now could stall the disk during the next measurement.
+    baseline.terminate()?;
     let mut readers_events_per_s = Vec::new();
     let isolation = options.alternate("quiet", "put p99 beside readers ÷ alone, ms", |side| {
         if side == Side::Baseline {
@@ -116,8 +121,9 @@ pub fn run(options: &ReplayOptions) -> Result<ReplayReport, Error> {
     })?;
 
     let method = format!(
-        "The baseline node restarts with {baseline_changes} changes, and then runs {peak}. The \
-         quiet client runs {quiet} beside {readers} readers, which share one thread."
+        "The baseline node restarts with {baseline_changes} changes, and then runs {peak}. Before \
+         the crashes, both nodes get half as many more after a checkpoint. The quiet client runs \
+         {quiet} beside {readers} readers, which share one thread."
     );
     Ok(ReplayReport {
         changes: *changes,
@@ -143,11 +149,16 @@ impl ReplayOptions {
         eprintln!("starting a node and writing {changes} changes");
         let node = Holdfast::start(&harness, self.holdfast.as_deref(), 1, &[])?;
         let clock = Clock::start();
-        let history = runtime(1)?.block_on(async {
-            History::write(&node.client()?, changes, harness.keys, harness.value_bytes).await
-        })?;
+        let history = self.write(&node.servers, changes)?;
         let changes_per_s = to_f64(changes) / clock.elapsed().as_secs_f64();
         Ok((Node::Holdfast(node), Arc::new(history), changes_per_s))
+    }
+
+    fn write(&self, servers: &Servers, changes: u64) -> Result<History, Error> {
+        let Harness { keys, value_bytes, .. } = self.harness;
+        runtime(1)?.block_on(async {
+            History::write(&servers.client()?, changes, keys, value_bytes).await
+        })
     }
 
     /// Measures a figure and its baseline in alternating rounds.
