@@ -421,13 +421,15 @@ impl SlotTable {
         }
     }
 
-    /// Starts preallocating a log file if too few are free.
+    /// Starts preallocating a log file if too few are free. After the disk was full, it starts
+    /// earlier, so that a disk with new space does not count as nearly starved.
     pub(crate) fn replenish(&mut self, now_us: u64, is_disk_slow: bool, disk: &mut dyn Disk) {
         if self.can_postpone(is_disk_slow) {
             return;
         }
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
-        if self.preallocation.is_some() || is_early || self.ready_count() >= self.ready_target {
+        let wanted = self.ready_target * if self.retry_at_us.is_some() { 3 } else { 1 };
+        if self.preallocation.is_some() || is_early || self.ready_count() >= wanted {
             return;
         }
         let slot = u32::try_from(self.slots.len()).expect("slots are numbered in 32 bits");
