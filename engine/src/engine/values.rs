@@ -213,8 +213,8 @@ impl<D: Disk> Engine<D> {
             return false;
         }
         let purpose = match owner {
-            ValuesOwner::Cleaner | ValuesOwner::History => Purpose::Cleaning,
-            ValuesOwner::Snapshot | ValuesOwner::Repair => Purpose::Entries,
+            ValuesOwner::Cleaner => Purpose::Cleaning,
+            ValuesOwner::Snapshot | ValuesOwner::Repair | ValuesOwner::History => Purpose::Entries,
         };
         let may_grow = owner != ValuesOwner::History || !self.slots.is_starved();
         let ready_slot = self.slots.ready_for(purpose).filter(|_| may_grow);

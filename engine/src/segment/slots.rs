@@ -53,8 +53,8 @@ use crate::segment::zero_fill::ZeroFill;
 /// of the reserved files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Log entries, repaired values, and the values of an incoming snapshot. On a full disk, the
-    /// proposer uses [`crate::SpaceLevel`] to decide which entries to write.
+    /// Log entries, repaired values, history, and the values of an incoming snapshot. On a full
+    /// disk, the proposer uses [`crate::SpaceLevel`] to decide which entries to write.
     Entries,
     /// Garbage collection. The collector frees more log files than it takes, but it frees them only
     /// later. It must therefore leave one free file for the hard state.

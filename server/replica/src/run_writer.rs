@@ -29,6 +29,8 @@ use crate::worker::Task;
 const BATCH_RUNS: u64 = 16;
 /// Backpressure begins when the unwritten changes would fill this many runs.
 const LAG_RUNS_MAX: u64 = 8 * BATCH_RUNS;
+/// It also begins when they take this much memory, which long keys reach first.
+const LAG_BYTES_MAX: u64 = 64 << 20;
 /// The most runs that one tick forgets: well below a millisecond of work.
 const TICK_RUNS_MAX: usize = 1_024;
 
@@ -121,7 +123,8 @@ impl RunWriter {
             && has_space_for_history(cx.engine)
             && let Some(unwritten) = state.feed().unwritten(changes_min, 4 * changes_min)
         {
-            let by_lag = unwritten.first_number() + LAG_RUNS_MAX * size.changes as u64;
+            let fitting = LAG_BYTES_MAX / state.feed().change_bytes().max(1);
+            let by_lag = unwritten.first_number() + fitting.min(LAG_RUNS_MAX * size.changes as u64);
             self.number_max = number_max.max(Some(by_lag.max(state.feed().next_number())));
             let task = cx.worker.spawn(move || unwritten.encode(size));
             self.encoding = Some((task, cx.engine.captures()));

@@ -132,7 +132,7 @@ impl Scheduler {
         weigh: impl FnOnce() -> usize,
     ) -> bool {
         if self.last_sender.replace(sender).is_some_and(|last| last != sender) {
-            self.competing_until = Micros(now.0 + COMPETITION_US);
+            self.enforce_window(now);
         }
         if self.queue.is_empty() {
             self.waiting_since = now;
@@ -143,6 +143,12 @@ impl Scheduler {
             }
         }
         self.overtakes(sender, bytes + Proposal::OVERHEAD_BYTES, weigh)
+    }
+
+    /// Applies the window for a while, even if there is only one flow.
+    #[inline]
+    pub(crate) fn enforce_window(&mut self, now: Micros) {
+        self.competing_until = Micros(now.0 + COMPETITION_US);
     }
 
     /// Returns whether a command is light enough to pass the queue and a full window.
@@ -166,7 +172,7 @@ impl Scheduler {
         // Raft's limit on uncommitted bytes does not bound such work, so even a lone flow needs the
         // window.
         if weight > Proposal::OVERHEAD_BYTES {
-            self.competing_until = Micros(now.0 + COMPETITION_US);
+            self.enforce_window(now);
         }
         self.allowance = self.allowance.saturating_sub(weight);
         self.window.add_weight(weight);
@@ -264,7 +270,8 @@ impl Scheduler {
     }
 
     /// Decides whether commands may leave in the next turn. None do if `is_blocked`. The window
-    /// applies only while flows compete, or send commands with a weight.
+    /// applies only while flows compete or send commands with a weight, or while applying waits
+    /// for the run writer.
     pub(crate) fn plan_turn(&mut self, now: Micros, unapplied_bytes: usize, is_blocked: bool) {
         let has_room = now >= self.competing_until || self.window.admits(now, unapplied_bytes);
         self.allowance = if has_room && !is_blocked { self.turn_bytes } else { 0 };

@@ -152,6 +152,12 @@ impl<'a> Feed<'a> {
         self.store.history.as_ref().map_or(0, |history| history.changes().end())
     }
 
+    /// Estimates the average memory of a change.
+    pub fn change_bytes(self) -> u64 {
+        let Some(history) = &self.store.history else { return 0 };
+        history.memory_bytes() / (history.changes().end() - history.changes().first()).max(1)
+    }
+
     /// Returns whether a change has left the window, and stays in memory until a run holds it.
     pub fn has_backlog(self) -> bool {
         self.store.history.as_ref().is_some_and(|it| self.written_changes() < it.untrimmed())

@@ -48,8 +48,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 if index != self.applier.index().next() {
                     continue;
                 }
+                if self.run_writer.is_outrun(&state) {
+                    // A compaction must not wait behind all the writes of a lone client.
+                    self.scheduler.enforce_window(self.now);
+                    break;
+                }
                 if self.applier.budget().is_spent()
-                    || self.run_writer.is_outrun(&state)
                     || !self.apply_entry(&mut state, &batch, index, &payload)?
                 {
                     break;

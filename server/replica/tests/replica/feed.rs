@@ -147,6 +147,21 @@ fn bulk_writes_wait_for_the_run_writer() {
 }
 
 #[test]
+fn lone_client_stops_filling_the_log_while_applying_waits_for_runs() {
+    let (mut cluster, leader) = Cluster::led_with(|settings| {
+        (settings.tuning.run_changes, settings.tuning.window_bytes_max) = (4, 32 << 10);
+    });
+    cluster.await_state(leader, |state| state.level() >= FEED_LEVEL);
+    for _ in 0..300 {
+        cluster.propose(leader, Origin::NONE, &bulk_write(200));
+        cluster.step();
+    }
+    let applied = cluster.read(leader, state::State::applied_index);
+    let unapplied_bytes = cluster.node(leader).engine().log_bytes_after(applied);
+    assert!(unapplied_bytes < 256 << 10, "{unapplied_bytes} bytes");
+}
+
+#[test]
 fn writes_continue_while_the_runs_of_a_large_delete_are_written() {
     let (mut cluster, leader) = led_with_history(HistoryLimits::default());
     for round in 0..100 {
