@@ -41,6 +41,8 @@ mod revision_pins;
 const EARLY_CHECK_INTERVAL_US: u64 = 50_000;
 /// The smallest excess of changes that causes early checks.
 const EARLY_EXCESS_CHANGES_MIN: u64 = 32_768;
+/// A lack of memory does not compact the feed for this many ended leases, which take a few MiB.
+const ENDED_LEASES_MIN: u64 = 32_768;
 
 /// Minimum number of compacted changes freed per event-loop turn: a few hundredths of a millisecond
 /// of work.
@@ -255,15 +257,17 @@ impl Compactor {
         } else {
             state.compactable_to_with_pins(target, scan, &keep)
         };
+        // A follower that lacks space discards its own runs, so only this node's space counts.
+        let keeps_feed = cx.engine.space_level() == SpaceLevel::Plenty;
         let feed = FeedLimits {
             since_ms: if self.limits.is_some_and(|it| it.is_feed_aged) { since_ms } else { 0 },
             released_below,
-            ended_leases: fitting.unwrap_or(u64::MAX).min(changes),
-            bytes: if has_room { limits.feed_bytes } else { 0 },
+            ended_leases: fitting.unwrap_or(u64::MAX).max(ENDED_LEASES_MIN).min(changes),
+            bytes: if keeps_feed { limits.feed_bytes } else { 0 },
         };
         // A backlog delays checkpoints, so it must end before the window moves again. This holds
         // even if memory is short, because the changes stay in memory until they are written.
-        let revision = revision.filter(|_| !has_room || is_short || !state.feed().has_backlog());
+        let revision = revision.filter(|_| !keeps_feed || is_short || !state.feed().has_backlog());
         let mut commands = feed.commands(&state, cx.engine, revision).into_iter().flatten();
         let first = commands.next();
         self.postponed = commands.next();
@@ -537,6 +541,20 @@ mod tests {
         assert_eq!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory), None);
         node.state.write().drop_backlog();
         assert!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory).is_some());
+    }
+
+    /// Regression: a lack of memory compacted the feed up to the last ended lease.
+    #[test]
+    fn feed_keeps_a_few_ended_leases_although_memory_is_short() {
+        let mut node = leader_with_history();
+        let grant = state::LeaseCommand::Grant { id: 7, ttl_s: 60, remaining_ms: 0 };
+        node.apply(&entry_of(0, &Command::Lease(grant)));
+        node.apply(&put_entry());
+        node.apply(&entry_of(0, &Command::Lease(state::LeaseCommand::Revoke { id: 7 })));
+        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
+        memory.tick(&mut node.cx(), false);
+        let compaction = Compactor::new(None).due_compaction(&node.cx(), 0, &memory);
+        assert_eq!(compaction, Some(window_from(23)));
     }
 
     #[test]

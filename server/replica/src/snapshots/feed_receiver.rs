@@ -69,6 +69,10 @@ impl FeedReceiver {
         if let Some(pull) = self.pull.take_if(has_failed) {
             self.pass(pull.peer, cx.now);
         }
+        if is_complete || !has_space_for_history(cx.engine) {
+            // By the time of the next gap, the peers may have fetched what they lack now.
+            self.lacking.clear();
+        }
         if !has_space_for_history(cx.engine) {
             if std::mem::take(&mut self.has_fetched) {
                 self.backoff_us = (2 * self.backoff_us).clamp(SPACE_RETRY_US, BACKOFF_US_MAX);
@@ -161,5 +165,20 @@ impl FeedReceiver {
     /// Turns to the peer after `peer`, which has supplied nothing.
     fn pass(&mut self, peer: NodeId, now: Micros) {
         (self.next_peer, self.due_at) = (peer.0.saturating_add(1), Some(now.plus(PEER_RETRY_US)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Fixture;
+
+    /// Regression: an old answer made the leader compact a gap that the peer could have filled.
+    #[test]
+    fn answers_about_a_gap_are_forgotten_once_it_is_filled() {
+        let (mut node, mut receiver) = (Fixture::follower(), FeedReceiver::default());
+        receiver.lacking.insert(NodeId(2), 1.into()..9.into());
+        receiver.tick(&mut node.cx(), &mut Checkpointer::new(1 << 20));
+        assert!(receiver.lacking.is_empty());
     }
 }

@@ -193,6 +193,19 @@ fn values_are_not_moved_while_the_feed_keeps_their_log_file() {
     cluster.run_until(|it| (it.node(leader).engine().status().values_moved > 0).then_some(()));
 }
 
+/// Regression: the leader compacted the last copy of the feed, which freed nothing on the others.
+#[test]
+fn leader_keeps_its_feed_while_its_followers_are_full() {
+    let (mut cluster, leader) = with_feed(5);
+    for follower in (1..=3).filter(|node| *node != leader) {
+        cluster.disk(follower).set_capacity(Some(cluster.disk(follower).used_bytes()));
+    }
+    crate::space::fill(&mut cluster, leader, 0);
+    cluster.advance(3_000);
+    assert!(cluster.read(leader, |state| state.feed().first_revision()) <= 2);
+    await_rounds(&mut cluster, leader, 4);
+}
+
 #[test]
 fn size_limit_frees_the_oldest_slots() {
     let history =
