@@ -20,8 +20,8 @@ mod audit;
 /// The values that a replica shares with client connections. Only the replica writes them.
 #[derive(Clone, Debug, Default)]
 pub struct Signals {
-    /// Whether this node is the only voter. If so, connections may serve linearizable reads without
-    /// a quorum round trip, because nothing can be committed without this node.
+    /// Whether this node is the only member. If so, connections may serve linearizable reads
+    /// without a read index, because no other node commits or applies an entry.
     pub is_sole_voter: Arc<AtomicBool>,
     /// Until the state has applied this index, it may lack entries that this node had applied
     /// before it started.
@@ -126,7 +126,9 @@ impl Published {
     /// Must run before the Raft core's messages are sent, so that the flag is cleared before a
     /// promoted member can vote.
     pub(crate) fn update_sole_voter(&self, raft: &Raft, applied: LogId) {
-        let is_sole_voter = raft.membership().is_sole_voter(raft.id());
+        // A learner may apply an entry first, and show it to a client that then reads here.
+        let is_sole_voter =
+            raft.membership().is_sole_voter(raft.id()) && raft.membership().learners.is_empty();
         // Whether this node leads and has applied an entry of its own term. It has then applied all
         // earlier commits too.
         let knows_all = raft.is_leader_ready() && applied.term == raft.term();
@@ -183,6 +185,20 @@ mod tests {
         assert!(flag.load(Ordering::SeqCst));
         drop(published);
         assert!(!flag.load(Ordering::SeqCst));
+    }
+
+    /// Regression: a read returned less than a watch on a learner had already shown.
+    #[test]
+    fn sole_voter_with_a_learner_confirms_its_reads() {
+        let mut node = Fixture::leader();
+        let published = Published::new(&node.state.read(), Arc::default());
+        let applied = node.last_entry();
+        node.raft.applied(applied.index);
+        let mut membership = node.raft.membership().clone();
+        membership.learners.push(raft::NodeId(2));
+        node.raft.propose_membership(membership).unwrap();
+        published.update_sole_voter(&node.raft, applied);
+        assert!(!published.signals.is_sole_voter.load(Ordering::SeqCst));
     }
 
     #[test]

@@ -235,7 +235,7 @@ impl Service {
         self.replica.read_state().oldest_visible_change(previous)
     }
 
-    /// Whether this node is the only voter.
+    /// Whether this node is the only voter, and has no learner.
     pub fn is_sole_voter(&self) -> bool {
         self.replica.signals.is_sole_voter.load(Ordering::SeqCst)
     }

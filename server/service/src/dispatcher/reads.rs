@@ -64,7 +64,7 @@ impl<S: ReplySink> Dispatcher<S> {
         self.inputs.push(Input::Read(reply_to));
     }
 
-    /// Whether this node is the only voter. Its state is then always current, so linearizable reads
+    /// Whether this node is the only member. Its state is then always current, so linearizable reads
     /// need no read-index confirmation.
     pub(super) fn is_sole_voter(&self) -> bool {
         self.service.is_sole_voter()
