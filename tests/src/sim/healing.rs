@@ -118,7 +118,15 @@ impl Healing {
         }
         let is_wanted =
             if self.plan.only.is_some() { !self.has_begun } else { !ctx.faults_stopped };
-        if is_wanted && ctx.now_us() >= self.next_us && self.is_whole(nodes, ctx) {
+        // Only an operator may replace a member that had the last copy of the feed.
+        let has_feed = |node: &Node| {
+            node.replica().is_none_or(|replica| replica.state().read().feed().gap().is_none())
+        };
+        if is_wanted
+            && ctx.now_us() >= self.next_us
+            && self.is_whole(nodes, ctx)
+            && nodes[..self.size].iter().all(has_feed)
+        {
             let episode = self.plan.only.unwrap_or_else(|| Episode::draw(&mut self.random));
             self.begin(episode, nodes, ctx);
         }
