@@ -1,18 +1,22 @@
 """Turns the results into the blocks of the documents. Every published figure comes from here, and the prose around them has none."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
 from statistics import median
 from typing import Any
 
+from figures import charts
 from figures.commands import CONDITIONS, SECTIONS
-from figures.markdown import duration, number, shell, table
+from figures.markdown import duration, number, ranged, ratio, shell, table
 from figures.results import Results
 
 DOCUMENTS = ["README.md", "docs/benchmarks.md"]
 SYSTEMS = ["holdfast", "etcd", "zookeeper"]
-# The systems of `compare`, with each API beside its original.
-APIS = ["holdfast", "holdfast-etcd", "etcd", "holdfast-zookeeper", "zookeeper"]
+# The systems of `compare`, with each API beside its original, and their colors.
+APIS = {"holdfast": "#0072b2", "holdfast-etcd": "#56b4e9", "etcd": "#d55e00", "holdfast-zookeeper": "#56b4e9", "zookeeper": "#e69f00"}
+THROUGHPUT_PLOT = "docs/plots/throughput.svg"
+# The share of its capacity that an overloaded Go client should complete.
+OVERLOAD_TARGET = 0.9
 README_WORK = {
     "put:1x1": "Durable puts, one client",
     "put:30x33": "Durable puts, 990 in flight",
@@ -50,13 +54,18 @@ def errors(row: Any) -> str:
     return f", {row['errors']:,} errors" if row["errors"] else ""
 
 
+def rounds(row: Any, figure: str = "ops_per_s") -> list[float]:
+    """The figure of each round that has it. The rows of `scale` have only their median."""
+    return [sample[figure] for sample in row.get("rounds", [row]) if sample[figure] is not None]
+
+
 def rate(row: Any) -> str:
     return number(row["ops_per_s"]) + errors(row)
 
 
 def rate_and_p99(row: Any) -> str:
-    p99 = "–" if row["p99_us"] is None else number(row["p99_us"] / 1e3, 2)
-    return f"{number(row['ops_per_s'])} ({p99}){errors(row)}"
+    p99 = "–" if row["p99_us"] is None else number(row["p99_us"] / 1e3)
+    return f"{ranged(rounds(row))} ({p99}){errors(row)}"
 
 
 def latency(microseconds: float | None) -> str:
@@ -73,7 +82,7 @@ def by_work(results: Results, *names: str) -> dict[str, dict[str, Any]]:
     return works
 
 
-def comparison(results: Results, systems: Sequence[str], *names: str) -> str:
+def comparison(results: Results, systems: Collection[str], *names: str) -> str:
     def cells(rows: dict[str, Any]) -> list[str]:
         return [rate_and_p99(rows[system]) if system in rows else "–" for system in systems]
 
@@ -84,19 +93,24 @@ def comparison(results: Results, systems: Sequence[str], *names: str) -> str:
     return table(["Operations/s (p99 in ms)", *(titles(results)[system] for system in systems)], rows)
 
 
+def comparisons(results: Results) -> list[Any]:
+    return [results.report(name) for name in ("apis", "locks", "go-client", "valkey", "tls", "variants")]
+
+
+def spread(results: Results) -> str:
+    """The typical distance between the fastest and the slowest round of a comparison, relative to its result."""
+    rows = (row for report in comparisons(results) for row in report["rows"] if row["ops_per_s"])
+    return f"{median((max(rounds(row)) - min(rounds(row))) / row['ops_per_s'] for row in rows):.0%}"
+
+
 def setup(results: Results) -> str:
-    reports = [results.report(name) for name in ("apis", "locks", "go-client", "valkey", "tls", "variants")]
-    disk = [speed for report in reports for speed in report["disk_writes_per_s"]]
-    spreads = []
-    for row in (row for report in reports for row in report["rows"] if row["ops_per_s"]):
-        rates = [sample["ops_per_s"] for sample in row["rounds"]]
-        spreads.append((max(rates) - min(rates)) / row["ops_per_s"])
+    disk = [speed for report in comparisons(results) for speed in report["disk_writes_per_s"]]
     machine = "{cores} {processor} cores and {memory} of memory, under Linux {linux}".format_map(results.setup())
     return (
         f"The figures of clusters are from commit {results.setup()['commit']}, on one machine with {machine}.\n"
-        f"Its {results.setup()['file_system']} disk completed {number(min(disk), 2)} to {number(max(disk), 2)} "
+        f"Its {results.setup()['file_system']} disk completed {number(min(disk))} to {number(max(disk))} "
         "sequential durable 4 KiB writes/s.\n"
-        f"The fastest and the slowest round of a comparison typically differ by {median(spreads):.0%} of its result."
+        f"The fastest and the slowest round of a comparison typically differ by {spread(results)} of its result."
     )
 
 
@@ -115,8 +129,12 @@ def native_go(results: Results) -> str:
     limits = {"link": "10 kB gets, 100 Mbit/s link", "cores": "Puts, cores shared with the load"}
     overloads = ((label, report[f"overload {limit}"]) for limit, label in limits.items())
     overload = table(
-        ["Twice the capacity", "Successes ÷ capacity", "Goroutines", "Locks lost"],
-        ([label, f"{row['success_share']:.2f}", number(row["goroutines"], 2), str(row["locks_lost"])] for label, row in overloads),
+        ["Twice the capacity", "Successes ÷ capacity", f"Target of {OVERLOAD_TARGET}", "Goroutines", "Locks lost"],
+        (
+            [label, ranged(rounds(row, "success_share")), "Met" if row["success_share"] >= OVERLOAD_TARGET else "Missed"]
+            + [number(row["goroutines"]), str(row["locks_lost"])]
+            for label, row in overloads
+        ),
     )
     return f"{speed}\n\n{overload}"
 
@@ -146,7 +164,7 @@ def kubernetes(results: Results) -> str:
         ]
         for system, run in kubernetes_runs(results)
     )
-    return table(["System", "Nodes", "Writes/s", "Write p99", "Event p99", "Objectives"], rows)
+    return table(["System", "Nodes", "Writes/s", "Write p99", "Event p99", "SLOs"], rows)
 
 
 def degraded_runs(results: Results) -> dict[tuple[str, str], Any]:
@@ -162,13 +180,13 @@ def longest_s(run: Any, *figures: str) -> float | None:
 
 
 def write_pause(run: Any) -> str:
-    return number(longest_s(run, "pause_ms", "resume_ms") or 0, 2)
+    return number(longest_s(run, "pause_ms", "resume_ms") or 0)
 
 
 def degraded(results: Results) -> str:
     def cell(run: Any) -> str:
         wait = longest_s(run, "lock_pause_ms", "watch_pause_ms")
-        return write_pause(run) + ("" if wait is None else f" ({number(wait, 2)})")
+        return write_pause(run) + ("" if wait is None else f" ({number(wait)})")
 
     runs, names = degraded_runs(results), titles(results)
     rows = ([label, *(cell(runs[condition, system]) for system in SYSTEMS)] for condition, label in CONDITIONS.items())
@@ -187,8 +205,9 @@ def strain(results: Results) -> str:
         # A case without a latency has not served its quiet clients.
         p99s = {row["case"]: row["quiet_p99_ms"] or float("inf") for row in cases}
         worst = max(p99s, key=lambda case: p99s[case])
-        counts = [len(cases), sum(bool(row["misses"]) for row in cases)]
-        return [f"`{api}`", *map(str, counts), duration(median(p99s.values()) / 1e3), f"{duration(p99s[worst] / 1e3)} (`{worst}`)"]
+        missed = [f"`{row['case']}`" for row in cases if row["misses"]]
+        counts = [str(len(cases)), f"{len(missed)} ({', '.join(missed)})" if missed else "0"]
+        return [f"`{api}`", *counts, duration(median(p99s.values()) / 1e3), f"{duration(p99s[worst] / 1e3)} (`{worst}`)"]
 
     rows = results.report("strain")["rows"]
     headers = ["Misbehaving API", "Cases", "Missed a target", "Quiet put p99, median case", "Worst case"]
@@ -197,7 +216,7 @@ def strain(results: Results) -> str:
     return (
         table(headers, map(summary, dict.fromkeys(row["api"] for row in rows)))
         + f"\n\nIn total, {failures} quiet requests failed and {sessions} sessions were lost.\n"
-        + f"Beside 64,000 puts in flight, the median latency of a quiet put was {number(min(bulk), 2)} to {number(max(bulk), 2)} ms."
+        + f"Beside 64,000 puts in flight, the median latency of a quiet put was {number(min(bulk))} to {number(max(bulk))} ms."
     )
 
 
@@ -205,18 +224,18 @@ def restart(results: Results) -> str:
     def cells(line: str, row: Any) -> list[str]:
         keys = int(re.findall(r"--keys (\d+)", line)[0])
         label = f"{keys:,}" + (f", {titles(results)['etcd']}" if "--etcd" in line else "")
-        puts = number(median(row["puts_per_s"])) if row["puts_per_s"] else "–"
-        return [label, f"`{row['stop']}`", duration(median(row["seconds"])), number(max(row["resident_mib_max"])), puts]
+        puts = ranged(row["puts_per_s"]) if row["puts_per_s"] else "–"
+        return [label, f"`{row['stop']}`", ranged(row["seconds"]), number(max(row["resident_mib_max"])), puts]
 
     rows = (cells(command.line, results.report(command.name)["rows"][0]) for command in SECTIONS["restart"])
-    return table(["Keys", "Stop", "Restart", "Peak memory in MiB", "Puts/s"], rows)
+    return table(["Keys", "Stop", "Restart in s", "Peak memory in MiB", "Puts/s"], rows)
 
 
 def replay(results: Results) -> str:
     def column(report: Any) -> list[str]:
         rows = {row["name"]: row for row in report["rows"]}
         peak_mib = max(report["fill_resident_mib_max"], report["replay_resident_mib_max"])
-        return [number(median(rows["replay"]["values"]), 2), *(number(rows[name]["ratio"], 2) for name in ratios), number(peak_mib)]
+        return [number(median(rows["replay"]["values"])), *(number(rows[name]["ratio"]) for name in ratios), number(peak_mib)]
 
     ratios = {
         "replay": "Replay ÷ peak put rate",
@@ -238,7 +257,7 @@ def catch_up(results: Results) -> str:
     (paused,) = results.report("catch-up-etcd")["rows"]
     return (
         f"A paused follower catches up with a million keys in {duration(paused['value'])}, and etcd's in {duration(paused['baseline'])}.\n"
-        f"An empty follower replicates after it has received {number(size['value'] / size['baseline'], 2)} times the live data.\n"
+        f"An empty follower replicates after it has received {number(size['value'] / size['baseline'])} times the live data.\n"
         f"A snapshot transfer takes {duration(link['baseline'])} on loopback, "
         f"and {duration(link['value'])} with 100 ms of round-trip latency.\n"
         f"At half the peak load, the put p99 is {duration(put_p99['value'] / 1e3)} during a snapshot, "
@@ -251,8 +270,11 @@ def expiry(results: Results) -> str:
     if any(row["covered"] < len(row["rounds"]) for row in report["rows"]):
         raise SystemExit("the expiry outlasted a run of the section `expiry`; raise --seconds in its command")
     labels = {"nothing": "None", "expiry": "100,000 keys expire"}
-    rows = ([labels[row["event"]] + errors(row), *(latency(row[name]) for name in ("p99_us", "max_us"))] for row in report["rows"])
-    return table([f"Event during {number(report['peak_ops_per_s'] / 2)} puts/s", "p99", "Maximum"], rows)
+    rows = (
+        [labels[row["event"]] + errors(row), ranged([p99 / 1e3 for p99 in rounds(row, "p99_us")]), latency(row["max_us"])]
+        for row in report["rows"]
+    )
+    return table([f"Event during {number(report['peak_ops_per_s'] / 2)} puts/s", "p99 in ms", "Maximum"], rows)
 
 
 def scale(results: Results) -> str:
@@ -268,18 +290,17 @@ def scale(results: Results) -> str:
         "1 MiB values": point(values, 1 << 20),
         "Three nodes": point(nodes, 3),
         "Five nodes": point(nodes, 5),
-        f"One node, 5 GB of values in {max(row['resident_mib_max'] for row in large)} MiB": large,
+        f"One node, 5 GB of values in {number(max(row['resident_mib_max'] for row in large))} MiB": large,
     }
     return table(["Operations/s (p99 in ms)", "Puts", "Gets"], ([label, *map(rate_and_p99, rows)] for label, rows in points.items()))
 
 
 def features(results: Results) -> str:
-    def ratio(row: Any, plain: Any) -> str:
-        pairs = zip(row["rounds"], plain["rounds"], strict=True)
-        return f"{median(ours['ops_per_s'] / theirs['ops_per_s'] for ours, theirs in pairs):.2f}{errors(row)}"
+    def cell(row: Any, plain: Any) -> str:
+        return ratio([ours / theirs for ours, theirs in zip(rounds(row), rounds(plain), strict=True)]) + errors(row)
 
     def ratios(works: dict[str, dict[str, Any]], system: str, plain: str) -> list[str]:
-        return [ratio(rows[system], rows[plain]) for rows in works.values()]
+        return [cell(rows[system], rows[plain]) for rows in works.values()]
 
     tls, variants = by_work(results, "tls"), by_work(results, "variants")
     rows = [
@@ -289,10 +310,22 @@ def features(results: Results) -> str:
     return table(["Throughput with ÷ without", *map(work_label, tls)], rows)
 
 
+def api_titles(results: Results) -> dict[str, str]:
+    return {system: titles(results)[system] for system in APIS} | {"holdfast": "holdfast, Rust client"}
+
+
+def throughput_plot(results: Results) -> str:
+    works = by_work(results, "apis")
+    panels = {label: {system: rounds(works[work][system]) for system in APIS} for work, label in README_WORK.items()}
+    systems = {system: (title, APIS[system]) for system, title in api_titles(results).items()}
+    return charts.bars(panels, systems, 2, "Operations/s of three nodes on shared cores: median, and range of the rounds")
+
+
 def headline(results: Results) -> str:
     names, works, runs = titles(results), by_work(results, "apis"), degraded_runs(results)
+    noise = f"Rounds typically [differ by {spread(results)}](docs/benchmarks.md#setup)."
     speed = table(
-        ["Operations/s", "holdfast, Rust client", *(names[system] for system in APIS[1:])],
+        ["Operations/s", *api_titles(results).values()],
         ([label, *(rate(works[work][system]) for system in APIS)] for work, label in README_WORK.items()),
     )
     pauses = table(
@@ -302,8 +335,8 @@ def headline(results: Results) -> str:
     held = max((run["nodes"] for system, run in kubernetes_runs(results) if system == "holdfast" and run["holds"]), default=None)
     if held is None:
         raise SystemExit("no run of holdfast in the section `kubernetes` met its objectives; add a smaller one to its commands")
-    size = f"holdfast meets its latency objectives under the [simulated load](docs/benchmarks.md#kubernetes) of {held:,} Kubernetes nodes."
-    return f"{speed}\n\n{pauses}\n\n{size}"
+    size = f"In one run, holdfast met its SLOs under the [simulated load](docs/benchmarks.md#kubernetes) of {held:,} Kubernetes nodes."
+    return f"{noise}\n\n{speed}\n\n{pauses}\n\n{size}"
 
 
 # The text below the commands of each section.

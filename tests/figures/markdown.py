@@ -3,13 +3,25 @@
 import re
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
+from statistics import median
 
 BLOCK = re.compile(r"^<!-- figures:([\w-]+) -->\n.*?^<!-- /figures -->$", re.MULTILINE | re.DOTALL)
 
 
-def number(value: float, digits: int = 3) -> str:
-    """`value` with at most `digits` significant digits."""
-    return f"{float(f'{value:.{digits}g}'):,.10g}"
+def number(value: float) -> str:
+    """`value` with at most two significant digits."""
+    return f"{float(f'{value:.2g}'):,.10g}"
+
+
+def ranged(rounds: Sequence[float]) -> str:
+    """The median of the rounds, and their range unless it disappears in the rounding."""
+    low, high = number(min(rounds)), number(max(rounds))
+    return number(median(rounds)) + (f" [{low}–{high}]" if low != high else "")
+
+
+def ratio(rounds: Sequence[float]) -> str:
+    """The ratios of paired rounds. They are within the noise unless all of them are on one side of 1."""
+    return ranged(rounds) + (" (noise)" if min(rounds) <= 1 <= max(rounds) else "")
 
 
 def duration(seconds: float) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 from harness.processes import ROOT
 
-from figures.commands import BENCH, GO_BENCHMARK, PYTHON_BENCHMARK, Command
+from figures.commands import BENCH, Command
 
 
 class Results:
@@ -21,6 +21,9 @@ class Results:
 
     def setup(self) -> dict[str, str]:
         return dict(self.read("setup") or {})
+
+    def origin(self) -> str:
+        return "Commit {commit}, on {cores} {processor} cores, Linux {linux} and {file_system}.".format_map(self.setup())
 
     def require_setup(self, setup: Mapping[str, str]) -> None:
         """Records the setup of a new directory, or checks that it has not changed."""
@@ -52,7 +55,7 @@ class Results:
         words = shlex.split(command.line)
         if words[0] == BENCH:
             words.append("--json")
-        elif words[0] in (GO_BENCHMARK, PYTHON_BENCHMARK):
+        elif words[0].endswith(".py"):
             words[:1] = [sys.executable, str(ROOT / words[0])]
         elif words[0] == "cargo":
             words[2:2] = [f"--manifest-path={ROOT / 'Cargo.toml'}"]

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from harness.processes import ROOT
 
-from figures import blocks, log
+from figures import blocks, charts, failover, log
 from figures.commands import SECTIONS, Command
-from figures.markdown import BLOCK, duration, number, replace_blocks, shell
+from figures.markdown import BLOCK, duration, number, ranged, ratio, replace_blocks, shell
 from figures.results import Results
 
 
@@ -45,8 +45,22 @@ class StoredResults(unittest.TestCase):
 
 class Text(unittest.TestCase):
     def test_numbers_are_rounded_without_an_exponent(self) -> None:
-        self.assertEqual([number(value) for value in (1_234_567, 999.6, 12.34, 0.04567, 0)], ["1,230,000", "1,000", "12.3", "0.0457", "0"])
+        self.assertEqual([number(value) for value in (1_234_567, 999.6, 12.34, 0.04567, 0)], ["1,200,000", "1,000", "12", "0.046", "0"])
         self.assertEqual([duration(seconds) for seconds in (0.0123, 0.996, 19.2)], ["12 ms", "1 s", "19 s"])
+
+    def test_rate_has_the_range_of_its_rounds(self) -> None:
+        samples = [{"ops_per_s": rate} for rate in (1234, 987, 1560)]
+        self.assertEqual(
+            blocks.rate_and_p99({"ops_per_s": 1234, "p99_us": 2500, "errors": 0, "rounds": samples}), "1,200 [990–1,600] (2.5)"
+        )
+        self.assertEqual([ranged([5.0]), ranged([101, 102])], ["5", "100"])
+
+    def test_ratio_is_noise_if_its_rounds_disagree(self) -> None:
+        self.assertEqual([ratio([0.9, 1.1, 1.2]), ratio([0.7, 0.8, 0.9])], ["1.1 [0.9–1.2] (noise)", "0.8 [0.7–0.9]"])
+
+    def test_bar_has_a_whisker_only_with_a_range(self) -> None:
+        drawn = [charts.bars({"panel": {"a": rounds}}, {"a": ("A", "red")}, 1, "") for rounds in ([2], [1, 2, 4])]
+        self.assertEqual([chart.count("<path") for chart in drawn], [0, 1])
 
     def test_row_without_a_completed_operation_has_no_latency(self) -> None:
         self.assertEqual(blocks.rate_and_p99({"ops_per_s": 0, "p99_us": None, "errors": 7}), "0 (–), 7 errors")
@@ -66,7 +80,7 @@ class Text(unittest.TestCase):
 
     def test_documents_show_the_present_commands(self) -> None:
         found = [block for name in blocks.DOCUMENTS for block in BLOCK.finditer((ROOT / name).read_text())]
-        self.assertCountEqual([block[1] for block in found], [*SECTIONS, "log", "setup", "headline"])
+        self.assertCountEqual([block[1] for block in found], [*SECTIONS, "log", "failover", "setup", "headline"])
         for block in found:
-            if commands := {**SECTIONS, "log": [log.COMMAND]}.get(block[1]):
+            if commands := {**SECTIONS, "log": [log.COMMAND], "failover": [failover.COMMAND]}.get(block[1]):
                 self.assertIn(shell(command.line for command in commands), block[0], "run scripts/figures")

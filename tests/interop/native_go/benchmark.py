@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the native Go client beside etcd's Go client, and prints one JSON object with the medians of alternating rounds.
+"""Measures the native Go client beside etcd's Go client, and prints one JSON object with alternating rounds and their medians.
 
 Both clients load the same three holdfast nodes, and etcd's client also loads three etcd members. The native client then starts calls at
 twice its capacity while it holds a lock: gets of large values over a limited link, and puts that the machine's cores limit.
@@ -127,7 +127,7 @@ def main() -> None:
         for name, measure in parts.items():
             if arguments.only in (None, name):
                 measure(holdfast, arguments.rounds, f"-duration={arguments.seconds}s", samples)
-    print(json.dumps({name: summarize(rounds) for name, rounds in samples.items()}))
+    print(json.dumps({name: {**summarize(rounds), "rounds": rounds} for name, rounds in samples.items()}))
 
 
 if __name__ == "__main__":
