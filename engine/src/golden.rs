@@ -98,7 +98,7 @@ fn checkpoint_header() -> CheckpointHeader {
 }
 
 /// Compares `bytes` with the golden file `name`, and with its hex dump in
-/// `docs/internals/log-format.md`.
+/// `docs/internals/log-format.md` or in the README beside the file.
 fn check(name: &str, bytes: &[u8]) {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let path = root.join("tests/golden").join(name);
@@ -106,10 +106,11 @@ fn check(name: &str, bytes: &[u8]) {
         fs::write(&path, bytes).unwrap();
     }
     assert!(fs::read(&path).unwrap() == bytes, "{name} has changed");
-    let document = document();
+    let readme = fs::read_to_string(root.join("tests/golden/README.md")).unwrap();
+    let document = [document(), readme].concat();
     let block = document.split(&format!("```hex {name}\n")).nth(1).unwrap();
     let shown = block.split("```").next().unwrap();
-    assert_eq!(shown, dump(bytes), "docs/internals/log-format.md does not match {name}");
+    assert_eq!(shown, dump(bytes), "the documented dump does not match {name}");
 }
 
 fn document() -> String {
