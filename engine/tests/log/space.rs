@@ -199,6 +199,8 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
 #[test]
 fn enlarged_disk_is_not_short_of_slots() {
     let mut world = with_reserve(1);
+    checkpoint(&mut world).unwrap();
+    world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
     full(&world);
     fill(&mut world);
     for _ in 0..2 {
@@ -210,9 +212,7 @@ fn enlarged_disk_is_not_short_of_slots() {
     assert!(world.engine().is_short_of_slots());
     world.disk.set_capacity(None);
     world.disk.advance(world.disk.now_us() + 10_000_000);
-    world.turn().unwrap();
-    world.settle();
-    assert!(!world.engine().is_short_of_slots());
+    world.turn_until("a new slot", |world| !world.engine().is_short_of_slots());
 }
 
 fn freeable_bytes(world: &mut World, at: u64, live: &[u32]) -> u64 {

@@ -193,7 +193,6 @@ mod tests {
         let mut node = Fixture::leader();
         let published = Published::new(&node.state.read(), Arc::default());
         let applied = node.last_entry();
-        node.raft.applied(applied.index);
         let mut membership = node.raft.membership().clone();
         membership.learners.push(raft::NodeId(2));
         node.raft.propose_membership(membership).unwrap();
