@@ -5,6 +5,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from harness import sandbox
@@ -12,16 +13,20 @@ from harness.checks import Failure, exit_on_failure, require
 from harness.processes import ROOT, run
 
 
-def main(check: Callable[[Path], None]) -> None:
-    """Runs `check(program)` in a sandbox, where it can use the real ports and paths. The program is the script's argument."""
-    program = Path(sys.argv[1]).resolve()
+def temporary_directory() -> AbstractContextManager[str]:
+    return tempfile.TemporaryDirectory(prefix="holdfast-deploy-")
+
+
+def main(check: Callable[..., None], workspace: Callable[[], AbstractContextManager[str]] = temporary_directory) -> None:
+    """Runs `check(*programs)` in a sandbox, where it can use the real ports and paths. The programs are the script's arguments."""
+    programs = [Path(argument).resolve() for argument in sys.argv[1:]]
     with exit_on_failure():
         if sandbox.IS_INSIDE:
-            check(program)
+            check(*programs)
             return
         require(sandbox.is_available(), "this check creates namespaces and needs root")
-    with tempfile.TemporaryDirectory(prefix="holdfast-deploy-") as work:
-        sys.exit(sandbox.run([sys.executable, "-u", os.path.abspath(sys.argv[0]), program], Path(work)))
+        with workspace() as work:
+            sys.exit(sandbox.run([sys.executable, "-u", os.path.abspath(sys.argv[0]), *programs], Path(work)))
 
 
 def tool(name: str) -> str:

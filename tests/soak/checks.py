@@ -90,9 +90,10 @@ def project_checks() -> Iterator[Check]:
     yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90, ["go"])
     yield Check("release-files", 'scripts/release --holdfast "$HOLDFAST"', 60, ["dpkg-deb"])
     yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl", "go"])
-    for part in ("alerts", "unit", "dockerfile"):
+    for part in ("alerts", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
-    yield Check("deploy-debian", f"{NEEDS_ROOT}; scripts/check-deploy debian", 30)
+    for part, seconds in (("debian", 60), ("systemd", 240)):
+        yield Check(f"deploy-{part}", f"{NEEDS_ROOT}; scripts/check-deploy {part}", seconds)
     for part, seconds in (("compose", 90), ("kubernetes", 180), ("helm", 900)):
         yield Check(f"deploy-{part}", f"{NEEDS_ROOT}; scripts/check-deploy {part}", seconds, ["micromamba"])
     yield Check("documentation", DOCUMENTATION, 120)
