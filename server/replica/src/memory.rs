@@ -111,8 +111,8 @@ impl MemoryBudget {
         self.affordable_cache_bytes = self.cache_bytes.saturating_add_signed(sample.spare_bytes);
     }
 
-    /// Measures the node's memory use if that is due. Also resizes the caches, unless the node is
-    /// replaying its log, when it does not yet know which values are live.
+    /// Measures the node's memory use if that is due, and resizes the caches. A node that replays its
+    /// log does not yet know which values are live, so it resizes only caches that are too large.
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -129,7 +129,7 @@ impl MemoryBudget {
         self.set_state(state.memory_bytes());
         self.measured_changes = state.retained().map_or(0, |it| it.changes) + state.untrimmed();
         self.measured_unpurged = state.unpurged();
-        if !is_replaying {
+        if !is_replaying || self.cache_bytes > self.cache_bytes_max() {
             cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
         }
         let status = cx.engine.status();

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use engine::ValueRequest;
 use protocol::{ChangePosition, ErrorCode, KeyRange, Operation};
 use replica::peer_message::PeerMessage;
-use replica::{Answer, HistoryLimits, Input};
+use replica::{Answer, HistoryLimits, Input, MemoryLimits};
 use state::{Command, FEED_LEVEL, Origin, Run, encode_operations};
 
 use crate::catch_up::{assert_has_first_value, overwrite};
@@ -159,6 +159,24 @@ fn lone_client_stops_filling_the_log_while_applying_waits_for_runs() {
     let applied = cluster.read(leader, state::State::applied_index);
     let unapplied_bytes = cluster.node(leader).engine().log_bytes_after(applied);
     assert!(unapplied_bytes < 256 << 10, "{unapplied_bytes} bytes");
+}
+
+/// Regression: the runs that a restart wrote again stayed cached beyond the memory limit.
+#[test]
+fn restart_keeps_the_cache_within_the_memory_limit() {
+    let (mut cluster, leader) = Cluster::led_with(|settings| {
+        (settings.tuning.run_changes, settings.checkpoint_interval_bytes) = (4, 1 << 30);
+        (settings.engine.caches_segments, settings.engine.cache_bytes_max) = (true, 64 << 20);
+        settings.memory = MemoryLimits::strict(128 << 20);
+    });
+    cluster.await_state(leader, |state| state.level() >= FEED_LEVEL);
+    for _ in 0..300 {
+        cluster.execute(leader, &bulk_write(200));
+    }
+    let revision = cluster.read(leader, state::State::revision);
+    cluster.restart(leader);
+    cluster.await_state(leader, |state| state.revision() >= revision - 10);
+    assert_eq!(cluster.node(leader).engine().status().segment_cache_bytes, 0);
 }
 
 #[test]
