@@ -4,11 +4,10 @@
 //! leader to send.
 //!
 //! ```text
-//! space    the leader rejects                         a follower grants       both write
-//! Plenty   nothing                                    half a slot at a time
-//! Low      commands that add data: ResourceExhausted  a small credit          checkpoints that
-//! free slots Full     the other commands too: TooManyRequests    no credit               a
-//! checkpoint
+//! space   the leader rejects                         a follower grants  both write
+//! Plenty  nothing                                    half a slot
+//! Low     commands that add data: ResourceExhausted  a small credit     checkpoints to free slots
+//! Full    the other commands too: TooManyRequests    no credit          a checkpoint
 //! ```
 //!
 //! A follower does not know what an entry does before it is committed, so it signals low space
@@ -24,7 +23,7 @@
 use engine::disk::{Disk, Health, Shortage};
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
-use raft::{LogIndex, NodeId, Raft};
+use raft::{LogIndex, Micros, NodeId, Raft};
 use state::State;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
@@ -32,7 +31,7 @@ use crate::context::Context;
 use crate::handover::Handover;
 use crate::input::Outbox;
 use crate::peer_message::SpaceNeed;
-use crate::timing::{FULL_HANDOVER_AFTER_US, RETRY_AFTER_MS};
+use crate::timing::{CHECK_INTERVAL_US, FULL_HANDOVER_AFTER_US, RETRY_AFTER_MS};
 
 /// The largest replication credit: the entry bytes that a node allows its leader to send.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
@@ -56,6 +55,8 @@ pub(crate) struct DiskMonitor {
     /// Records when the size of the next checkpoint was last estimated. The value is the log growth
     /// since the last checkpoint, counted in quarters of a log file.
     sized_at: Option<u64>,
+    /// When that size is estimated again if space is low, however little the log grows.
+    next_estimate: Micros,
     /// The disk's progress counter at the last tick.
     progress: u64,
     handover: Handover,
@@ -73,7 +74,7 @@ impl DiskMonitor {
         applied: LogIndex,
         checkpointer: &mut Checkpointer,
     ) -> bool {
-        self.expect_checkpoint(cx.engine, &cx.state.read());
+        self.expect_checkpoint(cx.engine, &cx.state.read(), cx.now);
         let is_moved = applied.0 > newest_checkpoint(cx.engine);
         let frees = would_free(cx, applied);
         let is_urgent = frees || cx.engine.space_level() == SpaceLevel::Full;
@@ -109,11 +110,13 @@ impl DiskMonitor {
     }
 
     /// Updates the engine's estimate of the next checkpoint's size, each time the log has grown by
-    /// a quarter of a log file.
-    fn expect_checkpoint<D: Disk>(&mut self, engine: &mut Engine<D>, state: &State) {
+    /// a quarter of a log file. While space is low, it does so regularly, because deletes and
+    /// compactions shrink the state with little log.
+    fn expect_checkpoint<D: Disk>(&mut self, engine: &mut Engine<D>, state: &State, now: Micros) {
         let part = engine.log_bytes_since_checkpoint() / (engine.meta().slot_bytes / 4);
-        if self.sized_at != Some(part) {
-            self.sized_at = Some(part);
+        let is_due = engine.space_level() != SpaceLevel::Plenty && now >= self.next_estimate;
+        if is_due || self.sized_at != Some(part) {
+            (self.sized_at, self.next_estimate) = (Some(part), now.plus(CHECK_INTERVAL_US));
             engine.expect_checkpoint(state.view_bytes_estimate());
         }
     }

@@ -145,6 +145,40 @@ fn cluster_whose_disks_are_full_serves_again_when_every_other_key_is_deleted() {
     fill_and_resume(Half::EveryOther, |_, _| true);
 }
 
+/// Regression: the estimate of the next checkpoint changed only as the log grew, so the reserve of
+/// an emptied node stayed too large for its disk.
+#[test]
+fn cluster_whose_checkpoint_reserve_fills_the_disks_serves_again_after_a_range_delete() {
+    let (mut cluster, leader) = Cluster::led();
+    cluster.await_state(leader, |state| state.level() >= state::FEED_LEVEL);
+    for node in 1..=3 {
+        cluster.disk(node).set_capacity(Some(24 << 20));
+    }
+    let is_full = |cluster: &mut Cluster, round: u32| {
+        let put = |key| protocol::Operation::put(format!("{round:0500}/{key}"), "");
+        let operations = state::encode_operations(&(0..100).map(put).collect::<Vec<_>>());
+        let leader = cluster.leader();
+        let answer = cluster.execute(leader, &Command::Transaction { operations });
+        matches!(answer, Answer::Error(error) if error.code == ErrorCode::ResourceExhausted)
+    };
+    for round in 0.. {
+        assert!(round < 1_000, "the disks never fill");
+        if is_full(&mut cluster, round) {
+            // Compacting the history frees some space.
+            cluster.advance(3_000);
+            if is_full(&mut cluster, round) {
+                break;
+            }
+        }
+    }
+    let delete = Command::DeleteRange { start: "0".into(), end: Some("1".into()) };
+    let leader = cluster.leader();
+    let request = cluster.propose_freeing(leader, &delete);
+    assert!(matches!(cluster.answer(leader, request), Answer::Outcome(Outcome::Deleted { .. })));
+    cluster.advance(10_000);
+    assert!(!is_full(&mut cluster, 0));
+}
+
 #[test]
 fn full_leader_rejects_writes_and_recovers_if_only_one_follower_has_space() {
     fill_and_resume(Half::Older, |id, leader| id != leader % 3 + 1);
