@@ -12,7 +12,7 @@ from pathlib import Path
 from deployment import documented, main
 from harness.checks import passed, require, wait_until
 from harness.processes import ROOT, run
-from machine import READY, Machine, Site, build_package, workspace
+from machine import READY, Machine, Site, build_package
 
 ENABLED = "/etc/systemd/system/multi-user.target.wants/holdfast.service"
 
@@ -128,4 +128,4 @@ def check(program: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(check, workspace)
+    main(check)

@@ -3,30 +3,35 @@
 import os
 import shutil
 import sys
-import tempfile
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from pathlib import Path
 
 from harness import sandbox
 from harness.checks import Failure, exit_on_failure, require
-from harness.processes import ROOT, run
+from harness.processes import ROOT, WORK, run
+from seccomp import block_io_uring
+from workspace import join_cgroups, workspace
+
+BLOCKS_IO_URING = "DEPLOY_BLOCK_IO_URING" in os.environ
 
 
-def temporary_directory() -> AbstractContextManager[str]:
-    return tempfile.TemporaryDirectory(prefix="holdfast-deploy-")
-
-
-def main(check: Callable[..., None], workspace: Callable[[], AbstractContextManager[str]] = temporary_directory) -> None:
-    """Runs `check(*programs)` in a sandbox, where it can use the real ports and paths. The programs are the script's arguments."""
-    programs = [Path(argument).resolve() for argument in sys.argv[1:]]
+def main(check: Callable[..., None]) -> None:
+    """Runs `check(*files)` in a sandbox, where it can use the real ports and paths. The files are the script's arguments."""
+    files = [Path(argument).resolve() for argument in sys.argv[1:]]
     with exit_on_failure():
         if sandbox.IS_INSIDE:
-            check(*programs)
+            join_cgroups(WORK)
+            if BLOCKS_IO_URING:
+                block_io_uring()
+            check(*files)
             return
         require(sandbox.is_available(), "this check creates namespaces and needs root")
         with workspace() as work:
-            sys.exit(sandbox.run([sys.executable, "-u", os.path.abspath(sys.argv[0]), *programs], Path(work)))
+            sys.exit(sandbox.run([sys.executable, "-u", os.path.abspath(sys.argv[0]), *files], work))
+
+
+def version(program: Path) -> str:
+    return run(program, "--version").split()[1]
 
 
 def tool(name: str) -> str:

@@ -1,34 +1,30 @@
-"""Applies the plain manifest over that of release 0.1.2, and takes its pods through users, a lost volume, lag and full disks.
-
-The control plane is real; kubelet.py has the stand-ins for the rest.
-"""
+"""Applies the plain manifest over that of release 0.1.2, and takes its pods through users, a lost volume, lag and full disks."""
 
 import itertools
 from pathlib import Path
 
-from cluster import METRICS_PORT, Cluster
-from deployment import documented, main
+from cluster import Cluster
+from control_plane import SHORT_DNS_TTL_S
+from deployment import documented, main, version
 from harness.checks import passed, require, wait_until
 from harness.kubernetes import CORE
 from harness.processes import run
-from kubelet import http_get
 
 NUMBERS = (1, 2, 3)
 KEYS = (f"key-{number}" for number in itertools.count())
 VALUE = "v" * (1 << 20)
+# Settings with which a volume fills quickly.
+SMALL_FILES = """
+            - {name: HOLDFAST_SLOT_BYTES, value: 5MiB}
+            - {name: HOLDFAST_CHECKPOINT_INTERVAL_BYTES, value: 10MiB}
+"""
 
 
 def require_all_stay_ready(cluster: Cluster, when: str) -> None:
-    before = [cluster.pod(number).times_unready for number in NUMBERS]
-    cluster.wait_for_probes(6, *NUMBERS)
-    for number, times in zip(NUMBERS, before, strict=True):
-        pod = cluster.pod(number)
-        reason = http_get(number, METRICS_PORT, "/readyz", 5)[1]
-        require(pod.is_ready and pod.times_unready == times, f"holdfast-{number} became unready {when}: {reason}")
-
-
-def disruptions_allowed(cluster: Cluster) -> int:
-    return int(cluster.api.get("/apis/policy/v1/namespaces/default/poddisruptionbudgets/holdfast")["status"]["disruptionsAllowed"])
+    before = [cluster.pod(number).readiness_changed_at for number in NUMBERS]
+    cluster.wait_for_probes()
+    for pod, changed_at in zip(map(cluster.pod, NUMBERS), before, strict=True):
+        require(pod.is_ready and pod.readiness_changed_at == changed_at, f"{pod.name} became unready {when}: {pod.get('/readyz')}")
 
 
 def install_over_release(cluster: Cluster) -> None:
@@ -36,10 +32,11 @@ def install_over_release(cluster: Cluster) -> None:
     run("kubectl", "apply", "-f", "deploy/tests/holdfast-0.1.2.yaml")
     cluster.wait_for_endpoints(*NUMBERS)
     cluster.follow("kubectl exec holdfast-1 -- holdfast put release 0.1.2")
-    cluster.follow(documented("kubectl apply -f deploy/kubernetes/holdfast.yaml"))
-    cluster.wait_for_rollout()
+    with cluster.stopping_cleanly(*NUMBERS):
+        cluster.follow(documented("kubectl apply -f deploy/kubernetes/holdfast.yaml"))
+        cluster.wait_for_rollout()
     require(cluster.follow("kubectl exec holdfast-1 -- holdfast get release") == "0.1.2\n", "the new manifest lost the data")
-    wait_until("the disruption budget allows one drain", lambda: disruptions_allowed(cluster) == 1)
+    wait_until("the disruption budget allows one drain", lambda: cluster.disruptions_allowed() == 1)
     passed("the manifest applies over that of 0.1.2 under the restricted Pod Security Standard, and the pods keep their data")
 
 
@@ -57,7 +54,7 @@ def metrics(cluster: Cluster) -> None:
     rules = cluster.api.get("/apis/networking.k8s.io/v1/namespaces/default/networkpolicies/holdfast")["spec"]["ingress"]
     require(any(port["port"] == "metrics" for rule in rules if "from" not in rule for port in rule["ports"]), "scraping is not allowed")
     for number in NUMBERS:
-        require("\nholdfast_ready 1\n" in http_get(number, METRICS_PORT, "/metrics", 5)[1], f"holdfast-{number} exports no metrics")
+        require("\nholdfast_ready 1\n" in cluster.pod(number).get("/metrics")[1], f"holdfast-{number} exports no metrics")
     passed("every pod exports metrics, and the NetworkPolicy allows scraping")
 
 
@@ -68,10 +65,10 @@ def lost_volume(cluster: Cluster) -> None:
     cluster.wait_for_endpoints(1, 3)
     cluster.wait_for_endpoints(*NUMBERS)
     require_all_stay_ready(cluster, "after the replacement")
-    require(cluster.volume(2) is not lost, "the pod still has its old volume")
+    require(cluster.volume(2).name != lost.name, "the pod still has its old volume")
     require(cluster.uids(1, 3) == healthy, "the replacement stopped a healthy pod")
-    read = cluster.pod(2).container.exec(["holdfast", "get", "before", "--stale", "--user", "root", "--password-file", "-"], "secret\n")
-    require(read.stdout == "the loss\n", f"the new node lacks the data: {read}")
+    read = cluster.follow("kubectl exec --stdin holdfast-2 -- holdfast get before --stale --user root --password-file - <password")
+    require(read == "the loss\n", f"the new node lacks the data: {read}")
     passed("a pod whose claim is deleted becomes a member again, without stopping a healthy pod")
 
 
@@ -82,21 +79,21 @@ def lagging_pod(cluster: Cluster) -> None:
     # The node first uses up its preallocated log files.
     def lags() -> bool:
         cluster.must("put", next(KEYS), "-", stdin=VALUE)
-        return not cluster.pod(3).is_ready
+        return cluster.pod(3).get("/readyz?exclude=disk")[0] == 503
 
     wait_until("the pod with the full disk is unready", lags)
     cluster.wait_for_endpoints(1, 2)
-    wait_until("the disruption budget blocks drains", lambda: disruptions_allowed(cluster) == 0)
+    wait_until("the disruption budget blocks drains", lambda: cluster.disruptions_allowed() == 0)
     passed("a lagging pod is unready, and blocks drains")
 
     before = cluster.uids(*NUMBERS)
     run("kubectl", "rollout", "restart", "statefulset/holdfast")
     wait_until("the lagging pod is recreated", lambda: cluster.pod(3).uid != before[2])
-    wait_until("it reports its lag", lambda: "has not caught up" in http_get(3, METRICS_PORT, "/readyz", 5)[1])
-    cluster.wait_for_probes(2, 3)
+    wait_until("it reports its lag", lambda: "has not caught up" in cluster.pod(3).get("/readyz")[1])
+    cluster.wait_for_probes()
     require(cluster.uids(1, 2) == before[:2], "the rollout stopped a second pod while one was lagging")
     cluster.volume(3).restore_free_space()
-    wait_until("the rollout has reached the last pod", lambda: cluster.uids(1)[0] not in (before[0], None))
+    wait_until("the rollout has reached the last pod", lambda: cluster.uids(1)[0] not in (before[0], ""))
     cluster.wait_for_endpoints(*NUMBERS)
     passed("a rollout waits for the lagging pod, and completes once that has caught up")
 
@@ -114,18 +111,22 @@ def full_disks(cluster: Cluster) -> None:
     wait_until("`status --ready` reports the full disks", is_full)
     cluster.wait_for_endpoints(*NUMBERS)
     require_all_stay_ready(cluster, "because of full disks")
-    scrapes = [http_get(number, METRICS_PORT, "/metrics", 5)[1] for number in NUMBERS]
+    scrapes = [cluster.pod(number).get("/metrics")[1] for number in NUMBERS]
     require(any("\nholdfast_writes_refused 1\n" in text for text in scrapes), "no metric reports the full disks")
     cluster.must("get", "before")
     cluster.must("del", "--prefix", "key-")
     passed("full disks leave all pods ready for reads and deletes, and show in the metrics")
 
 
-def check(program: Path) -> None:
-    cluster = Cluster(program, "admin")
-    passed("the control plane is running")
-    for step in (install_over_release, first_administrator, metrics, lost_volume, lagging_pod, full_disks):
-        step(cluster)
+def check(program: Path, archive: Path) -> None:
+    # Only the manifest is that of 0.1.2; both tags name the current image.
+    archives = {f"docker.io/library/holdfast:{tag}": archive for tag in ("0.1.2", version(program))}
+    cluster = Cluster(program, archives, "admin", dns_ttl_s=SHORT_DNS_TTL_S, can_fill=True)
+    for manifest in map(Path, ("deploy/tests/holdfast-0.1.2.yaml", "deploy/kubernetes/holdfast.yaml")):
+        manifest.write_text(manifest.read_text().replace(" env:\n", f" env:{SMALL_FILES}"))
+    with cluster.observed():
+        for step in (install_over_release, first_administrator, Cluster.require_backend, metrics, lost_volume, lagging_pod, full_disks):
+            step(cluster)
 
 
 if __name__ == "__main__":

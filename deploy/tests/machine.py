@@ -1,7 +1,6 @@
 """Boots this machine's own systemd as process 1 of private namespaces, on a temporary overlay of the root file system.
 
 A test machine starts none of the host's services, has no route out, and sees /proc/sys and /sys read-only.
-Outside its namespaces, a check creates one directory and one cgroup, and both are removed even after SIGKILL.
 """
 
 import itertools
@@ -18,6 +17,7 @@ from pathlib import Path
 from deployment import documented, mount_tmpfs
 from harness.checks import Failure, require, retry_until, wait_until
 from harness.processes import ROOT, WORK, Process, attempt, describe, run
+from workspace import child_cgroups
 
 # The release from whose package the check `systemd` upgrades.
 OLD_RELEASE = "2b420b19"
@@ -26,15 +26,6 @@ HOME = "/operator"
 # A directory on the host's disk. All other files of a machine are in memory.
 DISK = "/disk"
 READY = "holdfast status --ready --timeout 60s >/dev/null"
-
-# Waits until the check has closed the pipe or died.
-CLEAN_UP = """
-read -r _
-echo 1 >"$2/cgroup.kill"
-while grep -q 'populated 1' "$2/cgroup.events"; do sleep 0.1; done
-find "$2" -depth -type d -exec rmdir {} +
-rm -rf --one-file-system "$1"
-"""
 
 # Runs in the overlay. It keeps only systemd's targets, journal and shutdown, and drops the host's settings and triggers for dpkg and apt.
 PREPARE = """
@@ -75,25 +66,6 @@ POWER_OFF = signal.SIGRTMIN + 4
 SERIALS = itertools.count(1)
 
 
-def cgroup_of(work: Path) -> Path:
-    """The cgroup of the check that uses the directory `work`. It is below the caller's own cgroup, and enables no controller."""
-    mounts = attempt("findmnt", "--noheadings", "--output=TARGET", "--types=cgroup2").stdout.splitlines()
-    require(mounts, "this check needs a mounted cgroup2 file system")
-    [own] = (line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
-    return Path(mounts[0] + own, work.name)
-
-
-@contextmanager
-def workspace() -> Iterator[str]:
-    """Creates the check's directory and cgroup. A process in another session removes them, so that no signal can prevent it."""
-    work = Path(tempfile.gettempdir(), f"holdfast-deploy-{uuid.uuid4().hex[:8]}")
-    cgroup = cgroup_of(work)
-    with subprocess.Popen(["sh", "-c", CLEAN_UP, "clean-up", work, cgroup], stdin=subprocess.PIPE, start_new_session=True):
-        work.mkdir(mode=0o700)
-        cgroup.mkdir()
-        yield str(work)
-
-
 def build_package(program: Path, source: Path = ROOT) -> Path:
     """Builds the Debian package with the `scripts/deb` of a source tree."""
     output = Path(tempfile.mkdtemp(prefix="package-", dir=WORK))
@@ -104,11 +76,9 @@ def build_package(program: Path, source: Path = ROOT) -> Path:
 
 
 class Site:
-    """The network and the cgroup of a check's machines. Create it once, inside the sandbox."""
+    """The network of a check's machines. Create it once, inside the sandbox."""
 
     def __init__(self) -> None:
-        self.cgroup = cgroup_of(WORK)
-        (self.cgroup / "cgroup.procs").write_text("0")
         # `ip netns` keeps its names there. The mount is private to the sandbox.
         mount_tmpfs(Path("/run"), "mode=0755")
         run("ip", "-batch", "-", stdin="link add name site type bridge\nlink set dev site up\n")
@@ -116,7 +86,7 @@ class Site:
     @contextmanager
     def machines(self, count: int) -> Iterator[list["Machine"]]:
         """Boots new machines with the addresses of the manual, from 10.0.0.1."""
-        machines = [Machine(self, number) for number in range(1, count + 1)]
+        machines = [Machine(number) for number in range(1, count + 1)]
         try:
             yield machines
         except Failure:
@@ -129,8 +99,8 @@ class Site:
 
 
 class Machine:
-    def __init__(self, site: Site, number: int) -> None:
-        self.site, self.number, self.address = site, number, f"10.0.0.{number}"
+    def __init__(self, number: int) -> None:
+        self.number, self.address = number, f"10.0.0.{number}"
         self.name = f"machine{next(SERIALS)}"
         self.environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": HOME}
         self.create_files()
@@ -151,7 +121,7 @@ class Machine:
         run("mount", "--bind", disk, self.path(DISK))
 
     def boot(self) -> None:
-        cgroup = self.site.cgroup / f"boot{next(SERIALS)}"
+        cgroup = child_cgroups(f"boot{next(SERIALS)}")[0]
         cgroup.mkdir()
         join = ["sh", "-ec", 'echo 0 >"$0/cgroup.procs"; exec "$@"', str(cgroup), "nsenter", f"--net=/run/netns/{self.name}"]
         unshare = ["unshare", "--mount", "--pid", "--uts", "--ipc", "--cgroup", "--fork", "--kill-child", f"--wd={self.root}"]

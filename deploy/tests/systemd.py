@@ -15,7 +15,7 @@ from typing import Any
 from deployment import documented, main
 from harness.checks import passed, require, retry_until, wait_until
 from harness.processes import ROOT, describe
-from machine import DISK, OLD_RELEASE, READY, Machine, Site, build_package, workspace
+from machine import DISK, OLD_RELEASE, READY, Machine, Site, build_package
 from system import old_release
 
 NODE, AGENT = "holdfast", "holdfast-backup"
@@ -360,4 +360,4 @@ def check(program: Path, old_program: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(check, workspace)
+    main(check)

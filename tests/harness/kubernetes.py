@@ -21,6 +21,7 @@ PORT = 6443
 SERVER = f"https://127.0.0.1:{PORT}"
 CORE = "/api/v1/namespaces/default"
 APPS = "/apis/apps/v1/namespaces/default"
+SERVICE_NETWORK = "10.78.0.0/24"
 KUBECONFIG = WORK / "kubeconfig"
 # kube-apiserver refuses to advertise a loopback address, so the sandbox's loopback interface also gets this one.
 ADVERTISED = "192.0.2.1"
@@ -70,7 +71,7 @@ class ApiServer:
             *("--bind-address=127.0.0.1", f"--secure-port={PORT}", f"--advertise-address={ADVERTISED}", "--authorization-mode=RBAC"),
             *(f"--service-account-key-file={key}.crt" for key in self.token_keys),
             f"--service-account-signing-key-file={self.token_keys[0]}.key",
-            *("--service-account-issuer=https://kubernetes.default.svc", "--service-cluster-ip-range=10.78.0.0/24"),
+            *("--service-account-issuer=https://kubernetes.default.svc", f"--service-cluster-ip-range={SERVICE_NETWORK}"),
             *self.flags,
         )
 

@@ -40,6 +40,17 @@ PACKAGES = {
     "valgrind": "valgrind",
     "xz": "xz-utils",
 }
+# The checks of `scripts/check-deploy` that run containers, and the seconds for each.
+CONTAINER_CHECKS = {
+    "compose": 90,
+    "kubeadm": 150,
+    "kubernetes": 540,
+    "helm-changes": 720,
+    "helm-upgrade": 480,
+    "helm-faults": 420,
+    "helm-disasters": 840,
+    "helm-restore": 840,
+}
 BUILD = "cargo test --workspace --no-run"
 # The profile of the tests, whose build scripts have already run.
 DOCUMENTATION = "RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --profile test"
@@ -94,8 +105,11 @@ def project_checks() -> Iterator[Check]:
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
     for part, seconds in (("debian", 60), ("systemd", 240)):
         yield Check(f"deploy-{part}", f"{NEEDS_ROOT}; scripts/check-deploy {part}", seconds)
-    for part, seconds in (("compose", 90), ("kubernetes", 180), ("helm", 900)):
-        yield Check(f"deploy-{part}", f"{NEEDS_ROOT}; scripts/check-deploy {part}", seconds, ["micromamba"])
+    for part, seconds in CONTAINER_CHECKS.items():
+        command = f"{NEEDS_ROOT}; scripts/check-deploy {part}"
+        yield Check(f"deploy-{part}", command, seconds, ["micromamba"])
+        if part.startswith("helm-"):
+            yield Check(f"deploy-{part}-syscall", f"{command} --block-io-uring", seconds, ["micromamba"])
     yield Check("documentation", DOCUMENTATION, 120)
     yield Check("sanitizer", "scripts/asan", 180)
     yield Check("costs", "scripts/costs", 480, ["nm", "perf", "valgrind"])

@@ -1,0 +1,13 @@
+"""The scenarios of the chart. Each begins and ends with three ready nodes under load."""
+
+# The release whose chart and image the scenario `upgrade` starts from.
+PREVIOUS_RELEASE = "da75c5be"
+
+# The scenarios of a part share one Kubernetes cluster and one installation. Each also runs alone.
+PARTS = {
+    "changes": ("rollout", "scaling", "reinstall"),
+    "upgrade": ("upgrade", "encryption"),
+    "faults": ("lost-volume", "drain", "dead-host"),
+    "disasters": ("backup", "mistaken-delete", "all-volumes-lost", "majority-lost"),
+    "restore": ("failed-restore",),
+}
