@@ -8,6 +8,7 @@ import tempfile
 from pathlib import Path
 
 from harness import image
+from harness.architectures import architecture_of
 from harness.kubernetes import Object
 from harness.processes import ROOT, WORK, run
 
@@ -33,7 +34,8 @@ def pack(root: Path, config: Object) -> Path:
 def of_program(program: Path, *arguments: str) -> Path:
     """An image with one program and its shared libraries."""
     root = WORK / "images" / program.name
-    for path, source in {f"usr/bin/{program.name}": program, **image.shared_libraries(program)}.items():
+    libraries = image.shared_libraries(program, Path("/lib", architecture_of(program).triplet))
+    for path, source in {f"usr/bin/{program.name}": program, **libraries}.items():
         run("install", "-D", source, root / path)
     return pack(root, {"Env": ["PATH=/usr/bin"], "Entrypoint": [program.name, *arguments]})
 
