@@ -68,6 +68,8 @@ ARCHITECTURES = (AMD64, ARM64)
 
 
 def architecture_of(program: Path) -> Architecture:
+    if not program.is_file():
+        raise SystemExit(f"{program} is not a file")
     with program.open("rb") as file:
         header = file.read(20)
     for architecture in ARCHITECTURES:

@@ -12,11 +12,12 @@ import io
 import json
 import re
 import tarfile
+import tempfile
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, Optional
 
-from harness import tools
-from harness.architectures import architecture_of, install
+from harness import foreign_packages, tools
+from harness.architectures import Architecture, architecture_of, install
 from harness.processes import ROOT
 
 # The chart's default image, `holdfast`, as container runtimes expand it.
@@ -105,8 +106,10 @@ def health_check(text: str) -> Json:
 
 
 def layer(program: Path, config: Json) -> bytes:
-    executables = {"usr/bin/holdfast": program, **shared_libraries(program)}
-    entries = {path: Entry(source.read_bytes(), 0o755) for path, source in executables.items()}
+    with tempfile.TemporaryDirectory() as scratch:
+        libraries = released_libraries(architecture_of(program), Path(scratch))
+        executables = {"usr/bin/holdfast": program, **shared_libraries(program, libraries)}
+        entries = {path: Entry(source.read_bytes(), 0o755) for path, source in executables.items()}
     entries["etc/nsswitch.conf"] = Entry((DOCKER / "nsswitch.conf").read_bytes())
     entries["etc/ssl/certs/ca-certificates.crt"] = Entry(public_ca_certificates())
     entries["tmp"] = Entry(None, 0o1777)
@@ -115,11 +118,19 @@ def layer(program: Path, config: Json) -> bytes:
     return tar(entries)
 
 
-def shared_libraries(program: Path) -> dict[str, Path]:
+def released_libraries(architecture: Architecture, scratch: Path) -> Path:
+    """The directory with the image's libraries. Those of Debian's cross compilers get no security updates, so they are not used."""
+    if architecture.is_native:
+        return architecture.libraries()
+    foreign_packages.unpack(architecture.name, scratch, "libc6", "libgcc-s1")
+    return next(scratch.rglob("libc.so.6")).parent
+
+
+def shared_libraries(program: Path, directory: Optional[Path] = None) -> dict[str, Path]:
     """The loader and the libraries of a program, by their paths in a root file system. `ldd` reads only native programs."""
     install("binutils")
     architecture = architecture_of(program)
-    directory = architecture.libraries()
+    directory = directory or architecture.libraries()
     found: dict[str, Path] = {}
     pending = [program]
     while pending:
