@@ -24,8 +24,8 @@ BACKUP_CLAIM = {
     "spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}},
 }
 VALUES: Object = {
-    # Small log files, because all hosts share one disk.
-    "config": {"slot_bytes": "8MiB", "checkpoint_interval_bytes": "16MiB"},
+    # Small log files, because all hosts share one disk, and elections that tolerate a busy machine.
+    "config": {"slot_bytes": "8MiB", "checkpoint_interval_bytes": "16MiB", "election_timeout_ms": 1000},
     "replacement": {"after": "2s"},
     "tls": {"clients": ["app"]},
     "auth": {"enabled": True, "rootPasswordSecret": "root-password"},
@@ -51,6 +51,8 @@ def require_refused(changes: str, error: str) -> None:
 
 
 def voters(cluster: Cluster) -> list[int]:
+    # The DNS cache may still have the address of a pod that was replaced.
+    wait_until("`status` reaches every member", lambda: all(node["reachable"] for node in cluster.status()))
     return sorted(node["node"] for node in cluster.status() if node.get("role") in ("leader", "follower"))
 
 
