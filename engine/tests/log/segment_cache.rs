@@ -300,9 +300,16 @@ fn scan_is_cached_only_in_free_memory() {
     }
 }
 
+/// Like [`written`], once the burst of its writes no longer delays packing.
+fn written_and_quiet() -> (World, Values) {
+    let (mut world, values) = written();
+    assert_eq!(Index::new(&values, &[]).maintain(&mut world, PLENTY, 10), 0);
+    (world, values)
+}
+
 #[test]
 fn packing_keeps_live_values_and_a_bounded_share_of_superseded_ones() {
-    let (mut world, values) = written();
+    let (mut world, values) = written_and_quiet();
     let first: Values = values.into_iter().filter(|it| it.0.location.slot() == 0).collect();
     let (dead, live, recent) = (&first[..10], &first[10..60], &first[60..]);
     let steps = Index::new(live, recent).maintain(&mut world, PLENTY, 5);
@@ -323,7 +330,7 @@ fn packing_keeps_live_values_and_a_bounded_share_of_superseded_ones() {
 
 #[test]
 fn busy_log_spends_nothing_on_packing() {
-    let (mut world, values) = written();
+    let (mut world, values) = written_and_quiet();
     let index = Index::new(&values.into_iter().step_by(2).collect::<Values>(), &[]);
     for _ in 0..3 {
         world.append_entries(1, 60, 10_000);
@@ -335,7 +342,7 @@ fn busy_log_spends_nothing_on_packing() {
 
 #[test]
 fn segment_that_gains_live_values_after_packing_is_loaded_again() {
-    let (mut world, values) = written();
+    let (mut world, values) = written_and_quiet();
     Index::new(&values[..50], &[]).maintain(&mut world, PLENTY, 5);
     assert_eq!(cached_count(&mut world, &values[..80]), 50);
     Index::new(&values[..80], &[]).maintain(&mut world, PLENTY, 10);

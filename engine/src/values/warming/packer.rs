@@ -2,6 +2,7 @@
 //!
 //! Packing costs an index lookup and a copy per value, so it runs only while the log is quiet. A
 //! busy log pays nothing, and most of its segments would be overwritten before packing paid off.
+//! The same holds for the pauses between bursts, so a burst counts until the average rate is low.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,10 @@ use crate::values::packed::Packed;
 use crate::values::packing::{CacheIndex, Packing};
 use crate::values::segment_cache::SharedCopy;
 
-/// The log is quiet if it wrote at most this many payload bytes between two plans.
+/// The log is quiet if it writes at most this many payload bytes per plan, on average.
 const QUIET_BYTES_MAX: u64 = 512 << 10;
+/// A burst counts toward that average for at most this many plans, which is about a minute.
+const BURST_PLANS_MAX: u64 = 600;
 /// The pause after a step, which leaves most of the thread's time to requests.
 const STEP_PAUSE_US: u64 = 1_000;
 /// A whole copy is packed if at least this fraction (1/N) of it is not live. Packing saves more,
@@ -35,7 +38,8 @@ pub(super) struct Packer {
     step_at_us: Option<u64>,
     /// The log's total of payload bytes at the last plan.
     payload_bytes: u64,
-    is_quiet: bool,
+    /// A leaky bucket: the payload bytes that the log has written beyond the quiet rate.
+    burst_bytes: u64,
 }
 
 /// Describes a packed copy.
@@ -61,7 +65,7 @@ impl Packer {
             running: None,
             step_at_us: None,
             payload_bytes: 0,
-            is_quiet: false,
+            burst_bytes: 0,
         }
     }
 
@@ -82,8 +86,15 @@ impl Packer {
     /// Abandons the packing in progress if the log has become busy.
     pub(super) fn observe_load(&mut self, payload_bytes: u64) {
         let written = payload_bytes - std::mem::replace(&mut self.payload_bytes, payload_bytes);
-        self.is_quiet = written <= QUIET_BYTES_MAX;
-        self.running.take_if(|_| !self.is_quiet);
+        let excess = (self.burst_bytes + written).saturating_sub(QUIET_BYTES_MAX);
+        self.burst_bytes = excess.min(BURST_PLANS_MAX * QUIET_BYTES_MAX);
+        if !self.is_quiet() {
+            self.running = None;
+        }
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.burst_bytes == 0
     }
 
     /// Returns the log files whose packed copies lack live values. A segment gains live values if it
@@ -95,7 +106,7 @@ impl Packer {
 
     /// Whether to pack a whole copy of `bytes` now.
     pub(super) fn wants_whole(&self, live_bytes: u64, bytes: u64) -> bool {
-        self.is_quiet
+        self.is_quiet()
             && (1..=bytes - bytes / SAVING_DIVISOR_MIN).contains(&live_bytes)
             && !mutant::is(Mutant::NeverPacked)
     }
@@ -104,7 +115,7 @@ impl Packer {
     pub(super) fn wants_again(&self, slot: u32, live_bytes: u64, plan: u64) -> bool {
         self.packed(slot).is_some_and(|info| {
             let is_sparse = (1..info.footprint / 2).contains(&live_bytes);
-            self.is_quiet && is_sparse && plan - info.plan >= REPACK_PLANS_MIN
+            self.is_quiet() && is_sparse && plan - info.plan >= REPACK_PLANS_MIN
         })
     }
 
@@ -162,6 +173,19 @@ impl Packer {
 mod tests {
     use super::*;
     use crate::values::batch::value_footprint;
+
+    /// Regression: every pause of a bursty load began packing, which added half to its CPU time.
+    #[test]
+    fn burst_delays_packing_in_proportion_to_its_size_up_to_a_limit() {
+        for (size, plans) in [(1, 0), (21, 20), (1_000_000, BURST_PLANS_MAX)] {
+            let mut packer = Packer::new(1, &crate::fuzzing::small_options());
+            let first_wanted = (0..=plans).find(|_| {
+                packer.observe_load(size * QUIET_BYTES_MAX);
+                packer.wants_whole(1, 100)
+            });
+            assert_eq!(first_wanted, Some(plans));
+        }
+    }
 
     /// Regression: puts of 256 bytes, which take 343 bytes of log each, were never packed.
     #[test]
