@@ -249,8 +249,14 @@ impl Keyed for Key {
 /// Returns the number of leading bytes that `a` and `b` share.
 #[inline]
 pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
-    let bytes = 8 * words.take_while(|(a, b)| a == b).count();
+    let mut bytes = 0;
+    for (a, b) in a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0) {
+        let difference = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
+        if difference != 0 {
+            return bytes + difference.trailing_zeros() as usize / 8;
+        }
+        bytes += 8;
+    }
     bytes + a[bytes..].iter().zip(&b[bytes..]).take_while(|(a, b)| a == b).count()
 }
 
@@ -271,6 +277,17 @@ mod tests {
     fn zeros_at_the_end_of_a_key_are_not_padding() {
         let keys = (0..70).map(|length| Key::new(&vec![0; length])).collect::<Vec<_>>();
         assert!(keys.is_sorted_by(|a, b| a < b));
+    }
+
+    #[test]
+    fn common_prefix_ends_at_the_first_difference_or_with_the_shorter_key() {
+        let key = [7; 27];
+        for at in 0..key.len() {
+            let mut other = key;
+            other[at] ^= 0x80;
+            assert_eq!(common_prefix(&key, &other), at);
+            assert_eq!(common_prefix(&key, &key[..at]), at);
+        }
     }
 
     proptest! {

@@ -77,6 +77,10 @@ impl ItemHash {
         if tail.is_empty() {
             return hash;
         }
+        if let Some(last) = bytes.last_chunk() {
+            // One load and a shift are faster than a copy of variable length.
+            return hash.word(u64::from_le_bytes(*last) >> (64 - 8 * tail.len()));
+        }
         let mut last = [0; 8];
         last[..tail.len()].copy_from_slice(tail);
         hash.word(u64::from_le_bytes(last))

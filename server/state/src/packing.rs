@@ -19,12 +19,24 @@ pub(crate) const LENGTH_MISMATCH: Problem = "its fields do not match its declare
 #[inline]
 pub(crate) fn put_key(last: &mut Vec<u8>, key: &[u8], out: &mut Vec<u8>) {
     let shared = common_prefix(key, last);
-    let (_, suffix) = key.split_at(shared);
     put_varint(shared as u64, out);
-    put_varint(suffix.len() as u64, out);
-    out.extend_from_slice(suffix);
+    put_varint((key.len() - shared) as u64, out);
+    put_suffix(key, shared, out);
     last.truncate(shared);
-    last.extend_from_slice(suffix);
+    put_suffix(key, shared, last);
+}
+
+/// Appends the bytes of `key` from `start` on. Neighboring keys usually differ only in their last
+/// word, whose copy needs no call to `memcpy`.
+#[inline]
+fn put_suffix(key: &[u8], start: usize, out: &mut Vec<u8>) {
+    let (_, suffix) = key.split_at(start);
+    let Some(word) = key.last_chunk().filter(|_| (1..=8).contains(&suffix.len())) else {
+        return out.extend_from_slice(suffix);
+    };
+    let end = out.len() + suffix.len();
+    out.extend_from_slice(&(u64::from_le_bytes(*word) >> (64 - 8 * suffix.len())).to_le_bytes());
+    out.truncate(end);
 }
 
 /// Turns `key` from the previous entry's key into this entry's.
@@ -138,6 +150,20 @@ mod tests {
                 assert_eq!(bytes.len(), bits.div_ceil(7), "{number}");
                 assert_eq!(varint(&mut Cursor::new(&bytes)), Ok(number));
             }
+        }
+    }
+
+    #[test]
+    fn keys_round_trip_with_every_length_of_suffix() {
+        for (length, shared) in (1..20).flat_map(|length| (0..=length).map(move |it| (length, it)))
+        {
+            let key: Vec<u8> = (1..=length).collect();
+            let mut last: Vec<u8> = (1..=shared).chain([0; 3]).collect();
+            let (mut decoded, mut bytes) = (last.clone(), Vec::new());
+            put_key(&mut last, &key, &mut bytes);
+            read_key(&mut Cursor::new(&bytes), &mut decoded).unwrap();
+            assert_eq!((&decoded, &last), (&key, &key));
+            assert_eq!(bytes.len(), usize::from(2 + length - shared));
         }
     }
 

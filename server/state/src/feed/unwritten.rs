@@ -4,7 +4,7 @@ use protocol::ChangePosition;
 
 use super::run::{EncodedRun, RunEncoder, RunSize};
 use crate::changes::SharedChanges;
-use crate::history::{MetaRun, meta_in};
+use crate::history::{MetaRun, RevisionMeta};
 
 /// A batch ends with the run that takes it to this many bytes, which bounds its memory.
 const BATCH_BYTES: usize = 4 << 20;
@@ -30,6 +30,7 @@ impl Unwritten {
     pub fn encode(&self, size: RunSize) -> Vec<EncodedRun> {
         let (mut runs, mut bytes) = (Vec::new(), 0);
         let mut encoder = RunEncoder::new(self.start);
+        let (mut meta_runs, mut meta) = (self.meta_runs.iter().peekable(), RevisionMeta::default());
         for change in self.changes.iter() {
             let (key, revision) = (&*change.key.bytes(), change.revision());
             if encoder.is_full(size, revision, key.len()) {
@@ -42,8 +43,10 @@ impl Unwritten {
                 }
             }
             let after = Some(&change.after).filter(|item| !item.is_absent());
-            let meta = || meta_in(&self.meta_runs, revision);
-            encoder.put(key, revision, meta, after.map(|item| item.to_ref()));
+            while let Some(next) = meta_runs.next_if(|next| next.revision <= revision) {
+                meta = next.meta;
+            }
+            encoder.put(key, revision, || meta, after.map(|item| item.to_ref()));
             encoder.put_previous(&change.before);
         }
         let last = encoder.revision();
