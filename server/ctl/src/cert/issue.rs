@@ -154,10 +154,13 @@ impl Issued {
             Files { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) };
         let existing = [&files.cert, &files.key].into_iter().find(|file| file.exists());
         if let Some(existing) = existing.filter(|_| !force) {
-            return Err(Failure::failed(format!("{} already exists", existing.display())).hint(
-                "--force overwrites it; a new CA does not verify the certificates that the \
-                     old CA signed",
-            ));
+            let consequence = if name == "ca" {
+                "a new CA does not verify the certificates that the old CA signed"
+            } else {
+                "the old certificate stays valid until it expires or is revoked"
+            };
+            return Err(Failure::failed(format!("{} already exists", existing.display()))
+                .hint(format!("--force overwrites it; {consequence}")));
         }
         if !dir.exists() {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
@@ -222,6 +225,8 @@ mod tests {
         let before = fs::read(&node.key).unwrap();
         let refused = authority(1).unwrap().write(dir.path(), "db1", false).err().unwrap();
         assert!(refused.message.ends_with("already exists"), "{}", refused.message);
+        // Regression: the hint warned of a new CA, whatever the certificate.
+        assert!(refused.hint.unwrap().contains("the old certificate stays valid"));
         assert_eq!(fs::read(&node.key).unwrap(), before);
     }
 
