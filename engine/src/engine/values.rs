@@ -82,12 +82,17 @@ impl<D: Disk> Engine<D> {
         reads.begin_values(id, wanted, CachePolicy::Once, Class::CatchUp, &mut context);
     }
 
-    /// Reads one value from disk. Blocks, so call it only before the event loop starts.
-    pub fn load_value(&mut self, wanted: &ValueRequest) -> Result<Bytes, ReadError> {
+    /// Reads values from disk with read-ahead, and passes each result to `take`, until that fails.
+    /// Blocks, so call it only before the event loop starts.
+    pub fn load_values<E>(
+        &mut self,
+        wanted: &[ValueRequest],
+        mut take: impl FnMut(Result<Bytes, ReadError>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut io = Blocking::new(&mut self.disk, &self.dir);
-        let value = wanted.load(&mut io, &self.slots);
+        let result = ValueRequest::load_all(wanted, &mut io, &self.slots, &mut take);
         self.completions.extend(io.into_other_completions());
-        value
+        result
     }
 
     /// Queues a batch of the caller's history, and returns the batch's ID. [`Event::ValuesPlaced`]

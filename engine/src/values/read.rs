@@ -264,23 +264,39 @@ impl ValueRequest {
         self.location.offset() + self.bytes() as u64
     }
 
-    /// Reads and verifies the value, without the caches.
-    pub(crate) fn load(
-        &self,
+    /// Reads and verifies values without the caches, and passes each result to `take` while the
+    /// next reads are in flight. Stops at the first error from `take`.
+    pub(crate) fn load_all<E>(
+        wanted: &[ValueRequest],
         io: &mut Blocking<'_>,
         slots: &SlotTable,
-    ) -> Result<Bytes, ReadError> {
-        let location = self.location;
-        if !self.is_inside(slots) {
-            return Err(ReadError::ValueDamaged { location, check: Check::Range });
+        take: &mut dyn FnMut(Result<Bytes, ReadError>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let file = |it: &ValueRequest| it.is_inside(slots).then(|| slots.file(it.location.slot()));
+        for group in wanted.chunk_by(|a, b| file(a) == file(b)) {
+            let Some(file) = group.first().and_then(file) else {
+                let outside = |location| ReadError::ValueDamaged { location, check: Check::Range };
+                group.iter().try_for_each(|request| take(Err(outside(request.location))))?;
+                continue;
+            };
+            let blocks = group.iter().map(|request| {
+                let skipped = request.offset_in_block();
+                let bytes = (skipped + request.bytes()).next_multiple_of(BLOCK_BYTES);
+                (request.location.offset() - skipped as u64, bytes)
+            });
+            let mut requests = group.iter();
+            // Unreadable blocks fail the verification.
+            io.read_pieces(file, blocks, &mut |piece| {
+                let request = requests.next().expect("each piece has a request");
+                let bytes = Bytes::copy_from_slice(piece.bytes);
+                take(request.verify(&bytes.slice(request.offset_in_block()..)))
+            })?;
         }
-        let (block, mut bytes) = (BLOCK_BYTES as u64, Vec::new());
-        let start = location.offset() / block * block;
-        let length = self.end().next_multiple_of(block) - start;
-        // Unreadable blocks fail the verification.
-        io.read_range(slots.file(location.slot()), start, length, &mut bytes);
-        let skipped = usize::try_from(location.offset() - start).expect("a block is small");
-        self.verify(&Bytes::from(bytes).slice(skipped..))
+        Ok(())
+    }
+
+    fn offset_in_block(&self) -> usize {
+        usize::try_from(self.location.offset() % BLOCK_BYTES as u64).expect("a block is small")
     }
 
     /// Whether the value is within an existing log file.

@@ -101,6 +101,27 @@ fn values_are_readable_from_memory_from_disk_and_after_restart() {
 }
 
 #[test]
+fn blocking_load_reports_each_value_in_order_and_stops_on_request() {
+    let mut world = World::opened(60);
+    fill_slot(&mut world, 1);
+    let (mut wanted, values): (Vec<_>, Vec<_>) = all_wanted(&mut world).into_iter().unzip();
+    let mut expected: Vec<_> = values.into_iter().map(Some).collect();
+    wanted[1].checksum ^= 1;
+    wanted[3].location = Location::new(1_000, 0);
+    (expected[1], expected[3]) = (None, None);
+    for count in [5, wanted.len()] {
+        let mut loaded = Vec::new();
+        let result = world.engine().load_values(&wanted, |value| {
+            loaded.push(value.ok());
+            if loaded.len() == count { Err("enough") } else { Ok(()) }
+        });
+        assert_eq!(result, Err("enough"));
+        assert!(loaded == expected[..count]);
+    }
+    assert_readable(&mut world, "after a load that stopped early");
+}
+
+#[test]
 fn replacing_entry_has_new_location() {
     let mut world = World::opened(62);
     world.append_entries(1, 10, 3_000);

@@ -7,7 +7,7 @@ use engine::bytes_reader::{Malformed, Reader, length_u32};
 use engine::disk::Disk;
 use engine::{CheckpointInfo, CheckpointSink, Engine, Location, Recovered, ValueBatch};
 use raft::{LogId, Membership, SnapshotMeta};
-use state::{ReceivedPrefix, RestoreError, Restorer, State, StateTuning};
+use state::{ReceivedPrefix, RestoreError, Restorer, State, StateTuning, WindowThread};
 use thiserror::Error;
 
 use crate::error::ReplicaError;
@@ -170,6 +170,11 @@ impl Loader {
         Loader { threads: None, index: 0, piece: Vec::new(), reading: Reading::Nothing }
     }
 
+    /// Returns the thread on which [`load_window`] may complete this loader's state.
+    pub fn window_thread(&self) -> WindowThread {
+        if self.threads.is_some() { WindowThread::Separate } else { WindowThread::Caller }
+    }
+
     /// Returns the loaded state with its log position and membership.
     ///
     /// The engine must have streamed the checkpoint at `index` into this loader.
@@ -250,8 +255,14 @@ pub(crate) fn encode_head(meta: &SnapshotMeta, out: &mut Vec<u8>) {
 
 /// Completes a state from a checkpoint with the part of its window that runs hold. Blocks. If a run
 /// is corrupt, the state lacks that part, as it does after a snapshot, and the result is `false`.
-pub fn load_window(state: &mut State, engine: &mut Engine<impl Disk>) -> bool {
-    let restored = state::restore_window(state, |run| engine.load_value(run).ok());
+pub fn load_window(
+    state: &mut State,
+    engine: &mut Engine<impl Disk>,
+    thread: WindowThread,
+) -> bool {
+    let restored = state::restore_window(state, thread, |runs, sink| {
+        engine.load_values(runs, |run| sink(run.ok()))
+    });
     if let Err(error) = restored {
         tracing::error!(%error, "starting without the older revisions, which a peer must supply");
     }

@@ -168,9 +168,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         record: &LocalMembership,
         out: O,
     ) -> Result<Replica<D, O>, ReplicaError> {
+        let window_thread = loader.window_thread();
         let (snapshot, mut state) =
             load_state(loader, recovered, record.founding.membership(), options.tuning.state)?;
-        let has_window = load_window(&mut state, &mut engine);
+        let has_window = load_window(&mut state, &mut engine, window_thread);
         let (applied, last_index) = (snapshot.last, LogIndex(recovered.last.index));
         let stored = stored_of(recovered, snapshot, record.doubt)?;
         let raft = raft::Config { stands_from: record.admitted, ..options.raft.clone() };

@@ -352,17 +352,19 @@ impl Changes {
     ///
     /// Requires: that change is in the list.
     pub(crate) fn find(&self, key: &[u8], item: &Item, end: u64) -> u64 {
-        self.try_find(key, item, end).expect("the change that produced the item is retained")
+        let found = self.try_find(key, item, self.first_of(item.mod_revision)..end);
+        found.expect("the change that produced the item is retained")
     }
 
-    /// Like [`Changes::find`], for an item that may be corrupt.
-    pub(crate) fn try_find(&self, key: &[u8], item: &Item, end: u64) -> Option<u64> {
+    /// Like [`Changes::find`], for an item that may be corrupt. `numbers` start with the first
+    /// change of the item's revision.
+    pub(crate) fn try_find(&self, key: &[u8], item: &Item, numbers: Range<u64>) -> Option<u64> {
         /// An item stores the position of its change within the revision (the sub-revision) modulo
         /// this number.
         const SUB_REVISIONS: u64 = 1 << 16;
-        let mut number = self.first_of(item.mod_revision) + item.version_word.sub_revision();
+        let mut number = numbers.start + item.version_word.sub_revision();
         let mut found = None;
-        while number < end && self.begins_before(number, item.mod_revision) {
+        while number < numbers.end && self.begins_before(number, item.mod_revision) {
             let change = self.get(number).filter(|change| change.revision() == item.mod_revision);
             match change {
                 Some(change) if change.key == *key => found = Some(number),

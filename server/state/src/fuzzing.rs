@@ -69,8 +69,8 @@ pub fn snapshot_decode(data: &[u8]) {
 
 /// A run that decodes must yield the same changes after it was sent to a peer.
 fn read_run(bytes: &[u8]) {
+    Run::decode(bytes.to_vec().into()).and_then(Run::into_whole).ok();
     let Ok(run) = Run::decode(bytes.to_vec().into()) else { return };
-    run.for_each_whole(|_, _, _| Ok(())).ok();
     let size = RunSize { changes: 8, record_bytes_max: 4_096 };
     let (selected, requests) = run.select(&(run.start()..run.end()), size);
     let values: Vec<_> =

@@ -124,7 +124,7 @@ pub use rbac::{
     NAME_BYTES_MAX, Permission, RESERVED_KEYS, Record, ResourceKind, Target, UserPermissions, Verb,
     Verbs, is_valid_name,
 };
-pub use restore::window::restore_window;
+pub use restore::window::{RunSink, WindowThread, restore_window};
 pub use restore::{ReceivedPrefix, RestoreError, Restorer, ReusableValues};
 #[cfg(any(test, feature = "simulated"))]
 pub use self_check::BitFlip;

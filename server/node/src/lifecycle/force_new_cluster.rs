@@ -232,12 +232,13 @@ fn read_all(
     if last.index == 0 {
         return Err(ConversionError::Empty);
     }
+    let window_thread = loader.window_thread();
     let mut state = match &recovered.checkpoint {
         Some(info) => loader.finish(info.at.index)?.1,
         None => State::new(),
     };
     let mut log = Log::new(engine);
-    load_window(&mut state, &mut log.engine);
+    load_window(&mut state, &mut log.engine, window_thread);
     log.replay(&mut state, last.index)?;
     log.engine.close();
     let term = last.term.max(recovered.hard_state.term);

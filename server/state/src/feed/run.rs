@@ -16,6 +16,7 @@ use engine::{Location, ValueRequest};
 use protocol::{ChangePosition, Expiry, RANGE_PAGE_BYTES_MAX};
 
 use crate::change_reader::ChangeRef;
+use crate::changes::Change;
 use crate::history::{MetaRun, RevisionMeta, meta_in};
 use crate::item::{INLINE_BYTES_MAX, Item, ItemRef, VERSION_MAX, VersionWord};
 use crate::limits::VALUE_BYTES_MAX;
@@ -80,6 +81,12 @@ pub struct Run {
     meta_runs: Vec<MetaRun>,
     /// The offset of the previous items in `bytes`.
     previous_at: usize,
+}
+
+/// The changes of a run, with their previous items.
+pub(crate) struct WholeRun {
+    pub(crate) changes: Vec<Change>,
+    pub(crate) meta_runs: Vec<MetaRun>,
 }
 
 #[derive(Debug)]
@@ -256,24 +263,25 @@ impl Run {
         encoder.finish(selected.end).bytes
     }
 
-    /// Passes the key, the previous item and the new item or tombstone of each change to `take`.
-    pub(crate) fn for_each_whole(
-        &self,
-        mut take: impl FnMut(&[u8], Option<Item>, Item) -> Result<(), Problem>,
-    ) -> Result<(), InvalidRun> {
+    /// Returns the changes as the window stores them, with their previous items.
+    pub(crate) fn into_whole(mut self) -> Result<WholeRun, InvalidRun> {
+        let decoded = std::mem::take(&mut self.changes);
+        let mut changes = Vec::with_capacity(decoded.len());
         let mut reader = Cursor::new(self.bytes.get(self.previous_at..).unwrap_or_default());
         let (mut context, mut at) = (Context::default(), self.start);
-        let taken = self.changes.iter().try_for_each(|RunChange { key, revision, after }| {
-            at = position_of(at, *revision);
-            let before = self.read_previous(&mut reader, *revision, &mut context)?;
+        let converted = decoded.into_iter().try_for_each(|RunChange { key, revision, after }| {
+            at = position_of(at, revision);
+            let before = self.read_previous(&mut reader, revision, &mut context)?;
             let after = match after {
-                Some(item) => self.item(*item, *revision, at.changes & 0xFFFF)?,
-                None => Item::absent(*revision, at.changes & 0xFFFF),
+                Some(item) => self.item(item, revision, at.changes & 0xFFFF)?,
+                None => Item::absent(revision, at.changes & 0xFFFF),
             };
             at.changes += 1;
-            take(&key.bytes(), before, after)
+            changes.push(Change { key, before: before.unwrap_or(Item::absent(0, 0)), after });
+            Ok(())
         });
-        taken.map_err(InvalidRun)
+        converted.map_err(InvalidRun)?;
+        Ok(WholeRun { changes, meta_runs: self.meta_runs })
     }
 
     fn read(bytes: Bytes) -> Result<Run, Problem> {

@@ -11,6 +11,7 @@ use std::hash::{BuildHasher, RandomState};
 use engine::tree::{CompactKey, Key, StoredKey};
 use hashbrown::HashTable;
 
+use crate::changes::{Change, Changes};
 use crate::history::backfill::follows;
 use crate::history::{History, MetaRun, RevisionMeta};
 use crate::item::Item;
@@ -106,18 +107,24 @@ impl HistoryBuilder {
         self.append(keys, key, after, Some(last).filter(|_| links.distance > 0))
     }
 
-    /// Like [`HistoryBuilder::add_change`], for a change that has the item `before` it.
+    /// Returns the changes so far.
+    pub(super) fn changes(&self) -> &Changes {
+        self.history.changes()
+    }
+
+    /// Like [`HistoryBuilder::add_change`], for a change that has its previous item. If the history
+    /// holds that item's revision, `start` is the number of the revision's first change.
     pub(super) fn add_whole(
         &mut self,
         keys: &Keys,
-        key: &[u8],
-        before: Option<Item>,
-        after: Item,
+        Change { key, before, after }: Change,
+        start: Option<u64>,
     ) -> Result<(), Problem> {
-        let last = match before {
+        let key = &*key.bytes();
+        let last = match Some(before).filter(|item| !item.is_absent()) {
             Some(before) if before.mod_revision >= self.history.held_from() => {
                 let changes = self.history.changes();
-                let number = changes.try_find(key, &before, changes.end());
+                let number = start.and_then(|it| changes.try_find(key, &before, it..changes.end()));
                 let last = number.and_then(|number| self.history.change_mut(number));
                 let last = last.filter(|last| last.after.is_same_version(&before));
                 // The value may have moved between the two changes.

@@ -1,22 +1,49 @@
 //! Rebuilds the window at startup, from the runs and from the changes that the checkpoint holds.
+//!
+//! The caller's thread reads and decodes the runs. Linking each change to the previous change of its
+//! key takes about as long, and can run on a second thread.
+
+use std::sync::mpsc::sync_channel;
+use std::{panic, thread};
 
 use bytes::Bytes;
 use engine::ValueRequest;
+use engine::tree::preload;
 
 use super::history::HistoryBuilder;
-use crate::feed::run::{InvalidRun, Run};
-use crate::history::{History, RevisionMeta};
+use crate::changes::Change;
+use crate::feed::run::{InvalidRun, Run, WholeRun};
+use crate::history::{History, RevisionMeta, meta_in};
 use crate::item::Item;
 use crate::keys::Keys;
 use crate::machine::State;
 use crate::snapshot::records::HistoryBounds;
 
+/// How many changes ahead a predecessor is prefetched.
+const PREFETCH_DISTANCE: usize = 8;
+/// The most decoded runs that wait for the second thread.
+const QUEUED_RUNS_MAX: usize = 4;
+
+/// The thread that rebuilds the window.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WindowThread {
+    /// The caller's thread, between its reads.
+    Caller,
+    /// A second thread, while the caller reads.
+    Separate,
+}
+
+/// Takes the bytes of the next run, or `None` if the run is unreadable.
+pub type RunSink<'a> = &'a mut dyn FnMut(Option<Bytes>) -> Result<(), InvalidRun>;
+
 /// Completes a state that was restored from a checkpoint: rebuilds the part of the window that the
-/// checkpoint has omitted, from the runs that `read` returns. After an error, the state is valid,
-/// but [lacks](State::missing_history) that part.
+/// checkpoint has omitted. `read` passes the requested runs to its sink, in order, and returns the
+/// sink's first error. After an error, the state is valid, but [lacks](State::missing_history) that
+/// part.
 pub fn restore_window(
     state: &mut State,
-    read: impl FnMut(&ValueRequest) -> Option<Bytes>,
+    thread: WindowThread,
+    read: impl FnOnce(&[ValueRequest], RunSink<'_>) -> Result<(), InvalidRun>,
 ) -> Result<(), InvalidRun> {
     let (store, runs) = state.store_and_runs();
     let Some(partial) = store.history.as_ref().filter(|it| !it.is_complete()) else {
@@ -24,48 +51,103 @@ pub fn restore_window(
     };
     let kept_from = partial.kept_from();
     let Some(requests) = runs.covering(kept_from, partial.held_from()) else { return Ok(()) };
-    let rebuilt = rebuild_window(partial, &store.keys, store.revision, requests.iter().map(read));
+    let mut builder = WindowBuilder::new(partial, &store.keys, store.revision);
+    let decode = |bytes: Option<Bytes>| {
+        Run::decode(bytes.ok_or(InvalidRun("it is unreadable"))?)?.into_whole()
+    };
+    let added = match thread {
+        WindowThread::Caller => read(&requests, &mut |bytes| builder.add_run(decode(bytes)?)),
+        WindowThread::Separate => thread::scope(|scope| {
+            let (sender, decoded) = sync_channel(QUEUED_RUNS_MAX);
+            let adding = scope.spawn(|| decoded.into_iter().try_for_each(|it| builder.add_run(it)));
+            let sent = read(&requests, &mut |bytes| {
+                sender.send(decode(bytes)?).map_err(|_| InvalidRun("it follows an invalid run"))
+            });
+            drop(sender);
+            adding.join().unwrap_or_else(|panic| panic::resume_unwind(panic)).and(sent)
+        }),
+    };
+    let rebuilt = added.and_then(|()| builder.finish());
     store.history = Some(rebuilt.inspect_err(|_| runs.distrust_from(kept_from))?);
     Ok(())
 }
 
-/// Returns the complete window of a store at `revision`. `runs` yields the consecutive runs that
-/// hold the revisions which `partial` lacks, or `None` for a run that is unreadable.
-fn rebuild_window(
-    partial: &History,
-    keys: &Keys,
+/// Builds the complete window from consecutive runs with the revisions that `partial` lacks.
+struct WindowBuilder<'a> {
+    partial: &'a History,
+    keys: &'a Keys,
+    /// The store's revision.
     revision: u64,
-    runs: impl Iterator<Item = Option<Bytes>>,
-) -> Result<History, InvalidRun> {
-    let (floor, kept_from, feed_from) = (partial.floor(), partial.kept_from(), partial.feed_from());
-    let bounds = HistoryBounds { floor, kept_from, held_from: kept_from, feed_from };
-    let (mut builder, mut last_meta) = (HistoryBuilder::new(bounds, revision), None);
-    let mut add = |key: &[u8], before: Option<Item>, after: Item, meta: RevisionMeta| {
-        if last_meta.replace(meta) != Some(meta) {
-            builder.add_revision_meta(meta);
-        }
-        builder.add_whole(keys, key, before, after)
-    };
-    let missing = kept_from..partial.held_from();
-    for bytes in runs {
-        let run = Run::decode(bytes.ok_or(InvalidRun("it is unreadable"))?)?;
-        run.for_each_whole(|key, before, after| {
-            let revision = after.mod_revision;
-            if missing.contains(&revision) {
-                add(key, before, after, run.meta(revision))
-            } else {
-                Ok(())
+    history: HistoryBuilder,
+    last_meta: Option<RevisionMeta>,
+    last_revision: Option<u64>,
+    /// The number of the first change of each revision so far. Revisions have no gaps.
+    starts: Vec<u64>,
+}
+
+impl<'a> WindowBuilder<'a> {
+    fn new(partial: &'a History, keys: &'a Keys, revision: u64) -> WindowBuilder<'a> {
+        let (floor, kept_from, feed_from) =
+            (partial.floor(), partial.kept_from(), partial.feed_from());
+        let bounds = HistoryBounds { floor, kept_from, held_from: kept_from, feed_from };
+        let history = HistoryBuilder::new(bounds, revision);
+        let (last_meta, last_revision, starts) = Default::default();
+        WindowBuilder { partial, keys, revision, history, last_meta, last_revision, starts }
+    }
+
+    fn add_run(&mut self, WholeRun { changes, meta_runs }: WholeRun) -> Result<(), InvalidRun> {
+        let missing = self.partial.kept_from()..self.partial.held_from();
+        let mut changes = changes.into_iter();
+        while let Some(change) = changes.next() {
+            if missing.contains(&change.revision()) {
+                self.prefetch(changes.as_slice());
+                self.add(meta_in(&meta_runs, change.revision()), change)?;
             }
-        })?;
+        }
+        Ok(())
     }
-    for change in partial.changes().from(0) {
-        let before = Some(&change.before).filter(|item| !item.is_absent()).cloned();
-        let meta = partial.revision_meta(change.revision()).unwrap_or_default();
-        add(&change.key.bytes(), before, change.after.clone(), meta).map_err(InvalidRun)?;
+
+    /// Adds the changes of the checkpoint, and verifies the window against the keys.
+    fn finish(mut self) -> Result<History, InvalidRun> {
+        for change in self.partial.changes().from(0) {
+            let meta = self.partial.revision_meta(change.revision()).unwrap_or_default();
+            self.add(meta, change.clone())?;
+        }
+        if self.last_revision != Some(self.revision) {
+            return Err(InvalidRun("the history ends before the current revision"));
+        }
+        self.history.finish(self.keys, None).map_err(InvalidRun)
     }
-    let history = builder.finish(keys, None).map_err(InvalidRun)?;
-    match history.changes().last() {
-        Some(last) if last.revision() == revision => Ok(history),
-        Some(_) | None => Err(InvalidRun("the history ends before the current revision")),
+
+    fn add(&mut self, meta: RevisionMeta, change: Change) -> Result<(), InvalidRun> {
+        if self.last_meta.replace(meta) != Some(meta) {
+            self.history.add_revision_meta(meta);
+        }
+        if self.last_revision.replace(change.revision()) != Some(change.revision()) {
+            self.starts.push(self.history.changes().end());
+        }
+        let start = self.start_of(&change.before).copied();
+        self.history.add_whole(self.keys, change, start).map_err(InvalidRun)
+    }
+
+    /// Returns the number of the first change of the revision that wrote `item`.
+    fn start_of(&self, item: &Item) -> Option<&u64> {
+        let age = self.last_revision?.checked_sub(item.mod_revision)?;
+        self.starts.iter().nth_back(usize::try_from(age).ok()?)
+    }
+
+    /// Prefetches the predecessor of an upcoming change, and the entry of `starts` for a later one.
+    fn prefetch(&self, upcoming: &[Change]) {
+        let replaced = |distance: usize| upcoming.get(distance).map(|change| &change.before);
+        if let Some(start) = replaced(2 * PREFETCH_DISTANCE).and_then(|item| self.start_of(item)) {
+            preload(start);
+        }
+        if let Some(item) = replaced(PREFETCH_DISTANCE)
+            && let Some(start) = self.start_of(item)
+            && let Some(change) =
+                self.history.changes().get(start + item.version_word.sub_revision())
+        {
+            preload(change);
+        }
     }
 }

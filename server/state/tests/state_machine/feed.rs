@@ -6,7 +6,7 @@ use state::fuzzing::harness::*;
 use state::fuzzing::trial::reopen;
 use state::{
     ChangeRef, Command, EncodedRun, FEED_LEVEL, HistoryPart, ItemRef, Origin, RevisionError, Run,
-    RunSize, Runs, ValueRef,
+    RunSize, Runs, ValueRef, WindowThread,
 };
 
 use crate::golden::{check, history_commands, lease_commands};
@@ -73,10 +73,22 @@ fn compact(node: &mut Node, part: HistoryPart, revision: u64) {
     execute(node, Command::CompactPart { part, revision });
 }
 
+const THREADS: [WindowThread; 2] = [WindowThread::Caller, WindowThread::Separate];
+
 fn restart(node: &Node) -> Node {
-    let mut node = reopen(node);
-    state::restore_window(&mut node.state, |run| Some(node.log.read(run))).unwrap();
-    node
+    let [first, second] = THREADS.map(|thread| {
+        let mut node = reopen(node);
+        let restored = state::restore_window(&mut node.state, thread, |runs, sink| {
+            runs.iter().try_for_each(|run| sink(Some(node.log.read(run))))
+        });
+        restored.unwrap();
+        node
+    });
+    assert_eq!(checkpoint(&first.state), checkpoint(&second.state));
+    if first.state.missing_history().is_none() {
+        assert_eq!(window(&first), window(&second));
+    }
+    second
 }
 
 /// Returns a node with `count` revisions, all of which are in runs.
@@ -247,15 +259,23 @@ fn state_hash_covers_the_floor_of_the_feed() {
 
 #[test]
 fn corrupt_run_at_startup_leaves_a_valid_state_without_the_window() {
-    let node = written(10);
-    let mut restarted = reopen(&node);
-    assert!(state::restore_window(&mut restarted.state, |_| None).is_err());
-    assert_eq!(restarted.state.hash(), node.state.hash());
-    assert_eq!(restarted.state.readable(2), Err(RevisionError::Missing { revision: 2 }));
-    // The next checkpoint lacks the slots of the previous values, so the runs must stay unused.
-    let mut again = reopen(&restarted);
-    state::restore_window(&mut again.state, |_| unreachable!("the runs are distrusted")).unwrap();
-    assert!(again.state.missing_history().is_some());
+    let node = written(40);
+    // The reader finds an unreadable run, whereas only the builder finds a repeated one.
+    for (thread, is_repeated) in THREADS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut restarted = reopen(&node);
+        let restored = state::restore_window(&mut restarted.state, thread, |runs, sink| {
+            sink(is_repeated.then(|| node.log.read(&runs[0])))?;
+            runs.iter().try_for_each(|run| sink(Some(node.log.read(run))))
+        });
+        let reason = if is_repeated { "out of order" } else { "unreadable" };
+        assert!(restored.unwrap_err().to_string().contains(reason), "{restored:?}");
+        assert_eq!(restarted.state.hash(), node.state.hash());
+        assert_eq!(restarted.state.readable(2), Err(RevisionError::Missing { revision: 2 }));
+        // The next checkpoint lacks the slots of the previous values, so the runs must stay unused.
+        let mut again = reopen(&restarted);
+        state::restore_window(&mut again.state, thread, |_, _| unreachable!("distrusted")).unwrap();
+        assert!(again.state.missing_history().is_some());
+    }
 }
 
 #[test]
