@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::bytes_reader::length_u32;
-use crate::disk::huge_pages::HUGE_PAGE_BYTES;
+use crate::disk::huge_pages;
 use crate::disk::region::{Region, RegionWriter};
 use crate::format::BLOCK_BYTES;
 use crate::tree::common_prefix;
@@ -104,9 +104,7 @@ impl Packed {
     }
 
     pub(super) fn resident_bytes(&self) -> u64 {
-        let [small, huge] = [BLOCK_BYTES, HUGE_PAGE_BYTES]
-            .map(|page| self.data.filled().len().next_multiple_of(page));
-        let data = if huge <= self.capacity { huge } else { small };
+        let data = huge_pages::resident_bytes(self.data.filled().len(), self.capacity);
         let tables = size_of_val(&self.blocks[..]) + size_of_val(&self.entries[..]);
         (data + tables + self.first_key.len()) as u64
     }
