@@ -51,14 +51,12 @@ class Blobs:
         return self.add(kind, document(kind, **fields))
 
 
-def write_archive(programs: dict[str, Path], version: str, out: Path) -> None:
-    """Writes the image `holdfast:VERSION` for the architectures of `programs`, whose keys are `amd64` or `arm64`."""
+def write_archive(programs: dict[Architecture, Path], notices: dict[Architecture, str], version: str, out: Path) -> None:
+    """Writes the image `holdfast:VERSION`. `notices` has the license texts of the crates that each program links."""
     blobs, manifests, config = Blobs(), [], settings()
-    for name, program in sorted(programs.items()):
-        if architecture_of(program).name != name:
-            raise SystemExit(f"{program} is not a program for {name}")
-        platform = {"architecture": name, "os": "linux"}
-        files = layer(program, config)
+    for architecture in sorted(programs, key=lambda it: it.name):
+        platform = {"architecture": architecture.name, "os": "linux"}
+        files = tar(layer(programs[architecture], config) | licenses(notices[architecture]))
         image = {**platform, "config": config, "rootfs": {"type": "layers", "diff_ids": [digest(files)]}}
         manifest = blobs.add_document(
             "manifest.v1+json",
@@ -105,7 +103,7 @@ def health_check(text: str) -> Json:
     return check
 
 
-def layer(program: Path, config: Json) -> bytes:
+def layer(program: Path, config: Json) -> dict[str, Entry]:
     with tempfile.TemporaryDirectory() as scratch:
         libraries = released_libraries(architecture_of(program), Path(scratch))
         executables = {"usr/bin/holdfast": program, **shared_libraries(program, libraries)}
@@ -115,7 +113,17 @@ def layer(program: Path, config: Json) -> bytes:
     entries["tmp"] = Entry(None, 0o1777)
     for volume in config["Volumes"]:
         entries[volume.lstrip("/")] = Entry(None, 0o700, int(config["User"].split(":")[0]))
-    return tar(entries)
+    return entries
+
+
+def licenses(notices: str) -> dict[str, Entry]:
+    """The license texts of holdfast, of its crates, and of the packages that the image takes files from."""
+    files = {f"usr/share/doc/holdfast/{file.name}": file for file in ROOT.glob("LICENSE-*")}
+    system = [f"usr/share/doc/{package}/copyright" for package in ("ca-certificates", "libc6", "libgcc-s1")]
+    system += [f"usr/share/common-licenses/{name}" for name in ("GPL-3", "LGPL-2.1")]
+    files |= {path: Path("/", path) for path in system}
+    entries = {path: Entry(file.read_bytes()) for path, file in files.items()}
+    return entries | {"usr/share/doc/holdfast/THIRD-PARTY-LICENSES": Entry(notices.encode())}
 
 
 def released_libraries(architecture: Architecture, scratch: Path) -> Path:
