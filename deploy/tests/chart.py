@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import yaml
+from harness import image
 from harness.checks import exit_on_failure, passed, require
 from harness.kubernetes import Object
 from harness.processes import ROOT, require_error, run
@@ -165,6 +166,8 @@ def value_sets() -> None:
         objects = render(values)
         require(immutable_fields(objects) == released, f"{name}: an immutable field of the StatefulSet differs from that of 0.1.2")
         for spec in pod_specs(objects):
+            user = "{runAsUser}:{fsGroup}".format_map(spec["securityContext"])
+            require(user == image.settings()["User"], f"{name}: a pod runs as {user}, unlike the image")
             volumes = {"data", *(volume["name"] for volume in spec["volumes"] or [])}
             for container in spec["containers"] + spec.get("initContainers", []):
                 mounts = {mount["name"] for mount in container.get("volumeMounts") or []}

@@ -6,7 +6,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -74,9 +74,9 @@ class Cluster:
         self.api.store.require_running()
 
     @contextmanager
-    def stopping_cleanly(self, *numbers: int) -> Iterator[None]:
-        """Requires that the block stops these pods, and that their nodes exit with 0."""
-        uids = self.uids(*numbers)
+    def stopping_cleanly(self, *numbers: int, agents: Sequence[Pod] = ()) -> Iterator[None]:
+        """Requires that the block stops these nodes and backup agents, and that they exit with 0."""
+        uids = [*self.uids(*numbers), *(agent.uid for agent in agents)]
         line = '{.metadata.uid} exit={.status.containerStatuses[0].state.terminated.exitCode}{"\\n"}'
         watch = Process("exit-codes", "kubectl", "get", "pods", "--watch", f"--output=jsonpath={line}")
         watch.wait_for_output(uids[0])
@@ -104,9 +104,9 @@ class Cluster:
         return nodes
 
     def require_backend(self) -> None:
-        """Requires that the pods use the I/O backend of the store, which runs outside a container."""
+        """Requires that the pods and the store use io_uring, unless the check blocks it."""
         backends = {node["disk"]["backend"] for node in [*self.status(), *self.api.store.status()] if node["reachable"]}
-        require(backends == {"syscall"} if BLOCKS_IO_URING else len(backends) == 1, f"the I/O backends are {backends}")
+        require(backends == {"syscall" if BLOCKS_IO_URING else "uring"}, f"the I/O backends are {backends}")
         passed(f"the pods and the store use the I/O backend `{backends.pop()}`")
 
     def pod(self, number: int) -> Pod:

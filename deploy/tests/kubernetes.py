@@ -7,6 +7,7 @@ from cluster import Cluster
 from control_plane import SHORT_DNS_TTL_S
 from deployment import documented, main, version
 from harness.checks import passed, require, wait_until
+from harness.image import REPOSITORY
 from harness.kubernetes import CORE
 from harness.processes import run
 
@@ -120,7 +121,7 @@ def full_disks(cluster: Cluster) -> None:
 
 def check(program: Path, archive: Path) -> None:
     # Only the manifest is that of 0.1.2; both tags name the current image.
-    archives = {f"docker.io/library/holdfast:{tag}": archive for tag in ("0.1.2", version(program))}
+    archives = {f"{REPOSITORY}:{tag}": archive for tag in ("0.1.2", version(program))}
     cluster = Cluster(program, archives, "admin", dns_ttl_s=SHORT_DNS_TTL_S, can_fill=True)
     for manifest in map(Path, ("deploy/tests/holdfast-0.1.2.yaml", "deploy/kubernetes/holdfast.yaml")):
         manifest.write_text(manifest.read_text().replace(" env:\n", f" env:{SMALL_FILES}"))

@@ -1,6 +1,7 @@
 """Persistent volumes in directories, which Kubernetes binds to claims and retains after them."""
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from deployment import mount_tmpfs
@@ -42,7 +43,12 @@ class Volume:
         return [path for path in self.path.rglob("*") if path.is_file()]
 
     def contains(self, text: str) -> bool:
-        return bool(attempt("grep", "--recursive", "--files-with-matches", "--fixed-strings", text, self.path).stdout)
+        for file in self.files():
+            # A running node or agent may delete a file.
+            with suppress(FileNotFoundError):
+                if text.encode() in file.read_bytes():
+                    return True
+        return False
 
     def remove_free_space(self) -> None:
         # A running node may allocate between the measurement and the remount.

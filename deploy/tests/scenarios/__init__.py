@@ -1,6 +1,6 @@
 """The scenarios of the chart. Each begins and ends with three ready nodes under load."""
 
-# The release whose chart and image the scenario `upgrade` starts from.
+# The release whose chart and program the scenario `upgrade` starts from.
 PREVIOUS_RELEASE = "da75c5be"
 
 # The scenarios of a part share one Kubernetes cluster and one installation. Each also runs alone.

@@ -31,7 +31,8 @@ def failover(cluster: Cluster, load: Load) -> None:
     spare, active = sorted(agents(cluster), key=lambda pod: metric(pod, "holdfast_backup_active"))
     probe = spare.spec["containers"][0]["livenessProbe"]["httpGet"]
     require(spare.get(probe["path"], probe["port"])[0] == 200, "the spare fails its liveness probe")
-    run("kubectl", "delete", "pod", active.name)
+    with cluster.stopping_cleanly(agents=[active]):
+        run("kubectl", "delete", "pod", active.name)
     wait_until("another agent takes over", lambda: any(metric(pod, "holdfast_backup_active") for pod in agents(cluster)))
     wait_for_backup(cluster)
     cluster.follow(in_claim(documented("kubectl exec deployment/holdfast-backup -- holdfast backup list")))

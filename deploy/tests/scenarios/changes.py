@@ -25,7 +25,7 @@ def upgrade_from_previous(cluster: Cluster, load: Load) -> None:
     wait_until("the feature level rises", lambda: all(node.get("feature_level", 0) > level for node in cluster.status()))
     require(cluster_id(cluster) == before, "the upgrade changed the cluster ID")
     wait_for_backup(cluster)
-    load.passed("`helm upgrade` moves the previous chart and image to the current ones, and the backup continues")
+    load.passed("`helm upgrade` moves the previous chart and program to the current ones, and the backup continues")
 
 
 def rollout(cluster: Cluster, load: Load) -> None:
@@ -102,7 +102,8 @@ def reinstall(cluster: Cluster, load: Load) -> None:
     """Regression: a release with fewer replicas was installed over the claims of a larger cluster."""
     set_values(clusterId=cluster_id(cluster), confirmShrinkTo=0)
     with load.during_outage():
-        run("helm", "uninstall", "holdfast", "--wait")
+        with cluster.stopping_cleanly(1, 2, 3):
+            run("helm", "uninstall", "holdfast", "--wait")
         wait_until("the pods are gone", lambda: not any(cluster.uids(1, 2, 3)))
         require_refused("replicas=1", "confirmShrinkTo=1")
         cluster.follow(documented("helm install holdfast"))

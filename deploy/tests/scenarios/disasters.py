@@ -82,11 +82,13 @@ def kill_next_restore(cluster: Cluster) -> None:
     while not (pid := next(filter(is_restore, set(os.listdir("/proc")) - earlier), None)):
         time.sleep(0.01)
     with suppress(ProcessLookupError):
+        os.kill(int(pid), signal.SIGSTOP)
+        node = cluster.pod(1)
         while True:
-            os.kill(int(pid), signal.SIGSTOP)
-            is_writing = any("unfinished restore" in cluster.pod(number).get("/readyz")[1] for number in (1, 2, 3))
+            is_writing = "unfinished restore" in node.get("/readyz")[1]
             os.kill(int(pid), signal.SIGKILL if is_writing else signal.SIGCONT)
-            time.sleep(0.005)
+            time.sleep(0.02)
+            os.kill(int(pid), signal.SIGSTOP)
 
 
 def all_volumes_lost(cluster: Cluster, load: Load) -> None:

@@ -22,8 +22,9 @@ class Load:
     Only the library retries. The writes are in sessions, because it does not repeat other writes that a crash has interrupted.
     """
 
-    CLIENTS = 3
     PAUSE_S = 0.25
+    # The pause of each client. One is short, so that faults are likely to meet a write in flight.
+    PAUSES_S = (PAUSE_S, PAUSE_S, 0.02)
 
     def __init__(self) -> None:
         self.acknowledged: list[str] = []
@@ -32,9 +33,10 @@ class Load:
         self.start()
 
     def start(self) -> None:
-        self.clients = [connect("app") for _ in range(self.CLIENTS)]
+        self.clients = [connect("app") for _ in self.PAUSES_S]
         self.workers = [
-            Worker("a client", functools.partial(self.write, client, client.session(ttl=60)), self.PAUSE_S) for client in self.clients
+            Worker("a client", functools.partial(self.write, client, client.session(ttl=60)), pause_s)
+            for client, pause_s in zip(self.clients, self.PAUSES_S, strict=True)
         ]
 
     def write(self, client: Client, session: Session) -> None:
@@ -75,7 +77,8 @@ class Load:
 
         worker = Worker("a client", write, self.PAUSE_S)
         self.stop()
-        worker.wait_for_steps(4)
+        before = len(self.acknowledged)
+        worker.wait_until("the new writer's writes are acknowledged", lambda: len(self.acknowledged) > before)
         yield
         self.start()
         worker.stop()
