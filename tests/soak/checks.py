@@ -56,6 +56,7 @@ BUILD = "cargo test --workspace --no-run"
 DOCUMENTATION = "RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --profile test"
 PREPARATIONS = {
     "old-release": 'scripts/upgrade --new "$HOLDFAST" --build-only',
+    "arm64": "scripts/check-arm64 --prepare",
     "fuzz": "scripts/fuzz --build-only",
     "sanitizer": "scripts/asan --no-run",
     "costs": "scripts/costs --build-only",
@@ -99,7 +100,8 @@ def project_checks() -> Iterator[Check]:
     yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
     yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90, ["go"])
     yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90, ["go"])
-    yield Check("release-files", 'scripts/release --holdfast "$HOLDFAST"', 60, ["dpkg-deb"])
+    yield Check("release-files", "scripts/release", 120, ["dpkg-deb"])
+    yield Check("arm64", "scripts/check-arm64", 900)
     yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl", "go"])
     for part in ("alerts", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
