@@ -8,6 +8,7 @@ use ctl::exec::ParentArgs;
 use ctl::outcome::{Exit, Failure};
 use ctl::{shell, signals};
 use engine::OpenError;
+use engine::disk::open::OpenDiskError;
 use node::config::{Loaded, LogFormat};
 use node::log_output::{self, LogOutput};
 use node::preflight::{self, Issue, Severity};
@@ -145,12 +146,22 @@ pub(super) fn fail_if_any(failures: impl Iterator<Item = Failure>) -> Result<(),
 /// Converts a node error to a failure, adding a hint where one helps.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most errors need no hint")]
 pub(super) fn failure(error: &NodeError) -> Failure {
+    let is_read_only = has_cause(error, ErrorKind::ReadOnlyFilesystem);
     match error {
         // The engine's own error has the advice for a file system that was writable at startup.
-        NodeError::Replica(_) if is_read_only(error) => Failure::failed(error.to_string()),
-        _ if is_read_only(error) => Failure::failed(error.to_string()).hint(
+        NodeError::Replica(_) if is_read_only => Failure::failed(error.to_string()),
+        _ if is_read_only => Failure::failed(error.to_string()).hint(
             "the data directory is on a read-only file system; the systemd unit only lets the node write to /var/lib/holdfast, so add ReadWritePaths=DIR with `systemctl edit holdfast`; in a container, mount a writable volume there; if the file system has failed, read the kernel log",
         ),
+        NodeError::Open(_) | NodeError::Disk(OpenDiskError::Directory { .. })
+            if has_cause(error, ErrorKind::PermissionDenied) =>
+        {
+            let user = rustix::process::geteuid().as_raw();
+            Failure::failed(error.to_string()).hint(format!(
+                "user {user} must be able to write the data directory and its files; start the \
+                 node as their owner, or run `chown -R {user} DIR`; in Kubernetes, set `fsGroup`"
+            ))
+        }
         NodeError::Listen { flag, source, .. } => {
             let hint = match source.kind() {
                 ErrorKind::AddrInUse => {
@@ -211,12 +222,12 @@ pub(super) fn failure(error: &NodeError) -> Failure {
     }
 }
 
-/// Whether `EROFS` is among the causes of an error.
-fn is_read_only(error: &(dyn Error + 'static)) -> bool {
+/// Whether an I/O error of this kind is among the causes of an error.
+fn has_cause(error: &(dyn Error + 'static), kind: ErrorKind) -> bool {
     std::iter::successors(Some(error), |error| (*error).source()).any(|cause| {
         let shared = cause.downcast_ref::<Arc<io::Error>>().map(AsRef::as_ref);
         let cause = cause.downcast_ref::<io::Error>().or(shared);
-        cause.is_some_and(|cause| cause.kind() == ErrorKind::ReadOnlyFilesystem)
+        cause.is_some_and(|cause| cause.kind() == kind)
     })
 }
 
@@ -241,21 +252,22 @@ fn start_logging(output: &LogOutput, format: LogFormat) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use engine::disk::open::OpenDiskError;
     use rustix::io::Errno;
 
     use super::*;
 
-    /// Regression test: with a data directory outside the systemd unit's sandbox, the node failed
-    /// on every restart without an explanation.
+    /// Regression test: with a data directory outside the systemd unit's sandbox, or on a volume of
+    /// another user, the node failed on every restart without an explanation.
     #[test]
-    fn read_only_file_system_gets_a_hint_about_the_systemd_sandbox() {
-        for (code, has_hint) in [(Errno::ROFS, true), (Errno::ACCESS, false)] {
+    fn unwritable_data_directory_gets_the_hint_for_its_cause() {
+        for code in [Errno::ROFS, Errno::ACCESS, Errno::IO] {
             let open =
                 OpenError::Io { what: "create LOCK".to_owned(), source: Arc::new(code.into()) };
             let disk = OpenDiskError::Directory { path: "/srv".into(), source: code.into() };
             for error in [NodeError::Open(open), NodeError::Disk(disk)] {
-                assert_eq!(failure(&error).to_string().contains("ReadWritePaths="), has_hint);
+                let text = failure(&error).to_string();
+                assert_eq!(text.contains("ReadWritePaths="), code == Errno::ROFS, "{text}");
+                assert_eq!(text.contains("chown -R"), code == Errno::ACCESS, "{text}");
             }
         }
     }
