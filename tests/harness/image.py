@@ -13,6 +13,7 @@ import json
 import re
 import tarfile
 import tempfile
+import time
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, Optional
 
@@ -53,11 +54,13 @@ class Blobs:
 
 def write_archive(programs: dict[Architecture, Path], notices: dict[Architecture, str], version: str, out: Path) -> None:
     """Writes the image `holdfast:VERSION`. `notices` has the license texts of the crates that each program links."""
-    blobs, manifests, config = Blobs(), [], settings()
+    blobs, manifests, config = Blobs(), [], settings() | {"Labels": {"org.opencontainers.image.version": version}}
+    created = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(max(program.stat().st_mtime for program in programs.values())))
+    origin = {"created": created, "history": [{"created": created, "created_by": "scripts/release"}]}
     for architecture in sorted(programs, key=lambda it: it.name):
         platform = {"architecture": architecture.name, "os": "linux"}
         files = tar(layer(programs[architecture], config) | licenses(notices[architecture]))
-        image = {**platform, "config": config, "rootfs": {"type": "layers", "diff_ids": [digest(files)]}}
+        image = {**platform, **origin, "config": config, "rootfs": {"type": "layers", "diff_ids": [digest(files)]}}
         manifest = blobs.add_document(
             "manifest.v1+json",
             config=blobs.add("config.v1+json", json.dumps(image).encode()),
