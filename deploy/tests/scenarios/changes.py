@@ -15,7 +15,7 @@ from scenarios.release import VALUES, agents, cluster_id, require_refused, set_v
 
 def upgrade_from_previous(cluster: Cluster, load: Load) -> None:
     load.passed("the previous release serves the clients")
-    before, level = cluster_id(cluster), max(node["feature_level"] for node in cluster.status())
+    before, level = cluster_id(cluster), max(node["feature_level"] for node in cluster.status() if node["reachable"])
     with cluster.stopping_cleanly(1, 2, 3):
         upgrade(cluster)
     cluster.follow("helm test holdfast --logs")
@@ -60,7 +60,7 @@ def shrinking(cluster: Cluster, load: Load) -> None:
     set_values(replicas=3, confirmShrinkTo=3)
     cluster.follow(documented("kubectl exec holdfast-1 -- holdfast member remove 5"))
     cluster.wait_for_rollout()
-    require([node["node"] for node in cluster.status()] == [1, 2, 3], "the cluster has not shrunk")
+    require(voters(cluster) == [1, 2, 3] and len(cluster.status()) == 3, f"the cluster has not shrunk: {cluster.status()}")
     load.passed("the documented steps shrink the cluster to 3")
 
 
