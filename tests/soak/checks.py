@@ -87,7 +87,8 @@ def project_checks() -> Iterator[Check]:
     sizes = "PROPTEST_RNG_SEED=$SEED HOLDFAST_CANCEL_SEEDS=50 HOLDFAST_CRASH_IMAGES=20000 HOLDFAST_LOG_SCRIPTS=200 RAFT_SEEDS=2000"
     sizes += " RAFT_TOPOLOGY_ROUNDS=20"
     tests = f"HOLDFAST_TEST_EXTRAS=1 {sizes} cargo test --workspace --no-fail-fast -- --include-ignored --skip {MUTANT_TEST}"
-    yield Check("tests", f"{NEEDS_ROOT}; {tests}", 1500, ["faketime", "ip", "mkfs.ext4", "openssl", "redis-server", "strace", "xz"])
+    tools = ["faketime", "ip", "mkfs.ext4", "mkfs.xfs", "openssl", "redis-server", "strace", "xz"]
+    yield Check("tests", f"{NEEDS_ROOT}; {tests}", 1500, tools)
     yield Check("upgrade", 'scripts/upgrade --new "$HOLDFAST"', 180, ["etcdctl"])
     yield Check("upgrade-from-0.1.3", 'scripts/upgrade --new "$HOLDFAST" --from 0.1.3', 500, ["etcdctl"])
     yield Check("upgrade-from-0.1.1", 'scripts/upgrade --new "$HOLDFAST" --from 0.1.1', 400)
