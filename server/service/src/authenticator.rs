@@ -253,15 +253,19 @@ impl Authenticator {
         let attempt = Attempt::new(source.host(), user, bytes.as_deref(), password.as_bytes());
         let epoch = *self.epoch.get_or_init(Instant::now);
         let now_ms = move || u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
-        if let Some(is_correct) = self.passwords.known_result(&attempt) {
+        let known_result = || {
+            let is_correct = self.passwords.known_result(&attempt)?;
             let is_early = !is_correct && self.passwords.is_early_retry(&attempt, now_ms());
-            return if is_early { Err(too_many_failures(user)) } else { Ok(is_correct) };
+            Some(if is_early { Err(too_many_failures(user)) } else { Ok(is_correct) })
+        };
+        if let Some(result) = known_result() {
+            return result;
         }
         let turn = self.passwords.queue(&attempt).lock_owned();
         let turn = timeout(Duration::from_millis(WAIT_MS_MAX), turn).await;
         // An attempt that came earlier in the queue may have had the same password.
-        if let Some(is_correct) = self.passwords.known_result(&attempt) {
-            return Ok(is_correct);
+        if let Some(result) = known_result() {
+            return result;
         }
         let paced_until_ms = self.passwords.paced_until_ms(&attempt, now_ms());
         let Ok(turn) = turn else {

@@ -182,13 +182,14 @@ fn watch_ends_when_its_permission_is_revoked() {
 fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
     let node = start();
     node.run_as("root", &["get", "app/a"]).expect(0, &[]);
-    let guess = |number: u32, timeout| {
+    let guess = |number: u32, timeout: &str| {
         node.files().write("password", format!("guess {number}"));
         node.run_as("root", &["get", "app/a", "--timeout", timeout])
     };
     (0..4).for_each(|number| drop(guess(number, "60s").expect(1, &["wrong user or password"])));
-    // Keep guessing until the client is throttled.
-    let mut guesses = (4..100).map(|number| guess(number, "900ms"));
+    // The client reports the throttling if it times out in the second between the refusal and its
+    // retry. The timeout grows, because the refusal comes later on a slow machine.
+    let mut guesses = (4..100).map(|number| guess(number, &format!("{}ms", number * 200)));
     let throttled = guesses.find(|run| run.stderr.contains("too many wrong passwords for root"));
     throttled.expect("a throttled guess").expect(5, &[]);
     // Throttling does not affect the right password.

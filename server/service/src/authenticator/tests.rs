@@ -83,6 +83,20 @@ async fn concurrent_guesses_are_paced_and_delay_no_other_address() {
     );
 }
 
+/// Regression test: a paced client that sent one guess on two connections got two different errors.
+#[tokio::test(start_paused = true)]
+async fn paced_guess_gets_the_same_error_on_every_connection() {
+    let (state, authenticator) = (with_user(), Authenticator::default());
+    let guess = async |text: &str| {
+        authenticator.authenticate(password(text), &state, true).await.unwrap_err().code
+    };
+    for number in 0..FAILURES_BEFORE_PACING {
+        assert_eq!(guess(&number.to_string()).await, ErrorCode::Unauthenticated);
+    }
+    let codes = tokio::join!(guess("same"), guess("same"));
+    assert_eq!(codes, (ErrorCode::TooManyRequests, ErrorCode::TooManyRequests));
+}
+
 /// Regression test: the backoff belonged to the user, and failing clients took every attempt that
 /// became free.
 #[tokio::test(start_paused = true)]
