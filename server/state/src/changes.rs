@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::ops::Range;
 
-use engine::tree::{CompactKey, StoredKey, allocation_bytes};
+use engine::tree::{CompactKey, StoredKey, allocation_bytes, preload};
 use protocol::ChangePosition;
 use triomphe::Arc;
 
@@ -301,6 +301,17 @@ impl Changes {
         self.chunks.pop_front().is_some()
     }
 
+    /// Prefetches the changes with these numbers into the CPU cache.
+    ///
+    /// Requires: none of them has been dropped.
+    pub(crate) fn prefetch(&self, numbers: &[u64]) {
+        for chunk in numbers.iter().filter_map(|number| self.chunks.get(self.locate(*number).0)) {
+            preload::<Vec<Change>>(&chunk.changes);
+        }
+        numbers.iter().filter_map(|number| self.get(*number)).for_each(preload);
+    }
+
+    #[inline]
     pub(crate) fn get(&self, number: u64) -> Option<&Change> {
         if number < self.first {
             return None;

@@ -15,6 +15,9 @@ pub(crate) type Problem = &'static str;
 pub(crate) const TOO_LONG: Problem = "its declared length exceeds the limit";
 pub(crate) const LENGTH_MISMATCH: Problem = "its fields do not match its declared length";
 
+/// The top bit of each byte, which marks in a varint that more bytes follow.
+const MORE: u64 = 0x8080_8080_8080_8080;
+
 /// Appends the difference between `key` and `last`, the previous entry's key, and updates `last`.
 #[inline]
 pub(crate) fn put_key(last: &mut Vec<u8>, key: &[u8], out: &mut Vec<u8>) {
@@ -66,7 +69,6 @@ pub(crate) fn flag(flag: u8, is_set: bool) -> u8 {
 /// A long number is written as one word, because a loop over its bytes would be mispredicted.
 #[inline(always)]
 pub(crate) fn put_varint(mut number: u64, out: &mut Vec<u8>) {
-    const MORE: u64 = 0x8080_8080_8080_8080;
     if number < 0x80 {
         return out.push(number.to_le_bytes()[0]);
     }
@@ -88,8 +90,32 @@ fn spread(number: u64) -> u64 {
     (quarters & 0x007F_007F_007F_007F) | ((quarters & 0x3F80_3F80_3F80_3F80) << 1)
 }
 
+/// The inverse of [`spread`]. It ignores the top bit of each byte.
 #[inline]
+fn gather(word: u64) -> u64 {
+    let quarters = (word & 0x007F_007F_007F_007F) | ((word >> 1) & 0x3F80_3F80_3F80_3F80);
+    let halves = (quarters & 0x0000_3FFF_0000_3FFF) | ((quarters >> 2) & 0x0FFF_C000_0FFF_C000);
+    (halves & 0x0FFF_FFFF) | ((halves >> 4) & 0x00FF_FFFF_F000_0000)
+}
+
+/// Reads a number that [`put_varint`] has written, as one word if it ends within the next word.
+#[expect(clippy::inline_always, reason = "a call returns the result through memory")]
+#[inline(always)]
 pub(crate) fn varint(reader: &mut Cursor<'_>) -> Result<u64, Problem> {
+    let mut ahead = *reader;
+    let Some(word) = ahead.u64().filter(|word| word & MORE != MORE) else {
+        return varint_by_bytes(reader);
+    };
+    if word & 0x80 == 0 {
+        return reader.u8().map(u64::from).ok_or(LENGTH_MISMATCH);
+    }
+    let last_bit = (!word & MORE).trailing_zeros();
+    reader.take(last_bit as usize / 8 + 1).ok_or(LENGTH_MISMATCH)?;
+    Ok(gather(word & ((1 << last_bit) - 1)))
+}
+
+#[cold]
+fn varint_by_bytes(reader: &mut Cursor<'_>) -> Result<u64, Problem> {
     let (mut number, mut shift) = (0, 0);
     loop {
         let byte = reader.u8().ok_or(LENGTH_MISMATCH)?;
@@ -148,7 +174,12 @@ mod tests {
                 let mut bytes = Vec::new();
                 put_varint(number, &mut bytes);
                 assert_eq!(bytes.len(), bits.div_ceil(7), "{number}");
-                assert_eq!(varint(&mut Cursor::new(&bytes)), Ok(number));
+                for following in [&[][..], &[0; 8], &[0xFF; 8]] {
+                    let bytes = [&bytes, following].concat();
+                    let mut reader = Cursor::new(&bytes);
+                    assert_eq!(varint(&mut reader), Ok(number));
+                    assert_eq!(reader.remaining(), following.len());
+                }
             }
         }
     }

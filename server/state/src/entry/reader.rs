@@ -13,6 +13,7 @@ use crate::lease::{LeaseCommand, Leases};
 use crate::level::FIRST_LEVEL;
 use crate::rbac::{Permission, RESERVED_KEYS, Target, Verb};
 use engine::bytes_reader::{Cursor, length_u32};
+use engine::tree::preload;
 use znode::{Operation, Write};
 
 /// A fully validated entry.
@@ -228,11 +229,15 @@ impl<'a> EntryReader<'a> {
         payload: &'a [u8],
         is_wanted: impl Fn(u8, u8) -> bool,
     ) -> impl Iterator<Item = DecodedCommand<'a>> {
+        const PREFETCH_DISTANCE: usize = 8;
         let mut rest = EntryReader::open_header(payload).map_or(&[][..], |entry| entry.commands);
         std::iter::from_fn(move || {
             loop {
                 let (kind, variant, bytes) = peek_command(rest)?;
                 let (command, after) = rest.split_at_checked(bytes)?;
+                // Each command's length locates the next, so the cache misses overlap only with a
+                // guess: that the following commands are as long as this one.
+                after.get(PREFETCH_DISTANCE * bytes).into_iter().for_each(preload);
                 rest = after;
                 if is_wanted(kind, variant) {
                     return decode_command(&mut Cursor::new(command), 0);

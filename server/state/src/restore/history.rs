@@ -20,6 +20,9 @@ use crate::snapshot::bitmap::Bitmap;
 use crate::snapshot::packed::Links;
 use crate::snapshot::records::{HistoryBounds, Problem};
 
+/// The number of changes that are prefetched together. They fit in the first-level cache.
+pub(super) const PREFETCH_GROUP: usize = 32;
+
 const UNMATCHED_END: Problem = "the latest changes in the history do not match the current keys";
 
 pub(super) struct HistoryBuilder {
@@ -220,7 +223,12 @@ impl HistoryBuilder {
         let HistoryBuilder { mut history, previous, replaced, .. } = self;
         let mut latest = 0_u128;
         let (first, end) = (history.changes().first(), history.changes().end());
-        for number in (first..end).filter(|number| !replaced.contains(number - first)) {
+        let numbers = (first..end).filter(|number| !replaced.contains(number - first));
+        let mut upcoming = numbers.clone();
+        for (count, number) in numbers.enumerate() {
+            if recent.is_none() && count % PREFETCH_GROUP == 0 {
+                prefetch_items(keys, history.changes(), upcoming.by_ref().take(PREFETCH_GROUP));
+            }
             let change = history.change_mut(number).expect("no change has been compacted");
             let (key, after) = (&*change.key.bytes(), &mut change.after);
             if after.is_absent() {
@@ -244,4 +252,13 @@ impl HistoryBuilder {
         }
         Ok(history)
     }
+}
+
+/// Prefetches the changes with these numbers, and the current items of their keys.
+fn prefetch_items(keys: &Keys, changes: &Changes, numbers: impl Iterator<Item = u64>) {
+    let numbers: Vec<_> = numbers.collect();
+    changes.prefetch(&numbers);
+    let changes = numbers.iter().filter_map(|number| changes.get(*number));
+    let changed: Vec<_> = changes.map(|change| change.key.bytes()).collect();
+    keys.warm(&changed.iter().map(|key| &**key).collect::<Vec<_>>());
 }

@@ -9,8 +9,9 @@ use std::{panic, thread};
 use bytes::Bytes;
 use engine::ValueRequest;
 use engine::tree::preload;
+use smallvec::SmallVec;
 
-use super::history::HistoryBuilder;
+use super::history::{HistoryBuilder, PREFETCH_GROUP};
 use crate::changes::Change;
 use crate::feed::run::{InvalidRun, Run, WholeRun};
 use crate::history::{History, RevisionMeta, meta_in};
@@ -19,8 +20,6 @@ use crate::keys::Keys;
 use crate::machine::State;
 use crate::snapshot::records::HistoryBounds;
 
-/// How many changes ahead a predecessor is prefetched.
-const PREFETCH_DISTANCE: usize = 8;
 /// The most decoded runs that wait for the second thread.
 const QUEUED_RUNS_MAX: usize = 4;
 
@@ -98,9 +97,10 @@ impl<'a> WindowBuilder<'a> {
     fn add_run(&mut self, WholeRun { changes, meta_runs }: WholeRun) -> Result<(), InvalidRun> {
         let missing = self.partial.kept_from()..self.partial.held_from();
         let mut changes = changes.into_iter();
-        while let Some(change) = changes.next() {
-            if missing.contains(&change.revision()) {
-                self.prefetch(changes.as_slice());
+        while let Some(group) = changes.as_slice().chunks(PREFETCH_GROUP).next() {
+            self.prefetch(group);
+            let group = changes.by_ref().take(PREFETCH_GROUP);
+            for change in group.filter(|change| missing.contains(&change.revision())) {
                 self.add(meta_in(&meta_runs, change.revision()), change)?;
             }
         }
@@ -136,18 +136,14 @@ impl<'a> WindowBuilder<'a> {
         self.starts.iter().nth_back(usize::try_from(age).ok()?)
     }
 
-    /// Prefetches the predecessor of an upcoming change, and the entry of `starts` for a later one.
-    fn prefetch(&self, upcoming: &[Change]) {
-        let replaced = |distance: usize| upcoming.get(distance).map(|change| &change.before);
-        if let Some(start) = replaced(2 * PREFETCH_DISTANCE).and_then(|item| self.start_of(item)) {
-            preload(start);
-        }
-        if let Some(item) = replaced(PREFETCH_DISTANCE)
-            && let Some(start) = self.start_of(item)
-            && let Some(change) =
-                self.history.changes().get(start + item.version_word.sub_revision())
-        {
-            preload(change);
-        }
+    /// Prefetches the predecessors of `group`. Each pass follows one reference for all changes, so
+    /// that its cache misses overlap.
+    fn prefetch(&self, group: &[Change]) {
+        preload(group);
+        let replaced = || group.iter().map(|change| &change.before);
+        replaced().filter_map(|item| self.start_of(item)).for_each(preload);
+        let number = |item: &Item| Some(self.start_of(item)? + item.version_word.sub_revision());
+        let numbers: SmallVec<[_; PREFETCH_GROUP]> = replaced().filter_map(number).collect();
+        self.history.changes().prefetch(&numbers);
     }
 }
