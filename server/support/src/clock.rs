@@ -47,3 +47,8 @@ impl Clock {
 fn since_boot() -> Duration {
     clock_gettime(ClockId::Boottime).try_into().expect("the time since boot is not negative")
 }
+
+/// Returns the CPU time that the calling thread has used.
+pub fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().expect("CPU time is not negative")
+}

@@ -2,12 +2,13 @@
 //!
 //! The runtime runs its tasks in turn, so a small request would wait for one turn of every busy
 //! connection. A connection therefore passes a queue before a turn that may exceed its quantum,
-//! judging by its longest recent turn. The queue releases one connection per core each time that the
-//! other tasks have run.
+//! judging by its longest recent turn. Each time that the other tasks have run, the queue releases
+//! a round of such turns per core: one long turn, or several short ones.
 //!
 //! The queue has two levels, hosts and their connections. Each has a virtual time, which advances
 //! by the time that it runs, and the earliest goes next.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -18,15 +19,20 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use support::clock::thread_cpu_time;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
 /// How long a connection runs between two passes through the queue. A pass takes a few microseconds.
 const QUANTUM: Duration = Duration::from_micros(250);
+/// The length of the turns that the queue releases at once, per core. A small request waits for them.
+const ROUND: Duration = Duration::from_millis(1);
+/// The least that a released turn counts, because its connection then runs for a whole quantum.
+const TURN_MIN: Duration = Duration::from_micros(50);
 /// The expected length of a new connection's turn. Its first turns therefore pass the queue.
 const FIRST_TURN: Duration = Duration::from_millis(2);
-/// The most that one turn counts. A longer turn has usually waited for a lock or for a core.
+/// The most that one turn counts, which bounds the connection's wait after it.
 const TURN_MAX: Duration = Duration::from_millis(5);
 /// How much unused time a host or a connection saves, so that an occasional large value does not
 /// wait.
@@ -38,8 +44,9 @@ pub(crate) struct TimeShares(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The number of permits that no connection holds. It is 0 while any connection waits.
-    free: usize,
+    /// The total length of the released turns. No connection waits while it is below `released_max`.
+    released: Duration,
+    released_max: Duration,
     /// The virtual time up to which the hosts have been served.
     served: Duration,
     /// The hosts that have a connection.
@@ -65,6 +72,8 @@ struct Waiter {
     /// The charge for its host, which must also cover the coming turn: the connection may not join
     /// the queue again.
     cost: Duration,
+    /// What its permit counts toward [`Queue::released`].
+    turn: Duration,
     sender: oneshot::Sender<Permit>,
 }
 
@@ -78,18 +87,23 @@ pub(crate) struct Share {
     expected: Duration,
 }
 
-/// Passes to the next waiting connection when it is dropped.
+/// A released turn. Dropping it releases the next waiting connections.
 #[derive(Debug)]
-struct Permit(Option<Arc<TimeShares>>);
+struct Permit {
+    shares: Option<Arc<TimeShares>>,
+    turn: Duration,
+}
 
 impl TimeShares {
-    /// Creates a queue with one permit per core.
+    /// Creates a queue for the cores of this machine.
     pub(crate) fn new() -> Arc<TimeShares> {
-        TimeShares::with_permits(available_parallelism().map_or(1, usize::from))
+        let cores = available_parallelism().map_or(1, usize::from);
+        TimeShares::with_cores(cores.try_into().unwrap_or(u32::MAX))
     }
 
-    fn with_permits(free: usize) -> Arc<TimeShares> {
-        Arc::new(TimeShares(Mutex::new(Queue { free, ..Queue::default() })))
+    fn with_cores(cores: u32) -> Arc<TimeShares> {
+        let queue = Queue { released_max: ROUND * cores, ..Queue::default() };
+        Arc::new(TimeShares(Mutex::new(queue)))
     }
 
     /// Returns the share of a new connection, which has no saved time.
@@ -98,6 +112,17 @@ impl TimeShares {
         let entry = queue.hosts.entry(host).or_default();
         entry.connections += 1;
         Share { shares: Arc::clone(self), host, time: entry.served, expected: FIRST_TURN }
+    }
+
+    /// Takes back a turn of the length `ended`, and releases the waiting connections that now fit.
+    fn release(self: &Arc<Self>, mut ended: Duration) {
+        loop {
+            let Some(Waiter { turn, sender, .. }) = self.0.lock().release(ended) else { return };
+            // A send fails if the connection was closed while it waited. Emptying its permit avoids
+            // a recursion.
+            let unsent = sender.send(Permit { shares: Some(Arc::clone(self)), turn }).err();
+            ended = unsent.and_then(|mut it| it.shares.take()).map_or(Duration::ZERO, |_| turn);
+        }
     }
 }
 
@@ -113,7 +138,7 @@ impl Share {
                 }
                 let began = Instant::now();
                 let poll = task.as_mut().poll(cx);
-                let turn = began.elapsed().min(TURN_MAX);
+                let turn = cpu_time_of(began.elapsed()).min(TURN_MAX);
                 *used.get_or_insert(Duration::ZERO) += turn;
                 self.expected = turn.max(self.expected * 3 / 4);
                 poll.map(Some)
@@ -127,8 +152,12 @@ impl Share {
 
     /// Charges the time that the connection has `used`, and waits for its next turn.
     async fn pass(&mut self, used: Duration) {
-        let _permit = self.join(used).await.expect("a waiter stays queued until it is served");
-        yield_now().await;
+        let permit = self.join(used).await.expect("a waiter stays queued until it is served");
+        // The turn starts at once. Only its successors wait for the other tasks.
+        tokio::spawn(async move {
+            yield_now().await;
+            drop(permit);
+        });
     }
 
     fn join(&mut self, used: Duration) -> oneshot::Receiver<Permit> {
@@ -142,13 +171,11 @@ impl Share {
         }
         self.time = self.time.max(host.served.saturating_sub(CREDIT)) + used;
         queue.arrivals += 1;
-        let waiter = Waiter { time: self.time, cost: used.max(self.expected), sender };
+        let (cost, turn) = (used.max(self.expected), self.expected.clamp(TURN_MIN, ROUND));
+        let waiter = Waiter { time: self.time, cost, turn, sender };
         host.waiting.insert((self.time + self.expected, queue.arrivals), waiter);
-        if queue.free > 0 {
-            queue.free -= 1;
-            drop(guard);
-            drop(Permit(Some(Arc::clone(&self.shares))));
-        }
+        drop(guard);
+        self.shares.release(Duration::ZERO);
         receiver
     }
 }
@@ -167,12 +194,13 @@ impl Drop for Share {
 }
 
 impl Queue {
-    /// Removes the connection that is next in order. If none waits, one more permit is free.
-    fn release(&mut self) -> Option<oneshot::Sender<Permit>> {
-        let Some((time, address)) = self.waiting.pop_first() else {
-            self.free += 1;
+    /// Takes back a turn of the length `ended`, and removes the next connection if it may run.
+    fn release(&mut self, ended: Duration) -> Option<Waiter> {
+        self.released -= ended;
+        if self.released >= self.released_max {
             return None;
-        };
+        }
+        let (time, address) = self.waiting.pop_first()?;
         let host = self.hosts.get_mut(&address).expect("a waiting host has a connection");
         let (_, waiter) = host.waiting.pop_first().expect("a waiting host has a waiter");
         // A host that keeps reconnecting always enters behind `served`, so its turns must advance it.
@@ -184,19 +212,37 @@ impl Queue {
         if !host.waiting.is_empty() {
             self.waiting.insert((host.time, address));
         }
-        Some(waiter.sender)
+        self.released += waiter.turn;
+        Some(waiter)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        // A send fails if the connection was closed while it waited. The loop avoids a recursion.
-        let mut unsent = self.0.take();
-        while let Some(shares) = unsent {
-            let Some(next) = shares.0.lock().release() else { return };
-            unsent = next.send(Permit(Some(shares))).err().and_then(|mut it| it.0.take());
+        if let Some(shares) = &self.shares {
+            shares.release(self.turn);
         }
     }
+}
+
+/// Estimates the CPU time of the turn that this thread has just run for `elapsed`.
+///
+/// A connection that paid for its thread's wait for a core or a lock would then wait until every
+/// other connection had run as long. Reading the CPU time is a system call, so it happens only once
+/// per quantum.
+fn cpu_time_of(elapsed: Duration) -> Duration {
+    thread_local! {
+        /// The last reading of the thread's CPU time, and the length of its turns since then.
+        static USAGE: Cell<(Duration, Duration)> = Cell::default();
+    }
+    let (reading, turns) = USAGE.get();
+    if turns + elapsed < QUANTUM {
+        USAGE.set((reading, turns + elapsed));
+        return elapsed;
+    }
+    let now = thread_cpu_time();
+    USAGE.set((now, Duration::ZERO));
+    elapsed.min(now.saturating_sub(reading + turns))
 }
 
 #[cfg(test)]
@@ -223,13 +269,13 @@ mod tests {
     impl Crowd {
         fn start() -> Crowd {
             let (turns, tasks) = Default::default();
-            let mut crowd = Crowd { shares: TimeShares::with_permits(1), turns, tasks };
+            let mut crowd = Crowd { shares: TimeShares::with_cores(1), turns, tasks };
             for _ in 0..BUSY {
                 let (mut share, turns) = (crowd.shares.share(CROWDED), Arc::clone(&crowd.turns));
-                share.expected = QUANTUM;
+                share.expected = ROUND;
                 crowd.tasks.spawn(async move {
                     loop {
-                        share.pass(QUANTUM).await;
+                        share.pass(ROUND).await;
                         turns.fetch_add(1, Ordering::Relaxed);
                     }
                 });
@@ -265,10 +311,10 @@ mod tests {
     async fn host_with_one_connection_gets_as_much_time_as_a_host_with_many() {
         let crowd = Crowd::start();
         let mut share = crowd.shares.share(OTHER);
-        share.expected = QUANTUM;
+        share.expected = ROUND;
         let turns = crowd.turns_during(async {
             for _ in 0..500 {
-                share.pass(QUANTUM * 4).await;
+                share.pass(ROUND * 4).await;
             }
         });
         let turns = turns.await;
@@ -311,18 +357,65 @@ mod tests {
         assert!(turns.await >= 200);
     }
 
+    /// Regression: a connection paid for the time in which its thread was preempted, and then waited
+    /// for that much time of every other connection.
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the thread must wait within a turn")]
+    async fn turn_costs_the_cpu_time_of_its_thread_and_not_its_waits() {
+        let shares = TimeShares::with_cores(1);
+        let task = pin!(async {
+            std::thread::sleep(TURN_MAX);
+            yield_now().await;
+            shares.0.lock().hosts[&OTHER].served
+        });
+        let charged = shares.share(OTHER).run(task).await;
+        assert!(charged <= thread_cpu_time(), "{charged:?}");
+    }
+
+    /// Regression: short turns left the queue one at a time, which raised the p99 of gets by half.
+    #[test]
+    fn queue_releases_one_round_of_turns_at_a_time() {
+        for (expected, count) in [(ROUND * 4, 1), (ROUND / 2, 2), (Duration::ZERO, 20)] {
+            let shares = TimeShares::with_cores(1);
+            let mut crowd: Vec<_> = (0..BUSY).map(|_| shares.share(CROWDED)).collect();
+            let join = |share: &mut Share| {
+                share.expected = expected;
+                share.join(QUANTUM)
+            };
+            let mut waiting: Vec<_> = crowd.iter_mut().map(join).collect();
+            for _ in 0..3 {
+                let permits: Vec<_> =
+                    waiting.iter_mut().flat_map(oneshot::Receiver::try_recv).collect();
+                assert_eq!(permits.len(), count, "{expected:?}");
+            }
+        }
+    }
+
+    /// Regression: a connection waited for all other tasks even if the queue had room for its turn.
+    #[tokio::test]
+    async fn released_turn_starts_before_the_other_tasks() {
+        let other = tokio::spawn(async {});
+        TimeShares::with_cores(1).share(OTHER).pass(QUANTUM).await;
+        assert!(!other.is_finished());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn closed_connections_return_their_permits() {
         let mut crowd = Crowd::start();
         crowd.run_rounds(1).await;
         crowd.tasks.shutdown().await;
+        // The paused clock advances once all tasks have run.
+        tokio::time::sleep(ROUND).await;
         let queue = crowd.shares.0.lock();
-        assert_eq!((queue.free, queue.waiting.len(), queue.hosts.len()), (1, 0, 0));
+        assert_eq!(
+            (queue.released, queue.waiting.len(), queue.hosts.len()),
+            (Duration::ZERO, 0, 0)
+        );
     }
 
     #[tokio::test]
     async fn new_task_waits_for_a_permit_after_its_first_turn() {
-        let shares = TimeShares::with_permits(1);
+        let shares = TimeShares::with_cores(1);
         let permit = shares.share(OTHER).join(QUANTUM).await.unwrap();
         let share = shares.share(CROWDED);
         let busy = tokio::spawn(async move {
