@@ -189,7 +189,7 @@ fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
     (0..4).for_each(|number| drop(guess(number, "60s").expect(1, &["wrong user or password"])));
     // The client reports the throttling if it times out in the second between the refusal and its
     // retry. The timeout grows, because the refusal comes later on a slow machine.
-    let mut guesses = (4..100).map(|number| guess(number, &format!("{}ms", number * 200)));
+    let mut guesses = (4..40).map(|number| guess(number, &format!("{}ms", number * 200)));
     let throttled = guesses.find(|run| run.stderr.contains("too many wrong passwords for root"));
     throttled.expect("a throttled guess").expect(5, &[]);
     // Throttling does not affect the right password.

@@ -90,8 +90,9 @@ async fn paced_guess_gets_the_same_error_on_every_connection() {
     let guess = async |text: &str| {
         authenticator.authenticate(password(text), &state, true).await.unwrap_err().code
     };
-    for number in 0..FAILURES_BEFORE_PACING {
-        assert_eq!(guess(&number.to_string()).await, ErrorCode::Unauthenticated);
+    for text in (0..FAILURES_BEFORE_PACING).map(|number| number.to_string()) {
+        let codes = tokio::join!(guess(&text), guess(&text));
+        assert_eq!(codes, (ErrorCode::Unauthenticated, ErrorCode::Unauthenticated));
     }
     let codes = tokio::join!(guess("same"), guess("same"));
     assert_eq!(codes, (ErrorCode::TooManyRequests, ErrorCode::TooManyRequests));

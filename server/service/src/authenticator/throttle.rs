@@ -118,11 +118,11 @@ impl Throttle {
         Some(failures.last_ms + (PAUSE_MS_MIN << excess.min(8)).min(PAUSE_MS_MAX))
     }
 
-    /// Returns whether the client is paced, and has failed within the suggested retry delay.
+    /// Returns whether a paced attempt of the client has failed within the suggested retry delay.
     pub(super) fn is_early_retry(&self, attempt: &Attempt, now_ms: u64) -> bool {
         self.0.lock().clients.get(&(attempt.host, attempt.user)).is_some_and(|client| {
             let Failures { count, last_ms } = client.failures;
-            count >= FAILURES_BEFORE_PACING && now_ms < last_ms + RETRY_AFTER_MS
+            count > FAILURES_BEFORE_PACING && now_ms < last_ms + RETRY_AFTER_MS
         })
     }
 
