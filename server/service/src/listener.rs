@@ -2,14 +2,15 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, RwLock};
 use protocol::{Error, ErrorCode};
 use replica::bootstrap::MembershipGate;
 use replica::{Check, ClientId};
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use crate::incoming::{Incoming, Listener};
@@ -85,7 +86,8 @@ fn bootstrap_reason(gate: &MembershipGate) -> String {
 pub struct Acceptor {
     slots: Arc<ConnectionSlots>,
     counters: Arc<ClientCounters>,
-    time_shares: Arc<TimeShares>,
+    /// Created for the runtime that accepts the clients.
+    time_shares: OnceLock<Arc<TimeShares>>,
     next_id: AtomicU64,
 }
 
@@ -93,7 +95,7 @@ impl Acceptor {
     /// Creates an acceptor for up to `connections_max` concurrent connections.
     pub fn new(connections_max: usize, counters: Arc<ClientCounters>) -> Arc<Acceptor> {
         let slots = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
-        let (time_shares, next_id) = (TimeShares::new(), AtomicU64::new(1));
+        let (time_shares, next_id) = (OnceLock::new(), AtomicU64::new(1));
         Arc::new(Acceptor { slots, counters, time_shares, next_id })
     }
 
@@ -106,11 +108,13 @@ impl Acceptor {
     ) where
         Served: Future<Output = io::Result<()>> + Send + 'static,
     {
+        let threads = Handle::current().metrics().num_workers();
+        let time_shares = self.time_shares.get_or_init(|| TimeShares::new(threads));
         loop {
             let (incoming, serve) = (listener.accept().await, serve.clone());
             let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
             let from = incoming.remote_address();
-            let share = self.time_shares.share(from.ip());
+            let share = time_shares.share(from.ip());
             self.slots.serve(id, from.ip(), move |slot| async move {
                 if let Err(error) = share.run(pin!(serve(incoming, slot))).await {
                     tracing::debug!(%error, %from, client = id.0, "client connection closed");

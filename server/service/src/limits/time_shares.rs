@@ -3,7 +3,7 @@
 //! The runtime runs its tasks in turn, so a small request would wait for one turn of every busy
 //! connection. A connection therefore passes a queue before a turn that may exceed its quantum,
 //! judging by its longest recent turn. Each time that the other tasks have run, the queue releases
-//! a round of such turns per core: one long turn, or several short ones.
+//! a round of such turns per thread: one long turn, or several short ones.
 //!
 //! The queue has two levels, hosts and their connections. Each has a virtual time, which advances
 //! by the time that it runs, and the earliest goes next.
@@ -15,7 +15,6 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::thread::available_parallelism;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,7 +25,7 @@ use tokio::time::Instant;
 
 /// How long a connection runs between two passes through the queue. A pass takes a few microseconds.
 const QUANTUM: Duration = Duration::from_micros(250);
-/// The length of the turns that the queue releases at once, per core. A small request waits for them.
+/// The length of the turns that are released at once, per thread. A small request waits for them.
 const ROUND: Duration = Duration::from_millis(1);
 /// The least that a released turn counts, because its connection then runs for a whole quantum.
 const TURN_MIN: Duration = Duration::from_micros(50);
@@ -44,7 +43,7 @@ pub(crate) struct TimeShares(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The total length of the released turns. No connection waits while it is below `released_max`.
+    /// The total length of the released turns. Connections wait only from `released_max` on.
     released: Duration,
     released_max: Duration,
     /// The virtual time up to which the hosts have been served.
@@ -95,14 +94,10 @@ struct Permit {
 }
 
 impl TimeShares {
-    /// Creates a queue for the cores of this machine.
-    pub(crate) fn new() -> Arc<TimeShares> {
-        let cores = available_parallelism().map_or(1, usize::from);
-        TimeShares::with_cores(cores.try_into().unwrap_or(u32::MAX))
-    }
-
-    fn with_cores(cores: u32) -> Arc<TimeShares> {
-        let queue = Queue { released_max: ROUND * cores, ..Queue::default() };
+    /// Creates a queue for this number of client threads.
+    pub(crate) fn new(threads: usize) -> Arc<TimeShares> {
+        let released_max = ROUND * threads.try_into().unwrap_or(u32::MAX);
+        let queue = Queue { released_max, ..Queue::default() };
         Arc::new(TimeShares(Mutex::new(queue)))
     }
 
@@ -153,7 +148,7 @@ impl Share {
     /// Charges the time that the connection has `used`, and waits for its next turn.
     async fn pass(&mut self, used: Duration) {
         let permit = self.join(used).await.expect("a waiter stays queued until it is served");
-        // The turn starts at once. Only its successors wait for the other tasks.
+        // The turn starts at once. Its permit returns once it and the other tasks have run.
         tokio::spawn(async move {
             yield_now().await;
             drop(permit);
@@ -229,7 +224,7 @@ impl Drop for Permit {
 ///
 /// A connection that paid for its thread's wait for a core or a lock would then wait until every
 /// other connection had run as long. Reading the CPU time is a system call, so it happens only once
-/// per quantum.
+/// per quantum. The estimate can therefore include what the thread has done between turns.
 fn cpu_time_of(elapsed: Duration) -> Duration {
     thread_local! {
         /// The last reading of the thread's CPU time, and the length of its turns since then.
@@ -269,7 +264,7 @@ mod tests {
     impl Crowd {
         fn start() -> Crowd {
             let (turns, tasks) = Default::default();
-            let mut crowd = Crowd { shares: TimeShares::with_cores(1), turns, tasks };
+            let mut crowd = Crowd { shares: TimeShares::new(1), turns, tasks };
             for _ in 0..BUSY {
                 let (mut share, turns) = (crowd.shares.share(CROWDED), Arc::clone(&crowd.turns));
                 share.expected = ROUND;
@@ -357,26 +352,29 @@ mod tests {
         assert!(turns.await >= 200);
     }
 
-    /// Regression: a connection paid for the time in which its thread was preempted, and then waited
-    /// for that much time of every other connection.
+    /// Regression: a connection paid for the time in which its thread was preempted, and then
+    /// waited for that much time of every other connection.
     #[tokio::test]
     #[expect(clippy::disallowed_methods, reason = "the thread must wait within a turn")]
     async fn turn_costs_the_cpu_time_of_its_thread_and_not_its_waits() {
-        let shares = TimeShares::with_cores(1);
+        let (shares, before) = (TimeShares::new(1), thread_cpu_time());
+        cpu_time_of(QUANTUM);
         let task = pin!(async {
+            let end = thread_cpu_time() + ROUND;
+            while thread_cpu_time() < end {}
             std::thread::sleep(TURN_MAX);
             yield_now().await;
             shares.0.lock().hosts[&OTHER].served
         });
         let charged = shares.share(OTHER).run(task).await;
-        assert!(charged <= thread_cpu_time(), "{charged:?}");
+        assert!(ROUND <= charged && before + charged <= thread_cpu_time(), "{charged:?}");
     }
 
     /// Regression: short turns left the queue one at a time, which raised the p99 of gets by half.
     #[test]
     fn queue_releases_one_round_of_turns_at_a_time() {
         for (expected, count) in [(ROUND * 4, 1), (ROUND / 2, 2), (Duration::ZERO, 20)] {
-            let shares = TimeShares::with_cores(1);
+            let shares = TimeShares::new(1);
             let mut crowd: Vec<_> = (0..BUSY).map(|_| shares.share(CROWDED)).collect();
             let join = |share: &mut Share| {
                 share.expected = expected;
@@ -395,7 +393,7 @@ mod tests {
     #[tokio::test]
     async fn released_turn_starts_before_the_other_tasks() {
         let other = tokio::spawn(async {});
-        TimeShares::with_cores(1).share(OTHER).pass(QUANTUM).await;
+        TimeShares::new(1).share(OTHER).pass(QUANTUM).await;
         assert!(!other.is_finished());
     }
 
@@ -415,7 +413,7 @@ mod tests {
 
     #[tokio::test]
     async fn new_task_waits_for_a_permit_after_its_first_turn() {
-        let shares = TimeShares::with_cores(1);
+        let shares = TimeShares::new(1);
         let permit = shares.share(OTHER).join(QUANTUM).await.unwrap();
         let share = shares.share(CROWDED);
         let busy = tokio::spawn(async move {

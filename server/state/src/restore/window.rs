@@ -1,7 +1,7 @@
 //! Rebuilds the window at startup, from the runs and from the changes that the checkpoint holds.
 //!
-//! The caller's thread reads and decodes the runs. Linking each change to the previous change of its
-//! key takes about as long, and can run on a second thread.
+//! The caller's thread reads and decodes the runs. Linking each change to the previous change of
+//! its key takes about as long, and can run on a second thread.
 
 use std::sync::mpsc::sync_channel;
 use std::{panic, thread};
