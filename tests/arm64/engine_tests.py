@@ -13,6 +13,9 @@ from arm64.cluster import CPU
 def build() -> list[Path]:
     """The unit tests and the integration tests."""
     profile = ["--config=profile.test.debug=false", "--config=profile.test.incremental=false"]
+    # QEMU looks up the target of every function return, which takes most of its time unless calls are inlined.
+    for package in ("holdfast-engine", "crc32fast"):
+        profile += [f"--config=profile.test.package.{package}.{setting}" for setting in ("opt-level=3", "codegen-units=1")]
     return ARM64.cargo_executables("test", "--no-run", "--locked", "--package=holdfast-engine", "--lib", "--test=log", *profile)
 
 

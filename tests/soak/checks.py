@@ -103,8 +103,8 @@ def project_checks() -> Iterator[Check]:
     yield Check("sites", 'python3 clients/conformance/sites.py --holdfast "$HOLDFAST"', 90, ["go"])
     yield Check("release-files", "scripts/release", 120, ["dpkg-deb"])
     yield Check("arm64-clusters", "scripts/check-arm64 instructions golden mixed", 120)
-    for part in ("crash-images", "guest-4k", "guest-16k"):
-        yield Check(f"arm64-{part}", f"scripts/check-arm64 {part}", 600)
+    for part, seconds in (("crash-images", 1100), ("guest-4k", 330), ("guest-16k", 330)):
+        yield Check(f"arm64-{part}", f"scripts/check-arm64 {part}", seconds)
     yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl", "go"])
     for part in ("alerts", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
