@@ -67,6 +67,7 @@ pub(crate) fn flag(flag: u8, is_set: bool) -> u8 {
 /// Appends a number in groups of seven bits, lowest first. The top bit marks that more follow.
 ///
 /// A long number is written as one word, because a loop over its bytes would be mispredicted.
+#[expect(clippy::inline_always, reason = "a call costs more than encoding a short number")]
 #[inline(always)]
 pub(crate) fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     if number < 0x80 {

@@ -259,6 +259,6 @@ fn prefetch_items(keys: &Keys, changes: &Changes, numbers: impl Iterator<Item = 
     let numbers: Vec<_> = numbers.collect();
     changes.prefetch(&numbers);
     let changes = numbers.iter().filter_map(|number| changes.get(*number));
-    let changed: Vec<_> = changes.map(|change| change.key.bytes()).collect();
-    keys.warm(&changed.iter().map(|key| &**key).collect::<Vec<_>>());
+    let wanted: Vec<_> = changes.map(|change| change.key.bytes()).collect();
+    keys.warm(&wanted.iter().map(|key| &**key).collect::<Vec<_>>());
 }
