@@ -1,7 +1,7 @@
 //! The TLS settings of a node's ports and of its outgoing peer connections.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tls::{
     ClientAuth, Connector, Credentials, FileError, Port, Problem, RevocationFiles, Revocations,
@@ -153,6 +153,20 @@ pub(crate) fn load_revocations<'a>(
     native: Option<&TlsConfig>,
     apis: impl IntoIterator<Item = &'a ApiTls>,
 ) -> Result<Option<Revocations>, FileError> {
+    let files = revocation_files(native, apis);
+    (!files.lists.is_empty()).then(|| Revocations::load(files)).transpose()
+}
+
+/// Whether any port has `path` as a revocation list.
+pub(crate) fn is_revocation_list(config: &NodeConfig, path: &Path) -> bool {
+    let apis = config.etcd.tls.iter().chain(&config.zookeeper.tls);
+    revocation_files(config.tls.as_ref(), apis).lists.iter().any(|list| list == path)
+}
+
+fn revocation_files<'a>(
+    native: Option<&TlsConfig>,
+    apis: impl IntoIterator<Item = &'a ApiTls>,
+) -> RevocationFiles {
     let mut files = RevocationFiles::default();
     if let Some(tls) = native {
         files.lists.extend(tls.crl.iter().chain(&tls.peer_crl).cloned());
@@ -164,7 +178,7 @@ pub(crate) fn load_revocations<'a>(
         files.cas.extend(tls.callers.ca().cloned());
         files.chains.push(tls.identity.cert.clone());
     }
-    (!files.lists.is_empty()).then(|| Revocations::load(files)).transpose()
+    files
 }
 
 fn is_closed_by_peer(error: &io::Error) -> bool {

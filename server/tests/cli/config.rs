@@ -70,6 +70,18 @@ fn check_reads_the_certificates() {
     run(holdfast(&["config", "check"]).args(files)).expect(2, &["no.crt"]);
 }
 
+/// Regression test: the hint for a missing revocation list was about certificates.
+#[test]
+fn check_says_how_to_create_a_missing_revocation_list() {
+    let certificates = Certificates::new();
+    certificates.issue("node localhost");
+    let files = ["--tls-cert=localhost.crt", "--tls-key=localhost.key", "--tls-ca=ca.crt"];
+    for list in ["--tls-crl=no.crl", "--tls-peer-crl=no.crl"] {
+        run(certificates.0.command(&["config", "check", list]).args(files))
+            .expect(2, &["no.crl", "holdfast cert crl"]);
+    }
+}
+
 /// Regression test: `config check` accepted a certificate for another host name, which all peers
 /// then rejected.
 #[test]

@@ -20,8 +20,11 @@ use super::listeners::{dry_run, look_up};
 use crate::config::{NodeConfig, existing_data, unknown_variables};
 use crate::encryption::{keyring_for, peek_meta};
 use crate::insecure_check::{self, Verdict};
-use crate::ports::{Ports, host_of};
+use crate::ports::{Ports, host_of, is_revocation_list};
 use crate::{jwt_keys, log_output};
+
+const RENEW_LIST: &str =
+    "give the node a current list of each CA; `holdfast cert crl` creates or renews one";
 
 /// How serious an [`Issue`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,7 +128,10 @@ pub fn check(config: &NodeConfig) -> Report {
     }
     let show = "`holdfast cert show FILE` prints the contents of a certificate file";
     let ports = Ports::load(config)
-        .inspect_err(|error| add("certificate", Severity::Fatal, error.to_string(), show))
+        .inspect_err(|error| {
+            let hint = if is_revocation_list(config, &error.path) { RENEW_LIST } else { show };
+            add("certificate", Severity::Fatal, error.to_string(), hint);
+        })
         .ok();
     let allows_invalid = config.tls.as_ref().is_some_and(|tls| tls.allows_invalid);
     let host = config.peers.get(&config.id).map_or("HOST", |address| host_of(address));
@@ -149,12 +155,10 @@ pub fn check(config: &NodeConfig) -> Report {
 
 /// Checks the revocation lists, and whether they revoke the node's own certificates.
 fn revocation_issues(ports: &Ports, allows_invalid: bool) -> Vec<Issue> {
-    const RENEW: &str =
-        "give the node a current list of each CA; `holdfast cert crl` creates or renews one";
     const REISSUE: &str = "issue a new certificate and key, for example with `holdfast cert node`";
     let issue = |problem: tls::Problem| {
         let (severity, hint) = match problem.severity {
-            tls::Severity::Warning => (Severity::Warning, RENEW),
+            tls::Severity::Warning => (Severity::Warning, RENEW_LIST),
             _ if allows_invalid => (Severity::Warning, REISSUE),
             tls::Severity::Invalid | tls::Severity::OutOfDate => (Severity::Error, REISSUE),
         };
