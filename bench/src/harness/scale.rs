@@ -90,6 +90,8 @@ pub struct Row {
     /// The medians over all rounds.
     #[serde(flatten)]
     pub median: Sample,
+    /// The result of each round.
+    pub rounds: Vec<Sample>,
 }
 
 /// Measures each varied parameter (axis) in turn, and passes its results to `show` at once.
@@ -126,11 +128,21 @@ fn measure_axis(options: &ScaleOptions, points: &Points) -> Result<Curve, Error>
         let mut servers = kept.take().map_or_else(|| start().map(|cluster| cluster.servers), Ok)?;
         for &op in &options.op {
             let work = Workload { op, shape: setting.shape, rate: None };
-            let median =
+            let rounds =
                 measure_point(options, &mut servers, work, &format!("{axis} {at}, {work}"))?;
             let [resident_mib, resident_mib_max] = servers.leader_memory_mib()?;
             let (keys, nodes) = (setting.harness.keys, setting.nodes);
-            rows.push(Row { at, work, keys, nodes, resident_mib, resident_mib_max, median });
+            let median = Sample::median(&rounds);
+            rows.push(Row {
+                at,
+                work,
+                keys,
+                nodes,
+                resident_mib,
+                resident_mib_max,
+                median,
+                rounds,
+            });
         }
         setup.clone_from(&servers.setup);
         kept = axis.varies_concurrency().then_some(servers);
@@ -148,12 +160,12 @@ fn measure_point(
     servers: &mut Servers,
     work: Workload,
     name: &str,
-) -> Result<Sample, Error> {
+) -> Result<Vec<Sample>, Error> {
     let rounds = (0..usize::from(options.rounds)).map(|round| {
         options.harness.wait_until_idle();
         Sample::of(servers.measure(work)).inspect(|sample| sample.announce(round, name))
     });
-    Ok(Sample::median(&rounds.collect::<Result<Vec<_>, _>>()?))
+    rounds.collect()
 }
 
 impl Curve {
@@ -186,7 +198,8 @@ impl fmt::Display for Curve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let columns = [&Sample::HEADERS[..], &["leader MiB", "peak MiB"]].concat();
         let mut table = Table::new(&[&self.axis.to_string(), "work", "cluster"], &columns);
-        for Row { at, work, keys, nodes, resident_mib, resident_mib_max, median } in &self.rows {
+        for Row { at, work, keys, nodes, resident_mib, resident_mib_max, median, .. } in &self.rows
+        {
             let names =
                 [self.axis.label(*at), work.to_string(), format!("of {nodes}, {keys} keys")];
             let memory = [resident_mib, resident_mib_max].map(u64::to_string);

@@ -282,7 +282,9 @@ fn missing_rival_is_reported_and_skipped() {
 fn costs_curves_and_tails_are_measured() {
     let workdir = Workdir::new();
     assert_all_worked(&workdir.report("cost --work put:2x2")["cases"], 2);
-    assert_all_worked(&workdir.report("scale --rounds 1 --axis nodes=1,3 --svg-dir .")["rows"], 4);
+    let rows = &workdir.report("scale --rounds 1 --axis nodes=1,3 --svg-dir .")["rows"];
+    assert_all_worked(rows, 4);
+    assert_eq!(rows[0]["rounds"][0]["ops_per_s"], rows[0]["ops_per_s"]);
     assert!(workdir.path("scale-nodes.svg").exists());
     let tails =
         workdir.report("tail --rounds 1 --percent 50 --work put:2x8@400 --value-bytes 4096");
