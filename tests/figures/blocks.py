@@ -1,20 +1,18 @@
 """Turns the results into the blocks of the documents. Every published figure comes from here, and the prose around them has none."""
 
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from statistics import median
 from typing import Any
 
 from figures import charts
-from figures.commands import CONDITIONS, SECTIONS
-from figures.markdown import duration, number, ranged, ratio, shell, table
+from figures.commands import COMMANDS, CONDITIONS
+from figures.markdown import duration, number, ranged, ratio, table
 from figures.results import Results
 
-DOCUMENTS = ["README.md", "docs/benchmarks.md"]
 SYSTEMS = ["holdfast", "etcd", "zookeeper"]
 # The systems of `compare`, with each API beside its original, and their colors.
 APIS = {"holdfast": "#0072b2", "holdfast-etcd": "#56b4e9", "etcd": "#d55e00", "holdfast-zookeeper": "#56b4e9", "zookeeper": "#e69f00"}
-THROUGHPUT_PLOT = "docs/plots/throughput.svg"
 # The share of its capacity that an overloaded Go client should complete.
 OVERLOAD_TARGET = 0.9
 README_WORK = {
@@ -55,8 +53,8 @@ def errors(row: Any) -> str:
 
 
 def rounds(row: Any, figure: str = "ops_per_s") -> list[float]:
-    """The figure of each round that has it. The rows of `scale` have only their median."""
-    return [sample[figure] for sample in row.get("rounds", [row]) if sample[figure] is not None]
+    """The figure of each round that has it."""
+    return [sample[figure] for sample in row["rounds"] if sample[figure] is not None]
 
 
 def rate(row: Any) -> str:
@@ -90,28 +88,15 @@ def comparison(results: Results, systems: Collection[str], *names: str) -> str:
         if skipped := set(systems) - set(results.report(name)["names"]):
             raise SystemExit(f"measure `{name}` again, because it skipped {', '.join(sorted(skipped))}")
     rows = ([work_label(work), *cells(rows)] for work, rows in by_work(results, *names).items())
-    return table(["Operations/s (p99 in ms)", *(titles(results)[system] for system in systems)], rows)
+    disk = ranged([speed for name in names for speed in results.report(name)["disk_writes_per_s"]])
+    headers = ["Operations/s (p99 in ms)", *(titles(results)[system] for system in systems)]
+    return f"{table(headers, rows)}\n\nThe disk completed {disk} durable writes/s."
 
 
-def comparisons(results: Results) -> list[Any]:
-    return [results.report(name) for name in ("apis", "locks", "go-client", "valkey", "tls", "variants")]
-
-
-def spread(results: Results) -> str:
+def spread(report: Any) -> str:
     """The typical distance between the fastest and the slowest round of a comparison, relative to its result."""
-    rows = (row for report in comparisons(results) for row in report["rows"] if row["ops_per_s"])
+    rows = (row for row in report["rows"] if row["ops_per_s"])
     return f"{median((max(rounds(row)) - min(rounds(row))) / row['ops_per_s'] for row in rows):.0%}"
-
-
-def setup(results: Results) -> str:
-    disk = [speed for report in comparisons(results) for speed in report["disk_writes_per_s"]]
-    machine = "{cores} {processor} cores and {memory} of memory, under Linux {linux}".format_map(results.setup())
-    return (
-        f"The figures of clusters are from commit {results.setup()['commit']}, on one machine with {machine}.\n"
-        f"Its {results.setup()['file_system']} disk completed {number(min(disk))} to {number(max(disk))} "
-        "sequential durable 4 KiB writes/s.\n"
-        f"The fastest and the slowest round of a comparison typically differ by {spread(results)} of its result."
-    )
 
 
 def native_go(results: Results) -> str:
@@ -149,7 +134,7 @@ def python_client(results: Results) -> str:
 
 
 def kubernetes_runs(results: Results) -> list[tuple[str, Any]]:
-    reports = (results.report(command.name)["systems"][0] for command in SECTIONS["kubernetes"])
+    reports = (results.report(command.name)["systems"][0] for command in COMMANDS["kubernetes"])
     return [(report["system"], run) for report in reports for run in report["runs"]]
 
 
@@ -168,7 +153,7 @@ def kubernetes(results: Results) -> str:
 
 
 def degraded_runs(results: Results) -> dict[tuple[str, str], Any]:
-    runs = {(run["condition"], run["system"]): run for command in SECTIONS["degraded"] for run in results.report(command.name)["runs"]}
+    runs = {(run["condition"], run["system"]): run for command in COMMANDS["degraded"] for run in results.report(command.name)["runs"]}
     if failed := [f"{condition} on {system}: {run['error']}" for (condition, system), run in runs.items() if run["error"]]:
         raise SystemExit(f"measure the section `degraded` again, because runs were not completed: {'; '.join(failed)}")
     return runs
@@ -227,7 +212,7 @@ def restart(results: Results) -> str:
         puts = ranged(row["puts_per_s"]) if row["puts_per_s"] else "–"
         return [label, f"`{row['stop']}`", ranged(row["seconds"]), number(max(row["resident_mib_max"])), puts]
 
-    rows = (cells(command.line, results.report(command.name)["rows"][0]) for command in SECTIONS["restart"])
+    rows = (cells(command.line, results.report(command.name)["rows"][0]) for command in COMMANDS["restart"])
     return table(["Keys", "Stop", "Restart in s", "Peak memory in MiB", "Puts/s"], rows)
 
 
@@ -243,7 +228,7 @@ def replay(results: Results) -> str:
         "restart-clean": "Restart after a clean stop ÷ with a million changes",
         "restart-crash": "Restart after a crash ÷ with a million changes",
     }
-    reports = [results.report(command.name) for command in SECTIONS["replay"]]
+    reports = [results.report(command.name) for command in COMMANDS["replay"]]
     labels = ["Replayed events/s", *ratios.values(), "Peak memory in MiB"]
     headers = ["One node", *("{changes:,} changes of {value_bytes} B".format_map(report) for report in reports)]
     return table(headers, zip(labels, *map(column, reports), strict=True))
@@ -321,45 +306,23 @@ def throughput_plot(results: Results) -> str:
     return charts.bars(panels, systems, 2, "Operations/s of three nodes on shared cores: median, and range of the rounds")
 
 
-def headline(results: Results) -> str:
-    names, works, runs = titles(results), by_work(results, "apis"), degraded_runs(results)
-    noise = f"Rounds typically [differ by {spread(results)}](docs/benchmarks.md#setup)."
-    speed = table(
-        ["Operations/s", *api_titles(results).values()],
-        ([label, *(rate(works[work][system]) for system in APIS)] for work, label in README_WORK.items()),
-    )
-    pauses = table(
+def speed_headline(results: Results) -> str:
+    works = by_work(results, "apis")
+    rows = ([label, *(rate(works[work][system]) for system in APIS)] for work, label in README_WORK.items())
+    noise = f"Rounds typically [differ by {spread(results.report('apis'))}](docs/benchmarks.md#etcd-and-zookeeper)."
+    return f"{noise}\n\n{table(['Operations/s', *api_titles(results).values()], rows)}"
+
+
+def degraded_headline(results: Results) -> str:
+    names, runs = titles(results), degraded_runs(results)
+    return table(
         ["Longest pause of writes", *(names[system] for system in SYSTEMS)],
         ([CONDITIONS[name], *(f"{write_pause(runs[name, system])} s" for system in SYSTEMS)] for name in README_CONDITIONS),
     )
+
+
+def kubernetes_headline(results: Results) -> str:
     held = max((run["nodes"] for system, run in kubernetes_runs(results) if system == "holdfast" and run["holds"]), default=None)
     if held is None:
         raise SystemExit("no run of holdfast in the section `kubernetes` met its objectives; add a smaller one to its commands")
-    size = f"In one run, holdfast met its SLOs under the [simulated load](docs/benchmarks.md#kubernetes) of {held:,} Kubernetes nodes."
-    return f"{noise}\n\n{speed}\n\n{pauses}\n\n{size}"
-
-
-# The text below the commands of each section.
-SECTION_TEXTS: dict[str, Callable[[Results], str]] = {
-    "apis": lambda results: comparison(results, APIS, "apis", "locks"),
-    "go-client": lambda results: comparison(results, ["holdfast-etcd", "etcd"], "go-client"),
-    "native-go": native_go,
-    "python-client": python_client,
-    "kubernetes": kubernetes,
-    "degraded": degraded,
-    "strain": strain,
-    "restart": restart,
-    "catch-up": catch_up,
-    "expiry": expiry,
-    "scale": scale,
-    "valkey": lambda results: comparison(results, ["holdfast", "valkey"], "valkey"),
-    "appends": lambda results: comparison(results, ["holdfast", "nats"], "appends"),
-    "replay": replay,
-    "features": features,
-}
-
-
-def render(results: Results) -> dict[str, str]:
-    """The text of every block, by its name. Requires: every command has a result."""
-    texts = {name: f"{shell(command.line for command in SECTIONS[name])}\n\n{SECTION_TEXTS[name](results)}" for name in SECTIONS}
-    return texts | {"setup": setup(results), "headline": headline(results)}
+    return f"In one run, holdfast met its SLOs under the [simulated load](docs/benchmarks.md#kubernetes) of {held:,} Kubernetes nodes."

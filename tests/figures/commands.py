@@ -55,7 +55,9 @@ def degraded(name: str, flags: str, conditions: Iterable[str]) -> Command:
 ALL_APIS = "--api native,etcd,zookeeper --rivals etcd,zookeeper --zookeeper jars"
 SCALE = f"{BENCH} scale --seconds 1 --warmup 0.3 --settle 0.2"
 VARIANTS = "--holdfast plain/holdfast --holdfast encrypted/holdfast"
-SECTIONS = {
+COMMANDS = {
+    "log": [Command("log", "cargo bench --features rivals --bench append-rivals -- --rounds 7")],
+    "failover": [Command("failover", "tests/figures/failover_load.py --rounds 5")],
     "apis": [
         compare("apis", f"{ALL_APIS} --library --work put:1x1,put:64x1,put:30x33,get:1x1,get:30x33 --svg plots/three-nodes.svg"),
         compare("locks", f"{ALL_APIS} --work lock:30x33"),

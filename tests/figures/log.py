@@ -1,16 +1,14 @@
-"""The comparison of write-ahead logs. It needs no cluster, so it is measured and published apart from the other sections."""
+"""The comparison of write-ahead logs."""
 
 import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from figures import charts
-from figures.commands import Command
-from figures.markdown import ranged, shell, table
+from figures.markdown import ranged, table
 from figures.results import Results
 
-COMMAND = Command("log", "cargo bench --features rivals --bench append-rivals -- --rounds 7")
-PLOT = "docs/plots/logs.svg"
 # The title and the color of each system.
 SYSTEMS = {
     "holdfast": ("holdfast, event loop", "#56b4e9"),
@@ -24,11 +22,11 @@ WORKLOADS = {"one writer": "One writer", "64 writers": "64 writers", "16 x 64": 
 
 def values(results: Results, workload: str, system: str, figure: str) -> list[float]:
     """The figure of each round that has it."""
-    rows: list[Any] = [row for row in results.report(COMMAND.name)["rows"] if (row["workload"], row["system"]) == (workload, system)]
+    rows: list[Any] = [row for row in results.report("log")["rows"] if (row["workload"], row["system"]) == (workload, system)]
     return [round[figure] for row in rows for round in row["rounds"] if round.get(figure) is not None]
 
 
-def environment() -> Mapping[str, str]:
+def prepare(_directory: Path) -> Mapping[str, str]:
     return os.environ
 
 
@@ -43,7 +41,7 @@ def block(results: Results) -> str:
     reads = {"open_us": "Open 1 GiB, in ms", "replay_us": "Open and replay 1 GiB, in ms", "reads_per_s": "Random reads/s"}
     rows += [row(label, "recovery", figure) for figure, label in reads.items()]
     headers = ["256-byte entries", *(title for title, _ in SYSTEMS.values())]
-    return f"{shell([COMMAND.line])}\n\n{table(headers, rows)}\n\n{results.origin()}"
+    return table(headers, rows)
 
 
 def plot(results: Results) -> str:

@@ -18,13 +18,13 @@ SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "clients/python/*.py", "clients/
 
 
 def describe_setup(directory: Path) -> dict[str, str]:
-    """What all figures must have in common. The commit is the last one that changed a measured program."""
+    """What the figures of a section must have in common. The commit is the last one that changed a measured program."""
     if tools.output("git", "status", "--porcelain", "--", *SOURCES):
         raise SystemExit("the sources have uncommitted changes; commit them, because the figures name their commit")
     processor = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     return {
         "commit": tools.output("git", "log", "-1", "--format=%H", "--", *SOURCES)[:8],
-        "processor": processor[1] if processor else platform.machine(),
+        "processor": re.sub(r"\((R|TM)\)| (CPU|Processor)\b| @", "", processor[1]) if processor else platform.machine(),
         "cores": str(len(os.sched_getaffinity(0))),
         "memory": f"{os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGE_SIZE') / 2**30:.0f} GiB",
         "linux": ".".join(platform.release().split(".")[:2]),
@@ -43,8 +43,8 @@ def build_nats(directory: Path) -> None:
 
 def prepare(directory: Path) -> dict[str, str]:
     """Puts the files that the commands name into `directory`, and returns the environment of the commands."""
-    packages = ["--package=holdfast-server", "--package=bench"]
-    holdfast, _ = tools.cargo_executables("build", "--release", "--locked", *packages, "--bin=holdfast", "--bin=holdfast-bench")
+    # One build of both programs would give the server other features of its dependencies than users get.
+    holdfast, bench = tools.build_holdfast("--release", "--locked"), tools.build_bench()
     programs.build_etcd()
     programs.go_build("etcd", "./load", "etcd-load")
     programs.go_build("native_go", "./load", "native-load")
@@ -67,7 +67,7 @@ def prepare(directory: Path) -> dict[str, str]:
     return {
         **os.environ,
         "HOLDFAST": str(holdfast),
-        "PATH": os.pathsep.join(map(str, [holdfast.parent, programs.BIN, valkey, nats, os.environ["PATH"]])),
+        "PATH": os.pathsep.join(map(str, [bench.parent, programs.BIN, valkey, nats, os.environ["PATH"]])),
         "PYTHONPATH": os.pathsep.join(map(str, [ROOT / "clients/python", *map(tools.pip, PYTHON_PACKAGES)])),
         "PYTHONDONTWRITEBYTECODE": "1",
     }

@@ -31,7 +31,12 @@ class Results:
         if not stored:
             self.write("setup", setup)
         elif changes := [f"{name} was {stored.get(name)}, now {now}" for name, now in setup.items() if stored.get(name) != now]:
-            raise SystemExit(f"the results in {self.directory} have another setup ({'; '.join(changes)}); delete them to measure again")
+            raise SystemExit(f"the results in {self.directory} have another setup ({'; '.join(changes)}); --again discards them")
+
+    def discard(self) -> None:
+        """Deletes the results and their setup."""
+        for path in self.directory.glob("*.json"):
+            path.unlink()
 
     def has(self, command: Command) -> bool:
         """Whether the command has run with its present command line."""

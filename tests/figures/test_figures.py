@@ -2,16 +2,18 @@
 
 import os
 import shlex
+import sys
 import tempfile
 import unittest
 from pathlib import Path
 
 from harness.processes import ROOT
 
-from figures import blocks, charts, failover, log
-from figures.commands import SECTIONS, Command
+from figures import blocks, charts
+from figures.commands import COMMANDS, Command
 from figures.markdown import BLOCK, duration, number, ranged, ratio, replace_blocks, shell
 from figures.results import Results
+from figures.sections import PAGE, README, SECTIONS, Section
 
 
 class StoredResults(unittest.TestCase):
@@ -42,6 +44,26 @@ class StoredResults(unittest.TestCase):
         with self.assertRaisesRegex(SystemExit, r"\(commit was a, now b\)"):
             self.results.require_setup({"commit": "b", "cores": "2"})
 
+    def test_discarded_results_make_room_for_another_commit(self) -> None:
+        self.results.require_setup({"commit": "a"})
+        self.measure("echo 1")
+        self.results.discard()
+        self.results.require_setup({"commit": "b"})
+        self.assertIsNone(self.results.read("name"))
+
+    def test_section_is_published_whole_or_not_at_all(self) -> None:
+        root, empty = self.results.directory, "<!-- figures:log -->\n<!-- /figures -->\n"
+        (root / "docs/plots").mkdir(parents=True)
+        for name in (PAGE, README):
+            (root / name).write_text(empty)
+        self.results.require_setup(dict.fromkeys(["commit", "cores", "processor", "linux", "file_system"], "x"))
+        with self.assertRaises(SystemExit):
+            Section("log", lambda _: "table", plots={"a.svg": lambda _: sys.exit("unusable")}).publish(self.results, root)
+        self.assertEqual((root / PAGE).read_text(), empty)
+        Section("log", lambda _: "table", lambda _: "headline", {"a.svg": lambda _: "plot"}).publish(self.results, root)
+        for name, text in {PAGE: "table\n\nCommit x", README: "headline", "docs/plots/a.svg": "plot"}.items():
+            self.assertIn(text, (root / name).read_text())
+
 
 class Text(unittest.TestCase):
     def test_numbers_are_rounded_without_an_exponent(self) -> None:
@@ -63,7 +85,7 @@ class Text(unittest.TestCase):
         self.assertEqual([chart.count("<path") for chart in drawn], [0, 1])
 
     def test_row_without_a_completed_operation_has_no_latency(self) -> None:
-        self.assertEqual(blocks.rate_and_p99({"ops_per_s": 0, "p99_us": None, "errors": 7}), "0 (–), 7 errors")
+        self.assertEqual(blocks.rate_and_p99({"rounds": [{"ops_per_s": 0}], "p99_us": None, "errors": 7}), "0 (–), 7 errors")
         self.assertEqual([blocks.latency(microseconds) for microseconds in (None, 1500)], ["–", "1.5 ms"])
 
     def test_wrapped_command_has_the_same_words(self) -> None:
@@ -79,8 +101,9 @@ class Text(unittest.TestCase):
         self.assertEqual(replace_blocks(page.format("old\n", ""), {"y": "2"}), page.format("old\n", "2\n"))
 
     def test_documents_show_the_present_commands(self) -> None:
-        found = [block for name in blocks.DOCUMENTS for block in BLOCK.finditer((ROOT / name).read_text())]
-        self.assertCountEqual([block[1] for block in found], [*SECTIONS, "log", "failover", "setup", "headline"])
-        for block in found:
-            if commands := {**SECTIONS, "log": [log.COMMAND], "failover": [failover.COMMAND]}.get(block[1]):
-                self.assertIn(shell(command.line for command in commands), block[0], "run scripts/figures")
+        page, readme = ({block[1]: block[0] for block in BLOCK.finditer((ROOT / name).read_text())} for name in (PAGE, README))
+        self.assertCountEqual(page, list(COMMANDS))
+        self.assertCountEqual(page, [section.name for section in SECTIONS])
+        self.assertCountEqual(readme, [section.name for section in SECTIONS if section.headline])
+        for section in SECTIONS:
+            self.assertIn(shell(command.line for command in section.commands), page[section.name], "run scripts/figures")
