@@ -8,7 +8,7 @@ from typing import Any
 from figures import charts
 from figures.commands import COMMANDS, CONDITIONS
 from figures.markdown import duration, number, ranged, ratio, table
-from figures.results import Results
+from figures.results import Results, Unusable
 
 SYSTEMS = ["holdfast", "etcd", "zookeeper"]
 # The systems of `compare`, with each API beside its original, and their colors.
@@ -86,11 +86,11 @@ def comparison(results: Results, systems: Collection[str], *names: str) -> str:
 
     for name in names:
         if skipped := set(systems) - set(results.report(name)["names"]):
-            raise SystemExit(f"measure `{name}` again, because it skipped {', '.join(sorted(skipped))}")
+            raise Unusable(f"measure `{name}` again, because it skipped {', '.join(sorted(skipped))}")
     rows = ([work_label(work), *cells(rows)] for work, rows in by_work(results, *names).items())
     disk = ranged([speed for name in names for speed in results.report(name)["disk_writes_per_s"]])
     headers = ["Operations/s (p99 in ms)", *(titles(results)[system] for system in systems)]
-    return f"{table(headers, rows)}\n\nThe disk completed {disk} durable writes/s."
+    return f"{table(headers, rows)}\n\nThe idle disk completed {disk} sequential durable 4 KiB writes/s."
 
 
 def spread(report: Any) -> str:
@@ -155,7 +155,7 @@ def kubernetes(results: Results) -> str:
 def degraded_runs(results: Results) -> dict[tuple[str, str], Any]:
     runs = {(run["condition"], run["system"]): run for command in COMMANDS["degraded"] for run in results.report(command.name)["runs"]}
     if failed := [f"{condition} on {system}: {run['error']}" for (condition, system), run in runs.items() if run["error"]]:
-        raise SystemExit(f"measure the section `degraded` again, because runs were not completed: {'; '.join(failed)}")
+        raise Unusable(f"measure the section `degraded` again, because runs were not completed: {'; '.join(failed)}")
     return runs
 
 
@@ -237,7 +237,7 @@ def replay(results: Results) -> str:
 def catch_up(results: Results) -> str:
     report = results.report("catch-up")
     if any(covered != rounds for covered, rounds in re.findall(r"\| +(\d+) of (\d+) +\|", "".join(report["notes"]))):
-        raise SystemExit("a snapshot outlasted a run of the section `catch-up`; raise --seconds in its command")
+        raise Unusable("a snapshot outlasted a run of the section `catch-up`; raise --seconds in its command")
     size, link, put_p99 = report["rows"]
     (paused,) = results.report("catch-up-etcd")["rows"]
     return (
@@ -253,7 +253,7 @@ def catch_up(results: Results) -> str:
 def expiry(results: Results) -> str:
     report = results.report("expiry")
     if any(row["covered"] < len(row["rounds"]) for row in report["rows"]):
-        raise SystemExit("the expiry outlasted a run of the section `expiry`; raise --seconds in its command")
+        raise Unusable("the expiry outlasted a run of the section `expiry`; raise --seconds in its command")
     labels = {"nothing": "None", "expiry": "100,000 keys expire"}
     rows = (
         [labels[row["event"]] + errors(row), ranged([p99 / 1e3 for p99 in rounds(row, "p99_us")]), latency(row["max_us"])]
@@ -324,5 +324,5 @@ def degraded_headline(results: Results) -> str:
 def kubernetes_headline(results: Results) -> str:
     held = max((run["nodes"] for system, run in kubernetes_runs(results) if system == "holdfast" and run["holds"]), default=None)
     if held is None:
-        raise SystemExit("no run of holdfast in the section `kubernetes` met its objectives; add a smaller one to its commands")
+        raise Unusable("no run of holdfast in the section `kubernetes` met its objectives; add a smaller one to its commands")
     return f"In one run, holdfast met its SLOs under the [simulated load](docs/benchmarks.md#kubernetes) of {held:,} Kubernetes nodes."

@@ -43,7 +43,7 @@ def build_nats(directory: Path) -> None:
 
 def prepare(directory: Path) -> dict[str, str]:
     """Puts the files that the commands name into `directory`, and returns the environment of the commands."""
-    # One build of both programs would give the server other features of its dependencies than users get.
+    # One build of both programs would enable the load generator's features in the server's dependencies.
     holdfast, bench = tools.build_holdfast("--release", "--locked"), tools.build_bench()
     programs.build_etcd()
     programs.go_build("etcd", "./load", "etcd-load")

@@ -13,6 +13,10 @@ from harness.processes import ROOT
 from figures.commands import BENCH, Command
 
 
+class Unusable(Exception):
+    """The results of a section cannot be completed or published."""
+
+
 class Results:
     """The results in one directory. All of them have the same setup."""
 
@@ -31,7 +35,7 @@ class Results:
         if not stored:
             self.write("setup", setup)
         elif changes := [f"{name} was {stored.get(name)}, now {now}" for name, now in setup.items() if stored.get(name) != now]:
-            raise SystemExit(f"the results in {self.directory} have another setup ({'; '.join(changes)}); --again discards them")
+            raise Unusable(f"the results in {self.directory} have another setup ({'; '.join(changes)}); --again discards them")
 
     def discard(self) -> None:
         """Deletes the results and their setup."""

@@ -21,7 +21,7 @@ class Section:
     text: Render
     # The README's block of the same name.
     headline: Render | None = None
-    # Further plots than those that the commands draw, by file name.
+    # Plots besides those that the commands draw, by file name.
     plots: Mapping[str, Render] = field(default_factory=dict)
     # Provides the programs for a directory of results, and returns the environment of the commands.
     prepare: Callable[[Path], Mapping[str, str]] = programs.prepare

@@ -2,17 +2,17 @@
 
 import os
 import shlex
-import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest.mock import Mock
 
 from harness.processes import ROOT
 
 from figures import blocks, charts
 from figures.commands import COMMANDS, Command
 from figures.markdown import BLOCK, duration, number, ranged, ratio, replace_blocks, shell
-from figures.results import Results
+from figures.results import Results, Unusable
 from figures.sections import PAGE, README, SECTIONS, Section
 
 
@@ -41,7 +41,7 @@ class StoredResults(unittest.TestCase):
     def test_results_of_two_commits_are_not_mixed(self) -> None:
         self.results.require_setup({"commit": "a", "cores": "2"})
         self.results.require_setup({"commit": "a", "cores": "2"})
-        with self.assertRaisesRegex(SystemExit, r"\(commit was a, now b\)"):
+        with self.assertRaisesRegex(Unusable, r"\(commit was a, now b\)"):
             self.results.require_setup({"commit": "b", "cores": "2"})
 
     def test_discarded_results_make_room_for_another_commit(self) -> None:
@@ -57,8 +57,8 @@ class StoredResults(unittest.TestCase):
         for name in (PAGE, README):
             (root / name).write_text(empty)
         self.results.require_setup(dict.fromkeys(["commit", "cores", "processor", "linux", "file_system"], "x"))
-        with self.assertRaises(SystemExit):
-            Section("log", lambda _: "table", plots={"a.svg": lambda _: sys.exit("unusable")}).publish(self.results, root)
+        with self.assertRaises(Unusable):
+            Section("log", lambda _: "table", plots={"a.svg": Mock(side_effect=Unusable)}).publish(self.results, root)
         self.assertEqual((root / PAGE).read_text(), empty)
         Section("log", lambda _: "table", lambda _: "headline", {"a.svg": lambda _: "plot"}).publish(self.results, root)
         for name, text in {PAGE: "table\n\nCommit x", README: "headline", "docs/plots/a.svg": "plot"}.items():

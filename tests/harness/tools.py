@@ -57,7 +57,7 @@ def build_holdfast(*flags: str) -> Path:
 
 
 def build_bench() -> Path:
-    return cargo_executables("build", "--release", "--package=bench", "--bin=holdfast-bench")[0]
+    return cargo_executables("build", "--release", "--locked", "--package=bench", "--bin=holdfast-bench")[0]
 
 
 def conda(*packages: str) -> Path:
