@@ -178,7 +178,13 @@ impl Operator {
             }
         } else if let Some(request) = step.request(members).filter(|_| is_due) {
             job.requested_us = Some(now_us);
-            self.send(request, client, ctx);
+            // A lost member with the last copy of the history can leave only after a compaction.
+            let is_stuck = job.loses_disk
+                && matches!(step, Step::Removed(_))
+                && ctx.faults_stopped
+                && now_us > job.step_us + SILENCE_US;
+            let compaction = is_stuck.then(|| compaction_of_lost_history(members, nodes)).flatten();
+            self.send(compaction.unwrap_or(request), client, ctx);
         }
         Vec::new()
     }
@@ -356,6 +362,21 @@ fn listed(members: &Members, but: NodeId) -> Vec<NodeId> {
 fn node(nodes: &[Node], id: NodeId) -> &Node {
     let at = usize::try_from(id.0 - 1).expect("node ids are small");
     nodes.get(at).expect("the index is within bounds")
+}
+
+/// Returns the request that gives up the history, if no running member has all of it.
+fn compaction_of_lost_history(members: &Members, nodes: &[Node]) -> Option<Request> {
+    let ids = members.members.iter().map(|member| NodeId(member.peer.node));
+    let mut revision = None;
+    for replica in ids.filter_map(|id| node(nodes, id).replica()) {
+        let state = replica.state();
+        let state = state.read();
+        if state.feed().gap().is_none() && state.missing_history().is_none() {
+            return None;
+        }
+        revision = revision.max(Some(state.revision()));
+    }
+    revision.map(|revision| Request::Compact { revision })
 }
 
 /// Whether the cluster survives losing the disk of voter `id`. All members must be running,

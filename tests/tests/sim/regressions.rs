@@ -179,6 +179,12 @@ const ALL: &[Regression] = &[
         story: "a new leader waited for its first replies as long as for its votes, which the \
                 checker did not allow; tested in tests/src/sim/oracle/tests.rs",
     },
+    Regression {
+        seed: 930_102_781,
+        profile: "churn",
+        story: "the operator wiped the last copy of the feed, and did not compact as the refusal \
+                to remove that member advised",
+    },
 ];
 
 #[test]
