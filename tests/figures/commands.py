@@ -36,8 +36,8 @@ class Command:
     is_judged: bool = False
 
 
-def compare(name: str, flags: str) -> Command:
-    return Command(name, f"{BENCH} compare --seconds 2 --settle 0.3 {flags}")
+def compare(name: str, flags: str, timing: str = "--seconds 5 --age 15") -> Command:
+    return Command(name, f"{BENCH} compare {timing} --settle 0.3 {flags}")
 
 
 def restart(name: str, flags: str) -> Command:
@@ -53,7 +53,7 @@ def degraded(name: str, flags: str, conditions: Iterable[str]) -> Command:
 
 
 ALL_APIS = "--api native,etcd,zookeeper --rivals etcd,zookeeper --zookeeper jars"
-SCALE = f"{BENCH} scale --seconds 1 --warmup 0.3 --settle 0.2"
+SCALE = f"{BENCH} scale --seconds 5 --warmup 0.3 --settle 0.2"
 VARIANTS = "--holdfast plain/holdfast --holdfast encrypted/holdfast"
 COMMANDS = {
     "log": [Command("log", "cargo bench --features rivals --bench append-rivals -- --rounds 7")],
@@ -91,7 +91,7 @@ COMMANDS = {
         Command("replay-256", f"{BENCH} replay --changes 20000000 --value-bytes 256"),
     ],
     "features": [
-        compare("tls", "--no-rivals --tls --plain-too --work put:1x1,put:30x33,get:1x1,get:30x33"),
-        compare("variants", f"--no-rivals {VARIANTS} --work put:1x1,put:30x33,get:1x1,get:30x33"),
+        compare("tls", "--no-rivals --tls --plain-too --work put:1x1,put:30x33,get:1x1,get:30x33", "--seconds 2"),
+        compare("variants", f"--no-rivals {VARIANTS} --work put:1x1,put:30x33,get:1x1,get:30x33", "--seconds 2"),
     ],
 }
