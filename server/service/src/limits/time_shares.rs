@@ -7,6 +7,10 @@
 //!
 //! The queue has two levels, hosts and their connections. Each has a virtual time, which advances
 //! by the time that it runs, and the earliest goes next.
+//!
+//! A lead in virtual time makes a connection wait for that much time of every other one. A queue of
+//! n times [`SHORT_QUEUE`] therefore divides the quantum, the saved time and the weight of the
+//! expected turn by n, and so approaches round robin.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,11 +27,14 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-/// How long a connection runs between two passes through the queue. A pass takes a few microseconds.
+/// How long a connection runs between two passes through a short queue. A pass takes a few
+/// microseconds.
 const QUANTUM: Duration = Duration::from_micros(250);
+/// The length of a short queue, whose quanta add up to 100 ms.
+const SHORT_QUEUE: usize = 400;
 /// The length of the turns that are released at once, per thread. A small request waits for them.
 const ROUND: Duration = Duration::from_millis(1);
-/// The least that a released turn counts, because its connection then runs for a whole quantum.
+/// The least that a released turn counts, because its connection may run for a whole quantum.
 const TURN_MIN: Duration = Duration::from_micros(50);
 /// The expected length of a new connection's turn. Its first turns therefore pass the queue.
 const FIRST_TURN: Duration = Duration::from_millis(2);
@@ -84,6 +91,8 @@ pub(crate) struct Share {
     time: Duration,
     /// The longest recent turn.
     expected: Duration,
+    /// How long the connection runs until its next pass, at most [`QUANTUM`].
+    quantum: Duration,
 }
 
 /// A released turn. Dropping it releases the next waiting connections.
@@ -106,7 +115,8 @@ impl TimeShares {
         let mut queue = self.0.lock();
         let entry = queue.hosts.entry(host).or_default();
         entry.connections += 1;
-        Share { shares: Arc::clone(self), host, time: entry.served, expected: FIRST_TURN }
+        let shares = Arc::clone(self);
+        Share { shares, host, time: entry.served, expected: FIRST_TURN, quantum: QUANTUM }
     }
 
     /// Takes back a turn of the length `ended`, and releases the waiting connections that now fit.
@@ -128,7 +138,7 @@ impl Share {
             let mut used = None;
             // A task that has used its quantum joins the queue only once it has work again.
             let quantum = poll_fn(|cx| {
-                if used.is_some_and(|used| used + self.expected >= QUANTUM) {
+                if used.is_some_and(|used| used + self.expected >= self.quantum) {
                     return Poll::Ready(None);
                 }
                 let began = Instant::now();
@@ -160,15 +170,22 @@ impl Share {
         let mut guard = self.shares.0.lock();
         let queue = &mut *guard;
         let host = queue.hosts.get_mut(&self.host).expect("the host has this connection");
+        let hosts = queue.waiting.len() + usize::from(host.waiting.is_empty());
+        let length = hosts * (host.waiting.len() + 1);
+        let crowding = u32::try_from(length / SHORT_QUEUE).unwrap_or(u32::MAX).max(1);
         if host.waiting.is_empty() {
-            host.time = host.time.max(queue.served.saturating_sub(CREDIT));
+            host.time = host.time.max(queue.served.saturating_sub(CREDIT / crowding));
             queue.waiting.insert((host.time, self.host));
         }
-        self.time = self.time.max(host.served.saturating_sub(CREDIT)) + used;
+        // A shortened quantum counts as a whole one, so that the noise in the length of short turns
+        // does not decide their order.
+        let charge = used + QUANTUM.saturating_sub(self.quantum);
+        self.time = self.time.max(host.served.saturating_sub(CREDIT / crowding)) + charge;
+        self.quantum = QUANTUM / crowding;
         queue.arrivals += 1;
         let (cost, turn) = (used.max(self.expected), self.expected.clamp(TURN_MIN, ROUND));
         let waiter = Waiter { time: self.time, cost, turn, sender };
-        host.waiting.insert((self.time + self.expected, queue.arrivals), waiter);
+        host.waiting.insert((self.time + self.expected / crowding, queue.arrivals), waiter);
         drop(guard);
         self.shares.release(Duration::ZERO);
         receiver
@@ -389,6 +406,36 @@ mod tests {
         }
     }
 
+    /// Regression: among thousands of light connections, requests timed out. A connection waited
+    /// until every other one had used its saved time, a first turn's time and a whole quantum.
+    #[tokio::test]
+    async fn long_queue_serves_a_new_connection_within_a_second() {
+        for hosts in [1, 50] {
+            let (shares, mut tasks) = (TimeShares::new(1), JoinSet::new());
+            let spent = Arc::new(Mutex::new(Duration::ZERO));
+            for host in (2..2 + hosts).cycle().take(8_000) {
+                let mut share = shares.share(IpAddr::from([127, 0, 0, host]));
+                let spent = Arc::clone(&spent);
+                share.expected = Duration::ZERO;
+                tasks.spawn(async move {
+                    loop {
+                        share.pass(share.quantum).await;
+                        *spent.lock() += share.quantum;
+                    }
+                });
+            }
+            while shares.0.lock().arrivals < 16_000 {
+                yield_now().await;
+            }
+            // The crowd has saved as much time as it can.
+            shares.0.lock().hosts.get_mut(&CROWDED).unwrap().served += CREDIT;
+            let before = *spent.lock();
+            shares.share(CROWDED).pass(QUANTUM).await;
+            let wait = spent.lock().saturating_sub(before);
+            assert!(wait < Duration::from_secs(1), "{hosts} hosts, {wait:?}");
+        }
+    }
+
     /// Regression: a connection waited for all other tasks even if the queue had room for its turn.
     #[tokio::test]
     async fn released_turn_starts_before_the_other_tasks() {
@@ -413,9 +460,19 @@ mod tests {
 
     #[tokio::test]
     async fn new_task_waits_for_a_permit_after_its_first_turn() {
-        let shares = TimeShares::new(1);
+        assert_waits_for_permit(TimeShares::new(1).share(CROWDED)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn task_waits_for_a_permit_if_its_turn_exceeds_a_shortened_quantum() {
+        let mut share = TimeShares::new(1).share(CROWDED);
+        (share.expected, share.quantum) = (QUANTUM / 2, QUANTUM / 10);
+        assert_waits_for_permit(share).await;
+    }
+
+    async fn assert_waits_for_permit(share: Share) {
+        let shares = Arc::clone(&share.shares);
         let permit = shares.share(OTHER).join(QUANTUM).await.unwrap();
-        let share = shares.share(CROWDED);
         let busy = tokio::spawn(async move {
             let task = pin!(async {
                 for _ in 0..100 {
