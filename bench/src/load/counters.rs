@@ -6,6 +6,8 @@ use std::sync::Arc;
 use hdrhistogram::Histogram;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::error::Failure;
+use crate::load::schedule::Schedule;
 use crate::report::stats::to_f64;
 
 /// The histogram's upper bound of one day, in nanoseconds. Larger latencies are clamped.
@@ -19,6 +21,8 @@ const BUFFERED_MAX: usize = 128;
 pub struct Counters {
     /// Latencies of successful operations in nanoseconds, with three significant digits.
     latency_ns: Histogram<u64>,
+    /// Number of latencies whose operations ended too late to count toward the rate.
+    late: u64,
     /// Number of operations that failed or have an unknown outcome, by error code.
     pub errors: BTreeMap<String, u64>,
     /// Number of errors with an unknown outcome.
@@ -37,6 +41,7 @@ impl Default for Counters {
         let latency_ns = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3);
         Counters {
             latency_ns: latency_ns.expect("the bounds are in order and three digits are allowed"),
+            late: 0,
             errors: BTreeMap::new(),
             unknown: 0,
             items: 0,
@@ -67,7 +72,7 @@ impl Counters {
 
     /// Number of successful operations.
     pub fn ops(&self) -> u64 {
-        self.latency_ns.len()
+        self.latency_ns.len() - self.late
     }
 
     /// Total number of errors.
@@ -107,18 +112,39 @@ impl Meter {
         Meter { counters, buffered_ns: Vec::with_capacity(BUFFERED_MAX), last_done_ns: 0 }
     }
 
-    /// Records a successful operation.
-    pub fn done(&mut self, start_ns: u64, end_ns: u64) {
-        self.buffered_ns.push(end_ns - start_ns);
-        self.last_done_ns = self.last_done_ns.max(end_ns);
-        if self.buffered_ns.len() == BUFFERED_MAX {
-            self.flush();
+    /// Records an operation if it belongs to the measurement. A late operation adds its latency or
+    /// its error, because a connection that starves until the end would otherwise be invisible.
+    pub fn record(
+        &mut self,
+        schedule: &Schedule,
+        start_ns: u64,
+        end_ns: u64,
+        failure: Option<&Failure>,
+    ) {
+        let is_late = schedule.is_late(start_ns, end_ns);
+        match failure {
+            _ if !is_late && !schedule.counts(start_ns, end_ns) => {}
+            Some(failure) => self.counters().failed(&failure.code, failure.is_unknown),
+            None if is_late => {
+                let mut counters = self.counters();
+                counters.done(end_ns - start_ns);
+                counters.late += 1;
+            }
+            None => self.done(start_ns, end_ns),
         }
     }
 
     /// Locks the shared counters, for infrequent updates.
     pub fn counters(&self) -> MutexGuard<'_, Counters> {
         self.counters.lock()
+    }
+
+    fn done(&mut self, start_ns: u64, end_ns: u64) {
+        self.buffered_ns.push(end_ns - start_ns);
+        self.last_done_ns = self.last_done_ns.max(end_ns);
+        if self.buffered_ns.len() == BUFFERED_MAX {
+            self.flush();
+        }
     }
 
     fn flush(&mut self) {
@@ -147,6 +173,7 @@ fn us(ns: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::load::schedule::Window;
 
     #[test]
     fn quantiles_are_in_microseconds() {
@@ -178,6 +205,24 @@ mod tests {
         (0..1000).for_each(|number| meter.done(0, number / 7));
         drop(meter);
         assert_eq!(counters.lock().ops(), 1000);
+    }
+
+    /// Regression: a closed loop dropped the requests in flight at its end, so it reported a low p99
+    /// and no errors while most connections starved.
+    #[test]
+    fn late_operation_adds_its_latency_or_error_but_not_to_the_rate() {
+        let schedule = Schedule::closed(0, Window { from: 100, until: 500, deadline: 2_000 });
+        let counters = Arc::default();
+        let mut meter = Meter::new(Arc::clone(&counters));
+        for (start_ns, end_ns) in [(0, 99), (100, 200), (50, 1_050), (500, 2_000)] {
+            for failure in [None, Some(&Failure::lost("no_answer", "timed out"))] {
+                meter.record(&schedule, start_ns, end_ns, failure);
+            }
+        }
+        drop(meter);
+        let all = counters.lock();
+        assert_eq!((all.ops(), all.last_done_ns), (1, 200));
+        assert_eq!((all.latency_ns.max(), all.errors_count()), (1_000, 2));
     }
 
     #[test]

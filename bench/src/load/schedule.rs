@@ -104,11 +104,16 @@ impl Schedule {
         due.filter(|due| self.window.contains(*due)).count() as u64
     }
 
-    /// Whether an operation counts toward the results. In a closed loop, the operation must
+    /// Whether an operation counts toward the rate. In a closed loop, the operation must
     /// complete within the measurement window. In an open loop, it must start within the window, so
     /// that slow operations near the end are not dropped.
     pub fn counts(&self, start: u64, end: u64) -> bool {
         self.window.contains(if self.open.is_some() { start } else { end })
+    }
+
+    /// Whether a closed loop's operation was still in flight at the end of the measurement.
+    pub fn is_late(&self, start: u64, end: u64) -> bool {
+        self.open.is_none() && start < self.window.until && self.window.until <= end
     }
 }
 

@@ -104,12 +104,7 @@ impl Task {
     /// Records a completed call. Returns 1 if it succeeded, and otherwise 0.
     fn record(&mut self, start_ns: u64, end_ns: u64, result: Result<(), Failure>) -> u64 {
         let ops = u64::from(result.is_ok());
-        if self.schedule.counts(start_ns, end_ns) {
-            match result {
-                Ok(()) => self.meter.done(start_ns, end_ns),
-                Err(failure) => self.meter.counters().failed(&failure.code, failure.is_unknown),
-            }
-        }
+        self.meter.record(&self.schedule, start_ns, end_ns, result.err().as_ref());
         ops
     }
 }

@@ -166,17 +166,9 @@ impl Job for KvJob {
                 None => done.result = Err(Failure::unexpected(response)),
             },
         }
-        match &done.result {
-            Ok(response) if counts => {
-                self.meter.done(start_ns, end_ns);
-                if let Response::Range { items, .. } = response {
-                    self.meter.counters().items += items.len() as u64;
-                }
-            }
-            Err(failure) if counts => {
-                self.meter.counters().failed(&failure.code, failure.is_unknown);
-            }
-            Ok(_) | Err(_) => {}
+        self.meter.record(&self.schedule, start_ns, end_ns, done.result.as_ref().err());
+        if counts && let Ok(Response::Range { items, .. }) = &done.result {
+            self.meter.counters().items += items.len() as u64;
         }
         let ops = u64::from(done.result.is_ok());
         if let Some(recording) = &mut self.recording {

@@ -308,14 +308,7 @@ impl Job for LockJob {
                 unreachable!("a slot with a request in flight is not {state:?}")
             }
         };
-        let counts = self.schedule.counts(start_ns, end_ns);
-        match &failure {
-            None if counts => self.meter.done(start_ns, end_ns),
-            Some(failure) if counts => {
-                self.meter.counters().failed(&failure.code, failure.is_unknown);
-            }
-            None | Some(_) => {}
-        }
+        self.meter.record(&self.schedule, start_ns, end_ns, failure.as_ref());
         u64::from(failure.is_none())
     }
 

@@ -41,9 +41,10 @@ var (
 
 type operation func(ctx context.Context, client *clientv3.Client, key string) error
 
-// tally holds the requests of one goroutine that ended during the measurement.
+// tally holds the requests of one goroutine that ended after the warm-up.
 type tally struct {
 	latencies []time.Duration
+	completed int // Successes before the end of the measurement.
 	errors    int
 	lastError error
 }
@@ -140,6 +141,9 @@ func loop(ctx context.Context, client *clientv3.Client, perform operation, from,
 			result.errors++
 			result.lastError = err
 		case end.Before(until):
+			result.completed++
+			fallthrough
+		default:
 			result.latencies = append(result.latencies, end.Sub(start))
 		}
 		start = end
@@ -159,18 +163,21 @@ func report(tallies []tally, cpu time.Duration) error {
 	var all tally
 	for _, one := range tallies {
 		all.latencies = append(all.latencies, one.latencies...)
+		all.completed += one.completed
 		all.errors += one.errors
 		if one.lastError != nil {
 			all.lastError = one.lastError
 		}
 	}
-	count := len(all.latencies)
+	count := all.completed
 	if count == 0 {
 		return errors.Join(errors.New("no request succeeded during the measurement"), all.lastError)
 	}
 	slices.Sort(all.latencies)
 	microseconds := func(duration time.Duration) float64 { return duration.Seconds() * 1e6 }
-	quantile := func(share float64) float64 { return microseconds(all.latencies[int(share*float64(count-1))]) }
+	quantile := func(share float64) float64 {
+		return microseconds(all.latencies[int(share*float64(len(all.latencies)-1))])
+	}
 	return json.NewEncoder(os.Stdout).Encode(map[string]any{
 		"ops_per_s":     float64(count) / duration.Seconds(),
 		"p50_us":        quantile(0.5),

@@ -98,9 +98,10 @@ func newOperation(ctx context.Context) (operation, error) {
 	return nil, fmt.Errorf("-op %s: expected put or get", *op)
 }
 
-// tally holds the calls of one goroutine that ended during the measurement.
+// tally holds the calls of one goroutine that ended after the warm-up.
 type tally struct {
 	latencies []time.Duration
+	completed int // Successes before the end of the measurement.
 	errors    int
 	lastError error
 }
@@ -134,17 +135,18 @@ func measureClosedLoop(config holdfast.Config, perform operation) (map[string]fl
 	var all tally
 	for _, one := range tallies {
 		all.latencies = append(all.latencies, one.latencies...)
+		all.completed += one.completed
 		all.errors += one.errors
 		all.lastError = errors.Join(all.lastError, one.lastError)
 	}
-	if len(all.latencies) == 0 {
+	if all.completed == 0 {
 		return nil, errors.Join(errors.New("no call succeeded during the measurement"), all.lastError)
 	}
 	slices.Sort(all.latencies)
-	count := float64(len(all.latencies))
+	count := float64(all.completed)
 	return map[string]float64{
 		"ops_per_s":     count / duration.Seconds(),
-		"p99_us":        all.latencies[int(0.99*(count-1))].Seconds() * 1e6,
+		"p99_us":        all.latencies[int(0.99*float64(len(all.latencies)-1))].Seconds() * 1e6,
 		"client_cpu_us": (cpu - cpuBefore).Seconds() * 1e6 / count,
 		"allocations":   float64(allocations-allocationsBefore) / count,
 		"errors":        float64(all.errors),
@@ -162,6 +164,9 @@ func loop(client *holdfast.Client, perform operation, from, until time.Time) tal
 			result.errors++
 			result.lastError = err
 		case end.Before(until):
+			result.completed++
+			fallthrough
+		default:
 			result.latencies = append(result.latencies, end.Sub(start))
 		}
 		start = end
