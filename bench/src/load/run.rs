@@ -57,6 +57,8 @@ pub fn run_counted<T>(
     runtime(plan.threads)?.block_on(async {
         let run = Run::new(plan)?;
         let (states, _) = run.apply(run.set_up().await?, run.plan.warmup_ns, 0).await?;
+        // The last requests of the warm-up were recorded as late.
+        *run.counters.lock() = Counters::default();
         let counter = start_counting();
         let (_, totals) = run.apply(Connections::Raw(states), 0, run.plan.measured_ns).await?;
         Ok((run.report(totals)?, counter))
