@@ -111,6 +111,7 @@ impl Acceptor {
         let threads = Handle::current().metrics().num_workers();
         let time_shares = self.time_shares.get_or_init(|| TimeShares::new(threads));
         loop {
+            self.slots.wait_for_evicted().await;
             let (incoming, serve) = (listener.accept().await, serve.clone());
             let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
             let from = incoming.remote_address();
@@ -158,14 +159,47 @@ async fn serve(
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, poll_fn};
+    use std::task::Poll;
+
     use raft::NodeId;
     use replica::bootstrap::{HelloOutcome, LocalNode};
     use replica::membership::Member;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 
     fn member(id: u64) -> Member {
         Member { id: NodeId(id), incarnation: u128::from(id) }
+    }
+
+    /// Regression test: the node accepted connections faster than the evicted ones closed, and ran
+    /// out of file descriptors.
+    #[tokio::test]
+    async fn connection_storm_keeps_a_bounded_number_of_sockets_open() {
+        const STORM: u64 = 120;
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for _ in 0..STORM {
+            TcpStream::connect(socket.local_addr().unwrap()).await.unwrap();
+        }
+        let listener = Listener::new("client", vec![(socket, tls::Port::default())]);
+        let (acceptor, token) = (Acceptor::new(1, Arc::default()), Arc::new(()));
+        // Every connection has a copy of the closure, and so of the token, until its task ends.
+        let open = Arc::downgrade(&token);
+        let mut run = pin!(acceptor.run(listener, move |incoming, slot| {
+            let connection = (incoming, slot, Arc::downgrade(&token));
+            async move {
+                let _connection = connection;
+                pending().await
+            }
+        }));
+        poll_fn(|cx| {
+            assert!(run.as_mut().poll(cx).is_pending());
+            assert!(open.strong_count() <= 90, "{}", open.strong_count());
+            let is_done = acceptor.next_id.load(Ordering::Relaxed) > STORM;
+            if is_done { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
     }
 
     /// Regression test: a bootstrapped node that was loading its state reported that it was waiting

@@ -4,6 +4,7 @@
 //! slot is a *guest*: it may complete its handshake and log in, and then gets a slot or an error.
 //! An administrator takes a reserved place instead, and so evicts no client.
 
+use std::collections::VecDeque;
 use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use raft::Micros;
 use replica::ClientId;
 use support::rate_limiter::RateLimiter;
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use self::activity::Activity;
@@ -32,6 +33,8 @@ mod table;
 const OVERFLOW_MAX: usize = 64;
 /// How many of the connections beyond the limit may be administrators.
 const RESERVED_MAX: usize = 16;
+/// How many evicted connections may still be open while the node accepts more.
+const EVICTED_MAX: usize = 16;
 /// How long a connection that must log in may stay idle without a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -41,6 +44,8 @@ pub struct ConnectionSlots {
     max: usize,
     counters: Arc<ClientCounters>,
     table: Mutex<Table<Task>>,
+    /// The latest aborted tasks. Each keeps its socket until the runtime has dropped it.
+    evicted: Mutex<VecDeque<JoinHandle<()>>>,
     created: Instant,
     warnings: RateLimiter,
 }
@@ -48,7 +53,7 @@ pub struct ConnectionSlots {
 /// The task that serves a connection.
 #[derive(Debug)]
 struct Task {
-    abort: AbortHandle,
+    handle: JoinHandle<()>,
     activity: Arc<Activity>,
 }
 
@@ -67,8 +72,20 @@ pub struct SlotHandle {
 impl ConnectionSlots {
     /// Creates `max` free slots.
     pub fn new(max: usize, counters: Arc<ClientCounters>) -> ConnectionSlots {
-        let (table, warnings) = (Mutex::new(Table::new()), RateLimiter::default());
-        ConnectionSlots { max, counters, table, created: Instant::now(), warnings }
+        let (table, (evicted, warnings)) = (Mutex::new(Table::new()), Default::default());
+        ConnectionSlots { max, counters, table, evicted, created: Instant::now(), warnings }
+    }
+
+    /// Waits until few evicted connections are still open. A listener calls this before it accepts
+    /// a connection, so that a storm cannot take the file descriptors of the log.
+    pub async fn wait_for_evicted(&self) {
+        let excess = || {
+            let mut evicted = self.evicted.lock();
+            if evicted.len() > EVICTED_MAX { evicted.pop_front() } else { None }
+        };
+        while let Some(task) = excess() {
+            task.await.ok();
+        }
     }
 
     /// Runs `serve` in a new task for a new connection from `address`, with a slot or as a guest.
@@ -85,7 +102,7 @@ impl ConnectionSlots {
         // a deadlock. During shutdown the runtime drops the task immediately, and dropping a slot
         // locks the table.
         let (sender, receiver) = oneshot::channel();
-        let task = tokio::spawn(async move {
+        let handle = tokio::spawn(async move {
             if let Ok(slot) = receiver.await {
                 serve(slot).await;
             }
@@ -99,7 +116,7 @@ impl ConnectionSlots {
             self.make_room_in(&mut table, EvictionClass::Guest, guests_max);
             EvictionClass::Guest
         };
-        let value = Task { abort: task.abort_handle(), activity: Arc::clone(&activity) };
+        let value = Task { handle, activity: Arc::clone(&activity) };
         table.insert(id, Entry { class, address, value });
         drop(table);
         drop(sender.send(ConnectionSlot(SlotHandle { slots: Arc::clone(self), id, activity })));
@@ -128,7 +145,8 @@ impl ConnectionSlots {
 
     fn evict(&self, table: &mut Table<Task>, id: ClientId) {
         let Entry { address, value, .. } = table.remove(id).expect("the victim is in the table");
-        value.abort.abort();
+        value.handle.abort();
+        self.evicted.lock().push_back(value.handle);
         self.report(table, address, "closing a connection for a new client");
     }
 
