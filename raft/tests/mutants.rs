@@ -14,7 +14,7 @@ const SEEDS_MAX: u64 = 6_000;
 
 /// Pairs each deliberate bug (mutant) that randomized tests rarely catch with a hand-written test
 /// that catches it.
-const SCRIPTED_CASES: [(Mutant, ScriptedCase); 12] = [
+const SCRIPTED_CASES: [(Mutant, ScriptedCase); 13] = [
     (Mutant::CountsStaleVotes, scripted::delayed_vote_does_not_count_in_the_next_election),
     (Mutant::FixedTimeouts, scripted::leader_outlasts_a_stall_of_all_disks),
     (Mutant::GrantsAnyLease, scripted::lease_is_granted_only_within_the_followers_timeout),
@@ -25,6 +25,7 @@ const SCRIPTED_CASES: [(Mutant, ScriptedCase); 12] = [
     (Mutant::HandsOutUnapplied, scripted::apply_backlog_is_not_kept_in_memory),
     (Mutant::UnappliedKept, scripted::apply_backlog_is_not_kept_in_memory),
     (Mutant::LossIgnored, scripted::node_restored_from_an_old_copy_recovers_and_catches_up),
+    (Mutant::DoubtEndsAtOnce, crate::scenarios::recovery_waits_for_its_barrier),
     (Mutant::LongEntryTold, scripted::slow_entry_is_not_visible_before_the_leader_applies_it),
     (Mutant::LostPeerCounts, scripted::loss_of_an_acknowledged_uncommitted_entry_is_detected),
 ];

@@ -781,6 +781,30 @@ fn a10_recovering_member_does_not_vote() {
     scripted::recovering_member_does_not_vote(&|_| {});
 }
 
+#[test]
+fn a10_recovery_waits_for_its_barrier() {
+    recovery_waits_for_its_barrier(&|_| {});
+}
+
+/// Node 2 loses its log, and then hears a leader that reaches no other voter. That leader may have
+/// been deposed with a vote that node 2 has forgotten, so only a new commit ends the recovery.
+pub(crate) fn recovery_waits_for_its_barrier(configure: &dyn Fn(&mut Config)) {
+    let mut world = with_leader_and(configure);
+    world.cut(1, 3);
+    world.crash(2, usize::MAX, 0);
+    world.lose_from(2, LogIndex(1));
+    world.start(2);
+    for (peer, is_recovering) in [(2, true), (3, false)] {
+        world.connect(1, peer);
+        for _ in 0..10 {
+            world.tick(1);
+            world.settle();
+        }
+        assert_eq!(world.raft(2).leader(), Some(NodeId(1)));
+        assert_eq!(world.raft(2).recovery_id().is_some(), is_recovering);
+    }
+}
+
 // Group E of the rules in `docs/internals/raft.md`: flow control.
 
 #[test]
