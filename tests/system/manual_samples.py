@@ -55,6 +55,7 @@ RUST_MAIN = f"""
 async fn main() -> Result<(), Box<dyn std::error::Error>> {{
     let mut options = holdfast_client::ClientOptions::default();
     options.timeout = std::time::Duration::from_secs({TIMEOUT_S});
+    #[allow(unused_variables)] // A sample of the log library needs no client.
     let client = holdfast_client::Client::connect(&[{RUST_ENDPOINT}], options)?;
     SAMPLE
     Ok(())
@@ -149,7 +150,8 @@ def samples(page: str) -> Iterator[Sample]:
 def compile_rust(rust: list[Sample], directory: Path) -> Path:
     """Compiles the samples into one program, whose argument is the place of the sample to run."""
     # With these flags cargo reuses the libraries that `cargo test --workspace` has built.
-    cargo = ["cargo", "build", "--workspace", "--profile", "test", "--example", "kv", "--message-format", "json-render-diagnostics"]
+    cargo = ["cargo", "build", "--workspace", "--profile", "test", "--message-format", "json-render-diagnostics"]
+    cargo += ["--example", "kv", "--example", "store"]
     built = run(*cargo, cwd=ROOT, timeout_s=None)
     artifacts = [message for message in map(json.loads, built.splitlines()) if message["reason"] == "compiler-artifact"]
     libraries = {artifact["target"]["name"]: file for artifact in artifacts for file in artifact["filenames"] if file.endswith(".rlib")}
@@ -163,7 +165,7 @@ def compile_rust(rust: list[Sample], directory: Path) -> Path:
     source.write_text(f"{modules}fn main() {{ match &*std::env::args().nth(1).unwrap() {{\n{arms}_ => unreachable!() }} }}\n")
     rustc = ["rustc", "--edition", "2024", "-D", "warnings", "--out-dir", str(directory), str(source)]
     rustc += ["-L", f"dependency={Path(libraries['tokio']).parent}"]
-    rustc += [f"--extern={name}={libraries[name]}" for name in ("holdfast_client", "tokio")]
+    rustc += [f"--extern={name}={libraries[name]}" for name in ("engine", "holdfast_client", "tokio")]
     if subprocess.run(rustc, cwd=ROOT, check=False).returncode != 0:
         sys.exit("the Rust samples do not compile")
     return directory / "samples"
