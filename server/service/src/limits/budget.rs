@@ -1,7 +1,7 @@
 //! The memory budget that all clients of a node share.
 //!
 //! Memory is charged to its [`Holder`], which is one connection, and to that connection's
-//! [party](super::party). It comes from one of two [`Pool`]s, so that idle watches cannot use up
+//! party (see `party.rs`). It comes from one of two [`Pool`]s, so that idle watches cannot use up
 //! what requests need. A holder gets more if any of three rules allows it:
 //!
 //! 1. **Any client** may fill the pool to 7/8.

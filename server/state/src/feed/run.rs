@@ -58,7 +58,7 @@ pub struct RunSize {
     pub record_bytes_max: usize,
 }
 
-/// The bytes of a run, with what the [directory](super::directory) records about it.
+/// The bytes of a run, with what the directory of runs records about it.
 #[derive(Debug)]
 pub struct EncodedRun {
     pub(super) bytes: Bytes,
