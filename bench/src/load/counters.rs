@@ -207,8 +207,8 @@ mod tests {
         assert_eq!(counters.lock().ops(), 1000);
     }
 
-    /// Regression: a closed loop dropped the requests in flight at its end, so it reported a low p99
-    /// and no errors while most connections starved.
+    /// Regression: a closed loop dropped the requests in flight at its end, so it reported a low
+    /// p99 and no errors while most connections starved.
     #[test]
     fn late_operation_adds_its_latency_or_error_but_not_to_the_rate() {
         let schedule = Schedule::closed(0, Window { from: 100, until: 500, deadline: 2_000 });
