@@ -125,11 +125,12 @@ def native_go(results: Results) -> str:
 
 
 def python_client(results: Results) -> str:
-    rates = {
-        name: cells
-        for name, *cells in re.findall(r"^\| (.+?) \| ([\d,]+)/s.*? \| ([\d,]+)/s", results.output("python-client"), re.MULTILINE)
-    }
-    rows = ([label, *(number(int(cell.replace(",", ""))) for cell in rates[name])] for name, label in PYTHON_ROWS.items())
+    def cells(name: str) -> list[str]:
+        (line,) = (line for line in results.output("python-client").splitlines() if line.startswith(f"| {name} |"))
+        # A median and its range are formatted like three rounds.
+        return [ranged(list(map(int, rates))) for rates in re.findall(r"(\d+)/s \[(\d+)–(\d+)\]", line.replace(",", ""))]
+
+    rows = ([label, *cells(name)] for name, label in PYTHON_ROWS.items())
     return table(["Calls/s, one node", "holdfast", f"redis-py on {titles(results)['valkey']}"], rows)
 
 
@@ -220,7 +221,7 @@ def replay(results: Results) -> str:
     def column(report: Any) -> list[str]:
         rows = {row["name"]: row for row in report["rows"]}
         peak_mib = max(report["fill_resident_mib_max"], report["replay_resident_mib_max"])
-        return [number(median(rows["replay"]["values"])), *(number(rows[name]["ratio"]) for name in ratios), number(peak_mib)]
+        return [ranged(rows["replay"]["values"]), *(number(rows[name]["ratio"]) for name in ratios), number(peak_mib)]
 
     ratios = {
         "replay": "Replay ÷ peak put rate",

@@ -51,6 +51,12 @@ class StoredResults(unittest.TestCase):
         self.results.require_setup({"commit": "b"})
         self.assertIsNone(self.results.read("name"))
 
+    def test_python_rates_are_published_with_their_ranges(self) -> None:
+        cells = "14,200/s [9,870–15,100]; 30.1 µs | 11,000/s [10,900–11,100]; 50.0 µs | 1.29 | 0.60"
+        self.results.require_setup(dict.fromkeys(["etcd", "zookeeper", "valkey", "nats"], "1"))
+        self.results.write("python-client", {"output": "\n".join(f"| {name} | {cells} |" for name in blocks.PYTHON_ROWS)})
+        self.assertIn("| Sequential gets | 14,000 [9,900–15,000] | 11,000 |", blocks.python_client(self.results))
+
     def test_section_is_published_whole_or_not_at_all(self) -> None:
         root, empty = self.results.directory, "<!-- figures:log -->\n<!-- /figures -->\n"
         (root / "docs/plots").mkdir(parents=True)

@@ -8,13 +8,13 @@ from __future__ import annotations
 import argparse
 import asyncio
 import importlib
-import statistics
 import sys
 import time
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
+from statistics import median
 from typing import Any, Callable
 
 from nodes import LINK_BITS, PROGRAM, LinkedCluster
@@ -56,11 +56,15 @@ def measure(work: Work, seconds: float) -> tuple[float, float]:
     return calls / (time.perf_counter() - began), (time.process_time() - cpu_began) / calls * 1e6
 
 
+def cell(rates: Sequence[float], cpus: Sequence[float]) -> str:
+    return f"{median(rates):,.0f}/s [{min(rates):,.0f}–{max(rates):,.0f}]; {median(cpus):.1f} µs"
+
+
 def compare(name: str, ours: Work, theirs: Work, seconds: float) -> None:
     rounds = [(*measure(ours, seconds), *measure(theirs, seconds)) for _ in range(ROUNDS)]
-    rate, cpu, their_rate, their_cpu = map(statistics.median, zip(*rounds))
-    cells = f"{rate:,.0f}/s; {cpu:.1f} µs | {their_rate:,.0f}/s; {their_cpu:.1f} µs | {rate / their_rate:.2f} | {cpu / their_cpu:.2f}"
-    print(f"| {name} | {cells} |", flush=True)
+    rates, cpus, their_rates, their_cpus = zip(*rounds)
+    ratios = f"{median(rates) / median(their_rates):.2f} | {median(cpus) / median(their_cpus):.2f}"
+    print(f"| {name} | {cell(rates, cpus)} | {cell(their_rates, their_cpus)} | {ratios} |", flush=True)
 
 
 def gets_of(pipeline: Any, keys: list[str]) -> Any:
