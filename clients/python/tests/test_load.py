@@ -120,6 +120,8 @@ class Control(unittest.IsolatedAsyncioTestCase):
         session = await client.session()
         self.start(session.lock("hot").acquire() for _ in range(1024))
         await asyncio.sleep(0)
+        # Calls start in order, so the time limit below excludes the CPU time of the waiters.
+        await client.get("a")
         with self.assertRaisesRegex(Unavailable, "within 1,024 of its oldest"):
             await asyncio.wait_for(session.lock("free").acquire(), TIMEOUT / 2)
 
