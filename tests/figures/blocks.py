@@ -127,8 +127,11 @@ def native_go(results: Results) -> str:
 def python_client(results: Results) -> str:
     def cells(name: str) -> list[str]:
         (line,) = (line for line in results.output("python-client").splitlines() if line.startswith(f"| {name} |"))
+        systems = re.findall(r"(\d+)/s \[(\d+)–(\d+)\]", line.replace(",", ""))
+        if len(systems) != 2:
+            raise Unusable(f"measure the section `python-client` again, because `{name}` lacks the range of a system")
         # A median and its range are formatted like three rounds.
-        return [ranged(list(map(int, rates))) for rates in re.findall(r"(\d+)/s \[(\d+)–(\d+)\]", line.replace(",", ""))]
+        return [ranged(list(map(int, rates))) for rates in systems]
 
     rows = ([label, *cells(name)] for name, label in PYTHON_ROWS.items())
     return table(["Calls/s, one node", "holdfast", f"redis-py on {titles(results)['valkey']}"], rows)

@@ -57,6 +57,12 @@ class StoredResults(unittest.TestCase):
         self.results.write("python-client", {"output": "\n".join(f"| {name} | {cells} |" for name in blocks.PYTHON_ROWS)})
         self.assertIn("| Sequential gets | 14,000 [9,900–15,000] | 11,000 |", blocks.python_client(self.results))
 
+    def test_python_rates_without_ranges_are_not_published(self) -> None:
+        self.results.require_setup(dict.fromkeys(["etcd", "zookeeper", "valkey", "nats"], "1"))
+        self.results.write("python-client", {"output": "\n".join(f"| {name} | 14,200/s | 11,000/s |" for name in blocks.PYTHON_ROWS)})
+        with self.assertRaises(Unusable):
+            blocks.python_client(self.results)
+
     def test_section_is_published_whole_or_not_at_all(self) -> None:
         root, empty = self.results.directory, "<!-- figures:log -->\n<!-- /figures -->\n"
         (root / "docs/plots").mkdir(parents=True)
