@@ -36,8 +36,8 @@ class Command:
     is_judged: bool = False
 
 
-def compare(name: str, flags: str, timing: str = "--seconds 5 --age 15") -> Command:
-    return Command(name, f"{BENCH} compare {timing} --settle 0.3 {flags}")
+def compare(name: str, flags: str) -> Command:
+    return Command(name, f"{BENCH} compare --seconds 5 --age 15 --settle 0.3 {flags}")
 
 
 def restart(name: str, flags: str) -> Command:
@@ -63,8 +63,8 @@ COMMANDS = {
         compare("locks", f"{ALL_APIS} --work lock:30x33"),
     ],
     "go-client": [compare("go-client", "--api etcd --rivals etcd --etcd-client etcd-load --work put:30x33,get:30x33")],
-    "native-go": [Command("native-go", f"{GO_BENCHMARK} --rounds 5 --seconds 2")],
-    "python-client": [Command("python-client", f"{PYTHON_BENCHMARK} --rows speed --scale 0.5")],
+    "native-go": [Command("native-go", f"{GO_BENCHMARK} --rounds 5 --seconds 5")],
+    "python-client": [Command("python-client", f"{PYTHON_BENCHMARK} --rows speed")],
     "kubernetes": [kubernetes("holdfast", 50_000), kubernetes("holdfast", 75_000), kubernetes("etcd", 2_500), kubernetes("etcd", 10_000)],
     "degraded": [degraded("failover", "--failovers 20", FAILOVERS), degraded("degraded", "--jobs 5 --backends uring", LASTING_FAULTS)],
     "strain": [Command("strain", f"{BENCH} strain --cases all --seconds 2 --rounds 1", is_judged=True)],
@@ -91,7 +91,7 @@ COMMANDS = {
         Command("replay-256", f"{BENCH} replay --changes 20000000 --value-bytes 256"),
     ],
     "features": [
-        compare("tls", "--no-rivals --tls --plain-too --work put:1x1,put:30x33,get:1x1,get:30x33", "--seconds 2"),
-        compare("variants", f"--no-rivals {VARIANTS} --work put:1x1,put:30x33,get:1x1,get:30x33", "--seconds 2"),
+        compare("tls", "--no-rivals --tls --plain-too --work put:1x1,put:30x33,get:1x1,get:30x33"),
+        compare("variants", f"--no-rivals {VARIANTS} --work put:1x1,put:30x33,get:1x1,get:30x33"),
     ],
 }
