@@ -27,6 +27,7 @@ PACKAGES = {
     "faketime": "faketime",
     "g++": "g++",
     "ip": "iproute2",
+    "iptables": "iptables",
     "java": "default-jre-headless",
     "javac": "default-jdk-headless",
     "mkfs.ext4": "e2fsprogs",
@@ -181,9 +182,10 @@ def interop_checks() -> Iterator[Check]:
         "zookeeper-differential": ("--requests 200000", 5, 240),
         "zookeeper-lock": ("--runs 100", 2, 300),
     }
+    tools = {"degraded": ["ip", "iptables", "mkfs.ext4"]}
     for suite in run(ROOT / "scripts/interop", "--list").split():
         flags, parts, seconds = sizes.get(suite, ("", 1, 240))
         for part in range(parts):
             name = f"interop-{suite}" + (f"-{part + 1}" if parts > 1 else "")
             command = f'scripts/interop --holdfast "$HOLDFAST" --seed $((SEED + {part * 10_000})) {suite} {flags}'
-            yield Check(name, command, seconds, ["go"])
+            yield Check(name, command, seconds, ["go", *tools.get(suite, [])])

@@ -11,7 +11,7 @@ from unittest import mock
 from harness.processes import ROOT
 
 from soak import schedule
-from soak.checks import Check, all_checks
+from soak.checks import PACKAGES, Check, all_checks
 from soak.record import MODIFIED, Record, Result
 from soak.schedule import Soak
 
@@ -86,3 +86,8 @@ class Soaks(unittest.TestCase):
         models = {name.removeprefix("model-") for name in names if name.startswith("model-")}
         configurations = {line.split("|")[0].strip() for line in Path(ROOT, "spec/configurations").read_text().splitlines()}
         self.assertTrue(models and models <= configurations, models - configurations)
+
+    def test_soak_installs_every_tool_of_the_degraded_runs(self) -> None:
+        """Regression test: without iptables, the soak reported a fault of the product."""
+        (check,) = (check for check in all_checks() if check.name == "interop-degraded")
+        self.assertLessEqual({"ip", "iptables", "mkfs.ext4"}, set(check.tools) & set(PACKAGES))
