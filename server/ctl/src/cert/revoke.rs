@@ -126,8 +126,8 @@ fn read(path: &Path, ca: &Authority) -> Result<(Vec<RevokedCertParams>, u64), Fa
     }
     let failed = |why: &str| {
         Failure::failed(format!("{}: {why}", path.display())).hint(
-            "nothing was written; restore the file from a node, or move it away to start an empty \
-             list",
+            "nothing was written; restore the file from a node, and keep only this CA's list in \
+             it. Moving it away starts an empty list, which undoes all earlier revocations",
         )
     };
     for list in RevocationList::read(path).map_err(|error| failed(&error.problem))? {

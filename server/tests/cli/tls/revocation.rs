@@ -361,6 +361,7 @@ fn failed_cert_revoke_leaves_the_list_unchanged() {
     fails("revoke admin.crt", 1, "malformed or incomplete");
     files.0.write("ca.crl", other.0.read("ca.crl"));
     fails("crl", 1, "another CA has signed it");
+    fails("revoke admin.crt", 1, "undoes all earlier revocations");
     files.0.write("ca.crl", list);
     files.0.write("ca.key", other.0.read("ca.key"));
     fails("crl", 1, "ca.key is not the key");
