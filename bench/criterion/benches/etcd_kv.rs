@@ -12,6 +12,7 @@ use etcd_api::request_op::Request;
 use etcd_api::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use prost::Message;
 use protocol::{KeyRange, Watch};
+use replica::Tuning;
 use service::authenticator::Caller;
 use service::kv::{KvOp, KvResult, Put};
 use service::simulated::{Cluster, Settings};
@@ -29,7 +30,7 @@ struct Node {
 
 impl Node {
     fn filled() -> Node {
-        let mut settings = Settings::default();
+        let mut settings = Settings { tuning: Tuning::default(), ..Settings::default() };
         (settings.engine.cache_bytes_max, settings.engine.caches_segments) = (256 << 20, true);
         (settings.engine.slot_bytes, settings.engine.tail_bytes_max) = (32 << 20, 32 << 20);
         let mut cluster = Cluster::with_settings(1, settings);

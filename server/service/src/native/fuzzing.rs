@@ -10,13 +10,14 @@ use protocol::{
     HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Operation, Origin, Request, Response, Welcome, frame,
     kind,
 };
+use replica::Tuning;
 use state::{Grant, Record, ResourceKind, Verb, Verbs, prefix_end};
 
 use super::{Connection, answer_hello};
 use crate::authenticator::{Caller, Proof};
 use crate::clients::Closing;
 use crate::service::Service;
-use crate::simulated::Cluster;
+use crate::simulated::{Cluster, Settings};
 
 /// Input length limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
@@ -41,7 +42,8 @@ pub fn client_frames(data: &[u8]) {
     };
     let mut client = Client::new(*flags, &stream[..stream.len().min(BYTES_MAX)]);
     let inflight_requests_max = if flags & 4 == 0 { 4_096 } else { 3 };
-    let mut server = Server::start(Limits { inflight_requests_max, ..Limits::default() });
+    let limits = Limits { inflight_requests_max, ..Limits::default() };
+    let mut server = Server::new(Cluster::with_limits(1, limits));
     let mut schedule = schedule.iter().copied().cycle();
     let mut next_chunk = || Chunk::from(schedule.next().unwrap_or(Chunk::EVERYTHING));
     if let Some(mut connection) = server.handshake(&mut client, &mut next_chunk) {
@@ -178,8 +180,7 @@ struct Server {
 }
 
 impl Server {
-    fn start(limits: Limits) -> Server {
-        let cluster = Cluster::with_limits(1, limits);
+    fn new(cluster: Cluster) -> Server {
         Server { service: Arc::clone(cluster.service(1)), cluster }
     }
 
@@ -275,7 +276,9 @@ pub struct Requester {
 impl Requester {
     /// Starts a node and connects an anonymous client, skipping the handshake.
     pub fn start() -> Requester {
-        let mut server = Server::start(Limits::default());
+        // The thresholds of tests would add work that a real node of this size does not do.
+        let settings = Settings { tuning: Tuning::default(), ..Settings::default() };
+        let mut server = Server::new(Cluster::with_settings(1, settings));
         // Skip the watch matching pass in each step. A real node without watches runs that pass
         // only once a second.
         server.cluster.pause_hubs(true);
