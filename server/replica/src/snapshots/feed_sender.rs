@@ -1,5 +1,8 @@
 //! Serves the peers that fill a gap in their feed. Each request gets one run, which embeds its
 //! values, at the pace of snapshots.
+//!
+//! A light load leaves many small runs. The sender joins them, because each reply costs the peer a
+//! round trip and a flush.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +12,7 @@ use engine::ValueRequest;
 use engine::disk::Disk;
 use protocol::ChangePosition;
 use raft::{Lane, NodeId};
-use state::{RevisionError, Run};
+use state::{RevisionError, Run, RunSize};
 
 use crate::context::{Context, Requester};
 use crate::input::Outbox;
@@ -17,6 +20,9 @@ use crate::pacer::Pacer;
 use crate::peer_message::PeerMessage;
 use crate::run_writer::run_size;
 use crate::values::{FeedReader, Purpose, Values};
+
+/// The maximum number of runs in one reply. It bounds the disk reads for which the peer waits.
+const JOINED_RUNS_MAX: usize = 16;
 
 /// The requests that are being served, at most one per peer.
 #[derive(Debug, Default)]
@@ -29,18 +35,29 @@ pub(super) struct FeedSenders {
 #[derive(Debug)]
 struct Request {
     from: Requester,
+    /// The start of the peer's gap.
+    start: ChangePosition,
+    /// The part of the gap that follows `joined`.
     wanted: Range<ChangePosition>,
+    /// The reply so far.
+    joined: Bytes,
+    /// The number of runs in `joined`.
+    joined_runs: usize,
     /// The number of the disk read in flight; `None` while the request waits for the pacer.
     read: Option<u64>,
-    /// The run, once it has been read. The disk read is then for its values.
-    run: Option<Run>,
+    /// The next run and its selected changes, once it has been read. The disk read is then for
+    /// their values.
+    run: Option<(Run, Range<ChangePosition>)>,
 }
 
 impl FeedSenders {
     /// Queues a peer's request for the changes within `wanted`.
     pub(super) fn request(&mut self, from: Requester, wanted: Range<ChangePosition>) {
         if !wanted.is_empty() {
-            self.requests.insert(from.peer, Request { from, wanted, read: None, run: None });
+            let (start, joined) = (wanted.start, Bytes::new());
+            let request =
+                Request { from, start, wanted, joined, joined_runs: 0, read: None, run: None };
+            self.requests.insert(from.peer, request);
         }
     }
 
@@ -57,16 +74,19 @@ impl FeedSenders {
             }
             let (state, start) = (cx.state.read(), request.wanted.start);
             let held_from = match state.feed().run_after(start) {
-                _ if state.is_quarantined() => start,
+                _ if state.is_quarantined() => request.start,
                 Ok(Some(run)) => {
                     self.last_read += 1;
                     request.read(cx, values, self.last_read, run.clone(), vec![run]);
                     return true;
                 }
-                Err(RevisionError::Missing { .. }) => state.feed().next_held(start),
-                Ok(None) | Err(_) => start,
+                // The peer concludes that this node lacks all changes before `held_from`.
+                Err(RevisionError::Missing { .. }) if request.joined.is_empty() => {
+                    state.feed().next_held(start)
+                }
+                Ok(None) | Err(_) => request.start,
             };
-            request.reply(cx.out, held_from, Bytes::new());
+            request.reply(cx.out, held_from);
             false
         });
     }
@@ -84,16 +104,20 @@ impl FeedSenders {
         let mut found = self.requests.extract_if(.., |_, request| request.read == Some(read));
         let Some((peer, mut request)) = found.next() else { return };
         drop(found);
+        let size = run_size(cx.engine, cx.tuning);
         if request.run.is_none() {
             // The run's values are kept only while it is in the feed.
             let current = cx.state.read().feed().run_after(request.wanted.start);
             let bytes = results.as_mut().and_then(Vec::pop);
             let bytes = bytes.filter(|_| current.is_ok_and(|run| run.as_ref() == Some(&source)));
-            request.run = bytes.and_then(|bytes| Run::decode(bytes).ok());
-            if let Some(run) = &request.run {
-                let wanted;
-                (request.wanted, wanted) =
-                    run.select(&request.wanted, run_size(cx.engine, cx.tuning));
+            if let Some(run) = bytes.and_then(|bytes| Run::decode(bytes).ok()) {
+                let (selected, wanted) = run.select(&request.wanted, size);
+                let value_bytes = wanted.iter().map(|value| value.value_bytes as usize).sum();
+                if !request.joined.is_empty() && !size.is_small(value_bytes) {
+                    // These values might not fit, and would then be read twice.
+                    return request.reply(cx.out, request.start);
+                }
+                request.run = Some((run, selected));
                 if !wanted.is_empty() {
                     request.read(cx, values, read, source, wanted);
                     self.requests.insert(peer, request);
@@ -101,11 +125,16 @@ impl FeedSenders {
                 }
             }
         }
-        let run = request.run.as_ref().zip(results);
-        let bytes =
-            run.map(|(run, values)| run.for_peer(&request.wanted, &values)).unwrap_or_default();
-        pacer.sent(bytes.len(), cx.now);
-        request.reply(cx.out, request.wanted.start, bytes);
+        if let Some(((run, selected), values)) = request.run.take().zip(results) {
+            let bytes = run.for_peer(&selected, &values);
+            pacer.sent(bytes.len(), cx.now);
+            (request.wanted.start, request.read) = (selected.end, None);
+            if request.join(bytes, size) && selected.end == run.end() && request.has_room(size) {
+                self.requests.insert(peer, request);
+                return;
+            }
+        }
+        request.reply(cx.out, request.start);
     }
 }
 
@@ -122,8 +151,24 @@ impl Request {
         values.read(cx.engine, Purpose::Feed(FeedReader::Peer(number), run), wanted);
     }
 
-    fn reply(&self, out: &mut impl Outbox, held_from: ChangePosition, bytes: Bytes) {
-        let Requester { peer, link, id } = self.from;
+    /// Adds a run to the reply. Returns `false` if it does not fit.
+    fn join(&mut self, run: Bytes, size: RunSize) -> bool {
+        let joined =
+            if self.joined.is_empty() { Some(run) } else { Run::join(&self.joined, &run, size) };
+        let Some(joined) = joined else { return false };
+        (self.joined, self.joined_runs) = (joined, self.joined_runs + 1);
+        true
+    }
+
+    /// Whether the reply should wait for another run.
+    fn has_room(&self, size: RunSize) -> bool {
+        !self.wanted.is_empty()
+            && self.joined_runs < JOINED_RUNS_MAX
+            && size.is_small(self.joined.len())
+    }
+
+    fn reply(&self, out: &mut impl Outbox, held_from: ChangePosition) {
+        let (Requester { peer, link, id }, bytes) = (self.from, self.joined.clone());
         out.send(peer, link, Lane::Bulk, PeerMessage::FeedRun { id, held_from, bytes });
     }
 }

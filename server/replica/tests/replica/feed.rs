@@ -295,6 +295,31 @@ fn fetched_runs_point_to_the_current_values() {
     assert_eq!(change.after.unwrap().value_request(&key), Some(expected.unwrap()));
 }
 
+/// Regression: each small run took a round trip and a flush, so a long feed of light writes reached
+/// a new member very slowly.
+#[test]
+fn small_runs_are_fetched_together() {
+    let (mut cluster, leader) = with_feed(0);
+    let follower = leader % 3 + 1;
+    for number in 0..=u8::MAX {
+        // Both inline values and values in the log.
+        let value = vec![number; 1 + usize::from(number)].into();
+        let request =
+            cluster.propose(leader, Origin::NONE, &Command::Put { key: "key".into(), value });
+        cluster.answer(leader, request);
+    }
+    write(&mut cluster, leader, 0);
+    let replay_all = |cluster: &mut Cluster| {
+        cluster.run_until(|cluster| replay(cluster, follower).filter(|it| it.len() >= 256 - KEYS))
+    };
+    let runs = |cluster: &mut Cluster| cluster.read(follower, |state| state.feed().runs().len());
+    let (expected, written) = (replay_all(&mut cluster), runs(&mut cluster));
+    cluster.node(follower).state().write().discard_runs();
+    assert_eq!(replay_all(&mut cluster)[..256 - KEYS], expected[..256 - KEYS]);
+    let fetched = runs(&mut cluster);
+    assert!(fetched < written / 4, "{written} runs were fetched as {fetched}");
+}
+
 #[test]
 fn follower_keeps_its_own_runs_through_a_snapshot() {
     let (mut cluster, leader) = with_feed(10);

@@ -263,6 +263,25 @@ impl Run {
         encoder.finish(selected.end).bytes
     }
 
+    /// Joins two results of [`Run::for_peer`]. Returns `None` unless `second` continues `first`,
+    /// and both fit in one run.
+    pub fn join(first: &Bytes, second: &Bytes, size: RunSize) -> Option<Bytes> {
+        if size.ends_run(OVERHEAD_BYTES + first.len(), second.len(), true) {
+            return None;
+        }
+        let (first, second) = (Run::read(first.clone()).ok()?, Run::read(second.clone()).ok()?);
+        if first.end != second.start {
+            return None;
+        }
+        let mut encoder = RunEncoder::new(first.start);
+        for run in [&first, &second] {
+            for ChangeRef { revision, key, after, .. } in run.changes_after(run.start) {
+                encoder.put(&key.bytes(), revision, || run.meta(revision), after);
+            }
+        }
+        Some(encoder.finish(second.end).bytes)
+    }
+
     /// Returns the changes as the window stores them, with their previous items.
     pub(crate) fn into_whole(mut self) -> Result<WholeRun, InvalidRun> {
         let decoded = std::mem::take(&mut self.changes);
@@ -387,6 +406,11 @@ impl Run {
 }
 
 impl RunSize {
+    /// Whether a run of `bytes` is so far below the limit that another one probably fits beside it.
+    pub fn is_small(self, bytes: usize) -> bool {
+        !self.ends_run(8 * bytes, 0, true)
+    }
+
     /// Whether a run of `bytes` ends before a change of `added` bytes. A revision is split only if
     /// a watch would split it too, or if the log would not accept the run.
     fn ends_run(self, bytes: usize, added: usize, begins_revision: bool) -> bool {

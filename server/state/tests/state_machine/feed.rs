@@ -313,6 +313,36 @@ fn gap_is_filled_with_the_runs_of_a_peer() {
     assert_eq!(replay(&restart(&node), 1), replay(&peer, 1));
 }
 
+#[test]
+fn consecutive_runs_for_a_peer_are_joined_if_they_fit() {
+    let mut peer = written(20);
+    transact(&mut peer, &["a", "b", "c"].map(|key| Operation::put(key, "v".repeat(200))));
+    write_runs(&mut peer, SIZE, u64::MAX);
+    compact(&mut peer, HistoryPart::Window, 23);
+    let mut node = restore(&snapshot(&peer));
+    let gap = node.state.feed().gap().unwrap();
+    let (mut rest, mut parts) = (gap.clone(), Vec::new());
+    // This limit also splits the transaction.
+    let small = RunSize { record_bytes_max: 600, ..SIZE };
+    while !rest.is_empty() {
+        let request = peer.state.feed().run_after(rest.start).unwrap().unwrap();
+        let run = Run::decode(peer.log.read(&request)).unwrap();
+        let (selected, wanted) = run.select(&rest, small);
+        let values: Vec<_> = wanted.iter().map(|wanted| peer.log.read(wanted)).collect();
+        parts.push(run.for_peer(&selected, &values));
+        rest.start = selected.end;
+    }
+    let join = |parts: &[Bytes], size| {
+        parts[1..].iter().try_fold(parts[0].clone(), |all, next| Run::join(&all, next, size))
+    };
+    let medium = RunSize { record_bytes_max: 2_400, ..SIZE };
+    assert!(join(&parts[..2], medium).is_some() && join(&parts, medium).is_none());
+    assert_eq!(Run::join(&parts[0], &parts[2], SIZE), None);
+    let joined = join(&parts, SIZE);
+    store(&mut node, EncodedRun::received(joined.unwrap(), &gap, SIZE).unwrap());
+    assert_eq!(replay(&restart(&node), 1), replay(&peer, 1));
+}
+
 /// Regression: the limits of a run counted its earlier revisions, so they split small transactions.
 #[test]
 fn transaction_below_the_limits_of_a_watch_stays_in_one_run() {
