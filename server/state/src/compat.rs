@@ -154,6 +154,12 @@ impl State {
         self.prefetch(requests, keys)
     }
 
+    pub fn prefetch_znodes<'a>(&self, requests: usize, paths: impl Iterator<Item = &'a [u8]>) {
+        for hint in self.locate_znodes(requests, paths) {
+            self.prefetch_value(hint);
+        }
+    }
+
     pub fn dismantle(self) -> impl Iterator<Item = DeferredDrop> {
         self.into_deferred_drops()
     }

@@ -219,6 +219,11 @@ impl<'a, T: ReadTree> Reader<'a, T> {
         self.tree
     }
 
+    /// Returns the tree, so that the caller can prepare it for the next read.
+    pub fn tree_mut(&mut self) -> &mut T {
+        &mut self.tree
+    }
+
     /// Returns the estimated size of all results so far.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use engine::Pin;
+use engine::tree::Hint;
 use protocol::{Error, ErrorCode};
 use state::{ItemRef, State, prefix_end};
 use znode::{Entry, Found, Read, ReadTree, Reader, Tree, Watches};
@@ -47,23 +48,28 @@ pub(crate) struct FrozenTree {
 struct CurrentTree<'a> {
     view: View<'a>,
     page: Page,
+    /// The probable index position of the current read's record.
+    record: Hint,
+    /// The probable index position of the current read's data.
+    data: Hint,
 }
 
 impl ZnodeReads<'_> {
     /// Evaluates the first reads, as many as fit in one step.
     pub(crate) fn evaluate(self, view: View<'_>) -> Result<ZnodeStep, Error> {
         check_quarantine(view.state)?;
-        let paths = self.reads.iter().filter_map(|read| {
-            if let Read::Data { path, .. } = read { Some(&path[..]) } else { None }
-        });
-        view.state.prefetch_znodes(self.reads.len(), paths);
-        let tree = CurrentTree { view, page: Page::new(0) };
+        let (tree, mut hints) = (CurrentTree::new(view), prefetch(view, self.reads).into_iter());
         let (session, identities) = self.client;
         let mut reader =
             Reader::new(tree, session, identities, self.watches).with_visited_max(STEP_COST_MAX);
         let mut results = Vec::with_capacity(self.reads.len());
         let bytes_max = self.bytes_max.min(BATCH_BYTES);
-        results.extend(self.reads.iter().map_while(|read| reader.read(read, bytes_max)));
+        results.extend(self.reads.iter().map_while(|read| {
+            let mut hint = || data_path(read).and_then(|_| hints.next()).unwrap_or(Hint::NONE);
+            let tree = reader.tree_mut();
+            (tree.record, tree.data) = (hint(), hint());
+            reader.read(read, bytes_max)
+        }));
         if let (Some(first), []) = (self.reads.first(), &results[..]) {
             reader.watch_only(first);
             let (state, pin) = (view.state.freeze_keys(), view.reader.pin());
@@ -80,7 +86,7 @@ impl ZnodeReads<'_> {
         values: &engine::Reader,
     ) -> Result<Step<OpResult>, Error> {
         let view = View { state: &state, reader: values, now_ms: 0 };
-        let (tree, (session, identities)) = (CurrentTree { view, page: Page::new(0) }, self.client);
+        let (tree, (session, identities)) = (CurrentTree::new(view), self.client);
         let mut reader = Reader::new(tree, session, identities, None);
         let Some(result) = reader.read(&self.reads[0], self.bytes_max) else {
             let message = format!("the result of a read exceeds {} bytes", self.bytes_max);
@@ -90,6 +96,27 @@ impl ZnodeReads<'_> {
     }
 }
 
+/// Returns the path of a read that returns a znode's data.
+fn data_path(read: &Read) -> Option<&[u8]> {
+    if let Read::Data { path, .. } = read { Some(path) } else { None }
+}
+
+/// Prefetches the records and the data of `reads` into the CPU cache, and returns their positions;
+/// see [`State::locate_znodes`].
+fn prefetch(view: View<'_>, reads: &[Read]) -> Vec<Hint> {
+    let paths = || reads.iter().filter_map(data_path);
+    let hints = view.state.locate_znodes(reads.len(), paths());
+    let key_bytes = paths().flat_map(|path| [znode::keys::ROOT.len() + path.len(); 2]);
+    let values = hints.iter().zip(key_bytes).filter_map(|(hint, key_bytes)| {
+        view.state.prefetch_value(*hint).map(|(at, bytes)| (at, key_bytes + bytes))
+    });
+    let values: Vec<_> = values.collect();
+    if !values.is_empty() {
+        view.reader.prefetch(&values);
+    }
+    hints
+}
+
 /// Builds the reply, or the fetch of the data that it lacks.
 fn finish(
     reader: Reader<'_, CurrentTree<'_>>,
@@ -97,7 +124,7 @@ fn finish(
     pin: impl FnOnce() -> Pin,
 ) -> Step<OpResult> {
     let bytes = reader.bytes();
-    let CurrentTree { view, mut page } = reader.into_tree();
+    let CurrentTree { view, mut page, .. } = reader.into_tree();
     let revision = view.state.revision();
     let reply = OpResult::Znode(ZnodeReply::Found { revision, results, bytes });
     page.reserve(bytes);
@@ -107,9 +134,15 @@ fn finish(
     }
 }
 
+impl<'a> CurrentTree<'a> {
+    fn new(view: View<'a>) -> CurrentTree<'a> {
+        CurrentTree { view, page: Page::new(0), record: Hint::NONE, data: Hint::NONE }
+    }
+}
+
 impl Tree for CurrentTree<'_> {
     fn get(&self, key: &[u8]) -> Option<Entry<'_>> {
-        self.view.state.get(key).map(ItemRef::to_tree_entry)
+        self.view.state.get_located(key, self.record).map(ItemRef::to_tree_entry)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8]) -> bool) {
@@ -127,7 +160,7 @@ impl ReadTree for CurrentTree<'_> {
     }
 
     fn load(&mut self, key: &[u8]) -> Bytes {
-        let Some(item) = self.view.state.get(key) else {
+        let Some(item) = self.view.state.get_located(key, self.data) else {
             self.page.record_item(None);
             return Bytes::new();
         };
@@ -205,6 +238,42 @@ mod tests {
         let found = results(batch(&reads, None).evaluate_large(*tree, &reader).unwrap());
         let [Ok(Found::Children(names, stat))] = &found[..] else { panic!("{found:?}") };
         assert_eq!((names.count(), stat.num_children), (1_001, 1_001));
+    }
+
+    #[test]
+    fn prefetched_batch_has_the_results_of_single_reads() {
+        let entry = AclEntry {
+            permissions: Permissions::READ,
+            scheme: Scheme::Sasl,
+            id: "other".to_owned(),
+        };
+        let acls = [Bytes::new(), encode_acl(&[entry]).unwrap()];
+        let create = |number: usize| Write::Create {
+            path: format!("/{number}").into(),
+            data: Some(number.to_string().repeat(number % 3).into()),
+            acl: acls[usize::from(number.is_multiple_of(7))].clone(),
+            mode: Mode::Ephemeral,
+            is_sequential: false,
+        };
+        let state = state_with(&(0..200).map(create).collect::<Vec<_>>());
+        let state = state.with_tuning(state::StateTuning::SMALL);
+        let odd = [String::new(), "/".to_owned(), "/x".repeat(znode::path::BYTES_MAX)];
+        let paths = odd.into_iter().chain((150..250).map(|number| format!("/{number}")));
+        let read = |(number, path): (usize, String)| match number % 4 {
+            3 => Read::Exists { path: path.into(), watch: false },
+            _ => Read::Data { path: path.into(), watch: false },
+        };
+        let (reads, reader): (Vec<_>, _) =
+            (paths.enumerate().map(read).collect(), empty_log().reader());
+        let view = View { state: &state, reader: &reader, now_ms: 0 };
+        assert_eq!(prefetch(view, &reads).len(), 2 * reads.iter().filter_map(data_path).count());
+        let evaluate = |reads: &[Read]| match batch(reads, None).evaluate(view) {
+            Ok(ZnodeStep::Evaluated(step)) => results(step),
+            Ok(ZnodeStep::Large(_)) | Err(_) => panic!("the reads are small"),
+        };
+        let found = evaluate(&reads);
+        assert_eq!(found, reads.chunks(1).flat_map(evaluate).collect::<Vec<_>>());
+        assert!(matches!(&found[4], Ok(Found::Data(Some(data), _)) if data == "151"));
     }
 
     /// Regression: every read searched the ACL again, and that work did not end a batch.

@@ -219,19 +219,24 @@ impl State {
         Some((item.location()?, item.value.bytes() as usize))
     }
 
-    /// Like [`State::prefetch`], for the records and the data of the znodes at `paths`.
-    pub fn prefetch_znodes<'a>(&self, requests: usize, paths: impl Iterator<Item = &'a [u8]>) {
+    /// Like [`State::prefetch`], for the records and the data of the znodes at `paths`. Each path
+    /// has two positions: that of its record, then that of its data.
+    pub fn locate_znodes<'a>(
+        &self,
+        requests: usize,
+        paths: impl Iterator<Item = &'a [u8]>,
+    ) -> Vec<Hint> {
         if !self.pays_to_prefetch(requests) {
-            return;
+            return Vec::new();
         }
-        let paths = paths.filter(|path| path.len() <= znode::path::BYTES_MAX);
         let mut keys = KeyList::with_capacity(2 * requests);
         for path in paths {
-            let record = keys.push_node(path);
+            // The root stands in for an overlong path, so that later paths keep their positions.
+            let record =
+                keys.push_node(if path.len() <= znode::path::BYTES_MAX { path } else { b"/" });
             keys.push_data_of(record);
         }
-        let hints = self.prefetch(requests, keys.iter());
-        self.store.keys.warm_values(hints.into_iter());
+        self.prefetch(requests, keys.iter())
     }
 
     fn pays_to_prefetch(&self, requests: usize) -> bool {

@@ -79,6 +79,11 @@ impl State {
         self.store.keys.item(key).map(Item::to_ref)
     }
 
+    /// Like [`State::get`], but skips the search if `hint` is the key's index position.
+    pub fn get_located(&self, key: &[u8], hint: Hint) -> Option<ItemRef<'_>> {
+        self.store.keys.item_hinted(key, hint).map(Item::to_ref)
+    }
+
     /// Calls `f` for the items in `start..end` in key order; `end: None` is unbounded. Stops after
     /// `limit` items or `bytes_max` bytes of keys and values; the first item is exempt from
     /// `bytes_max`. Returns whether the range has more items.
