@@ -57,6 +57,14 @@ def rounds(row: Any, figure: str = "ops_per_s") -> list[float]:
     return [sample[figure] for sample in row["rounds"] if sample[figure] is not None]
 
 
+def paired_ratio(values: list[float], baselines: list[float]) -> str:
+    return ratio([value / baseline for value, baseline in zip(values, baselines, strict=True)])
+
+
+def p99_ms(row: Any) -> str:
+    return ranged([p99 / 1e3 for p99 in rounds(row, "p99_us")])
+
+
 def rate(row: Any) -> str:
     return number(row["ops_per_s"]) + errors(row)
 
@@ -224,7 +232,8 @@ def replay(results: Results) -> str:
     def column(report: Any) -> list[str]:
         rows = {row["name"]: row for row in report["rows"]}
         peak_mib = max(report["fill_resident_mib_max"], report["replay_resident_mib_max"])
-        return [ranged(rows["replay"]["values"]), *(number(rows[name]["ratio"]) for name in ratios), number(peak_mib)]
+        cells = (paired_ratio(rows[name]["values"], rows[name]["baselines"]) for name in ratios)
+        return [ranged(rows["replay"]["values"]), *cells, number(peak_mib)]
 
     ratios = {
         "replay": "Replay ÷ peak put rate",
@@ -240,17 +249,17 @@ def replay(results: Results) -> str:
 
 def catch_up(results: Results) -> str:
     report = results.report("catch-up")
-    if any(covered != rounds for covered, rounds in re.findall(r"\| +(\d+) of (\d+) +\|", "".join(report["notes"]))):
+    without, during = report["latency"]["rows"]
+    if during["covered"] < len(during["rounds"]):
         raise Unusable("a snapshot outlasted a run of the section `catch-up`; raise --seconds in its command")
-    size, link, put_p99 = report["rows"]
+    size, link, _ = report["rows"]
     (paused,) = results.report("catch-up-etcd")["rows"]
     return (
         f"A paused follower catches up with a million keys in {duration(paused['value'])}, and etcd's in {duration(paused['baseline'])}.\n"
         f"An empty follower replicates after it has received {number(size['value'] / size['baseline'])} times the live data.\n"
         f"A snapshot transfer takes {duration(link['baseline'])} on loopback, "
         f"and {duration(link['value'])} with 100 ms of round-trip latency.\n"
-        f"At half the peak load, the put p99 is {duration(put_p99['value'] / 1e3)} during a snapshot, "
-        f"and {duration(put_p99['baseline'] / 1e3)} without one."
+        f"At half the peak load, the put p99 is {p99_ms(during)} ms during a snapshot, and {p99_ms(without)} ms without one."
     )
 
 
@@ -259,10 +268,7 @@ def expiry(results: Results) -> str:
     if any(row["covered"] < len(row["rounds"]) for row in report["rows"]):
         raise Unusable("the expiry outlasted a run of the section `expiry`; raise --seconds in its command")
     labels = {"nothing": "None", "expiry": "100,000 keys expire"}
-    rows = (
-        [labels[row["event"]] + errors(row), ranged([p99 / 1e3 for p99 in rounds(row, "p99_us")]), latency(row["max_us"])]
-        for row in report["rows"]
-    )
+    rows = ([labels[row["event"]] + errors(row), p99_ms(row), latency(row["max_us"])] for row in report["rows"])
     return table([f"Event during {number(report['peak_ops_per_s'] / 2)} puts/s", "p99 in ms", "Maximum"], rows)
 
 
@@ -286,7 +292,7 @@ def scale(results: Results) -> str:
 
 def features(results: Results) -> str:
     def cell(row: Any, plain: Any) -> str:
-        return ratio([ours / theirs for ours, theirs in zip(rounds(row), rounds(plain), strict=True)]) + errors(row)
+        return paired_ratio(rounds(row), rounds(plain)) + errors(row)
 
     def ratios(works: dict[str, dict[str, Any]], system: str, plain: str) -> list[str]:
         return [cell(rows[system], rows[plain]) for rows in works.values()]

@@ -1,5 +1,6 @@
 """Tests of the stored results and of the generated text, with shell commands as benchmarks."""
 
+import json
 import os
 import shlex
 import tempfile
@@ -62,6 +63,27 @@ class StoredResults(unittest.TestCase):
         self.results.write("python-client", {"output": "\n".join(f"| {name} | 14,200/s | 11,000/s |" for name in blocks.PYTHON_ROWS)})
         with self.assertRaises(Unusable):
             blocks.python_client(self.results)
+
+    def test_replay_ratios_are_published_with_their_ranges(self) -> None:
+        names = ["replay", "quiet", "restart-clean", "restart-crash"]
+        sizes = dict.fromkeys(["changes", "value_bytes", "fill_resident_mib_max", "replay_resident_mib_max"], 1)
+        report = {**sizes, "rows": [{"name": name, "values": [9, 24, 6], "baselines": [10, 20, 4]} for name in names]}
+        for command in COMMANDS["replay"]:
+            self.results.write(command.name, {"output": json.dumps(report)})
+        self.assertIn("| Replay ÷ peak put rate | 1.2 [0.9–1.5] (noise) |", blocks.replay(self.results))
+
+    def test_snapshot_latency_is_published_only_if_every_round_covers_the_snapshot(self) -> None:
+        def block(covered: int) -> str:
+            without = {"covered": 3, "rounds": [{"p99_us": p99} for p99 in (1000, 3000, 2000)]}
+            during = {"covered": covered, "rounds": [{"p99_us": p99} for p99 in (4000, 9000, 5000)]}
+            self.results.write("catch-up", {"output": json.dumps({"rows": rows * 3, "latency": {"rows": [without, during]}})})
+            return blocks.catch_up(self.results)
+
+        rows = [{"value": 1, "baseline": 1}]
+        self.results.write("catch-up-etcd", {"output": json.dumps({"rows": rows})})
+        self.assertIn("5 [4–9] ms during a snapshot, and 2 [1–3] ms without one", block(3))
+        with self.assertRaises(Unusable):
+            block(2)
 
     def test_section_is_published_whole_or_not_at_all(self) -> None:
         root, empty = self.results.directory, "<!-- figures:log -->\n<!-- /figures -->\n"

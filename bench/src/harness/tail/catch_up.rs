@@ -96,6 +96,8 @@ enum Case {
 #[derive(Debug, Default, Serialize)]
 pub struct CatchUpReport {
     rows: Vec<Row>,
+    /// The rounds of the case `latency`.
+    latency: Option<TailReport>,
     notes: Vec<String>,
 }
 
@@ -119,7 +121,7 @@ pub fn run(options: &CatchUpOptions) -> Result<CatchUpReport, Error> {
         let row = match case {
             Case::Bytes => bytes(options)?,
             Case::LongLink => long_link(options)?,
-            Case::Latency => latency(options, &mut report.notes)?,
+            Case::Latency => latency(options, &mut report)?,
             Case::Etcd => beside_etcd(options, &mut report.notes)?,
         };
         report.rows.push(row);
@@ -177,7 +179,7 @@ fn long_link(options: &CatchUpOptions) -> Result<Row, Error> {
 }
 
 /// Every run has a new cluster with the same flags, history and warm-up.
-fn latency(options: &CatchUpOptions, notes: &mut Vec<String>) -> Result<Row, Error> {
+fn latency(options: &CatchUpOptions, report: &mut CatchUpReport) -> Result<Row, Error> {
     let (harness, shape) = (&options.harness, Concurrency { connections: 4, inflight: 256 });
     let work = Workload { op: OpKind::Put, shape, rate: None };
     let peak = prepare_baseline(options)?.cluster.servers.measure(work)?;
@@ -203,8 +205,9 @@ fn latency(options: &CatchUpOptions, notes: &mut Vec<String>) -> Result<Row, Err
         super::Row::new(50, Event::Snapshot, &with, &without),
     ];
     let [baseline, value] = [0, 1].map(|row| rows[row].median.p99_us.unwrap_or(f64::NAN) / 1e3);
-    let report = TailReport { work, peak_ops_per_s, rows, notes: vec![harness.method()] };
-    notes.push(report.to_string());
+    let rounds = TailReport { work, peak_ops_per_s, rows, notes: vec![harness.method()] };
+    report.notes.push(rounds.to_string());
+    report.latency = Some(rounds);
     let name = "put p99 in ms at half load during a snapshot";
     Ok(Row { name, value, baseline_name: "no snapshot", baseline })
 }
