@@ -233,16 +233,16 @@ def replay(results: Results) -> str:
         rows = {row["name"]: row for row in report["rows"]}
         peak_mib = max(report["fill_resident_mib_max"], report["replay_resident_mib_max"])
         cells = (paired_ratio(rows[name]["values"], rows[name]["baselines"]) for name in ratios)
-        return [ranged(rows["replay"]["values"]), *cells, number(peak_mib)]
+        return [ranged(rows["replay"]["values"]), ranged(report["readers_events_per_s"]), *cells, number(peak_mib)]
 
     ratios = {
         "replay": "Replay ÷ peak put rate",
         "quiet": "Put p99 beside four readers ÷ alone",
-        "restart-clean": "Restart after a clean stop ÷ with a million changes",
+        "restart-clean": "Clean restart ÷ with a million changes",
         "restart-crash": "Restart after a crash ÷ with a million changes",
     }
     reports = [results.report(command.name) for command in COMMANDS["replay"]]
-    labels = ["Replayed events/s", *ratios.values(), "Peak memory in MiB"]
+    labels = ["Events/s, one reader", "Four readers beside puts", *ratios.values(), "Peak memory in MiB"]
     headers = ["One node", *("{changes:,} changes of {value_bytes} B".format_map(report) for report in reports)]
     return table(headers, zip(labels, *map(column, reports), strict=True))
 

@@ -67,10 +67,12 @@ class StoredResults(unittest.TestCase):
     def test_replay_ratios_are_published_with_their_ranges(self) -> None:
         names = ["replay", "quiet", "restart-clean", "restart-crash"]
         sizes = dict.fromkeys(["changes", "value_bytes", "fill_resident_mib_max", "replay_resident_mib_max"], 1)
-        report = {**sizes, "rows": [{"name": name, "values": [9, 24, 6], "baselines": [10, 20, 4]} for name in names]}
+        rows = [{"name": name, "values": [9, 24, 6], "baselines": [10, 20, 4]} for name in names]
+        report = {**sizes, "rows": rows, "readers_events_per_s": [1, 2, 3]}
         for command in COMMANDS["replay"]:
             self.results.write(command.name, {"output": json.dumps(report)})
         self.assertIn("| Replay ÷ peak put rate | 1.2 [0.9–1.5] (noise) |", blocks.replay(self.results))
+        self.assertIn("| Four readers beside puts | 2 [1–3] |", blocks.replay(self.results))
 
     def test_snapshot_latency_is_published_only_if_every_round_covers_the_snapshot(self) -> None:
         def block(covered: int) -> str:
