@@ -9,7 +9,10 @@
 
 use raft::{LogIndex, Micros};
 
+use self::baseline::Baseline;
 use crate::commit_timer::Commits;
+
+mod baseline;
 
 const INTERVAL_US: u64 = 100_000;
 
@@ -29,9 +32,6 @@ const READ_BYTES: usize = 4 << 10;
 /// A transfer counts as active for this long after its last chunk, which covers its pauses.
 const ACTIVE_US: u64 = 2_000_000;
 
-/// At the lowest rate, the baseline follows the latency within about this many intervals.
-const DRIFT_INTERVALS: u64 = 128;
-
 #[derive(Debug)]
 pub(crate) struct Pacer {
     /// Bytes per second.
@@ -41,8 +41,7 @@ pub(crate) struct Pacer {
     /// Whether a sender waits for `next_at`.
     is_awaited: bool,
     interval: Interval,
-    /// The average commit latency without a transfer; 0 until it is known.
-    baseline_us: u64,
+    baseline: Baseline,
     /// Until when snapshot chunks count as flowing.
     snapshot_until: Micros,
     /// Until when the commit latency may include the cost of a transfer.
@@ -66,7 +65,7 @@ impl Default for Pacer {
             next_at: Micros(0),
             is_awaited: false,
             interval: Interval::default(),
-            baseline_us: 0,
+            baseline: Baseline::default(),
             snapshot_until: Micros(0),
             active_until: Micros(0),
         }
@@ -100,33 +99,20 @@ impl Pacer {
             let sent_rate = per_second(ended.sent_bytes);
             if latency_us > 0 {
                 let sent_at_rate_min = sent_rate > 0 && self.rate <= rate_min;
-                self.update_baseline(latency_us, now < self.active_until, sent_at_rate_min);
+                self.baseline.update(latency_us, now < self.active_until, sent_at_rate_min);
             }
             let rate = self.next_rate(latency_us, sent_rate, self.next_at > ended.start);
             self.rate = rate.max(rate_min).min(RATE_MAX);
         }
     }
 
-    fn update_baseline(&mut self, latency_us: u64, is_active: bool, sent_at_rate_min: bool) {
-        let baseline_us = self.baseline_us;
-        if baseline_us == 0 {
-            self.baseline_us = latency_us;
-        } else if !is_active || latency_us < baseline_us / 2 {
-            // One election must not raise the baseline for seconds.
-            self.baseline_us = (7 * baseline_us + latency_us.min(4 * baseline_us)) / 8;
-        } else if sent_at_rate_min {
-            // Commits that stay slow at the lowest rate have another cause, such as a higher load.
-            let excess_us = latency_us.min(4 * baseline_us).saturating_sub(baseline_us);
-            self.baseline_us += excess_us.div_ceil(DRIFT_INTERVALS);
-        }
-    }
-
     /// `was_delayed` tells whether the pacer held back chunks during the interval.
     fn next_rate(&self, latency_us: u64, sent_rate: u64, was_delayed: bool) -> u64 {
-        let is_slow = latency_us > self.baseline_us * 3 / 2;
+        let is_slow = self.baseline.is_slow(latency_us);
         match sent_rate {
             _ if latency_us == 0 => self.rate * 2,
             0 if !was_delayed => self.rate.min(RATE_INITIAL),
+            _ if self.baseline.is_measuring() => RATE_MIN,
             // The read charge of one page can span several intervals.
             0 => self.rate / if is_slow { 2 } else { 1 },
             _ if is_slow => self.rate.min(sent_rate) / 2,
@@ -278,7 +264,10 @@ mod tests {
     #[test]
     fn wait_for_a_read_charge_lowers_the_rate_only_if_commits_are_slow() {
         for (commit_ms, mib_per_s) in [(2, 160), (10, 16)] {
-            let mut pacer = Pacer { rate: 128 << 20, baseline_us: 2_000, ..Pacer::default() };
+            let mut pacer = Pacer { rate: 128 << 20, ..Pacer::default() };
+            for _ in 0..10 {
+                pacer.baseline.update(2_000, false, false);
+            }
             // The charge takes 500 ms.
             pacer.charge_history_reads(16_384, Micros(0));
             let mut timer = CommitTimer::default();
@@ -305,6 +294,75 @@ mod tests {
     fn rate_recovers_if_the_lowest_rate_does_not_speed_up_commits() {
         let rate = last_rate(Transfer { end_ms: 20_000, ..HISTORY }, slow_during_transfer);
         assert!(rate > RATE_INITIAL >> 20, "{rate} MiB/s");
+    }
+
+    /// Runs one interval for each latency of `before_us`, where 0 means no commit, and then ten
+    /// seconds of a transfer that can send 256 MiB/s. `commit_us` returns the latency for an
+    /// interval's index and MiB/s. Returns the mean MiB/s after the first second.
+    fn mean_rate(before_us: &[u64], commit_us: impl Fn(u64, u64) -> u64) -> u64 {
+        let (mut pacer, mut timer) = (Pacer::default(), CommitTimer::default());
+        let mut end_interval = |pacer: &mut Pacer, latency_us: u64| {
+            let start = pacer.interval.start;
+            if latency_us > 0 {
+                timer.observe(start, LogIndex(0), LogIndex(1));
+                timer.observe(start.plus(latency_us), LogIndex(1), LogIndex(1));
+            }
+            pacer.observe(start.plus(INTERVAL_US), timer.commits(), LogIndex(1), 0, |_| 0);
+        };
+        for &latency_us in before_us {
+            end_interval(&mut pacer, latency_us);
+        }
+        let mut total = 0;
+        for interval in 0..100 {
+            let rate = pacer.rate.min(256 << 20);
+            pacer.sent(usize::try_from(rate / 10).unwrap(), pacer.interval.start);
+            end_interval(&mut pacer, commit_us(interval, rate >> 20));
+            total += if interval >= 10 { rate } else { 0 };
+        }
+        (total / 90) >> 20
+    }
+
+    /// A commit takes 500 µs alone, and twice as long beside 64 MiB/s.
+    fn contended(_interval: u64, mib_per_s: u64) -> u64 {
+        500 + 500 * mib_per_s / 64
+    }
+
+    /// Regression: one slow commit at startup became the baseline, so replays were not paced.
+    #[test]
+    fn slow_first_commit_does_not_disable_pacing() {
+        let rate = mean_rate(&[9_000, 0, 0], contended);
+        assert!((16..64).contains(&rate), "{rate} MiB/s");
+    }
+
+    /// Regression: the baseline included the cost of the transfer.
+    #[test]
+    fn first_commit_during_a_transfer_does_not_disable_pacing() {
+        let rate = mean_rate(&[], contended);
+        assert!((16..64).contains(&rate), "{rate} MiB/s");
+    }
+
+    /// Regression: the baseline of a bulk load fell only to twice the latency during the transfer.
+    #[test]
+    fn earlier_heavy_load_does_not_disable_pacing() {
+        for before_us in [1_500, 2_000, 9_000] {
+            let rate = mean_rate(&[before_us; 50], contended);
+            assert!((16..64).contains(&rate), "{rate} MiB/s after {before_us} µs");
+        }
+    }
+
+    #[test]
+    fn harmless_transfer_is_fast_whatever_came_before() {
+        for before_us in [&[][..], &[9_000], &[9_000; 50]] {
+            assert_eq!(mean_rate(before_us, |_, _| 0), 256);
+            assert!(mean_rate(before_us, |_, _| 500) > 200);
+        }
+    }
+
+    #[test]
+    fn occasional_fast_commits_do_not_slow_the_transfer() {
+        let commit_us = |interval, _| if interval % 3 == 0 { 400 } else { 1_000 };
+        assert_eq!(mean_rate(&[1_000; 50], commit_us), 256);
+        assert!(mean_rate(&[], commit_us) > 200);
     }
 
     #[test]
