@@ -236,7 +236,7 @@ def replay(results: Results) -> str:
         return [ranged(rows["replay"]["values"]), ranged(report["readers_events_per_s"]), *cells, number(peak_mib)]
 
     ratios = {
-        "replay": "Replay ÷ peak put rate",
+        "replay": "One reader ÷ peak put rate",
         "quiet": "Put p99 beside four readers ÷ alone",
         "restart-clean": "Clean restart ÷ with a million changes",
         "restart-crash": "Restart after a crash ÷ with a million changes",
@@ -247,11 +247,16 @@ def replay(results: Results) -> str:
     return table(headers, zip(labels, *map(column, reports), strict=True))
 
 
+def require_coverage(rows: Collection[Any], section: str) -> None:
+    """Checks that the event ended within every round of every row."""
+    if any(row["covered"] < len(row["rounds"]) for row in rows):
+        raise Unusable(f"the event outlasted a run of the section `{section}`; raise --seconds in its command")
+
+
 def catch_up(results: Results) -> str:
     report = results.report("catch-up")
     without, during = report["latency"]["rows"]
-    if during["covered"] < len(during["rounds"]):
-        raise Unusable("a snapshot outlasted a run of the section `catch-up`; raise --seconds in its command")
+    require_coverage([without, during], "catch-up")
     size, link, _ = report["rows"]
     (paused,) = results.report("catch-up-etcd")["rows"]
     return (
@@ -265,8 +270,7 @@ def catch_up(results: Results) -> str:
 
 def expiry(results: Results) -> str:
     report = results.report("expiry")
-    if any(row["covered"] < len(row["rounds"]) for row in report["rows"]):
-        raise Unusable("the expiry outlasted a run of the section `expiry`; raise --seconds in its command")
+    require_coverage(report["rows"], "expiry")
     labels = {"nothing": "None", "expiry": "100,000 keys expire"}
     rows = ([labels[row["event"]] + errors(row), p99_ms(row), latency(row["max_us"])] for row in report["rows"])
     return table([f"Event during {number(report['peak_ops_per_s'] / 2)} puts/s", "p99 in ms", "Maximum"], rows)

@@ -71,12 +71,12 @@ class StoredResults(unittest.TestCase):
         report = {**sizes, "rows": rows, "readers_events_per_s": [1, 2, 3]}
         for command in COMMANDS["replay"]:
             self.results.write(command.name, {"output": json.dumps(report)})
-        self.assertIn("| Replay ÷ peak put rate | 1.2 [0.9–1.5] (noise) |", blocks.replay(self.results))
+        self.assertIn("| One reader ÷ peak put rate | 1.2 [0.9–1.5] (noise) |", blocks.replay(self.results))
         self.assertIn("| Four readers beside puts | 2 [1–3] |", blocks.replay(self.results))
 
     def test_snapshot_latency_is_published_only_if_every_round_covers_the_snapshot(self) -> None:
-        def block(covered: int) -> str:
-            without = {"covered": 3, "rounds": [{"p99_us": p99} for p99 in (1000, 3000, 2000)]}
+        def block(covered: int, covered_without: int = 3) -> str:
+            without = {"covered": covered_without, "rounds": [{"p99_us": p99} for p99 in (1000, 3000, 2000)]}
             during = {"covered": covered, "rounds": [{"p99_us": p99} for p99 in (4000, 9000, 5000)]}
             self.results.write("catch-up", {"output": json.dumps({"rows": rows * 3, "latency": {"rows": [without, during]}})})
             return blocks.catch_up(self.results)
@@ -86,6 +86,8 @@ class StoredResults(unittest.TestCase):
         self.assertIn("5 [4–9] ms during a snapshot, and 2 [1–3] ms without one", block(3))
         with self.assertRaises(Unusable):
             block(2)
+        with self.assertRaises(Unusable):
+            block(3, covered_without=2)
 
     def test_section_is_published_whole_or_not_at_all(self) -> None:
         root, empty = self.results.directory, "<!-- figures:log -->\n<!-- /figures -->\n"
