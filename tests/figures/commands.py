@@ -86,9 +86,10 @@ COMMANDS = {
     ],
     "valkey": [compare("valkey", "--nodes 1 --rivals valkey --work put:64x1,put:64x64,get:64x1,get:64x64")],
     "appends": [compare("appends", "--library --rivals nats --work put:30x33,append:1x1,append:30x33")],
+    # A virtual machine can stall its disk about 2 s after the baseline node exits, while it returns that memory to its host.
     "replay": [
-        Command("replay", f"{BENCH} replay"),
-        Command("replay-256", f"{BENCH} replay --changes 20000000 --value-bytes 256"),
+        Command("replay", f"{BENCH} replay --warmup 4"),
+        Command("replay-256", f"{BENCH} replay --warmup 4 --changes 20000000 --value-bytes 256"),
     ],
     "features": [
         compare("tls", "--no-rivals --tls --plain-too --work put:1x1,put:30x33,get:1x1,get:30x33"),
