@@ -143,7 +143,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: holdfast
-          image: holdfast:0.1.5
+          image: holdfast:0.1.6
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
