@@ -1,5 +1,5 @@
 //! Checks the structure of the workspace: dependencies between crates, imports between modules, the
-//! names of module files, and the size of the server's files and types.
+//! names of module files, and the size of the server's files.
 //!
 //! The packages come from `cargo metadata`, so a new crate is checked without a change here.
 

@@ -18,7 +18,7 @@ fn imports(parsed: &Crate) -> Imports {
     let mut imports = Imports::new();
     for (id, module) in parsed.modules.iter().filter(|(id, _)| !is_exempt(id)) {
         for path in &module.paths {
-            let visited = parsed.resolve(id, path).visited;
+            let visited = parsed.resolve(id, path);
             // Find the imported module: the first module on the path that is neither `id` nor one
             // of its ancestors. It is a child of `id`, a sibling of `id`, or a sibling of an
             // ancestor.

@@ -29,8 +29,6 @@ pub(super) struct Module {
     pub(super) file: PathBuf,
     /// Every path in the module's code, including single identifiers.
     pub(super) paths: BTreeSet<Segments>,
-    /// The type of each `impl` block.
-    pub(super) impls: Vec<Segments>,
     /// The names of the items that the module defines.
     items: BTreeSet<String>,
     /// The target of each name that the module imports.
@@ -61,20 +59,13 @@ impl Crate {
         })
     }
 
-    /// Resolves `path` as written in the module `scope`, following imports and re-exports.
-    pub(super) fn resolve(&self, scope: &[String], path: &[String]) -> Resolution {
+    /// Resolves `path` as written in the module `scope`, following imports and re-exports. Returns
+    /// the visited modules, in order.
+    pub(super) fn resolve(&self, scope: &[String], path: &[String]) -> Vec<Segments> {
         let mut resolver = Resolver { parsed: self, visited: Vec::new(), active: Vec::new() };
-        let item = resolver.resolve(scope, path);
-        Resolution { visited: resolver.visited, item }
+        resolver.resolve(scope, path);
+        resolver.visited
     }
-}
-
-/// The result of resolving a path.
-pub(super) struct Resolution {
-    /// The modules visited while resolving the path, in order.
-    pub(super) visited: Vec<Segments>,
-    /// The absolute path of the item or module, if this crate defines it.
-    pub(super) item: Option<Segments>,
 }
 
 struct Resolver<'a> {
@@ -182,11 +173,6 @@ impl Parser<'_> {
                     module.import(Vec::new(), &rest[..end]);
                     at += end;
                 }
-                // `impl` starts a block only at the start of an item. Elsewhere it starts an
-                // `impl Trait` type.
-                "impl" if is_top_level && matches!(previous, "" | ";" | "{" | "[" | "unsafe") => {
-                    module.impls.push(impl_type(rest));
-                }
                 // The path in `pub(in crate::x)` is not an import.
                 "(" if previous == "pub" => {}
                 "(" | "[" | "{" => {
@@ -255,20 +241,4 @@ fn leading_path(tokens: &[Token<'_>]) -> Segments {
         }
     }
     path
-}
-
-/// Returns the type of an `impl` block, given the tokens after the keyword.
-fn impl_type(tokens: &[Token<'_>]) -> Segments {
-    let (mut depth, mut start) = (0, None);
-    for (at, token) in tokens.iter().enumerate() {
-        match token.text {
-            "{" | "where" => break,
-            "<" => depth += 1,
-            ">" => depth -= 1,
-            "for" if depth == 0 => start = None,
-            _ if depth == 0 && token.is_word() => start = start.or(Some(at)),
-            _ => {}
-        }
-    }
-    start.map(|start| leading_path(&tokens[start..])).unwrap_or_default()
 }
