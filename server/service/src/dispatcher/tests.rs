@@ -8,6 +8,7 @@ use engine::Append;
 use parking_lot::{Mutex, RwLock};
 use protocol::{Limits, frame};
 use raft::NodeId;
+use replica::Answer;
 use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::membership::{ClusterId, Member};
 use state::{HISTORY_LEVEL, LoadedValues, encode_raise};
