@@ -21,6 +21,7 @@ use crate::transaction::TransactionPlan;
 use crate::tuning::StateTuning;
 
 mod apply;
+mod backfill;
 mod execute;
 mod import;
 mod memory;
@@ -28,6 +29,8 @@ mod purge;
 mod quota;
 mod read;
 mod reclaim;
+mod revision_bump;
+mod runs;
 mod tree;
 mod verify;
 mod view;

@@ -107,16 +107,6 @@ impl State {
         work.weigh(&self.store.keys, &self.sessions.leases)
     }
 
-    /// Returns whether deleting up to `keys_max` keys whose TTL has passed at the cluster time `ms`
-    /// would first have to purge more keys than `budget` allows in one step.
-    pub fn expiry_waits(&self, ms: u64, keys_max: u64, budget: &ApplyBudget) -> bool {
-        if keys_max == u64::MAX {
-            return !budget.covers(self.unpurged());
-        }
-        let deleted = self.store.keys.deleted_before_expired(ms, keys_max, budget.keys_max());
-        deleted.len() == budget.keys_max()
-    }
-
     /// Applies one entry. `place` is the location of its payload in this node's log.
     ///
     /// Appends the outcomes to `out` in command order. If a command grants or ends waiting lock

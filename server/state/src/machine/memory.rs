@@ -3,7 +3,10 @@
 //! The estimate is node-local and never affects the result of a command. It excludes the old tree
 //! nodes that a checkpoint, a snapshot or a large delete retains while it runs.
 
-/// The estimated heap usage of a [`State`](super::State), in bytes.
+use super::State;
+use crate::history::History;
+
+/// The estimated heap usage of a [`State`], in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryUsage {
     /// The key index, the inline values and the expiry index.
@@ -18,5 +21,19 @@ impl MemoryUsage {
     /// Returns the sum of all parts.
     pub fn total(&self) -> u64 {
         self.keys + self.history + self.other
+    }
+}
+
+impl State {
+    /// Returns a slightly conservative estimate of the state's heap usage, in constant time.
+    pub fn memory_bytes(&self) -> MemoryUsage {
+        let released = self.paused_release.as_ref().map_or(0, |paused| paused.1.memory_bytes());
+        MemoryUsage {
+            keys: self.store.keys.memory_bytes(),
+            history: self.store.history.as_ref().map_or(0, History::memory_bytes),
+            other: self.sessions.memory_bytes()
+                + self.locks.memory_bytes().max(released)
+                + self.runs.memory_bytes(),
+        }
     }
 }

@@ -9,8 +9,9 @@
 //! | Import, or key expiry that exceeds the budget | All keys | An import bypasses the history |
 //!
 //! A command purges within the budget of its step, and later commands wait meanwhile. The leader
-//! therefore [proposes no expiry](super::State::expiry_waits) that would purge many keys.
+//! therefore [proposes no expiry](State::expiry_waits) that would purge many keys.
 
+use super::State;
 use crate::budget::ApplyBudget;
 use crate::keys::DeleteSet;
 use crate::store::Store;
@@ -18,6 +19,18 @@ use crate::store::Store;
 /// The cost of purging a key out of order, in visited keys. It includes the search for the
 /// key's position in the change list.
 pub(super) const OUT_OF_ORDER_COST: u64 = 4;
+
+impl State {
+    /// Returns whether deleting up to `keys_max` keys whose TTL has passed at the cluster time `ms`
+    /// would first have to purge more keys than `budget` allows in one step.
+    pub fn expiry_waits(&self, ms: u64, keys_max: u64, budget: &ApplyBudget) -> bool {
+        if keys_max == u64::MAX {
+            return !budget.covers(self.unpurged());
+        }
+        let deleted = self.store.keys.deleted_before_expired(ms, keys_max, budget.keys_max());
+        deleted.len() == budget.keys_max()
+    }
+}
 
 /// Does one step of the purge. Returns `None` unless the purge has ended.
 pub(super) fn purge_all(store: &mut Store, budget: &mut ApplyBudget) -> Option<()> {

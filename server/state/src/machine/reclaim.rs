@@ -5,24 +5,11 @@ use engine::Location;
 use engine::tree::Hint;
 
 use super::State;
-use super::memory::MemoryUsage;
 use crate::deferred_drop::DeferredDrop;
 use crate::history::{History, Retention};
 use crate::store::Store;
 
 impl State {
-    /// Returns a slightly conservative estimate of the state's heap usage, in constant time.
-    pub fn memory_bytes(&self) -> MemoryUsage {
-        let released = self.paused_release.as_ref().map_or(0, |paused| paused.1.memory_bytes());
-        MemoryUsage {
-            keys: self.store.keys.memory_bytes(),
-            history: self.store.history.as_ref().map_or(0, History::memory_bytes),
-            other: self.sessions.memory_bytes()
-                + self.locks.memory_bytes().max(released)
-                + self.runs.memory_bytes(),
-        }
-    }
-
     /// Returns the revision to compact to so that the history meets the retention limits, or `None`
     /// if it already does.
     pub fn compactable(&self, keep: &Retention) -> Option<u64> {

@@ -1,27 +1,15 @@
 //! Opens, streams and closes the view: a copy-on-write, point-in-time copy of the state from which
 //! a checkpoint is written. See [`crate::snapshot`].
-//!
-//! Also restores the history that a checkpoint or a snapshot omits, from runs or from a peer. No
-//! method here changes the replicated state or its hash.
-
-use std::ops::Range;
 
 use mutant::Mutant;
-use protocol::ChangePosition;
 
 use super::State;
 use crate::deferred_drop::DeferredDrop;
-use crate::feed::Feed;
-use crate::feed::directory::Runs;
-use crate::history::backfill::Backfill;
-use crate::history::page::{InvalidHistory, NextPage};
 use crate::history::{History, RevisionMeta};
-use crate::keys::Keys;
 use crate::lock::Lock;
 use crate::record_size;
 use crate::snapshot::records::{Counts, Framing, Header, HistoryBounds};
 use crate::snapshot::{Tables, View, ViewProgress, packed, records};
-use crate::store::{RevisionError, Store};
 
 impl State {
     /// Returns a view at the current applied index. A view is a point-in-time copy of the state,
@@ -177,96 +165,5 @@ impl State {
                 .filter(|history| history.len() > 0 || !history.is_complete())
                 .map_or_else(RevisionMeta::default, History::newest_meta),
         }
-    }
-}
-
-impl State {
-    /// Returns the retained revisions whose changes this node lacks, because it has installed a
-    /// snapshot without history.
-    pub fn missing_history(&self) -> Option<Range<u64>> {
-        let history = self.store.history.as_ref().filter(|history| !history.is_complete())?;
-        Some(history.kept_from()..history.held_from())
-    }
-
-    /// Returns the feed: the history on this node's disk.
-    pub fn feed(&self) -> Feed<'_> {
-        Feed::new(&self.store, &self.runs)
-    }
-
-    /// Returns the directory of runs, which is local to this node.
-    pub fn runs_mut(&mut self) -> &mut Runs {
-        &mut self.runs
-    }
-
-    /// Forgets up to `runs_max` runs, or their values, that have left the history.
-    pub fn trim_runs(&mut self, runs_max: usize) {
-        if let Some(history) = &self.store.history {
-            self.runs.trim(history, runs_max);
-        }
-    }
-
-    /// Gives up all runs, and the compacted changes that wait for one, to free disk space.
-    pub fn discard_runs(&mut self) {
-        self.runs.discard(self.store.history.as_ref().map_or(0, History::kept_from));
-    }
-
-    /// Frees the compacted changes although some wait for a run, which leaves a gap in the feed.
-    pub fn drop_backlog(&mut self) {
-        self.store.trim(u64::MAX);
-    }
-
-    /// Takes over the runs of the older state that this snapshot replaces. They cannot rebuild this
-    /// state's window, whose previous values are elsewhere.
-    pub fn adopt_runs(&mut self, runs: Runs) {
-        if runs.next_start(self.revision().into()).is_none() {
-            let kept_from = self.feed().window_from();
-            self.runs = runs;
-            self.runs.distrust_from(kept_from);
-        }
-    }
-
-    /// Returns the parts that [`restore_window`](crate::restore_window) changes.
-    pub(crate) fn store_and_runs(&mut self) -> (&mut Store, &mut Runs) {
-        (&mut self.store, &mut self.runs)
-    }
-
-    /// Returns a copy-on-write clone of the key index.
-    pub(crate) fn clone_keys(&self) -> Keys {
-        self.store.keys.clone()
-    }
-
-    /// Fails unless this node has the whole retained history.
-    pub fn check_history(&self) -> Result<(), RevisionError> {
-        self.missing_history()
-            .map_or(Ok(()), |missing| Err(RevisionError::Missing { revision: missing.end - 1 }))
-    }
-
-    /// Selects about `bytes_max` bytes of the changes that end at the position `end`, for a peer.
-    pub fn history_page(&self, end: ChangePosition, bytes_max: usize) -> NextPage {
-        match &self.store.history {
-            Some(history) if end <= self.revision().into() => history.page(end, bytes_max),
-            Some(_) | None => NextPage::End,
-        }
-    }
-
-    /// Whether [`State::backfill`] may be called now.
-    pub fn can_backfill(&self) -> bool {
-        // A partially applied entry may be editing a copy of the store, which would replace the
-        // extended history.
-        !self.is_within_entry() && self.unpurged() == 0
-    }
-
-    /// Moves about `changes_max` received changes to the front of the history. After an error, the
-    /// state is still valid, and `backfill` must be dropped.
-    ///
-    /// Requires: [`State::can_backfill`], and `backfill` has served no other state.
-    pub fn backfill(
-        &mut self,
-        backfill: &mut Backfill,
-        changes_max: usize,
-    ) -> Result<(), InvalidHistory> {
-        assert!(self.can_backfill());
-        let Some(history) = &mut self.store.history else { return Ok(()) };
-        backfill.apply(history, &self.store.keys, changes_max)
     }
 }

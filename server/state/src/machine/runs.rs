@@ -1,0 +1,52 @@
+//! Maintains this node's directory of runs, which hold the history on disk. No method here changes
+//! the replicated state or its hash.
+
+use super::State;
+use crate::feed::Feed;
+use crate::feed::directory::Runs;
+use crate::history::History;
+use crate::store::Store;
+
+impl State {
+    /// Returns the feed: the history on this node's disk.
+    pub fn feed(&self) -> Feed<'_> {
+        Feed::new(&self.store, &self.runs)
+    }
+
+    /// Returns the directory of runs, which is local to this node.
+    pub fn runs_mut(&mut self) -> &mut Runs {
+        &mut self.runs
+    }
+
+    /// Forgets up to `runs_max` runs, or their values, that have left the history.
+    pub fn trim_runs(&mut self, runs_max: usize) {
+        if let Some(history) = &self.store.history {
+            self.runs.trim(history, runs_max);
+        }
+    }
+
+    /// Gives up all runs, and the compacted changes that wait for one, to free disk space.
+    pub fn discard_runs(&mut self) {
+        self.runs.discard(self.store.history.as_ref().map_or(0, History::kept_from));
+    }
+
+    /// Frees the compacted changes although some wait for a run, which leaves a gap in the feed.
+    pub fn drop_backlog(&mut self) {
+        self.store.trim(u64::MAX);
+    }
+
+    /// Takes over the runs of the older state that this snapshot replaces. They cannot rebuild this
+    /// state's window, whose previous values are elsewhere.
+    pub fn adopt_runs(&mut self, runs: Runs) {
+        if runs.next_start(self.revision().into()).is_none() {
+            let kept_from = self.feed().window_from();
+            self.runs = runs;
+            self.runs.distrust_from(kept_from);
+        }
+    }
+
+    /// Returns the parts that [`restore_window`](crate::restore_window) changes.
+    pub(crate) fn store_and_runs(&mut self) -> (&mut Store, &mut Runs) {
+        (&mut self.store, &mut self.runs)
+    }
+}
