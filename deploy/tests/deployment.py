@@ -34,6 +34,11 @@ def version(program: Path) -> str:
     return run(program, "--version").split()[1]
 
 
+def supported_level(program: Path) -> int:
+    """The highest feature level of a program."""
+    return int(run(program, "--version").split()[-1].rstrip(")"))
+
+
 def tool(name: str) -> str:
     """The absolute path of a program."""
     path = shutil.which(name)

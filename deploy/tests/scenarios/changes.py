@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from cluster import Cluster
-from deployment import documented, version
+from deployment import documented, supported_level, version
 from harness.checks import require, wait_until
 from harness.processes import ROOT, run
 
@@ -15,14 +15,14 @@ from scenarios.release import VALUES, agents, cluster_id, require_refused, set_v
 
 def upgrade_from_previous(cluster: Cluster, load: Load) -> None:
     load.passed("the previous release serves the clients")
-    before, level = cluster_id(cluster), max(node["feature_level"] for node in cluster.status() if node["reachable"])
+    before, level = cluster_id(cluster), supported_level(Path("bin/holdfast"))
     with cluster.stopping_cleanly(1, 2, 3):
         upgrade(cluster)
     cluster.follow("helm test holdfast --logs")
     for pod in [*map(cluster.pod, (1, 2, 3)), *agents(cluster)]:
         found = cluster.follow(f"kubectl exec {pod.name} -- holdfast --version")
         require(found.split()[1] == version(Path("bin/holdfast")), f"{pod.name} runs {found}")
-    wait_until("the feature level rises", lambda: all(node.get("feature_level", 0) > level for node in cluster.status()))
+    wait_until(f"all nodes are at feature level {level}", lambda: all(node.get("feature_level") == level for node in cluster.status()))
     require(cluster_id(cluster) == before, "the upgrade changed the cluster ID")
     wait_for_backup(cluster)
     load.passed("`helm upgrade` moves the previous chart and program to the current ones, and the backup continues")

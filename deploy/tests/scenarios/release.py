@@ -70,9 +70,7 @@ def install(cluster: Cluster, chart: str) -> None:
     cluster.follow(documented("kubectl create secret generic backup-key"))
     run("kubectl", "create", "secret", "generic", "root-password", "--from-literal=password=secret")
     run("kubectl", "create", "-f", "-", stdin=json.dumps(BACKUP_CLAIM))
-    recipe = documented("helm install holdfast")
-    # The previous chart's `helm test` does not outlast the DNS cache, so only its installation runs.
-    cluster.follow(recipe if chart == CHART else recipe.splitlines()[0].replace(CHART, chart))
+    cluster.follow(documented("helm install holdfast").replace(CHART, chart))
     wait_until("both agents are ready", lambda: len(agents(cluster)) == 2)
     require(all(cluster.pod(number).restarts == 0 for number in (1, 2, 3)), "a node exited during the bootstrap")
     passed(f"the documented steps install {chart} under the restricted Pod Security Standard")
