@@ -1,1 +1,1 @@
-"""The parts of `scripts/soak`: its checks, its record of results, and the runner."""
+"""The parts of `scripts/soak`: its checks, their inputs, the record of results, the schedule and the runner."""
