@@ -37,6 +37,7 @@ PACKAGES = {
     "nm": "binutils",
     "openssl": "openssl",
     "perf": "linux-perf",
+    "pgrep": "procps",
     "redis-server": "redis-server",
     "strace": "strace",
     "valgrind": "valgrind",
@@ -137,6 +138,14 @@ def with_sample(check: Check, size: int, sample_size: int, sample_seconds: int, 
     yield replace(check, name=name, command=short, seconds=sample_seconds, group=Group.RELEASE, shares_machine=shares_machine)
 
 
+def stopped_in_order(power_test: str) -> str:
+    """Passes an interrupt only to the test's main process, the child of `unshare`, which unmounts the disks before it ends their servers.
+
+    If a disk server ends while XFS replays its log, `mount` retries forever, and even SIGKILL cannot end it.
+    """
+    return f"trap 'kill $(pgrep -P $!)' INT; setsid {power_test} & wait $!"
+
+
 def searches() -> Iterator[Check]:
     def search(name: str, command: str, seconds: int, *tools: str) -> Check:
         return Check(name, command, seconds, tools, unread=UNREAD_BY_SEARCHES)
@@ -150,7 +159,7 @@ def searches() -> Iterator[Check]:
     for file_system, io in itertools.product(("ext4", "xfs"), ("uring", "syscall")):
         for subject, flags, cuts, seconds in (("1", "--nodes 1", 90, 150), ("3", "--nodes 3", 30, 150), ("wal", "--wal", 100, 60)):
             command = f'"$PROGRAMS/holdfast-chaos" power {flags} --seed $SEED --cuts SIZE --io {io} --file-system {file_system}'
-            check = search(f"power-{file_system}-{io}-{subject}", command, seconds, f"mkfs.{file_system}")
+            check = search(f"power-{file_system}-{io}-{subject}", stopped_in_order(command), seconds, f"mkfs.{file_system}", "pgrep")
             yield from with_sample(check, cuts, cuts // 5, seconds // 4)
     for nodes in (3, 5):
         check = search(f"chaos-{nodes}", f'"$PROGRAMS/holdfast-chaos" --seed $SEED --seconds SIZE --nodes {nodes}', 220)

@@ -14,6 +14,8 @@ import time
 
 PR_SET_CHILD_SUBREAPER = 36
 POLL_S = 0.01
+# A process that is stuck in the kernel survives SIGKILL, and must not hold up the soak for longer than this.
+KILL_WAIT_S = 60
 
 
 def reap(codes: dict[int, int]) -> bool:
@@ -58,7 +60,10 @@ def main(grace_s: float, command: str) -> int:
             pass
         while reap(codes) and time.monotonic() < deadline:
             time.sleep(POLL_S)
+    deadline = time.monotonic() + KILL_WAIT_S
     while reap(codes):
+        if time.monotonic() > deadline:
+            sys.exit(f"error: the processes {children()} did not exit within {KILL_WAIT_S} s of SIGKILL")
         for child in children():
             os.kill(child, signal.SIGKILL)
         time.sleep(POLL_S)

@@ -4,6 +4,7 @@ import fnmatch
 import functools
 import os
 import re
+import shlex
 import tempfile
 import unittest
 from pathlib import Path
@@ -103,6 +104,12 @@ class Checks(unittest.TestCase):
     def test_fuzzer_replays_its_findings(self) -> None:
         fuzzer, files = "cat fuzz/target/corpus/$2/crash-1", {"fuzz/artifacts/cluster/crash-1": ""}
         self.assertIs(self.run_with_script(named("fuzz-cluster"), "scripts/fuzz", fuzzer, files), Result.PASSED)
+
+    def test_interrupt_reaches_only_the_main_process_of_a_power_test(self) -> None:
+        """Regression test: SIGINT ended a disk server during a mount, which then hung in the kernel."""
+        main = "trap 'echo TERM; kill $!; exit' TERM; trap 'echo INT' INT; sleep 60 >&- 2>&- & kill -INT -$GROUP; wait"
+        command = checks.stopped_in_order(f"env --default-signal unshare --fork bash -c {shlex.quote(main)}")
+        self.assertEqual(attempt("env", "--default-signal", "bash", "-c", f"export GROUP=$$; {command}", process_group=0).stdout, "TERM\n")
 
     def test_compiler_and_its_flags_are_inputs(self) -> None:
         with mock.patch.object(inputs, "query", return_value="1.95") as query, mock.patch.dict(os.environ):
