@@ -1,8 +1,6 @@
 //! The size limit for the files under `server/`. Lines include comments and blank lines, but not
 //! `#[cfg(test)]` items or test files.
 
-use std::path::Path;
-
 use super::modules::Crate;
 use super::{Package, assert_no_violations, packages};
 
