@@ -13,7 +13,7 @@ from typing import Any
 
 from harness.checks import TIMEOUT_S, passed, require, wait_until
 from harness.processes import ROOT, WORK, run
-from holdfast_client import Client, Consistency, KeyRange
+from holdfast_client import Client, Consistency, Event, KeyRange
 
 from arm64.cluster import EmulatedCluster, Programs
 
@@ -30,7 +30,8 @@ Contents = dict[str, Any]
 
 
 def check(programs: Programs) -> None:
-    archives = sorted(GOLDEN.rglob("*.tar.xz"))
+    # A node cannot open the directory of a `Wal`.
+    archives = sorted(path for path in GOLDEN.rglob("*.tar.xz") if path.name != "wal.tar.xz")
     require(archives, f"{GOLDEN} has no data")
     for archive in archives:
         listing = "contents.json" if archive.name == "data.tar.xz" else archive.name.replace(".tar.xz", ".json")
@@ -48,14 +49,16 @@ def check_sample(programs: Programs, root: Path, contents: Contents) -> None:
     key.touch(0o600)
     if "encrypted" in contents:
         key.write_text(contents["data_test_key"])
-        check_directories(programs, root / "encrypted", contents["encrypted"], f"--data-key-file={key}")
-        root, contents = root / "plain", contents["plain"]
+        check_directories(programs, root / "encrypted", contents | contents["encrypted"], f"--data-key-file={key}")
+        root, contents = root / "plain", contents | contents["plain"]
     check_directories(programs, root, contents)
     if (root / "backup.hfb").exists():
         check_restore(programs, contents, root / "backup.hfb")
     if "archive_test_key" in contents:
         key.write_text(contents["archive_test_key"])
         check_restore(programs, contents, root / "archive", f"--key-file={key}")
+    elif (root / "archive").exists():
+        check_restore(programs, contents, root / "archive")
 
 
 def check_directories(programs: Programs, root: Path, contents: Contents, *flags: str) -> None:
@@ -71,6 +74,10 @@ def check_directories(programs: Programs, root: Path, contents: Contents, *flags
         wait_until("all nodes have one revision", lambda: len({node["revision"] for node in cluster.status()}) == 1)
         for node in nodes:
             with connect(cluster.address(node), contents) as client:
+                if has_logs(contents):
+                    check_records(client, contents)
+                    check_feed(client, contents)
+                    continue
                 for revision, keys in expected_keys(contents).items():
                     require(read_keys(client, revision) == keys, f"node {node} has other keys at revision {revision}")
 
@@ -81,9 +88,46 @@ def check_restore(programs: Programs, contents: Contents, source: Path, *flags: 
         # The backup was saved on a machine whose clock may have been later than this one's.
         run(*programs.emulated(), "backup", "restore", source, *flags, "--skip-clock-check", f"--endpoints={cluster.endpoints}")
         with connect(cluster.address(1), contents) as client:
+            if has_logs(contents):
+                check_records(client, contents)
+                return
             found = {key: fields[0] for key, fields in read_keys(client, 0).items()}
         expected = {key: fields[0] for key, fields in expected_keys(contents)[0].items() if key not in NOT_IN_BACKUPS}
         require(found == expected, f"the restore of {source.name} differs in {found.items() ^ expected.items()}")
+
+
+def has_logs(contents: Contents) -> bool:
+    """Whether the sample lists records and changes instead of keys."""
+    return "feed_from" in contents
+
+
+def check_records(client: Client, contents: Contents) -> None:
+    keys = read_keys(client, 0)
+    for prefix, expected in contents["state"]["records"].items():
+        found = [[int(key[len(prefix) :]), fields[0]] for key, fields in keys.items() if key.startswith(prefix.encode())]
+        require(found == expected, f"the records of {prefix} are {found}")
+
+
+def check_feed(client: Client, contents: Contents) -> None:
+    expected = contents["state"]["feed"]
+    events: list[Event] = []
+    with client.watch(KeyRange(), after=contents["feed_from"] - 1) as watcher:
+
+        def has_all() -> bool:
+            events.extend(watcher.next(timeout=1))
+            return len(events) >= len(expected)
+
+        wait_until("the watch delivers the whole feed", has_all)
+    require(list(map(describe, events)) == expected, "the feed has other changes")
+
+
+def describe(event: Event) -> list[object]:
+    fields = (digest(item.value), item.create_revision, item.version) if (item := event.item) else (None, None, None)
+    return [event.revision, event.time_ms, event.key.decode(), *fields]
+
+
+def digest(value: bytes) -> str:
+    return hashlib.sha256(value).hexdigest()[:16]
 
 
 def connect(address: str, contents: Contents) -> Client:
@@ -94,7 +138,7 @@ def connect(address: str, contents: Contents) -> Client:
 def read_keys(client: Client, revision: int) -> Keys:
     """The keys in the state of the client's own node."""
     items = client.range(KeyRange(), revision=revision, consistency=Consistency.STALE)
-    return {key: (hashlib.sha256(it.value).hexdigest()[:16], it.create_revision, it.mod_revision, it.version) for key, it in items}
+    return {key: (digest(it.value), it.create_revision, it.mod_revision, it.version) for key, it in items}
 
 
 def expected_keys(contents: Contents) -> dict[int, Keys]:

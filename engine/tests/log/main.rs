@@ -23,6 +23,7 @@ mod mutants;
 mod reads;
 mod rebuild;
 mod rejections;
+mod released;
 mod restarts;
 mod scripts;
 mod scrub;

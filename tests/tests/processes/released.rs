@@ -16,17 +16,24 @@ use tests::cluster::{Observe, WAIT_TIMEOUT};
 use super::{STABLE, nodes, one_node, run};
 
 mod contents;
+mod logs;
 
 fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
 }
 
+/// Extracts `archive` into `dir`. Returns `None` if the test must be skipped.
+fn unpack(archive: &Path, dir: &Path) -> Option<()> {
+    ["tar", "xz"].map(Capability::Program).into_iter().all(require).then_some(())?;
+    let mut tar = Command::new("tar");
+    kit::tool::run(tar.arg("-xJf").arg(archive).arg("-C").arg(dir)).expect("`xz` works");
+    Some(())
+}
+
 /// Starts nodes from the data directories in `archive`. Returns `None` if the test must be skipped.
 fn unpacked(archive: &Path, layout: Layout) -> Option<Cluster> {
-    ["tar", "xz"].map(Capability::Program).into_iter().all(require).then_some(())?;
     let mut cluster = Cluster::new(layout);
-    let mut tar = Command::new("tar");
-    kit::tool::run(tar.arg("-xJf").arg(archive).arg("-C").arg(cluster.dir())).expect("`xz` works");
+    unpack(archive, cluster.dir())?;
     cluster.start_all();
     Some(cluster)
 }

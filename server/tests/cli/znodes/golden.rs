@@ -1,19 +1,22 @@
-//! Opens the etcd keys, znodes, quotas and priorities that releases 0.1.3 (commit 2b420b19) and
-//! 0.1.4 (da75c5be) have written to data directories, backups and encrypted archives. Checks them
-//! against the `contents.json` in `tests/golden/COMMIT/apis` and `tests/golden/COMMIT/settings`.
+//! Opens the etcd keys, znodes, quotas and priorities that releases from 0.1.3 (commit 2b420b19) on
+//! have written to data directories, backups and encrypted archives. Checks them against the
+//! `contents.json` in `tests/golden/COMMIT/apis` and `tests/golden/COMMIT/settings`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Mutex;
 
 use base64ct::{Base64, Encoding};
+use client::{Client, ClientOptions, Expiry, KeyRange, RangeItem};
 use kit::cluster::{Layout, Port};
 use kit::{Capability, require, wait};
 use serde_json::{Value, json};
 use znode::codes::Code;
 
 use crate::support::http::post;
-use crate::support::{Cluster, Dir, Run, holdfast, layout, run, run_with_input, words};
+use crate::support::{Cluster, Dir, block_on, holdfast, layout, run, run_with_input, words};
 use crate::znodes::session::{SEQUENTIAL, Seen, Session};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden");
@@ -31,25 +34,33 @@ fn unpack(set: &str) -> Option<(Dir, Value)> {
     Some((dir, serde_json::from_slice(&contents).unwrap()))
 }
 
+/// Returns 16 digits of the value's SHA-256. Most values recur, and each digest costs a process.
 fn digest(value: &[u8]) -> String {
-    run_with_input(&mut Command::new("sha256sum"), value).expect(0, &[]).text()[..16].to_owned()
+    static KNOWN: Mutex<BTreeMap<Vec<u8>, String>> = Mutex::new(BTreeMap::new());
+    let sum = || run_with_input(&mut Command::new("sha256sum"), value).expect(0, &[]);
+    let mut known = KNOWN.lock().unwrap();
+    known.entry(value.to_vec()).or_insert_with(|| sum().text()[..16].to_owned()).clone()
 }
 
 /// Compares the keys. A restore keeps the revisions only of keys that have a lease.
-fn check_keys(client: impl Fn(&[&str]) -> Run, expected: &Value, is_restored: bool) {
+fn check_keys(cluster: &Cluster, expected: &Value, is_restored: bool) {
     let expected = expected["keys"].as_array().unwrap();
-    let count = client(&["count", "--timeout", "60s"]).expect(0, &[]);
+    let count = cluster.run(1, &["count", "--timeout", "60s"]).expect(0, &[]);
     assert_eq!(count.text().trim(), expected.len().to_string());
-    for key in expected {
-        let name = Base64::decode_vec(key["key"].as_str().unwrap()).unwrap();
-        let name = String::from_utf8(name).unwrap();
-        assert_eq!(digest(&client(&["get", &name, "--raw"]).stdout), key["value"], "{name}");
-        let found = client(&["get", &name, "-o", "json"]).json();
-        assert_eq!(found["session"].is_u64(), key["lease"].is_string(), "{name}");
+    let mut options = ClientOptions::default();
+    options.timeout = wait::TIMEOUT;
+    let all =
+        async { Client::connect(&[cluster.endpoint(1)], options)?.range(KeyRange::all(), 0).await };
+    let found = block_on(all).unwrap().items;
+    assert_eq!(found.len(), expected.len());
+    for (RangeItem { key: name, item }, key) in found.iter().zip(expected) {
+        assert_eq!(Base64::encode_string(name), key["key"], "{name:?}");
+        assert_eq!(digest(&item.value), key["value"], "{name:?}");
+        assert_eq!(matches!(item.end(), Expiry::Session(_)), key["lease"].is_string(), "{name:?}");
         if !is_restored || key["lease"].is_string() {
-            for field in ["create_revision", "mod_revision", "version"] {
-                assert_eq!(found[field].to_string(), key[field].as_str().unwrap(), "{name}");
-            }
+            assert_eq!(item.create_revision.to_string(), key["create_revision"], "{name:?}");
+            assert_eq!(item.mod_revision.to_string(), key["mod_revision"], "{name:?}");
+            assert_eq!(item.version.to_string(), key["version"], "{name:?}");
         }
     }
 }
@@ -150,7 +161,7 @@ fn check_data_directories(commit: &str) {
     let mut cluster = cluster_of(dir.root(), 3, &contents);
     start_all(&mut cluster, &[]);
     let etcd = address(&cluster, 1, Port::Etcd);
-    check_keys(|arguments| cluster.run(1, arguments), &contents["now"], false);
+    check_keys(&cluster, &contents["now"], false);
     check_etcd_keys(&etcd, &json!(0), &contents["now"]["keys"]);
     check_etcd_keys(&etcd, &contents["past_revision"], &contents["then"]["keys"]);
     assert_eq!(check_lease(&etcd, &contents["now"]), contents["lease"]);
@@ -171,7 +182,7 @@ fn check_backup_and_archive(commit: &str) {
         (&[&archive, "--key-file", &key, "--revision", &past], "then"),
     ] {
         let node = restored(source);
-        check_keys(|arguments| node.run(1, arguments), &contents[state], true);
+        check_keys(&node, &contents[state], true);
         check_lease(&address(&node, 1, Port::Etcd), &contents[state]);
         let mut session = check_znodes(&address(&node, 1, Port::Zookeeper), &contents, state);
         if state == "now" {
@@ -215,6 +226,36 @@ fn check_settings(cluster: &Cluster, contents: &Value) {
     check_quotas(cluster, state);
 }
 
+fn check_plain_settings(commit: &str) {
+    let Some((dir, contents)) = unpack(&format!("{commit}/settings")) else { return };
+    let mut cluster = cluster_of(&dir.root().join("plain"), 3, &contents["plain"]);
+    start_all(&mut cluster, &[]);
+    check_settings(&cluster, &contents["plain"]);
+}
+
+fn check_encrypted_settings(commit: &str) {
+    let Some((dir, contents)) = unpack(&format!("{commit}/settings")) else { return };
+    let mut node = cluster_of(&dir.root().join("encrypted"), 1, &contents["encrypted"]);
+    let refused = run(&mut node.serve(1, &[]));
+    assert!(refused.code != Some(0) && refused.stderr.contains("encrypted"), "{}", refused.stderr);
+    let key = dir.write("key", contents["data_test_key"].as_str().unwrap());
+    start_all(&mut node, &["--data-key-file", &key]);
+    check_settings(&node, &contents["encrypted"]);
+}
+
+fn check_restored_settings(commit: &str) {
+    let Some((dir, contents)) = unpack(&format!("{commit}/settings")) else { return };
+    let (node, contents) = (restored(&[&dir.path("plain/backup.hfb")]), &contents["plain"]);
+    // The key `/after` was written after the backup.
+    let mut state = contents["state"].clone();
+    let after = Base64::encode_string(b"/after");
+    state["keys"].as_array_mut().unwrap().retain(|key| key["key"] != after);
+    check_keys(&node, &state, true);
+    check_lease(&address(&node, 1, Port::Etcd), &state);
+    check_znodes(&address(&node, 1, Port::Zookeeper), contents, "state");
+    check_quotas(&node, &state);
+}
+
 #[test]
 fn data_directories_of_2b420b19_keep_etcd_keys_leases_and_znodes() {
     check_data_directories("2b420b19");
@@ -223,6 +264,11 @@ fn data_directories_of_2b420b19_keep_etcd_keys_leases_and_znodes() {
 #[test]
 fn data_directories_of_da75c5be_keep_etcd_keys_leases_and_znodes() {
     check_data_directories("da75c5be");
+}
+
+#[test]
+fn data_directories_of_09089c1c_keep_etcd_keys_leases_and_znodes() {
+    check_data_directories("09089c1c");
 }
 
 #[test]
@@ -236,34 +282,36 @@ fn backup_and_encrypted_archive_of_da75c5be_restore_etcd_keys_leases_and_znodes(
 }
 
 #[test]
+fn backup_and_encrypted_archive_of_09089c1c_restore_etcd_keys_leases_and_znodes() {
+    check_backup_and_archive("09089c1c");
+}
+
+#[test]
 fn data_directories_of_da75c5be_keep_quotas_and_priorities() {
-    let Some((dir, contents)) = unpack("da75c5be/settings") else { return };
-    let mut cluster = cluster_of(&dir.root().join("plain"), 3, &contents["plain"]);
-    start_all(&mut cluster, &[]);
-    check_settings(&cluster, &contents["plain"]);
+    check_plain_settings("da75c5be");
+}
+
+#[test]
+fn data_directories_of_09089c1c_keep_quotas_and_priorities() {
+    check_plain_settings("09089c1c");
 }
 
 #[test]
 fn encrypted_directory_of_da75c5be_opens_only_with_its_key() {
-    let Some((dir, contents)) = unpack("da75c5be/settings") else { return };
-    let mut node = cluster_of(&dir.root().join("encrypted"), 1, &contents["encrypted"]);
-    let refused = run(&mut node.serve(1, &[]));
-    assert!(refused.code != Some(0) && refused.stderr.contains("encrypted"), "{}", refused.stderr);
-    let key = dir.write("key", contents["data_test_key"].as_str().unwrap());
-    start_all(&mut node, &["--data-key-file", &key]);
-    check_settings(&node, &contents["encrypted"]);
+    check_encrypted_settings("da75c5be");
+}
+
+#[test]
+fn encrypted_directory_of_09089c1c_opens_only_with_its_key() {
+    check_encrypted_settings("09089c1c");
 }
 
 #[test]
 fn backup_of_da75c5be_restores_quotas() {
-    let Some((dir, contents)) = unpack("da75c5be/settings") else { return };
-    let (node, contents) = (restored(&[&dir.path("plain/backup.hfb")]), &contents["plain"]);
-    // The key `/after` was written after the backup.
-    let mut state = contents["state"].clone();
-    let after = Base64::encode_string(b"/after");
-    state["keys"].as_array_mut().unwrap().retain(|key| key["key"] != after);
-    check_keys(|arguments| node.run(1, arguments), &state, true);
-    check_lease(&address(&node, 1, Port::Etcd), &state);
-    check_znodes(&address(&node, 1, Port::Zookeeper), contents, "state");
-    check_quotas(&node, &state);
+    check_restored_settings("da75c5be");
+}
+
+#[test]
+fn backup_of_09089c1c_restores_quotas() {
+    check_restored_settings("09089c1c");
 }

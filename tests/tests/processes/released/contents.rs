@@ -1,5 +1,5 @@
-//! Opens the data directories and the backups written by releases 0.1.1 (commit 9c3d1a1), 0.1.3
-//! (2b420b19) and 0.1.4 (da75c5be), and checks them against `tests/golden/COMMIT/contents.json`.
+//! Opens the data directories and the backups written by releases from 0.1.1 (commit 9c3d1a1) on,
+//! and checks them against `tests/golden/COMMIT/contents.json`.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
@@ -24,7 +24,7 @@ use crate::processes::{STABLE, nodes, run};
 /// 2. the first 16 hexadecimal digits of the value's SHA-256;
 /// 3. the create revision, the mod revision and the version;
 /// 4. the expiry time, in seconds since 1970.
-type Key = (String, String, u64, u64, u64, Option<f64>);
+pub(super) type Key = (String, String, u64, u64, u64, Option<f64>);
 
 /// An expected lock: its name in hexadecimal, the numbers of holders and waiters, and the holders'
 /// fencing tokens.
@@ -71,6 +71,11 @@ fn data_directories_of_da75c5be_open_with_all_their_contents() {
 }
 
 #[test]
+fn data_directories_of_09089c1c_open_with_all_their_contents() {
+    check_data_directories("09089c1c");
+}
+
+#[test]
 fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
     check_backup("9c3d1a1");
 }
@@ -83,6 +88,11 @@ fn backup_of_2b420b19_restores_keys_expiry_times_and_users() {
 #[test]
 fn backup_of_da75c5be_restores_keys_expiry_times_and_users() {
     check_backup("da75c5be");
+}
+
+#[test]
+fn backup_of_09089c1c_restores_keys_expiry_times_and_users() {
+    check_backup("09089c1c");
 }
 
 fn check_data_directories(commit: &str) {
@@ -196,7 +206,7 @@ impl Contents {
 }
 
 /// The keys in one node's own state at a revision; 0 is the newest.
-async fn keys(client: &Client, endpoint: &str, revision: u64) -> Vec<Key> {
+pub(super) async fn keys(client: &Client, endpoint: &str, revision: u64) -> Vec<Key> {
     let consistency = Consistency::Stale;
     let mut scan = Scan { consistency, revision, ..Scan::new(KeyRange::all()) };
     let mut keys = Vec::new();
@@ -214,8 +224,13 @@ async fn keys(client: &Client, endpoint: &str, revision: u64) -> Vec<Key> {
 fn describe(RangeItem { key, item }: &RangeItem) -> Key {
     #[expect(clippy::cast_precision_loss, reason = "milliseconds since 1970 are below 2^53")]
     let expiry = if let Expiry::Time(ms) = item.end() { Some(ms as f64 / 1e3) } else { None };
-    let digest = HEXLOWER.encode(&digest(&SHA256, &item.value).as_ref()[..8]);
+    let digest = short_digest(&item.value);
     (HEXLOWER.encode(key), digest, item.create_revision, item.mod_revision, item.version, expiry)
+}
+
+/// The first 16 hexadecimal digits of the value's SHA-256.
+pub(super) fn short_digest(value: &[u8]) -> String {
+    HEXLOWER.encode(&digest(&SHA256, value).as_ref()[..8])
 }
 
 async fn locks(client: &Client) -> Vec<Lock> {
@@ -227,7 +242,7 @@ async fn locks(client: &Client) -> Vec<Lock> {
     locks.collect()
 }
 
-fn stdout(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(super) fn stdout(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.run(arguments);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
