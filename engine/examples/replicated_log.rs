@@ -495,6 +495,7 @@ mod tests {
 
     #[test]
     fn node_behind_the_log_catches_up_from_a_snapshot() {
+        let _deadline = kit::wait::Deadline::start();
         let dir = kit::scratch::dir();
         let run = |stopped, lines: std::ops::Range<u32>| {
             let mut child = start(dir.path(), stopped);
@@ -516,6 +517,7 @@ mod tests {
 
     #[test]
     fn committed_lines_survive_a_kill() {
+        let _deadline = kit::wait::Deadline::start();
         if let Some(dir) = env::var_os(DIR_VARIABLE) {
             let stopped = Some(NodeId(env::var(STOPPED_VARIABLE).unwrap().parse().unwrap()));
             return run(Path::new(&dir), stopped, io::stdin().lock(), io::stdout()).unwrap();

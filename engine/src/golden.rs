@@ -232,6 +232,7 @@ fn checkpoint_header_matches_golden_bytes() {
 /// Returns the first log file of a new directory after the engine has written one vote and one
 /// entry.
 fn tiny_log(keyring: Option<Arc<dyn Keyring>>) -> Vec<u8> {
+    let _deadline = kit::wait::Deadline::start();
     let disk = SimDisk::new(1, SimFaults::none());
     let options = Options {
         slot_bytes: 1 << 20,

@@ -197,6 +197,7 @@ mod tests {
 
     #[test]
     fn second_lock_fails_with_holder_pid_until_release() {
+        let _deadline = kit::wait::Deadline::start();
         let dir = tempfile::tempdir().unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
         let error = DirLock::acquire(dir.path()).unwrap_err().to_string();
@@ -207,6 +208,7 @@ mod tests {
 
     #[test]
     fn inspect_lock_excludes_nodes_but_not_inspectors() {
+        let _deadline = kit::wait::Deadline::start();
         let dir = tempfile::tempdir().unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
         assert!(matches!(InspectLock::acquire(dir.path()), Err(OpenError::Locked { .. })));
@@ -224,6 +226,7 @@ mod tests {
     /// conflicting writes.
     #[test]
     fn removing_lock_file_does_not_release_lock() {
+        let _deadline = kit::wait::Deadline::start();
         let dir = tempfile::tempdir().unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
         std::fs::remove_file(dir.path().join(LOCK)).unwrap();
@@ -235,6 +238,7 @@ mod tests {
 
     #[test]
     fn wait_for_exited_holder_reports_progress_and_can_be_aborted() {
+        let _deadline = kit::wait::Deadline::start();
         let dir = tempfile::tempdir().unwrap();
         let stale = File::create(dir.path().join(LOCK)).unwrap();
         rustix::fs::flock(&stale, FlockOperation::NonBlockingLockExclusive).unwrap();

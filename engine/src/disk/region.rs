@@ -180,6 +180,7 @@ mod tests {
     #[test]
     fn concurrent_reader_sees_only_written_bytes() {
         const BYTES: usize = 64 << 10;
+        let _deadline = kit::wait::Deadline::start();
         let mut writer = RegionWriter::new(BYTES, 0).unwrap();
         let region = Arc::clone(writer.region());
         let reader = std::thread::spawn(move || {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::disk::Disk;
@@ -24,16 +24,6 @@ fn options(open: u64) -> Options {
     Options { seed: [77, open], inflight_frames_max: 1, ..engine::fuzzing::small_options() }
 }
 
-#[expect(clippy::disallowed_methods, reason = "real devices get a one-minute timeout")]
-fn deadline() -> Instant {
-    Instant::now() + Duration::from_mins(1)
-}
-
-#[expect(clippy::disallowed_methods, reason = "real devices need a wall-clock timeout")]
-fn is_over(deadline: Instant) -> bool {
-    Instant::now() > deadline
-}
-
 /// An engine with its clock and unconsumed events.
 struct Node<D: Disk> {
     engine: Engine<D>,
@@ -43,9 +33,7 @@ struct Node<D: Disk> {
 
 impl<D: Disk> Node<D> {
     fn turn_until(&mut self, mut done: impl FnMut(&mut Node<D>) -> bool) {
-        let deadline = deadline();
         while !done(self) {
-            assert!(!is_over(deadline));
             self.engine.wait(Some(Duration::from_millis(1)));
             self.engine.turn(self.now_us, &mut self.events).unwrap();
         }
@@ -116,6 +104,7 @@ impl<D: Disk> Node<D> {
 /// takes a checkpoint. Later rounds reuse log files.
 fn work<D: Disk>(mut disk: impl FnMut() -> D) {
     for round in 1..=ROUNDS {
+        let _deadline = kit::wait::Deadline::start();
         let Opened { engine, recovered } =
             open(disk(), Path::new("data"), options(round), engine::fuzzing::IDENTITY).unwrap();
         let mut node = Node { engine, now_us: 0, events: Vec::new() };

@@ -13,6 +13,7 @@ fn replay(name: &str, inputs_min: usize, target: fn(&[u8])) {
     inputs.sort();
     assert!(inputs.len() >= inputs_min);
     for input in inputs {
+        let _deadline = kit::wait::Deadline::start();
         target(&std::fs::read(&input).unwrap());
     }
 }

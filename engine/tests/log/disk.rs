@@ -19,6 +19,7 @@ use engine::disk::{
     Class, Completion, Disk, Done, FileId, Op, OpenMode, PageCache, Tag, WriteBuf, WriteSync,
 };
 use kit::small_disk::SmallDisk;
+use kit::wait::Deadline;
 use kit::{Capability, require};
 use tempfile::TempDir;
 
@@ -31,12 +32,13 @@ struct Fixture {
     disk: AnyDisk,
     dir: TempDir,
     tags: u64,
+    _deadline: Deadline,
 }
 
 impl Fixture {
     fn new(make: fn(&Path) -> io::Result<AnyDisk>) -> Fixture {
         let dir = tempfile::tempdir().unwrap();
-        Fixture { disk: make(dir.path()).unwrap(), dir, tags: 0 }
+        Fixture { disk: make(dir.path()).unwrap(), dir, tags: 0, _deadline: Deadline::start() }
     }
 
     fn submit(&mut self, class: Class, op: Op) -> Tag {
@@ -463,7 +465,7 @@ fn files_are_owner_only_and_symlinks_are_not_followed() {
     for make in real_backends() {
         let dir = tempfile::tempdir().unwrap();
         let disk = make(dir.path(), PageCache::Avoid).unwrap();
-        let mut fixture = Fixture { disk, dir, tags: 0 };
+        let mut fixture = Fixture { disk, dir, tags: 0, _deadline: Deadline::start() };
         fixture.create("a");
         let mode = fixture.dir.path().join("a").metadata().unwrap().mode();
         assert_eq!(mode & 0o777, 0o600);
@@ -485,6 +487,7 @@ fn disk_reports_backend_and_direct_io() {
 
 #[test]
 fn disk_works_on_another_thread_after_may_move() {
+    let _deadline = kit::wait::Deadline::start();
     for make in real_backends() {
         let dir = tempfile::tempdir().unwrap();
         let mut disk = make(dir.path(), PageCache::Avoid).unwrap();
@@ -527,7 +530,8 @@ fn signal_is_raised_for_every_completion() {
         let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
         let mut events = [epoll::Event { flags, data: epoll::EventData::new_u64(0) }];
         epoll::add(&edges, &signal, events[0].data, flags).unwrap();
-        let mut fixture = Fixture { disk: Box::new(disk), dir, tags: 0 };
+        let mut fixture =
+            Fixture { disk: Box::new(disk), dir, tags: 0, _deadline: Deadline::start() };
         let file = fixture.create("a");
         // Submit 1 to 49 syncs at a time. The higher counts exceed the backend's queue depth, so
         // some operations wait in its queue.
@@ -556,7 +560,7 @@ fn resizing_a_file_on_xfs_needs_space_only_for_the_added_bytes() {
     for backend in [Backend::Auto, Backend::Syscall] {
         let dir = tempfile::tempdir_in(xfs.path()).unwrap();
         let disk = Box::new(open_disk(dir.path(), backend).unwrap().0);
-        let mut fixture = Fixture { disk, dir, tags: 0 };
+        let mut fixture = Fixture { disk, dir, tags: 0, _deadline: Deadline::start() };
         let file = fixture.create("file");
         for bytes in [180, 190, 190, 150, 0].map(|mib| mib << 20) {
             fixture.run(Op::Allocate { file, bytes }).unwrap();

@@ -38,6 +38,7 @@ fn forbid(errno: Errno) {
 
 /// Runs `test` in a child process that starts under the seccomp filter, once per errno.
 fn run_forbidden(test: &'static str) {
+    let _deadline = kit::wait::Deadline::start();
     for (errno, _) in ERRNOS {
         let child = thread::spawn(move || {
             // The filter applies only to this thread and its child processes.
@@ -92,6 +93,7 @@ fn under_seccomp_auto_backend_falls_back() {
 /// Opens the engine, checks that the log holds one entry for each earlier `round`, and appends
 /// another. Returns the disk backend's name.
 fn append<D: engine::disk::Disk>(disk: D, dir: &Path, round: u64) -> &'static str {
+    let _deadline = kit::wait::Deadline::start();
     let options = Options { slot_bytes: 1 << 20, seed: [round, 1], ..Options::default() };
     let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
     let Opened { mut engine, recovered } = open(disk, dir, options, identity).unwrap();

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use engine::disk::monitor::{Monitor, Notice};
 use engine::disk::open::{AnyDisk, Backend, open_disk};
 use engine::{Append, Engine, Entry, Event, HardState, Identity, Options, open};
+use kit::wait::Deadline;
 use tempfile::TempDir;
 
 const SLOT: &str = "seg/00000000.seg";
@@ -22,6 +23,7 @@ struct Fixture {
     engine: Engine<AnyDisk>,
     monitor: Monitor,
     dir: TempDir,
+    _deadline: Deadline,
 }
 
 impl Fixture {
@@ -33,7 +35,12 @@ impl Fixture {
         let options = Options { slot_bytes: 1 << 20, seed: [1, 1], ..Options::default() };
         let monitor = disk.monitor(&options);
         let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
-        Fixture { engine: open(disk, &data, options, identity).unwrap().engine, monitor, dir }
+        Fixture {
+            engine: open(disk, &data, options, identity).unwrap().engine,
+            monitor,
+            dir,
+            _deadline: Deadline::start(),
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {

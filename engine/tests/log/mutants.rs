@@ -124,6 +124,7 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
 }
 
 fn run(test: &str, mutant: Mutant) -> Output {
+    let _deadline = kit::wait::Deadline::start();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test]).env("HOLDFAST_MUTANT", format!("{mutant:?}"));
     // Resolving the backtrace of the expected panic would take longer than most tests.

@@ -118,6 +118,7 @@ fn new_segment_begins_after_torn_write() {
 /// have taken stale frames for current ones.
 #[test]
 fn default_options_never_repeat_a_salt() {
+    let _deadline = kit::wait::Deadline::start();
     let options = Options { slot_bytes: 1 << 20, ..Options::default() };
     let first_header = || {
         let disk = SimDisk::new(1, SimFaults::none());

@@ -208,6 +208,7 @@ impl Index {
     /// Maintains the caches as the replica does in `plans` tenths of a second. Returns the number
     /// of packing steps.
     fn maintain(&self, world: &mut World, bytes_max: u64, plans: usize) -> usize {
+        let _deadline = kit::wait::Deadline::start();
         let live_bytes = |slot| self.live_bytes.get(&slot).copied().unwrap_or(0);
         let mut steps = 0;
         for _ in 0..plans {

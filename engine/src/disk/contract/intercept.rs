@@ -19,6 +19,7 @@ pub(in crate::disk) fn intercept<T: Send>(
     run: impl FnOnce() -> T + Send,
     mut on_call: impl FnMut(i64, [u64; 6]) -> Option<i32>,
 ) -> T {
+    let _deadline = kit::wait::Deadline::start();
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         let thread = scope.spawn(move || {

@@ -21,6 +21,7 @@ fn run(disk: &mut SimHandle, op: Op) -> io::Result<Done> {
     disk.submit(Class::Commit, Tag(7), op);
     let mut out = Vec::new();
     while out.is_empty() {
+        assert!(disk.is_alive() && disk.core.lock().next_due().is_some(), "nothing will complete");
         disk.wait(None);
         disk.poll(&mut out);
     }

@@ -99,6 +99,7 @@ fn execute_with(case: &Case, mut injected: Option<(Call, i32)>) -> (Vec<Call>, i
 
 /// Executes the operation of `case` on a thread where each call in `failures` returns its errno.
 fn execute(case: &Case, failures: &[(Call, u32)]) -> io::Result<Done> {
+    let _deadline = kit::wait::Deadline::start();
     let Directory { dir, file } = Directory::new();
     let fd = file.as_raw_fd();
     let (disk, id) = disk_with(case, dir.path(), file);

@@ -17,6 +17,7 @@ fn disk(dir: &Path) -> Option<UringDisk> {
 }
 
 fn run(disk: &mut UringDisk, op: Op) -> io::Result<Done> {
+    let _deadline = kit::wait::Deadline::start();
     disk.submit(Class::Commit, Tag(0), op);
     let mut out = Vec::new();
     while out.is_empty() {
@@ -61,6 +62,7 @@ fn disk_on(setup_flags: SetupFlags, dir: &Path) -> Option<UringDisk> {
 
 #[test]
 fn all_setup_flags_support_write_wake_and_wait() {
+    let _deadline = kit::wait::Deadline::start();
     if !require(Capability::IoUring) {
         return;
     }
@@ -103,6 +105,7 @@ fn stuck_read(disk: &mut UringDisk, dir: &Path) {
 
 #[test]
 fn moving_disk_to_another_thread_fails_in_flight_operations() {
+    let _deadline = kit::wait::Deadline::start();
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let file = create(&mut disk);
@@ -124,6 +127,7 @@ fn moving_disk_to_another_thread_fails_in_flight_operations() {
 
 #[test]
 fn wait_on_broken_ring_returns() {
+    let _deadline = kit::wait::Deadline::start();
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let file = create(&mut disk);
@@ -151,6 +155,7 @@ fn unregistered_files_work_by_descriptor() {
 
 #[test]
 fn close_fails_while_operations_are_in_flight() {
+    let _deadline = kit::wait::Deadline::start();
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let file = create(&mut disk);
@@ -208,6 +213,7 @@ fn is_locked(dir: &Path) -> bool {
 /// data that the next process had acknowledged.
 #[test]
 fn ring_keeps_directory_locked_after_descriptors_close() {
+    let _deadline = kit::wait::Deadline::start();
     let dir = tempfile::tempdir().unwrap();
     let lock = DirLock::acquire(dir.path()).unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
@@ -252,6 +258,7 @@ fn durable_write_is_synced_where_dsync_is_untrusted() {
 /// the device was idle while the caller handled the completions.
 #[test]
 fn poll_replaces_completed_operations_with_queued_ones() {
+    let _deadline = kit::wait::Deadline::start();
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let file = create(&mut disk);

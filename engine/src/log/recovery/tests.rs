@@ -174,7 +174,7 @@ impl Model {
     }
 
     fn settle(&mut self) {
-        loop {
+        for _ in 0..10_000 {
             let frames = self.build();
             for built in &frames {
                 self.write(built);
@@ -185,6 +185,7 @@ impl Model {
             }
             self.now_us += 10_000;
         }
+        panic!("the log is stuck");
     }
 
     /// Recovers the log and forces a new segment, as after a startup that truncated a torn tail.

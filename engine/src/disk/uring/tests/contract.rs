@@ -65,6 +65,7 @@ fn execute(
     is_registered: bool,
     mut injected: Option<(Call, i32)>,
 ) -> (Vec<Call>, io::Result<Done>) {
+    let _deadline = kit::wait::Deadline::start();
     let Directory { dir, file } = Directory::new();
     let options = UringOptions { page_cache: PageCache::Use };
     let mut disk = UringDisk::open(dir.path(), options).unwrap();
