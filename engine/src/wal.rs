@@ -274,3 +274,6 @@ fn random() -> u128 {
     let keys = RandomState::new();
     u128::from(keys.hash_one(0)) << 64 | u128::from(keys.hash_one(1))
 }
+
+#[cfg(test)]
+mod tests;

@@ -203,7 +203,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Marks the body as complete. [`Event::CheckpointDurable`] follows once the file is verified
-    /// and renamed. Every checkpoint that was begun ends with exactly one event.
+    /// and renamed. Every checkpoint that was begun ends with exactly one event. A repeated call
+    /// does nothing.
     pub fn checkpoint_finish(&mut self, origin: CheckpointOrigin) {
         if let Some(writer) = &mut self.writers[writer_of(origin)] {
             writer.finish(&mut self.disk);

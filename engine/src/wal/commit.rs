@@ -157,3 +157,6 @@ impl Drop for Leader<'_> {
         self.flush.get_or_init(|| self.result.take().unwrap_or_else(|| Err(Error::panicked())));
     }
 }
+
+#[cfg(test)]
+mod tests;

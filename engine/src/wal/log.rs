@@ -148,7 +148,6 @@ impl<D: Disk> SharedLog<D> {
         self.await_removal(&mut state)?;
         state.checkpoint_end = None;
         state.engine.checkpoint_begin(at, origin, body.len() as u64, ValueSlots::default())?;
-        let mut is_finished = false;
         let end = self.driver.run_until(&mut state, |state| {
             if let Some(end) =
                 state.checkpoint_end.take().map(Ok).or(state.missing_files().map(Err))
@@ -156,12 +155,10 @@ impl<D: Disk> SharedLog<D> {
                 return Some(end);
             }
             let (part, rest) = body.split_at(state.engine.checkpoint_room(origin).min(body.len()));
-            if !is_finished {
-                state.engine.checkpoint_push(origin, part);
-                (body, is_finished) = (rest, rest.is_empty());
-                if is_finished {
-                    state.engine.checkpoint_finish(origin);
-                }
+            state.engine.checkpoint_push(origin, part);
+            body = rest;
+            if body.is_empty() {
+                state.engine.checkpoint_finish(origin);
             }
             None
         })?;
@@ -272,3 +269,6 @@ fn entries_of(event: Event) -> Result<Vec<Entry>, Error> {
     };
     Ok(result?)
 }
+
+#[cfg(test)]
+mod tests;

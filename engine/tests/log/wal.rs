@@ -22,6 +22,7 @@ fn small(backend: Backend) -> Options {
 
 /// Runs `test` with an empty directory on each backend.
 fn on_backends(test: impl Fn(&Path, Options)) {
+    let _deadline = kit::wait::Deadline::start();
     test(kit::scratch::dir().path(), small(Backend::Syscall));
     if kit::require(kit::Capability::IoUring) {
         test(kit::scratch::dir().path(), small(Backend::Uring));
@@ -75,6 +76,7 @@ fn entries_are_read_back_before_and_after_a_restart() {
         assert_eq!(wal.read(1_000).unwrap(), "");
         assert!(matches!(wal.read(0), Err(Error::Trimmed { first: 1 })));
         assert!(matches!(wal.read(2_601), Err(Error::Beyond { index: 2_601, last: 2_600 })));
+        assert!(matches!(wal.read(9_999), Err(Error::Beyond { index: 9_999, last: 2_600 })));
     });
 }
 
@@ -183,6 +185,7 @@ fn full_log_loses_nothing_and_accepts_entries_after_a_trim() {
 
 #[test]
 fn batch_that_exceeds_the_space_stays_queued_until_a_trim() {
+    let _deadline = kit::wait::Deadline::start();
     let (dir, mut options) = (kit::scratch::dir(), small(Backend::Auto));
     options.space_bytes_max = 6 << 20;
     let wal = Wal::open_with(&dir, &options).unwrap();
@@ -199,6 +202,7 @@ fn batch_that_exceeds_the_space_stays_queued_until_a_trim() {
 /// After a trim, the log tries to reserve space for two checkpoints, which its files have taken.
 #[test]
 fn log_with_free_files_accepts_entries_without_its_whole_checkpoint_reserve() {
+    let _deadline = kit::wait::Deadline::start();
     let (dir, mut options) = (kit::scratch::dir(), small(Backend::Auto));
     (options.space_bytes_max, options.checkpoint_bytes) = (12 << 20, 1 << 20);
     let wal = Wal::open_with(&dir, &options).unwrap();
@@ -239,6 +243,7 @@ fn corrupt_entry_is_an_error_and_changes_nothing() {
 
 #[test]
 fn corrupt_entry_in_an_older_file_fails_only_its_read() {
+    let _deadline = kit::wait::Deadline::start();
     let (dir, options) = (kit::scratch::dir(), small(Backend::Auto));
     append_upto(&Wal::open_with(&dir, &options).unwrap(), 900);
     corrupt(dir.path(), "seg", &payload(600));
@@ -250,6 +255,7 @@ fn corrupt_entry_in_an_older_file_fails_only_its_read() {
 
 #[test]
 fn corrupt_checkpoint_falls_back_to_the_previous_one() {
+    let _deadline = kit::wait::Deadline::start();
     let (dir, options) = (kit::scratch::dir(), small(Backend::Auto));
     let wal = Wal::open_with(&dir, &options).unwrap();
     append_upto(&wal, 30);
@@ -285,6 +291,7 @@ fn encrypted_log_opens_only_with_its_key() {
 
 #[test]
 fn misuse_gives_typed_errors() {
+    let _deadline = kit::wait::Deadline::start();
     let (dir, mut options) = (kit::scratch::dir(), small(Backend::Auto));
     let wal = Wal::open_with(&dir, &options).unwrap();
     assert!(matches!(Wal::open_with(&dir, &options), Err(Error::Locked { .. })));
@@ -292,17 +299,25 @@ fn misuse_gives_typed_errors() {
     else {
         panic!("the payload is too large")
     };
+    assert!(matches!(wal.append(vec![0; bytes_max + 1]), Err(Error::TooLarge { .. })));
     assert_eq!(wal.append(vec![0; bytes_max]).unwrap(), 1);
     assert!(wal.append_batch([""; 0]).unwrap().is_empty());
     assert!(matches!(wal.checkpoint(0, b"state"), Err(Error::Beyond { index: 0, .. })));
     wal.close().unwrap();
     assert!(matches!(Wal::open(&dir), Err(Error::Options { .. })), "the file size differs");
-    options.space_bytes_max = 4 << 20;
-    assert!(matches!(Wal::open_with(&dir, &options), Err(Error::Options { .. })));
+    for bytes in [4 << 20, 5 * (options.slot_bytes + options.checkpoint_bytes) - 1] {
+        options.space_bytes_max = bytes;
+        assert!(matches!(Wal::open_with(&dir, &options), Err(Error::Options { .. })));
+    }
+    (options.space_bytes_max, options.slot_bytes) = (0, 1);
+    let absent = dir.path().join("absent");
+    assert!(matches!(Wal::open_with(&absent, &options), Err(Error::Options { .. })));
+    assert!(!absent.exists(), "invalid options create no directory");
 }
 
 #[test]
 fn directory_of_a_raft_node_is_refused() {
+    let _deadline = kit::wait::Deadline::start();
     let (dir, options) = (kit::scratch::dir(), small(Backend::Syscall));
     let (disk, _) = engine::disk::open::open_disk(dir.path(), options.backend).unwrap();
     let of_node = engine::Options { slot_bytes: options.slot_bytes, ..engine::Options::default() };
@@ -313,6 +328,7 @@ fn directory_of_a_raft_node_is_refused() {
 
 #[test]
 fn moved_directory_refuses_writes_until_it_is_back() {
+    let _deadline = kit::wait::Deadline::start();
     let parent = kit::scratch::dir();
     let (dir, moved) = (parent.path().join("log"), parent.path().join("moved"));
     let wal = Wal::open_with(&dir, &small(Backend::Auto)).unwrap();
@@ -333,6 +349,7 @@ fn moved_directory_refuses_writes_until_it_is_back() {
 #[test]
 fn synced_entries_survive_a_kill() {
     const DIR_VARIABLE: &str = "WAL_TEST_DIR";
+    let _deadline = kit::wait::Deadline::start();
     let options = small(Backend::Auto);
     if let Some(dir) = env::var_os(DIR_VARIABLE) {
         let wal = Wal::open_with(dir, &options).unwrap();
@@ -368,6 +385,7 @@ fn crash_images_keep_synced_entries_and_checkpoints() {
     let images = env::var("HOLDFAST_CRASH_IMAGES").map_or(9_000, |count| count.parse().unwrap());
     let (mut counters, mut seeds) = (WalCounters::default(), 1..);
     while counters.images < images {
+        let _deadline = kit::wait::Deadline::start();
         wal_crash_images(seeds.next().unwrap(), &mut counters);
     }
     assert!(counters.torn > 50 && counters.reused_after_trim > 0, "{counters:?}");

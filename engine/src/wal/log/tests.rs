@@ -1,0 +1,441 @@
+//! Checks the log and its driver on a simulated disk. Where the order of threads matters, the test
+//! takes the place of the background thread, so a call stays blocked until the test advances it.
+
+use std::io::{self, ErrorKind};
+use std::ops::{Bound, RangeBounds};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+
+use kit::wait::{self, Deadline};
+
+use super::*;
+use crate::disk::open::{Backend, open_disk};
+use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
+use crate::disk::{Class, Completion, FileId, Health, Op, Tag, Wake, relay};
+use crate::fuzzing::IDENTITY;
+use crate::wal::cursor::Cursor;
+
+/// Two payloads of this size do not fit into one frame.
+const LARGE: usize = 200 << 10;
+
+type Log = SharedLog<MovableDisk>;
+
+/// A simulated disk whose files can be reported as missing.
+struct MovableDisk {
+    disk: SimHandle,
+    is_missing: Arc<AtomicBool>,
+}
+
+impl Disk for MovableDisk {
+    fn submit(&mut self, class: Class, tag: Tag, op: Op) {
+        self.disk.submit(class, tag, op);
+    }
+
+    fn poll(&mut self, out: &mut Vec<Completion>) {
+        self.disk.poll(out);
+    }
+
+    fn wait(&mut self, timeout: Option<Duration>) {
+        self.disk.wait(timeout);
+    }
+
+    fn waker(&self) -> Arc<dyn Wake> {
+        self.disk.waker()
+    }
+
+    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
+        self.disk.list(dir)
+    }
+
+    fn backend(&self) -> &'static str {
+        self.disk.backend()
+    }
+
+    fn is_direct(&self) -> bool {
+        self.disk.is_direct()
+    }
+
+    fn is_preallocated(&self, file: FileId) -> bool {
+        self.disk.is_preallocated(file)
+    }
+
+    fn health(&self) -> Health {
+        Health { is_missing_files: self.is_missing.load(Ordering::Relaxed), ..Health::default() }
+    }
+}
+
+struct Fixture {
+    log: Arc<Log>,
+    device: SimDisk,
+    is_missing: Arc<AtomicBool>,
+    _deadline: Deadline,
+}
+
+fn small() -> Options {
+    Options { slot_bytes: 1 << 20, checkpoint_bytes: 4096, ..Options::default() }
+}
+
+impl Fixture {
+    /// Opens a log on which each call advances the disk by itself.
+    fn new(options: &Options) -> Fixture {
+        Fixture::open(options, None)
+    }
+
+    /// Opens a log with three durable entries, on which a call waits for the background thread. The
+    /// backend only receives the wakeups.
+    fn with_background() -> (Fixture, relay::Backend) {
+        let (disk, _) = open_disk(kit::scratch::dir().path(), Backend::Syscall).unwrap();
+        let (relay, _, backend) = Relay::to(disk);
+        let fixture = Fixture::open(&small(), Some(relay));
+        fixture.append(3, 1);
+        fixture.complete(fixture.begin(Log::sync)).unwrap();
+        (fixture, backend)
+    }
+
+    fn open(options: &Options, relay: Option<Arc<Relay>>) -> Fixture {
+        let (deadline, device) = (Deadline::start(), SimDisk::new(1, SimFaults::none()));
+        let (is_missing, clock) = (Arc::<AtomicBool>::default(), device.clone());
+        let disk = MovableDisk { disk: device.handle(), is_missing: Arc::clone(&is_missing) };
+        let opened = crate::open(disk, Path::new("data"), options.for_engine(), IDENTITY).unwrap();
+        let log = Log::new(opened.engine, options, relay, Box::new(move || clock.now_us()));
+        let fixture = Fixture { log: Arc::new(log), device, is_missing, _deadline: deadline };
+        fixture.settle();
+        fixture
+    }
+
+    fn append(&self, count: usize, bytes: usize) {
+        self.log.append(&vec![vec![7_u8; bytes]; count]).unwrap();
+    }
+
+    fn set_missing(&self, is_missing: bool) {
+        self.is_missing.store(is_missing, Ordering::Relaxed);
+    }
+
+    /// Completes the operations in flight, without a turn.
+    fn advance(&self) {
+        self.device.advance(self.device.now_us() + 10_000);
+    }
+
+    /// Runs the background work to its end, and checks that no turn would sleep on a completion.
+    ///
+    /// Requires: no call is in progress.
+    fn settle(&self) {
+        loop {
+            self.advance();
+            let sleep = self.log.turn_in_background();
+            let engine = &mut self.log.driver.lock().engine;
+            engine.poll();
+            assert!(sleep.is_zero() || engine.next_due_us() != Some(0), "a completion is unseen");
+            if !sleep.is_zero() && self.device.in_flight() == 0 && engine.is_idle() {
+                return;
+            }
+        }
+    }
+
+    /// Runs `call` on a new thread, until it sleeps on its first disk operation.
+    fn begin<T: Send + 'static>(&self, call: fn(&Log) -> T) -> JoinHandle<T> {
+        self.settle();
+        let log = Arc::clone(&self.log);
+        let call = thread::spawn(move || call(&log));
+        wait::until("the call uses the disk", || self.device.in_flight() > 0 || call.is_finished());
+        drop(self.log.driver.lock());
+        call
+    }
+
+    fn complete<T>(&self, call: JoinHandle<T>) -> T {
+        while !call.is_finished() {
+            self.advance();
+            self.log.turn_in_background();
+            thread::yield_now();
+        }
+        call.join().unwrap()
+    }
+}
+
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: ErrorKind) {
+    let error = result.unwrap_err();
+    assert!(matches!(&error, Error::Io { source, .. } if source.kind() == kind), "{error:?}");
+}
+
+/// Other threads return as soon as the flush ends, whichever entry its leader was waiting for.
+#[test]
+fn flush_ends_only_when_all_its_entries_are_durable() {
+    let fixture = Fixture::new(&small());
+    fixture.append(8, LARGE);
+    fixture.log.sync_upto(1).unwrap();
+    assert_eq!(fixture.log.durable_index(), 8);
+}
+
+#[test]
+fn flush_that_fills_the_log_succeeds_for_its_durable_entries() {
+    let fixture = Fixture::new(&Options { space_bytes_max: 6 << 20, ..small() });
+    fixture.append(40, LARGE);
+    fixture.log.sync_upto(1).unwrap();
+    assert!(matches!(fixture.log.sync(), Err(Error::Full)));
+    let results: Vec<_> =
+        Cursor::new(&*fixture.log, fixture.log.durable_index()..).take(3).collect();
+    assert!(matches!(results[..], [Ok(_), Err(Error::Full)]));
+}
+
+#[test]
+fn unsynced_entries_are_limited_by_memory_and_by_the_file_size() {
+    for (slot_bytes, bytes_max) in [(1 << 20, 256 << 10), (64 << 20, QUEUED_BYTES_MAX)] {
+        let fixture = Fixture::new(&Options { slot_bytes, ..small() });
+        (0..=bytes_max / LARGE).for_each(|_| fixture.append(1, LARGE));
+        assert_eq!(fixture.log.durable_index(), 0);
+        fixture.append(1, 1);
+        assert_eq!(fixture.log.durable_index(), fixture.log.last_index() - 1);
+    }
+}
+
+#[test]
+fn every_range_yields_its_entries_and_syncs_only_for_them() {
+    let at = [0, 1, 2, 3, 4, 5, u64::MAX];
+    let bounds = [&at.map(Bound::Included)[..], &at.map(Bound::Excluded), &[Bound::Unbounded]];
+    let bounds = bounds.concat();
+    for range in bounds.iter().flat_map(|start| bounds.iter().map(move |end| (*start, *end))) {
+        let fixture = Fixture::new(&Options { slot_bytes: 64 << 10, ..small() });
+        fixture.append(2, 1);
+        fixture.log.sync().unwrap();
+        fixture.append(2, 1);
+        let cursor = Cursor::new(&*fixture.log, range);
+        fixture.append(1, 1);
+        let found: Vec<u64> = cursor.map(|entry| entry.unwrap().index).collect();
+        assert!((1..=4_u64).filter(|it| range.contains(it)).eq(found.clone()), "{range:?}");
+        assert_eq!(fixture.log.durable_index() > 2, found.last() > Some(&2), "{range:?}");
+    }
+}
+
+#[test]
+fn cursor_does_not_return_an_entry_whose_write_is_in_flight() {
+    let (fixture, _) = Fixture::with_background();
+    fixture.append(1, 1);
+    let sync = fixture.begin(Log::sync);
+    let mut cursor = Cursor::new(&*fixture.log, 3..);
+    assert_eq!(cursor.next().unwrap().unwrap().index, 3);
+    fixture.log.stop(Error::io("stop", ErrorKind::TimedOut));
+    assert_fails(cursor.next().unwrap(), ErrorKind::TimedOut);
+    assert_fails(sync.join().unwrap(), ErrorKind::TimedOut);
+}
+
+#[test]
+fn reads_use_bounded_memory_and_leave_none_behind() {
+    let fixture = Fixture::new(&small());
+    let (log, count) = (&fixture.log, READ_BYTES_MAX.div_ceil(LARGE));
+    fixture.append(count + 1, LARGE);
+    log.sync().unwrap();
+    fixture.settle();
+    let abandoned = log.read_ahead(1..=1);
+    assert!(fixture.device.in_flight() > 0, "the read starts at once");
+    drop(abandoned);
+    assert_eq!(log.read_entries(1..=log.last_index()).unwrap().len(), count);
+    assert_eq!(log.read_ahead(1..=log.last_index()).wait().unwrap().len(), count);
+    let state = log.driver.lock();
+    assert!(state.reads.is_empty() && state.engine.location(log.last_index()).is_none());
+}
+
+#[test]
+fn checkpoints_of_any_size_are_returned_whole() {
+    let fixture = Fixture::new(&small());
+    let body = (0..251).collect::<Vec<u8>>().repeat(READ_BYTES_MAX / 200);
+    for (index, bytes) in (1..).zip([0, 1, (1 << 20) + 1, body.len()]) {
+        fixture.append(1, 1);
+        fixture.log.checkpoint(index, &body[..bytes]).unwrap();
+        assert!(!fixture.log.driver.lock().engine.is_removing_checkpoint());
+        let found = fixture.log.last_checkpoint().unwrap().unwrap();
+        assert!(found.index == index && found.state == body[..bytes], "{bytes} bytes");
+    }
+}
+
+#[test]
+fn unreadable_checkpoint_is_an_error() {
+    let fixture = Fixture::new(&small());
+    fixture.append(1, 1);
+    fixture.log.checkpoint(1, b"state").unwrap();
+    fixture.device.set_faults(SimFaults { read_error_ppm: 1_000_000, ..SimFaults::none() });
+    fixture.log.last_checkpoint().unwrap_err();
+}
+
+#[test]
+fn full_disk_has_room_only_for_a_checkpoint_of_the_expected_size() {
+    let fixture = Fixture::new(&Options { checkpoint_bytes: 256 << 10, ..small() });
+    fixture.device.set_capacity(Some(fixture.device.used_bytes()));
+    fixture.append(2, 1);
+    fixture.log.checkpoint(1, &vec![1; 256 << 10]).unwrap();
+    assert!(matches!(fixture.log.checkpoint(2, &vec![2; 1 << 20]), Err(Error::Full)));
+    assert_eq!(fixture.log.last_checkpoint().unwrap().unwrap().index, 1);
+}
+
+#[test]
+fn rejected_allocation_is_handled_before_the_background_thread_sleeps() {
+    let fixture = Fixture::new(&Options { space_bytes_max: 6 << 20, ..small() });
+    fixture.log.driver.lock().engine.expect_checkpoint(6 << 20);
+    fixture.settle();
+}
+
+#[test]
+fn checkpoint_calls_exclude_each_other_while_they_wait_for_the_disk() {
+    let (fixture, _) = Fixture::with_background();
+    let run = |call: fn(&Log) -> Result<(), Error>| {
+        let call = fixture.begin(call);
+        assert!(fixture.log.checkpoints.is_locked());
+        fixture.complete(call).unwrap();
+    };
+    run(|log| log.checkpoint(1, b"one"));
+    run(|log| log.checkpoint(2, b"two"));
+    run(|log| log.last_checkpoint().map(drop));
+    run(Log::trim);
+}
+
+/// The engine frees the files of an empty log only while no write is in flight.
+#[test]
+fn trim_of_a_full_log_waits_for_writes_and_makes_room() {
+    let fixture = Fixture::new(&Options { space_bytes_max: 6 << 20, ..small() });
+    let log = &fixture.log;
+    let refusal = (0..40).find_map(|_| log.append(&[vec![7; LARGE]]).err());
+    assert!(matches!(refusal, Some(Error::Full)));
+    log.checkpoint(log.last_index(), b"").unwrap();
+    // This starts the write that confirms the last entry, unless the checkpoint has waited for it.
+    fixture.advance();
+    log.turn_in_background();
+    log.trim().unwrap();
+    log.append(&["a"]).unwrap();
+}
+
+/// A log under load may never be idle.
+#[test]
+fn trim_does_not_wait_for_writes_while_there_is_room() {
+    let (fixture, _) = Fixture::with_background();
+    fixture.append(1, 1);
+    let sync = fixture.begin(Log::sync);
+    fixture.log.trim().unwrap();
+    fixture.complete(sync).unwrap();
+}
+
+#[test]
+fn missing_files_fail_every_write_until_they_are_back() {
+    let fixture = Fixture::new(&small());
+    let log = &fixture.log;
+    fixture.append(3, 1);
+    (1..=2).for_each(|index| log.checkpoint(index, b"").unwrap());
+    fixture.settle();
+    fixture.append(1, 1);
+    fixture.set_missing(true);
+    for result in [log.sync(), log.append(&["a"]).map(drop), log.trim(), log.checkpoint(3, b"")] {
+        assert_fails(result, ErrorKind::NotFound);
+    }
+    assert_fails(log.finish(), ErrorKind::NotFound);
+    fixture.set_missing(false);
+    assert_eq!(log.append(&["a"]).unwrap(), 5..=5);
+    assert!(fixture.device.in_flight() > 0, "the append resumes the suspended writes");
+    log.checkpoint(3, b"").unwrap();
+    log.sync().unwrap();
+
+    // All entries are durable, so closing need not wait for the files.
+    fixture.set_missing(true);
+    log.finish().unwrap();
+}
+
+#[test]
+fn checkpoint_that_loses_its_files_is_aborted_and_can_be_repeated() {
+    let (fixture, _) = Fixture::with_background();
+    let call = fixture.begin(|log| log.checkpoint(1, b"aborted"));
+    fixture.set_missing(true);
+    assert_fails(fixture.complete(call), ErrorKind::NotFound);
+    fixture.set_missing(false);
+    fixture.complete(fixture.begin(|log| log.checkpoint(1, b"repeated"))).unwrap();
+    let found = fixture.complete(fixture.begin(Log::last_checkpoint));
+    assert_eq!(found.unwrap().unwrap().state, b"repeated");
+}
+
+#[test]
+fn stopped_log_acknowledges_nothing_and_keeps_its_first_error() {
+    let fail_write = |fixture: &Fixture| {
+        // One turn sees both the success of the first frame and the failure of the second.
+        fixture.device.set_faults(SimFaults { write_us: 50..=50, ..SimFaults::none() });
+        fixture.device.fail_after(OpKind::Write, 1, ErrorKind::TimedOut);
+        assert_fails(fixture.log.sync_upto(2), ErrorKind::TimedOut);
+    };
+    let stop = |fixture: &Fixture| fixture.log.stop(Error::io("stop", ErrorKind::TimedOut));
+    let causes: [fn(&Fixture); 2] = [fail_write, stop];
+    for cause in causes {
+        let fixture = Fixture::new(&small());
+        let log = &fixture.log;
+        fixture.append(1, LARGE);
+        log.sync().unwrap();
+        fixture.append(2, LARGE);
+        cause(&fixture);
+        assert_fails(log.append(&["a"]), ErrorKind::TimedOut);
+        log.stop(Error::panicked());
+        for result in [log.sync(), log.checkpoint(1, b""), log.trim(), log.finish()] {
+            assert_fails(result, ErrorKind::TimedOut);
+        }
+        assert_eq!((log.durable_index(), log.last_index()), (1, 3));
+        assert_eq!(log.turn_in_background(), Duration::MAX);
+    }
+}
+
+#[test]
+fn stop_wakes_the_waiting_threads_and_refuses_entries() {
+    let (fixture, _) = Fixture::with_background();
+    fixture.append(1, 1);
+    let sync = fixture.begin(Log::sync);
+    fixture.log.stop(Error::panicked());
+    assert_fails(sync.join().unwrap(), ErrorKind::Other);
+
+    let idle = Fixture::new(&small());
+    idle.log.stop(Error::panicked());
+    assert_fails(idle.log.append(&["a"]), ErrorKind::Other);
+}
+
+#[test]
+fn closing_on_a_slow_disk_takes_one_write() {
+    const WRITE_US: u64 = 200_000;
+    let fixture = Fixture::new(&small());
+    fixture.device.set_faults(SimFaults { write_us: WRITE_US..=WRITE_US, ..SimFaults::none() });
+    for _ in 0..2 {
+        fixture.append(1, 1);
+        fixture.log.sync().unwrap();
+    }
+    let start_us = fixture.device.now_us();
+    fixture.log.finish().unwrap();
+    assert_eq!((fixture.device.now_us() - start_us) / WRITE_US, 1);
+}
+
+#[test]
+fn thread_does_not_sleep_on_a_completion_that_follows_its_turn() {
+    let (fixture, _) = Fixture::with_background();
+    fixture.settle();
+    let (driver, mut state) = (&fixture.log.driver, fixture.log.driver.lock());
+    let entries = vec![Entry { index: 4, term: TERM, kind: 0, payload: Bytes::new() }];
+    state.engine.append(Append { write: 4, entries, ..Append::default() });
+    let outcome = driver.run_until(&mut state, |_| {
+        fixture.advance();
+        (driver.durable() == 4).then_some(())
+    });
+    outcome.unwrap();
+}
+
+/// Until the background thread confirms the last write, its corruption looks like a torn write.
+#[test]
+fn background_thread_is_awake_in_time_to_confirm_a_write() {
+    let (fixture, mut backend) = Fixture::with_background();
+    let log = &fixture.log;
+    let confirm_after = Duration::from_micros(small().for_engine().note_after_us);
+    fixture.append(1, 1);
+    let sync = fixture.begin(Log::sync);
+    // Consume the earlier wakeups.
+    backend.wait(Duration::ZERO);
+    fixture.advance();
+    log.driver.turn(&mut log.driver.lock());
+    sync.join().unwrap().unwrap();
+    backend.wait(Duration::MAX);
+    assert!(log.turn_in_background() <= confirm_after);
+
+    fixture.append(1, 1);
+    let sync = fixture.begin(Log::sync);
+    assert!(log.turn_in_background() <= confirm_after, "a write in flight needs no wakeup");
+    fixture.complete(sync).unwrap();
+}
