@@ -1,20 +1,27 @@
 //! Liveness under lasting partitions: whenever a quorum is mutually connected, a leader commits
-//! within a bound and stays in office (`docs/internals/raft.md`, rule D12).
+//! within a bound and stays in office (`docs/internals/raft.md`, "Liveness").
+//!
+//! Only random waits end a series of split votes, so no fixed time covers every seed. Split votes
+//! therefore have their own limits: on the duration of each, on their number and on their rate.
 //!
 //! The graphs of three and five voters are enumerated up to symmetry. A seed assigns the node IDs,
 //! the lengths of the logs and the link delays. `RAFT_TOPOLOGY_ROUNDS=N` runs N seeds per case.
 
 use std::collections::BTreeSet;
 
+use raft::RoleKind;
 use raft::simulated::random::Random;
 use raft::simulated::timed::{SECOND, Timed};
 
 /// The one-way delays that a link can have, in ticks.
 const DELAYS: [u64; 6] = [0, 0, 1, 1, 4, 15];
-/// The time in which a cluster must settle on its leader.
+/// The time in which a cluster must settle on its leader, excluding the terms with a split vote.
 const SETTLE_TICKS: u64 = 4 * SECOND;
 /// The time for which it must then keep that leader. Exceeds the longest wait of a candidate.
 const STAY_TICKS: u64 = 5 * SECOND;
+/// The limit on split votes in one case. From the fourth on, candidates wait between 2 and 4 s, and
+/// collide again if their timers expire within one link delay: a chance of 15% at 150 ms.
+const SPLIT_VOTES_MAX: u64 = 10;
 
 /// The directions in which messages arrive, between vertices that are numbered from 0.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -151,42 +158,83 @@ fn partition(cluster: &mut Timed, ids: &[u64], graph: &Graph, onset: Onset, rand
     }
 }
 
+/// Runs `cluster` for [`SETTLE_TICKS`] plus the duration of its split votes, and returns their
+/// number. A split vote is a term with several candidates and no leader.
+fn settle(cluster: &mut Timed, case: &str) -> u64 {
+    let (mut deadline, mut split_votes) = (cluster.now + SETTLE_TICKS, 0);
+    loop {
+        let (term, start) = (cluster.term(), cluster.now);
+        let (mut candidates, mut has_leader, mut is_split) = (BTreeSet::new(), false, false);
+        while cluster.term() == term {
+            let nodes = cluster.world.nodes.iter().filter_map(|node| node.raft.as_ref());
+            for raft in nodes.filter(|raft| raft.term().0 == term) {
+                candidates.extend((raft.role() == RoleKind::Candidate).then(|| raft.id()));
+                has_leader |= raft.role() == RoleKind::Leader;
+            }
+            is_split = candidates.len() > 1 && !has_leader;
+            if cluster.now >= deadline && !is_split {
+                return split_votes;
+            }
+            assert!(cluster.now - start < STAY_TICKS, "no election follows a split vote: {case}");
+            cluster.run(1);
+        }
+        if is_split {
+            deadline += cluster.now - start;
+            split_votes += 1;
+            assert!(split_votes <= SPLIT_VOTES_MAX, "the candidates keep colliding: {case}");
+        }
+    }
+}
+
 /// Checks that `cluster` settles on a leader, which then commits every second in the same term.
-fn expect_stable_leader(cluster: &mut Timed, case: &str) {
+/// Returns the number of split votes.
+fn expect_stable_leader(cluster: &mut Timed, case: &str) -> u64 {
     cluster.proposal_interval = 40;
-    cluster.run(SETTLE_TICKS);
+    let split_votes = settle(cluster, case);
     let settled = (cluster.world.leader(), cluster.term());
     for _ in 0..STAY_TICKS / SECOND {
         assert!(cluster.run(SECOND) > 0, "no commit: {case}\n{}", cluster.world.describe());
         assert_eq!((cluster.world.leader(), cluster.term()), settled, "{case}");
     }
+    split_votes
 }
 
-fn check(graph: &Graph, onset: Onset, seed: u64) {
+/// Checks the numbers of split votes of several cases. Fewer than 1% of the cases have any.
+fn expect_rare(split_votes: &[u64]) {
+    let (total, cases) = (split_votes.iter().sum::<u64>(), split_votes.len() as u64);
+    assert!(total <= 2 + cases / 30, "{total} split votes in {cases} cases");
+}
+
+/// Checks one case, and returns its number of split votes.
+fn check(graph: &Graph, onset: Onset, seed: u64) -> u64 {
     let mut random = Random::new(seed);
     let lags: Vec<u64> = (1..graph.size).map(|_| random.below(4)).collect();
     let (mut cluster, ids) = with_lags(&lags, seed, &mut random);
     partition(&mut cluster, &ids, graph, onset, &mut random);
     let case = format!("seed {seed}, {onset:?}, IDs {ids:?}, lags {lags:?}, {graph:?}");
-    expect_stable_leader(&mut cluster, &case);
+    expect_stable_leader(&mut cluster, &case)
 }
 
 /// Checks each graph with a connected quorum after each onset, and returns their number.
 fn check_all(graphs: &[Graph]) -> usize {
     let live: Vec<&Graph> = graphs.iter().filter(|graph| graph.has_connected_quorum()).collect();
     let cases = live.iter().flat_map(|graph| ONSETS.map(|onset| (graph, onset)));
+    let mut split_votes = Vec::new();
     for ((graph, onset), number) in cases.zip(0..) {
-        (0..rounds()).for_each(|round| check(graph, onset, (round << 32) | number));
+        split_votes.extend((0..rounds()).map(|round| check(graph, onset, (round << 32) | number)));
     }
+    expect_rare(&split_votes);
     live.len()
 }
 
 fn check_samples(size: usize, one_way_percent: u64, count: u64) {
     let mut random = Random::new(size as u64 + one_way_percent);
     let graphs = std::iter::repeat_with(|| Graph::sampled(size, one_way_percent, &mut random));
+    let mut split_votes = Vec::new();
     for (graph, seed) in graphs.filter(Graph::has_connected_quorum).zip(0..count * rounds()) {
-        check(&graph, Random::new(seed).one_of(&ONSETS), seed);
+        split_votes.push(check(&graph, Random::new(seed).one_of(&ONSETS), seed));
     }
+    expect_rare(&split_votes);
 }
 
 #[test]
@@ -226,6 +274,15 @@ fn longer_log_that_cannot_win_does_not_block_its_only_neighbor() {
         cluster.routes.extend([((ids[0], ids[1]), Some(0)), ((ids[1], ids[0]), Some(0))]);
         expect_stable_leader(&mut cluster, &format!("{onset:?}"));
     }
+}
+
+/// Regression: a fixed deadline rejected this case, which commits after 5.4 s. Vertices 3 and 4
+/// cannot reach each other, and each needs the votes of 1 and 2. Each is next to one of these voters
+/// and 150 ms from the other, so they split the vote until their waits differ by more than that.
+#[test]
+fn candidates_that_cannot_reach_each_other_stop_splitting_the_vote() {
+    let graph = Graph::undirected(5, [(0, 1), (1, 2), (1, 3), (1, 4), (2, 3), (2, 4)]);
+    assert_eq!(check(&graph, Onset::Reset, 68_719_476_863), 3);
 }
 
 /// No quorum is mutually connected, but one node reaches all others and may have the highest ID.
