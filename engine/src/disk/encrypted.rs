@@ -241,11 +241,11 @@ fn decrypt_block(cipher: &mut dyn Cipher, tweak: u128, block: &mut [u8]) {
     }
 }
 
-/// Decrypts the content of the file at `path`, for tests that read a simulated disk directly.
+/// Decrypts the blocks at `offset` of a file, for tests that read a simulated disk directly.
 #[cfg(any(test, feature = "simulated"))]
-pub(crate) fn decrypt_file(cipher: &mut dyn Cipher, path: &str, content: &mut [u8]) {
+pub(crate) fn decrypt_file(cipher: &mut dyn Cipher, path: &str, offset: u64, content: &mut [u8]) {
     if let Storage::Ciphertext(first) = Storage::of(path) {
-        for (block, tweak) in content.chunks_exact_mut(BLOCK_BYTES).zip(tweaks(first, 0)) {
+        for (block, tweak) in content.chunks_exact_mut(BLOCK_BYTES).zip(tweaks(first, offset)) {
             decrypt_block(cipher, tweak, block);
         }
     }

@@ -353,6 +353,13 @@ impl SimDisk {
         self.core.lock().file_mut(path).map(|file| file.current.to_vec())
     }
 
+    /// Copies a file's current content from `offset` on to `out`, as far as the file exists.
+    pub fn read_at(&self, path: &str, offset: u64, out: &mut [u8]) {
+        if let Some(file) = self.core.lock().file_mut(path) {
+            file.current.read(offset, out);
+        }
+    }
+
     /// Returns a file's durable content, which survives power loss if its directory entry does.
     pub fn read_durable(&self, path: &str) -> Option<Vec<u8>> {
         self.core.lock().file_mut(path).map(|file| file.durable.to_vec())

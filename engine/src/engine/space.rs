@@ -84,6 +84,16 @@ impl<D: Disk> Engine<D> {
         waiting.chain(self.slots.held().map(|(slot, _)| dead(slot, false))).sum()
     }
 
+    /// Yields, for each log file in order, the salt that identifies its current segment, or `None`
+    /// if the file is free. A file that only pins keep from reuse counts as free.
+    #[cfg(feature = "simulated")]
+    pub fn segment_salts(&self) -> impl Iterator<Item = Option<u64>> {
+        (0..).take(self.slots.count()).map(|slot| {
+            let is_used = self.slots.is_open(slot) || self.slots.is_immutable(slot);
+            is_used.then(|| self.slots.salt(slot))
+        })
+    }
+
     /// Returns about how many bytes of log files hold the entries after `index`.
     pub fn log_bytes_after(&self, index: u64) -> u64 {
         self.log.bytes_after_entry(index)

@@ -39,7 +39,12 @@ impl TestKeyring {
 
     /// Decrypts the content of the file at `path` in such a directory.
     pub fn decrypt(path: &str, content: &mut [u8]) {
-        decrypt_file(&mut *TestKeyring::cipher(), path, content);
+        TestKeyring::decrypt_at(path, 0, content);
+    }
+
+    /// Like [`TestKeyring::decrypt`], for the blocks from `offset` on.
+    pub fn decrypt_at(path: &str, offset: u64, blocks: &mut [u8]) {
+        decrypt_file(&mut *TestKeyring::cipher(), path, offset, blocks);
     }
 }
 

@@ -4,9 +4,11 @@
 //! over its outbox: a [`Recorder`] for tests of the replica, or an outbox that delivers to clients.
 
 mod cluster;
+mod locations;
 mod node;
 mod recorder;
 
 pub use cluster::{Cluster, PeerQueue, STEP_US};
+pub use locations::LocationChecker;
 pub use node::{Node, Settings, charter, member};
 pub use recorder::Recorder;

@@ -22,6 +22,7 @@ use replica::bootstrap::{BootstrapPolicy, LocalNode, MembershipGate};
 use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::{ClusterId, LocalMembership, Member, MemberTable};
 use replica::peer_message::PeerMessage;
+use replica::simulated::LocationChecker;
 use replica::{
     Answer, Finding, HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions,
     ReplyTo, StateReloads,
@@ -195,6 +196,7 @@ struct Process {
     phase: Phase,
     local_watch_client: Option<LocalWatchClient>,
     replayer: Option<Replayer>,
+    locations: LocationChecker,
     znode_client: Option<ZnodeClient>,
     outsiders: Option<Outsiders>,
     quota_client: Option<QuotaClient>,
@@ -540,6 +542,7 @@ impl Node {
             service_clock: Arc::default(),
             local_watch_client: None,
             replayer: None,
+            locations: LocationChecker::new(self.disk.clone(), self.keyring.is_some()),
             stale_reader: None,
             znode_client: None,
             outsiders: None,
@@ -912,6 +915,12 @@ impl Node {
             }
             Exit::Failed(error.to_string())
         })?;
+        if !ctx.oracle.is_flipped(self.id, self.start)
+            && let Err(reason) =
+                process.locations.check(replica, self.plan.preserves_durable_data())
+        {
+            ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
+        }
         if replica.is_stopped() {
             let (is_stop_requested, ended) = (process.is_stopping, replica.ended());
             self.deliver(ctx);

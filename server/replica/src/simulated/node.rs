@@ -6,6 +6,7 @@ use engine::disk::simulated::{SimDisk, SimHandle};
 use engine::{Identity, OnDamage, Opened, Options};
 use raft::{Link, LogIndex, Micros, NodeId};
 
+use super::locations::LocationChecker;
 use crate::log_store::MEMBERSHIP_KIND;
 use crate::membership::{ClusterView, InitialMembership, LocalMembership, Member, MemberTable};
 use crate::{
@@ -98,6 +99,7 @@ pub struct Node<O: Outbox> {
     disk: SimDisk,
     /// The view of the cluster that the node presents in a handshake.
     view: ClusterView,
+    locations: LocationChecker,
 }
 
 impl<O: Outbox> Node<O> {
@@ -130,13 +132,21 @@ impl<O: Outbox> Node<O> {
         let LocalMembership { founding, admitted, .. } = charter;
         let roster = MemberTable::initial(&founding);
         let view = ClusterView { founding, admitted, index: LogIndex(0), roster };
-        Node { replica: replica.expect("the log recovers"), inputs: Vec::new(), disk, view }
+        let locations = LocationChecker::new(disk.clone(), settings.engine.keyring.is_some());
+        let replica = replica.expect("the log recovers");
+        Node { replica, inputs: Vec::new(), disk, view, locations }
     }
 
-    /// Runs an event-loop turn at the time `now_us`, which is also the wall clock.
+    /// Runs an event-loop turn at the time `now_us`, which is also the wall clock. Panics if a
+    /// location is then in a free log file.
     pub fn turn(&mut self, now_us: u64) -> Result<(), ReplicaError> {
         self.disk.advance(now_us);
-        self.replica.turn(Micros(now_us), now_us / 1_000, &mut self.inputs)
+        self.replica.turn(Micros(now_us), now_us / 1_000, &mut self.inputs)?;
+        let is_intact = self.disk.counters().flipped_bits == 0;
+        if let Err(reason) = self.locations.check(&self.replica, is_intact) {
+            panic!("node {}: {reason}", self.replica.raft().id());
+        }
+        Ok(())
     }
 
     /// Returns the input that tells a peer of a new link to this node.

@@ -127,6 +127,13 @@ impl Runs {
         self.slots.contains_key(&slot)
     }
 
+    /// Yields the request that reads each run, and whether the run is trusted.
+    #[cfg(feature = "simulated")]
+    pub fn requests(&self) -> impl Iterator<Item = (ValueRequest, bool)> {
+        let trusted = self.trusted.iter().map(|(_, run)| (run.request(), true));
+        trusted.chain(self.distrusted.iter().map(|run| (run.request(), false)))
+    }
+
     /// Distrusts the runs that hold changes of `revision` or a later one.
     pub(crate) fn distrust_from(&mut self, revision: u64) {
         let keys = self.after(position_before(revision)).map(|run| key_of(run.end).to_vec());

@@ -282,6 +282,17 @@ impl Run {
         Some(encoder.finish(second.end).bytes)
     }
 
+    /// Returns the requests for the previous values that the run does not embed, each with the
+    /// revision that replaced the value. A run from a peer has none.
+    #[cfg(feature = "simulated")]
+    pub fn previous_values(self) -> Vec<(u64, ValueRequest)> {
+        let changes = self.into_whole().into_iter().flat_map(|whole| whole.changes);
+        let request = |change: Change| {
+            Some((change.revision(), change.before.to_ref().value_request(&change.key.bytes())?))
+        };
+        changes.filter(|change| !change.before.is_absent()).filter_map(request).collect()
+    }
+
     /// Returns the changes as the window stores them, with their previous items.
     pub(crate) fn into_whole(mut self) -> Result<WholeRun, InvalidRun> {
         let decoded = std::mem::take(&mut self.changes);
