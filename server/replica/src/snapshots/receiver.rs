@@ -151,7 +151,11 @@ impl Receiver {
     /// Sets the local values that a new attempt may reuse. `checkpoint` is the index of the newest
     /// checkpoint, which keeps their log files allocated.
     pub(crate) fn reuse(&mut self, values: Option<ReusableValues>, checkpoint: u64) {
-        self.reuse_checkpoint = self.reuses_since().unwrap_or(checkpoint);
+        assert!(
+            self.reuses_since().is_none_or(|since| since == checkpoint),
+            "a checkpoint drops a paused download that has reused values"
+        );
+        self.reuse_checkpoint = checkpoint;
         self.reuse_upto = values.as_ref().map_or(0, ReusableValues::revision);
         self.body.restorer().set_reusable(values);
     }
