@@ -2,6 +2,7 @@
 //! millisecond.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::mpsc::Receiver;
 
 use bytes::{Bytes, BytesMut};
 use engine::{Options, ValueRequest};
@@ -11,8 +12,8 @@ use replica::membership::LocalMembership;
 use replica::peer_message::PeerMessage;
 use replica::simulated::{self, Recorder, STEP_US, Settings, charter};
 use replica::{
-    AcquireWait, Answer, ClientId, Finding, Input, KnownNodes, MembersRequest, Proposal, Replica,
-    ReplicaError, ReplyTo, SpaceNeed,
+    AcquireWait, Answer, ClientId, Finding, Input, Job, KnownNodes, MembersRequest, Proposal,
+    Replica, ReplicaError, ReplyTo, SpaceNeed,
 };
 use state::{Command, Origin, Outcome, State, Wait, encode_command};
 
@@ -21,6 +22,10 @@ pub(crate) struct Cluster {
     last_request: u64,
     /// Whether a follower rejects the test's requests or forwards them to the leader.
     if_not_leader: IfNotLeader,
+    is_intercepted: Option<fn(&PeerMessage) -> bool>,
+    /// The messages that were intercepted, with their receivers.
+    pub(crate) intercepted: Vec<(u64, PeerMessage)>,
+    jobs: Option<Receiver<Job>>,
 }
 
 impl Deref for Cluster {
@@ -49,7 +54,14 @@ impl Cluster {
             ..Settings::default()
         };
         let nodes = simulated::Cluster::new(ids, settings);
-        Cluster { nodes, last_request: 0, if_not_leader: IfNotLeader::Refuse }
+        Cluster {
+            nodes,
+            last_request: 0,
+            if_not_leader: IfNotLeader::Refuse,
+            is_intercepted: None,
+            intercepted: Vec::new(),
+            jobs: None,
+        }
     }
 
     /// Returns a cluster of three nodes and its leader, once the leader is ready.
@@ -128,6 +140,16 @@ impl Cluster {
         let is_held =
             |input: &mut Input| matches!(input, Input::Peer { message, .. } if is_held(message));
         self.inputs(id).extract_if(.., is_held).collect()
+    }
+
+    /// From now on, collects the matching messages to all nodes instead of delivering them.
+    pub(crate) fn intercept(&mut self, is_intercepted: fn(&PeerMessage) -> bool) {
+        self.is_intercepted = Some(is_intercepted);
+    }
+
+    /// From now on, each step runs the jobs of a queue that the test has taken from a node.
+    pub(crate) fn resume_jobs(&mut self, jobs: Receiver<Job>) {
+        self.jobs = Some(jobs);
     }
 
     pub(crate) fn reply_to(&mut self) -> ReplyTo {
@@ -281,6 +303,23 @@ impl Cluster {
     }
 
     pub(crate) fn step(&mut self) {
-        self.step_by(STEP_US).expect("no fault is injected");
+        self.step_for(STEP_US);
+    }
+
+    /// Like [`Cluster::advance`], with fewer and longer steps.
+    pub(crate) fn advance_seconds(&mut self, seconds: u64) {
+        (0..50 * seconds).for_each(|_| self.step_for(20 * STEP_US));
+    }
+
+    fn step_for(&mut self, us: u64) {
+        self.step_by(us).expect("no fault is injected");
+        self.jobs.iter().flat_map(Receiver::try_iter).for_each(|job| job());
+        let Some(is_intercepted) = self.is_intercepted else { return };
+        for id in self.nodes().map(|node| node.raft().id().0).collect::<Vec<_>>() {
+            for input in self.hold_back(id, is_intercepted) {
+                let Input::Peer { message, .. } = input else { unreachable!("it is a message") };
+                self.intercepted.push((id, message));
+            }
+        }
     }
 }

@@ -6,12 +6,16 @@ use engine::ValueRequest;
 use protocol::{ChangePosition, ErrorCode, KeyRange, Operation};
 use replica::peer_message::PeerMessage;
 use replica::{Answer, HistoryLimits, Input, MemoryLimits};
-use state::{Command, FEED_LEVEL, Origin, Run, encode_operations};
+use state::{Command, FEED_LEVEL, HistoryPart, Origin, Run, encode_operations};
 
 use crate::catch_up::{assert_has_first_value, overwrite};
 use crate::cluster::Cluster;
 use crate::corruption::corrupt;
 use crate::history_copies::report;
+
+mod receiver;
+mod sender;
+mod writer;
 
 /// The changes of one round of [`overwrite`], and the size of each value.
 const KEYS: usize = 20;
@@ -33,6 +37,53 @@ fn with_feed(rounds: u8) -> (Cluster, u64) {
     let (mut cluster, leader) = led_with_history(history);
     write(&mut cluster, leader, rounds);
     (cluster, leader)
+}
+
+/// Returns a cluster and its leader. On each node, the revisions up to 101 have left the window,
+/// and are in runs that end at 5, 9, and so on.
+pub(crate) fn with_small_feed() -> (Cluster, u64) {
+    let (mut cluster, leader) = led_with_history(HistoryLimits::default());
+    put_small(&mut cluster, leader, 100);
+    compact_window(&mut cluster, leader);
+    for node in 1..=3 {
+        cluster.await_state(node, |state| state.untrimmed() == 0);
+    }
+    (cluster, leader)
+}
+
+/// Overwrites one key `count` times, with values that are just too large to be inline.
+fn put_small(cluster: &mut Cluster, leader: u64, count: u8) {
+    let revision = cluster.read(leader, state::State::revision) + u64::from(count);
+    for number in 0..count {
+        let put = Command::Put { key: "small".into(), value: vec![number; 100].into() };
+        cluster.propose(leader, Origin::NONE, &put);
+    }
+    cluster.await_state(leader, |state| state.revision() == revision);
+}
+
+/// Removes all changes from the window of every node.
+fn compact_window(cluster: &mut Cluster, leader: u64) {
+    let revision = cluster.read(leader, state::State::revision) + 1;
+    cluster.execute(leader, &Command::CompactPart { part: HistoryPart::Window, revision });
+    for node in 1..=3 {
+        cluster.await_state(node, |state| state.feed().window_from() == revision);
+    }
+}
+
+pub(crate) fn has_runs(cluster: &mut Cluster, node: u64) -> bool {
+    cluster.read(node, |state| !state.feed().runs().is_empty())
+}
+
+fn discard_runs(cluster: &mut Cluster, node: u64) {
+    cluster.node(node).state().write().discard_runs();
+}
+
+pub(crate) fn is_history(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::FeedRun { .. } | PeerMessage::HistoryPage { .. })
+}
+
+fn is_pull(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::FeedPull { .. })
 }
 
 /// Writes, and waits until the leader has compacted its window.
@@ -314,7 +365,7 @@ fn small_runs_are_fetched_together() {
     };
     let runs = |cluster: &mut Cluster| cluster.read(follower, |state| state.feed().runs().len());
     let (expected, written) = (replay_all(&mut cluster), runs(&mut cluster));
-    cluster.node(follower).state().write().discard_runs();
+    discard_runs(&mut cluster, follower);
     assert_eq!(replay_all(&mut cluster)[..256 - KEYS], expected[..256 - KEYS]);
     let fetched = runs(&mut cluster);
     assert!(fetched < written / 4, "{written} runs were fetched as {fetched}");
@@ -361,7 +412,7 @@ fn leader_compacts_a_gap_that_no_member_can_fill() {
         await_rounds(&mut cluster, node, 4);
     }
     for node in 1..=3 {
-        cluster.node(node).state().write().discard_runs();
+        discard_runs(&mut cluster, node);
     }
     cluster
         .await_state(leader, |state| state.feed().first_revision() == state.feed().window_from());
@@ -379,14 +430,18 @@ fn follower_that_discards_its_feed_is_no_copy_until_it_has_fetched_it_again() {
     };
     await_rounds(&mut cluster, follower, 4);
     cluster.run_until(|cluster| is_copy(cluster).then_some(()));
-    cluster.node(follower).state().write().discard_runs();
+    discard_runs(&mut cluster, follower);
     for _ in 0..3_000 {
         cluster.hold_back(follower, |message| matches!(message, PeerMessage::FeedRun { .. }));
         cluster.step();
     }
     assert!(!is_copy(&mut cluster));
+    let jobs = cluster.node(follower).take_jobs();
     cluster.close_links(follower);
     cluster.reconnect(follower);
     await_rounds(&mut cluster, follower, 4);
+    cluster.advance_seconds(3);
+    assert!(!is_copy(&mut cluster), "no checkpoint has the fetched runs yet");
+    cluster.resume_jobs(jobs);
     cluster.run_until(|cluster| is_copy(cluster).then_some(()));
 }

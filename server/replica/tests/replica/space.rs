@@ -270,7 +270,7 @@ fn full_leader_can_transfer_leadership() {
 
 /// Captured log output.
 #[derive(Clone, Default)]
-struct Logged(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct Logged(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Logged {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
@@ -290,7 +290,7 @@ static SECOND: LazyLock<tracing::Dispatch> =
 
 impl Logged {
     /// Captures this thread's warnings until the guard is dropped.
-    fn warnings() -> (Logged, tracing::subscriber::DefaultGuard) {
+    pub(crate) fn warnings() -> (Logged, tracing::subscriber::DefaultGuard) {
         LazyLock::force(&SECOND);
         let (logged, level) = (Logged::default(), tracing::Level::WARN);
         let writer = logged.clone();
@@ -299,7 +299,7 @@ impl Logged {
         (logged, tracing::subscriber::set_default(lines))
     }
 
-    fn count(&self, what: &str) -> usize {
+    pub(crate) fn count(&self, what: &str) -> usize {
         let bytes = self.0.lock();
         String::from_utf8_lossy(&bytes).lines().filter(|line| line.contains(what)).count()
     }

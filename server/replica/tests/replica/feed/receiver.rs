@@ -1,0 +1,144 @@
+//! How a node fetches a gap of its feed, and when the leader compacts it. Most tests intercept the
+//! requests, and answer in place of the peers.
+
+use bytes::Bytes;
+use replica::peer_message::PeerMessage;
+use state::fuzzing::harness::{Node, put};
+use state::{FEED_LEVEL, Origin, Run, RunSize};
+
+use super::{discard_runs, has_runs, is_pull, replay, with_small_feed};
+use crate::cluster::Cluster;
+use crate::space::Logged;
+
+/// Returns a cluster that intercepts requests for the feed, and its leader, which has no runs.
+fn with_gap() -> (Cluster, u64) {
+    let (mut cluster, leader) = with_small_feed();
+    cluster.intercept(is_pull);
+    discard_runs(&mut cluster, leader);
+    (cluster, leader)
+}
+
+/// Returns the receiver and the ID of the next request.
+fn next_pull(cluster: &mut Cluster) -> (u64, u64) {
+    let (peer, pull) = cluster.run_until(|cluster| cluster.intercepted.pop());
+    let PeerMessage::FeedPull { id, .. } = pull else { panic!("{pull:?}") };
+    (peer, id)
+}
+
+/// Answers the next request of `node`, and returns the peer that was asked.
+fn answer(cluster: &mut Cluster, node: u64, held_from: u64, bytes: Bytes) -> u64 {
+    let (peer, id) = next_pull(cluster);
+    cluster.deliver(peer, node, PeerMessage::FeedRun { id, held_from: held_from.into(), bytes });
+    peer
+}
+
+/// Gives the leader time to compact, and returns the first revision of its feed.
+fn settled_floor(cluster: &mut Cluster, leader: u64) -> u64 {
+    cluster.advance_seconds(2);
+    cluster.read(leader, |state| state.feed().first_revision())
+}
+
+#[test]
+fn gap_is_not_compacted_while_a_member_is_unreachable() {
+    let (mut cluster, leader) = with_small_feed();
+    let (follower, absent) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.close_links(absent);
+    discard_runs(&mut cluster, leader);
+    discard_runs(&mut cluster, follower);
+    assert_eq!(settled_floor(&mut cluster, leader), 1);
+    cluster.reconnect(absent);
+    assert!(cluster.run_until(|cluster| replay(cluster, leader)).into_iter().eq(0..100));
+}
+
+#[test]
+fn leader_proposes_one_compaction_of_only_what_every_peer_lacks() {
+    for held_from in [[9, 21], [21, 9]] {
+        let (mut cluster, leader) = with_gap();
+        let peers = held_from.map(|from| answer(&mut cluster, leader, from, Bytes::new()));
+        for peer in peers {
+            cluster.disk(peer).stall(100_000);
+        }
+        let last = cluster.node(leader).raft().last_index().0;
+        cluster.advance(100);
+        assert_eq!(cluster.node(leader).raft().last_index().0, last + 1);
+        assert_eq!(settled_floor(&mut cluster, leader), 10);
+    }
+}
+
+#[test]
+fn only_the_leader_gives_up_a_gap() {
+    let (logged, _guard) = Logged::warnings();
+    let (mut cluster, leader) = with_small_feed();
+    cluster.intercept(is_pull);
+    for (node, warnings) in [(leader % 3 + 1, 0), (leader, 1)] {
+        discard_runs(&mut cluster, node);
+        for _ in 0..2 {
+            answer(&mut cluster, node, 9, Bytes::new());
+        }
+        next_pull(&mut cluster);
+        assert_eq!(logged.count("no member has all changes"), warnings);
+    }
+}
+
+#[test]
+fn answers_about_a_corrupt_run_compact_neither_it_nor_an_earlier_gap() {
+    let (mut cluster, leader) = with_small_feed();
+    cluster.intercept(is_pull);
+    let run = cluster.read(leader, |state| state.feed().run_after(41.into())).unwrap().unwrap();
+    assert!(cluster.node(leader).state().write().runs_mut().distrust(&run));
+    for _ in 0..2 {
+        answer(&mut cluster, leader, 101, Bytes::new());
+    }
+    assert_eq!(settled_floor(&mut cluster, leader), 1);
+    discard_runs(&mut cluster, leader);
+    assert_eq!(settled_floor(&mut cluster, leader), 1);
+}
+
+#[test]
+fn request_ends_with_its_link_or_its_timeout_but_not_with_an_earlier_reply() {
+    let (mut cluster, leader) = with_gap();
+    let (first, id) = next_pull(&mut cluster);
+    cluster.reconnect(first);
+    assert_ne!(next_pull(&mut cluster).0, first);
+    let late = PeerMessage::FeedRun { id, held_from: 101.into(), bytes: Bytes::new() };
+    cluster.deliver(first, leader, late);
+    cluster.advance_seconds(59);
+    assert_eq!(cluster.intercepted, []);
+    assert_eq!(next_pull(&mut cluster).0, first);
+}
+
+#[test]
+fn next_request_waits_until_the_last_run_is_durable() {
+    let (mut cluster, leader) = with_gap();
+    let (peer, pull) = cluster.run_until(|cluster| cluster.intercepted.pop());
+    cluster.disk(leader).stall(200_000);
+    cluster.deliver(leader, peer, pull);
+    next_pull(&mut cluster);
+    assert!(has_runs(&mut cluster, leader));
+}
+
+#[test]
+fn peer_is_not_asked_unless_it_supports_the_feed() {
+    let (mut cluster, leader) = with_gap();
+    let (old, level) = (leader % 3 + 1, FEED_LEVEL - 1);
+    cluster.deliver(old, leader, PeerMessage::Levels { state: level, supported: level });
+    for _ in 0..2 {
+        assert_ne!(answer(&mut cluster, leader, 1, Bytes::new()), old);
+    }
+}
+
+#[test]
+fn invalid_or_oversized_run_is_requested_from_another_peer() {
+    let (mut cluster, leader) = with_gap();
+    let value = "v".repeat(cluster.node(leader).engine().entry_bytes_max());
+    let mut peer = Node::new();
+    peer.raise(FEED_LEVEL);
+    peer.outcome(Origin::NONE, put("key", &value));
+    let size = RunSize { changes: 1, record_bytes_max: usize::MAX };
+    let own = peer.state.feed().unwritten(1, 1).unwrap().encode(size).remove(0);
+    let own = Run::decode(own.bytes().clone()).unwrap();
+    let oversized = own.for_peer(&(own.start()..own.end()), &[value.into()]);
+    let replies = [Bytes::from_static(b"invalid"), oversized, Bytes::new()];
+    let [first, second, third] = replies.map(|bytes| answer(&mut cluster, leader, 1, bytes));
+    assert!(first != second && second != third && !has_runs(&mut cluster, leader));
+}
