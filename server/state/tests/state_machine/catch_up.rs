@@ -6,6 +6,8 @@ use state::fuzzing::harness::{Node, delete, put, restore};
 use state::mutant::Mutant;
 use state::{Backfill, NextPage, Origin, Restorer, Retention, ReusableValues, SCALE_LEVEL};
 
+use crate::large_deletes::{apply_in_steps, delete_from, filled};
+
 fn node_with(puts: &[(&str, &str)]) -> Node {
     let mut node = Node::new();
     node.raise(SCALE_LEVEL);
@@ -78,6 +80,29 @@ fn value_is_reused_only_if_the_same_change_wrote_it() {
         panic!("values of other revisions were reused")
     };
     assert!(error.to_string().contains("its value is omitted"), "{error}");
+}
+
+#[test]
+fn value_is_not_reused_if_only_its_content_or_its_create_revision_differs() {
+    let [value, other] = ["v", "w"].map(|text| text.repeat(1_000));
+    let snapshot = state_snapshot(&node_with(&[("a", ""), ("b", ""), ("a", &value)]), 4);
+    for puts in [[("a", ""), ("b", ""), ("a", &other)], [("b", ""), ("a", ""), ("a", &value)]] {
+        let mut restorer = Restorer::for_peer(300);
+        restorer.set_reusable(ReusableValues::of(&node_with(&puts).state));
+        let error = restorer.push(&snapshot).unwrap_err();
+        assert!(error.to_string().contains("its value is omitted"), "{error}");
+    }
+}
+
+#[test]
+fn no_value_is_reused_within_an_entry_or_from_a_corrupt_state() {
+    let mut node = filled(None, 100);
+    let (_, steps) = apply_in_steps(&mut node, delete_from("010"), |state| {
+        assert!(ReusableValues::of(state).is_none());
+    });
+    assert!(steps > 1 && ReusableValues::of(&node.state).is_some());
+    node.state.quarantine();
+    assert!(ReusableValues::of(&node.state).is_none());
 }
 
 #[test]

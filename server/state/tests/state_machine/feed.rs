@@ -12,6 +12,9 @@ use state::{
 use crate::golden::{check, history_commands, lease_commands};
 use crate::shorthands::{execute, node_at, transact};
 
+mod directory;
+mod runs;
+
 const SIZE: RunSize = RunSize { changes: 2, record_bytes_max: 1 << 20 };
 
 /// A change with its time and values, which compares equal on all nodes.

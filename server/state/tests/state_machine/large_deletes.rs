@@ -17,7 +17,7 @@ use crate::tree::{open_session, tree_command, write_as};
 
 const STEP_KEYS: u64 = 30;
 
-fn filled(level: Option<u16>, keys: u32) -> Node {
+pub(crate) fn filled(level: Option<u16>, keys: u32) -> Node {
     let mut node = Node::new();
     if let Some(level) = level {
         node.raise(level);
@@ -29,13 +29,17 @@ fn filled(level: Option<u16>, keys: u32) -> Node {
     node
 }
 
-fn delete_from(start: &str) -> Command {
+pub(crate) fn delete_from(start: &str) -> Command {
     Command::DeleteRange { start: bytes(start), end: None }
 }
 
 /// Applies a command in small steps, and calls `look` between the steps. Returns the outcome and
 /// the number of steps.
-fn apply_in_steps(node: &mut Node, command: Command, look: impl Fn(&State)) -> (Outcome, u32) {
+pub(crate) fn apply_in_steps(
+    node: &mut Node,
+    command: Command,
+    look: impl Fn(&State),
+) -> (Outcome, u32) {
     let index = node.state.applied_index() + 1;
     let payload = entry(1_000 + index, &[(Origin::NONE, command)]);
     let (place, loaded) = (node.log.put(&payload), LoadedValues::new());
