@@ -30,6 +30,8 @@ mod watches;
 
 const CLUSTER: u128 = 77;
 const MS: u64 = 1_000;
+/// The deadline of every loop that advances the clock until a condition holds.
+const TIME_MAX: Micros = Micros(3_600_000 * MS);
 
 /// A request that a scripted node has received.
 #[derive(Clone, Debug)]
@@ -296,6 +298,7 @@ impl World {
     /// way.
     fn advance(&mut self, micros: u64) {
         let until = self.now.plus(micros);
+        assert!(until < TIME_MAX, "the test still waits after an hour of simulated time");
         let mut turns = 0;
         while self.core.wake_at() <= until {
             assert!(self.core.wake_at() > self.now || turns < 1_000, "the core is busy-looping");
@@ -579,6 +582,27 @@ fn unanswered_write_is_retried_after_graceful_shutdown() {
     world.welcome("a:1", 1, None);
     world.answer("a:1", PUT_DONE);
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
+}
+
+#[test]
+fn unanswered_write_is_unknown_after_any_other_connection_error() {
+    for error in [
+        refusal(ErrorCode::ShuttingDown, Certainty::Unknown),
+        refusal(ErrorCode::BadFrame, Certainty::NotDone),
+    ] {
+        let mut world = World::with_leader();
+        let write = world.call(put(), 5_000 * MS);
+        world.answer_to("a:1", 0, &error);
+        assert_eq!(world.certainty(write), Certainty::Unknown, "{error:?}");
+    }
+}
+
+#[test]
+fn applied_write_is_not_retried_after_a_retryable_error() {
+    let mut world = World::with_leader();
+    let write = world.call(put(), 5_000 * MS);
+    world.answer("a:1", refusal(ErrorCode::Unavailable, Certainty::Done));
+    assert_eq!(world.certainty(write), Certainty::Done);
 }
 
 #[test]

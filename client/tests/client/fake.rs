@@ -5,14 +5,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    DiskStatus, Error, ErrorCode, Expect, HANDSHAKE_BODY_BYTES_MAX, Hello, Item, LeaderHint,
-    Limits, LockHolder, NodeStatus, Origin, RangeReply, Request, Response, Role, Stat,
+    Certainty, DiskStatus, Error, ErrorCode, Expect, HANDSHAKE_BODY_BYTES_MAX, Hello, Item,
+    LeaderHint, Limits, LockHolder, NodeStatus, Origin, RangeReply, Request, Response, Role, Stat,
     StreamRequest, Wait, Welcome, frame,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+
+use crate::in_time;
 
 pub(crate) mod bulk;
 mod history;
@@ -29,6 +31,8 @@ pub(crate) enum Fault {
     ApplyAndDisconnect,
     /// The node responds to the next handshake with bytes that are not a valid protocol frame.
     GarbageHandshake,
+    /// The node responds to the next transaction or scan with this error, and does not execute it.
+    Reject(ErrorCode, Certainty),
 }
 
 pub(crate) struct Fake {
@@ -130,6 +134,11 @@ impl Fake {
         self.shared.state().version_max = Some(version);
     }
 
+    /// Limits the keys in each page of a scan.
+    pub(crate) fn set_page_keys_max(&self, keys: usize) {
+        self.shared.state().history.page_keys_max = Some(keys);
+    }
+
     /// Postpones all puts, transactions and scans.
     pub(crate) fn pause(&self) {
         self.shared.state().paused = Some(Vec::new());
@@ -175,9 +184,12 @@ impl Fake {
     /// Waits until the node's state satisfies `condition`.
     pub(crate) async fn until(&self, condition: impl Fn(&State) -> bool) {
         let mut changed = self.shared.changed.subscribe();
-        while !condition(&self.shared.state()) {
-            changed.changed().await.unwrap();
-        }
+        in_time(async {
+            while !condition(&self.shared.state()) {
+                changed.changed().await.unwrap();
+            }
+        })
+        .await;
     }
 }
 
@@ -380,6 +392,12 @@ impl State {
         request: Request,
         to: &mpsc::UnboundedSender<BytesMut>,
     ) -> Option<Response> {
+        if let Some(Fault::Reject(code, certainty)) = self.fault
+            && matches!(request, Request::Transaction { .. } | Request::Scan(_))
+        {
+            self.fault = None;
+            return Some(Response::Error(Error::new(code, certainty, "injected")));
+        }
         match request {
             Request::Ping => Some(Response::Pong),
             Request::Put { key, value, .. } => {

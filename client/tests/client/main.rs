@@ -13,6 +13,23 @@ mod public_names;
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Awaits `future`, and panics after a minute. Unlike `tokio::time::timeout`, it does not poll the
+/// future at the deadline, which would hide a lost wakeup.
+#[track_caller]
+fn in_time<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let (caller, future) = (std::panic::Location::caller(), Box::pin(future));
+    async move {
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(TIMEOUT) => panic!("the wait at {caller} timed out"),
+            output = future => output,
+        }
+    }
+}
 
 #[test]
 fn client_core_corpus_completes_every_call_once() {

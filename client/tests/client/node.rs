@@ -2,8 +2,10 @@
 
 mod batches;
 mod cancellation;
+mod drafts;
 mod ergonomics;
 mod lifetimes;
+mod records;
 
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use client::{
 use protocol::{Certainty, ErrorCode, Expect, Hello, Origin, Request, Response};
 
 use crate::fake::{self, Fake, Fault, proxy};
+use crate::in_time;
 
 fn client(endpoints: &[&Fake]) -> Client {
     let endpoints: Vec<String> = endpoints.iter().map(|node| node.addr()).collect();
@@ -171,7 +174,8 @@ async fn released_lock_is_granted_to_next_waiter() {
     node.until(|state| state.waiters == 1).await;
     let token = guard.token();
     guard.release().await.unwrap();
-    let guard = waiting.await.unwrap().unwrap().expect("`Wait::Forever` does not time out");
+    let guard =
+        in_time(waiting).await.unwrap().unwrap().expect("`Wait::Forever` does not time out");
     assert!(guard.token() > token);
 }
 
@@ -206,7 +210,7 @@ async fn guard_learns_that_its_session_is_lost() {
     node.end_all_sessions();
     let error = session.put("a", "1").await.expect_err("the session has ended");
     assert_eq!(error.code(), ErrorCode::SessionUnknown);
-    assert!(guard.lost().await.contains("no such session"));
+    assert!(in_time(guard.lost()).await.contains("no such session"));
     assert!(guard.is_lost());
     let error = session.put("a", "1").await.expect_err("the session stays lost");
     assert_eq!(error.certainty(), Certainty::NotDone);
@@ -259,7 +263,7 @@ async fn connection_matches_many_replies_to_their_requests() {
     expected.push(connection.submit(&Request::Ping));
     let mut replies = Vec::new();
     while replies.len() < expected.len() {
-        connection.exchange(&mut replies).await.unwrap();
+        in_time(connection.exchange(&mut replies)).await.unwrap();
     }
     assert_eq!(connection.queued_bytes(), 0);
     let answered: Vec<u64> = replies.iter().map(|reply| reply.request_id).collect();
@@ -274,8 +278,9 @@ async fn broken_connection_leaves_requests_unknown() {
     let mut connection = Connection::connect(&node.addr(), &Hello::new("test")).await.unwrap();
     node.inject(Fault::ApplyAndDisconnect);
     connection.submit_put(Origin::NONE, b"k", b"v");
-    let error =
-        connection.exchange(&mut Vec::new()).await.expect_err("the node closed the connection");
+    let error = in_time(connection.exchange(&mut Vec::new()))
+        .await
+        .expect_err("the node closed the connection");
     assert_eq!(error.certainty(), Certainty::Unknown);
 }
 
@@ -303,7 +308,8 @@ async fn waiting_acquire_rejoins_queue_in_new_session() {
     node.end_session(holder.id() + 1);
     node.until(|state| state.waiters == 1).await;
     guard.release().await.unwrap();
-    let guard = waiting.await.unwrap().unwrap().expect("`Wait::Forever` does not time out");
+    let guard =
+        in_time(waiting).await.unwrap().unwrap().expect("`Wait::Forever` does not time out");
     assert_eq!(guard.session().id(), holder.id() + 2);
 }
 
@@ -361,7 +367,7 @@ async fn catch_up(watcher: &mut Watcher) -> Vec<u64> {
     watcher.request_progress();
     let mut revisions = Vec::new();
     loop {
-        let events = watcher.next().await.expect("the node is healthy");
+        let events = in_time(watcher.next()).await.expect("the node is healthy");
         if events.is_empty() {
             return revisions;
         }
@@ -414,7 +420,7 @@ async fn repeated_progress_request_discards_the_earlier_result() {
     let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
     client.put("k", "v").await.unwrap();
     watcher.request_progress();
-    assert_eq!(watcher.next().await.unwrap().len(), 1);
+    assert_eq!(in_time(watcher.next()).await.unwrap().len(), 1);
     let newest = client.put("k", "v").await.unwrap();
     assert_eq!(catch_up(&mut watcher).await, [newest]);
 }
@@ -454,7 +460,7 @@ async fn watcher_reports_compaction_on_every_call() {
     let newest = client.put("k", "v").await.unwrap();
     client.compact(newest).await.unwrap();
     for _ in 0..2 {
-        assert_eq!(watcher.next().await.unwrap_err().code(), ErrorCode::Compacted);
+        assert_eq!(in_time(watcher.next()).await.unwrap_err().code(), ErrorCode::Compacted);
         assert_eq!(watcher.upto(), Some(1.into()));
     }
 }
@@ -467,10 +473,10 @@ async fn watcher_retries_an_error_that_it_did_not_wait_for() {
     assert_eq!(catch_up(&mut watcher).await, []);
     node.fail_watches(ErrorCode::Internal);
     let revision = client.put("k", "v").await.unwrap();
-    assert_eq!(watcher.next().await.unwrap()[0].revision, revision);
+    assert_eq!(in_time(watcher.next()).await.unwrap()[0].revision, revision);
 
     let (result, ()) =
-        tokio::join!(watcher.next(), async { node.fail_watches(ErrorCode::Internal) });
+        tokio::join!(in_time(watcher.next()), async { node.fail_watches(ErrorCode::Internal) });
     assert_eq!(result.unwrap_err().code(), ErrorCode::Internal);
 }
 

@@ -263,3 +263,40 @@ fn node_that_declines_is_skipped_in_the_search_for_a_leader() {
     }
     assert!(world.has_request("b:1") && !world.has_request("a:1"));
 }
+
+/// Sends large reads and then `write`, abandons the reads, and answers the first of them late.
+/// Returns the write's ticket, and whether the client has closed the connection.
+fn write_behind_unwanted_responses(
+    world: &mut World,
+    write: impl FnOnce(&mut World) -> Ticket,
+) -> (Ticket, bool) {
+    let reads: Vec<Ticket> = (0..8).map(|_| world.call(get(), 5_000 * MS)).collect();
+    let (write, conn) = (write(world), world.link("a:1"));
+    for read in reads {
+        world.core.abandon(world.now, read);
+    }
+    world.now = world.now.plus(1_000 * MS);
+    let value = Bytes::from(vec![7; 1 << 20]);
+    let item =
+        protocol::Item { value, create_revision: 2, mod_revision: 2, version: 1, session: 0 };
+    world.answer("a:1", Response::Get { revision: 2, item: Some(item) });
+    (write, !world.addrs.contains_key(&conn))
+}
+
+#[test]
+fn connection_with_unwanted_responses_stays_open_for_a_sessionless_write() {
+    let mut world = World::with_leader();
+    let (write, is_closed) =
+        write_behind_unwanted_responses(&mut world, |it| it.call(put(), 5_000 * MS));
+    assert!(!is_closed && !world.done.contains_key(&write));
+}
+
+#[test]
+fn write_on_a_replaced_connection_counts_as_sent() {
+    let (mut world, session) = World::with_session();
+    let (write, is_closed) =
+        write_behind_unwanted_responses(&mut world, |it| it.call_in(session, put(), 5_000 * MS));
+    assert!(is_closed);
+    world.answer("a:1", refusal(ErrorCode::ResourceExhausted, Certainty::NotDone));
+    assert_eq!(world.certainty(write), Certainty::Unknown);
+}

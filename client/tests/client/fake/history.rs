@@ -12,6 +12,7 @@ use protocol::{
 pub(crate) struct History {
     changes: Vec<(Bytes, KeyChange)>,
     compacted: u64,
+    pub(super) page_keys_max: Option<usize>,
 }
 
 impl History {
@@ -47,7 +48,9 @@ impl History {
                 if scan.order == Order::Descending {
                     items.reverse();
                 }
-                let more = truncate(&mut items, scan.limit);
+                let keys_max = self.page_keys_max.unwrap_or(usize::MAX);
+                let more = truncate(&mut items, scan.limit) || items.len() > keys_max;
+                items.truncate(keys_max);
                 Ok(Response::Range { revision, items, more })
             }
             Request::History { key, before, limit, .. } => {

@@ -95,7 +95,12 @@ async fn callers_wait_for_room_in_the_queue_and_locks_do_not() {
     let late = client.with_timeout(Duration::from_millis(10)).get("k").await.unwrap_err();
     assert!(late.to_string().contains("`queue_bytes_max`"), "{late}");
     assert_eq!((late.code(), late.certainty()), (ErrorCode::Timeout, Certainty::NotDone));
-    client.acquire("l", Wait::Forever, TTL, "test").await.unwrap().release().await.unwrap();
+    in_time(client.acquire("l", Wait::Forever, TTL, "test"))
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 
     assert_eq!(node.resume(), 2);
     assert!(puts.await.iter().all(Result::is_ok));

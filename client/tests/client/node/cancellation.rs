@@ -41,7 +41,7 @@ impl Cut {
                 return Some(output);
             }
             if poll < self.polls || self.turns.is_none() {
-                woken.0.notified().await;
+                in_time(woken.0.notified()).await;
             }
         }
         for _ in 0..self.turns.unwrap_or(0) {
@@ -248,7 +248,7 @@ async fn cancel_safe_methods_lose_nothing() {
             let mut observer = it.client.observe("l");
             let first = cut.run(observer.next()).await;
             if first.is_none() {
-                assert_eq!(observer.next().await.unwrap().unwrap().value, "me");
+                assert_eq!(in_time(observer.next()).await.unwrap().unwrap().value, "me");
             }
             first
         },

@@ -71,6 +71,6 @@ async fn pages_watchers_and_observers_are_streams() {
     let pages = client.pages(Scan { limit: 1, ..Scan::new(KeyRange::all()) });
     assert_eq!(pages.try_collect::<Vec<_>>().await.unwrap().len(), 2);
     let mut sizes = client.mirror(KeyRange::all()).map_ok(|events| events.len());
-    assert_eq!(sizes.next().await, Some(Ok(2)));
-    assert_eq!(client.observe("l").try_next().await, Ok(Some(None)));
+    assert_eq!(in_time(sizes.next()).await, Some(Ok(2)));
+    assert_eq!(in_time(client.observe("l").try_next()).await, Ok(Some(None)));
 }

@@ -119,7 +119,7 @@ async fn results_own_no_more_memory_than_they_show() {
     client.put("b", "small").await.unwrap();
     let got = client.get("a").await.unwrap().item.unwrap();
     let mut page = client.range(KeyRange::all(), 0).await.unwrap().items;
-    let mut events = watcher.next().await.unwrap();
+    let mut events = in_time(watcher.next()).await.unwrap();
     let (listed, event) = (page.remove(0), events.remove(0));
     for kept in [got.value, listed.key, listed.item.value, event.key, event.item.unwrap().value] {
         let owned = kept.try_into_mut().expect("the allocation is not shared");
