@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"strings"
@@ -28,12 +29,30 @@ func must[T any](value T, err error) T {
 
 func answerPut(r fakeRequest) { r.reply(wire.PutDone, 12) }
 
+func hangUp(r fakeRequest) { r.conn.Close() }
+
+// deletion answers a watch with one event.
+func deletion(key string, revision uint64) func(fakeRequest) {
+	return func(r fakeRequest) {
+		r.send(wire.Events, func(e *wire.Encoder) {
+			e.Uint64(revision)
+			e.Uint64(0)
+			e.Bool(false)
+			e.Len(1)
+			e.Uint64(revision)
+			e.Uint64(0)
+			e.String("")
+			e.String(key)
+			e.Uint16(0)
+		})
+	}
+}
+
 func refuseWith(code Code, certainty uint8) func(fakeRequest) {
 	return func(r fakeRequest) { r.refuse(code, certainty) }
 }
 
 func TestWriteIsRepeatedOnlyIfThatIsSafe(t *testing.T) {
-	hangUp := func(r fakeRequest) { r.conn.Close() }
 	farewell := func(code Code, certainty uint8) func(fakeRequest) {
 		return func(r fakeRequest) {
 			r.ID = 0
@@ -52,6 +71,7 @@ func TestWriteIsRepeatedOnlyIfThatIsSafe(t *testing.T) {
 		"expired login":     {false, farewell(ErrUnavailable, 2), answerPut, ErrUnavailable, Unknown, 1},
 		"lost leadership":   {false, refuseWith(ErrLeadershipLost, 2), answerPut, ErrLeadershipLost, Unknown, 1},
 		"lost connection":   {false, hangUp, answerPut, ErrOutcomeUnknown, Unknown, 1},
+		"applied":           {false, refuseWith(ErrUnavailable, 1), answerPut, ErrUnavailable, Done, 1},
 		"unknown code":      {false, refuseWith(999, 0), answerPut, Code(999), NotDone, 1},
 		"unknown certainty": {false, refuseWith(ErrUnavailable, 7), answerPut, ErrUnavailable, Unknown, 1},
 		"session":           {true, hangUp, answerPut, nil, Done, 2},
@@ -73,6 +93,97 @@ func TestWriteIsRepeatedOnlyIfThatIsSafe(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWriteOnAReplacedConnectionCountsAsSent(t *testing.T) {
+	for name, c := range map[string]struct {
+		inSession bool
+		// late is what the node does on the old connection after its replacement.
+		late      func(fakeRequest)
+		want      error
+		certainty Certainty
+		attempts  int
+	}{
+		"late reply": {false, answerPut, nil, Done, 1},
+		"lost reply": {false, hangUp, ErrOutcomeUnknown, Unknown, 1},
+		"session":    {true, answerPut, ErrResourceExhausted, Unknown, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+				kv := n.client.KV
+				if c.inSession {
+					kv = must(n.client.NewSession(t.Context())).KV
+				}
+				n.handle(wire.Put, inTurn(func(r fakeRequest) {
+					synctest.Wait()
+					n.client.data.current.Swap(nil).retire()
+					c.late(r)
+				}, refuseWith(ErrResourceExhausted, 0)))
+				_, err := kv.Put(t.Context(), "key", nil)
+				if wantError(t, err, c.want, c.certainty); n.count(wire.Put) != c.attempts {
+					t.Errorf("%d attempts, want %d", n.count(wire.Put), c.attempts)
+				}
+			})
+		})
+	}
+}
+
+func TestOnlyUnsentWritesOfABrokenConnectionAreRepeated(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		broken := make(chan struct{})
+		n.handle(wire.Put, inTurn(answerPut, func(r fakeRequest) { <-broken; hangUp(r) }, answerPut))
+		var group sync.WaitGroup
+		put := func(ctx context.Context, want error, certainty Certainty) {
+			group.Go(func() {
+				_, err := n.client.Put(ctx, "key", nil)
+				wantError(t, err, want, certainty)
+			})
+			synctest.Wait()
+		}
+		ctx := t.Context()
+		must(n.client.Put(ctx, "key", nil))
+		synctest.Wait()
+		put(ctx, ErrOutcomeUnknown, Unknown) // The node has read this write.
+		put(ctx, ErrOutcomeUnknown, Unknown) // This write blocks the writer.
+		put(ctx, nil, Done)                  // This write is only encoded.
+		n.client.data.connection().pause(time.Second)
+		put(ctx, nil, Done) // This write and the next one are queued.
+		abandoned, cancel := context.WithCancel(ctx)
+		put(abandoned, context.Canceled, NotDone)
+		cancel()
+		synctest.Wait()
+		close(broken)
+		group.Wait()
+	})
+}
+
+// Each of these events can occur after a call has chosen its connection.
+func TestCallIsNotSentAfterItsContextScopeOrConnectionHasEnded(t *testing.T) {
+	for _, event := range []string{"context", "scope", "retired", "closed"} {
+		withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+			// An unanswered write keeps a retired connection open.
+			go n.client.Put(t.Context(), "key", nil)
+			synctest.Wait()
+			conn := n.client.data.connection()
+			ctx, cancel := context.WithCancel(t.Context())
+			scope, endScope := context.WithCancel(t.Context())
+			call := newCall(ctx, operation{request: emptyRequest(wire.Ping), lane: conn.lane, scope: scope})
+			map[string]func(){
+				"context": cancel, "scope": endScope, "retired": conn.retire, "closed": func() { conn.close(errNoReply) },
+			}[event]()
+			if failure := call.exchange(conn); failure != errNotSent {
+				t.Errorf("%s: got %v; want %v", event, failure, errNotSent)
+			}
+		})
+	}
+}
+
+func TestFailedReadNeverHasAnUnknownOutcome(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.Get, refuseWith(ErrInternal, 2))
+		_, err := n.client.Get(t.Context(), "key")
+		wantError(t, err, ErrInternal, NotDone)
+	})
 }
 
 func TestMalformedReplyIsAnError(t *testing.T) {
@@ -182,29 +293,47 @@ func TestSecretStaysOnTheMachineWithoutTLS(t *testing.T) {
 
 func TestWatchReportsAnOutageAndThenContinues(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
-		deletion := func(revision uint64) func(fakeRequest) {
-			return func(r fakeRequest) {
-				r.send(wire.Events, func(e *wire.Encoder) {
-					e.Uint64(revision)
-					e.Uint64(0)
-					e.Bool(false)
-					e.Len(1)
-					e.Uint64(revision)
-					e.Uint64(0)
-					e.String("")
-					e.String("key")
-					e.Uint16(0)
-				})
-			}
-		}
-		n.handle(wire.WatchOpen, inTurn(func(r fakeRequest) { deletion(1)(r); r.conn.Close() }, refuseWith(ErrUnavailable, 0)))
+		n.handle(wire.WatchOpen, inTurn(func(r fakeRequest) { deletion("key", 1)(r); r.conn.Close() }, refuseWith(ErrUnavailable, 0)))
 		watcher := must(n.client.Watch(t.Context(), Key("key")))
 		must(watcher.Next(t.Context()))
 		_, err := watcher.Next(t.Context())
 		wantError(t, err, ErrTimeout, NotDone)
-		n.handle(wire.WatchOpen, deletion(2))
+		n.handle(wire.WatchOpen, deletion("key", 2))
 		if events := must(watcher.Next(t.Context())); events[0].Revision != 2 {
 			t.Errorf("got %+v", events)
 		}
+	})
+}
+
+func emptyPage(revision uint64, more bool) func(fakeRequest) {
+	return func(r fakeRequest) {
+		r.send(wire.RangePage, func(e *wire.Encoder) { e.Uint64(revision); e.Bool(more); e.Len(0) })
+	}
+}
+
+func TestFollowWatchesFromTheRevisionOfEachScan(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		first := RecordKey("log/", 5)
+		watchAfter := func(revision uint64) func(fakeRequest) {
+			return func(r fakeRequest) {
+				var e wire.Encoder
+				e.Begin(nil, valueBytesMax)
+				watchRequest{keys: Between(first, "log/:"), after: &Position{Revision: revision}, only: onlyPuts}.encode(&e)
+				if want, _ := e.End(r.Header); !bytes.HasSuffix(want, r.body) {
+					t.Errorf("%q is no watch of the records after revision %d", r.body, revision)
+				}
+				r.refuse(ErrCompacted, 0)
+			}
+		}
+		// The reader must skip the deletion, and reject the last page as malformed.
+		n.handle(wire.Scan, inTurn(emptyPage(7, false), emptyPage(20, false), emptyPage(30, true)))
+		n.handle(wire.WatchOpen, inTurn(watchAfter(7), func(r fakeRequest) { deletion(first, 21)(r); hangUp(r) }, watchAfter(21)))
+		var last error
+		for record, err := range n.client.Follow(t.Context(), "log/", 5) {
+			if last = err; err == nil {
+				t.Errorf("got %+v", record)
+			}
+		}
+		wantError(t, last, errEmptyPage, NotDone)
 	})
 }

@@ -62,6 +62,8 @@ func withFakeNode(t *testing.T, config Config, test func(*testing.T, *fakeNode))
 		// The bubble fails the test if a goroutine remains after Close.
 		defer time.Sleep(time.Minute)
 		defer n.client.Close()
+		// Pings keep the virtual time running, so the bubble does not detect an endless wait.
+		defer time.AfterFunc(time.Hour, func() { panic(t.Name() + " still waits after an hour") }).Stop()
 		test(t, n)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"iter"
+	"math"
 	"slices"
 	"sync"
 	"testing"
@@ -47,7 +48,9 @@ func TestFollowSkipsOtherKeysAndRewrittenRecords(t *testing.T) {
 	defer stop()
 	for _, position := range []uint64{5, 9} {
 		key := holdfast.RecordKey(p, position)
-		for _, other := range []string{p + "name", p + "7", key + "/child", p + "99999999999999999999", key, holdfast.RecordKey(p, 5)} {
+		child := holdfast.RecordKey(p, position-1) + "/child"
+		// The record comes last, so that the reader passes all other keys first.
+		for _, other := range []string{p + "name", p + "7", child, p + "99999999999999999999", holdfast.RecordKey(p, 5), key} {
 			must(client.Put(ctx, other, nil))
 		}
 		record, err, _ := next()
@@ -55,9 +58,15 @@ func TestFollowSkipsOtherKeysAndRewrittenRecords(t *testing.T) {
 	}
 }
 
+func TestFollowEndsAtTheHighestPosition(t *testing.T) {
+	ctx, client, p := setUp(t)
+	must(client.Put(ctx, holdfast.RecordKey(p, math.MaxUint64), nil))
+	equal(t, take(-1, client.Follow(ctx, p, 0), positionOf), []uint64{math.MaxUint64})
+}
+
 func TestSlowFollowerContinuesAfterACompaction(t *testing.T) {
 	t.Parallel()
-	ctx, client := t.Context(), holdfasttest.New(t, holdfasttest.Options{}).Client(t)
+	ctx, client := withDeadline(t), holdfasttest.New(t, holdfasttest.Options{}).Client(t)
 	must(client.Put(ctx, holdfast.RecordKey("log/", 1), nil))
 	want := []uint64{1}
 	got := take(25, client.Follow(ctx, "log/", 0), func(record holdfast.Record) uint64 {

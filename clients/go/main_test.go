@@ -58,7 +58,15 @@ func connect() *holdfast.Client { return must(holdfast.New(holdfast.Config{Endpo
 func setUp(t *testing.T) (context.Context, *holdfast.Client, string) {
 	t.Parallel()
 	endpoints()
-	return t.Context(), shared.Client(t), fmt.Sprintf("test/%d/", prefixes.Add(1))
+	return withDeadline(t), shared.Client(t), fmt.Sprintf("test/%d/", prefixes.Add(1))
+}
+
+// withDeadline returns a context that limits the waits for events, records and locks, which have no
+// default timeout.
+func withDeadline(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	t.Cleanup(cancel)
+	return ctx
 }
 
 func check(err error) {
