@@ -9,6 +9,7 @@ import importlib.util
 import itertools
 import logging
 import os
+import signal
 import sys
 import threading
 import time
@@ -153,10 +154,21 @@ def in_threads(count: int, function: Callable[[int], T]) -> list[T]:
         return list(pool.map(run, range(count)))
 
 
+def set_deadline(test: unittest.TestCase) -> None:
+    """Interrupts a test that waits too long for an event, a lock or a thread, none of which has a default timeout."""
+    seconds = 6 * TIMEOUT
+    previous = signal.signal(signal.SIGALRM, lambda *_: test.fail(f"the test still waits after {seconds:.0f} s"))
+    test.addCleanup(signal.signal, signal.SIGALRM, previous)
+    # The timer repeats, because the test's cleanup may wait too.
+    signal.setitimer(signal.ITIMER_REAL, seconds, TIMEOUT)
+    test.addCleanup(signal.setitimer, signal.ITIMER_REAL, 0)
+
+
 class ClusterTest(unittest.TestCase):
     """Each test has a client of the shared cluster, which has no keys."""
 
     def setUp(self) -> None:
+        set_deadline(self)
         self.client = connect(self, cluster().endpoints)
         self.client.delete(KeyRange.all())
 
@@ -168,5 +180,6 @@ class AsyncClusterTest(unittest.IsolatedAsyncioTestCase):
     """Each test has an asyncio client of the shared cluster, which has no keys."""
 
     async def asyncSetUp(self) -> None:
+        set_deadline(self)
         self.client = connect_async(self, cluster().endpoints)
         await self.client.delete(KeyRange.all())

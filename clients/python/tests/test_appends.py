@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from unittest import mock
 
 from fake_node import DEFAULT_RESPONSES, WELCOME, Node, healthy
+from script import Script
 from support import (
     TIMEOUT,
     AsyncClusterTest,
@@ -47,6 +48,10 @@ from holdfast_client import (
 )
 from holdfast_client import _messages as m
 from holdfast_client._protocol import ConnectionState
+from holdfast_client._records import RecordStream
+from holdfast_client._steps import Flow, Wait
+from holdfast_client._types import Item, RangeItem
+from holdfast_client._watches import WatchStream
 
 LOG = KeyRange.prefix("log/")
 LARGE = b"x" * 400_000
@@ -122,6 +127,55 @@ class Refusals(unittest.TestCase):
         self.assertRaisesRegex(HoldfastError, "protocol error: an append", connect(self, node.endpoint).append, "log/", "a")
 
 
+class ReaderStates(unittest.TestCase):
+    """Each test has a reader from position 5, and suspends its calls to choose the order in which their responses arrive."""
+
+    def setUp(self) -> None:
+        self.script = Script()
+        self.reader = RecordStream(self.script.core, None, "log/", 5)
+
+    def page(self, position: int, more: bool) -> m.RangePage:
+        return m.RangePage(revision=9, more=more, items=(RangeItem(record_key("log/", position), Item(9, 9, 1, 0, b"")),))
+
+    def read(self, position: int, more: bool) -> None:
+        records = self.script.play(self.reader.next(None), [self.page(position, more)])
+        self.assertEqual([record.position for record in records], [position])
+
+    def suspend_in(self, owner: type, method: str) -> Flow[list[Record]]:
+        """Starts a call that waits in `method`. The test then supplies the method's result or exception."""
+
+        def wait(*_: object) -> Flow[object]:
+            return (yield Wait(0))
+
+        call = self.reader.next(None)
+        with mock.patch.object(owner, method, wait):
+            next(call)
+        return call
+
+    def test_pages_cover_exactly_the_unread_records(self) -> None:
+        self.read(5, more=True)
+        self.read(6, more=False)
+        first = KeyRange(record_key("log/", 5), b"log/:")
+        self.assertEqual([scan.keys for scan in self.script.messages()], [first, first.after(record_key("log/", 5))])
+
+    def test_late_page_of_a_concurrent_call_is_ignored(self) -> None:
+        for more in (True, False):
+            self.setUp()
+            late = self.suspend_in(RecordStream, "_page")
+            self.read(5, more)
+            watch = self.reader._watch
+            late.send(self.page(5, more=False))
+            self.assertIs(self.reader._watch, watch)
+
+    def test_only_the_current_watch_can_fail_a_call(self) -> None:
+        self.read(5, more=False)
+        failing, compacted, late = (self.suspend_in(WatchStream, "wait_for_events") for _ in range(3))
+        self.assertRaisesRegex(HoldfastError, "denied", failing.throw, HoldfastError("denied", Code.PERMISSION_DENIED))
+        compacted.throw(Compacted("too old"))
+        # The compacted call has closed the watch. The late call continues with the next page.
+        self.assertIsNotNone(late.throw(HoldfastError("closed", Code.SHUTTING_DOWN)))
+
+
 class Appends(ClusterTest):
     def stored(self) -> list[tuple[bytes, bytes]]:
         return [(key, item.value) for key, item in self.client.range(LOG)]
@@ -175,6 +229,13 @@ class Readers(ClusterTest):
             later = self.client.append("log/", "d")
             self.assertEqual(records.next(timeout=0), [Record(later, record_key("log/", later), b"d", revision + 2)])
             self.assertEqual(records.position, later + 1)
+
+    def test_reader_misses_no_record_between_its_last_page_and_its_watch(self) -> None:
+        stored = self.client.append("log/", "a")
+        with self.client.records("log/") as records:
+            self.assertEqual(take(records, 1), [stored])
+            for position in [self.client.append("log/", value) for value in "bc"]:
+                self.assertEqual(take(records, 1), [position])
 
     def test_reader_skips_other_keys_deletions_and_rewritten_records(self) -> None:
         with self.client.records("log/") as records:

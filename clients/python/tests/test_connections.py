@@ -14,19 +14,23 @@ from contextlib import contextmanager
 from typing import Any, Optional
 from unittest import mock
 
-from fake_node import GOT, Node, healthy, silent_on
+from fake_node import GOT, WELCOME, Node, healthy, silent_on
 from support import (
     TIMEOUT,
     client_clock,
     cluster,
+    eventually,
     in_threads,
     wait_for,
 )
 
 from holdfast_client import Client, Item, KeyRange, OutcomeUnknown, Unavailable, aio
 from holdfast_client import _messages as m
+from holdfast_client._frames import encode_body, encode_frame
 from holdfast_client._platform import now
+from holdfast_client._protocol import ConnectionState
 from holdfast_client._steps import Flow, Wait
+from holdfast_client._streams import Call, Connection
 
 
 def on_threads(endpoints: list[str], method: str, *arguments: Any, timeout: float = TIMEOUT) -> Any:
@@ -188,6 +192,33 @@ class Connections(unittest.TestCase):
         # Send no pings, because a late pong would count as a sign of life.
         with mock.patch("holdfast_client._protocol.PING_SECONDS", 2 * TIMEOUT):
             asyncio.run(read())
+
+
+class AsyncConnections(unittest.IsolatedAsyncioTestCase):
+    """Each test has one connection of the asyncio client, without a socket."""
+
+    async def asyncSetUp(self) -> None:
+        self.connection = Connection(ConnectionState("a:1", "test", None, now()))
+        self.connection.connection_made(mock.Mock(is_closing=lambda: False, get_write_buffer_size=lambda: 0))
+        self.connection.data_received(encode_frame(self.connection.state.hello_id, encode_body(WELCOME)))
+
+    def start_put(self, timeout: float = TIMEOUT) -> Call:
+        put = encode_body(m.Put(m.NO_SESSION, "city", "Bonn"))
+        return self.connection.start(mock.Mock(batch=[put], until=now() + timeout, ticket=None))
+
+    async def test_write_that_is_cancelled_or_expires_in_the_queue_is_not_sent(self) -> None:
+        self.start_put().done.cancel()
+        (answer,) = await asyncio.wait_for(self.connection.complete(self.start_put(timeout=0)), TIMEOUT)
+        self.assertEqual((answer.certainty, self.connection.state.outstanding()), (m.Certainty.NOT_DONE, 0))
+
+    async def test_retired_connection_closes_only_after_its_last_reply(self) -> None:
+        call = self.start_put()
+        waiting = asyncio.create_task(self.connection.complete(call))
+        await eventually(lambda: call.first_id, "the request")
+        self.connection.retire()
+        self.connection.data_received(encode_frame(call.first_id, encode_body(m.PutDone(9))))
+        self.assertEqual(await asyncio.wait_for(waiting, TIMEOUT), [m.PutDone(9)])
+        self.assertIsNotNone(self.connection.state.ended)
 
 
 class Waits(unittest.TestCase):

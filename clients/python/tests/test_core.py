@@ -151,6 +151,15 @@ class Retries(unittest.TestCase):
             self.script.play(session.put("city", "Bonn", None), itertools.chain([BROKEN, OTHER_CLUSTER], itertools.repeat(NO_CONNECTION)))
         self.assertEqual(caught.exception.code, Code.WRONG_CLUSTER)
 
+    def test_failed_condition_settles_the_outcome_of_an_earlier_attempt(self) -> None:
+        put = self.script.open_session().put("city", "Bonn", None)
+        self.assertRaises(ConditionFailed, self.script.play, put, [BROKEN, refusal(Code.CONDITION_FAILED)])
+
+    def test_applied_write_is_not_sent_again_after_a_retryable_error(self) -> None:
+        with self.assertRaises(HoldfastError) as caught:
+            self.put(refusal(Code.UNAVAILABLE, m.Certainty.DONE))
+        self.assertEqual(caught.exception.certainty, m.Certainty.DONE)
+
     def test_unexpected_response_type_is_an_internal_error(self) -> None:
         with self.assertRaises(OutcomeUnknown) as caught:
             self.put(m.Pong())

@@ -6,7 +6,7 @@ import itertools
 import unittest
 from typing import Any
 
-from script import BROKEN, REFUSED, Script
+from script import BROKEN, REFUSED, Script, advance
 from support import (
     ClusterTest,
 )
@@ -56,6 +56,35 @@ class Errors(unittest.TestCase):
         self.fail_unavailable(self.draft.commit())
         self.assertFalse(self.script.play(self.draft.commit(), [CONFLICT]))
 
+    def test_refused_retry_leaves_a_commit_unknown(self) -> None:
+        for answer in (BROKEN, m.Error(Code.RESOURCE_EXHAUSTED, m.Certainty.NOT_DONE, "full"), CONFLICT):
+            self.assertRaises(OutcomeUnknown, self.script.play, self.draft.commit(), [answer])
+
+    def test_interrupted_commit_may_be_stored(self) -> None:
+        commit = self.draft.commit()
+        advance(commit)
+        commit.close()
+        self.assertRaises(OutcomeUnknown, self.script.play, self.draft.commit(), [CONFLICT])
+
+    def test_stored_commit_is_not_sent_again(self) -> None:
+        self.assertTrue(self.script.play(self.draft.commit(), [STORED]))
+        self.assertTrue(self.script.play(self.draft.commit(), []))
+
+    def test_read_discards_a_failed_commit(self) -> None:
+        page = m.RangePage(revision=9, more=False, items=())
+        reads: list[tuple[Any, Any]] = [(self.draft.get, HUNDRED), (self.draft.range, page)]
+        for read, answer in reads:
+            self.draft.write("sum", "90")
+            self.fail_unavailable(self.draft.commit())
+            self.script.play(read("sum"), [answer])
+            self.assertTrue(self.script.play(self.draft.commit(), []))
+
+    def test_interrupted_range_discards_the_round(self) -> None:
+        read = self.draft.range("other")
+        advance(read)
+        read.close()
+        self.assertFalse(self.script.play(self.draft.commit(), []))
+
     def test_failed_read_discards_the_round(self) -> None:
         # Regression: a loop that restarted after a failed read still saw the buffered writes of its aborted attempt.
         self.fail_unavailable(self.draft.get("other"))
@@ -65,9 +94,11 @@ class Errors(unittest.TestCase):
 
     def test_read_after_compacted_uses_the_newest_revision(self) -> None:
         # Regression: the transaction kept its compacted revision, so every retry failed.
-        self.assertRaises(Compacted, self.script.play, self.draft.get("other"), [m.Error(Code.COMPACTED, m.Certainty.NOT_DONE, "gone")])
-        self.script.play(self.draft.get("other"), [HUNDRED])
-        self.assertEqual(self.script.messages()[-1].revision, 0)
+        compacted = m.Error(Code.COMPACTED, m.Certainty.NOT_DONE, "gone")
+        for _ in ("with a buffered write", "without one"):
+            self.assertRaises(Compacted, self.script.play, self.draft.get("other"), [compacted])
+            self.script.play(self.draft.get("other"), [HUNDRED])
+            self.assertEqual(self.script.messages()[-1].revision, 0)
 
     def test_commit_that_was_stored_succeeds_although_its_results_were_compacted(self) -> None:
         # Regression: the commit raised Compacted, and callers applied the change again.
