@@ -16,6 +16,8 @@ use tls::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::both;
+
 /// A test CA, and a directory for the certificates that it issues.
 struct TestCa {
     dir: TempDir,
@@ -80,7 +82,7 @@ async fn call(port: &Port, connector: Option<&Connector>) -> Result<Stream, Stri
         assert_eq!(&word, b"hello");
         Ok::<_, io::Error>(())
     };
-    let (answered, called) = tokio::join!(answering, calling);
+    let (answered, called) = both(answering, calling).await;
     match called {
         Ok(()) => Ok(answered.unwrap()),
         Err(error) => Err(refusal(&error).unwrap_or_else(|| match answered {
@@ -320,7 +322,7 @@ async fn call_with_tls_1_2(port: &Port, ca: &Path) -> io::Result<Option<Vec<u8>>
     let client = TcpStream::connect(listener.local_addr()?).await?;
     let (server, _) = listener.accept().await?;
     let connecting = connector.connect("localhost".try_into().unwrap(), client);
-    let (_, connected) = tokio::join!(port.accept(server), connecting);
+    let (_, connected) = both(port.accept(server), connecting).await;
     Ok(connected?.get_ref().1.alpn_protocol().map(<[u8]>::to_vec))
 }
 

@@ -19,6 +19,8 @@ use tempfile::TempDir;
 use tls::{Callers, Connector, IdentityFiles, Port, refusal};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::both;
+
 mod revocation;
 
 const OPENSSL: Capability = Capability::Program("openssl");
@@ -130,8 +132,7 @@ impl Pki {
             self.port("server", &Callers::Peers(ca)),
         ] {
             let (near, far) = sockets().await;
-            let (accepted, _) =
-                tokio::join!(port.accept(far), connector.connect("localhost", near));
+            let (accepted, _) = both(port.accept(far), connector.connect("localhost", near)).await;
             verdicts.push(verdict(accepted));
         }
         assert!(verdicts.iter().all(|it| *it == verdicts[0]), "{verdicts:?}");
@@ -141,7 +142,7 @@ impl Pki {
     /// Returns the verdict of `connector` on a port with the certificate `server`.
     async fn visit(&self, connector: &Connector, server: &str) -> Result<(), String> {
         let (port, (near, far)) = (self.port(server, &Callers::Anyone), sockets().await);
-        verdict(tokio::join!(port.accept(far), connector.connect("localhost", near)).1)
+        verdict(both(port.accept(far), connector.connect("localhost", near)).await.1)
     }
 
     /// Pairs the certificate `name` with the key `key`, without checking that they match.
@@ -169,7 +170,7 @@ impl Pki {
         let (near, far) = sockets().await;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         let connecting = connector.connect("localhost".try_into().unwrap(), near);
-        verdict(tokio::join!(port.accept(far), connecting).0)
+        verdict(both(port.accept(far), connecting).await.0)
     }
 
     /// Returns the verdict of `connector` on the certificate `name` and a signature with `key`.
@@ -187,7 +188,7 @@ impl Pki {
             .with_cert_resolver(self.unchecked(name, key));
         let (near, far) = sockets().await;
         let accepting = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(far);
-        verdict(tokio::join!(accepting, connector.connect("localhost", near)).1)
+        verdict(both(accepting, connector.connect("localhost", near)).await.1)
     }
 }
 

@@ -1,6 +1,9 @@
 //! Tests of revocation with lists that `openssl ca` creates.
 
 use std::path::Path;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use rustls::HandshakeKind;
@@ -8,13 +11,15 @@ use tls::{Arrival, Credentials, RevocationFiles, RevocationList, Revocations, Ro
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+use crate::in_time;
 
 const REVOKED: &str = "the remote certificate is revoked";
 const VERSION_2: &str = "-crlexts version_2";
 const OUTDATED: &str = "-crl_lastupdate 20200101000000Z -crl_nextupdate 20200229123456Z";
 const CA_CONFIG: &str = "[ca]\ndefault_ca=test\n[test]\ndatabase=index\ndefault_md=sha256\n\
     default_crl_days=30\nunique_subject=no\n[version_2]\nauthorityKeyIdentifier=issuer:always\n\
-    [delta]\n2.5.29.27=critical,DER:020101\n[unknown]\n1.2.3.4=critical,DER:0500\n";
+    [delta]\n2.5.29.27=critical,DER:020101\n[unknown]\n1.2.3.4=critical,DER:0500\n\
+    [scoped]\n2.5.29.28=critical,DER:3000\n";
 
 /// A node that trusts `cas.crt`, and has the lists in `lists.crl`.
 struct Node {
@@ -54,8 +59,12 @@ impl Pki {
     }
 
     fn node(&self) -> Result<Node, String> {
-        let (ca, lists) = (self.path("cas.crt"), vec![self.path("lists.crl")]);
-        let files = RevocationFiles { lists, cas: vec![ca.clone()], chains: Vec::new() };
+        self.node_with(vec![self.path("lists.crl")], Vec::new())
+    }
+
+    fn node_with(&self, lists: Vec<PathBuf>, chains: Vec<PathBuf>) -> Result<Node, String> {
+        let ca = self.path("cas.crt");
+        let files = RevocationFiles { lists, cas: vec![ca.clone()], chains };
         let revocations = Revocations::load(files).map_err(|error| error.to_string())?;
         let (role, lists) = (Role::Server { host: None }, Some(revocations.clone()));
         let credentials =
@@ -74,7 +83,7 @@ impl Node {
         let (port, connector) = (self.port(), pki.connector("root", Some(client)));
         let (near, far) = sockets().await;
         let (accepted, dialled) =
-            tokio::join!(port.accept(far), connector.connect("localhost", near));
+            both(port.accept(far), connector.connect("localhost", near)).await;
         let Arrival::Taken(stream) = accepted? else { panic!("the client uses TLS") };
         Ok((stream, dialled?))
     }
@@ -182,9 +191,9 @@ async fn list_of_an_intermediate_that_only_clients_present_survives_a_cut_file()
 #[tokio::test]
 async fn certificate_in_the_ca_file_can_be_revoked_but_a_root_cannot() {
     let Some(pki) = pki() else { return };
-    pki.trust(&["alice", "root"]);
+    pki.trust(&["alice", "server", "root"]);
     pki.publish(pki.list("root", &["alice", "root"], ""));
-    assert_eq!(pki.node().unwrap().rejected(&pki, &["alice", "bob"]).await, ["alice"]);
+    assert_eq!(pki.node().unwrap().rejected(&pki, &["alice", "bob", "server"]).await, ["alice"]);
 }
 
 #[tokio::test]
@@ -199,6 +208,9 @@ async fn list_applies_only_to_its_signer_during_a_rotation() {
     pki.publish(&old);
     let node = pki.node().unwrap();
     node.assert_warnings(&["no revocation list is loaded for CA certificate 2"]);
+    assert_eq!(node.rejected(&pki, &["bob", "carol"]).await, ["bob"]);
+    pki.publish(&new);
+    node.reload().await;
     assert_eq!(node.rejected(&pki, &["bob", "carol"]).await, ["bob"]);
 
     pki.publish(old + &new);
@@ -258,6 +270,10 @@ async fn file_that_loses_the_list_of_a_trusted_ca_undoes_no_revocation() {
     node.reload().await;
     node.assert_warnings(&["`other` is no longer in the file"]);
     assert_eq!(node.rejected(&pki, &["alice", "bob", "carol"]).await, ["bob", "carol"]);
+    // The removal of the CA also removes its list.
+    pki.trust(&["root"]);
+    node.reload().await;
+    node.assert_warnings(&[]);
 }
 
 /// Regression test: a stale copy of the file silently admitted a revoked certificate again.
@@ -326,7 +342,7 @@ async fn revocation_fails_the_waiting_reads_and_writes_of_both_directions() {
         let (port, (near, far)) = (pki.port("peer", &Callers::Anyone), sockets().await);
         let connector = Connector::with_credentials(&node.credentials);
         let (accepted, dialled) =
-            tokio::join!(port.accept(far), connector.connect("localhost", near));
+            both(port.accept(far), connector.connect("localhost", near)).await;
         dialled.map(|dialled| (dialled, accepted))
     };
     let (outbound, _remote) = dial().await.unwrap();
@@ -344,12 +360,149 @@ async fn revocation_fails_the_waiting_reads_and_writes_of_both_directions() {
     pki.publish(pki.list("root", &["peer"], ""));
     node.reload().await;
     for task in waiting {
-        assert_rejected(verdict(task.await.unwrap()), REVOKED);
+        assert_rejected(verdict(in_time(task).await.unwrap()), REVOKED);
     }
     assert_eq!(node.revocations.status().closed, 2);
     assert_rejected(verdict(dial().await), REVOKED);
     bob.write_u8(7).await.unwrap();
-    assert_eq!(spared.read_u8().await.unwrap(), 7);
+    assert_eq!(in_time(spared.read_u8()).await.unwrap(), 7);
+}
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Woken>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test]
+async fn revocation_wakes_the_latest_tasks_of_every_connection_and_fails_every_operation() {
+    let Some(pki) = pki() else { return };
+    pki.publish(pki.list("root", &[], ""));
+    let (node, mut open) = (pki.node().unwrap(), Vec::new());
+    // With this many connections, the node prunes its list of them.
+    for _ in 0..9 {
+        let (mut stream, remote) = node.accept(&pki, "alice").await.unwrap();
+        let tasks: [Arc<Woken>; 2] = Default::default();
+        for wakers in [Default::default(), tasks.clone()] {
+            let [reader, writer] = wakers.map(Waker::from);
+            assert!(pin!(stream.read_u8()).poll(&mut Context::from_waker(&reader)).is_pending());
+            assert!(pin!(stream.write_u8(0)).poll(&mut Context::from_waker(&writer)).is_ready());
+        }
+        open.push((stream, tasks, remote));
+    }
+    for revoked in [&["alice"][..], &["alice", "bob"]] {
+        pki.publish(pki.list("root", revoked, ""));
+        node.reload().await;
+        assert_eq!(node.revocations.status().closed, 9);
+    }
+    for (mut stream, tasks, _remote) in open {
+        assert_eq!(tasks.map(|it| it.0.load(Ordering::Relaxed)), [true; 2]);
+        assert_rejected(verdict(in_time(stream.read_u8()).await), REVOKED);
+        assert_rejected(verdict(stream.write_u8(0).await), REVOKED);
+        assert_rejected(verdict(stream.write_vectored(&[io::IoSlice::new(b"a")]).await), REVOKED);
+        assert_rejected(verdict(stream.flush().await), REVOKED);
+        assert_rejected(verdict(stream.shutdown().await), REVOKED);
+    }
+}
+
+#[tokio::test]
+async fn revocation_during_a_handshake_fails_the_connection_and_its_resumption() {
+    let Some(pki) = pki() else { return };
+    pki.publish(pki.list("root", &[], ""));
+    let node = pki.node().unwrap();
+    // In TLS 1.2, the client verifies the certificate, and then waits for the server to finish.
+    let config = ServerConfig::builder_with_provider(default_provider().into())
+        .with_protocol_versions(&[&TLS12])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(pki.unchecked("server", "server"));
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let connector = Connector::with_credentials(&node.credentials).for_etcd();
+    let (near, far) = sockets().await;
+    let mut connecting = pin!(connector.connect("localhost", near));
+    let _remote = tokio::select! {
+        accepted = in_time(acceptor.accept(far)) => accepted.unwrap(),
+        early = &mut connecting => panic!("the client finished first: {early:?}"),
+    };
+    pki.publish(pki.list("root", &["server"], ""));
+    node.reload().await;
+    assert_rejected(verdict(in_time(connecting).await.unwrap().write_u8(0).await), REVOKED);
+
+    let (near, far) = sockets().await;
+    let (_, again) = both(acceptor.accept(far), connector.connect("localhost", near)).await;
+    assert_rejected(verdict(again), REVOKED);
+}
+
+#[tokio::test]
+async fn faulty_file_delays_no_other_list_and_is_retried_although_its_metadata_is_unchanged() {
+    let Some(pki) = pki() else { return };
+    let files = ["first.crl", "lists.crl"].map(|name| pki.path(name));
+    pki.publish(pki.list("root", &[], ""));
+    fs::copy(&files[1], &files[0]).unwrap();
+    let node = pki.node_with(files.to_vec(), Vec::new()).unwrap();
+    let write_first = |contents: &str| {
+        fs::write(&files[0], contents).unwrap();
+        fs::File::open(&files[0]).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    };
+    let corrected = pki.list("root", &["alice"], "");
+    write_first(&" ".repeat(corrected.len()));
+    fs::write(pki.path("cas.crt"), "").unwrap();
+    pki.publish(pki.list("root", &["bob"], ""));
+    node.reload().await;
+    node.assert_warnings(&["no revocation list found"]);
+    assert_eq!(node.rejected(&pki, &["alice", "bob"]).await, ["bob"]);
+    write_first(&corrected);
+    node.reload().await;
+    assert_eq!(node.rejected(&pki, &["alice", "bob"]).await, ["alice", "bob"]);
+}
+
+#[tokio::test]
+async fn second_der_list_with_a_distribution_point_revokes_a_padded_serial_number() {
+    let Some(pki) = pki() else { return };
+    pki.issue("issuing", "root", &[CA]);
+    // DER puts a zero byte before the next serial number.
+    pki.serial.set(0x7f);
+    pki.issue("carol", "issuing", &[]);
+    let pem = pki.list("root", &[], "") + &pki.list("issuing", &["carol"], "-crlexts scoped");
+    let lists = RevocationList::parse(pem.as_bytes()).unwrap();
+    pki.publish([lists[0].der(), lists[1].der()].concat());
+    // The node knows the list's signer only from its own chain.
+    let node = pki.node_with(vec![pki.path("lists.crl")], vec![pki.files("carol").cert]).unwrap();
+    node.assert_warnings(&[]);
+    assert_eq!(node.rejected(&pki, &["alice", "carol"]).await, ["carol"]);
+}
+
+#[tokio::test]
+async fn revocation_covers_cas_that_have_signed_each_other() {
+    let Some(pki) = pki() else { return };
+    pki.issue("other", "root", &[CA]);
+    pki.openssl("x509 -in root.crt -CA other.crt -CAkey other.key -set_serial 99 -out cross.crt");
+    pki.trust(&["cross", "other"]);
+    pki.publish(pki.list("root", &["other"], ""));
+    assert_eq!(pki.node().unwrap().rejected(&pki, &["alice"]).await, ["alice"]);
+}
+
+#[test]
+fn list_with_an_unsupported_field_is_rejected_before_its_signature_is_checked() {
+    let Some(pki) = pki() else { return };
+    let lists = RevocationList::parse(pki.list("root", &["alice"], VERSION_2).as_bytes()).unwrap();
+    let changes: [(&[u8], &[u8], &str); 3] = [
+        // Version 3.
+        (&[2, 1, 1], &[2, 1, 2], "malformed"),
+        // SHA-384 in the signed copy of the algorithm.
+        (&[0x3d, 4, 3, 2], &[0x3d, 4, 3, 3], "malformed"),
+        // The entry has the issuer of an indirect CRL in place of its reason.
+        (&[21, 4, 3, 10, 1, 1], &[29, 1, 1, 0xff, 4, 0], "critical extension"),
+    ];
+    for (old, new, why) in changes {
+        let mut der = lists[0].der().to_vec();
+        let at = der.windows(old.len()).position(|it| it == old).unwrap();
+        der[at..at + new.len()].copy_from_slice(new);
+        assert_rejected(RevocationList::parse(&der).map(drop), why);
+    }
 }
 
 #[tokio::test]
@@ -368,12 +521,12 @@ async fn client_cannot_resume_a_session_to_skip_the_check() {
         let connect = async || {
             let (near, far) = sockets().await;
             let connecting = connector.connect("localhost".try_into().unwrap(), near);
-            let (accepted, client) = tokio::join!(port.accept(far), connecting);
+            let (accepted, client) = both(port.accept(far), connecting).await;
             let Arrival::Taken(mut server) = accepted? else { panic!("the client uses TLS") };
             // Session tickets would arrive before the data.
             let mut client = client?;
             server.write_u8(0).await?;
-            client.read_u8().await?;
+            in_time(client.read_u8()).await?;
             io::Result::Ok(client.get_ref().1.handshake_kind())
         };
         connect().await.unwrap();
