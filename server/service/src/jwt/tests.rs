@@ -1,3 +1,8 @@
+use std::pin::pin;
+use std::sync::atomic::AtomicBool;
+use std::task::{Context, Waker};
+use std::thread;
+
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeySize;
@@ -7,12 +12,14 @@ use aws_lc_rs::signature::{
 };
 use data_encoding::BASE64URL_NOPAD;
 use protocol::{Error, ErrorCode};
+use replica::ClientId;
 use serde_json::{Value, json};
 use x509_parser::prelude::FromDer;
 use x509_parser::public_key::RSAPublicKey;
 
 use super::simulated::{AUDIENCE, Issuer, NOW_S, claims, encode, jwt_decode, pem, policy};
 use super::*;
+use crate::queue::ClientQueue;
 
 const NOW_MS: u64 = NOW_S * 1_000;
 
@@ -58,6 +65,12 @@ fn rsa_key_verifies_in_every_file_format_and_only_its_own_algorithms() {
     assert!(user(&verifier(&jwks(&[jwk("a")])), &rs256).is_ok());
     assert_eq!(user(&verifier(&jwks(&[jwk("a")])), &ps512), Err(JwtError::UnknownKey));
     assert_eq!(user(&verifier(&jwks(&[jwk("b")])), &rs256), Err(JwtError::UnknownKey));
+
+    // A login outlasts a change of its key's format and ID, but not the loss of its algorithm.
+    let verifier = verifier(&pem("RSA PUBLIC KEY", pkcs1));
+    let logins = [rs256, ps512].map(|it| verifier.verify(it.as_bytes(), None).unwrap());
+    verifier.set_keys(keys(&jwks(&[jwk("a")])));
+    assert_eq!(logins.map(|login| login.has_ended()), [false, true]);
 }
 
 #[test]
@@ -86,7 +99,15 @@ fn ecdsa_key_verifies_only_the_algorithm_of_its_curve() {
 #[test]
 fn invalid_key_file_gets_an_error_that_locates_the_problem() {
     let key = Issuer::new(1).pem();
-    let small = json!({ "kty": "RSA", "n": BASE64URL_NOPAD.encode(&[255; 128]), "e": "AQAB" });
+    let rsa = |modulus: &[u8], exponent: &[u8]| {
+        let [n, e] = [modulus, exponent].map(|it| BASE64URL_NOPAD.encode(it));
+        jwks(&[json!({ "kty": "RSA", "n": n, "e": e })])
+    };
+    let ed25519 = |field: &str, value: Value| {
+        let mut jwk = json!({ "kty": "OKP", "crv": "Ed25519", "x": "A".repeat(43) });
+        jwk[field] = value;
+        jwks(&[jwk])
+    };
     for (file, expected) in [
         (String::new(), "no usable key"),
         (key.lines().flat_map(|line| ["# ", line, "\n"]).collect(), "no usable key"),
@@ -98,7 +119,15 @@ fn invalid_key_file_gets_an_error_that_locates_the_problem() {
         ("{\n\"keys\": [".to_owned(), "line 2: the JWKS is not valid JSON"),
         (jwks(&[json!({ "kty": "oct", "k": "c2VjcmV0" })]), "key 1: expected a public key"),
         (jwks(&[json!({ "kty": "RSA", "n": "%" })]), "key 1: one of `n`"),
-        (jwks(&[small]), "2048 to 8192 bits"),
+        (rsa(&[127; 256], &[3]), "2048 to 8192 bits"),
+        (rsa(&[1; 1_025], &[3]), "2048 to 8192 bits"),
+        (rsa(&[255; 256], &[0, 1]), "invalid"),
+        (rsa(&[255; 256], &[4]), "invalid"),
+        (rsa(&[255; 256], &[1; 5]), "invalid"),
+        (ed25519("x", json!("AA")), "invalid"),
+        (ed25519("d", json!("AA")), "key 1: expected a public key"),
+        (ed25519("alg", json!("ES256")), "`alg` does not fit"),
+        (ed25519("key_ops", json!(["encrypt"])), "no usable key"),
         (jwks(&[json!({ "kty": "EC", "crv": "P-256", "x": "AA", "y": "AA" })]), "invalid"),
         (jwks(&[json!({ "kty": "RSA", "use": "enc" })]), "no usable key"),
     ] {
@@ -122,6 +151,8 @@ fn invalid_token_gets_a_final_error_that_quotes_no_part_of_it() {
         ("no expiry", with("exp", None)),
         ("must be numbers", with("exp", Some(json!("never")))),
         ("has expired", with("exp", Some(json!(-1)))),
+        ("not valid yet", with("nbf", Some(json!(NOW_S + 61)))),
+        ("audience", with("aud", Some(json!("other")))),
         ("audience", with("aud", None)),
         ("issuer", with("iss", None)),
         ("no user name", with("sub", Some(json!("")))),
@@ -139,8 +170,10 @@ fn invalid_token_gets_a_final_error_that_quotes_no_part_of_it() {
         let shown = format!("{error:?} {verifier:?}");
         assert!(token.split('.').all(|part| part.is_empty() || !shown.contains(part)), "{shown}");
     }
+    let hmac = encode(&json!({ "alg": "HS256" }), &claims("ann", NOW_S + 1), |_| Vec::new());
+    assert_eq!(user(&verifier, &hmac), Err(JwtError::Algorithm));
     for (claim, value) in
-        [("aud", json!(AUDIENCE)), ("nbf", json!(NOW_S + 5)), ("exp", json!(1e30))]
+        [("aud", json!(AUDIENCE)), ("nbf", json!(NOW_S + 60)), ("exp", json!(1e30))]
     {
         assert_eq!(user(&verifier, &with(claim, Some(value))).unwrap(), "ann", "{claim}");
     }
@@ -192,6 +225,77 @@ fn removing_a_key_ends_only_its_own_logins() {
     assert!(logins[1].has_ended());
 }
 
+/// Applies `change` while another thread checks the signature of a valid token, and returns that
+/// thread's result. The thread verifies new tokens until the caller finds it in such a check.
+fn verify_during(change: impl FnOnce(&mut Tables, &str)) -> Result<Arc<JwtLogin>, JwtError> {
+    let issuer = Issuer::new(1);
+    let (verifier, is_changed) = (issuer.verifier(), AtomicBool::new(false));
+    let token = |number: u64| issuer.token(&number.to_string(), NOW_S + 1);
+    thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            let mut results = (0..200_000).map(|it| verifier.verify(token(it).as_bytes(), None));
+            results.find(|_| is_changed.load(Ordering::SeqCst))
+        });
+        while !client.is_finished() {
+            thread::yield_now();
+            let mut tables = verifier.tables.lock();
+            let accepted = verifier.checks[0].load(Ordering::SeqCst);
+            // The client has taken the keys, and has not stored its login yet.
+            if Arc::strong_count(&tables.keys) > 1 && tables.logins.len() as u64 == accepted {
+                change(&mut tables, &token(accepted));
+                is_changed.store(true, Ordering::SeqCst);
+                break;
+            }
+        }
+        client.join().unwrap().expect("the change overlaps a signature check")
+    })
+}
+
+#[test]
+fn token_that_expires_or_loses_its_key_during_its_check_is_refused() {
+    let expired = verify_during(|tables, _| tables.now_ms += 1_000);
+    assert_eq!(expired, Err(JwtError::Expired { is_recent: true }));
+    assert_eq!(verify_during(|tables, _| tables.keys = Arc::default()), Err(JwtError::UnknownKey));
+}
+
+/// The verifier ends only the login that it has stored, so a second one would never expire.
+#[test]
+fn concurrent_checks_of_a_token_share_one_login() {
+    let (other, mut first) = (Issuer::new(1).verifier(), None);
+    let second = verify_during(|tables, token| {
+        first = other.verify(token.as_bytes(), None).ok();
+        tables.logins.append(&mut other.tables.lock().logins);
+    });
+    assert_eq!(second, Ok(first.unwrap()));
+}
+
+#[test]
+fn end_of_a_login_reaches_every_connection_and_waiter() {
+    let (login, mut cx) = (JwtLogin::new("ann".to_owned()), Context::from_waker(Waker::noop()));
+    // With this many connections, the login prunes its list of them.
+    let queues: Vec<_> = (0..20).map(|id| Arc::new(ClientQueue::new(ClientId(id)))).collect();
+    for queue in &queues {
+        login.wake_at_end(queue);
+    }
+    for _ in 0..1_000 {
+        login.wake_at_end(&queues[0]);
+    }
+    assert!(Arc::weak_count(&queues[0]) < 100, "repeated logins accumulate");
+    let mut early = pin!(login.ended());
+    assert!(early.as_mut().poll(&mut cx).is_pending());
+    login.end();
+    assert!(queues.iter().all(|queue| queue.poll_ready(&mut cx).is_ready()));
+    assert!(early.poll(&mut cx).is_ready() && pin!(login.ended()).poll(&mut cx).is_ready());
+}
+
+/// Only signature checks are throttled, so nothing would limit the number of such tokens.
+#[test]
+fn token_that_needs_no_signature_check_is_not_remembered() {
+    let (verifier, token) = (verifier(&jwks(&[])), Issuer::new(1).token("ann", NOW_S + 1));
+    assert_eq!(user(&verifier, &token), Err(JwtError::UnknownKey));
+    assert!(verifier.tables.lock().failed_tokens.is_empty());
+}
+
 #[test]
 fn bad_signatures_delay_only_the_new_tokens_of_their_own_host() {
     let (issuer, forger) = (Issuer::new(1), Issuer::new(2));
@@ -207,6 +311,7 @@ fn bad_signatures_delay_only_the_new_tokens_of_their_own_host() {
     for number in 1..FAILED_CHECKS_MAX {
         assert_eq!(check(&forger, &number.to_string(), 1), Some(JwtError::Signature));
     }
+    verifier.advance(NOW_MS + 999);
     assert_eq!(check(&issuer, "new", 1), Some(JwtError::Throttled));
     assert_eq!([check(&issuer, "known", 1), check(&issuer, "other", 2)], [None, None]);
     verifier.advance(NOW_MS + 1_000);

@@ -1,16 +1,19 @@
 //! What the end of a JWT login does to the operations of a connection.
 
+use std::task::{Context, Waker};
+
 use bytes::BytesMut;
 use protocol::{
     Certainty, ErrorCode, KeyRange, Login, Operation, Origin, Request, Response, Scan, Wait, frame,
 };
-use service::auth::Claims;
+use service::auth::{Claims, Identity};
 use service::authenticator::Caller;
 use service::jwt::login_ended;
 use service::jwt::simulated::{Issuer, NOW_S};
 use service::native::Connection;
 use service::simulated::Cluster;
-use service::{Credentials, Output};
+use service::znodes::ZnodeOp;
+use service::{Credentials, Output, Source, ZnodeConnection};
 use state::{ADMIN_ROLE, Record};
 
 use crate::client::{Client, execute, get, put, put_record, transaction};
@@ -86,14 +89,60 @@ async fn expiry_wakes_and_closes_a_waiting_acquire_with_an_unknown_outcome() {
     let mut waiter = Connection::new(cluster.service(cluster.leader()), caller, input);
     assert!(waiter.work());
     (0..100).for_each(|_| cluster.step());
+    let (queue, mut cx) = (waiter.queue(), Context::from_waker(Waker::noop()));
+    // Consume any earlier signal.
+    if queue.poll_ready(&mut cx).is_ready() {
+        assert!(waiter.work());
+    }
+    assert!(queue.poll_ready(&mut cx).is_pending());
     expire();
-    cluster.drive(waiter.queue().ready()).await;
+    assert!(queue.poll_ready(&mut cx).is_ready());
     assert!(!waiter.work());
     let last = frame::decode(&mut waiter.take_output(), u32::MAX).unwrap().unwrap();
     let response = Response::decode(last.header.kind, last.body).unwrap();
     let Response::Error(error) = response else { panic!("{response:?}") };
     assert_eq!(last.header.request_id, 0);
     assert_eq!((error.code, error.certainty), (ErrorCode::Unavailable, Certainty::Unknown));
+}
+
+#[tokio::test]
+async fn expiry_fails_a_queued_read_before_it_closes_the_connection() {
+    let (mut cluster, caller, expire) = start().await;
+    let mut client = connect(&cluster, caller);
+    client.submit(get("key"));
+    expire();
+    assert!(client.dispatcher.take_output().is_none());
+    assert_eq!(client.reply(&mut cluster), Err(login_ended()));
+}
+
+#[tokio::test]
+async fn expiry_ends_cached_identities_and_administrative_access() {
+    let (mut cluster, _, expire) = start().await;
+    let service = cluster.service(cluster.leader()).clone();
+    let token = Issuer::new(1).token("ann", NOW_S + 1);
+    let claims = Claims { token: Some(token.as_bytes()), ..Claims::default() };
+    let identity = cluster.drive(Identity::verify(&service, claims)).await.unwrap();
+    let credentials = Credentials { login: Some(Login::Token(token)), ..Credentials::default() };
+    let mut handle = cluster.drive(service.connect(credentials)).await.unwrap();
+    assert!(identity.is_current(&service) && handle.sessions(0, 1).is_ok());
+    expire();
+    assert!(!identity.is_current(&service));
+    assert_eq!(handle.sessions(0, 1), Err(login_ended()));
+}
+
+#[tokio::test]
+async fn expiry_wakes_and_refuses_a_zookeeper_client_that_logged_in_after_connecting() {
+    let (cluster, caller, expire) = start().await;
+    let service = cluster.service(cluster.leader());
+    let mut connection = ZnodeConnection::open(service, Caller::Nobody, Source::default());
+    connection.set_caller(caller);
+    let (queue, mut cx) = (connection.queue(), Context::from_waker(Waker::noop()));
+    assert!(connection.is_admitted() && queue.poll_ready(&mut cx).is_pending());
+    expire();
+    assert!(!connection.is_admitted() && queue.poll_ready(&mut cx).is_ready());
+    connection.submit(1, ZnodeOp::Open { password: 1, timeout_ms: 30_000 });
+    let (_, result) = connection.take_result().unwrap().unwrap();
+    assert_eq!(result.err(), Some(login_ended()));
 }
 
 #[tokio::test]
@@ -117,4 +166,14 @@ async fn deleting_the_user_ends_a_login_before_its_expiry() {
     administrator.call(&mut cluster, delete).unwrap();
     let error = connect(&cluster, caller).call(&mut cluster, put("key", 1)).unwrap_err();
     assert_eq!(error.code, ErrorCode::Unauthenticated);
+}
+
+#[tokio::test]
+async fn token_of_an_unknown_user_is_refused_before_authentication_is_enabled() {
+    let (mut cluster, issuer) = (Cluster::start(1), Issuer::new(1));
+    let service = cluster.service(cluster.leader()).clone();
+    service.accept_jwts(issuer.verifier());
+    let login = Some(Login::Token(issuer.token("ann", NOW_S + 1)));
+    let caller = service.authenticate(Credentials { login, ..Credentials::default() });
+    assert_eq!(cluster.drive(caller).await.unwrap_err().code, ErrorCode::Unauthenticated);
 }

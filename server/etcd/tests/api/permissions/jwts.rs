@@ -1,6 +1,7 @@
 //! The matrix for callers with JWTs, and what an expiry does to etcd's and ZooKeeper's clients.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use etcd::{Code, Status, errors};
 use etcd_api::{
@@ -103,7 +104,8 @@ async fn expiry_ends_etcd_streams_and_lock_waits_as_unavailable() {
     old.call::<LockResponse>("/v3lockpb.Lock/Lock", lock(1)).await.unwrap();
     let mut waiter = old.server_stream::<LockResponse>("/v3lockpb.Lock/Lock", lock(2)).await;
     let contenders = async || new.range(RangeRequest::new("app/n/", "app/n0")).await.unwrap().count;
-    while contenders().await < 2 {}
+    let queued = async { while contenders().await < 2 {} };
+    tokio::time::timeout(Duration::from_mins(1), queued).await.expect("the waiter is queued");
 
     verifier.advance((NOW_S + 1) * 1_000);
     let ended = Some(Status::new(Code::Unavailable, login_ended().message));
