@@ -8,7 +8,7 @@ use std::{fs, io};
 use client::{Client, ClientOptions, Members};
 use kit::cluster::Cluster;
 use kit::tool::clear_settings;
-use kit::wait::POLL;
+use kit::wait::{Deadline, POLL};
 use protocol::{NodeStatus, Role};
 
 /// How long a cluster may take to reach a condition, or to make progress.
@@ -25,6 +25,7 @@ pub trait Observe {
 
     /// Runs [`Observe::cli`] to completion.
     fn run(&self, arguments: &[&str]) -> Output {
+        let _deadline = Deadline::start();
         self.cli(arguments).output().expect("the binary can be started")
     }
 

@@ -9,6 +9,7 @@ use kit::{Capability, require};
 fn expect(arguments: &str, code: i32, expected: &str) {
     // The disks, the nodes and the load together keep a core busy.
     let _permit = kit::limit::core();
+    let _deadline = kit::wait::Deadline::start();
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_holdfast-chaos"));
     let output = chaos.args(arguments.split(' ')).output().expect("holdfast-chaos can be started");
     let stdout = String::from_utf8_lossy(&output.stdout);

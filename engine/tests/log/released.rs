@@ -15,12 +15,14 @@ const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/0908
 
 #[test]
 fn plain_wal_of_09089c1c_is_read_and_continued() {
+    let _deadline = kit::wait::Deadline::start();
     let Some(dir) = unpack("plain") else { return };
     check(dir.path(), &options(None), 1_600);
 }
 
 #[test]
 fn encrypted_wal_of_09089c1c_is_read_and_continued_only_with_its_key() {
+    let _deadline = kit::wait::Deadline::start();
     let Some(dir) = unpack("encrypted") else { return };
     // The key was rotated from 1 to 2.
     for secret in [None, Some(1)] {

@@ -8,6 +8,7 @@ use std::fs;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
@@ -15,9 +16,13 @@ use rustix::process::{Pid, kill_process};
 pub use self::layout::{Layout, Port, Site};
 use crate::limit::{self, Permit};
 use crate::sandbox::Sandbox;
+use crate::wait::Deadline;
 use crate::{http, scratch, wait};
 
 mod layout;
+
+/// How long a test may use one cluster.
+const LIFETIME: Duration = Duration::from_mins(10);
 
 /// The nodes of one test. Dropping it kills the processes and removes their files. If the test has
 /// failed, it first prints the nodes' logs.
@@ -26,6 +31,8 @@ pub struct Cluster {
     sandbox: Sandbox,
     layout: Layout,
     _permit: Permit,
+    /// Ends a test that waits forever for its nodes.
+    deadline: Option<Deadline>,
 }
 
 impl Cluster {
@@ -45,7 +52,14 @@ impl Cluster {
     pub fn in_dir(parent: &Path, layout: Layout) -> Cluster {
         let permit = limit::acquire(layout.ids().len() as u64);
         let sandbox = Sandbox::create(parent, "node").expect("the directory is writable");
-        Cluster { sandbox, layout, _permit: permit }
+        Cluster { sandbox, layout, _permit: permit, deadline: Some(Deadline::after(LIFETIME)) }
+    }
+
+    /// Lets the cluster run for longer than a test may.
+    #[must_use]
+    pub fn without_deadline(mut self) -> Cluster {
+        self.deadline = None;
+        self
     }
 
     /// The layout, for changes that apply from each node's next start.

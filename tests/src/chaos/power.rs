@@ -129,7 +129,7 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
         write_keys(file, 0)?;
         layout = layout.env("HOLDFAST_DATA_KEY_FILE", file);
     }
-    let cluster = Cluster::new(layout);
+    let cluster = Cluster::new(layout).without_deadline();
     let mut random = Random::new(options.seed);
     let ledger = Arc::new(Mutex::new(Ledger::new(random.split())));
     let mut test =

@@ -92,7 +92,7 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
     }
     journal.note(format!("{} nodes with {}", options.nodes, flags.join(" ")));
     let layout = Layout::new(options.program, options.nodes).map_err(|error| error.to_string())?;
-    let mut cluster = Cluster::new(layout.at(hosts.clone()).flags(flags));
+    let mut cluster = Cluster::new(layout.at(hosts.clone()).flags(flags)).without_deadline();
     journal.set_dir(cluster.dir());
     for id in cluster.ids() {
         journal.note(format!("node {id} has its data in {}", cluster.data(id).display()));

@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Once, OnceLock};
 
 use ctl::signals::is_ignored;
+use kit::wait::Deadline;
 use rustix::process::Signal;
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
@@ -113,11 +114,13 @@ impl From<Output> for Run {
 }
 
 pub(crate) fn run(command: &mut Command) -> Run {
+    let _deadline = Deadline::start();
     command.output().unwrap().into()
 }
 
 /// Runs a command with `input` on stdin.
 pub(crate) fn run_with_input(command: &mut Command, input: &[u8]) -> Run {
+    let _deadline = Deadline::start();
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = piped.spawn().unwrap();
     // Ignore a write error: the binary may exit without reading all of its input.

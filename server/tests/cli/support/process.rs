@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write, read_to_string};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 
+use kit::wait::Deadline;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::command::Run;
@@ -27,12 +28,14 @@ impl Process {
 
     /// Closes stdin, and waits for the exit without reading any output.
     pub(crate) fn wait(&mut self) -> ExitStatus {
+        let _deadline = Deadline::start();
         self.0.wait().unwrap()
     }
 
     /// Reads the remaining output until the process and its descendants have closed their pipes,
     /// and waits for the exit.
     pub(crate) fn finish(mut self) -> Run {
+        let _deadline = Deadline::start();
         let (stdout, stderr) = (self.0.stdout.take(), self.0.stderr.take());
         let stderr = thread::spawn(|| stderr.map(|pipe| read_to_string(pipe).unwrap()));
         let stdout = stdout.map(|pipe| read_to_string(pipe).unwrap()).unwrap_or_default();
@@ -47,6 +50,7 @@ impl Process {
     }
 
     pub(crate) fn write(&mut self, input: &[u8]) {
+        let _deadline = Deadline::start();
         self.0.stdin.as_mut().expect("stdin is piped").write_all(input).unwrap();
     }
 
@@ -57,6 +61,7 @@ impl Process {
 
     /// Reads stdout up to a line that `wanted` accepts, and returns that line.
     pub(crate) fn read_until(&mut self, wanted: impl Fn(&str) -> bool) -> String {
+        let _deadline = Deadline::start();
         let stdout = self.0.stdout.as_mut().expect("stdout is piped");
         let found = lines(stdout).find(|line| wanted(line));
         found.unwrap_or_else(|| {
@@ -67,6 +72,7 @@ impl Process {
 
     /// Reads stderr up to a line that contains `part`.
     pub(crate) fn wait_for_stderr(&mut self, part: &str) {
+        let _deadline = Deadline::start();
         let mut earlier = Vec::new();
         for line in lines(self.0.stderr.as_mut().expect("stderr is piped")) {
             if line.contains(part) {
