@@ -27,6 +27,8 @@ use crate::values::read::CachePolicy;
 
 /// Number of event-loop iterations after which a test considers the engine stuck.
 const TURNS_MAX: usize = 200_000;
+/// The limit on all iterations since the engine was opened, which ends any loop around a turn.
+const TURNS_PER_OPEN_MAX: usize = 50 * TURNS_MAX;
 
 /// Engine options for tests, with small log files and short timeouts.
 pub fn small_options() -> Options {
@@ -88,12 +90,16 @@ pub struct World {
     /// Whether every open rotates the key.
     rotates_key: bool,
     opens: u64,
+    turns: usize,
     seed: u64,
 }
 
 impl World {
     /// Creates an empty simulated disk without opening it.
     pub fn new(seed: u64, options: Options, faults: SimFaults) -> World {
+        // A run opens thousands of engines. The kernel would clear a huge page for each of them,
+        // which takes longer than recovery does. The setting applies to the whole process.
+        rustix::thread::disable_transparent_huge_pages(true).ok();
         World {
             disk: SimDisk::new(seed, faults),
             fuse: Fuse::default(),
@@ -110,6 +116,7 @@ impl World {
             slot_stats: SlotStats::default(),
             rotates_key: false,
             opens: 0,
+            turns: 0,
             seed,
         }
     }
@@ -160,6 +167,7 @@ impl World {
         self.engine = None;
         self.events.clear();
         self.opens += 1;
+        self.turns = 0;
         if self.rotates_key {
             self.options.keyring = Some(TestKeyring::rotating(self.opens));
         }
@@ -470,6 +478,8 @@ impl World {
 
     /// Runs one iteration of the engine's event loop without advancing simulated time.
     pub fn turn_now(&mut self) -> Result<(), EngineError> {
+        self.turns += 1;
+        assert!(self.turns <= TURNS_PER_OPEN_MAX, "the engine is stuck");
         let now_us = self.disk.now_us();
         let mut events = Vec::new();
         let result = self.engine().turn(now_us, &mut events);
