@@ -47,7 +47,8 @@ fn explore(images: u64, seed: u64) -> ExitCode {
     let (begun, mut said) = (Instant::now(), 0);
     let mut counters = Counters::default();
     while counters.images < images {
-        let scenario = seed.wrapping_mul(1_000_000) + counters.scenarios;
+        // The remainder of a scenario selects its kind. A prime lets short runs start with any kind.
+        let scenario = seed.wrapping_mul(1_000_003) + counters.scenarios;
         let rest = (images - counters.images).min(IMAGES_PER_SCENARIO_MAX);
         if let Err(difference) = crash_images(scenario, rest, &mut counters) {
             println!("check failed: {}", difference.what);
