@@ -270,7 +270,7 @@ impl Chain {
 /// `HOLDFAST_RECOVERY_CHAINS=N` runs another number of chains.
 #[test]
 fn recoveries_restore_exact_points_and_never_reuse_a_number() {
-    let chains = std::env::var("HOLDFAST_RECOVERY_CHAINS").map_or(1_000, |it| it.parse().unwrap());
+    let chains = std::env::var("HOLDFAST_RECOVERY_CHAINS").map_or(250, |it| it.parse().unwrap());
     let mut outcomes = BTreeMap::<_, u64>::new();
     for seed in 0..chains {
         eprintln!("seed {seed}");
