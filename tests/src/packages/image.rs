@@ -88,7 +88,8 @@ fn build_inputs() -> Vec<PathBuf> {
     let instructions = dockerfile.lines().filter(|line| !line.starts_with('#'));
     let copied =
         instructions.flat_map(str::split_whitespace).filter(|it| it.starts_with("deploy/"));
-    let named = copied.chain(["Cargo.toml", "Cargo.lock", ".cargo/config.toml"]);
+    let named =
+        copied.chain(["Cargo.toml", "Cargo.lock", ".cargo/config.toml", ".cargo/rustc-wrapper"]);
     inputs.extend(named.map(|name| root().join(name)));
     inputs.iter().map(|path| relative(path)).collect()
 }
