@@ -74,7 +74,8 @@ __attribute__((constructor)) static void start(void) {
     shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     assert(shared != MAP_FAILED);
 
-    // rustix bypasses libc: it reads clocks through a function pointer, at this offset of the program.
+    // rustix bypasses libc: it reads clocks through a function pointer, at this offset of the
+    // program.
     uintptr_t offset = strtoull(getenv("LOCKSTEP_RUSTIX_CLOCK"), NULL, 16);
     *(void **)(_r_debug.r_map->l_addr + offset) = clock_gettime;
 

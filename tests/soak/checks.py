@@ -77,7 +77,7 @@ DOCUMENTS = ("*.md", "docs/*.png", "docs/*.svg")
 # These files only decide which commands run, and a check's own command is one of its inputs.
 SCHEDULING = (".ci/run", "scripts/soak", *(f"tests/soak/{name}.py" for name in ("checks", "cli", "record", "schedule", "test_*")))
 UNREAD = (*DOCUMENTS, *SCHEDULING)
-UNREAD_BY_RELEASE = (*UNREAD, "scripts/check-*", "scripts/costs", "scripts/figures", "spec/*", "tests/figures/*")
+UNREAD_BY_RELEASE = (*UNREAD, "scripts/check-*", "scripts/costs", "scripts/figures", "spec/*", "tests/counts/*", "tests/figures/*")
 CRATE_TESTS = (*(f"{crate}/tests/*.rs" for crate in ("bench", "client", "engine", "protocol", "raft", "server*", "tls")), "*/tests.rs")
 UNREAD_BY_CLUSTERS = (*UNREAD_BY_RELEASE, *CRATE_TESTS, "tests/tests/*")
 UNREAD_BY_RUST_TESTS = (*UNREAD_BY_RELEASE, "clients/go/*", "scripts/upgrade", "tests/harness/*", "tests/interop/*", "tests/system/*")
