@@ -68,8 +68,8 @@ class Verdicts(unittest.TestCase):
         for factor, expected in ((0.96, {Verdict.LOWER}), (0.98, set()), (1.02, set()), (1.04, {Verdict.HIGHER})):
             self.assertEqual(check(changed("put 1x1 leader: instructions", factor)), expected, factor)
 
-    def test_one_more_copy_or_allocation_per_get_is_higher(self) -> None:
-        for unit, amount in (("copied bytes", 256), ("allocations", 1)):
+    def test_one_more_copy_allocation_or_system_call_per_get_is_higher(self) -> None:
+        for unit, amount in (("copied bytes", 256), ("allocations", 1), ("system calls", 0.1)):
             self.assertEqual(check(changed(f"get 30x33 leader: {unit}", amount=amount)), {Verdict.HIGHER}, unit)
 
     def test_another_compiler_excuses_instructions_but_not_allocations(self) -> None:

@@ -109,8 +109,6 @@ class Check:
     preparation: str = ""
     # The files that are not inputs.
     unread: tuple[str, ...] = UNREAD
-    # Whether it includes tests that compare documents with the code. `.ci/run` repeats those after every edit.
-    tests_documents: bool = False
     # Whether another such check can run beside it.
     shares_machine: bool = False
     # Whether another run with a new seed can find more.
@@ -175,7 +173,7 @@ def rust_tests() -> Iterator[Check]:
     skips = f"--skip {MUTANT_TEST}"
     for part, seconds in TEST_PARTS.items():
         name, command = f"tests-{part.rstrip(':') or 'other'}", f"{NEEDS_ROOT}; {tests} {skips} {part}"
-        check = Check(name, command, seconds, tools + rivals, Group.RELEASE, unread=UNREAD_BY_RUST_TESTS, tests_documents=True)
+        check = Check(name, command, seconds, tools + rivals, Group.RELEASE, unread=UNREAD_BY_RUST_TESTS)
         yield replace(check, shares_machine=part in SERIAL_TEST_PARTS)
         skips += f" --skip {part}"
     for number in range(1, MUTANT_PARTS + 1):
@@ -208,14 +206,14 @@ def project_checks() -> Iterator[Check]:
     yield Check("delete-memory", 'scripts/check-delete-memory --programs "$PROGRAMS"', 120)
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
     # Its exit code is 2 if an interpreter is not available.
-    yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240, tests_documents=True)
+    yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
     yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90, ["go"])
     slow_reads = "failed: stale reads at the learner take .*"
     yield Check("sites", 'python3 -u clients/conformance/sites.py --holdfast "$HOLDFAST"', 90, ["go"], missed_target=slow_reads)
     arm64 = "scripts/check-arm64 --prepare"
     yield Check("arm64-clusters", "scripts/check-arm64 instructions golden mixed", 120, preparation=arm64)
     for part, seconds in (("crash-images", 1100), ("guest-4k", 330), ("guest-16k", 330)):
-        yield Check(f"arm64-{part}", f"scripts/check-arm64 {part}", seconds, preparation=arm64, tests_documents=True)
+        yield Check(f"arm64-{part}", f"scripts/check-arm64 {part}", seconds, preparation=arm64)
     yield Check("sanitizer", "scripts/asan", 180, needs_build=False, preparation="scripts/asan --no-run")
     yield Check("costs", "scripts/costs", 480, ["nm", "perf", "valgrind"], needs_build=False, preparation="scripts/costs --build-only")
     for api in speed.APIS:
@@ -256,8 +254,8 @@ def model_checks() -> Iterator[Check]:
 ROTATING_SUITES = {
     "backup-faults": ("", 1, 600),
     "backup-kubernetes": ("", 1, 240),
-    # Below scale 1, the restore has no timing target.
-    "backup-recovery": ("--only restore-time --scale 0.5", 1, 300),
+    # Below scale 1, the suite has no goals for speed.
+    "backup-recovery": ("--scale 0.5", 1, 500),
     "backup-stores": ("", 1, 240),
     "config-etcd": ("", 1, 180),
     "config-zookeeper": ("", 1, 360),

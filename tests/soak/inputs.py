@@ -14,22 +14,17 @@ import shutil
 import stat
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NewType
 
 from harness.processes import ROOT, run
 
-from soak.checks import DOCUMENTS, Check
+from soak.checks import Check
 
 # The variables that change the compiled code. Debug information does not.
-COMPILER_VARIABLES = re.compile(r"\w*RUSTFLAGS|RUSTC|CARGO_PROFILE_\w+(?<!_DEBUG)|CC|CXX|CFLAGS|CXXFLAGS|GOFLAGS")
+COMPILER_VARIABLES = re.compile(r"\w*RUSTFLAGS|\w*RUSTC(_\w*WRAPPER)?|CARGO_PROFILE_\w+(?<!_DEBUG)|CC|CXX|CFLAGS|CXXFLAGS|GOFLAGS")
 
-
-class Key(NamedTuple):
-    """The hashes under which a result is recorded."""
-
-    inputs: str
-    # The documents that can fail the check although they are not among its inputs. Editing them can fix a fault, but discards no pass.
-    documents: str = ""
+# The hash under which a result is recorded.
+Key = NewType("Key", str)
 
 
 class File(NamedTuple):
@@ -71,10 +66,7 @@ class Snapshot:
         self.hash_without = functools.cache(self._hash_without)
 
     def key(self, check: Check) -> Key:
-        inputs = digest(check.command, self.toolchain, self.hash_without(check.unread))
-        if not check.tests_documents:
-            return Key(inputs)
-        return Key(inputs, self.hash_without(tuple(pattern for pattern in check.unread if pattern not in DOCUMENTS)))
+        return Key(digest(check.command, self.toolchain, self.hash_without(check.unread)))
 
     def is_untouched_since(self, earlier: "Snapshot", check: Check) -> bool:
         """Whether no input of the check was written. Unlike the key, this also detects an edit that was undone."""

@@ -50,7 +50,7 @@ class Record:
         for line in path.read_text(errors="replace").splitlines() if path.exists() else []:
             with suppress(json.JSONDecodeError, KeyError):
                 fields = json.loads(line)
-                self.runs.append(Run(**fields | {"key": Key(*fields["key"]), "result": Result(fields["result"])}))
+                self.runs.append(Run(**fields | {"key": Key(fields["key"]), "result": Result(fields["result"])}))
 
     def add(self, run: Run) -> None:
         self.runs.append(run)
@@ -60,7 +60,7 @@ class Record:
             os.fsync(file)
 
     def runs_of(self, check: str, key: Key) -> list[Run]:
-        return [run for run in self.runs if (run.check, run.key.inputs) == (check, key.inputs)]
+        return [run for run in self.runs if (run.check, run.key) == (check, key)]
 
     def last_position(self, check: str) -> int:
         """The position of the check's latest run on any inputs, or -1."""

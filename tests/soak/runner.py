@@ -25,8 +25,10 @@ TEST_VARIABLES = re.compile(r"(HOLDFAST|RAFT|PROPTEST)_\w+|SCENARIO|UPDATE|LIMIT
 OMISSION = re.compile(r"^skipped: (.*)", re.MULTILINE)
 # The lines with which a complete check reports a rare case that its seeds did not reach.
 GAP = re.compile(r"^coverage gap: (.*)", re.MULTILINE)
-# A failure in the log of a check that was stopped before it could exit.
-FAILURE = re.compile(r"^test .* FAILED$|^seed \d+ failed|^(?:--- )?(?:FAIL|FAILED|ERROR): |  EXPECTED |^finding: ", re.MULTILINE)
+# A Rust test, a seed or a fuzz target has failed, whatever else the log says.
+FAULT = re.compile(r"^test .* FAILED$|^error: test failed|^[\w:]+ timed out after \d+s$|^seed \d+ failed|^finding: ", re.MULTILINE)
+# Another failure in the log of a check that was stopped before it could exit.
+FAILURE = re.compile(r"^(?:--- )?(?:FAIL|FAILED|ERROR): |  EXPECTED ", re.MULTILINE)
 # How cargo, pip, micromamba and apt report a package that they cannot get.
 DOWNLOAD_FAILURE = re.compile(
     r"^error: failed to (?:download|update|query)|^ERROR: No matching distribution|^critical libmamba|^E: (?:Failed to fetch|Unable to)",
@@ -35,7 +37,7 @@ DOWNLOAD_FAILURE = re.compile(
 # The two ways in which the search for deliberate bugs fails. Only the first is a fault in the product.
 SEED_FAILS_WITHOUT_BUG = "this seed fails without"
 BUG_UNDETECTED = "mutants not caught: ["
-EXCERPT = re.compile(r"panicked at|^seed .* failed|^replay|^finding: |FAILED|^FAIL: |EXPECTED|ERROR: |^error")
+EXCERPT = re.compile(r"panicked at|timed out after|^seed .* failed|^replay|^finding: |FAILED|^FAIL: |EXPECTED|ERROR: |^error")
 
 
 class Runner:
@@ -90,6 +92,8 @@ def judge(code: int | None, log: str, missed_target: str) -> tuple[Result, str]:
         return Result.FOUND, ""
     if BUG_UNDETECTED in log:
         return Result.INCOMPLETE, "the simulator missed a deliberate bug"
+    if FAULT.search(log):
+        return Result.FOUND, ""
     if DOWNLOAD_FAILURE.search(log):
         return Result.INCOMPLETE, "a download failed"
     if missed_target and (miss := re.search(missed_target + r"\n?\Z", log)):

@@ -99,8 +99,8 @@ class Soak:
         key = tree.key(check)
         earlier, fault = self.record.runs_of(check.name, key), self.record.fault(check.name, key)
         # Only a complete run moves on to a new seed, so that no interruption or hang can hide a fault.
-        seed = fault.seed if fault else int(digest(check.name, key.inputs, sum(run.result in CORRECT for run in earlier))[:10], 16)
-        path, begun = self.logs / f"{check.name}-{key.inputs[:8]}-{len(self.record.runs)}.log", time.monotonic()
+        seed = fault.seed if fault else int(digest(check.name, key, sum(run.result in CORRECT for run in earlier))[:10], 16)
+        path, begun = self.logs / f"{check.name}-{key[:8]}-{len(self.record.runs)}.log", time.monotonic()
         command = f"export SEED={seed}; {check.command}"
         if tools := [tool for tool in check.tools if not shutil.which(tool)]:
             command = f"echo 'skipped: {', '.join(tools)} not installed'; exit {CANNOT_RUN}"
@@ -114,7 +114,9 @@ class Soak:
         if result is Result.FOUND and not fault:
             # A search that is limited by time might not reach the failed seed again from its first one.
             seed = next((failed for failed in map(int, FAILED_SEED.findall(log)) if 0 <= failed - seed < SEEDS_PER_RUN), seed)
-        if not Snapshot(self.runner.root).is_untouched_since(tree, check):
+        after = Snapshot(self.runner.root)
+        # An edit that was undone voids a pass. A fault keeps its key, so that only a real change can clear it.
+        if not (after.key(check) == key if result is Result.FOUND else after.is_untouched_since(tree, check)):
             key, note = UNKNOWN, "its inputs changed while it ran"
             result = result if result is Result.FOUND else Result.INCOMPLETE
         run = Run(check.name, key, result, seed, round(time.monotonic() - begun), note, str(path))

@@ -19,8 +19,11 @@ from harness.processes import ROOT, run
 
 from soak import cli, inputs, runner, schedule
 from soak.checks import Check, Group
-from soak.record import Record, Result
+from soak.inputs import Key
+from soak.record import Record, Result, Run
 
+# The loop outlasts the granularity of the file system's clock.
+UNDONE_EDIT = "touch target/before; until [ source -nt target/before ]; do printf new >source; done; printf old >source"
 # A soak in its own process. The arguments are its repository, and the commands of the checks `first`, `second` and `third`.
 PROGRAM = """
 import sys
@@ -75,7 +78,7 @@ class Repository(unittest.TestCase):
 
 class Inputs(Repository):
     def test_document_or_commit_discards_no_pass(self) -> None:
-        checks = [check("a", tests_documents=True)]
+        checks = [check("a")]
         self.expect("release", checks, 0, "a")
         self.write("README.md")
         run("git", "add", ".", cwd=self.root)
@@ -98,9 +101,7 @@ class Inputs(Repository):
         self.assertEqual(len(set(seeds)), len(seeds))
 
     def test_edit_during_a_run_voids_it_even_if_it_is_undone(self) -> None:
-        # The loop outlasts the granularity of the file system's clock.
-        edit = "touch target/before; until [ source -nt target/before ]; do printf new >source; done; printf old >source"
-        self.expect("release", [check("code", edit), check("document", "touch README.md")], 3, "code document")
+        self.expect("release", [check("code", UNDONE_EDIT), check("document", "touch README.md")], 3, "code document")
         self.assertEqual(self.results(), [Result.INCOMPLETE, Result.PASSED])
 
     def test_callers_variables_cannot_shrink_a_test(self) -> None:
@@ -152,11 +153,28 @@ class Faults(Repository):
         self.expect("release", [check("a", "false")], 1, "a")
         self.expect("release", [check("a", "exit 77")], 1, "a")
 
-    def test_document_can_fix_a_test_that_reads_it(self) -> None:
-        checks = [check("a", "cat README.md", tests_documents=True)]
+    def test_pass_with_another_seed_clears_no_fault(self) -> None:
+        record = Record(self.logs / "record.jsonl")
+        record.add(found := Run("a", Key("old"), Result.FOUND, 1, 0, "", ""))
+        record.add(Run("a", Key("new"), Result.PASSED, 2, 0, "", ""))
+        self.assertEqual(record.fault("a", Key("new")), found)
+
+    def test_check_that_is_killed_has_found_a_fault(self) -> None:
+        self.expect("release", [check("a", "kill -KILL $$")], 1, "a")
+
+    def test_fault_during_an_edit_counts(self) -> None:
+        self.expect("release", [check("a", "echo new >source; false")], 1, "a")
+
+    def test_undone_edit_does_not_let_a_lucky_run_clear_a_fault(self) -> None:
+        checks = [check("a", f"[ -e target/lucky ] || {{ {UNDONE_EDIT}; false; }}")]
         self.expect("release", checks, 1, "a")
-        self.write("README.md")
-        self.expect("release", checks, 0, "a")
+        self.write("target/lucky")
+        self.expect("a", checks, 1, "a")
+
+    def test_failed_test_counts_despite_a_later_stop_or_failed_download(self) -> None:
+        for failure in ("test a ... FAILED", "a timed out after 180s", "error: test failed, to rerun pass `--lib`"):
+            for code, end in ((None, ""), (1, "error: failed to download")):
+                self.assertEqual(runner.judge(code, f"{failure}\n{end}", "")[0], Result.FOUND, (failure, end))
 
     def test_check_that_omits_work_has_not_passed(self) -> None:
         self.expect("release", [check("a", "echo 'skipped: no FUSE'"), check("b", "exit 77"), check("c", tools=["no-such-tool"])], 3, "a b")
