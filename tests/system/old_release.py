@@ -66,6 +66,9 @@ def optimized_server(commit: str) -> Path:
         source = directory / "source"
         export(commit, source)
         flags = ["--release", "--locked", "--package=holdfast-server", "--bin=holdfast", f"--target-dir={source / 'target'}"]
+        # The sources lie inside this repository, whose compiler wrapper the release may not have.
+        if not (source / ".cargo" / "rustc-wrapper").exists():
+            flags.append('--config=build.rustc-wrapper=""')
         shutil.copy(tools.cargo_executables("build", *flags, cwd=source)[0], directory)
         shutil.rmtree(source)
 
@@ -73,7 +76,7 @@ def optimized_server(commit: str) -> Path:
 
 
 def build(commit: str) -> None:
-    """Fills the cache. The release's own crates are unoptimized; its dependencies are shared with `cargo test`.
+    """Fills the cache. The release's own crates are unoptimized; most dependencies are shared with `cargo test`.
 
     Only Cargo's intermediate files are shared. Their names depend on each crate's version and profile, so the two source trees do
     not overwrite each other, and the finished programs go to a separate directory.
@@ -88,7 +91,8 @@ def build(commit: str) -> None:
     crates = workspace_packages(source)
     command = ["cargo", "build", "--locked", "--workspace", "--profile", "test", "--target-dir", str(work / "target")]
     command += [f"--bin={name}" for name in PROGRAMS]
-    command += [f"--config=profile.test.package.{crate}.{setting}" for crate in crates for setting in ("opt-level=0", "debug=false")]
+    command += [f"--config=profile.test.{setting}" for setting in ("debug=false", 'lto="off"')]
+    command += [f"--config=profile.test.package.{crate}.opt-level=0" for crate in crates]
     subprocess.run(command, cwd=source, env=os.environ | {"CARGO_BUILD_BUILD_DIR": str(TARGET), "CARGO_INCREMENTAL": "0"}, check=True)
 
     for name in PROGRAMS:
