@@ -749,6 +749,15 @@ proptest! {
             prop_assert!(!naive::is_legal(&history, WithinRevision::NoChange), "{:?}", verdict);
         }
     }
+}
+
+/// `HOLDFAST_LONG_HISTORIES` overrides the default.
+fn long_histories() -> u32 {
+    std::env::var("HOLDFAST_LONG_HISTORIES").map_or(400, |count| count.parse().unwrap())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: long_histories(), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn history_of_a_correct_register_is_legal(
