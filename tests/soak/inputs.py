@@ -12,10 +12,12 @@ import platform
 import re
 import shutil
 import stat
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, NewType
 
+from harness.checks import TIMEOUT_S, require
 from harness.processes import ROOT, run
 
 from soak.checks import Check
@@ -47,6 +49,15 @@ def toolchain() -> str:
     return digest(versions, variables, platform.python_version(), platform.release())
 
 
+def file_names(root: Path) -> list[str]:
+    """The files that Git does not ignore. Unlike `query`, this reads bytes, because a name need not be text."""
+    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    done = subprocess.run(command, cwd=root, capture_output=True, check=False, process_group=0, timeout=TIMEOUT_S)
+    require(done.returncode == 0, f"`git ls-files` failed in {root}: {done.stderr.decode(errors='replace').strip()}")
+    require(bool(done.stdout), f"Git lists no files in {root}, so the soak cannot detect changes; run `git init` there")
+    return sorted(os.fsdecode(done.stdout).split("\0")[:-1])
+
+
 def read(path: Path) -> File:
     status = path.lstat()
     content = os.fsencode(path.readlink()) if stat.S_ISLNK(status.st_mode) else path.read_bytes()
@@ -59,9 +70,9 @@ class Snapshot:
     def __init__(self, root: Path) -> None:
         self.toolchain = toolchain()
         self.files: dict[str, File] = {}
-        for name in sorted(query(root, "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")[:-1]):
+        for name in file_names(root):
             # Git also lists deleted files, and other repositories inside this one.
-            with suppress(FileNotFoundError, IsADirectoryError):
+            with suppress(FileNotFoundError, NotADirectoryError, IsADirectoryError):
                 self.files[name] = read(root / name)
         self.hash_without = functools.cache(self._hash_without)
 

@@ -100,6 +100,23 @@ class Inputs(Repository):
         seeds += self.expect("release", [check("a", "true --larger")], 0, "a")
         self.assertEqual(len(set(seeds)), len(seeds))
 
+    def test_file_with_any_name_is_an_input(self) -> None:
+        # Reading Git's output as text turned a carriage return into a newline, and failed on invalid UTF-8.
+        self.expect("release", [check("a")], 0, "a")
+        for name in (b"return\r", b"latin\xe9"):
+            self.write(os.fsdecode(name))
+            self.expect("release", [check("a")], 0, "a")
+
+    def test_file_may_replace_a_tracked_directory(self) -> None:
+        # Git still lists the directory's files, and reading them raised NotADirectoryError.
+        run("sh", "-ec", "mkdir part; touch part/file; git add part; rm -r part; touch part", cwd=self.root)
+        self.expect("release", [check("a")], 0, "a")
+
+    def test_tree_that_git_ignores_is_refused(self) -> None:
+        # A copy in an ignored directory of another repository had no inputs, so its passes survived every edit.
+        self.assertEqual(cli.main(["release"], [check("a")], self.logs, self.logs), 1)
+        self.assertIn("Git lists no files", self.output.getvalue())
+
     def test_edit_during_a_run_voids_it_even_if_it_is_undone(self) -> None:
         self.expect("release", [check("code", UNDONE_EDIT), check("document", "touch README.md")], 3, "code document")
         self.assertEqual(self.results(), [Result.INCOMPLETE, Result.PASSED])
