@@ -83,6 +83,10 @@ class Verdicts(unittest.TestCase):
         more.numbers["scan 1x1 leader: instructions"] = 1
         self.assertEqual([check(fewer), check(more)], [{Verdict.UNMATCHED}] * 2)
 
+    def test_empty_file_has_no_counts(self) -> None:
+        with tempfile.NamedTemporaryFile() as file:
+            self.assertEqual(Counts.read(Path(file.name)).numbers, {})
+
     def test_reference_is_shown_but_not_enforced(self) -> None:
         with tempfile.TemporaryDirectory() as directory, redirect_stdout(io.StringIO()) as report:
             baseline = Baseline("title", Path(directory, "counts.txt"), lambda _name, _before: 1)
