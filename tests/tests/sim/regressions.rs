@@ -185,6 +185,12 @@ const ALL: &[Regression] = &[
         story: "the operator wiped the last copy of the feed, and did not compact as the refusal \
                 to remove that member advised",
     },
+    Regression {
+        seed: 78_726_142_829,
+        profile: "rot",
+        story: "a watcher's application kept stalling after the faults had ended, and so used up \
+                the time for catching up",
+    },
 ];
 
 #[test]

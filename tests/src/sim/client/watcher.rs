@@ -182,7 +182,7 @@ impl Watcher {
         match result {
             Ok(Response::Events { upto, events, .. }) => {
                 self.activity =
-                    Activity::Idle { until_us: ctx.now_us() + self.consumer_delay_us() };
+                    Activity::Idle { until_us: ctx.now_us() + self.consumer_delay_us(ctx) };
                 self.receive(upto, events, ctx);
             }
             Ok(other) => ctx.oracle.fail(|| format!("a watch was answered with {other:?}")),
@@ -192,7 +192,7 @@ impl Watcher {
 
     /// Handles an output of the watch that this watcher has opened in the client core.
     pub(super) fn handle_output(&mut self, output: WatchOutput, ctx: &mut Context) {
-        let (now_us, delay_us) = (ctx.now_us(), self.consumer_delay_us());
+        let (now_us, delay_us) = (ctx.now_us(), self.consumer_delay_us(ctx));
         let Activity::Subscribed(subscription) = &mut self.activity else {
             return ctx.oracle.fail(|| format!("a closed watch has the output {output:?}"));
         };
@@ -226,9 +226,11 @@ impl Watcher {
     }
 
     /// Returns how long the simulated application takes to consume a batch of events: usually no
-    /// time, occasionally up to 3 s.
-    fn consumer_delay_us(&mut self) -> u64 {
-        if self.random.chance(50_000) { self.random.below(3_000_000) } else { 0 }
+    /// time, occasionally up to 3 s. Stalls end with the other faults, so that the deadline for
+    /// catching up measures only the cluster.
+    fn consumer_delay_us(&mut self, ctx: &Context) -> u64 {
+        let stalls = self.random.chance(50_000) && !ctx.faults_stopped;
+        if stalls { self.random.below(3_000_000) } else { 0 }
     }
 
     /// Checks that `events` are exactly the events between the watcher's position and `upto`, and
